@@ -92,7 +92,7 @@ chains: $(DEV) ## build and test against Cosmos SDK and gno.land nodes (requires
 bench: $(DEV) ## measure signing latency, against the reference signer if Go is installed, and startup time
 	$(BIN)/python benchmarks/sign_latency.py $(BENCH_ARGS)
 	$(BIN)/python -m benchmarks.floor
-	$(BIN)/python -m benchmarks.starting
+	$(BIN)/python -m benchmarks.startup
 
 .PHONY: failover
 failover: $(DEV) ## measure how long signing pauses when a replica is killed or stopped

@@ -37,7 +37,7 @@ from cryptography.hazmat.primitives.serialization import (
 from cmkms.core.errors import UnavailableError
 from cmkms.core.json_text import read_json_as
 from cmkms.secrets import KMSClient
-from cmkms.secrets.answers import Joining, Part, most_common_answer
+from cmkms.secrets.answers import KeyAssembler, Part, most_common_answer
 from cmkms.secrets.encoding import from_base64
 from cmkms.secrets.encryption import decrypt
 from cmkms.secrets.http_client import BusyError
@@ -94,7 +94,7 @@ class _Application:
     def has_secret(self) -> bool:
         """Return whether the responses decrypt to the expected secret."""
         oaep = padding.OAEP(padding.MGF1(SHA256()), SHA256(), None)
-        joined = Joining(_APP, b"", lambda sealed: self.key.decrypt(sealed, oaep)).join(self.answers, _NEEDED)
+        joined = KeyAssembler(_APP, b"", lambda sealed: self.key.decrypt(sealed, oaep)).join(self.answers, _NEEDED)
         return joined is not None and decrypt(_APP, joined.key, from_base64(joined.encrypted_env)) == _SECRET
 
 

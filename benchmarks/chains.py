@@ -20,7 +20,7 @@ from statistics import median
 from rich import box
 from rich.table import Table
 
-from benchmarks.contenders import wide_console
+from benchmarks.signers import wide_console
 from judge.chain import block_id
 from judge.latency import Distribution
 from judge.node import SimulatedNode

@@ -24,7 +24,7 @@ from rich import box
 from rich.console import Console
 from rich.table import Table
 
-from benchmarks.contenders import CHAIN_ID, wide_console
+from benchmarks.signers import CHAIN_ID, wide_console
 from judge.chain import ChainPlan, run_chain
 from judge.latency import Distribution
 from judge.node import SimulatedNode

@@ -19,9 +19,9 @@ from typing import Final
 from rich import box
 from rich.table import Table
 
-from benchmarks.contenders import wide_console
+from benchmarks.floor_harness import ACCEPT_BYTES, ANSWER_BYTES, CONNECT_SECONDS, Shape, Slots, measure, without_delay
+from benchmarks.signers import wide_console
 from benchmarks.skeleton import SKELETON
-from benchmarks.three import ACCEPT_BYTES, ANSWER_BYTES, CONNECT_SECONDS, Shape, Slots, measure, without_delay
 from judge.latency import Distribution
 
 PARTS: Final = ("p50", "p90", "p99")

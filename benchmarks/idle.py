@@ -7,7 +7,7 @@ import tempfile
 import time
 from pathlib import Path
 
-from benchmarks.contenders import Three
+from benchmarks.signers import Three
 from judge.blocking import BlockingNode
 from judge.wire import PingRequest, encode_request
 

@@ -15,8 +15,8 @@ from pathlib import Path
 from rich import box
 from rich.table import Table
 
-from benchmarks.contenders import CHAIN_ID, Alone, Contender, Three, wide_console
 from benchmarks.sign_latency import WARM_UP_HEIGHTS, requests
+from benchmarks.signers import CHAIN_ID, Alone, Contender, Three, wide_console
 from judge.blocking import BlockingNode
 from judge.latency import Distribution
 from judge.protobuf import length_field

@@ -24,7 +24,7 @@ from rich.console import Console
 from rich.progress import track
 from rich.table import Table
 
-from benchmarks.contenders import (
+from benchmarks.signers import (
     CHAIN_ID,
     REFERENCE,
     Alone,

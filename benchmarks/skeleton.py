@@ -16,7 +16,7 @@ from typing import Final, cast
 import uvloop
 from nacl.bindings import crypto_sign, crypto_sign_seed_keypair
 
-from benchmarks.three import ACCEPT_BYTES, ANSWER_BYTES, CONNECT_SECONDS, REQUEST_BYTES, Shape, Slots
+from benchmarks.floor_harness import ACCEPT_BYTES, ANSWER_BYTES, CONNECT_SECONDS, REQUEST_BYTES, Shape, Slots
 from cmkms.cluster.peers.tls import Credentials
 from cmkms.keys.identity import Identity
 

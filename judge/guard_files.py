@@ -13,8 +13,8 @@ from dataclasses import dataclass
 from functools import lru_cache
 from typing import Final
 
-from judge.answers import Released, read_answer
 from judge.observation import Observation
+from judge.replies import IssuedSignature, read_answer
 from judge.values import HRS
 
 __all__ = ["Watermark", "check_guards", "read_watermark"]
@@ -167,9 +167,9 @@ def check_guards(
     return [f"a signature was released at {highest.hrs}, and {count}: {where}"]
 
 
-def _highest_released(observations: Iterable[Observation], chains: set[str]) -> Released | None:
+def _highest_released(observations: Iterable[Observation], chains: set[str]) -> IssuedSignature | None:
     """Return the highest validly signed message on `chains`, or on any chain if `chains` is empty."""
-    highest: Released | None = None
+    highest: IssuedSignature | None = None
     for seen in observations:
         answer = read_answer(seen)
         if answer is not None and (not chains or answer.chain_id in chains) and answer.highest > _place(highest):
@@ -177,15 +177,15 @@ def _highest_released(observations: Iterable[Observation], chains: set[str]) -> 
     return highest
 
 
-def _place(message: Released | None) -> HRS:
+def _place(message: IssuedSignature | None) -> HRS:
     return HRS(0, 0, 0) if message is None else message.hrs
 
 
-def _stands(mark: Watermark, highest: Released) -> bool:
+def _stands(mark: Watermark, highest: IssuedSignature) -> bool:
     return mark.hrs > highest.hrs or (mark.hrs == highest.hrs and mark.sign_bytes in {None, highest.sign_bytes})
 
 
-def _describe(mark: Watermark | None, highest: Released) -> str:
+def _describe(mark: Watermark | None, highest: IssuedSignature) -> str:
     if mark is None:
         return "cannot be read"
     other = " over other bytes" if mark.hrs == highest.hrs and not _stands(mark, highest) else ""

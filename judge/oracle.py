@@ -20,9 +20,9 @@ from dataclasses import dataclass
 from enum import Enum
 from typing import Final
 
-from judge.answers import Outcome, Released, Signed, Unsigned, read_answer, verify_signature
 from judge.observation import Observation
 from judge.order import Change, Order
+from judge.replies import IssuedSignature, Outcome, Signed, Unsigned, read_answer, verify_signature
 from judge.signbytes import extension_sign_bytes
 from judge.values import HRS, MessageType, Vote
 
@@ -78,7 +78,7 @@ class Oracle:
         self._extensions = extensions
         self._messages: dict[tuple[bytes, str, HRS], bytes] = {}
         self._orders: defaultdict[tuple[bytes, str, str], Order] = defaultdict(Order)
-        self._out_of_order: dict[tuple[Order, Released], Violation] = {}
+        self._out_of_order: dict[tuple[Order, IssuedSignature], Violation] = {}
         self.violations: list[Violation] = []
         self.signed = 0
         self.refused = 0
@@ -166,13 +166,13 @@ class Oracle:
         return [_violation(Rule.OTHER_REQUEST, signed, f"differs in {', '.join(differing)}")] if differing else []
 
     @staticmethod
-    def _true_signature(signed: Signed, released: list[Released]) -> list[Violation]:
+    def _true_signature(signed: Signed, released: list[IssuedSignature]) -> list[Violation]:
         claimed = signed.claimed()
         if any(message.sign_bytes == claimed for message in released):
             return []
         return [_violation(Rule.FALSE_SIGNATURE, signed, f"claimed bytes {claimed.hex()}")]
 
-    def _one_message(self, answer: Signed | Unsigned, released: list[Released]) -> list[Violation]:
+    def _one_message(self, answer: Signed | Unsigned, released: list[IssuedSignature]) -> list[Violation]:
         """Compare the bytes that the signature actually covers, so that a false claim cannot hide a double-sign."""
         found: list[Violation] = []
         for message in released:
@@ -183,7 +183,7 @@ class Oracle:
                 found.append(_violation(Rule.TWO_MESSAGES, answer, detail, message.hrs))
         return found
 
-    def _forward(self, answer: Signed | Unsigned, released: list[Released]) -> list[Violation]:
+    def _forward(self, answer: Signed | Unsigned, released: list[IssuedSignature]) -> list[Violation]:
         order, seen = self._order_of(answer), answer.seen
         return [
             violation

@@ -15,7 +15,7 @@ from bisect import bisect_left, bisect_right
 from dataclasses import dataclass, field
 from math import inf
 
-from judge.answers import Released
+from judge.replies import IssuedSignature
 from judge.values import HRS
 
 __all__ = ["Change", "Order"]
@@ -38,8 +38,8 @@ class Change:
         excused: Messages that turned out not to be regressions.
     """
 
-    condemned: dict[Released, HRS] = field(default_factory=dict)
-    excused: tuple[Released, ...] = ()
+    condemned: dict[IssuedSignature, HRS] = field(default_factory=dict)
+    excused: tuple[IssuedSignature, ...] = ()
 
 
 class Order:
@@ -47,9 +47,9 @@ class Order:
 
     def __init__(self) -> None:
         self._marks: list[_Mark] = []
-        self._asked_at: dict[Released, float] = {}
+        self._asked_at: dict[IssuedSignature, float] = {}
         self._unanswered: dict[tuple[HRS, bytes], float] = {}
-        self._condemned: set[Released] = set()
+        self._condemned: set[IssuedSignature] = set()
         self._latest_asked = -inf
 
     @property
@@ -74,9 +74,9 @@ class Order:
         self._unanswered[key] = asked_at
         return self._review([message for message in self._condemned if (message.hrs, message.sign_bytes) == key])
 
-    def released(self, message: Released, asked_at: float, answered_at: float) -> Change:
+    def released(self, message: IssuedSignature, asked_at: float, answered_at: float) -> Change:
         """Record a request that was answered with `message`."""
-        changed: list[Released] = []
+        changed: list[IssuedSignature] = []
         if asked_at < self._asked_at.get(message, inf):
             self._asked_at[message] = asked_at
             changed.append(message)
@@ -98,9 +98,9 @@ class Order:
             end += 1
         self._marks[at:end] = [mark]
 
-    def _review(self, messages: list[Released]) -> Change:
-        condemned: dict[Released, HRS] = {}
-        excused: list[Released] = []
+    def _review(self, messages: list[IssuedSignature]) -> Change:
+        condemned: dict[IssuedSignature, HRS] = {}
+        excused: list[IssuedSignature] = []
         for message in messages:
             began = min(self._asked_at[message], self._unanswered.get((message.hrs, message.sign_bytes), inf))
             highest = self.highest_at(began)

@@ -16,8 +16,8 @@ from pathlib import Path
 from types import TracebackType
 from typing import Final, Self
 
-from judge.answers import describe
 from judge.observation import Observation
+from judge.replies import describe
 
 __all__ = ["LINE_LIMIT_BYTES", "Recorder", "Recording", "read_observations", "read_recording"]
 

@@ -33,14 +33,14 @@ if signal.getsignal(signal.SIGHUP) is signal.SIG_IGN:
     signal.signal(signal.SIGHUP, lambda _number, _frame: None)
 
 # Make sure that a test that times out leaves no servers behind.
-child_processes.take_all_along()
+child_processes.kill_descendants_on_exit()
 
 # Fork replicas and commands from a process that has already imported the modules.
 signer_process.launch = fork_server.launch
 
 TURNS = 10
 """The number of CI runs that it takes to run every long test once."""
-_SPREAD_OVER_TURNS = {"test_key_rotation.py", "test_what_a_guard_forgot.py"}
+_SPREAD_OVER_TURNS = {"test_key_rotation.py", "test_guard_verification.py"}
 """Files that are too slow for a single CI run and need only the default node."""
 
 

@@ -20,8 +20,8 @@ from cmkms.core.errors import OperatorError
 from cmkms.core.votes.names import ChainId
 from cmkms.keys.guard_files import home_state
 from cmkms.keys.state_file import StateFileError
-from cmkms.replica.home.key_life import stored_key_in_use
-from cmkms.replica.home.key_loading import KeyToComeError, LoadedKey, load_key
+from cmkms.replica.home.key_lifecycle import stored_key_in_use
+from cmkms.replica.home.key_loading import KeyNotGeneratedError, LoadedKey, load_key
 
 
 def select_keys(config: NodeConfig, name: str | None) -> list[ChainConfig]:
@@ -77,6 +77,6 @@ def _load(config: NodeConfig, keys: Iterable[ChainConfig]) -> list[LoadedKey]:
     first, *others = keys
     loaded = [load_key(config, first, ask=False)]
     for key in others:
-        with suppress(KeyToComeError):  # The replicas are still generating this key, so it has no guard yet.
+        with suppress(KeyNotGeneratedError):  # The replicas are still generating this key, so it has no guard yet.
             loaded.append(load_key(config, key, ask=False))
     return loaded

@@ -11,18 +11,18 @@ from typing import Any, Final
 
 from cmkms.cli.terminal import CommandPrefix
 from cmkms.config.home import as_user
-from cmkms.config.home_detection import NEW, Folder, Kind, classify_folder
+from cmkms.config.home_detection import NEW, DirectoryKind, Folder, classify_folder
 from cmkms.config.load import find_log_format
 from cmkms.config.settings import HOME, RELAY_HOME
 from cmkms.config.value_sources import SERVICE_HOME, Flags, adopt_settings, find_home
 from cmkms.core.errors import CmkmsError, OperatorError
 from cmkms.core.files import user_name
-from cmkms.core.limits import hint_if_hidden, is_service
+from cmkms.core.sandbox_hints import hint_if_hidden, is_service
 from cmkms.replica.control.client import call
 from cmkms.replica.control.requests import GetSettings
 
-_REPLICA: Final = frozenset({Kind.REPLICA, Kind.IN_PLACE})
-_ACCEPTED_KINDS: Final = {"init": NEW | _REPLICA, "relay": NEW | {Kind.RELAY}}
+_REPLICA: Final = frozenset({DirectoryKind.REPLICA, DirectoryKind.IN_PLACE})
+_ACCEPTED_KINDS: Final = {"init": NEW | _REPLICA, "relay": NEW | {DirectoryKind.RELAY}}
 """The kinds of directory that these commands accept. Every other command needs a replica's home."""
 
 _BY_ADDRESS: Final = frozenset({"status", "cluster wait"})
@@ -63,24 +63,24 @@ def _remedy(found: Folder) -> str:
     """Return the advice to append to the directory's description."""
     where = shlex.quote(str(found.path))
     match found.kind:
-        case Kind.MISSING | Kind.EMPTY | Kind.OTHER:
+        case DirectoryKind.MISSING | DirectoryKind.EMPTY | DirectoryKind.OTHER:
             # The default hint applies to read-only files, but a home must be writable.
             move = f"Move it to {SERVICE_HOME}, the service's home directory"
             if is_service() and (hint := hint_if_hidden(f"{found.path}/", move)):
                 return hint
             return f". Check --home, or create a home with `cmkms init --home {where}`"
-        case Kind.CLOSED:
+        case DirectoryKind.CLOSED:
             if found.closed is not None and found.closed != found.path and found.path.stat().st_uid == os.geteuid():
                 # This usually means that the home was copied as root.
                 return f". Run `sudo chown -R {shlex.quote(user_name(os.geteuid()))} {where}`"
             return f". Run {as_user(found.owner)}"
-        case Kind.HOMES:
+        case DirectoryKind.HOMES:
             return f". Choose one: --home {shlex.quote(str(found.path / found.homes[0]))}"
-        case Kind.PART:
+        case DirectoryKind.PART:
             return f"; use --home {shlex.quote(found.homes[0])}, or a different directory"
-        case Kind.SIGNER:
+        case DirectoryKind.SIGNER:
             return f". To import its key and settings, run `cmkms import {where}`"
-        case Kind.REPLICA | Kind.IN_PLACE:
+        case DirectoryKind.REPLICA | DirectoryKind.IN_PLACE:
             return ". Use a different --home for the relay"
         case _:
             return ", but this command needs a replica's home; specify one with --home"

@@ -8,7 +8,7 @@ from typing import Final
 
 from cmkms.cli.terminal import printable
 from cmkms.core.votes.names import KeyId
-from cmkms.monitoring.status import group_by_message, summarise_troubles
+from cmkms.monitoring.status import group_by_message, summarize_problems
 from cmkms.replica.doctor import Finding
 
 _OF_A_CHAIN: Final = frozenset({"rpc", "validator"})
@@ -39,7 +39,7 @@ def worst_first(findings: Iterable[Finding], chains: Sequence[str]) -> Iterator[
     found, shown = [*findings], dict[tuple[str, str], None]()
     for kind in ("bad", "doubt", "good"):
         new = dict.fromkeys(_subject(finding, chains) for finding in found if finding.kind == kind)
-        for line in summarise_troubles(pair for pair in new if pair not in shown):
+        for line in summarize_problems(pair for pair in new if pair not in shown):
             yield Finding(kind, *line.split(": ", 1))
         shown |= new
 

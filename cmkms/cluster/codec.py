@@ -68,7 +68,7 @@ class LogEnd(Struct, frozen=True):
     index: Number
 
 
-class Entry(Struct, frozen=True):
+class LogEntry(Struct, frozen=True):
     """A log entry. Its index is implied by its position."""
 
     term: Number
@@ -76,7 +76,7 @@ class Entry(Struct, frozen=True):
 
 
 END: Final = Record(LogEnd)
-ENTRY: Final = Record(Entry)
+ENTRY: Final = Record(LogEntry)
 
 
 class TermMessage(Struct, frozen=True):
@@ -106,7 +106,7 @@ class AppendEntries(TermMessage, frozen=True):
     commit_index: Number
     previous_index: Index
     previous_term: Number
-    entries: Annotated[tuple[Entry, ...], Many("Q", MAX_ENTRIES, ENTRY)]
+    entries: Annotated[tuple[LogEntry, ...], Many("Q", MAX_ENTRIES, ENTRY)]
 
 
 class InstallView(TermMessage, frozen=True):
@@ -115,8 +115,8 @@ class InstallView(TermMessage, frozen=True):
     sent: Seconds
     commit_index: Number
     first_index: Index
-    first: Annotated[Entry, ENTRY]
-    second: Annotated[Entry, ENTRY]
+    first: Annotated[LogEntry, ENTRY]
+    second: Annotated[LogEntry, ENTRY]
     view: ViewBytes
 
 

@@ -22,10 +22,10 @@ from cmkms.cluster.codec import (
     REGULAR,
     Acknowledge,
     AppendEntries,
-    Entry,
     GrantVote,
     InstallView,
     LogEnd,
+    LogEntry,
     Message,
     RequestVote,
 )
@@ -286,11 +286,11 @@ class Raft(SyncObj):
     def _translate(self, message: dict[str, Any]) -> Message:
         match message:
             case {"type": "append_entries", "term": term, "serialized": (view, _, _)}:
-                first, second = (Entry(entry[2], entry[0]) for entry in self._log[:2])
+                first, second = (LogEntry(entry[2], entry[0]) for entry in self._log[:2])
                 return InstallView(term, self._clock(), message["commit_index"], self._first_index, first, second, view)
             case {"type": "append_entries", "term": term, "prevLogIdx": int(previous), "entries": entries}:
                 # The remaining entries follow later, because the follower acknowledges only what it received.
-                included = tuple(Entry(entry[2], entry[0]) for entry in entries[:MAX_ENTRIES])
+                included = tuple(LogEntry(entry[2], entry[0]) for entry in entries[:MAX_ENTRIES])
                 commit, previous_term = message["commit_index"], message["prevLogTerm"]
                 return AppendEntries(term, self._clock(), commit, previous, previous_term, included)
             case {"type": "next_node_idx", "next_node_idx": index, "reset": reset, "success": success}:

@@ -76,7 +76,7 @@ class SignEvent(Struct, frozen=True):
 
 
 class KeyState(StrEnum):
-    """A stage in a consensus key's lifecycle (`replica/home/key_life.py`). The peer protocol depends on this order."""
+    """A stage in a consensus key's lifecycle (`replica/home/key_lifecycle.py`). The peer protocol fixes this order."""
 
     PENDING = "pending"
     SIGNING = "signing"

@@ -29,10 +29,10 @@ def file_state(path: Path) -> tuple[int, ...]:
 
 def read_text_file(path: Path, max_bytes: int) -> str:
     """Read a non-secret text file, raising the same errors as `read_bounded`, or UnicodeDecodeError."""
-    return normalise_utf8(read_bounded(path, max_bytes)).decode()
+    return normalize_utf8(read_bounded(path, max_bytes)).decode()
 
 
-def normalise_utf8(content: bytes) -> bytes:
+def normalize_utf8(content: bytes) -> bytes:
     """Convert text with a byte order mark to plain UTF-8, leaving any other content unchanged."""
     encodings = {codecs.BOM_UTF8: "utf-8-sig", codecs.BOM_UTF16_LE: "utf-16", codecs.BOM_UTF16_BE: "utf-16"}
     for mark, encoding in encodings.items():

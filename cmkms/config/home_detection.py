@@ -45,7 +45,7 @@ _LOST_AND_FOUND: Final = "lost+found"
 """A directory that every new ext4 file system contains."""
 
 
-class Kind(Enum):
+class DirectoryKind(Enum):
     """The kinds of directory. Each value completes a sentence that starts with the path."""
 
     MISSING = "does not exist"
@@ -62,7 +62,7 @@ class Kind(Enum):
     OTHER = "is not a home directory"
 
 
-NEW: Final = frozenset({Kind.MISSING, Kind.EMPTY, Kind.OTHER})
+NEW: Final = frozenset({DirectoryKind.MISSING, DirectoryKind.EMPTY, DirectoryKind.OTHER})
 """The kinds of directory in which a new home can be created."""
 
 
@@ -70,13 +70,13 @@ class Folder(Struct, frozen=True):
     """The classification of a directory.
 
     Attributes:
-        signer: The other signer's name, for `Kind.SIGNER`.
+        signer: The other signer's name, for `DirectoryKind.SIGNER`.
         owner: The user who owns `closed`, the part that is inaccessible.
         homes: The names of the homes inside the directory, or the path of the home that contains it.
     """
 
     path: Path
-    kind: Kind
+    kind: DirectoryKind
     signer: str = ""
     owner: int = 0
     closed: Path | None = None
@@ -85,26 +85,26 @@ class Folder(Struct, frozen=True):
     @property
     def description(self) -> str:
         """A description of the directory, as a sentence without final punctuation."""
-        if self.kind is Kind.MISSING:
+        if self.kind is DirectoryKind.MISSING:
             return f"there is no home directory at {self.path}"
-        if self.kind is Kind.CLOSED:
+        if self.kind is DirectoryKind.CLOSED:
             owner, user = map(user_name, (self.owner, os.geteuid()))
             return f"{self.closed} is owned by user {owner} and is not readable by user {user}"
-        if self.kind is Kind.SIGNER:
+        if self.kind is DirectoryKind.SIGNER:
             return f"{self.path} is the home of {self.signer}"
-        if self.kind is Kind.HOMES:
+        if self.kind is DirectoryKind.HOMES:
             return f"{self.path} contains the homes {', '.join(self.homes)}"
-        if self.kind is Kind.PART:
+        if self.kind is DirectoryKind.PART:
             return f"{self.path} is inside the home {self.homes[0]}"
         return f"{self.path} {self.kind.value}"
 
 
 def classify_folder(path: Path) -> Folder:
-    """Classify the directory at `path`. This never raises; an unreadable directory is `Kind.CLOSED`."""
+    """Classify the directory at `path`. This never raises; an unreadable directory is `DirectoryKind.CLOSED`."""
     found = _inspect(path)
     # Viewed in isolation, priv/ looks like a relay's home.
-    if found.kind in {*NEW, Kind.RELAY} and (home := _home_around(path)) is not None:
-        return Folder(path, Kind.PART, homes=(str(home),))
+    if found.kind in {*NEW, DirectoryKind.RELAY} and (home := _home_around(path)) is not None:
+        return Folder(path, DirectoryKind.PART, homes=(str(home),))
     return found
 
 
@@ -119,13 +119,13 @@ def _inspect(path: Path) -> Folder:
     try:
         return _classify(path)
     except FileNotFoundError:
-        return Folder(path, Kind.MISSING)
+        return Folder(path, DirectoryKind.MISSING)
     except NotADirectoryError:
-        return Folder(path, Kind.OTHER if path.is_file() else Kind.MISSING)
+        return Folder(path, DirectoryKind.OTHER if path.is_file() else DirectoryKind.MISSING)
     except PermissionError as error:
         return _closed_folder(path, Path(error.filename))
     except OSError:
-        return Folder(path, Kind.OTHER)
+        return Folder(path, DirectoryKind.OTHER)
 
 
 def has_begun(home: Home) -> bool:
@@ -137,30 +137,30 @@ def has_begun(home: Home) -> bool:
 def _classify(path: Path) -> Folder:
     names = set(os.listdir(path)) - {_LOST_AND_FOUND}  # noqa: PTH208 - only the names are needed
     if not names:
-        return Folder(path, Kind.EMPTY)
+        return Folder(path, DirectoryKind.EMPTY)
     home, keys = Home(path), _setting_names(path / "config.toml")
     if (kind := _cmkms_home_kind(home, names, keys)) is not None:
         return Folder(path, kind)
     fields = {key for pattern in CONFIG_FILES for file in path.glob(pattern) for key in _setting_names(file)}
     if foreign := fields & _SIGNERS.keys():
-        return Folder(path, Kind.SIGNER, _SIGNERS[min(foreign)])
+        return Folder(path, DirectoryKind.SIGNER, _SIGNERS[min(foreign)])
     homes = tuple(name for name in sorted(names) if _is_home(path / name))
-    return Folder(path, Kind.HOMES, homes=homes) if homes else Folder(path, Kind.OTHER)
+    return Folder(path, DirectoryKind.HOMES, homes=homes) if homes else Folder(path, DirectoryKind.OTHER)
 
 
-def _cmkms_home_kind(home: Home, names: set[str], keys: set[str]) -> Kind | None:
+def _cmkms_home_kind(home: Home, names: set[str], keys: set[str]) -> DirectoryKind | None:
     has_folders = bool(names & {home.priv_dir.name, home.data_dir.name})
     if home.identity_file.name in names or (keys & _RELAY_SETTINGS and not has_folders):
-        return Kind.RELAY
+        return DirectoryKind.RELAY
     if not names & {home.priv_dir.name, home.config_file.name} or keys & _SIGNERS.keys():
         return None
     for folder in (home.priv_dir, home.data_dir):
         with suppress(FileNotFoundError):
             os.listdir(folder)  # noqa: PTH208 - raises if the directory is unreadable
     if home.key_servers_file.exists():
-        return Kind.KEY_SERVER
+        return DirectoryKind.KEY_SERVER
     is_ours = home.identity_file.exists() or home.config_file.name not in names
-    return Kind.REPLICA if is_ours else Kind.IN_PLACE
+    return DirectoryKind.REPLICA if is_ours else DirectoryKind.IN_PLACE
 
 
 def _is_home(path: Path) -> bool:
@@ -182,4 +182,4 @@ def _setting_names(file: Path) -> set[str]:
 def _closed_folder(path: Path, closed: Path) -> Folder:
     """Describe an inaccessible path by its owner, or by the owner of its nearest visible ancestor."""
     visible = next(path for path in (closed, *closed.parents) if os.access(path.parent, os.X_OK, effective_ids=True))
-    return Folder(path, Kind.CLOSED, owner=visible.stat().st_uid, closed=visible)
+    return Folder(path, DirectoryKind.CLOSED, owner=visible.stat().st_uid, closed=visible)

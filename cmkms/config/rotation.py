@@ -1,7 +1,7 @@
 """`priv/keys.json`: the record of the keys created by rotations, their locations, and which have been retired.
 
 config.toml names a chain's first key. Later keys inherit that chain's settings, so a rotation never has to edit
-config.toml, which may be read-only. `replica/home/key_life.py` derives each key's state from this file.
+config.toml, which may be read-only. `replica/home/key_lifecycle.py` derives each key's state from this file.
 """
 
 from __future__ import annotations

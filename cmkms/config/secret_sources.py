@@ -12,7 +12,7 @@ from functools import cache
 from pathlib import Path
 from typing import Final
 
-from cmkms.config.files import normalise_utf8
+from cmkms.config.files import normalize_utf8
 from cmkms.config.home import read_secret
 from cmkms.config.settings import KEY_STORE_ALIASES, KEY_STORES
 from cmkms.core.errors import OperatorError, SecretFileError
@@ -54,7 +54,7 @@ def read_source(source: str, home: Path, what: str, *, again: bool = False) -> b
             found = _read_credential(name, what)
         case _:
             found = _ask(what, again=again)
-    if not (secret := normalise_utf8(found).rstrip(_LINE_END)):
+    if not (secret := normalize_utf8(found).rstrip(_LINE_END)):
         raise SecretFileError(f"{what}: {source} is empty")
     return secret
 

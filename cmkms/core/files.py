@@ -13,7 +13,7 @@ from pathlib import Path
 from typing import Final
 
 from cmkms.core.errors import AlreadyThereError, DiskError, OperatorError
-from cmkms.core.limits import explain_limit, hint_if_hidden, is_service
+from cmkms.core.sandbox_hints import explain_limit, hint_if_hidden, is_service
 
 PRIVATE_DIR_MODE: Final = 0o700
 """Owner-only access, because a home directory holds keys and guard files."""

@@ -13,7 +13,7 @@ from functools import lru_cache
 from msgspec import Struct
 
 from cmkms.core.errors import BrokenInvariantError
-from cmkms.core.guard.decide import Accepted, Sealed
+from cmkms.core.guard.decide import Accepted, Blocked
 from cmkms.core.guard.record_format import GuardRecord
 from cmkms.core.guard.roster import Roster
 from cmkms.core.guard.rpc import Answered, digest_of
@@ -54,7 +54,7 @@ class Granted(Struct, frozen=True):
 def granted_by(record: GuardRecord, sign_bytes: bytes, roster: Roster) -> Granted:
     """Return the proof that one guard's record provides. It is a quorum only if the key has no other guard."""
     held = digest_of(record.sign_bytes or b"")
-    verdict = Accepted(advances=False) if record.armed else Sealed(record.hrs)
+    verdict = Accepted(advances=False) if record.armed else Blocked(record.hrs)
     answer = Answered(0, record.chain_id, record.roster_id, record.hrs, held, record.nonce, record.sequence, verdict)
     return Granted(sign_bytes, roster, (answer,))
 

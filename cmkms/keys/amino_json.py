@@ -12,7 +12,7 @@ from collections.abc import Callable, Mapping
 from pathlib import Path
 from typing import Final, TypeVar, cast
 
-from cmkms.config.files import normalise_utf8
+from cmkms.config.files import normalize_utf8
 from cmkms.core.errors import SecretFileError
 from cmkms.core.json_text import read_json
 from cmkms.keys.ed25519 import GO_PRIVATE_BYTES, SEED_BYTES
@@ -51,7 +51,7 @@ def parse_key_document(content: bytes, path: Path, expected: str) -> dict[str, o
 
     Duplicate fields are rejected, because Go and Python interpret them differently.
     """
-    text = normalise_utf8(content).decode(errors="replace")
+    text = normalize_utf8(content).decode(errors="replace")
     if not text.lstrip().startswith("{"):
         raise SecretFileError(f"{path} is {_describe_bare(content)}, expected {expected}")
     try:
@@ -99,7 +99,7 @@ def decode_bare_key(content: bytes, loaders: Mapping[int, Callable[[bytes], T]],
     `loaders` maps each key length to a function that loads the key or raises `ValueError` with a reason, which is
     re-raised as `SecretFileError`.
     """
-    text = normalise_utf8(content).decode(errors="replace").strip()
+    text = normalize_utf8(content).decode(errors="replace").strip()
     value = bytes.fromhex(text) if _HEX_KEY.fullmatch(text) else _decode_base64(text) or b""
     load = loaders.get(len(value))
     return None if load is None else _load_value(value, load, "the key", path)

@@ -42,7 +42,7 @@ from cmkms.keys.stores.store import PROBE, SILENT, KeyLog, SigningStore, StoreTa
 from cmkms.keys.types import WholeKey
 
 if TYPE_CHECKING:
-    from cmkms.keys.sealed import OwnSealer
+    from cmkms.keys.encrypted_file import OwnSealer
 
 _RETRY_SECONDS: Final = 0.5
 """The delay between attempts to read a key at startup."""
@@ -186,7 +186,7 @@ class KeyStores:
 
     def _write_fallback(self, copy: KeyReference, owner: Owner, key: ConsensusKey) -> None:
         """Write the fallback copy, replacing any copy of a different key."""
-        from cmkms.keys.sealed import MAX_SEALED_BYTES, sealed_for  # noqa: PLC0415 - imported only if used
+        from cmkms.keys.encrypted_file import MAX_SEALED_BYTES, sealed_for  # noqa: PLC0415 - imported only if used
 
         path = Path(copy.name)
         try:
@@ -207,7 +207,7 @@ class KeyStores:
         """
         if reference.store == FILE or not reference.pub_key:
             return self.load(reference, owner)
-        from cmkms.keys.stores.deferred import DeferredKey  # noqa: PLC0415 - imported only if used
+        from cmkms.keys.stores.async_key import DeferredKey  # noqa: PLC0415 - imported only if used
 
         return DeferredKey(bytes.fromhex(reference.pub_key), lambda: self.load(reference, owner).sign, self._log)
 
@@ -253,7 +253,7 @@ class KeyStores:
         source = sealed_by or self._tables.get("encrypted-file", {}).get("passphrase", "")
         if not source:
             return None
-        from cmkms.keys.sealed import OwnSealer  # noqa: PLC0415 - imported only if used
+        from cmkms.keys.encrypted_file import OwnSealer  # noqa: PLC0415 - imported only if used
 
         return OwnSealer("share", owner.replica, owner.key_id, partial(self._passphrase, source, owner))
 
@@ -291,7 +291,7 @@ class KeyStores:
 
                 return Vault(table)
             case "vault-transit":
-                from cmkms.keys.stores.transit import Transit  # noqa: PLC0415 - as above
+                from cmkms.keys.stores.vault_transit import Transit  # noqa: PLC0415 - as above
 
                 return Transit(table)
             case "infisical":
@@ -299,11 +299,11 @@ class KeyStores:
 
                 return Infisical(table)
             case "pkcs11":
-                from cmkms.keys.stores.device import Device  # noqa: PLC0415 - as above
+                from cmkms.keys.stores.pkcs11_hsm import Device  # noqa: PLC0415 - as above
 
                 return Device(table)
             case _:
-                from cmkms.keys.sealed import OwnSealer, SealedFile  # noqa: PLC0415 - as above
+                from cmkms.keys.encrypted_file import OwnSealer, SealedFile  # noqa: PLC0415 - as above
 
                 passphrase = partial(self._passphrase, table.needed("passphrase"), owner)
                 return SealedFile(OwnSealer("consensus key", owner.replica, owner.key_id, passphrase))

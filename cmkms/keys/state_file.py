@@ -19,7 +19,7 @@ from cmkms.core.guard.initial_watermark import UNKNOWN, InitialWatermark, Waterm
 from cmkms.core.guard.record_format import MAX_SIGN_BYTES, RecordTooLargeError
 from cmkms.core.json_text import read_json
 from cmkms.core.votes.errors import SignBytesError
-from cmkms.core.votes.hrs import HRS, NEVER, Step, place_of
+from cmkms.core.votes.hrs import HRS, NEVER, Step, chain_and_hrs_of
 from cmkms.core.votes.names import KeyId, signs_for
 from cmkms.core.votes.signbytes import parse_sign_bytes
 
@@ -174,7 +174,7 @@ def _number(value: object, name: str, source: str) -> int:
 def _check_sign_bytes(sign_bytes: bytes, hrs: HRS, key_id: KeyId, source: str) -> None:
     try:
         parse_sign_bytes(sign_bytes)
-        signed_on, signed = place_of(sign_bytes)
+        signed_on, signed = chain_and_hrs_of(sign_bytes)
     except SignBytesError as error:
         _refuse(source, f"its signbytes are not a vote or proposal ({error})")
     if not signs_for(key_id, signed_on):

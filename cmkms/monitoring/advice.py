@@ -10,11 +10,11 @@ from typing import Final
 
 from msgspec.structs import replace
 
-from cmkms.monitoring.can_sign import Code, ReplicaHealth
 from cmkms.monitoring.headline import Headline
+from cmkms.monitoring.health import Code, ReplicaHealth
 from cmkms.monitoring.status import ChainStatus, NodeStatus
 from cmkms.problems import Remedy, Verbatim
-from cmkms.problems.machine import ConfigUnreadable, RestartNeeded
+from cmkms.problems.host import ConfigUnreadable, RestartNeeded
 from cmkms.problems.manual import remedy_for
 
 _DOCTOR: Final = ("cmkms", "doctor")

@@ -15,7 +15,7 @@ from msgspec import Struct
 from msgspec.structs import replace
 
 from cmkms.core.votes.hrs import NEVER
-from cmkms.monitoring.can_sign import Code
+from cmkms.monitoring.health import Code
 from cmkms.monitoring.status import (
     ChainStatus,
     NodeStatus,
@@ -24,7 +24,7 @@ from cmkms.monitoring.status import (
     describe_guard,
     group_by_text,
     name_some,
-    summarise_troubles,
+    summarize_problems,
 )
 from cmkms.monitoring.times import duration, to_minute, unix
 from cmkms.problems.signing import NotListed, Removed, TurnedAway
@@ -128,7 +128,7 @@ def _many_chains_headline(status: NodeStatus) -> Headline:
         worst.tone,
         verdict,
         prospects,
-        tuple(summarise_troubles(troubles, total)),
+        tuple(summarize_problems(troubles, total)),
         max(summary.since for summary in by_chain.values() if summary.verdict == verdict)
         if worst.verdict == verdict
         else "",

@@ -21,7 +21,7 @@ from cmkms.core.errors import OperatorError
 from cmkms.core.files import PRIVATE_FILE_MODE, read_bounded
 from cmkms.core.json_text import read_json_as
 from cmkms.monitoring.rate_limit import RepeatFilter
-from cmkms.monitoring.recent_requests import SLOW_SYNC_SECONDS, Request
+from cmkms.monitoring.recent_requests import SLOW_SYNC_SECONDS, CompletedRequest
 from cmkms.monitoring.status import (
     ChainStatus,
     NodeStatus,
@@ -80,7 +80,7 @@ _REFUSALS: Final = {
 }
 
 
-class Entry(Struct, frozen=True):
+class HistoryEntry(Struct, frozen=True):
     """One event. `time` is an RFC 3339 timestamp, and `until` is the Unix time at which maintenance ends."""
 
     time: str
@@ -93,7 +93,7 @@ class _MergedEntry(Struct):
     """An entry that covers the same event on several chains. `subjects` holds each chain's text."""
 
     when: float
-    entry: Entry
+    entry: HistoryEntry
     subjects: dict[str, str]
     after: str
 
@@ -108,7 +108,7 @@ class History:
         self._before: NodeStatus | None = None
         self._requests: defaultdict[str, RepeatFilter] = defaultdict(RepeatFilter)
         self._merged: dict[tuple[Kind, str, str], _MergedEntry] = {}
-        self._entries: deque[Entry] = deque(maxlen=_MAX_ENTRIES)
+        self._entries: deque[HistoryEntry] = deque(maxlen=_MAX_ENTRIES)
         self._slow: set[str] = set()
         self._jails: dict[str, str] = {}
         self._no_node: dict[str, int] = {}
@@ -130,11 +130,13 @@ class History:
         return window.said > self._clock() + _CLOCKS_DIFFER_SECONDS
 
     @property
-    def latest(self) -> tuple[Entry, ...]:
+    def latest(self) -> tuple[HistoryEntry, ...]:
         return tuple(self._entries)[: -_SHOWN - 1 : -1]
 
     def note(self, kind: Kind, text: str, when: float | None = None, until: int = 0) -> None:
-        self._entries.append(Entry(rfc3339(self._clock() if when is None else when), kind, text[:_MAX_CHARS], until))
+        self._entries.append(
+            HistoryEntry(rfc3339(self._clock() if when is None else when), kind, text[:_MAX_CHARS], until)
+        )
         self.is_written = False
 
     def _note_chain(self, chain_id: str, kind: Kind, before: str, after: str = "", *, what: str = "") -> None:
@@ -263,7 +265,7 @@ class History:
             signers = f"{', '.join(after.guard.members)} (membership version {after.guard.generation})"
             self._note_chain(name, "note", "", f": the members are now {signers}")
 
-    def request(self, request: Request) -> None:
+    def request(self, request: CompletedRequest) -> None:
         """Add an entry for a request, on any replica, that was refused, answered late or not answered."""
         event = request.event
         if event.label == "proposal" or (event.is_signed and request.waited < _LATE_SECONDS):
@@ -295,7 +297,7 @@ class History:
     def load(self) -> None:
         """Load the history file. This call blocks."""
         # Entries recorded since startup go after those from the file.
-        kept: list[Entry] = []
+        kept: list[HistoryEntry] = []
         with suppress(OperatorError):
             kept = read_history(self._path)
         self._entries = deque([*kept, *self._entries], maxlen=_MAX_ENTRIES)
@@ -311,16 +313,16 @@ class History:
         temporary.replace(self._path)
 
 
-def read_history(path: Path) -> list[Entry]:
+def read_history(path: Path) -> list[HistoryEntry]:
     """Read the entries, oldest first. Raises `OperatorError` if the file has no valid line."""
     try:
         lines = read_bounded(path, MAX_FILE_BYTES).splitlines()
     except FileNotFoundError:
         return []
-    found: list[Entry] = []
+    found: list[HistoryEntry] = []
     for line in lines:
         with suppress(ValueError):
-            found.append(read_json_as(line, Entry))
+            found.append(read_json_as(line, HistoryEntry))
     if lines and not found:
         raise OperatorError(f"{path} is corrupt; it holds only the event history, so it is safe to delete")
     return found

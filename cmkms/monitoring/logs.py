@@ -25,7 +25,7 @@ _STDERR_FD: Final = 2
 _LEVELS: Final = {"debug": 10, "info": 20, "warning": 30, "error": 40, "critical": 50, "none": 50}
 """Numeric log levels. Even "none" still logs the critical errors that stop signing."""
 
-_COLOURS: Final = {"debug": "2", "info": "32", "warning": "33", "error": "1;31", "critical": "1;31"}
+_COLORS: Final = {"debug": "2", "info": "32", "warning": "33", "error": "1;31", "critical": "1;31"}
 """ANSI color codes (ECMA-48 Select Graphic Rendition), by level."""
 
 _CONTROL: Final = re.compile(r"[\x00-\x1f\x7f-\x9f\u2028\u2029]")
@@ -126,7 +126,7 @@ class _Sink:
         shown = [f"{key}={_quoted(_escape(str(value)))}" for key, value in fields.items() if key not in hidden]
         name, event = f"[{level:8}]", _escape(event)
         if self._colours:
-            name, event = f"\x1b[{_COLOURS[level]}m{name}\x1b[0m", f"\x1b[1m{event}\x1b[0m"
+            name, event = f"\x1b[{_COLORS[level]}m{name}\x1b[0m", f"\x1b[1m{event}\x1b[0m"
         line = " ".join([self._now(), name, event, *shown])
         return line if stack is None else f"{line}\n{_CONTROL_IN_TRACEBACK.sub('?', str(stack))}"
 

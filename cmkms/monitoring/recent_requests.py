@@ -38,7 +38,7 @@ _SILENT_SECONDS: Final = 3.0
 """Peers report every second. If all are silent for longer than this, they may have signed without telling us."""
 
 
-class Request(Struct, frozen=True):
+class CompletedRequest(Struct, frozen=True):
     """A completed sign request.
 
     Attributes:
@@ -60,13 +60,13 @@ class RecentRequests:
         self,
         me: str,
         chains: Iterable[ChainId],
-        noticed: Callable[[Request], None],
+        noticed: Callable[[CompletedRequest], None],
         clock: Callable[[], float] = time.time,
     ) -> None:
         """Initialize the tracker. Only requests for `chains` are kept, and `clock` returns the Unix time."""
         self._me = me
         self._clock = clock
-        self._requests = {chain_id: deque[Request](maxlen=_MAX_REQUESTS) for chain_id in chains}
+        self._requests = {chain_id: deque[CompletedRequest](maxlen=_MAX_REQUESTS) for chain_id in chains}
         self.votes: Final = {chain_id: MissedVotes() for chain_id in self._requests}
         """The missed-vote counter for each chain."""
         self._unsent: deque[SignEvent] = deque(maxlen=MAX_REPORTED)
@@ -113,7 +113,7 @@ class RecentRequests:
         self._unsent.clear()
         return unsent
 
-    def requests(self, chain_id: ChainId) -> tuple[Request, ...]:
+    def requests(self, chain_id: ChainId) -> tuple[CompletedRequest, ...]:
         return tuple(self._requests.get(chain_id, ()))
 
     def refused(self, chain_id: ChainId) -> SignEvent | None:
@@ -142,7 +142,7 @@ class RecentRequests:
         signed = (one.when for one in reversed(self.requests(chain_id)) if one.event.is_signed)
         return next(signed, None)
 
-    def in_vain(self, chain_id: ChainId) -> float:
+    def unanswered_seconds(self, chain_id: ChainId) -> float:
         """Return how long the nodes have been waiting for a signature, in seconds."""
         since, last = self._unanswered.get(chain_id, (0.0, 0.0))
         return last - since if self._clock() - last <= _NODE_RETRY_SECONDS else 0.0
@@ -164,6 +164,6 @@ class RecentRequests:
         elif event.is_signed:
             self._unanswered.pop(event.chain_id, None)
             self.votes[event.chain_id].signed(event, now - since)
-        request = Request(now, member, event, now - since)
+        request = CompletedRequest(now, member, event, now - since)
         self._requests[event.chain_id].append(request)
         self._noticed(request)

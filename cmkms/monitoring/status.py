@@ -17,7 +17,7 @@ from cmkms.config.ids import chain_named
 from cmkms.core.errors import OperatorError
 from cmkms.core.guard.roster_id import majority
 from cmkms.core.votes.names import ChainId
-from cmkms.monitoring.can_sign import Verdict
+from cmkms.monitoring.health import ChainHealth
 from cmkms.monitoring.on_chain import OnChain
 from cmkms.monitoring.times import to_second
 from cmkms.problems import Problem, Remedy, text_of
@@ -56,7 +56,7 @@ def mask_variable_parts(text: str) -> str:
     return _VARIABLE_PARTS.sub("\u2026", text)
 
 
-def summarise_troubles(troubles: Iterable[tuple[str, str]], total: int = 0) -> Iterator[str]:
+def summarize_problems(troubles: Iterable[tuple[str, str]], total: int = 0) -> Iterator[str]:
     """Yield each problem once, prefixed with its chains. The prefix is omitted if all `total` chains have it."""
     kinds: dict[str, list[tuple[str, list[str]]]] = {}
     for text, chains in group_by_message(troubles).items():
@@ -179,7 +179,7 @@ class KeyStatus(Struct, frozen=True):
     state: KeyState
 
 
-class ChainStatus(Verdict, frozen=True):
+class ChainStatus(ChainHealth, frozen=True):
     """One chain's status: its health, key, guard, connections, last signature and refused requests.
 
     Attributes:
@@ -417,7 +417,7 @@ class NodeStatus(Struct, frozen=True):
         if not self.chains:
             return ["no chains are configured"]
         unable = ((chain.chain_id, chain.waiting_for) for chain in self.chains if not chain.can_sign)
-        return [*dict.fromkeys((*self.dangers, *summarise_troubles(unable)))]
+        return [*dict.fromkeys((*self.dangers, *summarize_problems(unable)))]
 
     def missing(self) -> list[str]:
         """Describe the replicas that are disconnected or not ready for a chain, and any tasks for the operator."""
@@ -446,7 +446,7 @@ class NodeStatus(Struct, frozen=True):
             if (chain.last_signed or chain.foreign_nodes) and chain.can_sign and not self.served(chain)
         )
         why = "no node is connected, so nothing is being signed"
-        return [*summarise_troubles((chain.chain_id, "; ".join((why, *chain.foreign_nodes))) for chain in silent)]
+        return [*summarize_problems((chain.chain_id, "; ".join((why, *chain.foreign_nodes))) for chain in silent)]
 
     def left_to_do(self) -> list[str]:
         """Return the operator's tasks for guards that are ready, such as dealing with a refused state file."""
@@ -460,7 +460,7 @@ class NodeStatus(Struct, frozen=True):
     @property
     def dangers(self) -> tuple[str, ...]:
         """A warning, with its remedy, for each chain on which another signer is or may be using the key."""
-        return tuple(summarise_troubles((chain.chain_id, chain.alarm) for chain in self.chains if chain.is_danger))
+        return tuple(summarize_problems((chain.chain_id, chain.alarm) for chain in self.chains if chain.is_danger))
 
 
 def status_json(status: NodeStatus) -> str:

@@ -22,7 +22,7 @@ from cmkms.core.votes.names import ChainId
 from cmkms.keys.identity import Identity
 from cmkms.monitoring.events import ConnectionEvent
 from cmkms.monitoring.unhandled import run_callback
-from cmkms.nodes.connection_errors import Trouble, TroubleKind, from_lost_connection
+from cmkms.nodes.connection_errors import ConnectionProblem, ConnectionProblemKind, from_lost_connection
 from cmkms.nodes.reply import ERROR_CODE
 from cmkms.privval.errors import HandshakeError, RequestKind, WrongNodeError
 from cmkms.privval.messages import PingRequest, Request, encode_error_response, encode_ping_response
@@ -70,7 +70,7 @@ class ConnectionObserver(Protocol):
         """Handle a connection event."""
 
 
-class Caller(Struct, frozen=True):
+class Connector(Struct, frozen=True):
     """The settings for connections to nodes, and a factory (`connect`) for their protocol objects."""
 
     chain_id: ChainId
@@ -97,7 +97,7 @@ class NodeConnection(asyncio.Protocol):
     `_drop_pending` if the node disconnects.
     """
 
-    def __init__(self, address: ValidatorAddress, caller: Caller) -> None:
+    def __init__(self, address: ValidatorAddress, caller: Connector) -> None:
         self._address = address
         self._caller = caller
         self._name = str(address)
@@ -110,8 +110,8 @@ class NodeConnection(asyncio.Protocol):
         self._received_at = 0.0
         self._timer: asyncio.TimerHandle | None = None
         self._last_data_at = 0.0
-        self._trouble: Trouble | None = None
-        self.ended: asyncio.Future[Trouble] = self._loop.create_future()
+        self._trouble: ConnectionProblem | None = None
+        self.ended: asyncio.Future[ConnectionProblem] = self._loop.create_future()
         self.state = "waiting"
         self.since = time.time()
         self.remote_id = ""
@@ -147,15 +147,19 @@ class NodeConnection(asyncio.Protocol):
         except WrongNodeError as error:
             self._end(_wrong_id(error.remote_id, self._address))
         except HandshakeError as error:
-            self._end(Trouble(TroubleKind.PROTOCOL, f"the handshake failed: {error}"))
+            self._end(ConnectionProblem(ConnectionProblemKind.PROTOCOL, f"the handshake failed: {error}"))
         except PeerError as error:
-            self._end(Trouble(TroubleKind.PROTOCOL, str(error)))
+            self._end(ConnectionProblem(ConnectionProblemKind.PROTOCOL, str(error)))
         except Exception as error:  # noqa: BLE001 - the event loop would swallow it
-            self._end(Trouble(TroubleKind.PROTOCOL, "internal error in cmkms"))
+            self._end(ConnectionProblem(ConnectionProblemKind.PROTOCOL, "internal error in cmkms"))
             self._caller.fatal(error)
 
     def pause_writing(self) -> None:
-        self._end(Trouble(TroubleKind.NOT_READING, "the node is sending requests but not reading the responses"))
+        self._end(
+            ConnectionProblem(
+                ConnectionProblemKind.NOT_READING, "the node is sending requests but not reading the responses"
+            )
+        )
 
     def connection_lost(self, exc: Exception | None) -> None:
         if not self.ended.done():
@@ -169,7 +173,7 @@ class NodeConnection(asyncio.Protocol):
 
     def hang_up(self) -> None:
         """Reset the connection. The node then tries its next signer after 0.1 s, compared with 0.2 s after a FIN."""
-        self._end(Trouble(TroubleKind.CLOSED, "closed by cmkms"))
+        self._end(ConnectionProblem(ConnectionProblemKind.CLOSED, "closed by cmkms"))
 
     # --------------------------------------------------------------------------------------------------- for subclasses
 
@@ -211,7 +215,10 @@ class NodeConnection(asyncio.Protocol):
                 self._queue.append(event)
             case _:
                 self._end(
-                    Trouble(TroubleKind.PROTOCOL, "it sent many requests at once, but a node sends only one at a time")
+                    ConnectionProblem(
+                        ConnectionProblemKind.PROTOCOL,
+                        "it sent many requests at once, but a node sends only one at a time",
+                    )
                 )
 
     def _handle_request(self, request: Request | RequestUndecodable) -> None:
@@ -243,8 +250,8 @@ class NodeConnection(asyncio.Protocol):
 
     def _start_handshake_timer(self) -> None:
         self._set_state("handshaking")
-        timeout = Trouble(
-            TroubleKind.HANDSHAKE_TIMEOUT, f"the handshake did not complete within {HANDSHAKE_SECONDS:.0f} s"
+        timeout = ConnectionProblem(
+            ConnectionProblemKind.HANDSHAKE_TIMEOUT, f"the handshake did not complete within {HANDSHAKE_SECONDS:.0f} s"
         )
         self._timer = self._loop.call_later(HANDSHAKE_SECONDS, self._end, timeout)
 
@@ -259,7 +266,9 @@ class NodeConnection(asyncio.Protocol):
         """Close an established connection that has gone silent. A node that is awaiting a response is not silent."""
         quiet = self._loop.time() - self._last_data_at
         if self._pending is None and quiet >= SILENCE_SECONDS:
-            self._end(Trouble(TroubleKind.SILENT, f"nothing received for {quiet:.0f} s, not even a ping"))
+            self._end(
+                ConnectionProblem(ConnectionProblemKind.SILENT, f"nothing received for {quiet:.0f} s, not even a ping")
+            )
             return
         delay = max(1.0, SILENCE_SECONDS - quiet)
         self._timer = self._loop.call_later(delay, self._watch_silence)
@@ -270,13 +279,13 @@ class NodeConnection(asyncio.Protocol):
         event = ConnectionEvent(self._caller.chain_id, self._name, state, remote_id=self.remote_id)
         self._caller.observer.connection(event)
 
-    def _why_ended(self, error: Exception | None) -> Trouble:
+    def _why_ended(self, error: Exception | None) -> ConnectionProblem:
         own = self._caller.noise
         if self._address.scheme is Scheme.NOISE and own is not None and self.remote_id and not self.requests:
             # A node rejects an unknown signer only after the handshake.
             named = f"noise://{peer_id(own.public_key)}@"
             why = f"closed right after the handshake; check that the node's priv_validator_laddr starts with {named}"
-            return Trouble(TroubleKind.WRONG_ID, why)
+            return ConnectionProblem(ConnectionProblemKind.WRONG_ID, why)
         return from_lost_connection(error, has_sent=self._received_at > 0)
 
     def _stop_timer(self) -> None:
@@ -284,7 +293,7 @@ class NodeConnection(asyncio.Protocol):
             self._timer.cancel()
             self._timer = None
 
-    def _end(self, trouble: Trouble) -> None:
+    def _end(self, trouble: ConnectionProblem) -> None:
         """Close this connection. Only the first reason is kept."""
         if self._trouble is not None:
             return
@@ -298,7 +307,7 @@ class NodeConnection(asyncio.Protocol):
         self._caller.observer.connection(event)
 
 
-def _session(address: ValidatorAddress, caller: Caller) -> ValidatorSession:
+def _session(address: ValidatorAddress, caller: Connector) -> ValidatorSession:
     match address.scheme:
         case Scheme.UNIX:
             return ValidatorSession()
@@ -310,7 +319,7 @@ def _session(address: ValidatorAddress, caller: Caller) -> ValidatorSession:
             return ValidatorSession(SecretConnection(caller.identity_seed))
 
 
-def _wrong_id(found: str, address: ValidatorAddress) -> Trouble:
+def _wrong_id(found: str, address: ValidatorAddress) -> ConnectionProblem:
     why = "either another program is listening there, or the node"
     if address.scheme is Scheme.NOISE:
         why = f"{why} has a new node_key.json, in which case update validator_addr"
@@ -319,6 +328,6 @@ def _wrong_id(found: str, address: ValidatorAddress) -> Trouble:
             f"{why} was restarted (CometBFT generates a new key for tcp:// at every start, so omit the ID from "
             "the address)"
         )
-    return Trouble(
-        TroubleKind.WRONG_ID, f"the node's ID is {found}, but the address specifies {address.node_id}: {why}"
+    return ConnectionProblem(
+        ConnectionProblemKind.WRONG_ID, f"the node's ID is {found}, but the address specifies {address.node_id}: {why}"
     )

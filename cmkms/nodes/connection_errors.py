@@ -11,10 +11,10 @@ from msgspec import Struct
 
 from cmkms.config.model import HostPort, ValidatorAddress
 from cmkms.core.files import user_name
-from cmkms.core.limits import explain_limit, hint_if_hidden, is_contained, is_service
+from cmkms.core.sandbox_hints import explain_limit, hint_if_hidden, is_contained, is_service
 
 
-class TroubleKind(Enum):
+class ConnectionProblemKind(Enum):
     """The kind of connection error, used as a metric label."""
 
     REFUSED = "refused"
@@ -34,10 +34,10 @@ class TroubleKind(Enum):
     CUT_OFF = "cut_off"
 
 
-class Trouble(Struct, frozen=True):
+class ConnectionProblem(Struct, frozen=True):
     """The reason a node is not connected."""
 
-    kind: TroubleKind
+    kind: ConnectionProblemKind
     detail: str
 
 
@@ -51,13 +51,14 @@ _WHAT_TO_CHECK: Final = {
 _NO_ROUTE = frozenset({errno.EHOSTUNREACH, errno.ENETUNREACH, errno.ENETDOWN, errno.EHOSTDOWN, errno.ENONET})
 
 
-def from_os_error(error: OSError, address: ValidatorAddress) -> Trouble:
+def from_os_error(error: OSError, address: ValidatorAddress) -> ConnectionProblem:
     unix = address.scheme == "unix"
     relay = address.scheme == "tcp" and address.node_id is not None
     check = _WHAT_TO_CHECK["unix" if unix else "relay" if relay else "tcp"]
     if isinstance(error, TimeoutError):
-        return Trouble(
-            TroubleKind.TIMEOUT, "no response: the address is wrong, a firewall is blocking it, or the host is down"
+        return ConnectionProblem(
+            ConnectionProblemKind.TIMEOUT,
+            "no response: the address is wrong, a firewall is blocking it, or the host is down",
         )
     if isinstance(error, ConnectionRefusedError):
         where = (
@@ -70,12 +71,14 @@ def from_os_error(error: OSError, address: ValidatorAddress) -> Trouble:
                 f". If it runs outside this container, use its external address, because {address.host} is the "
                 "container itself"
             )
-        return Trouble(TroubleKind.REFUSED, f"{where}. {check}")
+        return ConnectionProblem(ConnectionProblemKind.REFUSED, f"{where}. {check}")
     if isinstance(error, FileNotFoundError):
-        return Trouble(TroubleKind.ABSENT, f"no such socket. {check}{hint_if_hidden(address.path or '')}")
+        return ConnectionProblem(
+            ConnectionProblemKind.ABSENT, f"no such socket. {check}{hint_if_hidden(address.path or '')}"
+        )
     if isinstance(error, PermissionError):
         if not unix:
-            return Trouble(TroubleKind.PERMISSION, f"permission denied: {error.strerror}")
+            return ConnectionProblem(ConnectionProblemKind.PERMISSION, f"permission denied: {error.strerror}")
         group = (
             (", or add it to a group that has that permission (SupplementaryGroups= in the unit)")
             if is_service()
@@ -86,26 +89,28 @@ def from_os_error(error: OSError, address: ValidatorAddress) -> Trouble:
             f"permission denied for {address.path}: give {user} write permission on the socket and its "
             f"directories{group}"
         )
-        return Trouble(TroubleKind.PERMISSION, why)
+        return ConnectionProblem(ConnectionProblemKind.PERMISSION, why)
     if isinstance(error, ConnectionResetError):
-        return Trouble(TroubleKind.RESET, "the connection was reset before it was established")
+        return ConnectionProblem(ConnectionProblemKind.RESET, "the connection was reset before it was established")
     if error.errno in _NO_ROUTE:
-        return Trouble(TroubleKind.UNREACHABLE, f"{error.strerror}. Check the route, tunnel or interface")
+        return ConnectionProblem(
+            ConnectionProblemKind.UNREACHABLE, f"{error.strerror}. Check the route, tunnel or interface"
+        )
     if type(error).__name__ == "gaierror":
-        return Trouble(TroubleKind.UNRESOLVED, f"cannot resolve {address.host}: {error.strerror}")
-    return Trouble(TroubleKind.UNREACHABLE, (error.strerror or str(error)) + explain_limit(error))
+        return ConnectionProblem(ConnectionProblemKind.UNRESOLVED, f"cannot resolve {address.host}: {error.strerror}")
+    return ConnectionProblem(ConnectionProblemKind.UNREACHABLE, (error.strerror or str(error)) + explain_limit(error))
 
 
-def from_lost_connection(error: Exception | None, *, has_sent: bool) -> Trouble:
+def from_lost_connection(error: Exception | None, *, has_sent: bool) -> ConnectionProblem:
     """Return the reason an established connection ended. `has_sent` is True if the node had sent anything."""
     # If a peer closes without having read our first bytes, its kernel sends a reset.
     if error is not None and (has_sent or not isinstance(error, ConnectionError)):
         why = getattr(error, "strerror", None) or str(error) or type(error).__name__
-        return Trouble(TroubleKind.RESET, f"the connection was lost: {why}")
+        return ConnectionProblem(ConnectionProblemKind.RESET, f"the connection was lost: {why}")
     if has_sent:
-        return Trouble(TroubleKind.CLOSED, "the node closed the connection")
-    return Trouble(
-        TroubleKind.CLOSED_EARLY,
+        return ConnectionProblem(ConnectionProblemKind.CLOSED, "the node closed the connection")
+    return ConnectionProblem(
+        ConnectionProblemKind.CLOSED_EARLY,
         "the connection was accepted and then closed immediately: the node stopped, this address is a proxy or "
         "web server rather than its priv_validator_laddr, or its priv_validator_laddr starts with noise://",
     )

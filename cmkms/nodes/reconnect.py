@@ -20,8 +20,8 @@ from cmkms.config.model import Scheme, ValidatorAddress
 from cmkms.monitoring.events import ConnectionEvent
 from cmkms.monitoring.status import ConnectionStatus
 from cmkms.monitoring.times import rfc3339
-from cmkms.nodes.connection import Caller, NodeConnection
-from cmkms.nodes.connection_errors import Trouble, TroubleKind, from_os_error
+from cmkms.nodes.connection import Connector, NodeConnection
+from cmkms.nodes.connection_errors import ConnectionProblem, ConnectionProblemKind, from_os_error
 
 REDIAL_SECONDS: Final = (0.1, 0.4)
 """The range of the random redial delay, so that replicas that lose a node together do not all return at once."""
@@ -42,15 +42,15 @@ def redial_delay(now: float, fraction: float) -> float:
     return min(delay, longest)
 
 
-class Link:
+class NodeLink:
     """The reconnecting link to one node address."""
 
-    def __init__(self, address: ValidatorAddress, caller: Caller) -> None:
+    def __init__(self, address: ValidatorAddress, caller: Connector) -> None:
         self._address, self._name = address, str(address)
         self._caller = caller
         self._host = Host(address.host)
         self._connection: NodeConnection | None = None
-        self._trouble: Trouble | None = None
+        self._trouble: ConnectionProblem | None = None
         self._dial_error: tuple[type[OSError], int | None] | None = None
         """The class and errno of the failed dial that `_trouble` describes, if any."""
         self._complaint = ""
@@ -111,7 +111,7 @@ class Link:
             return "dialling"
         return "refused" if self._connection.complaint else self._connection.state
 
-    async def _connect_once(self) -> Trouble:
+    async def _connect_once(self) -> ConnectionProblem:
         try:
             connection = await self._dial()
         except OSError as error:
@@ -119,8 +119,8 @@ class Link:
         except UnicodeError:
             self._dial_error = None
             # Python's IDNA codec fails before any lookup, for example on a label longer than 63 characters.
-            return Trouble(
-                TroubleKind.UNRESOLVED,
+            return ConnectionProblem(
+                ConnectionProblemKind.UNRESOLVED,
                 f"{self._address.host} is not a valid host name, because one of its labels is empty or longer "
                 "than 63 characters; correct validator_addr, or use an IP address",
             )
@@ -134,7 +134,7 @@ class Link:
         self._dialling_since = time.time()
         return trouble
 
-    def _explain(self, error: OSError) -> Trouble:
+    def _explain(self, error: OSError) -> ConnectionProblem:
         """Explain a failed dial. Doing so inspects the host, so the result is reused while the same error repeats."""
         former, self._dial_error = self._dial_error, (type(error), error.errno)
         if self._trouble is not None and error.errno is not None and former == self._dial_error:

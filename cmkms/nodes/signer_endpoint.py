@@ -11,19 +11,19 @@ from msgspec import Struct
 from cmkms.common.reports import SignEvent
 from cmkms.config.model import ValidatorAddress
 from cmkms.core.errors import BrokenInvariantError
-from cmkms.core.guard.doubt_rules import ChainObservation
+from cmkms.core.guard.verification_rules import ChainObservation
 from cmkms.core.key import Unsignable
 from cmkms.core.votes.names import ChainId
 from cmkms.keys.consensus import ConsensusKey
 from cmkms.monitoring.events import RawBytesEvent, RawBytesResult
 from cmkms.monitoring.logs import Log
 from cmkms.monitoring.unhandled import begin_job
-from cmkms.nodes.connection import Caller, NodeConnection
-from cmkms.nodes.connection_errors import Trouble, TroubleKind
+from cmkms.nodes.connection import Connector, NodeConnection
+from cmkms.nodes.connection_errors import ConnectionProblem, ConnectionProblemKind
 from cmkms.nodes.node_progress import NodeProgress
 from cmkms.nodes.reply import ERROR_CODE, describe_wrong_chain, encode_answer, sign_event
+from cmkms.nodes.rpc_observer import unpack
 from cmkms.nodes.voting_key import KeyChoice, KeyStanding, ValidatorSets
-from cmkms.nodes.witness import unpack
 from cmkms.privval.errors import RequestKind
 from cmkms.privval.messages import (
     PubKeyRequest,
@@ -84,7 +84,7 @@ class ChainKeys:
             self._log.info("offering a key to the node", chain=chain_id, node=node, address=address, before=before)
 
 
-class ConnectionContext(Caller, frozen=True):
+class ConnectionContext(Connector, frozen=True):
     """The settings for a replica's connections to one chain's nodes."""
 
     keys: ChainKeys
@@ -179,8 +179,8 @@ class SignerEndpoint(NodeConnection):
 
     def _close_because_cut_off(self) -> None:
         self._end(
-            Trouble(
-                TroubleKind.CUT_OFF,
+            ConnectionProblem(
+                ConnectionProblemKind.CUT_OFF,
                 "partitioned from the other replicas; disconnecting so that one of them can serve the node",
             )
         )

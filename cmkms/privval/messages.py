@@ -148,7 +148,7 @@ class PingRequest(Struct, frozen=True):
 
     relay: str = ""
     chain_state: bytes = b""
-    """The chain state from the relay's node, as encoded by `nodes/witness.py`."""
+    """The chain state from the relay's node, as encoded by `nodes/rpc_observer.py`."""
     quorum: int = 0
     """How many replicas must report a new key before the relay gives it to the node."""
 

@@ -10,7 +10,7 @@ from cmkms.problems.problem import EVERY_REPLICA, Problem
 # ------------------------------------------------------------------------------------------------------------- recovery
 
 
-class ReplaceGuard(Problem, frozen=True):
+class ReplaceGuardHint(Problem, frozen=True):
     code = "guard-lost"
     message = "{run}, with a HEIGHT above the chain's latest block"
     command = "cmkms guard replace --home {home} {chain} --above HEIGHT"
@@ -19,7 +19,7 @@ class ReplaceGuard(Problem, frozen=True):
     chain: str
 
 
-class RenewGuard(Problem, frozen=True):
+class RenewGuardHint(Problem, frozen=True):
     code = "guard-lost"
     message = (
         "run {run} here while this replica is running. Until then, the other replicas keep signing without this "
@@ -158,7 +158,7 @@ class GuardRestored(Problem, frozen=True):
     recovery: Problem
 
 
-class GuardRotten(Problem, frozen=True):
+class GuardCorrupt(Problem, frozen=True):
     code = "guard-corrupt"
     message = "corrupt: {reason}"
 

@@ -24,8 +24,8 @@ from cmkms.replica.home.key_loading import LoadedKey
 from cmkms.replica.ports import NetworkSetup, PeerLinks, Ports, ReplicaInfo, Send
 from cmkms.replica.replica import HEARTBEAT_SECONDS, Replica
 from cmkms.signing.shares.recipients import SharingPorts
+from cmkms.signing.shares.resharing import Sharing
 from cmkms.signing.shares.saved_peers import SavedPeers
-from cmkms.signing.shares.sharing import Sharing
 from cmkms.signing.shares.store import ShareStore
 
 REPORT_SECONDS: Final = 1.0

@@ -18,9 +18,9 @@ from cmkms.common.reports import NodeSeen
 from cmkms.common.timer import Timer
 from cmkms.config.rotation import RotatedKey
 from cmkms.core.guard.disk_operations import Disk
-from cmkms.core.guard.doubt_rules import ChainObservation
 from cmkms.core.guard.liveness import LivenessMarker
 from cmkms.core.guard.roster import Roster
+from cmkms.core.guard.verification_rules import ChainObservation
 from cmkms.core.votes.names import ChainId, KeyId
 from cmkms.keys.consensus import KeyInShares
 from cmkms.keys.identity import Identity

@@ -179,7 +179,7 @@ def needed_answers(listed: int, without_share: int) -> int:
     return max(usual_threshold(listed - without_share), min(listed, _MIN_AGREEING))
 
 
-class Joining:
+class KeyAssembler:
     """Assembles an application's key from the responses as they arrive."""
 
     def __init__(self, app_id: str, master_key: bytes, unseal: Callable[[bytes], bytes]) -> None:

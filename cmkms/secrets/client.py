@@ -29,22 +29,22 @@ from cmkms.core.json_text import read_json_as
 from cmkms.keys.ed25519 import verify
 from cmkms.secrets.answers import (
     Joined,
-    Joining,
     KeyAnswer,
+    KeyAssembler,
     Part,
     ServerStatus,
     most_common_answer,
     needed_answers,
     servers,
 )
-from cmkms.secrets.config import TRIAL_CHAIN, Operator, http_address, is_local, read_service
+from cmkms.secrets.config import DEV_CHAIN, Operator, http_address, is_local, read_service
 from cmkms.secrets.curve import G2, MASTER_KEY_BYTES
 from cmkms.secrets.encoding import SIGNATURE_HEADER, decoded, from_base64, from_hex, signed_reply, statement, to_base64
 from cmkms.secrets.encoding import image_digest as as_digest
 from cmkms.secrets.encryption import RSA_PADDING, decrypt, encrypt
 from cmkms.secrets.http_client import HttpAnswer, fetch, new_http
 from cmkms.secrets.polling import Polling
-from cmkms.secrets.publications import Accepted, Change, History, publish
+from cmkms.secrets.publications import PublicationAccepted, ReleaseChange, ReleaseHistory, publish
 from cmkms.secrets.registry import read_registry
 from cmkms.secrets.releases import MAX_NAME
 from cmkms.signing.shares.shamir import usual_threshold
@@ -55,8 +55,8 @@ _MAX_ANSWER_BYTES: Final = 8 * 1024 * 1024
 _RSA_BITS: Final = 2048
 _LAUNCHER: Final = "/run/container_launcher/teeserver.sock"
 
-_T = TypeVar("_T", KeyAnswer, Part, ServerStatus, Accepted, History)
-_Same = TypeVar("_Same", KeyAnswer, History, Accepted)
+_T = TypeVar("_T", KeyAnswer, Part, ServerStatus, PublicationAccepted, ReleaseHistory)
+_Same = TypeVar("_Same", KeyAnswer, ReleaseHistory, PublicationAccepted)
 _R = TypeVar("_R")
 
 _log: Final = logging.getLogger("cmkms.secrets")
@@ -128,9 +128,9 @@ class KMSClient:
         if registry is not None:
             operators = _run(self._read_registry(*registry))
         elif config is not None:
-            operators = read_service(Path(config), TRIAL_CHAIN).operators
+            operators = read_service(Path(config), DEV_CHAIN).operators
         elif all(is_local(url) for url in urls):
-            operators, self._is_trial = read_service(None, TRIAL_CHAIN).operators, not pubkey
+            operators, self._is_trial = read_service(None, DEV_CHAIN).operators, not pubkey
         else:
             operators = {}
         if operators:
@@ -218,17 +218,19 @@ class KMSClient:
         if earlier and earlier[-1].number >= new.number:  # Published in the same second, or with a bad clock.
             new = publish(releases, earlier[-1].number + 1, key)
         # Every acceptance counts, so treat all responses as one group.
-        same, polling = _run(self._agreed("POST", "/releases", Accepted, lambda _: None, msgspec.json.encode(new)))
+        same, polling = _run(
+            self._agreed("POST", "/releases", PublicationAccepted, lambda _: None, msgspec.json.encode(new))
+        )
         if not same:
             few = f"only {servers(polling.answers)} key servers accepted the releases; {self._needed} are needed"
             raise _refusal(few, polling)
         return len({answer.operator for answer in same})
 
-    def get_history(self, app_id: str) -> tuple[Change, ...]:
+    def get_history(self, app_id: str) -> tuple[ReleaseChange, ...]:
         """Return the change history of an application's releases, as agreed by a threshold of key servers."""
         _check_name(app_id)
         path = f"/history/{quote(app_id, safe='')}"
-        found, polling = _run(self._agreed("GET", path, History, lambda answer: answer.changes))
+        found, polling = _run(self._agreed("GET", path, ReleaseHistory, lambda answer: answer.changes))
         if found is None:
             raise _refusal("too few key servers agree on the history", polling)
         return found[0].changes
@@ -289,7 +291,7 @@ class KMSClient:
         pem = rsa_key.public_key().public_bytes(Encoding.PEM, PublicFormat.SubjectPublicKeyInfo)
         digest = hashlib.sha256(pem).hexdigest()
         request = {"app_id": app_id, "rsa_pubkey_tmp": to_base64(pem)} | proof(digest)
-        joining = Joining(app_id, self._pubkey, lambda sealed: rsa_key.decrypt(sealed, RSA_PADDING))
+        joining = KeyAssembler(app_id, self._pubkey, lambda sealed: rsa_key.decrypt(sealed, RSA_PADDING))
 
         def decide(answers: Mapping[str, Part]) -> Joined | _UnknownServers | None:
             without = {error.operator for error in polling.errors.values() if isinstance(error, _NoShareError)}

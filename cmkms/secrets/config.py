@@ -52,10 +52,10 @@ from cmkms.secrets.encoding import from_hex
 from cmkms.secrets.releases import Release, ReleaseFile, by_application, check_developers
 from cmkms.secrets.toml_tables import PublicKey, Signature, Table, key_of, read_table
 
-TRIAL_CHAIN: Final = 31337
+DEV_CHAIN: Final = 31337
 """The chain ID of Anvil and Hardhat, used for development. The private keys of its key servers are public."""
 
-_INTERVALS: Final = {1: 600, 11155111: 120, TRIAL_CHAIN: 60}
+_INTERVALS: Final = {1: 600, 11155111: 120, DEV_CHAIN: 60}
 """Default resharing intervals in seconds for mainnet, Sepolia and Anvil. Other chains use mainnet's."""
 
 _TRIAL_OPERATORS: Final = 3
@@ -148,7 +148,7 @@ def trial_port(node_id: int) -> int:
 
 def trial_seed(node_id: int) -> bytes:
     """Return a key server's private key on the development chain. These keys are deliberately public."""
-    return hashlib.sha256(f"cmkms kms-server, chain {TRIAL_CHAIN}, node {node_id}".encode()).digest()
+    return hashlib.sha256(f"cmkms kms-server, chain {DEV_CHAIN}, node {node_id}".encode()).digest()
 
 
 _TRIAL: Final = _File(
@@ -167,11 +167,11 @@ def read_service(path: Path | None, chain_id: int) -> Service:
 
     Without a file, the development chain defaults to three key servers and two applications.
     """
-    content = read_table(path, _File) if path else _TRIAL if chain_id == TRIAL_CHAIN else _File()
+    content = read_table(path, _File) if path else _TRIAL if chain_id == DEV_CHAIN else _File()
     operators = {}
     for server in content.operator:
         name = str(server.id)
-        if server.public_key is None and not (chain_id == TRIAL_CHAIN and is_local(server.url)):
+        if server.public_key is None and not (chain_id == DEV_CHAIN and is_local(server.url)):
             raise ConfigError(
                 f"{path}: operator {name} has no public_key; `cmkms kms-server entry` prints it on that key server"
             )

@@ -8,7 +8,7 @@ from typing import Final
 
 from dotenv.parser import parse_stream
 
-from cmkms.config.files import normalise_utf8
+from cmkms.config.files import normalize_utf8
 from cmkms.core.errors import OperatorError
 from cmkms.core.json_text import read_json
 
@@ -18,7 +18,7 @@ _PLAIN: Final = str | int | float
 def read_environment(data: bytes) -> dict[str, str]:
     """Return the variables by name. Raises `OperatorError` for invalid input, without revealing any value."""
     try:
-        text = normalise_utf8(data).decode()
+        text = normalize_utf8(data).decode()
     except ValueError:
         raise OperatorError(
             "the secrets are not text, so they cannot be used as environment variables; fetch them with `kms-client "

@@ -33,7 +33,7 @@ _MAX_CHANGES: Final = 1000
 """The number of history entries kept per application."""
 
 
-class Change(Struct, frozen=True):
+class ReleaseChange(Struct, frozen=True):
     """What one publication changed.
 
     Attributes:
@@ -66,7 +66,7 @@ class Publication(Struct, frozen=True):
         return verify(key, signed, decoded(bytes.fromhex, self.signature))
 
 
-class Accepted(Struct, frozen=True):
+class PublicationAccepted(Struct, frozen=True):
     """The response to a `Publication`."""
 
     operator: str
@@ -77,11 +77,11 @@ class Accepted(Struct, frozen=True):
         return self.number
 
 
-class History(Struct, frozen=True):
+class ReleaseHistory(Struct, frozen=True):
     """The response to `GET /history/APP`."""
 
     operator: str
-    changes: tuple[Change, ...]
+    changes: tuple[ReleaseChange, ...]
 
     @property
     def common(self) -> object:
@@ -90,7 +90,7 @@ class History(Struct, frozen=True):
 
 class _Stored(Struct, frozen=True):
     newest: Publication
-    changes: tuple[Change, ...]
+    changes: tuple[ReleaseChange, ...]
 
 
 def publish(text: str, number: int, key: bytes) -> Publication:
@@ -131,7 +131,7 @@ class PublishedReleases:
             if app in developers and stored.newest.is_signed_by(developers[app])
         }
 
-    def changes(self, app_id: str) -> tuple[Change, ...]:
+    def changes(self, app_id: str) -> tuple[ReleaseChange, ...]:
         return self._stored[app_id].changes if app_id in self._stored else ()
 
     def accept(self, new: Publication, service: Service) -> bool:
@@ -159,7 +159,9 @@ class PublishedReleases:
         by_application([*rest, *found], Path("releases file"), unambiguous=service.tokens is not None)
         before = {release.image_digest: release for release in last.newest.read()} if last else {}
         after = {release.image_digest: release for release in found}
-        change = Change(new.number, developer.hex(), tuple(map(str, differences("the release for", before, after))))
+        change = ReleaseChange(
+            new.number, developer.hex(), tuple(map(str, differences("the release for", before, after)))
+        )
         earlier = last.changes if last else ()
         stored = self._stored | {new.app_id: _Stored(new, (*earlier, change)[-_MAX_CHANGES:])}
         write_durably(self._path, msgspec.json.encode(stored))

@@ -15,7 +15,7 @@ from typing import Annotated, Final
 from nacl.signing import SigningKey
 from pydantic import AfterValidator, Field
 
-from cmkms.config.files import normalise_utf8
+from cmkms.config.files import normalize_utf8
 from cmkms.core.errors import ConfigError
 from cmkms.keys.ed25519 import verify
 from cmkms.secrets.encoding import decoded, from_base64, image_digest, to_base64
@@ -93,7 +93,7 @@ def sign_releases(path: Path, key: bytes) -> str:
     """Return the text of a releases file with each release signed by the Ed25519 `key`. May raise `ConfigError`."""
     releases = read_table(path, ReleaseFile).release
     signed = [to_base64(SigningKey(key).sign(release.statement()).signature) for release in releases]
-    return with_values(normalise_utf8(path.read_bytes()).decode(), "signature", signed)
+    return with_values(normalize_utf8(path.read_bytes()).decode(), "signature", signed)
 
 
 def with_values(text: str, name: str, values: Sequence[str]) -> str:

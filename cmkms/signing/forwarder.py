@@ -15,9 +15,9 @@ from cmkms.core.votes.names import KeyId
 from cmkms.keys.state_file import SignState
 from cmkms.privval.messages import SignVoteRequest, encode_request
 from cmkms.signing.answers import Answer, Rejected, RejectedBecause, Signed, is_answer_to
+from cmkms.signing.last_signature import Signatures
 from cmkms.signing.messages import Forward, Forwarded, NotLeader
 from cmkms.signing.pending_votes import PendingRequest
-from cmkms.signing.released_signatures import Signatures
 from cmkms.signing.routing import Routing, ViaPeer
 
 ForwardResult = Literal["signed", "refused", "not_holder", "lost"]

@@ -9,7 +9,7 @@ from dataclasses import dataclass, field
 from msgspec import Struct
 
 from cmkms.core.errors import BrokenInvariantError
-from cmkms.core.guard.decide import Conflict, Decision, Held, Refused, RefusedBecause, Regression, Sealed
+from cmkms.core.guard.decide import Blocked, Conflict, Decision, Held, Refused, RefusedBecause, Regression
 from cmkms.core.guard.rpc import Accept, Answered, Peeked, digest_of
 from cmkms.core.key import Granted
 from cmkms.core.votes.hrs import HRS, MAX_ROUND, Step, end_of
@@ -26,7 +26,7 @@ class Split(Struct, frozen=True):
     detail: str
 
 
-Outcome = Granted | Held | Conflict | Sealed | Regression | Refused | Split
+Outcome = Granted | Held | Conflict | Blocked | Regression | Refused | Split
 """The outcome of a `PendingVote`: `Granted` or a final refusal. During a transient problem, the request is held."""
 
 
@@ -153,9 +153,9 @@ class PendingVote:
         return preferred(winnable) if winnable else None
 
     @property
-    def skipped(self) -> Sealed | None:
+    def skipped(self) -> Blocked | None:
         """The verdict of a guard that is skipping this height, if there is one."""
-        skips = Sealed(end_of(self.hrs.height))
+        skips = Blocked(end_of(self.hrs.height))
         return skips if skips in self.against.values() and skips.hrs != self.hrs else None
 
     def change_to(self, sign_bytes: bytes) -> None:
@@ -172,7 +172,7 @@ class PendingVote:
         """
         if (skipped := self.skipped) is not None:
             return skipped
-        for kind in (Conflict, Sealed, Regression, Refused):
+        for kind in (Conflict, Blocked, Regression, Refused):
             for verdict in self.against.values():
                 if isinstance(verdict, kind):
                     return verdict
@@ -196,7 +196,7 @@ def rejection(outcome: Outcome, asked: HRS) -> Rejected:
         case Held():
             because = f"a proposal with a different timestamp was signed at {asked}"
             return Rejected(RejectedBecause.HELD, because)
-        case Sealed(hrs=hrs):
+        case Blocked(hrs=hrs):
             return Rejected(RejectedBecause.SEALED, _why_sealed(hrs, asked))
         case Regression(hrs=hrs) if hrs.round == MAX_ROUND:
             return Rejected(

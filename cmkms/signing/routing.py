@@ -47,7 +47,7 @@ class Routes(Protocol):
         """Return a route to the same leader through a third replica, or None."""
 
 
-class Link(Protocol):
+class PeerSender(Protocol):
     """Sends messages to other replicas."""
 
     def __call__(self, member: str, message: Forward | Forwarded, /) -> bool:
@@ -64,6 +64,6 @@ class Routing(Struct, frozen=True):
     """
 
     routes: Routes
-    link: Link
+    link: PeerSender
     verify: Callable[[bytes, bytes], bool]
     others_would_reject: Callable[[HRS, bytes, str], bool]

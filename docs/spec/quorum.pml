@@ -80,7 +80,7 @@ inline accepted(k, h, v, f)
 /* --------------------------------------------------------------------------------------------------------- guards */
 
 /* A guard that is armed in k is at or above an HRS beyond which no earlier generation has signed or will sign. If it
- * holds a value, it is strictly above that HRS, because a seal keeps no value. Compare where_it_stands. */
+ * holds a value, it is strictly above that HRS, because a seal keeps no value. Compare watermark_after_install. */
 #ifdef BREAK_LATE
 #define BELOW_MINE	(hrs == 0 -> hrs : hrs - 1)
 #else
@@ -144,7 +144,7 @@ inline accept(h, v)
 }
 
 /* A guard keeps any value that it holds above its seal, because no majority before k can have accepted it. Compare
- * where_it_stands. */
+ * watermark_after_install. */
 #ifdef BREAK_STRICT
 #define SEALED_BYTES	(hrs >= s -> bytes : SEAL)
 #else

@@ -8,8 +8,8 @@ import pytest
 import yaml
 
 from cmkms.cluster.peers.link_status import LinkState
-from cmkms.monitoring.can_sign import Code
-from cmkms.nodes.connection_errors import TroubleKind
+from cmkms.monitoring.health import Code
+from cmkms.nodes.connection_errors import ConnectionProblemKind
 from cmkms.problems.manual import entries, outline, pattern, problem_types, search
 from tests.support.markdown import repository
 from tests.support.sources import ANY, messages, sources, text_of, texts
@@ -49,7 +49,7 @@ def test_pages_are_generated_from_the_catalog():
 
 
 def test_every_connection_error_has_an_entry():
-    troubles = {kind.value for kind in TroubleKind}
+    troubles = {kind.value for kind in ConnectionProblemKind}
     troubles |= {f"peer {state}" for state in LinkState if state not in {LinkState.CONNECTED, LinkState.LEFT}}
     assert troubles <= QUOTES
 

@@ -187,7 +187,7 @@ def main():
     if arguments.list:
         _list_steps()
         return 0
-    child_processes.take_all_along()
+    child_processes.kill_descendants_on_exit()
     signal.signal(signal.SIGINT, lambda number, _frame: os._exit(128 + number))
     os.environ.pop("PYTHONDONTWRITEBYTECODE", None)
     began, directory = time.monotonic(), Path(tempfile.mkdtemp(prefix="drills-"))

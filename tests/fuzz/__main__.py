@@ -15,7 +15,7 @@ from itertools import count
 from pathlib import Path
 
 from tests.fuzz.decoders import DECODERS
-from tests.fuzz.trial import run
+from tests.fuzz.fuzzer import run
 from tests.support.provenance import COMMAND, COMMIT
 
 RESULT = Path(__file__).parents[2] / "docs" / "proof" / "fuzzing.json"

@@ -43,20 +43,20 @@ from cmkms.config.syntax import parse_validator_addr
 from cmkms.config.value_sources import Flags
 from cmkms.config.writing import render_sample
 from cmkms.core.errors import CmkmsError, ConfigError, OperatorError, PeerError, SecretFileError, UnavailableError
-from cmkms.core.guard.disabled import read_disabled
-from cmkms.core.guard.doubt_rules import ChainObservation
-from cmkms.core.guard.expected_guard import (
+from cmkms.core.guard.activation_marker import (
     ExpectedGuard,
     ExpectedGuardError,
     read_expected_guard,
     render_expected_guard,
 )
+from cmkms.core.guard.disabled import read_disabled
 from cmkms.core.guard.initial_watermark import UNKNOWN
 from cmkms.core.guard.record_file import BLOCK_BYTES, survey
 from cmkms.core.guard.record_format import RECORD_BYTES, encode_record
 from cmkms.core.guard.roster import Roster, Watermark
 from cmkms.core.guard.roster_id import NO_ROSTER, Member, next_roster
 from cmkms.core.guard.status import GuardPhase, GuardStatus, short_reason
+from cmkms.core.guard.verification_rules import ChainObservation
 from cmkms.core.json_text import unpack
 from cmkms.core.membership.files import parse_change, read_rosters
 from cmkms.core.membership.rules import Choice, RosterError
@@ -72,19 +72,19 @@ from cmkms.core.votes.header import read_header
 from cmkms.core.votes.hrs import NEVER
 from cmkms.core.votes.signbytes import encode_sign_bytes, parse_sign_bytes
 from cmkms.keys.certificate import issuer_of, make_leaf
+from cmkms.keys.encrypted_file import Sealer, sealed_for
 from cmkms.keys.file import load_key_file
 from cmkms.keys.guard_files import load_released
 from cmkms.keys.identity import Identity
-from cmkms.keys.sealed import Sealer, sealed_for
 from cmkms.keys.state_file import StateFileError, parse_state, render_state
 from cmkms.monitoring.history import History
 from cmkms.monitoring.http.app import create_app
 from cmkms.monitoring.metrics import Metrics
 from cmkms.monitoring.recent_requests import RecentRequests
 from cmkms.monitoring.status import status_json
-from cmkms.nodes.relay.answers import KINDS, Refusal, ValidatorKey, encode_refusal, read_answer
-from cmkms.nodes.witness import pack
-from cmkms.nodes.witness import unpack as unpack_observation
+from cmkms.nodes.relay.answers import KINDS, ReplicaRefusal, ValidatorKey, encode_refusal, read_answer
+from cmkms.nodes.rpc_observer import pack
+from cmkms.nodes.rpc_observer import unpack as unpack_observation
 from cmkms.privval.framing import delimit
 from cmkms.privval.messages import (
     PubKeyRequest,
@@ -102,7 +102,7 @@ from cmkms.replica.membership import messages as roster_messages
 from cmkms.secrets.config import Operator
 from cmkms.secrets.registry import read_listing
 from cmkms.secrets.server.link import ANSWER, Answer, Question, open_question
-from cmkms.signing.shares.dealing_session import DealingSession, plan_first
+from cmkms.signing.shares.dkg import DealingSession, plan_first
 from cmkms.signing.shares.epoch import decode_epoch, encode_epoch
 from cmkms.signing.shares.group import ED25519
 from tests.support import noise_vectors as noise
@@ -216,7 +216,7 @@ def relay_answer(data):
     for asked in (PubKeyRequest(CHAIN), requests.prevote(), requests.precommit(), requests.proposal()):
         with suppress(PeerError):
             answer = read_answer(asked, data, ValidatorKey("ed25519", bytes(32), lambda _bytes, _signature: True))
-            message = encode_refusal(asked, answer) if isinstance(answer, Refusal) else answer
+            message = encode_refusal(asked, answer) if isinstance(answer, ReplicaRefusal) else answer
             assert len(message) <= len(data) + MAX_ANSWER_BYTES
             decode_response(KINDS[type(asked)], message)
 

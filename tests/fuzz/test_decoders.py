@@ -6,7 +6,7 @@ from pathlib import Path
 import pytest
 
 from tests.fuzz.decoders import DECODERS
-from tests.fuzz.trial import judge, run
+from tests.fuzz.fuzzer import judge, run
 
 CORPUS = Path(__file__).parent / "corpus"
 """Regression inputs, with one directory per decoder. corpus/README.md describes the bug that each one found."""

@@ -20,7 +20,7 @@ from tests.support.timeouts import within
 _ESTABLISHED = "01"  # include/net/tcp_states.h
 
 
-class Served:
+class RunningServer:
     """An HTTP server on loopback and a client for it."""
 
     def __init__(self):
@@ -60,7 +60,7 @@ class Served:
 
 @pytest_asyncio.fixture
 async def served():
-    server = Served()
+    server = RunningServer()
     await server.start()
     yield server
     await server.stop()

@@ -10,7 +10,7 @@ import shutil
 from cmkms.config.settings import KEY_STORES
 from judge.signer_cluster import HomesBy
 from judge.signer_process import CMKMS, run_cmkms
-from tests.support.fork_server import NurslingCluster, launch
+from tests.support.fork_server import FaultyCluster, launch
 from tests.support.guard_records import SIGNERS
 from tests.support.ports import free_port
 from tests.support.timeouts import wait_until, within
@@ -115,7 +115,7 @@ def of_another_user(at):
 
 
 def _cluster(at, replicas, **more):
-    return NurslingCluster(at, CHAIN, [f"tcp://127.0.0.1:{free_port()}"], replicas=replicas, **more)
+    return FaultyCluster(at, CHAIN, [f"tcp://127.0.0.1:{free_port()}"], replicas=replicas, **more)
 
 
 def waiting(at):

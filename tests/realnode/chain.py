@@ -20,7 +20,7 @@ NO_ROUND_IS_LOST_BY_CHANCE = {"timeout_propose": "3s", "timeout_prevote": "3s", 
 
 
 @dataclass(frozen=True, slots=True)
-class Checked:
+class CommitSummary:
     """The number of verified commits, and how many of them needed more than one round."""
 
     commits: int
@@ -96,7 +96,7 @@ class Chain:
         assert all(set(commit.flags.values()) == {Flag.COMMIT} for commit in commits)
         kill_all(self.cluster)
         assert watermark(self.cluster) >= HRS(last, commits[-1].round, 3)
-        return Checked(len(commits), sum(commit.round > 0 for commit in commits))
+        return CommitSummary(len(commits), sum(commit.round > 0 for commit in commits))
 
     def logs(self):
         """Return the tail of every log."""

@@ -22,7 +22,7 @@ from tempfile import TemporaryDirectory
 from tests.realnode.commits import Flag
 from tests.realnode.networks import four_validators
 from tests.realnode.node import Node, Transport
-from tests.support.network.dials import Dials
+from tests.support.network.fault_controls import FaultControls
 from tests.support.network.liveness_cases import CASES, Case
 from tests.support.network.namespaces import Host, again_inside, is_inside, own_host
 from tests.support.network.stage import DistantCluster
@@ -106,7 +106,7 @@ class Stage:
     network: Network
     node: _Nodes
     hosts: dict[str, Host]
-    dials: dict[str, Dials]
+    dials: dict[str, FaultControls]
     relay: Relay | None = None
     rng: random.Random = field(default_factory=lambda: random.Random(7))
 
@@ -181,9 +181,9 @@ async def open_stage(directory, *, relayed):
         address = relay.address if relay else nodes.ours.laddr
         cluster = stack.enter_context(DistantCluster(directory, CHAIN, [address], hosts))
         await asyncio.to_thread(cluster.initialise, nodes.ours.key_file)
-        dials = {member: Dials(directory / f"dials-{member}") for member in cluster.members}
+        dials = {member: FaultControls(directory / f"dials-{member}") for member in cluster.members}
         for member in cluster.members:
-            program = (sys.executable, "-m", "tests.support.network.dials", f"{directory}/dials-{member}")
+            program = (sys.executable, "-m", "tests.support.network.fault_controls", f"{directory}/dials-{member}")
             cluster.replica(member).program = program
         await asyncio.to_thread(cluster.start_all)
         if relay:

@@ -16,7 +16,7 @@ _BLOCKS_SECONDS = 90.0
 _NOBODY = "http://127.0.0.1:9"
 
 
-class World:
+class RestoreHarness:
     """Four validators, one of which signs through three replicas.
 
     `rpc` selects the endpoint that the replicas poll, either by name or as a function of the nodes.

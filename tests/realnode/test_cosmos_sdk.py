@@ -265,7 +265,7 @@ def test_status_matches_chain_through_outage_jail_rotation_and_tombstone(chain, 
         _tombstone(validator)
     figure(assert_agreement(chain, samples))
     history = validator.run("history").stdout
-    assert re.findall(r"JAILED|No longer jailed|TOMBSTONED", history) == ["JAILED", "Unjailed", "TOMBSTONED"]
+    assert re.findall(r"JAILED|Unjailed|TOMBSTONED", history) == ["JAILED", "Unjailed", "TOMBSTONED"]
 
 
 def _outage(validator):

@@ -63,7 +63,7 @@ class Validators:
         }
 
 
-class Rotating(Validators):
+class RotationHarness(Validators):
     """Four validators, the first of which signs through three replicas."""
 
     def __init__(self, make_node, ended, *, relay_in=None, homes_by=HomesBy.INIT, **how):
@@ -119,7 +119,7 @@ def _shown(home):
 
 @pytest.mark.parametrize("killed", [False, True], ids=["all-replicas", "the-serving-one-is-killed"])
 def test_rotation_misses_no_precommit(make_node, ended, killed, figure):
-    chain = Rotating(make_node, ended)
+    chain = RotationHarness(make_node, ended)
     chain.start()
     chain.make_key()
     decided = chain.register()
@@ -142,7 +142,7 @@ def test_rotation_misses_no_precommit(make_node, ended, killed, figure):
 
 def test_rotation_to_shares_carries_over_to_the_next_key(make_node, ended, figure):
     # Shares are dealt only to replicas whose fingerprints are in the peer list.
-    chain = Rotating(make_node, ended, homes_by=HomesBy.CLUSTER_INIT)
+    chain = RotationHarness(make_node, ended, homes_by=HomesBy.CLUSTER_INIT)
     chain.start()
     changes = []
     for options in (("--shares",), ()):
@@ -162,7 +162,7 @@ def test_rotation_to_shares_carries_over_to_the_next_key(make_node, ended, figur
 @pytest.mark.parametrize(("fault", "most"), [("silent", 7), ("lying", 4)])
 def test_rpc_failure_during_rotation_costs_only_a_few_votes(make_node, ended, figure, fault, most):
     """With an unresponsive RPC, one height uses the wrong key, and the new key's first vote then waits 3 s."""
-    chain = Rotating(make_node, ended)
+    chain = RotationHarness(make_node, ended)
     chain.start()
     chain.make_key()
     old, new = chain.addresses
@@ -183,7 +183,7 @@ def test_rpc_failure_during_rotation_costs_only_a_few_votes(make_node, ended, fi
 
 @pytest.mark.slow
 def test_node_restarted_during_rotation_votes_with_new_key(make_node, ended, figure):
-    chain = Rotating(make_node, ended)
+    chain = RotationHarness(make_node, ended)
     chain.start()
     chain.make_key()
     changed = chain.register() + 2
@@ -198,7 +198,7 @@ def test_node_restarted_during_rotation_votes_with_new_key(make_node, ended, fig
 
 
 def test_relay_accepts_new_key_that_is_not_in_its_config(make_node, ended, tmp_path, figure):
-    chain = Rotating(make_node, ended, relay_in=tmp_path / "relay")
+    chain = RotationHarness(make_node, ended, relay_in=tmp_path / "relay")
     chain.start()
     chain.make_key()
     changed = chain.register() + 2
@@ -213,7 +213,7 @@ def test_relay_accepts_new_key_that_is_not_in_its_config(make_node, ended, tmp_p
 
 
 def test_noise_id_is_unchanged_by_rotation(make_node, ended, figure):
-    chain = Rotating(make_node, ended, program=COMETBFT_0_40, transport=Transport.NOISE)
+    chain = RotationHarness(make_node, ended, program=COMETBFT_0_40, transport=Transport.NOISE)
     home = chain.cluster.homes["node-0"]
     chain.own.admit(json.loads(run_cmkms("key", "show", "--home", str(home), "--output", "json"))["noise_id"])
     chain.start()
@@ -255,7 +255,7 @@ def test_migration_from_another_signer_by_key_rotation(make_node, ended, figure)
 
 @pytest.mark.parametrize("name", [_CHAIN, f"{_CHAIN}#2"], ids=["chain-id", "key-id"])
 def test_new_host_joins_with_rotated_key(make_node, ended, tmp_path, name):
-    chain = Rotating(make_node, ended)
+    chain = RotationHarness(make_node, ended)
     chain.start()
     chain.make_key()
     chain.other.wait_for_height(chain.register() + _RETIRED_AFTER, _BLOCKS_SECONDS)
@@ -277,7 +277,7 @@ def test_new_host_joins_with_rotated_key(make_node, ended, tmp_path, name):
 
 @pytest.mark.slow
 def test_five_consecutive_rotations_with_kills_miss_no_block(make_node, ended, figure):
-    chain = Rotating(make_node, ended)
+    chain = RotationHarness(make_node, ended)
     chain.start()
     changes = []
     for number in range(5):

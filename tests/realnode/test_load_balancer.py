@@ -4,7 +4,7 @@ import shutil
 
 import pytest
 
-from tests.realnode.restores import World, reboot_while_the_chain_waits, restore_while_the_chain_waits
+from tests.realnode.restores import RestoreHarness, reboot_while_the_chain_waits, restore_while_the_chain_waits
 from tests.support.logged_process import Child
 from tests.support.ports import free_port
 
@@ -31,7 +31,7 @@ def nginx(directory, nodes, ended):
 
 @pytest.fixture
 def world(make_node, ended, tmp_path):
-    return World(make_node, ended, lambda nodes: nginx(tmp_path, nodes[:2], ended))
+    return RestoreHarness(make_node, ended, lambda nodes: nginx(tmp_path, nodes[:2], ended))
 
 
 def test_halted_chain_resumes_after_a_reboot(world):

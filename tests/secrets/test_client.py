@@ -10,11 +10,11 @@ import pytest
 from cmkms.core.errors import CmkmsError, OperatorError
 from cmkms.secrets import KMSClient
 from cmkms.secrets.answers import needed_answers
-from cmkms.secrets.config import TRIAL_CHAIN, Operator, read_service
+from cmkms.secrets.config import DEV_CHAIN, Operator, read_service
 from cmkms.secrets.curve import G2, key_part
 from cmkms.signing.shares.epoch import split_key
-from tests.secrets.served import MASTER, Holder, holders, served
-from tests.secrets.web import forward
+from tests.secrets.key_servers import MASTER, FakeKeyServer, holders, served
+from tests.secrets.proxies import forward
 from tests.support.certificates import certify
 from tests.support.web_server import web
 
@@ -90,7 +90,7 @@ def test_rate_limit_is_per_client_behind_a_trusted_proxy(tmp_path):
         config = tmp_path / "kms.toml"
         config.write_text('trusted_proxies = ["127.0.0.1"]\n[[operator]]\nid = 1\nurl = "http://127.0.0.1"\n')
         trusting, other = holders(tmp_path)[:2]
-        trusting.service = read_service(config, TRIAL_CHAIN)
+        trusting.service = read_service(config, DEV_CHAIN)
         with served([trusting, other], host="", rate=0.001, burst=5) as [behind, bare]:
             assert [quota(behind, "10.0.0.1"), quota(behind, "10.0.0.2")] == [5, 5]
             assert [quota(bare, "10.0.0.1"), quota(bare, "10.0.0.2")] == [5, 0]
@@ -128,7 +128,7 @@ def _four(tmp_path):
     """Return four key servers with a 4-of-4 threshold."""
     ids = ["1", "2", "3", "4"]
     epochs = split_key(G2, MASTER, 4, ids)
-    return [Holder(tmp_path, epochs[number], int(number)) for number in ids]
+    return [FakeKeyServer(tmp_path, epochs[number], int(number)) for number in ids]
 
 
 def _listing(folder, urls):
@@ -142,7 +142,7 @@ def _listing(folder, urls):
 
 def test_server_without_a_share_does_not_count(tmp_path):
     epochs = split_key(G2, MASTER, 2, ["1", "2", "3", "4"])
-    one, two, _, new = [Holder(tmp_path, epochs[number], int(number)) for number in epochs]
+    one, two, _, new = [FakeKeyServer(tmp_path, epochs[number], int(number)) for number in epochs]
     new.master.current = None
     away = "http://127.0.0.1:1"
     with served([one, two, new]) as [first, second, fourth]:

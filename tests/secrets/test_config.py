@@ -11,7 +11,7 @@ from typer.main import get_command
 
 from cmkms.cli.commands.secrets.server import kms_server
 from cmkms.core.errors import ConfigError
-from cmkms.secrets.config import TRIAL_CHAIN, read_service
+from cmkms.secrets.config import DEV_CHAIN, read_service
 from cmkms.secrets.encoding import to_base64
 from cmkms.secrets.releases import sign_releases
 from cmkms.secrets.server.key_server import Options
@@ -20,11 +20,11 @@ DIGEST = "ab" * 32
 
 
 def test_development_server_port_comes_from_the_server_list(tmp_path):
-    for number, operator in read_service(None, TRIAL_CHAIN).operators.items():
-        address = Options(int(number), TRIAL_CHAIN, Path()).address(None)
+    for number, operator in read_service(None, DEV_CHAIN).operators.items():
+        address = Options(int(number), DEV_CHAIN, Path()).address(None)
         assert (address.host, f"http://localhost:{address.port}") == ("127.0.0.1", operator.url)
     own = read(tmp_path, '[[operator]]\nid = 1\nurl = "http://localhost:8000"\n').operators["1"]
-    assert Options(1, TRIAL_CHAIN, Path()).address(own).port == 8000
+    assert Options(1, DEV_CHAIN, Path()).address(own).port == 8000
     assert str(Options(7, 1, Path(), host="10.0.0.7").address(None)) == "10.0.0.7:8000"
 
 
@@ -34,7 +34,7 @@ def test_replaced_bind_mounted_file_is_rejected(tmp_path):
     with (tmp_path / "kms.toml").open() as mounted:
         (tmp_path / "kms.toml").unlink()
         with pytest.raises(ConfigError, match="was replaced outside this container"):
-            read_service(Path(f"/proc/self/fd/{mounted.fileno()}"), TRIAL_CHAIN)
+            read_service(Path(f"/proc/self/fd/{mounted.fileno()}"), DEV_CHAIN)
 
 
 def test_kubernetes_service_variable_is_not_parsed_as_port(monkeypatch):
@@ -52,12 +52,12 @@ def test_private_key_is_hidden_from_repr():
 def read(folder, text):
     path = folder / "kms.toml"
     path.write_text(text)
-    return read_service(path, TRIAL_CHAIN)
+    return read_service(path, DEV_CHAIN)
 
 
 def test_utf16_file_is_accepted(tmp_path):
     (tmp_path / "kms.toml").write_text(release("shop", DIGEST), encoding="utf-16")
-    assert "shop" in read_service(tmp_path / "kms.toml", TRIAL_CHAIN).releases
+    assert "shop" in read_service(tmp_path / "kms.toml", DEV_CHAIN).releases
 
 
 def release(app, digest, more=""):

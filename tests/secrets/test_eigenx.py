@@ -12,11 +12,11 @@ from nacl.signing import SigningKey
 
 from cmkms.core.errors import ConfigError
 from cmkms.monitoring.logs import Log, configure_logging
-from cmkms.secrets.config import TRIAL_CHAIN, trial_seed
+from cmkms.secrets.config import DEV_CHAIN, trial_seed
 from cmkms.secrets.curve import G2, combine, fits, key_part
 from cmkms.secrets.encoding import to_base64
 from cmkms.secrets.server.key_server import Options, Server
-from tests.secrets.served import MASTER, holders, make_home, served
+from tests.secrets.key_servers import MASTER, holders, make_home, served
 
 SEALING = rsa.generate_private_key(65537, 2048)
 OWN = bytes(range(32))
@@ -95,7 +95,7 @@ def opened(folder, key, listed=None):
     if listed is not None:
         config = folder / "kms.toml"
         config.write_text(f'[[operator]]\nid = 1\nurl = "http://127.0.0.1"\n{listed}')
-    return Server(Options(1, TRIAL_CHAIN, home.path, config=config, private_key=to_base64(key)), home, Log())
+    return Server(Options(1, DEV_CHAIN, home.path, config=config, private_key=to_base64(key)), home, Log())
 
 
 @pytest.mark.parametrize("listed", [None, ""])

@@ -19,8 +19,8 @@ from cmkms.secrets.curve import G2, combine, fits, key_part
 from cmkms.secrets.encoding import signed_reply, statement, to_base64
 from cmkms.secrets.encryption import decrypt
 from cmkms.signing.shares.shamir import weight
-from tests.secrets.served import MASTER, holders, served
-from tests.secrets.web import lying
+from tests.secrets.key_servers import MASTER, holders, served
+from tests.secrets.proxies import lying
 from tests.support.web_server import web
 
 ROOT = Path(__file__).resolve().parents[2]

@@ -13,7 +13,7 @@ from cmkms.secrets.curve import G2
 from cmkms.secrets.server.shares import open_shares, recover_shares
 from cmkms.signing.shares.epoch import encode_epoch, split_key
 from cmkms.signing.shares.group import ED25519
-from tests.secrets.served import make_home
+from tests.secrets.key_servers import make_home
 from tests.support.key_servers import Operators
 
 

@@ -17,9 +17,9 @@ FORMATTERS = {
     "cmkms/config/home.py: _remedy_for_mount",
     "cmkms/config/toml_mistakes.py: _hint_for_line",
     "cmkms/config/toml_mistakes.py: lookalike_character",
-    "cmkms/core/limits.py: explain_limit",
-    "cmkms/core/limits.py: hint_if_hidden",
-    "cmkms/keys/stores/device.py: _hint",
+    "cmkms/core/sandbox_hints.py: explain_limit",
+    "cmkms/core/sandbox_hints.py: hint_if_hidden",
+    "cmkms/keys/stores/pkcs11_hsm.py: _hint",
     "cmkms/keys/stores/vault.py: _hint",
     "cmkms/monitoring/http/page.py: _last_lost_vote",
     "cmkms/monitoring/http/page.py: _missed",
@@ -47,7 +47,7 @@ FOREIGN_TEXT = {
     "cmkms/secrets/toml_tables.py",
 }
 """Modules that must recognize the messages of a library or an earlier release."""
-FIXED_SYNTAX = {"cmkms/keys/sealed.py"}
+FIXED_SYNTAX = {"cmkms/keys/encrypted_file.py"}
 """Modules that match multi-word text that is not a message, such as a file header."""
 DISPLAY = {"cmkms/cli/terminal.py"}
 """The terminal adds `--home` to the commands in a message, unless the following words name another host."""

@@ -11,7 +11,7 @@ from pathlib import Path
 _exit = os._exit
 
 
-def take_all_along():
+def kill_descendants_on_exit():
     """Kill all descendants of this process on SIGTERM or `os._exit`, which pytest-timeout calls."""
     os._exit = _end_all
     signal.signal(signal.SIGTERM, lambda number, _frame: _end_all(128 + number))

@@ -3,7 +3,7 @@
 import itertools
 from collections import deque
 
-from cmkms.signing.shares.dealing_session import DealingSession
+from cmkms.signing.shares.dkg import DealingSession
 from cmkms.signing.shares.group import ED25519
 
 

@@ -127,7 +127,7 @@ class _Child:
         self.send_signal(9)
 
 
-class Nursling(CmkmsProcess):
+class FaultyReplica(CmkmsProcess):
     """A replica that supports disk fault injection from the moment it starts."""
 
     dies_at = 0
@@ -140,10 +140,10 @@ class Nursling(CmkmsProcess):
         return launch(self.program, arguments, log, log, **harm)
 
 
-class NurslingCluster(CmkmsCluster):
+class FaultyCluster(CmkmsCluster):
     """A cluster whose replicas support disk fault injection."""
 
-    replica_type = Nursling
+    replica_type = FaultyReplica
 
 
 def _serve(asked):

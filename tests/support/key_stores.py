@@ -1,7 +1,7 @@
 """Local key stores for tests: a real OpenBao, a real SoftHSM and a mock of Infisical.
 
 The mock follows Infisical's documented API, rules and errors, and can inject faults.
-`tests/unit/keys/test_stand_ins.py` checks it with Infisical's own client.
+`tests/unit/keys/test_fake_infisical.py` checks it with Infisical's own client.
 """
 
 from __future__ import annotations

@@ -26,7 +26,7 @@ def replace_in(file, old, new):
 
 
 @dataclass(frozen=True)
-class Ran:
+class CommandResult:
     """The exit code and output of a command."""
 
     code: int
@@ -56,7 +56,7 @@ class Operator:
         result = CliRunner().invoke(app, list(words), input=typed)
         assert result.exception is None or isinstance(result.exception, SystemExit), result.exception
         assert "Traceback" not in result.stderr
-        return Ran(result.exit_code, result.stdout, result.stderr)
+        return CommandResult(result.exit_code, result.stdout, result.stderr)
 
     def at_home(self, *words, typed=None):
         return self.run(*words, "--home", str(self.home), typed=typed)

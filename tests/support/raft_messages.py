@@ -4,10 +4,10 @@ from cmkms.cluster.codec import (
     Acknowledge,
     AnswerPreVote,
     AppendEntries,
-    Entry,
     GrantVote,
     InstallView,
     LogEnd,
+    LogEntry,
     NewerTerm,
     RequestPreVote,
     RequestVote,
@@ -15,14 +15,14 @@ from cmkms.cluster.codec import (
     TimeoutNow,
 )
 
-NO_OP = Entry(4, b"\x01")
+NO_OP = LogEntry(4, b"\x01")
 
-DELTA = Entry(4, b"\x00delta")
+DELTA = LogEntry(4, b"\x00delta")
 
 MESSAGES = (
     RequestVote(5, LogEnd(4, 17), transfer=True),
     GrantVote(5),
-    AppendEntries(5, 123.5, 16, 17, 4, (NO_OP, DELTA, Entry(5, b"\x00"))),
+    AppendEntries(5, 123.5, 16, 17, 4, (NO_OP, DELTA, LogEntry(5, b"\x00"))),
     AppendEntries(5, 123.5, 16, 17, 4, ()),
     InstallView(5, 123.5, 17, 16, NO_OP, DELTA, b"view"),
     Acknowledge(5, 123.5, 18, reset=False, success=True),

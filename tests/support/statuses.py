@@ -1,6 +1,6 @@
 """The status of a healthy three-replica cluster as seen by replica `a`, for tests to modify."""
 
-from cmkms.monitoring.can_sign import ReplicaHealth
+from cmkms.monitoring.health import ReplicaHealth
 from cmkms.monitoring.status import (
     ChainStatus,
     ConnectionStatus,

@@ -12,7 +12,7 @@ PROGRAM = """
 import os, signal, subprocess
 from tests.support import child_processes
 
-child_processes.take_all_along()
+child_processes.kill_descendants_on_exit()
 child = subprocess.Popen(["sh", "-c", "sleep 1000 & echo; wait"])
 {end}
 signal.pause()

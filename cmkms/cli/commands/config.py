@@ -24,9 +24,9 @@ from cmkms.core.errors import CmkmsError, OperatorError
 from cmkms.replica.doctor import Finding
 from cmkms.replica.doctor.cluster import diagnose_cluster, diagnose_guard, diagnose_validators, diagnose_witnesses
 from cmkms.replica.doctor.home import diagnose_chains, diagnose_home, why_not_started
-from cmkms.replica.doctor.machine import diagnose_machine
+from cmkms.replica.doctor.host import diagnose_machine
 from cmkms.replica.doctor.network import diagnose_network
-from cmkms.replica.home.key_life import stored_key_in_use
+from cmkms.replica.home.key_lifecycle import stored_key_in_use
 from cmkms.replica.home.key_loading import LoadedKey
 from cmkms.replica.home.stored_members import stored_members
 

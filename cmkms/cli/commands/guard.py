@@ -15,7 +15,7 @@ from typing import Annotated, Any, Final
 import typer
 
 from cmkms.cli.chain_keys import load_chains, load_keys, signer_of
-from cmkms.cli.migration.export import WHERE_TO, Signer, render_for
+from cmkms.cli.migration.export import WHERE_TO, ExportFormat, render_for
 from cmkms.cli.options import (
     Chain,
     ChainAgain,
@@ -137,7 +137,7 @@ def show_guard(chain: MaybeChain = None, home: HomeDir = None, output: Output = 
 def _fail_if_lost(all_files: list[GuardFiles], reports: list[GuardReport]) -> None:
     """Exit with 1 if a guard that may have signed is unreadable, so that empty output is not read as "unused"."""
     if any(
-        report.record is None and guard_recovery.may_have_answered(files)
+        report.record is None and guard_recovery.may_have_been_active(files)
         for files, report in zip(all_files, reports, strict=True)
     ):
         raise typer.Exit(EXIT_FAILED)
@@ -214,8 +214,8 @@ def replace(
         )
     broken = [key for key in keys if _is_broken(key.files)]
     has_height = from_state is not None or above is not None or lower
-    if not has_height and not (in_use.alone and guard_recovery.may_have_answered(in_use)):
-        chosen = broken or [key for key in keys if key is keys[0] or guard_recovery.may_have_answered(key.files)]
+    if not has_height and not (in_use.alone and guard_recovery.may_have_been_active(in_use)):
+        chosen = broken or [key for key in keys if key is keys[0] or guard_recovery.may_have_been_active(key.files)]
         _give_up([key.files for key in chosen], confirm, yes=yes)
         return
     if (from_state is None) == (above is None):
@@ -249,7 +249,7 @@ def replace(
 
 def _is_broken(files: GuardFiles) -> bool:
     report = inspect_guard(files)
-    return bool(report.problems) and (report.disabled is not None or guard_recovery.may_have_answered(files))
+    return bool(report.problems) and (report.disabled is not None or guard_recovery.may_have_been_active(files))
 
 
 def _plan_replacements(
@@ -276,11 +276,11 @@ def _newest_block(loaded: LoadedKey) -> int:
 
 
 def _give_up(guards: Sequence[GuardFiles], confirm: str | None, *, yes: bool) -> None:
-    answered = any(map(guard_recovery.may_have_answered, guards))
+    answered = any(map(guard_recovery.may_have_been_active, guards))
     for files in guards:
         report = inspect_guard(files)
         _print_guard(files, report)
-        if guard_recovery.may_have_answered(files) and not others_that_sign(files):
+        if guard_recovery.may_have_been_active(files) and not others_that_sign(files):
             typer.echo(
                 "This home knows of no other active guard, so a new guard would have no cluster to join. If this "
                 "replica was standalone, leave only its own entry in `peer` and run this command with --above "
@@ -334,7 +334,7 @@ def retry_activation(
     guard's state.
     """
     guards = [key.files for key in load_keys(home, chain)]
-    files = next((files for files in guards if not guard_recovery.may_have_answered(files)), guards[0])
+    files = next((files for files in guards if not guard_recovery.may_have_been_active(files)), guards[0])
     report = inspect_guard(files)
     if not restart:
         for line in (describe_guard(report.state), *report.problems):
@@ -431,15 +431,15 @@ def export(
     covers the whole cluster. The replicas sign nothing after an export, and you should stop them permanently. If you
     never start the other signer, run `cmkms cluster activate` to reclaim the key.
     """
-    signer = Signer(to) if to in tuple(Signer) else Signer.COMETBFT
+    signer = ExportFormat(to) if to in tuple(ExportFormat) else ExportFormat.COMETBFT
     if to is not None and to != signer:
-        if "." not in to and (meant := get_close_matches(to.lower(), tuple(Signer), 1, _TYPO_SIMILARITY)):
+        if "." not in to and (meant := get_close_matches(to.lower(), tuple(ExportFormat), 1, _TYPO_SIMILARITY)):
             raise OperatorError(
                 f"--to {to}: did you mean {meant[0]}? To write to a file with this name, use --out {to}"
             )
         out = Path(to)  # compatibility with the first release
     in_use, *others = load_keys(home, chain, all_keys=True)
-    keys = [in_use, *(key for key in others if guard_recovery.may_have_answered(key.files))]
+    keys = [in_use, *(key for key in others if guard_recovery.may_have_been_active(key.files))]
     for key in keys:
         guard_recovery.refuse_export(key.files)
     running = False
@@ -482,7 +482,7 @@ def _stop_signing_here(keys: Sequence[LoadedKey]) -> SignState:
     """
     states = [guard_recovery.export_state(key.files, key.key) for key in keys]
     for key in keys:
-        guard_recovery.give_away(key.files, Disk())
+        guard_recovery.mark_exported(key.files, Disk())
     return max(states, key=lambda state: state.hrs)
 
 

@@ -8,7 +8,7 @@ from typing import Annotated
 
 import typer
 
-from cmkms.cli.home_set import relay_commands_of
+from cmkms.cli.home_setup import relay_commands_of
 from cmkms.cli.options import HomeDir, Output, OutputFormat, argument, flag, parse_given
 from cmkms.cli.replica_client import home_at
 from cmkms.cli.terminal import print_json

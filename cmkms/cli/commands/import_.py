@@ -17,7 +17,7 @@ import typer
 from msgspec import Struct
 from msgspec.structs import asdict, replace
 
-from cmkms.cli.home_set import (
+from cmkms.cli.home_setup import (
     FROM_STATE,
     HomeChain,
     HomeSet,
@@ -25,11 +25,11 @@ from cmkms.cli.home_set import (
     command_for_home,
     fit_ttl,
     make_homes,
-    parse_nodes,
+    parse_replicas,
     print_next,
 )
 from cmkms.cli.migration.keys import key_files, prefer_named_key, read_key, read_shares
-from cmkms.cli.migration.signers import Device, ForeignChain
+from cmkms.cli.migration.signers import ForeignChain, ForeignDevice
 from cmkms.cli.migration.sources import find_chains
 from cmkms.cli.migration.states import ambiguous_states, describe_ambiguity, last_signature_of
 from cmkms.cli.options import argument, flag, takes_settings
@@ -45,7 +45,7 @@ from cmkms.core.errors import OperatorError
 from cmkms.core.votes.hrs import HRS, NEVER
 from cmkms.keys.file import genesis_pub_key
 from cmkms.keys.types import WholeKey, signed_by
-from cmkms.monitoring.status import group_by_text, name_some, summarise_troubles
+from cmkms.monitoring.status import group_by_text, name_some, summarize_problems
 from cmkms.signing.shares.epoch import take_shares
 from cmkms.signing.shares.group import ED25519
 from cmkms.signing.shares.shamir import usual_threshold
@@ -67,7 +67,7 @@ class _Imported(Struct, frozen=True):
     where: str
     """The file that contains the last signed height, or the reason that there is none."""
     left_out: tuple[str, ...]
-    device: Device | None
+    device: ForeignDevice | None
     """The device that holds the key, if the key is not in a file."""
 
     @property
@@ -174,7 +174,7 @@ def _check_named_keys(found: list[ForeignChain]) -> None:
         )
 
 
-def _find_key(found: list[ForeignChain]) -> WholeKey | Device:
+def _find_key(found: list[ForeignChain]) -> WholeKey | ForeignDevice:
     """Return the key in these homes, raising OperatorError unless there is exactly one."""
     devices, files = dict.fromkeys(device for chain in found for device in chain.devices), key_files(found)
     if not devices:
@@ -195,7 +195,7 @@ def _read_chain(chain_id: str | None, found: list[ForeignChain]) -> _Imported:
     found, key, device, why = prefer_named_key(found), None, None, ""
     try:
         located = _find_key(found)
-        key, device = (None, located) if isinstance(located, Device) else (located, None)
+        key, device = (None, located) if isinstance(located, ForeignDevice) else (located, None)
     except OperatorError as error:
         why = str(error)
     nodes: list[str] = []
@@ -248,7 +248,7 @@ def _show_all(chains: list[_Imported]) -> None:
     ]
     typer.echo()
     typer.echo("\n".join(aligned(("chain", "validator", "key", "node", "last signed"), rows)))
-    for line in summarise_troubles((chain.id or "", ". ".join(chain.gaps)) for chain in chains if chain.gaps):
+    for line in summarize_problems((chain.id or "", ". ".join(chain.gaps)) for chain in chains if chain.gaps):
         typer.echo(printable(line))
     typer.echo()
     sources = dict.fromkeys(f"{one.signer}: {one.home}" for chain in chains for one in chain.found)
@@ -282,7 +282,7 @@ def _print(lines: Iterable[tuple[str, str]]) -> None:
 
 def _home_set(flags: Flags, node: list[str], out: Path, chains: list[_Imported], *, in_shares: bool) -> HomeSet:
     """Describe the homes to create, raising OperatorError if required information is missing."""
-    nodes = parse_nodes(node)
+    nodes = parse_replicas(node)
     rpcs = _per_chain("--rpc", flags.rpc, [chain.id for chain in chains])
     usable = [
         HomeChain(chain.id, chain.nodes, chain.key, chain.place or "", rpcs[chain.id])

@@ -12,7 +12,7 @@ from typing import Annotated
 import typer
 from msgspec.structs import replace
 
-from cmkms.cli.home_set import FROM_STATE, begin_step, command_for_home, make_home
+from cmkms.cli.home_setup import FROM_STATE, begin_step, command_for_home, make_home
 from cmkms.cli.options import flag, parse_given, takes_settings
 from cmkms.cli.terminal import print_steps
 from cmkms.config.files import is_missing

@@ -46,7 +46,7 @@ from cmkms.keys.types import ED25519, KEY_TYPES, WholeKey
 from cmkms.privval.noise import peer_id
 from cmkms.replica.home.guard_opening import inspect_guard
 from cmkms.replica.home.key_deletion import delete_key, is_key_file_in_use, spare_copies
-from cmkms.replica.home.key_life import key_states, stored_heights, stored_key_in_use
+from cmkms.replica.home.key_lifecycle import key_states, stored_heights, stored_key_in_use
 from cmkms.replica.home.key_loading import load_key
 from cmkms.replica.rotation.files import place_beside
 from cmkms.signing.shares.store import read_key_marker

@@ -27,7 +27,7 @@ from cmkms.replica.control.requests import (
     Reload,
 )
 from cmkms.replica.home.key_deletion import KeyInUseError, delete_key
-from cmkms.replica.home.key_loading import KeyToComeError, load_key
+from cmkms.replica.home.key_loading import KeyNotGeneratedError, load_key
 from cmkms.replica.status.rotation import danger_of
 
 
@@ -102,7 +102,7 @@ def _discarded_keys(home: str | None) -> set[tuple[str, str]]:
 def _pub_key(config: NodeConfig, key: ChainConfig) -> str | None:
     try:
         return load_key(config, key, ask=False).key.pub_key.hex()
-    except KeyToComeError:
+    except KeyNotGeneratedError:
         return None
 
 

@@ -17,7 +17,7 @@ from nacl.public import PrivateKey
 
 from cmkms.cli.chain_keys import select_keys
 from cmkms.cli.commands.cluster.approval import approve
-from cmkms.cli.commands.cluster.approve_change import show_plan
+from cmkms.cli.commands.cluster.change_and_reset import show_plan
 from cmkms.cli.migration.export import key_for_tmkms
 from cmkms.cli.options import HomeDir, OnlyChain, Output, OutputFormat, Timeout, argument, flag, parse_given
 from cmkms.cli.replica_client import ReplicaClient
@@ -37,9 +37,9 @@ from cmkms.core.errors import OperatorError
 from cmkms.core.files import create_durably
 from cmkms.core.votes.names import ChainId, KeyId, chain_of, key_id_of, keys_of, number_of
 from cmkms.keys.ed25519_scalar import Ed25519ScalarKey
+from cmkms.keys.encrypted_file import EitherSealer, OwnSealer
 from cmkms.keys.file import write_key_file
 from cmkms.keys.loading import KeyStores, Owner
-from cmkms.keys.sealed import EitherSealer, OwnSealer
 from cmkms.replica.control.codec import reply_document
 from cmkms.replica.control.replies import (
     ServedKey,
@@ -49,11 +49,11 @@ from cmkms.replica.control.requests import (
     DeleteOldShares,
     GetProgress,
     GetShares,
-    Plan,
+    PlanChange,
     RenewShares,
     SetThreshold,
 )
-from cmkms.replica.home.key_life import key_in_use, key_states, stored_heights
+from cmkms.replica.home.key_lifecycle import key_in_use, key_states, stored_heights
 from cmkms.signing.shares.epoch import Epoch
 from cmkms.signing.shares.group import ED25519
 from cmkms.signing.shares.shamir import interpolate, usual_threshold
@@ -143,7 +143,7 @@ def threshold(
     replica.require_approved(keys[0], changing=())
     members = first.call(GetProgress()).members
     wanted = number or usual_threshold(len(members))
-    request = Plan(members=members, threshold=wanted)
+    request = PlanChange(members=members, threshold=wanted)
     plan = first.call(request)
     if plan.has_effect:
         show_plan(plan)

@@ -23,7 +23,7 @@ from cmkms.monitoring.advice import advice
 from cmkms.monitoring.headline import chain_rows, headline, table
 from cmkms.monitoring.history import read_history
 from cmkms.monitoring.on_chain import OnChain
-from cmkms.monitoring.status import ChainStatus, NodeStatus, describe_guard, name_some, status_json, summarise_troubles
+from cmkms.monitoring.status import ChainStatus, NodeStatus, describe_guard, name_some, status_json, summarize_problems
 from cmkms.monitoring.times import duration, to_second, unix
 from cmkms.problems.manual import plain, search
 
@@ -44,7 +44,7 @@ _MAX_EXPLANATIONS: Final = 3
 
 _CLEARED: Final = "\x1b[H\x1b[2J"
 _DOUBTFUL, _BAD = "yellow", "red"
-_COLOURS: Final = {"good": "green", "doubt": _DOUBTFUL, "soft": _DOUBTFUL, "bad": _BAD}
+_COLORS: Final = {"good": "green", "doubt": _DOUBTFUL, "soft": _DOUBTFUL, "bad": _BAD}
 
 ChainName = Annotated[str | None, argument("[CHAIN]", "Limit this to one chain.")]
 
@@ -122,7 +122,7 @@ def _show(
 def print_can_sign(body: NodeStatus) -> None:
     """Print that the cluster can sign, and list any remaining problems on standard error."""
     typer.echo(f"can sign: {can_sign_sentence(body)}")
-    notices = summarise_troubles(
+    notices = summarize_problems(
         (chain.chain_id, why) for chain in body.chains for why in (chain.alarm, chain.notice) if why
     )
     for trouble in (*body.troubles, *notices, *body.unserved()):
@@ -154,7 +154,7 @@ def history(
         typer.echo("There is no history yet because this replica has never run.", err=True)
     for entry in entries:
         when = printable(to_second(entry.time))
-        typer.echo(f"{when}  {typer.style(printable(entry.text), fg=_COLOURS.get(entry.kind))}")
+        typer.echo(f"{when}  {typer.style(printable(entry.text), fg=_COLORS.get(entry.kind))}")
 
 
 def explain(
@@ -226,9 +226,9 @@ def _lines(body: NodeStatus, max_chains: int) -> Iterator[_Line]:
 def _headline(body: NodeStatus) -> Iterator[_Line]:
     shown = headline(body)
     verdict = f"{shown.verdict.upper()} {shown.count}".strip()
-    yield _Line(", ".join(filter(None, (verdict, shown.prospects))), _COLOURS[shown.tone])
+    yield _Line(", ".join(filter(None, (verdict, shown.prospects))), _COLORS[shown.tone])
     for line in shown.lines:
-        yield _Line(f"- {line}", _COLOURS[shown.tone])
+        yield _Line(f"- {line}", _COLORS[shown.tone])
     for chains, run in advice(body, shown):
         yield _Line(f"What to do{' for ' * bool(chains)}{chains}: {run}")
     if (since := unix(shown.since)) is not None:
@@ -249,7 +249,7 @@ def _chains(body: NodeStatus, max_chains: int) -> Iterator[_Line]:
         for row in rows
     ]
     for line, row in zip(aligned(names, shown), (None, *rows), strict=True):
-        yield _Line(line, None if row is None or row.tone == "good" else _COLOURS[row.tone])
+        yield _Line(line, None if row is None or row.tone == "good" else _COLORS[row.tone])
     if others := len(body.chains) - len(rows):
         yield _Line(f"{others} more chains; run `cmkms chain list` to see them all.")
 
@@ -263,7 +263,7 @@ def _replicas(body: NodeStatus) -> Iterator[_Line]:
         for row in rows
     ]
     for line, row in zip(aligned(names, shown), (None, *rows), strict=True):
-        yield _Line(line, None if row is None else _COLOURS.get(row.tone))
+        yield _Line(line, None if row is None else _COLORS.get(row.tone))
         for note in () if row is None else row.notes:
             yield _Line(f"  {note}", _DOUBTFUL)
 
@@ -316,4 +316,4 @@ def _own_lines(body: NodeStatus, chain: ChainStatus) -> Iterator[_Line]:
         yield _Line(", ".join(f"{reason} {count}" for reason, count in chain.refusals.items()), label="refused")
     for node in chain.connections:
         tone, text = body.describe(node, chain)
-        yield _Line(f"{node.address} {node.state}: {text}", _COLOURS[tone], label="node")
+        yield _Line(f"{node.address} {node.state}: {text}", _COLORS[tone], label="node")

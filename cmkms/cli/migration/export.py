@@ -15,7 +15,7 @@ from cmkms.keys.ed25519_scalar import Ed25519ScalarKey
 from cmkms.keys.state_file import SignState, render_state
 
 
-class Signer(StrEnum):
+class ExportFormat(StrEnum):
     """A signer that cmkms can export to."""
 
     TMKMS = "tmkms"
@@ -25,10 +25,10 @@ class Signer(StrEnum):
 
 
 WHERE_TO: Final = {
-    Signer.TMKMS: "to the path set as state_file in tmkms.toml",
-    Signer.HORCRUX: "to every Horcrux cosigner and run: horcrux state import CHAIN < FILE",
-    Signer.COSMOS_KMS: "to state/CHAIN.json in the cosmos/kms home directory",
-    Signer.COMETBFT: "to data/priv_validator_state.json in the node's home directory",
+    ExportFormat.TMKMS: "to the path set as state_file in tmkms.toml",
+    ExportFormat.HORCRUX: "to every Horcrux cosigner and run: horcrux state import CHAIN < FILE",
+    ExportFormat.COSMOS_KMS: "to state/CHAIN.json in the cosmos/kms home directory",
+    ExportFormat.COMETBFT: "to data/priv_validator_state.json in the node's home directory",
 }
 
 
@@ -46,12 +46,12 @@ def key_for_tmkms(key: Ed25519ScalarKey) -> bytes | None:
     return None
 
 
-def render_for(signer: Signer, state: SignState) -> bytes:
+def render_for(signer: ExportFormat, state: SignState) -> bytes:
     """Return a state file that prevents `signer` from signing anything new at or below `state`."""
     match signer:
-        case Signer.TMKMS:
+        case ExportFormat.TMKMS:
             return _tmkms(state)
-        case Signer.HORCRUX:
+        case ExportFormat.HORCRUX:
             # `horcrux state import` reads only the height, round and step.
             return render_state(SignState(state.hrs))
         case _:

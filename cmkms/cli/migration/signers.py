@@ -52,7 +52,7 @@ _MAX_GENESIS_BYTES: Final = 64 * 1024 * 1024
 """Largest genesis file to read. Some are gigabytes in size, in which case the operator supplies the chain ID."""
 
 
-class Device(Struct, frozen=True):
+class ForeignDevice(Struct, frozen=True):
     """A key in a PKCS#11 device.
 
     Attributes:
@@ -98,7 +98,7 @@ class ForeignChain(Struct, frozen=True):
     nodes: tuple[str, ...] = ()
     left_out: tuple[str, ...] = ()
     has_extension_setting: bool = False
-    devices: tuple[Device, ...] = ()
+    devices: tuple[ForeignDevice, ...] = ()
     replica: str = ""
     settings: Mapping[str, str] = {}
 
@@ -117,7 +117,7 @@ def _by_id(key_id: bytes) -> str:
     return "id=" + "".join(f"%{byte:02x}" for byte in key_id)
 
 
-def _yubihsm_keys(providers: Document, chain_id: str) -> Iterator[Device]:
+def _yubihsm_keys(providers: Document, chain_id: str) -> Iterator[ForeignDevice]:
     """Yield the YubiHSM consensus keys that tmkms uses for a chain."""
     for device in providers.get("yubihsm", ()):
         login = int(device.get("auth", {}).get("key", 1))
@@ -130,7 +130,7 @@ def _yubihsm_keys(providers: Document, chain_id: str) -> Iterator[Device]:
             if chain_id in key["chain_ids"] and key.get("type", "consensus") == "consensus":
                 # The PKCS#11 ID is the object number as two bytes.
                 name = _by_id(int(key["key"]).to_bytes(2, "big"))
-                yield Device(name, tuple((_YUBIHSM | serial).items()), pin, reached_by)
+                yield ForeignDevice(name, tuple((_YUBIHSM | serial).items()), pin, reached_by)
 
 
 def _other_providers(providers: Document, chain_id: str) -> Iterator[str]:
@@ -228,12 +228,12 @@ def _require_usable(key: Document) -> Document:
     return key
 
 
-def _cosmos_device(key: Document) -> Device:
+def _cosmos_device(key: Document) -> ForeignDevice:
     """Describe a cosmos/kms PKCS#11 key, whose token is identified by label or by slot (config/config.go)."""
     name = key.get("key_label") or _by_id(bytes.fromhex(key["key_id"].removeprefix("0x")))
     table = {"module": key["module"]} | ({"token": key["token_label"]} if key.get("token_label") else {})
     slot = f"slot {key['slot']}" if "slot" in key else ""
-    return Device(name, tuple(table.items()), "the same PIN that cosmos/kms uses", slot)
+    return ForeignDevice(name, tuple(table.items()), "the same PIN that cosmos/kms uses", slot)
 
 
 def _horcrux(path: Path, document: Document) -> list[ForeignChain]:

@@ -20,7 +20,7 @@ from cmkms.cli.migration.signers import READERS, Document, ForeignChain
 from cmkms.config.bounded_toml import DeepKeyError, parse_toml
 from cmkms.config.files import read_text_file
 from cmkms.config.home import Home
-from cmkms.config.home_detection import CONFIG_FILES, Kind, classify_folder, has_begun
+from cmkms.config.home_detection import CONFIG_FILES, DirectoryKind, classify_folder, has_begun
 from cmkms.core.errors import OperatorError
 
 MAX_FILE_BYTES: Final = 256 * 1024
@@ -68,7 +68,7 @@ def _refuse_own(path: Path) -> None:
     """Raise OperatorError if the path is a cmkms home or a directory of such homes."""
     found = classify_folder(path)
     for folder in (found, *(classify_folder(path / name) for name in found.homes)):
-        if folder.kind is Kind.REPLICA:
+        if folder.kind is DirectoryKind.REPLICA:
             where = quote(str(folder.path))
             then = (
                 f"To export its last signed height, run `cmkms state export --home {where}`"
@@ -76,7 +76,7 @@ def _refuse_own(path: Path) -> None:
                 else f"It has not signed anything yet; to use it, run `cmkms start --home {where}`"
             )
             raise OperatorError(f"{folder.description}, not another signer's. {then}")
-        if folder.kind in {Kind.RELAY, Kind.KEY_SERVER}:
+        if folder.kind in {DirectoryKind.RELAY, DirectoryKind.KEY_SERVER}:
             raise OperatorError(f"{folder.description}, which has no consensus key; {_EXPECTED}")
 
 

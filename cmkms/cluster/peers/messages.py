@@ -47,7 +47,7 @@ from cmkms.common.reports import (
     SignKind,
     SignResult,
 )
-from cmkms.core.guard.decide import Accepted, Conflict, Decision, Held, Refused, RefusedBecause, Regression, Sealed
+from cmkms.core.guard.decide import Accepted, Blocked, Conflict, Decision, Held, Refused, RefusedBecause, Regression
 from cmkms.core.guard.initial_watermark import InitialWatermark, WatermarkKind
 from cmkms.core.guard.record_format import MAX_CHAIN_ID_BYTES, MAX_MEMBER_ID_BYTES, MAX_SIGN_BYTES
 from cmkms.core.guard.roster_id import NONCE_BYTES, RosterId
@@ -536,7 +536,7 @@ VERDICT: Final = OneOf[Decision | Outranked](
         1: Accepted(advances=True),
         2: Record(Held, sign_bytes=SIGN_BYTES),
         3: Record(Conflict, sign_bytes=SIGN_BYTES),
-        4: Record(Sealed, hrs=PLACE),
+        4: Record(Blocked, hrs=PLACE),
         5: Record(Regression, hrs=PLACE),
         6: Record(Refused, because=REFUSED_BECAUSE, detail=TEXT),
         7: Record(Outranked, term=U64),

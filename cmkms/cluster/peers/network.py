@@ -16,7 +16,7 @@ from contextlib import suppress
 from functools import partial
 from typing import Any, Final, Protocol
 
-from cmkms.cluster.peers.dialling import OTHER_KEY, connect_tls, explain_dial_error, is_listening, present_certificate
+from cmkms.cluster.peers.dialing import OTHER_KEY, connect_tls, explain_dial_error, is_listening, present_certificate
 from cmkms.cluster.peers.frames import with_length
 from cmkms.cluster.peers.handshake import SessionDeclinedError
 from cmkms.cluster.peers.known_peers import known_peers

@@ -1,6 +1,6 @@
 """The double-sign protection rules: how a guard decides whether to accept a vote or proposal.
 
-A guard may have lost votes, so `doubt_rules.py` is consulted first. The rules below then apply in order to the
+A guard may have lost votes, so `verification_rules.py` is consulted first. The rules below then apply in order to the
 request's height/round/step (HRS):
 
 1. Wrong chain, key or roster, an inactive guard, or an implausibly large jump in height: REFUSED.
@@ -25,7 +25,7 @@ from msgspec import Struct
 
 from cmkms.core.guard.record_format import Custody, GuardRecord
 from cmkms.core.guard.roster_id import RosterId
-from cmkms.core.votes.hrs import HRS, end_of, place_of
+from cmkms.core.votes.hrs import HRS, chain_and_hrs_of, end_of
 from cmkms.core.votes.names import number_of, signs_for
 from cmkms.core.votes.signbytes import differ_only_in_timestamp
 
@@ -52,7 +52,7 @@ class AcceptRequest(Struct, frozen=True):
     """A leader's request that a guard accept `sign_bytes`, which are canonical and length-prefixed.
 
     The chain ID and HRS are parsed from these bytes, so a request cannot claim one height and sign another. The
-    constructor raises `SignBytesError` if `place_of` rejects them.
+    constructor raises `SignBytesError` if `chain_and_hrs_of` rejects them.
     """
 
     key_hash: bytes
@@ -60,15 +60,15 @@ class AcceptRequest(Struct, frozen=True):
     sign_bytes: bytes
 
     def __post_init__(self) -> None:
-        place_of(self.sign_bytes)
+        chain_and_hrs_of(self.sign_bytes)
 
     @property
     def chain_id(self) -> str:
-        return place_of(self.sign_bytes)[0]
+        return chain_and_hrs_of(self.sign_bytes)[0]
 
     @property
     def hrs(self) -> HRS:
-        return place_of(self.sign_bytes)[1]
+        return chain_and_hrs_of(self.sign_bytes)[1]
 
 
 class Accepted(Struct, frozen=True):
@@ -89,7 +89,7 @@ class Conflict(Struct, frozen=True):
     sign_bytes: bytes
 
 
-class Sealed(Struct, frozen=True):
+class Blocked(Struct, frozen=True):
     """The guard is blocked up to `hrs`. If that is the end of a height above its watermark, it skips the height."""
 
     hrs: HRS
@@ -108,7 +108,7 @@ class Refused(Struct, frozen=True):
     detail: str = ""
 
 
-Decision = Accepted | Held | Conflict | Sealed | Regression | Refused
+Decision = Accepted | Held | Conflict | Blocked | Regression | Refused
 
 _ADVANCES: Final = Accepted(advances=True)
 _REPEATS: Final = Accepted(advances=False)
@@ -126,11 +126,11 @@ def decide(state: GuardRecord, request: AcceptRequest) -> Decision:
     if (refused := refusal(state, request)) is not None:
         return refused
     if request.hrs > state.hrs:
-        return Sealed(end_of(request.hrs.height)) if state.custody is Custody.EXPORTED else _ADVANCES
+        return Blocked(end_of(request.hrs.height)) if state.custody is Custody.EXPORTED else _ADVANCES
     if request.hrs < state.hrs:
         return Regression(state.hrs)
     if state.sign_bytes is None:
-        return Sealed(state.hrs)
+        return Blocked(state.hrs)
     if request.sign_bytes == state.sign_bytes:
         return _REPEATS
     if differ_only_in_timestamp(request.sign_bytes, state.sign_bytes):
@@ -142,7 +142,7 @@ def refusal(state: GuardRecord, request: AcceptRequest) -> Refused | None:
     """Return the reason the guard declines to evaluate a request, or None if there is none."""
     if not signs_for(state.chain_id, request.chain_id):
         return Refused(RefusedBecause.CHAIN)
-    if number_of(state.chain_id) > 1 and state.sign_bytes and place_of(state.sign_bytes)[0] != request.chain_id:
+    if number_of(state.chain_id) > 1 and state.sign_bytes and chain_and_hrs_of(state.sign_bytes)[0] != request.chain_id:
         return Refused(RefusedBecause.CHAIN)
     if request.key_hash != state.key_hash:
         return Refused(RefusedBecause.KEY)

@@ -12,6 +12,14 @@ from typing import Final
 from msgspec.structs import replace
 
 from cmkms.core.errors import BrokenInvariantError, DiskError
+from cmkms.core.guard.activation_marker import (
+    GuardLocation,
+    GuardRefusedError,
+    members_in,
+    read_expected_guard,
+    write_expected_guard,
+    write_founders,
+)
 from cmkms.core.guard.decide import (
     Accepted,
     AcceptRequest,
@@ -22,15 +30,6 @@ from cmkms.core.guard.decide import (
     highest_allowed,
 )
 from cmkms.core.guard.disabled import DisabledReason, DisabledState
-from cmkms.core.guard.doubts import Doubts, GuardClocks
-from cmkms.core.guard.expected_guard import (
-    GuardLocation,
-    GuardRefusedError,
-    members_in,
-    read_expected_guard,
-    write_expected_guard,
-    write_founders,
-)
 from cmkms.core.guard.host import GuardHost
 from cmkms.core.guard.initial_watermark import UNKNOWN, InitialWatermark, WatermarkKind, joined, possible, unusable
 from cmkms.core.guard.liveness import LivenessMarker
@@ -48,8 +47,9 @@ from cmkms.core.guard.roster_id import (
     roster_hash,
 )
 from cmkms.core.guard.rpc import digest_of
-from cmkms.core.guard.status import LIFE, GuardPhase, GuardStatus, short_reason
-from cmkms.core.votes.hrs import HRS, NEVER, Step, just_below, place_of
+from cmkms.core.guard.status import PHASE_TRANSITIONS, GuardPhase, GuardStatus, short_reason
+from cmkms.core.guard.verification import GuardClocks, GuardVerifier
+from cmkms.core.votes.hrs import HRS, NEVER, Step, chain_and_hrs_of, just_below
 from cmkms.core.votes.names import KeyId, chain_of
 
 
@@ -81,7 +81,7 @@ class Guard:
         self._last_record = None if refused or file is not None else readable_record(files.path)
         self._claim: tuple[object, GuardStatus] | None = None
         self._is_stopping = False
-        self.doubts: Final = Doubts(clocks, host)
+        self.doubts: Final = GuardVerifier(clocks, host)
         """Tracks whether this guard may have lost votes."""
         self.disabled_state = disabled_state
         self.refused: Final = refused
@@ -187,7 +187,7 @@ class Guard:
             with suppress(DiskError):  # a failed write disables the guard, which reports the error
                 self.raise_to(reported.hrs, reported.sign_bytes)
 
-    def give_away(self) -> None:
+    def mark_exported(self) -> None:
         """Mark the key as exported to another signer and stop accepting new votes. Raises `DiskError` on failure."""
         record = self._usable_record()
         self._write(replace(record.in_custody(Custody.EXPORTED), sequence=record.sequence + 1))
@@ -381,8 +381,8 @@ class Guard:
 
         It is needed several times a second, so it is cached.
 
-        `initial` and `agrees` apply only while the guard is unbound. `returned` is passed to `Doubts.report`. `note` is
-        a message for the operator; a disabled guard reports the reason it was disabled instead.
+        `initial` and `agrees` apply only while the guard is unbound. `returned` is passed to `GuardVerifier.report`.
+        `note` is a message for the operator; a disabled guard reports the reason it was disabled instead.
         """
         record = self.record
         if record is not None and record.armed:
@@ -416,12 +416,12 @@ class Guard:
         if file is None:
             raise BrokenInvariantError(f"guard {self.path} has no file to write to")
         places = ((record.chain_id, record.hrs), (chain_of(record.chain_id), record.hrs))  # See `signs_for`.
-        if record.sign_bytes is not None and place_of(record.sign_bytes) not in places:
+        if record.sign_bytes is not None and chain_and_hrs_of(record.sign_bytes) not in places:
             raise BrokenInvariantError(
                 f"attempt to store a vote for another chain or height/round/step in guard {self.path} at {record.hrs}"
             )
         step = _phase_of(file.record), _phase_of(record)
-        if step[0] is not step[1] and step not in LIFE:
+        if step[0] is not step[1] and step not in PHASE_TRANSITIONS:
             raise BrokenInvariantError(
                 f"invalid transition from {step[0].name} to {step[1].name} for guard {self.path}"
             )

@@ -26,7 +26,7 @@ class GuardHost(Protocol):
 
     @property
     def node_names(self) -> Sequence[str]:
-        """The nodes that are queried over RPC. Their responses are passed to `Doubts.observe`."""
+        """The nodes that are queried over RPC. Their responses are passed to `GuardVerifier.observe`."""
 
     def ask_nodes(self, height: int, /) -> None:
         """Query the nodes immediately for what this key has signed at `height`."""
@@ -41,7 +41,7 @@ class GuardHost(Protocol):
         """Report that the guard was permanently disabled. If `disk_failed`, no guard on that disk can be trusted."""
 
 
-class Offline:
+class OfflineHost:
     """The host of a guard that a command opened while the replica is stopped. It has no peers and no nodes."""
 
     peer_guards: Mapping[str, ObservedGuard] = {}
@@ -62,4 +62,4 @@ class Offline:
         """Do nothing; the command fails with the write error."""
 
 
-OFFLINE: Final = Offline()
+OFFLINE: Final = OfflineHost()

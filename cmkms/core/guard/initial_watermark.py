@@ -16,7 +16,7 @@ from cmkms.core.errors import Defect
 from cmkms.core.guard.record_format import MAX_SIGN_BYTES
 from cmkms.core.guard.roster import Watermark
 from cmkms.core.votes.errors import SignBytesError
-from cmkms.core.votes.hrs import HRS, NEVER, place_of
+from cmkms.core.votes.hrs import HRS, NEVER, chain_and_hrs_of
 from cmkms.core.votes.names import KeyId, signs_for
 from cmkms.core.votes.signbytes import parse_sign_bytes
 
@@ -85,7 +85,7 @@ def unusable(reported: InitialWatermark, chain_id: KeyId) -> Defect | None:
         return Defect(Unusable.TOO_LONG, (len(reported.sign_bytes), MAX_SIGN_BYTES))
     try:
         parse_sign_bytes(reported.sign_bytes)
-        signed_on, point = place_of(reported.sign_bytes)
+        signed_on, point = chain_and_hrs_of(reported.sign_bytes)
     except SignBytesError as error:
         return Defect(Unusable.MALFORMED, (str(error),))
     is_same_vote = point == reported.hrs and signs_for(chain_id, signed_on)

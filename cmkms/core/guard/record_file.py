@@ -54,7 +54,7 @@ class GuardCorruptError(DiskError):
     """The file's contents cannot be trusted, so the guard must be disabled."""
 
 
-class Rot(Enum):
+class Corruption(Enum):
     """The kinds of corruption that make a guard file untrustworthy."""
 
     SIZE = "it is {} bytes long instead of {}"
@@ -86,7 +86,7 @@ class Survey(Struct, frozen=True):
 def survey(data: bytes) -> Survey:
     """Validate the complete contents of a guard file. This performs no I/O and never raises."""
     if len(data) != FILE_BYTES:
-        return Survey(_highest(_copies(data)[0]), Defect(Rot.SIZE, (len(data), FILE_BYTES)), ())
+        return Survey(_highest(_copies(data)[0]), Defect(Corruption.SIZE, (len(data), FILE_BYTES)), ())
     newest: list[GuardRecord] = []
     damage: list[str] = []
     rot: Defect | None = None
@@ -95,7 +95,7 @@ def survey(data: bytes) -> Survey:
         damage += [f"slot {slot}, copy {copy}: {why}" for copy, why in bad]
         best = _highest(records)
         if best is None:
-            rot = rot or Defect(Rot.UNREADABLE_SLOT, (slot, bad[0][1]))
+            rot = rot or Defect(Corruption.UNREADABLE_SLOT, (slot, bad[0][1]))
         else:
             newest.append(best)
             rot = rot or _misplaced(slot, records)
@@ -265,7 +265,7 @@ def _highest(records: list[GuardRecord]) -> GuardRecord | None:
 def _misplaced(slot: int, records: list[GuardRecord]) -> Defect | None:
     for record in records:
         if record.sequence % SLOTS != slot:
-            return Defect(Rot.WRONG_SLOT, (slot, record.sequence))
+            return Defect(Corruption.WRONG_SLOT, (slot, record.sequence))
     return None
 
 
@@ -275,16 +275,16 @@ def _not_a_successor(older: GuardRecord, newer: GuardRecord) -> Defect | None:
     This check runs before every write and at every startup, independently of the rules in `decide.py`.
     """
     if newer.sequence != older.sequence + 1:
-        return Defect(Rot.LOST_WRITE, (older.sequence, newer.sequence))
+        return Defect(Corruption.LOST_WRITE, (older.sequence, newer.sequence))
     if newer.hrs < older.hrs and not _is_lowered(older, newer):
-        return Defect(Rot.LOWERED, (older.hrs, newer.hrs))
+        return Defect(Corruption.LOWERED, (older.hrs, newer.hrs))
     if newer.hrs == older.hrs and newer.sign_bytes is not None and newer.sign_bytes != older.sign_bytes:
-        return Defect(Rot.OTHER_SIGN_BYTES, (newer.hrs,))
+        return Defect(Corruption.OTHER_SIGN_BYTES, (newer.hrs,))
     if newer.armed and newer.roster_id == NO_ROSTER:
-        return Defect(Rot.NO_MEMBERS)
+        return Defect(Corruption.NO_MEMBERS)
     same = (older.chain_id, older.member_id, older.key_hash, older.nonce)
     if (newer.chain_id, newer.member_id, newer.key_hash, newer.nonce) != same:
-        return Defect(Rot.OTHER_GUARD)
+        return Defect(Corruption.OTHER_GUARD)
     return _not_the_next_roster(older, newer)
 
 
@@ -301,8 +301,8 @@ def _not_the_next_roster(older: GuardRecord, newer: GuardRecord) -> Defect | Non
     """
     before, after = older.roster_id, newer.roster_id
     if after == before:
-        return Defect(Rot.DEACTIVATED) if older.armed and not newer.armed else None
+        return Defect(Corruption.DEACTIVATED) if older.armed and not newer.armed else None
     sidewards = after.number == before.number > FIRST_ROSTER and not older.armed
     if newer.armed or not (after.number > before.number or sidewards):
-        return Defect(Rot.WRONG_ROSTER, (before, after))
+        return Defect(Corruption.WRONG_ROSTER, (before, after))
     return None

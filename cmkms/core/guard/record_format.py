@@ -53,7 +53,7 @@ class Custody(Enum):
     HELD = "held"
     """Only this cluster signs with it."""
     UNPROVEN = "unproven"
-    """Another signer may have signed past the watermark, so the next vote must be verified (`doubt_rules.py`)."""
+    """Another signer may have signed past the watermark, so the next vote is verified (`verification_rules.py`)."""
     EXPORTED = "exported"
     """Another signer has the key, so nothing is signed here."""
 

@@ -39,7 +39,7 @@ class GuardPhase(IntEnum):
     FUSED = 4
 
 
-LIFE: Final = {
+PHASE_TRANSITIONS: Final = {
     (
         GuardPhase.UNBOUND,
         GuardPhase.BOUND,

@@ -16,13 +16,13 @@ import msgspec
 
 from cmkms.core.errors import OperatorError
 from cmkms.core.files import read_bounded
+from cmkms.core.guard.activation_marker import ExpectedGuard, GuardLocation, name_of, parse_members
 from cmkms.core.guard.disk_operations import Disk
-from cmkms.core.guard.expected_guard import ExpectedGuard, GuardLocation, name_of, parse_members
 from cmkms.core.guard.record_format import GuardRecord
 from cmkms.core.guard.roster import Roster
 from cmkms.core.guard.roster_id import majority
 from cmkms.core.json_text import read_json, read_json_as, unpack
-from cmkms.core.membership.legacy_change import Change
+from cmkms.core.membership.legacy_change import LegacyChange
 from cmkms.core.membership.signed_statements import MembershipProof, PromiseRecord
 from cmkms.core.votes.hrs import HRS, Step
 from cmkms.core.votes.names import KeyId
@@ -97,7 +97,7 @@ def roster_of(files: GuardLocation, marker: ExpectedGuard, proven: tuple[Members
     return found or Roster(files.key_id, files.key_hash, roster_id.number, marker.link, members, majority(len(members)))
 
 
-def read_older_change(files: GuardLocation) -> Change | None:
+def read_older_change(files: GuardLocation) -> LegacyChange | None:
     """Return the membership change that an older release stored for this key, or None if there is none."""
     try:
         found = parse_change(read_bounded(files.change_file, MAX_CLOSED_BYTES))
@@ -107,13 +107,13 @@ def read_older_change(files: GuardLocation) -> Change | None:
     return found if is_ours else None
 
 
-def parse_change(data: bytes) -> Change | None:
+def parse_change(data: bytes) -> LegacyChange | None:
     """Parse an older release's stored membership change, or return None if it is invalid."""
     try:
         fields: dict[str, Any] = read_json(data)
         if fields["format"] != _FORMAT:
             return None
-        return Change(
+        return LegacyChange(
             KeyId(name_of(fields["chain_id"])),
             bytes.fromhex(fields["key_hash"]),
             int(fields["number"]),

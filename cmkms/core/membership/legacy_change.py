@@ -15,7 +15,7 @@ from cmkms.core.votes.hrs import HRS
 from cmkms.core.votes.names import KeyId
 
 
-class Change(Struct, frozen=True):
+class LegacyChange(Struct, frozen=True):
     """A membership change as an older release represented it.
 
     Attributes:

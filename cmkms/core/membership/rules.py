@@ -83,7 +83,7 @@ def false_to_withstand(members: int, needed: int, heard: int) -> int:
     return max(most_false(members, needed, heard), min(1, 2 * needed - members - 1))
 
 
-def where_it_begins(members: int, needed: int, reported: Iterable[Watermark], signed: HRS = NEVER) -> Watermark:
+def starting_watermark(members: int, needed: int, reported: Iterable[Watermark], signed: HRS = NEVER) -> Watermark:
     """Return the watermark at which the next roster starts.
 
     `reported` holds the watermarks from a quorum of closed guards, excluding replacements for lost ones. An HRS and a
@@ -140,7 +140,7 @@ def may_follow(roster: Roster, ballot: int, statements: Iterable[Statement], pla
         reported = [statement.stand for statement in made.values() if statement.member_id in staying]
         if len(reported) < roster.needed:
             reported = [statement.stand for statement in made.values() if not statement.forgot]
-        begins = where_it_begins(len(ids), roster.fewest, reported, signed)
+        begins = starting_watermark(len(ids), roster.fewest, reported, signed)
     return Roster(
         roster.chain_id,
         roster.key_hash,
@@ -185,7 +185,7 @@ def plan_of(roster: Roster) -> Plan:
     return Plan(roster.members, roster.needed, roster.epoch, lowers_to)
 
 
-def where_it_stands(stand: Watermark, missed: Sequence[Roster]) -> Watermark:
+def watermark_after_install(stand: Watermark, missed: Sequence[Roster]) -> Watermark:
     """Return the watermark of a guard that installs the last roster in `missed`, skipping the earlier ones.
 
     Unless there was a watermark reset, a guard that is above the roster's starting point keeps its own watermark, which

@@ -15,7 +15,15 @@ from cmkms.core.guard.record_format import GuardRecord
 from cmkms.core.guard.roster import Roster, Watermark
 from cmkms.core.guard.roster_id import FIRST_ROSTER, NO_ROSTER, RosterId
 from cmkms.core.membership.files import check_room, forget_closed, keep_closed, keep_rosters, read_closed, read_rosters
-from cmkms.core.membership.rules import Choice, RosterError, bound_to, may_follow, most_false, plan_of, where_it_stands
+from cmkms.core.membership.rules import (
+    Choice,
+    RosterError,
+    bound_to,
+    may_follow,
+    most_false,
+    plan_of,
+    watermark_after_install,
+)
 from cmkms.core.membership.signed_statements import (
     Agreement,
     ApprovedPlan,
@@ -139,7 +147,7 @@ class VotingGuard(Guard):
         kept = (*(proof for proof in proofs if proof.roster.number < roster.number), *missed)
         keep_rosters(self._files, self._disk, tuple(proof.counted() for proof in kept))
         stand = Watermark(record.hrs, record.sign_bytes)
-        self._enter(roster, where_it_stands(stand, [proof.roster for proof in missed]))
+        self._enter(roster, watermark_after_install(stand, [proof.roster for proof in missed]))
         self._closed = None
         self._arm(roster.members, link=roster.link)
         forget_closed(self._files)

@@ -80,7 +80,7 @@ def just_below(hrs: HRS) -> HRS:
 
 
 @lru_cache(maxsize=16)
-def place_of(sign_bytes: bytes) -> tuple[str, HRS]:
+def chain_and_hrs_of(sign_bytes: bytes) -> tuple[str, HRS]:
     """Return the chain ID and HRS of canonical, length-prefixed sign-bytes.
 
     Raises `SignBytesError` if the bytes are not a vote or proposal, or if the height or round is out of range.

@@ -20,7 +20,7 @@ from jinja2 import Environment, StrictUndefined, Template
 from cmkms.monitoring.advice import advice
 from cmkms.monitoring.headline import Row, chain_rows, chain_summaries, headline, table
 from cmkms.monitoring.history import History
-from cmkms.monitoring.recent_requests import SLOW_SYNC_SECONDS, RecentRequests, Request
+from cmkms.monitoring.recent_requests import SLOW_SYNC_SECONDS, CompletedRequest, RecentRequests
 from cmkms.monitoring.status import ChainStatus, NodeStatus
 from cmkms.monitoring.times import duration, rfc3339, short_duration, unix
 from cmkms.problems.manual import sections
@@ -113,7 +113,7 @@ def _height(height: int) -> str:
     return f"{height:,}".replace(",", "\u202f")
 
 
-def _plot(requests: tuple[Request, ...]) -> dict[str, Any]:
+def _plot(requests: tuple[CompletedRequest, ...]) -> dict[str, Any]:
     """Return a bar for each request, newest on the right, with its latency on a logarithmic scale.
 
     All normal bars are drawn as a single SVG path, which renders faster.

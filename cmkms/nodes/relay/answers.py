@@ -69,7 +69,7 @@ class FalseAnswerError(PeerError):
     """A replica's response contains the wrong key or an invalid signature."""
 
 
-class Refusal(Struct, frozen=True):
+class ReplicaRefusal(Struct, frozen=True):
     """An error response from a replica."""
 
     description: str
@@ -82,14 +82,14 @@ def read_pub_key(message: bytes) -> ValidatorKey | None:
     return None
 
 
-def read_answer(request: Request, message: bytes, key: ValidatorKey) -> bytes | Refusal:
+def read_answer(request: Request, message: bytes, key: ValidatorKey) -> bytes | ReplicaRefusal:
     """Return the response for the node, or empty bytes for a ping, which the relay itself sent.
 
     Raises `FalseAnswerError` if the response is incorrect, or `WireFormatError` if it is malformed.
     """
     response = decode_response(KINDS[type(request)], message)
     if response.error is not None:
-        return Refusal(response.error)
+        return ReplicaRefusal(response.error)
     match request:
         case PingRequest():
             return b""
@@ -109,7 +109,7 @@ def read_answer(request: Request, message: bytes, key: ValidatorKey) -> bytes | 
     )
 
 
-def encode_refusal(request: Request, refusal: Refusal) -> bytes:
+def encode_refusal(request: Request, refusal: ReplicaRefusal) -> bytes:
     return encode_error_response(KINDS[type(request)], ERROR_CODE, refusal.description)
 
 

@@ -28,7 +28,7 @@ from msgspec.structs import replace
 from cmkms.common.timer import Handle, Timer
 from cmkms.core.errors import PeerError
 from cmkms.nodes.node_progress import NodeProgress
-from cmkms.nodes.relay.answers import Refusal, ValidatorKey, encode_refusal, read_answer, read_pub_key
+from cmkms.nodes.relay.answers import ReplicaRefusal, ValidatorKey, encode_refusal, read_answer, read_pub_key
 from cmkms.privval.messages import (
     PingRequest,
     PubKeyRequest,
@@ -97,7 +97,7 @@ class _Call:
     respond: Respond | None
     answer: bytes = b""
     asked: set[ReplicaConnection] = field(default_factory=set)
-    refusals: dict[str, Refusal] = field(default_factory=dict)
+    refusals: dict[str, ReplicaRefusal] = field(default_factory=dict)
     key: ValidatorKey | None = None
     """The key most recently reported by a replica."""
     reporters: dict[bytes, set[str]] = field(default_factory=dict)
@@ -233,7 +233,7 @@ class Dispatcher:
             return
         if call is None:
             return
-        if isinstance(answer, Refusal):
+        if isinstance(answer, ReplicaRefusal):
             self._refused(call, connection, answer)
         else:
             self._answered(call, connection, answer)
@@ -318,7 +318,7 @@ class Dispatcher:
         call.answer = answer
         self._finish(call, answer)
 
-    def _refused(self, call: _Call, connection: ReplicaConnection, refusal: Refusal) -> None:
+    def _refused(self, call: _Call, connection: ReplicaConnection, refusal: ReplicaRefusal) -> None:
         call.refusals[connection.name] = refusal
         self._observer.refused(connection.name, refusal.description)
         if len(call.refusals) >= self._majority:

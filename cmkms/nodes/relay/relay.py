@@ -17,15 +17,15 @@ from cmkms.keys.types import address_of
 from cmkms.monitoring.events import ConnectionEvent
 from cmkms.monitoring.logs import Log
 from cmkms.monitoring.retry import retry
-from cmkms.nodes.connection import Caller, NodeConnection
-from cmkms.nodes.reconnect import Link
+from cmkms.nodes.connection import Connector, NodeConnection
+from cmkms.nodes.reconnect import NodeLink
 from cmkms.nodes.relay.answers import ValidatorKey
 from cmkms.nodes.relay.config import RelayConfig
 from cmkms.nodes.relay.dispatch import Dispatcher
 from cmkms.nodes.relay.listener import ReplicaListener
 from cmkms.nodes.relay.reporting import RelayMonitor
 from cmkms.nodes.rpc.client import NodeRpc
-from cmkms.nodes.witness import Witness, pack
+from cmkms.nodes.rpc_observer import RpcObserver, pack
 from cmkms.privval.messages import Request, SignProposalRequest, SignVoteRequest
 from cmkms.signing.pending_votes import hrs_and_sign_bytes
 
@@ -64,11 +64,13 @@ class Relay:
         )
         self._listener = ReplicaListener(identity.seed, config.replicas, self._dispatcher, self.monitor, fatal)
         node = NodeRpc(config.node_rpc, patience=0) if config.node_rpc else None
-        self._witness = None if node is None else Witness(node, KeyId(""), address_of(pub_key))
+        self._witness = None if node is None else RpcObserver(node, KeyId(""), address_of(pub_key))
         self._height = 0
         """The height for which a replica may need the chain state before it can sign."""
         self._chain_state_wanted = asyncio.Event()
-        self._link = Link(config.node, RelayCaller(ChainId(""), self, identity.seed, identity, fatal, self._dispatcher))
+        self._link = NodeLink(
+            config.node, RelayCaller(ChainId(""), self, identity.seed, identity, fatal, self._dispatcher)
+        )
 
     async def run(self) -> None:
         try:
@@ -143,7 +145,7 @@ class Relay:
                 self._dispatcher.ping()
 
 
-class RelayCaller(Caller, frozen=True):
+class RelayCaller(Connector, frozen=True):
     """Creates the relay's connections to the node."""
 
     dispatcher: Dispatcher

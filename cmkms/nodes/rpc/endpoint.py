@@ -77,7 +77,7 @@ class Limits(NamedTuple):
     shrink: Callable[[Iterable[bytes]], Iterable[bytes]] = iter
 
 
-class Response(NamedTuple):
+class HttpResponse(NamedTuple):
     """A response from the node itself, as opposed to a proxy in front of it."""
 
     status: int
@@ -151,7 +151,7 @@ class Endpoint:
             text = text.replace(secret, "...")
         return quoted(text if len(text) <= _MAX_QUOTED_CHARS else f"{text[:_MAX_QUOTED_CHARS]}...") or '""'
 
-    def get(self, target: str, limits: Limits, *, retry: bool = True) -> Response:
+    def get(self, target: str, limits: Limits, *, retry: bool = True) -> HttpResponse:
         """Send a request, retrying after a rate limit or a gateway error. Raises `RpcError` on failure.
 
         Retrying here rather than in the caller lets a sequence of calls resume at the one that failed.
@@ -176,7 +176,7 @@ class Endpoint:
                 self._throttle.lift()
                 return response
 
-    def _attempt(self, target: str, limits: Limits) -> Response:
+    def _attempt(self, target: str, limits: Limits) -> HttpResponse:
         call, deadline = target.partition("?")[0], time.monotonic() + limits.seconds
         try:
             with closing(self._connection(limits.idle_seconds or limits.seconds)) as connection:
@@ -187,7 +187,7 @@ class Endpoint:
                         self._check_status(call, response)
                         max_bytes = limits.max_bytes if response.status == HTTPStatus.OK else _MAX_ERROR_BYTES
                         chunks = limits.shrink(http.stream(response, deadline))
-                        return Response(response.status, http.collect(chunks, max_bytes))
+                        return HttpResponse(response.status, http.collect(chunks, max_bytes))
         except http.LimitError as error:
             raise RpcError(f"{self.name}: {call}: {error}; check the node's load, and {CHECK_ADDRESS}") from None
         except (HTTPError, HTTPException, OSError, ValueError) as error:

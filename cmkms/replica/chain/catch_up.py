@@ -23,7 +23,7 @@ from cmkms.problems import Problem, problem_of
 from cmkms.problems.guards import StateAtNonMember, StateUnapplied, StateUnknownToMost
 from cmkms.replica.home.guard_opening import SIGNED_ELSEWHERE, state_objection
 from cmkms.replica.membership.guard_set import GuardSet
-from cmkms.signing.released_signatures import Signatures
+from cmkms.signing.last_signature import Signatures
 
 
 class CatchUp:

@@ -15,13 +15,13 @@ from typing import Final
 from msgspec import Struct, field
 from msgspec.structs import replace
 
-from cmkms.cluster.other_replicas import OtherReplicas
+from cmkms.cluster.peer_state import OtherReplicas
 from cmkms.cluster.peers.messages import ActivationProgress
 from cmkms.common.reports import NodeSeen
 from cmkms.config.model import OnOutage
 from cmkms.core.errors import BrokenInvariantError, OperatorError
+from cmkms.core.guard.activation_marker import ExpectedGuard
 from cmkms.core.guard.decide import Refused, RefusedBecause
-from cmkms.core.guard.expected_guard import ExpectedGuard
 from cmkms.core.guard.guard import Guard
 from cmkms.core.guard.initial_watermark import UNKNOWN
 from cmkms.core.guard.record_format import GuardRecord
@@ -36,29 +36,29 @@ from cmkms.core.votes.names import KeyId
 from cmkms.keys.consensus import is_async, trouble_of
 from cmkms.keys.guard_files import home_state, roster_to_join
 from cmkms.keys.state_file import SignState, initial_watermark
-from cmkms.monitoring.can_sign import ChainView, evaluate
+from cmkms.monitoring.health import ChainView, evaluate
 from cmkms.problems import Problem, Verbatim
 from cmkms.problems.guards import KeyExported, LocalGuardIsNew, OnlyGuardDisabled
 from cmkms.problems.membership import ChangeWaits, Changing, Inactive
 from cmkms.replica.chain.catch_up import CatchUp
+from cmkms.replica.chain.conflicting_cluster import RivalSigners
 from cmkms.replica.chain.guard_transport import GuardTransport
-from cmkms.replica.chain.handover_to_other_signer import KeyHandover
+from cmkms.replica.chain.key_export import KeyExport
 from cmkms.replica.chain.on_chain_signatures import OnChainSignatures
 from cmkms.replica.chain.opening import OpenedGuard, ReplicaHost, open_for_replica
 from cmkms.replica.chain.participation import Availability
-from cmkms.replica.chain.rival_cluster import RivalSigners
 from cmkms.replica.chain.saved_signature import SavedSignature
-from cmkms.replica.chain.witnesses import Witnesses
+from cmkms.replica.chain.skipped_heights import SkippedHeights
 from cmkms.replica.home.guard_index import GuardIndex
 from cmkms.replica.home.key_loading import LoadedKey
 from cmkms.replica.membership.activation import Activation, HighestRequest
 from cmkms.replica.membership.change import RosterChange
 from cmkms.replica.membership.guard_set import GuardSet, Membership
 from cmkms.replica.ports import Ports, ReplicaInfo, RpcListener, RpcNodes, Send
+from cmkms.signing.last_signature import Signatures
 from cmkms.signing.quorum import MajorityQuorum
-from cmkms.signing.released_signatures import Signatures
 from cmkms.signing.routing import LocalLeader, NoLeader, Routing, ViaPeer
-from cmkms.signing.shares.sharing import Sharing
+from cmkms.signing.shares.resharing import Sharing
 from cmkms.signing.signer import REFUSE_AFTER_SECONDS, Signer
 
 _RPC_RANGE: Final = 1 << 40
@@ -173,11 +173,11 @@ class Chain:
         guards, signatures, in_shares = self.guards, self.signatures, sharing is not None
         self.saved_signature: Final = SavedSignature(guards, signatures, ports.disk, environment)
         self._catch_up = CatchUp(guards, ports.disk, signatures, log)
-        self.key_handover: Final = KeyHandover(guards, ports.nodes.seen, log)
+        self.key_handover: Final = KeyExport(guards, ports.nodes.seen, log)
         self.on_chain: Final = OnChainSignatures(
             guards, signatures, self.key_handover, rpc.ask, environment, send, in_shares=in_shares
         )
-        self.witnesses: Final = Witnesses(guards, send)
+        self.witnesses: Final = SkippedHeights(guards, send)
         self.asked: Final = HighestRequest(environment.clock)
         self.roster_change: Final = RosterChange(
             guards,

@@ -19,7 +19,7 @@ from cmkms.signing.keys import SigningKey, UnsharedKey
 from cmkms.signing.quorum import MajorityQuorum
 from cmkms.signing.raw_bytes import RawBytes
 from cmkms.signing.shares.cosigning import Cosign, Cosigned, CosigningGuard
-from cmkms.signing.shares.sharing import Sharing
+from cmkms.signing.shares.resharing import Sharing
 from cmkms.signing.shares.signing import SharedKey
 
 

@@ -20,14 +20,14 @@ from cmkms.core.errors import DiskError
 from cmkms.core.guard.roster import Roster
 from cmkms.core.guard.roster_id import majority
 from cmkms.core.votes.errors import SignBytesError
-from cmkms.core.votes.hrs import HRS, place_of
+from cmkms.core.votes.hrs import HRS, chain_and_hrs_of
 from cmkms.core.votes.names import signs_for
 from cmkms.core.votes.signbytes import parse_sign_bytes
 from cmkms.monitoring.on_chain import OnChain
-from cmkms.replica.chain.handover_to_other_signer import KeyHandover
+from cmkms.replica.chain.key_export import KeyExport
 from cmkms.replica.membership.guard_set import GuardSet
 from cmkms.replica.ports import Environment, Send
-from cmkms.signing.released_signatures import Signatures
+from cmkms.signing.last_signature import Signatures
 
 WARNING_SECONDS: Final = 600.0
 """How long the conflicting-signer warning lasts after the last sighting. RPC is polled at least once a minute."""
@@ -39,7 +39,7 @@ _AGAIN_SECONDS: Final = 2
 _MAX_UNCHECKED: Final = 64
 _JAIL_DELAY: Final = 2
 """A jailed validator stays in the set for one more block, so only a later vote proves it was unjailed."""
-HEIGHTS: Final = 2
+CONFLICTING_HEIGHTS_TO_STOP: Final = 2
 """Conflicting heights that stop signing. A real second signer soon signs twice; one false alarm does not stop us."""
 
 
@@ -59,7 +59,7 @@ class OnChainSignatures:
         self,
         guards: GuardSet,
         signatures: Signatures,
-        key_handover: KeyHandover,
+        key_handover: KeyExport,
         ask_nodes: Callable[[int], None],
         environment: Environment,
         send: Send,
@@ -126,7 +126,7 @@ class OnChainSignatures:
 
     def _observe_verified(self, sign_bytes: bytes) -> None:
         try:
-            chain_id, hrs = place_of(sign_bytes)
+            chain_id, hrs = chain_and_hrs_of(sign_bytes)
         except SignBytesError:
             return
         if not signs_for(self._guards.key_id, chain_id):
@@ -190,7 +190,7 @@ class OnChainSignatures:
                 self._environment.timer(seconds, lambda: self._ask_nodes(0))
         self._elsewhere.add(hrs.height)
         self._seen_at = now
-        if sum(height > self._stopped_at for height in self._elsewhere) >= HEIGHTS:
+        if sum(height > self._stopped_at for height in self._elsewhere) >= CONFLICTING_HEIGHTS_TO_STOP:
             self._stopped_at, self._confirming_until = max(self._elsewhere), 0.0
             self._key_handover.try_give_away()
 

@@ -7,13 +7,13 @@ from typing import NamedTuple
 
 from msgspec import Struct
 
-from cmkms.cluster.other_replicas import OtherReplicas
-from cmkms.core.guard.doubts import GuardClocks
-from cmkms.core.guard.expected_guard import ExpectedGuard, GuardRefusedError, readable_expected_guard
+from cmkms.cluster.peer_state import OtherReplicas
+from cmkms.core.guard.activation_marker import ExpectedGuard, GuardRefusedError, readable_expected_guard
 from cmkms.core.guard.guard import Guard
 from cmkms.core.guard.host import GuardHost
 from cmkms.core.guard.roster import Roster
 from cmkms.core.guard.status import GuardPhase, ObservedGuard
+from cmkms.core.guard.verification import GuardClocks
 from cmkms.core.membership.voting import VotingGuard
 from cmkms.core.votes.names import KeyId
 from cmkms.keys.guard_files import GuardFiles, load_released
@@ -26,7 +26,7 @@ from cmkms.replica.home.guard_status import guard_status
 from cmkms.replica.home.key_loading import LoadedKey, noise_identity
 from cmkms.replica.membership.guard_set import Membership
 from cmkms.replica.ports import Ports
-from cmkms.signing.released_signatures import Signatures
+from cmkms.signing.last_signature import Signatures
 
 
 class ReplicaHost(Struct, frozen=True):

@@ -6,11 +6,11 @@ from collections.abc import Callable, Mapping
 
 from msgspec.structs import replace
 
-from cmkms.cluster.other_replicas import OtherReplica
+from cmkms.cluster.peer_state import OtherReplica
 from cmkms.core.guard.roster_id import majority
 from cmkms.core.guard.status import GuardPhase, GuardStatus
 from cmkms.keys.consensus import ConsensusKey, trouble_of
-from cmkms.monitoring.can_sign import ELSEWHERE_SECONDS, Participant
+from cmkms.monitoring.health import ELSEWHERE_SECONDS, Participant
 from cmkms.monitoring.logs import Log
 from cmkms.monitoring.rate_limit import RepeatFilter
 from cmkms.problems import Problem, Verbatim
@@ -27,7 +27,7 @@ from cmkms.problems.guards import (
 )
 from cmkms.problems.membership import Inactive
 from cmkms.replica.membership.guard_set import GuardSet
-from cmkms.signing.shares.sharing import Sharing
+from cmkms.signing.shares.resharing import Sharing
 
 
 class Availability:

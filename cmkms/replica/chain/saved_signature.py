@@ -9,7 +9,7 @@ from cmkms.keys.guard_files import store_released
 from cmkms.monitoring.rate_limit import RepeatFilter
 from cmkms.replica.membership.guard_set import GuardSet
 from cmkms.replica.ports import Environment
-from cmkms.signing.released_signatures import Signatures
+from cmkms.signing.last_signature import Signatures
 
 
 class SavedSignature:

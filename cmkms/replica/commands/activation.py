@@ -6,7 +6,7 @@ from cmkms.core.errors import OperatorError
 from cmkms.core.guard.initial_watermark import NEVER_SIGNED, WatermarkKind, unusable
 from cmkms.core.guard.status import GuardPhase
 from cmkms.core.votes.hrs import NEVER
-from cmkms.monitoring.can_sign import node_served_elsewhere
+from cmkms.monitoring.health import node_served_elsewhere
 from cmkms.monitoring.on_chain import OnChain
 from cmkms.problems import text_of
 from cmkms.replica.chain.chain import Chain

@@ -30,7 +30,7 @@ def export_key(context: Context, request: ExportKey) -> ExportReply:
         return ExportReply(stopped=0, is_returning=True)
     if not all(key.healthy for key in keys.current[1:]):
         raise OperatorError("the guard of a new key is unusable on this replica; run this command on another replica")
-    keys.apply(keys.usable, lambda key: key.key_handover.give_away())
+    keys.apply(keys.usable, lambda key: key.key_handover.mark_exported())
     return ExportReply(**asdict(keys.state()))
 
 

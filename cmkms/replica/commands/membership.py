@@ -20,11 +20,11 @@ from cmkms.replica.control.replies import (
     RenewGuardReply,
 )
 from cmkms.replica.control.requests import (
-    Change,
+    ApproveChange,
     CheckApprovals,
     GetMachines,
     GetProgress,
-    Plan,
+    PlanChange,
     RenewGuard,
 )
 from cmkms.replica.home.guard_status import guard_state_name
@@ -74,11 +74,11 @@ def check_approvals(context: Context, request: CheckApprovals) -> Done:
     return Done()
 
 
-def plan(context: Context, request: Plan) -> PlanReply:
+def plan(context: Context, request: PlanChange) -> PlanReply:
     return plan_change(context.replica, context.key(request), request).summary
 
 
-def change(context: Context, request: Change) -> Progress:
+def change(context: Context, request: ApproveChange) -> Progress:
     """Record the local operator's approval of a change. With key shares, also update this host's approved list."""
     chain = context.key(request)
     planned = plan_change(context.replica, chain, request.as_plan())

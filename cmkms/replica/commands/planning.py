@@ -21,7 +21,7 @@ from cmkms.replica.control.replies import (
     PlanReply,
 )
 from cmkms.replica.control.requests import (
-    Plan,
+    PlanChange,
 )
 from cmkms.replica.home.guard_recovery import check_may_lower
 from cmkms.replica.replica import Replica
@@ -45,7 +45,7 @@ class _Role(Enum):
     AWAY = auto()
 
 
-def plan_change(replica: Replica, chain: Chain, request: Plan) -> PlannedChange:
+def plan_change(replica: Replica, chain: Chain, request: PlanChange) -> PlannedChange:
     """Return the effect of a change, including the number of replicas on which it must be approved.
 
     Raises:
@@ -108,7 +108,7 @@ def _current_roster(chain: Chain) -> Roster:
     return chain.roster
 
 
-def _lowers_to(request: Plan) -> HRS | None:
+def _lowers_to(request: PlanChange) -> HRS | None:
     if request.lower_to is None:
         return None
     if request.members is not None or not 0 <= request.lower_to <= MAX_HEIGHT:
@@ -164,7 +164,7 @@ def _role(machine: Machine, chain: Chain, roster: Roster, *, is_connected: bool)
     return _Role.KEPT if guard.member == former else _Role.NEW
 
 
-def _machines(replica: Replica, chain: Chain, roster: Roster, request: Plan) -> tuple[Machine, ...]:
+def _machines(replica: Replica, chain: Chain, roster: Roster, request: PlanChange) -> tuple[Machine, ...]:
     """Return the requested members with their identities.
 
     A member keeps its identity unless an operator entered a different one on this host, either in the peer list or in
@@ -198,8 +198,8 @@ def _machines(replica: Replica, chain: Chain, roster: Roster, request: Plan) -> 
     return tuple(sorted(machines, key=lambda machine: machine.id))
 
 
-def _member_ids(replica: Replica, chain: Chain, present: Iterable[str], request: Plan) -> set[str]:
-    """Resolve `Plan.members` to a set of replica IDs."""
+def _member_ids(replica: Replica, chain: Chain, present: Iterable[str], request: PlanChange) -> set[str]:
+    """Resolve `PlanChange.members` to a set of replica IDs."""
     named = request.members
     if request.lower_to is not None:
         return {*present}
@@ -214,7 +214,7 @@ def _member_ids(replica: Replica, chain: Chain, present: Iterable[str], request:
     return {*named}
 
 
-def _identities(request: Plan) -> dict[str, bytes]:
+def _identities(request: PlanChange) -> dict[str, bytes]:
     try:
         return {member: bytes.fromhex(identity) for member, identity in (request.identities or {}).items()}
     except ValueError:

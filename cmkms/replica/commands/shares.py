@@ -23,7 +23,7 @@ from cmkms.replica.control.requests import (
     SplitKey,
 )
 from cmkms.replica.replica import Replica
-from cmkms.signing.shares.sharing import Sharing, whole_key_status
+from cmkms.signing.shares.resharing import Sharing, whole_key_status
 
 _IS_WHOLE: Final = "every replica holds the whole key; run `cmkms cluster change --shares` to split it into shares"
 

@@ -155,7 +155,7 @@ class CheckApprovals(Request[Done], tag="check approvals", frozen=True, kw_only=
     changing: list[str] | None = None
 
 
-class Plan(Request[PlanReply], tag="plan", frozen=True, kw_only=True):
+class PlanChange(Request[PlanReply], tag="plan", frozen=True, kw_only=True):
     """Compute the effect of a membership change without approving it.
 
     Attributes:
@@ -174,8 +174,8 @@ class Plan(Request[PlanReply], tag="plan", frozen=True, kw_only=True):
     allow_no_effect: bool = field(name="may_be_done", default=False)
 
 
-class Change(Request[Progress], tag="change", frozen=True, kw_only=True):
-    """Approve a planned change if the roster is still at `generation`. See `Plan` for the other fields."""
+class ApproveChange(Request[Progress], tag="change", frozen=True, kw_only=True):
+    """Approve a planned change if the roster is still at `generation`. See `PlanChange` for the other fields."""
 
     members: list[str] | None = None
     identities: dict[str, str] | None = None
@@ -184,7 +184,7 @@ class Change(Request[Progress], tag="change", frozen=True, kw_only=True):
     generation: int | None = field(name="from", default=None)
 
     @classmethod
-    def approving(cls, plan: Plan, generation: int) -> Change:
+    def approving(cls, plan: PlanChange, generation: int) -> ApproveChange:
         return cls(
             members=plan.members,
             identities=plan.identities,
@@ -193,8 +193,10 @@ class Change(Request[Progress], tag="change", frozen=True, kw_only=True):
             generation=generation,
         )
 
-    def as_plan(self) -> Plan:
-        return Plan(members=self.members, identities=self.identities, threshold=self.threshold, lower_to=self.lower_to)
+    def as_plan(self) -> PlanChange:
+        return PlanChange(
+            members=self.members, identities=self.identities, threshold=self.threshold, lower_to=self.lower_to
+        )
 
 
 # -------------------------------------------------------------------------------------------------- shares and rotation

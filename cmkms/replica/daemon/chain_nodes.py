@@ -15,7 +15,7 @@ from msgspec import Struct
 from msgspec.structs import replace
 
 from cmkms.common.reports import SignEvent
-from cmkms.core.guard.doubt_rules import ChainObservation
+from cmkms.core.guard.verification_rules import ChainObservation
 from cmkms.core.votes.names import ChainId
 from cmkms.keys.identity import Identity
 from cmkms.monitoring.events import ConnectionEvent
@@ -23,12 +23,12 @@ from cmkms.monitoring.logs import Log
 from cmkms.monitoring.recent_requests import RecentRequests
 from cmkms.monitoring.request_log import Journal
 from cmkms.monitoring.unhandled import end_jobs
-from cmkms.nodes.reconnect import Link
+from cmkms.nodes.reconnect import NodeLink
 from cmkms.nodes.signer_endpoint import ChainKeys, ConnectionContext, SigningContext
 from cmkms.problems import Problem, text_of
-from cmkms.problems.machine import FormerNodesServed
+from cmkms.problems.host import FormerNodesServed
 from cmkms.replica.chain.chain import Chain
-from cmkms.replica.daemon.faults import Faults
+from cmkms.replica.daemon.fault_isolation import Faults
 from cmkms.replica.home.key_loading import noise_identity
 from cmkms.replica.rotation.rotation import KeyRotation
 
@@ -78,7 +78,7 @@ class ChainNodes:
         self._recorders: dict[Chain, _RequestRecorder] = {}
         self._job: asyncio.Task[None] | None = None
         self._former: list[asyncio.Task[None]] = []
-        self.links: tuple[Link, ...] = ()
+        self.links: tuple[NodeLink, ...] = ()
         self.roster_changed: Final = asyncio.Event()
         """Set when the membership changes, or when this replica discovers that it is missing a key."""
 
@@ -140,7 +140,7 @@ class ChainNodes:
         noise = noise_identity(replace(config, validator_addrs=addresses), first.files.home, first.key)
         report = self._services.faults.reporter(self._chain_id)
         context = ConnectionContext(self._chain_id, self, self._services.identity.seed, noise, report, self._keys)
-        self.links = tuple(Link(address, context) for address in addresses)
+        self.links = tuple(NodeLink(address, context) for address in addresses)
         jobs = [self._services.faults.start(self._chain_id, link.run) for link in self.links]
         self._former = jobs[len(config.validator_addrs) :]
         return jobs

@@ -14,18 +14,18 @@ from cmkms.config.model import ChainConfig, NodeConfig
 from cmkms.core.errors import OperatorError, UnavailableError
 from cmkms.core.votes.names import ChainId, KeyId, number_of
 from cmkms.keys.consensus import ConsensusKey, KeyInShares, is_async, trouble_of
-from cmkms.monitoring.refresh import TICK_SECONDS
+from cmkms.monitoring.on_chain_polling import TICK_SECONDS
 from cmkms.monitoring.unhandled import end_jobs
 from cmkms.replica.assembly import Assembly, build_sharing
 from cmkms.replica.chain.chain import Chain
 from cmkms.replica.daemon.chain_nodes import ChainNodes, NodeServices
-from cmkms.replica.daemon.chain_watch import ChainWatch
-from cmkms.replica.daemon.faults import ChainErrors
+from cmkms.replica.daemon.fault_isolation import ChainErrors
 from cmkms.replica.daemon.live_config import LiveConfig
 from cmkms.replica.daemon.load_errors import LoadErrors
 from cmkms.replica.daemon.node_connections import NodeConnections
+from cmkms.replica.daemon.on_chain_stats import ChainWatch
 from cmkms.replica.daemon.reload_plan import ReloadPlan, Running
-from cmkms.replica.home.key_loading import KeyToComeError, LoadedKey, load_key, open_shares
+from cmkms.replica.home.key_loading import KeyNotGeneratedError, LoadedKey, load_key, open_shares
 from cmkms.replica.ports import Ports
 from cmkms.replica.rotation.keys import ValidatorKeys
 
@@ -164,7 +164,9 @@ class ServedChains:
             with errors.catching(chain.id):
                 loaded.append(await asyncio.to_thread(self._load, plan.config, chain))
         self._config.use_chains(plan.in_effect(key.config for key in loaded))
-        to_come = [one for one, error in errors.items() if isinstance(error, KeyToComeError) and one not in sharings]
+        to_come = [
+            one for one, error in errors.items() if isinstance(error, KeyNotGeneratedError) and one not in sharings
+        ]
         if 1 in map(number_of, to_come) or self._changes_shares(plan, loaded):
             return True
         for key_id in to_come:

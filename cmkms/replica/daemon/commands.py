@@ -16,10 +16,10 @@ from cmkms.replica.commands.context import Context, NodeProblems
 from cmkms.replica.commands.dispatch import dispatch
 from cmkms.replica.control.requests import AnyRequest
 from cmkms.replica.daemon.chains import ServedChains
-from cmkms.replica.daemon.faults import Faults
-from cmkms.replica.daemon.lifecycle import Lifecycle
+from cmkms.replica.daemon.fault_isolation import Faults
 from cmkms.replica.daemon.live_config import LiveConfig
 from cmkms.replica.daemon.node_connections import NodeConnections
+from cmkms.replica.daemon.shutdown import Lifecycle
 from cmkms.replica.ports import Ports
 
 COMMANDS = "serving commands"

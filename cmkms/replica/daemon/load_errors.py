@@ -11,12 +11,12 @@ from cmkms.core.errors import CmkmsError, CredentialError, RefusedError
 from cmkms.core.votes.names import ChainId, KeyId, keys_of
 from cmkms.monitoring.logs import Log
 from cmkms.problems import Problem, problem_of
-from cmkms.replica.daemon.faults import InternalError
-from cmkms.replica.home.key_loading import KeyToComeError
+from cmkms.replica.daemon.fault_isolation import InternalError
+from cmkms.replica.home.key_loading import KeyNotGeneratedError
 
-AGAIN_SECONDS: Final = 5.0
+RETRY_SECONDS: Final = 5.0
 """Retry delay for a chain that failed to load or to apply new settings."""
-REFUSED_AGAIN_SECONDS: Final = 600.0
+REFUSED_RETRY_SECONDS: Final = 600.0
 """Retry delay when a key store refuses the key, since it may lock out a client that retries more often."""
 NOT_SERVED: Final = "nothing is signed for this chain here"
 _FORMER_USED: Final = "the new settings of this chain cannot be used yet: it is signed with the former ones"
@@ -47,7 +47,7 @@ class LoadErrors:
         }
         for key_id, error in errors.items():
             if key_id not in before or before[key_id].args != error.args:
-                log = self._log.info if isinstance(error, KeyToComeError) else self._log.error
+                log = self._log.info if isinstance(error, KeyNotGeneratedError) else self._log.error
                 cause = error.__cause__ if isinstance(error, InternalError) else None
                 log(_FORMER_USED if key_id in served else NOT_SERVED, chain=key_id, reason=str(error), exc_info=cause)
 
@@ -67,11 +67,11 @@ class LoadErrors:
     def of_chain(self, chain: ChainId) -> Problem | None:
         """Return the reason, if any, why one of a chain's keys cannot be loaded. Keys awaiting a DKG are ignored."""
         errors = (self.refused[key_id] for key_id in keys_of(chain, self.refused))
-        return next((problem_of(error) for error in errors if not isinstance(error, KeyToComeError)), None)
+        return next((problem_of(error) for error in errors if not isinstance(error, KeyNotGeneratedError)), None)
 
 
 def _pause_after(error: CmkmsError) -> float:
     """Return the retry delay in seconds. Key stores lock out clients that they repeatedly refuse."""
     if isinstance(error, CredentialError):
         return math.inf
-    return REFUSED_AGAIN_SECONDS if isinstance(error, RefusedError) else AGAIN_SECONDS
+    return REFUSED_RETRY_SECONDS if isinstance(error, RefusedError) else RETRY_SECONDS

@@ -10,7 +10,7 @@ from cmkms.common.reports import NodeSeen
 from cmkms.config.model import HostPort, NodeConfig
 from cmkms.core.votes.names import ChainId
 from cmkms.monitoring.history import History
-from cmkms.nodes.reconnect import Link
+from cmkms.nodes.reconnect import NodeLink
 from cmkms.replica.daemon.chain_nodes import ChainNodes
 
 
@@ -26,7 +26,7 @@ class NodeConnections:
         self._page = "" if address.is_loopback else str(address)
         """The address of the status page, or empty if other hosts cannot reach it."""
 
-    def _links(self) -> Iterator[Link]:
+    def _links(self) -> Iterator[NodeLink]:
         return (link for nodes in self.by_chain.values() for link in nodes.links)
 
     def count_served(self) -> int:

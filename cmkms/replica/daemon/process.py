@@ -1,8 +1,8 @@
 """The daemon's entry point, which creates a replica's components, starts them and shuts them down.
 
-This module makes no signing decisions. `faults.py` isolates errors in chains, commands and background jobs. A bug in
-the machinery that all chains share, such as elections and timers, terminates the process so that its supervisor can
-restart it.
+This module makes no signing decisions. `fault_isolation.py` isolates errors in chains, commands and background jobs. A
+bug in the machinery that all chains share, such as elections and timers, terminates the process so that its supervisor
+can restart it.
 """
 
 from __future__ import annotations
@@ -38,15 +38,15 @@ from cmkms.replica.control.server import ControlServer
 from cmkms.replica.daemon.chain_nodes import NodeServices
 from cmkms.replica.daemon.chains import ServedChains
 from cmkms.replica.daemon.commands import COMMANDS, Commands
-from cmkms.replica.daemon.faults import ChainErrors, Faults
-from cmkms.replica.daemon.history_keeper import HistoryKeeper
-from cmkms.replica.daemon.key_keeper import KeyKeeper
-from cmkms.replica.daemon.lifecycle import Lifecycle
+from cmkms.replica.daemon.config_reload import Reloader
+from cmkms.replica.daemon.fault_isolation import ChainErrors, Faults
+from cmkms.replica.daemon.history_writer import HistoryKeeper
 from cmkms.replica.daemon.live_config import LiveConfig
 from cmkms.replica.daemon.load_errors import LoadErrors
 from cmkms.replica.daemon.node_connections import NodeConnections
-from cmkms.replica.daemon.reloader import Reloader
+from cmkms.replica.daemon.rotated_key_writer import KeyKeeper
 from cmkms.replica.daemon.servers import Servers
+from cmkms.replica.daemon.shutdown import Lifecycle
 from cmkms.replica.daemon.startup import load_keys, require_a_chain, starting
 from cmkms.replica.daemon.status import StatusReporter
 from cmkms.replica.daemon.system_ports import Schedule, system_ports

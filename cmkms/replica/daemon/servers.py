@@ -14,9 +14,9 @@ from cmkms.config.model import NodeConfig
 from cmkms.monitoring.logs import Log
 from cmkms.monitoring.retry import retry
 from cmkms.problems import Problem
-from cmkms.problems.machine import NoControlSocket, NoStatusPage
+from cmkms.problems.host import NoControlSocket, NoStatusPage
 from cmkms.replica.control.server import ControlServer
-from cmkms.replica.daemon.lifecycle import Lifecycle
+from cmkms.replica.daemon.shutdown import Lifecycle
 
 if TYPE_CHECKING:
     from cmkms.monitoring.http.server import HttpServer

@@ -14,9 +14,9 @@ from cmkms.core.votes.names import KeyId
 from cmkms.keys.identity import load_identity
 from cmkms.monitoring.logs import Log
 from cmkms.replica.assembly import Keys
-from cmkms.replica.daemon.faults import ChainErrors, InternalError
+from cmkms.replica.daemon.fault_isolation import ChainErrors, InternalError
 from cmkms.replica.home.key_loading import (
-    KeyToComeError,
+    KeyNotGeneratedError,
     LoadedKey,
     load_key,
     open_shares,
@@ -58,7 +58,7 @@ def starting(errors: ChainErrors, key_id: KeyId) -> AbstractContextManager[None]
 
 def require_a_chain(usable: Sized, errors: ChainErrors) -> None:
     """Raise the chains' combined errors if no chain is usable or about to be, which leaves nothing to run."""
-    if not len(usable) and not any(isinstance(error, KeyToComeError) for error in errors.values()):
+    if not len(usable) and not any(isinstance(error, KeyNotGeneratedError) for error in errors.values()):
         raise _combined(list(errors.values()))
 
 

@@ -13,7 +13,7 @@ from cmkms.common.binary import quoted
 from cmkms.common.reports import KeyState
 from cmkms.core.errors import CmkmsError
 from cmkms.core.votes.names import ChainId, KeyId, chain_of, key_id_of
-from cmkms.monitoring.can_sign import explained_by
+from cmkms.monitoring.health import explained_by
 from cmkms.monitoring.history import History
 from cmkms.monitoring.status import (
     ChainStatus,
@@ -25,17 +25,17 @@ from cmkms.monitoring.status import (
     PubKey,
 )
 from cmkms.problems import Problem, problem_of, text_of
-from cmkms.problems.machine import ChainUnlisted, SettingsNotApplied, Unreachable
+from cmkms.problems.host import ChainUnlisted, SettingsNotApplied, Unreachable
 from cmkms.problems.membership import Starting
 from cmkms.problems.signing import NotReady
 from cmkms.replica.assembly import Assembly
 from cmkms.replica.chain.chain import Chain
-from cmkms.replica.daemon.chain_watch import validator_report
 from cmkms.replica.daemon.chains import ServedChains
-from cmkms.replica.daemon.faults import Faults
+from cmkms.replica.daemon.fault_isolation import Faults
 from cmkms.replica.daemon.live_config import LiveConfig
 from cmkms.replica.daemon.load_errors import LoadErrors
 from cmkms.replica.daemon.node_connections import NodeConnections
+from cmkms.replica.daemon.on_chain_stats import validator_report
 from cmkms.replica.ports import Ports
 from cmkms.replica.rotation.keys import ValidatorKeys
 from cmkms.replica.status.chain import ChainStatuses

@@ -20,9 +20,9 @@ from cmkms.core.votes.names import ChainId, KeyId
 from cmkms.monitoring.history import History
 from cmkms.monitoring.metrics import Metrics
 from cmkms.replica.daemon.chain_nodes import NodeServices
-from cmkms.replica.daemon.lifecycle import Lifecycle
 from cmkms.replica.daemon.live_config import LiveConfig
-from cmkms.replica.daemon.polled_node import PolledNodes
+from cmkms.replica.daemon.rpc_polling import PolledNodes
+from cmkms.replica.daemon.shutdown import Lifecycle
 from cmkms.replica.home.key_loading import LoadedKey
 from cmkms.replica.ports import Environment, KeyHome, NetworkSetup, NodeView, Ports
 from cmkms.replica.rotation.files import retired_addresses

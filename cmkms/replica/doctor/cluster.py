@@ -10,15 +10,15 @@ from msgspec.structs import replace
 
 from cmkms.core.votes.hrs import MAX_HEIGHT
 from cmkms.core.votes.names import signs_for
-from cmkms.monitoring.can_sign import exclusion
 from cmkms.monitoring.headline import headline, table
+from cmkms.monitoring.health import exclusion
 from cmkms.monitoring.on_chain import combine
 from cmkms.monitoring.status import NodeStatus, PeerStatus
 from cmkms.nodes.rpc.client import NodeRpc
 from cmkms.nodes.rpc.endpoint import RpcError
 from cmkms.nodes.rpc.validator import ValidatorReader
-from cmkms.nodes.witness import Witness
-from cmkms.problems.machine import (
+from cmkms.nodes.rpc_observer import RpcObserver
+from cmkms.problems.host import (
     LoadBalancer,
     NoSentry,
     NoSlashingFigures,
@@ -29,7 +29,7 @@ from cmkms.problems.machine import (
 from cmkms.problems.problem import Several, text_of
 from cmkms.replica.doctor import Finding
 from cmkms.replica.home.guard_opening import inspect_guard, recovery_hint
-from cmkms.replica.home.guard_recovery import may_have_answered
+from cmkms.replica.home.guard_recovery import may_have_been_active
 from cmkms.replica.home.key_loading import LoadedKey
 from cmkms.replica.rotation.files import retired_addresses
 
@@ -63,7 +63,7 @@ def diagnose_guard(loaded: LoadedKey) -> Finding:
         return Finding("good", chain, "the guard is ready")
     problem = Several(report.problems)
     code = report.problems[0].code
-    if report.disabled is None and not may_have_answered(loaded.files):
+    if report.disabled is None and not may_have_been_active(loaded.files):
         return Finding("doubt", chain, f"guard: {problem}", code)
     if report.successors:
         return Finding("doubt", chain, f"{problem}; stop it and remove its key", code)
@@ -103,7 +103,7 @@ def diagnose_witnesses(chain: LoadedKey) -> Iterator[Finding]:
     sentries, problems, name = [], [], chain.config.chain_id
     addresses = {chain.key.address, *retired_addresses(chain.files.home, name)}
     for node in map(NodeRpc, chain.config.rpc):
-        witness = Witness(node, chain.config.id, chain.key.address, addresses)
+        witness = RpcObserver(node, chain.config.id, chain.key.address, addresses)
         deadline = time.monotonic() + _SURVEY_SECONDS
         for _ in witness.survey():
             if time.monotonic() > deadline:

@@ -13,16 +13,16 @@ from cmkms.config.home import check_private_dir
 from cmkms.config.load import foreign_pin
 from cmkms.config.model import NodeConfig
 from cmkms.core.errors import ConfigError, OperatorError, UnavailableError
-from cmkms.core.guard.expected_guard import readable_expected_guard
+from cmkms.core.guard.activation_marker import readable_expected_guard
 from cmkms.keys.guard_files import GuardFiles, missing_state
 from cmkms.keys.identity import load_identity
 from cmkms.problems import Problem, all_of
-from cmkms.problems.machine import UnsafeDisk, UnsafeDiskAllowed, WholeKeyLeftOver
+from cmkms.problems.host import UnsafeDisk, UnsafeDiskAllowed, WholeKeyLeftOver
 from cmkms.replica.doctor import Finding
 from cmkms.replica.home.guard_opening import inspect_guard
-from cmkms.replica.home.guard_recovery import may_have_answered
+from cmkms.replica.home.guard_recovery import may_have_been_active
 from cmkms.replica.home.key_deletion import is_key_file_in_use
-from cmkms.replica.home.key_loading import KeyToComeError, LoadedKey, load_key
+from cmkms.replica.home.key_loading import KeyNotGeneratedError, LoadedKey, load_key
 from cmkms.replica.home.stored_members import stored_members
 
 
@@ -75,8 +75,8 @@ def diagnose_chains(config: NodeConfig, loaded: list[LoadedKey]) -> Iterator[Fin
     for chain in config.chains:
         try:
             loaded.append(opened := load_key(config, chain))
-            missing = None if may_have_answered(opened.files) else missing_state(opened.files)
-        except KeyToComeError as error:
+            missing = None if may_have_been_active(opened.files) else missing_state(opened.files)
+        except KeyNotGeneratedError as error:
             yield Finding("doubt", chain.chain_id, str(error))
         except (OperatorError, UnavailableError) as error:
             yield Finding("bad", chain.chain_id, str(error))
@@ -90,7 +90,7 @@ def why_not_started(files: GuardFiles) -> Problem | None:
     """Return why `cmkms start` would refuse this guard, or None if it would start (perhaps without the guard)."""
     report, marker = inspect_guard(files), readable_expected_guard(files.marker_file)
     starts_without = not files.alone and marker is not None and marker.is_of(files)
-    if report.disabled is not None or starts_without or not may_have_answered(files):
+    if report.disabled is not None or starts_without or not may_have_been_active(files):
         return None
     return all_of(report.problems)
 

@@ -12,7 +12,7 @@ from collections.abc import Iterable, Sequence
 from contextlib import suppress
 from typing import Final
 
-from cmkms.cluster.peers.dialling import explain_dial_error
+from cmkms.cluster.peers.dialing import explain_dial_error
 from cmkms.cluster.peers.links import PeerLink
 from cmkms.cluster.peers.sockets import dial
 from cmkms.common.tcp import Host, connect, listen, loopback_problem
@@ -20,7 +20,7 @@ from cmkms.config.model import HostPort, NodeConfig, Peer, Scheme, ValidatorAddr
 from cmkms.core.errors import UnavailableError
 from cmkms.nodes.connection_errors import from_lost_connection, from_os_error
 from cmkms.privval.secret_connection import EPHEMERAL_PREFIX
-from cmkms.problems.machine import NodeSendsNothing, NotAHostName, NotANode, WrongScheme
+from cmkms.problems.host import NodeSendsNothing, NotAHostName, NotANode, WrongScheme
 from cmkms.replica.doctor import Finding
 from cmkms.replica.home.stored_members import stored_members
 

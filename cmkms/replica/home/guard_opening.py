@@ -19,10 +19,7 @@ from nacl.utils import random as random_bytes
 
 from cmkms.core.errors import CmkmsError, DiskError, OperatorError
 from cmkms.core.files import read_bounded
-from cmkms.core.guard.disabled import DisabledReason, DisabledState, read_disabled
-from cmkms.core.guard.disk_operations import Disk
-from cmkms.core.guard.doubts import GuardClocks
-from cmkms.core.guard.expected_guard import (
+from cmkms.core.guard.activation_marker import (
     ExpectedGuard,
     ExpectedGuardError,
     GuardRefusedError,
@@ -31,11 +28,14 @@ from cmkms.core.guard.expected_guard import (
     readable_expected_guard,
     write_expected_guard,
 )
+from cmkms.core.guard.disabled import DisabledReason, DisabledState, read_disabled
+from cmkms.core.guard.disk_operations import Disk
 from cmkms.core.guard.host import GuardHost
 from cmkms.core.guard.initial_watermark import UNKNOWN
 from cmkms.core.guard.record_file import MAX_READ_BYTES, GuardFile, readable_record, survey
 from cmkms.core.guard.record_format import GuardRecord
 from cmkms.core.guard.roster_id import FIRST_ROSTER, NO_ROSTER, NONCE_BYTES, Member, first_roster
+from cmkms.core.guard.verification import GuardClocks
 from cmkms.core.membership.files import read_older_change, read_rosters, voted_for
 from cmkms.core.membership.rules import RosterError
 from cmkms.core.membership.signed_statements import MembershipProof
@@ -47,10 +47,10 @@ from cmkms.problems import Problem, problem_of
 from cmkms.problems.guards import (
     ForeignGuard,
     FoundersUnlisted,
+    GuardCorrupt,
     GuardDisabled,
     GuardLost,
     GuardRestored,
-    GuardRotten,
     KeyHasAnotherName,
     MarkerLost,
     MarkerMismatch,
@@ -58,8 +58,8 @@ from cmkms.problems.guards import (
     OtherIdentity,
     PeerListShortened,
     PromisesLost,
-    RenewGuard,
-    ReplaceGuard,
+    RenewGuardHint,
+    ReplaceGuardHint,
     ReplicaRemoved,
     StateAhead,
     StateAheadOfCluster,
@@ -361,7 +361,7 @@ def state_objection(files: GuardFiles, record: GuardRecord) -> Problem | None:
 def recovery_hint(files: GuardFiles) -> Problem:
     """Return instructions for replacing an unusable guard."""
     home = files.home.path
-    return ReplaceGuard(home, files.chain_id) if files.alone else RenewGuard(home, files.member_id)
+    return ReplaceGuardHint(home, files.chain_id) if files.alone else RenewGuardHint(home, files.member_id)
 
 
 def member_ids(files: GuardFiles) -> tuple[str, ...]:
@@ -465,7 +465,7 @@ def inspect_guard(files: GuardFiles) -> GuardReport:
             successors = _successors(files, record, proofs)
             problems.append(_why_not_armed(files, record, successors))
             problems += _objections(files, record, marker, proofs)
-        problems.append(GuardRotten(str(found.rot)) if found.rot else None)
+        problems.append(GuardCorrupt(str(found.rot)) if found.rot else None)
     except FileNotFoundError:
         problems.append(_why_lost(files, marker) or Inactive())
     except CmkmsError as error:

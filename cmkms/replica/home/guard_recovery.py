@@ -18,13 +18,13 @@ from msgspec.structs import replace
 from cmkms.config.home import HomeLock
 from cmkms.config.rotation import read_rotated_keys
 from cmkms.core.errors import OperatorError
-from cmkms.core.guard.disk_operations import Disk, LockHeldError
-from cmkms.core.guard.expected_guard import (
+from cmkms.core.guard.activation_marker import (
     ExpectedGuard,
     GuardRefusedError,
     readable_expected_guard,
     write_expected_guard,
 )
+from cmkms.core.guard.disk_operations import Disk, LockHeldError
 from cmkms.core.guard.guard import Guard
 from cmkms.core.guard.host import OFFLINE
 from cmkms.core.guard.record_file import GuardBusyError, GuardFile, readable_record
@@ -98,7 +98,7 @@ def refuse_export(files: GuardFiles) -> None:
     report = inspect_guard(files)
     if report.successors:
         raise GuardRefusedError(f"{report.problems[0]}; run `cmkms state export` there")
-    if report.disabled is None and not may_have_answered(files):
+    if report.disabled is None and not may_have_been_active(files):
         raise GuardRefusedError(f"this replica has not signed for chain {files.key_id}: {report.problems[0]}")
 
 
@@ -143,10 +143,10 @@ def export_state(files: GuardFiles, key: ConsensusKey) -> SignState:
     )
 
 
-def give_away(files: GuardFiles, disk: Disk) -> None:
+def mark_exported(files: GuardFiles, disk: Disk) -> None:
     """Stop the guard from signing, because its state was exported. Raises the same errors as `import_state`."""
     with _opened(files, disk, "cmkms state export") as guard:
-        guard.give_away()
+        guard.mark_exported()
 
 
 @contextmanager
@@ -205,7 +205,7 @@ def _check_height(height: int, *, lowest: int = 1) -> None:
 # --------------------------------------------------------------------------------------------- replacement in a cluster
 
 
-def may_have_answered(files: GuardFiles) -> bool:
+def may_have_been_active(files: GuardFiles) -> bool:
     """Return True if the home's files suggest that a guard was ever active. If not, activation is safe.
 
     This is reliable because the marker is written before a guard becomes active, and a replaced guard leaves a join
@@ -239,7 +239,7 @@ def set_guard_aside(files: GuardFiles, disk: Disk, roster: Roster | None = None)
         DiskError: If a file cannot be written or renamed.
     """
     _refuse_if_busy(files, disk)
-    answered = may_have_answered(files)
+    answered = may_have_been_active(files)
     if files.alone and (answered or others_that_sign(files)):
         _require_standalone(files)
         raise GuardRefusedError(f"there are no other guards to join; run {recovery_hint(files)}")
@@ -264,7 +264,7 @@ def restart_activation(files: GuardFiles, disk: Disk) -> Path:
     """
     with HomeLock(files.home, "cmkms cluster retry-activation --restart"):
         _refuse_if_busy(files, disk)
-        if may_have_answered(files):
+        if may_have_been_active(files):
             raise GuardRefusedError(
                 f"cannot restart the activation of chain {files.key_id}: its guard has already been activated or "
                 "replaced, or is joining the cluster. A guard that may have accepted votes must never start over. If "

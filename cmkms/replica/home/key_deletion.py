@@ -22,7 +22,7 @@ from cmkms.core.files import remove_durably
 from cmkms.keys.file import parse_key
 from cmkms.keys.loading import KeyStores, Owner
 from cmkms.keys.types import address_of
-from cmkms.replica.home.key_loading import KeyToComeError, load_key
+from cmkms.replica.home.key_loading import KeyNotGeneratedError, load_key
 from cmkms.signing.shares.store import overwrite, share_files
 
 
@@ -90,7 +90,7 @@ def _chains_using(config: NodeConfig, pub_key: bytes) -> set[str]:
         try:
             if load_key(config, chain, ask=False).key.pub_key == pub_key:
                 users.add(chain.chain_id)
-        except KeyToComeError:
+        except KeyNotGeneratedError:
             continue
         except CmkmsError as error:
             raise KeyInUseError(
@@ -112,7 +112,7 @@ def _copies_of(pub_key: bytes, home: Home) -> list[Path]:
 
 
 def _contains_key(path: Path, pub_key: bytes) -> bool:
-    from cmkms.keys.sealed import MAX_SEALED_BYTES, sealed_for  # noqa: PLC0415 - the daemon never needs this
+    from cmkms.keys.encrypted_file import MAX_SEALED_BYTES, sealed_for  # noqa: PLC0415 - the daemon never needs this
 
     with suppress(CmkmsError):
         content = read_secret(path, MAX_SEALED_BYTES)

@@ -20,7 +20,7 @@ from cmkms.config.load import default_state_file
 from cmkms.config.model import ChainConfig, NodeConfig, Scheme, ValidatorAddress
 from cmkms.core.errors import OperatorError, SecretFileError, UnavailableError
 from cmkms.core.files import make_private_dir
-from cmkms.core.limits import hint_if_hidden, is_service
+from cmkms.core.sandbox_hints import hint_if_hidden, is_service
 from cmkms.core.votes.names import KeyId
 from cmkms.keys.consensus import ConsensusKey, KeyInShares, trouble_of
 from cmkms.keys.derived_identities import identity_for_nodes
@@ -33,13 +33,13 @@ from cmkms.signing.shares.epoch import whole_key
 from cmkms.signing.shares.store import KeyMarker, ShareStore, read_key_marker
 
 if TYPE_CHECKING:
-    from cmkms.keys.sealed import OwnSealer
+    from cmkms.keys.encrypted_file import OwnSealer
 
 _SEALERS: Final[dict[tuple[Path, str, str, str], OwnSealer]] = {}
 """Cached passphrases for the shares this process has opened, in case the key store is offline when we reopen them."""
 
 
-class KeyToComeError(UnavailableError):
+class KeyNotGeneratedError(UnavailableError):
     """The key's shares have not been generated yet, or this replica has not received its share."""
 
 
@@ -114,7 +114,7 @@ def load_key(
         former: The key as it is currently served. It is reused if its location is unchanged, because the key store may
             have gone offline since.
 
-    May raise `OperatorError`, `UnavailableError` or `KeyToComeError`.
+    May raise `OperatorError`, `UnavailableError` or `KeyNotGeneratedError`.
     """
     key, notice = _load_key(config, chain, log, ask=ask, waits=waits, former=former)
     usual = default_state_file(config.home, chain.key, chain.id if len(config.chain_ids) > 1 else None)
@@ -162,7 +162,7 @@ def _load_key(
 ) -> tuple[ConsensusKey, str]:
     if (marker := read_key_marker(config.home, chain.id)) is not None:
         if not marker.key:
-            raise KeyToComeError(
+            raise KeyNotGeneratedError(
                 f"this replica has no key for chain {chain.id} yet; the replicas generate it once they are all "
                 "connected. If they have already generated it, run `cmkms shares show`"
             )

@@ -6,9 +6,9 @@ import hashlib
 
 from cmkms.cluster.peers.trust_on_first_use import TrustOnFirstUse
 from cmkms.config.model import HostPort, NodeConfig, Peer
-from cmkms.core.guard.expected_guard import readable_expected_guard
+from cmkms.core.guard.activation_marker import readable_expected_guard
 from cmkms.core.guard.roster_id import Member
-from cmkms.replica.home.key_life import stored_key_in_use
+from cmkms.replica.home.key_lifecycle import stored_key_in_use
 
 
 def stored_members(config: NodeConfig) -> dict[str, Peer | None]:

@@ -28,10 +28,19 @@ from cmkms.core.votes.hrs import NEVER
 from cmkms.problems import Problem, problem_of
 from cmkms.problems.membership import ClocksDiffer, MemberRejects
 from cmkms.replica.membership.guard_set import GuardSet
-from cmkms.replica.membership.messages import AskToAgree, AskToClose, AskToVote, Message, Prepare, Ready, Rejected, Said
+from cmkms.replica.membership.messages import (
+    AskToAgree,
+    AskToClose,
+    AskToVote,
+    BallotRejected,
+    BallotResponse,
+    Message,
+    Prepare,
+    Ready,
+)
 from cmkms.replica.membership.operator_approvals import UNUSABLE, Approvals, readable
 from cmkms.replica.ports import Environment, ReplicaInfo
-from cmkms.signing.released_signatures import Signatures
+from cmkms.signing.last_signature import Signatures
 
 _TURN_LEASES: Final = 2.0
 """Base length of a member's turn as leader, in lease durations. A ballot takes a few round trips and disk writes."""
@@ -93,7 +102,7 @@ class _Ballot:
 
 
 @dataclass(slots=True)
-class Election:
+class RosterElection:
     """The election of the next roster.
 
     It starts when an approved plan can be carried out, and lasts until a new roster is chosen or the plan is dropped.
@@ -185,11 +194,11 @@ class Election:
         others = {other.member: other.identity for other in self._guards.others} | {self._info.me: self._info.identity}
         return [member.id for member in self._roster.members if others.get(member.id) == member.identity]
 
-    def handle_reply(self, member: str, answer: Ready | Said | Rejected) -> MembershipProof | None:
+    def handle_reply(self, member: str, answer: Ready | BallotResponse | BallotRejected) -> MembershipProof | None:
         """Handle a member's response to our ballot. Return the new roster's proof if this response completes it."""
         ballot, identities = self._ballot, {known.id: known.identity for known in self._roster.members}
         match answer:
-            case Rejected(ballot=promised, why=why):
+            case BallotRejected(ballot=promised, why=why):
                 # A member may lie, so cap how far a single response can raise the ballot.
                 self._promised[member] = min(promised, self._last_ballot + MOST_BALLOTS_AT_ONCE)
                 if why and ballot is not None:
@@ -199,7 +208,7 @@ class Election:
                 self.why = ClocksDiffer(member, self._info.me)
             case Ready(ballot=number) if ballot is not None and ballot.number == number and member in identities:
                 self._close(ballot, member)
-            case Said(signed=signed) if ballot is not None and identities.get(member) == signed.identity:
+            case BallotResponse(signed=signed) if ballot is not None and identities.get(member) == signed.identity:
                 return self._count(ballot, member, signed)
         return None
 

@@ -36,29 +36,29 @@ from cmkms.core.membership.signed_statements import (
     statements,
 )
 from cmkms.core.votes.errors import SignBytesError
-from cmkms.core.votes.hrs import HRS, NEVER, place_of
+from cmkms.core.votes.hrs import HRS, NEVER, chain_and_hrs_of
 from cmkms.monitoring.rate_limit import RepeatFilter
 from cmkms.problems import Problem
-from cmkms.replica.membership.ballot_leader import Election
+from cmkms.replica.membership.ballot_leader import RosterElection
 from cmkms.replica.membership.guard_set import GuardSet
 from cmkms.replica.membership.messages import (
-    LONGEST_REASON,
+    MAX_REASON_LENGTH,
     MESSAGE,
     AskToAgree,
     AskToClose,
     AskToVote,
+    BallotRejected,
+    BallotResponse,
     Install,
     Message,
     News,
     Prepare,
     Ready,
-    Rejected,
-    Said,
 )
 from cmkms.replica.membership.operator_approvals import Approvals
 from cmkms.replica.ports import Environment, ReplicaInfo, Send
-from cmkms.signing.released_signatures import Signatures
-from cmkms.signing.shares.sharing import Sharing
+from cmkms.signing.last_signature import Signatures
+from cmkms.signing.shares.resharing import Sharing
 
 
 class RosterChange:
@@ -99,7 +99,7 @@ class RosterChange:
         self._rejected_rosters: Final = RepeatFilter()
         self._peer_rosters: dict[str, Roster | None] = {}
         """The roster reported by each connected peer. Earlier releases do not report one."""
-        self._state: Election | Problem | None = None
+        self._state: RosterElection | Problem | None = None
         """The running election or, before it starts, what an approved change is waiting for."""
 
     def _read_rosters(self) -> tuple[MembershipProof, ...]:
@@ -112,12 +112,12 @@ class RosterChange:
 
     @property
     def under_way(self) -> bool:
-        return isinstance(self._state, Election)
+        return isinstance(self._state, RosterElection)
 
     @property
     def why(self) -> Problem | None:
         """What the current change is waiting for, if anything."""
-        return self._state.why if isinstance(self._state, Election) else self._state
+        return self._state.why if isinstance(self._state, RosterElection) else self._state
 
     # ------------------------------------------------------------------------------------------------- operator actions
 
@@ -170,8 +170,8 @@ class RosterChange:
                 self._handle_news(member, message)
             case Prepare() | AskToClose() | AskToAgree() | AskToVote():
                 self._send(member, self._answer(member, message))
-            case Ready() | Said() | Rejected():
-                proof = self._state.handle_reply(member, message) if isinstance(self._state, Election) else None
+            case Ready() | BallotResponse() | BallotRejected():
+                proof = self._state.handle_reply(member, message) if isinstance(self._state, RosterElection) else None
                 if proof is not None:
                     self._install((proof,))
             case Install(rosters=rosters) if rosters:
@@ -185,7 +185,7 @@ class RosterChange:
         if (wanted := self.approvals.wanted) is not None and self.approvals.sign_join(roster, wanted):
             self._send_news()
         plan = self.approvals.plan(roster)
-        is_offered = isinstance(state, Election) and state.offered is not None
+        is_offered = isinstance(state, RosterElection) and state.offered is not None
         if not isinstance(plan, ApprovedPlan) and not is_offered and not self._guards.is_closed:
             self._state = plan
         else:
@@ -193,10 +193,10 @@ class RosterChange:
                 plan if isinstance(plan, ApprovedPlan) else None, {*self._peer_rosters, self._info.me}
             )
 
-    def _election(self, roster: Roster) -> Election:
-        if not isinstance(self._state, Election):
+    def _election(self, roster: Roster) -> RosterElection:
+        if not isinstance(self._state, RosterElection):
             environment = self._environment
-            self._state = Election(
+            self._state = RosterElection(
                 roster,
                 self._guards,
                 self._signatures,
@@ -290,12 +290,14 @@ class RosterChange:
 
     # ------------------------------------------------------------------------------------------------------- responding
 
-    def _answer(self, member: str, message: Prepare | AskToClose | AskToAgree | AskToVote) -> Ready | Said | Rejected:
+    def _answer(
+        self, member: str, message: Prepare | AskToClose | AskToAgree | AskToVote
+    ) -> Ready | BallotResponse | BallotRejected:
         """Have the local guard take the step that a leader requests. The step is durable before we respond."""
         guard, roster = self._guards.local, self._guards.roster
         promised = 0 if guard.closed is None else guard.closed.promised
         if guard.record is None or guard.disabled or roster is None:
-            return Rejected(promised, "its guard is unusable")
+            return BallotRejected(promised, "its guard is unusable")
         try:
             match message:
                 case Prepare(ballot=ballot):
@@ -305,13 +307,13 @@ class RosterChange:
                 case AskToClose(ballot=ballot):
                     promise = guard.promise(roster, ballot, self._may_close(member, message, roster), self._sign)
                     self._on_closed()
-                    return Said(promise)
+                    return BallotResponse(promise)
                 case AskToAgree():
-                    return Said(self._agree(message, roster))
+                    return BallotResponse(self._agree(message, roster))
                 case AskToVote(choice=choice, agreements=agreements):
-                    return Said(guard.vote(choice, agreements, self._sign))
+                    return BallotResponse(guard.vote(choice, agreements, self._sign))
         except (RosterError, DiskError) as error:
-            return Rejected(promised, str(error)[:LONGEST_REASON])
+            return BallotRejected(promised, str(error)[:MAX_REASON_LENGTH])
 
     def _may_close(self, member: str, message: Prepare | AskToClose, roster: Roster) -> ApprovedPlan | None:
         """Validate a leader's request to close, and return its approved plan, if any. May raise `RosterError`."""
@@ -336,7 +338,7 @@ class RosterChange:
         guard, signed = self._guards.local, NEVER
         if message.signed is not None and self._guards.files.verify(*message.signed):
             with suppress(SignBytesError):
-                signed = place_of(message.signed[0])[1]
+                signed = chain_and_hrs_of(message.signed[0])[1]
         before, choice = None if guard.closed is None else guard.closed.approved, message.choice
         if (
             plan_of(choice.roster) == roster.renewed

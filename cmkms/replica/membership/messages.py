@@ -11,7 +11,7 @@ from cmkms.core.guard.roster import Roster
 from cmkms.core.membership.rules import Choice
 from cmkms.core.membership.signed_statements import ApprovedPlan, Many, MembershipProof, SignedStatement
 
-LONGEST_REASON: Final = 300
+MAX_REASON_LENGTH: Final = 300
 """Maximum length of a rejection reason, in characters."""
 
 
@@ -62,17 +62,17 @@ class AskToVote(Struct, frozen=True, tag="vote"):
     agreements: Many
 
 
-class Said(Struct, frozen=True, tag="said"):
+class BallotResponse(Struct, frozen=True, tag="said"):
     """A member's signed response."""
 
     signed: SignedStatement
 
 
-class Rejected(Struct, frozen=True, tag="behind"):
+class BallotRejected(Struct, frozen=True, tag="behind"):
     """A member declines, either because it has already promised `ballot` or for the reason in `why`."""
 
     ballot: int
-    why: Annotated[str, Meta(max_length=LONGEST_REASON)]
+    why: Annotated[str, Meta(max_length=MAX_REASON_LENGTH)]
 
 
 class Install(Struct, frozen=True, tag="install"):
@@ -81,5 +81,5 @@ class Install(Struct, frozen=True, tag="install"):
     rosters: Annotated[tuple[MembershipProof, ...], Meta(max_length=256)]
 
 
-Message = News | Prepare | Ready | AskToClose | AskToAgree | AskToVote | Said | Rejected | Install
+Message = News | Prepare | Ready | AskToClose | AskToAgree | AskToVote | BallotResponse | BallotRejected | Install
 MESSAGE: Final = msgspec.msgpack.Decoder(Message)

@@ -12,7 +12,7 @@ from typing import Final, TypeVar
 from cmkms.core.guard.roster import Plan, Roster, Watermark
 from cmkms.core.guard.roster_id import Member, majority
 from cmkms.core.guard.status import GuardPhase, ObservedGuard
-from cmkms.core.membership.rules import RosterError, most_false, where_it_begins
+from cmkms.core.membership.rules import RosterError, most_false, starting_watermark
 from cmkms.core.membership.signed_statements import (
     APPROVED_SECONDS,
     Agreement,
@@ -44,9 +44,9 @@ from cmkms.problems.membership import (
 from cmkms.replica.membership.guard_set import GuardSet
 from cmkms.replica.membership.messages import News
 from cmkms.replica.ports import Environment, ReplicaInfo
-from cmkms.signing.released_signatures import Signatures
+from cmkms.signing.last_signature import Signatures
+from cmkms.signing.shares.resharing import Sharing
 from cmkms.signing.shares.shamir import usual_threshold
-from cmkms.signing.shares.sharing import Sharing
 
 _Kind = TypeVar("_Kind", Approval, JoinStatement, Promise, Agreement, MembershipVote)
 UNUSABLE: Final = {GuardPhase.REFUSED, GuardPhase.FUSED}
@@ -269,7 +269,7 @@ class Approvals:
             watermarks = [Watermark(guard.claim.hrs) for guard in guards if guard is not None]
             released = self._signatures.last
             signed = NEVER if released is None or released.roster_number < roster.number else released.hrs
-            where_it_begins(len(roster.members), roster.fewest, watermarks, signed)
+            starting_watermark(len(roster.members), roster.fewest, watermarks, signed)
 
     def can_start(self, approved: ApprovedPlan, roster: Roster) -> bool:
         return self.is_recent(approved, roster) and not self._too_few(roster, approved.plan)

@@ -6,7 +6,7 @@ from collections.abc import Callable, Mapping
 
 from msgspec.structs import replace
 
-from cmkms.cluster.other_replicas import OtherReplicas
+from cmkms.cluster.peer_state import OtherReplicas
 from cmkms.cluster.peers.messages import FailingKey, LatencyWarning, Status, WatermarkUpdate
 from cmkms.core.votes.names import KeyId
 from cmkms.keys.consensus import trouble_of

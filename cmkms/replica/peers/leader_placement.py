@@ -11,7 +11,7 @@ from collections.abc import Callable, Collection, Iterable, Mapping
 from contextlib import suppress
 from typing import Final
 
-from cmkms.cluster.other_replicas import OtherReplica, OtherReplicas
+from cmkms.cluster.peer_state import OtherReplica, OtherReplicas
 from cmkms.core.errors import OperatorError
 from cmkms.core.guard.roster_id import majority
 from cmkms.core.guard.status import GuardPhase

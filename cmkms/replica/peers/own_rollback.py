@@ -17,7 +17,7 @@ from cmkms.core.membership.rules import RosterError
 from cmkms.core.membership.signed_statements import GuardProgress, Sign, SignedStatement, progress_in, read
 from cmkms.core.votes.names import KeyId
 from cmkms.replica.chain.chain import Chain
-from cmkms.replica.peers.peer_rollbacks import MOST_FILES
+from cmkms.replica.peers.peer_rollbacks import MAX_TRACKED_FILES
 
 
 class SignedSequences:
@@ -80,7 +80,7 @@ class SignedSequences:
         # Keep the higher sequence number, which a peer with a rolled-back guard needs to see.
         if nonce not in files or progress.sequence >= files[nonce][0].sequence:
             files[nonce] = progress, message
-        if len(files) > MOST_FILES:
+        if len(files) > MAX_TRACKED_FILES:
             del files[next(iter(files))]
 
     def _check_own_past(self, key_id: KeyId, guard: Guard, signed: SignedStatement) -> None:

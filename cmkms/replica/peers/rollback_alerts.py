@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Mapping
 
-from cmkms.cluster.other_replicas import OtherReplica
+from cmkms.cluster.peer_state import OtherReplica
 from cmkms.cluster.peers.messages import DisableGuard, Message
 from cmkms.core.guard.rpc import Answered, Peeked
 from cmkms.core.guard.status import GuardPhase, GuardStatus
@@ -12,17 +12,17 @@ from cmkms.core.votes.names import KeyId
 from cmkms.monitoring.rate_limit import RepeatFilter
 from cmkms.replica.chain.chain import Chain
 from cmkms.replica.peers.own_rollback import SignedSequences
-from cmkms.replica.peers.peer_rollbacks import RollbackWatch, SeenWatermark
+from cmkms.replica.peers.peer_rollbacks import RollbackDetector, SeenWatermark
 from cmkms.replica.ports import Environment, Send
 
 
 class RollbackAlerts:
-    """Checks the peers' guard reports against a `RollbackWatch`, and acts on the result."""
+    """Checks the peers' guard reports against a `RollbackDetector`, and acts on the result."""
 
     def __init__(
         self,
         chains: Mapping[KeyId, Chain],
-        watch: RollbackWatch,
+        watch: RollbackDetector,
         sequences: SignedSequences,
         environment: Environment,
         send: Send,
@@ -51,7 +51,7 @@ class RollbackAlerts:
 
     def twin(self, member: str, boot: bytes) -> Iterable[Message]:
         """Implement `PeerHandlers.twin`. If two live processes share an identity, neither may take part in signing."""
-        if not self._watch.is_twin(member, boot):
+        if not self._watch.should_report_duplicate(member, boot):
             return ()
         self._log.critical("two live processes use the identity of one replica", peer=member)
         reported: tuple[Message, ...] = (*self._sequences.sequences_of(member), DisableGuard(KeyId(""), boot, 0))

@@ -13,7 +13,7 @@ from msgspec.structs import replace
 from cmkms.cluster.replicated_state import LocalView, View
 from cmkms.core.guard.roster_id import FIRST_ROSTER
 from cmkms.core.votes.errors import SignBytesError
-from cmkms.core.votes.hrs import place_of
+from cmkms.core.votes.hrs import chain_and_hrs_of
 from cmkms.core.votes.names import KeyId, signs_for
 from cmkms.keys.state_file import SignState
 from cmkms.replica.chain.chain import Chain
@@ -49,7 +49,7 @@ class SignatureExchange:
         if state is chain.signatures.last:
             return state  # We issued this signature or have already verified it.
         try:
-            signed_on, hrs = place_of(state.sign_bytes)
+            signed_on, hrs = chain_and_hrs_of(state.sign_bytes)
         except SignBytesError:
             return None
         if (

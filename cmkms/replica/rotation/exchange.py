@@ -17,7 +17,7 @@ from contextlib import suppress
 from pathlib import Path
 from typing import Final
 
-from cmkms.cluster.other_replicas import OtherReplica, OtherReplicas
+from cmkms.cluster.peer_state import OtherReplica, OtherReplicas
 from cmkms.cluster.peers.messages import MAX_GUARDS, KeyReport, KeyRequest, KeyTable, NewKey
 from cmkms.common.reports import KeyState
 from cmkms.config.rotation import RotatedKey
@@ -41,7 +41,7 @@ from cmkms.problems.keys import (
 from cmkms.replica.ports import KeyHome, Send
 from cmkms.replica.rotation.keys import ValidatorKeys
 from cmkms.replica.rotation.retirement import Retirement
-from cmkms.signing.shares.sharing import Sharing
+from cmkms.signing.shares.resharing import Sharing
 
 _RECEIVED: Final = Path("the key of another replica")
 _REQUEST: Final = b"\0cmkms key request v1"

@@ -18,7 +18,7 @@ from cmkms.keys.consensus import KeyInShares
 from cmkms.keys.loading import KeyStores, Owner
 from cmkms.keys.types import WholeKey, address_of
 from cmkms.nodes.rpc.client import evidence_age
-from cmkms.replica.home.key_life import stored_key_in_use
+from cmkms.replica.home.key_lifecycle import stored_key_in_use
 from cmkms.replica.ports import NewKeyMaterial
 from cmkms.signing.shares.store import KeyMarker, read_key_marker, write_key_marker
 

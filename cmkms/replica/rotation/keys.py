@@ -11,7 +11,7 @@ from cmkms.config.rotation import IN_SHARES, RotatedKey
 from cmkms.core.guard.roster import Roster
 from cmkms.core.votes.names import KeyId
 from cmkms.replica.chain.chain import Chain
-from cmkms.replica.home.key_life import key_in_use, key_states
+from cmkms.replica.home.key_lifecycle import key_in_use, key_states
 
 MAX_LIVE_KEYS: Final = 8
 """Upper bound on live keys per chain.

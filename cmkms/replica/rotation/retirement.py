@@ -58,7 +58,7 @@ class Retirement:
                 record = old.guard.record
                 if record is not None and record.armed and not record.is_exported and not old.guard.disabled:
                     with suppress(DiskError):  # This disables the guard, which has the same effect.
-                        old.guard.give_away()
+                        old.guard.mark_exported()
                 self._home.retire(old.loaded, _last_height(keys, key_id), successor)
 
     def _find_foreign(self, keys: ValidatorKeys) -> None:

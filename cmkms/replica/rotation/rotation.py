@@ -13,18 +13,18 @@ from typing import Final
 from msgspec import Struct
 
 from cmkms.cluster.compat import exchanges_keys
-from cmkms.cluster.other_replicas import OtherReplica, OtherReplicas
+from cmkms.cluster.peer_state import OtherReplica, OtherReplicas
 from cmkms.cluster.peers.messages import MAX_GUARDS, KeyRequest, KeyTable, NewKey
 from cmkms.common.reports import KeyState
 from cmkms.core.errors import OperatorError
 from cmkms.core.guard.guard import Guard
 from cmkms.core.guard.initial_watermark import NEVER_SIGNED
 from cmkms.core.guard.record_format import MAX_CHAIN_ID_BYTES
-from cmkms.core.votes.hrs import place_of
+from cmkms.core.votes.hrs import chain_and_hrs_of
 from cmkms.core.votes.names import ChainId, KeyId, chain_of, key_id_of, number_of
 from cmkms.keys.file import generate_key
 from cmkms.keys.types import KEY_TYPES, WholeKey
-from cmkms.monitoring.can_sign import evaluate
+from cmkms.monitoring.health import evaluate
 from cmkms.problems import Problem, Verbatim, all_of
 from cmkms.problems.keys import (
     AwaitingKeyReports,
@@ -46,7 +46,7 @@ from cmkms.replica.ports import KeyHome, Send
 from cmkms.replica.rotation.exchange import KeyExchange
 from cmkms.replica.rotation.keys import ValidatorKeys, members_digest
 from cmkms.replica.rotation.retirement import Retirement
-from cmkms.signing.shares.sharing import Sharing
+from cmkms.signing.shares.resharing import Sharing
 
 
 class Obstacle(Struct, frozen=True):
@@ -263,7 +263,7 @@ def _check_signing_key(signing: Chain) -> None:
     chain, record = signing.chain_id, signing.guard.record
     last = signing.signatures.last
     signed = (last and last.sign_bytes) or (record.sign_bytes if record else None)
-    if signed and place_of(signed)[0] != chain:
+    if signed and chain_and_hrs_of(signed)[0] != chain:
         raise OperatorError(
             f"cannot rotate the key for {signing.key_id}: its chain ID ends in a suffix that is reserved for rotated "
             "keys"

@@ -9,7 +9,7 @@ from weakref import WeakKeyDictionary
 from msgspec.structs import asdict, replace
 
 from cmkms.core.guard.status import GuardPhase
-from cmkms.monitoring.can_sign import Refused, Verdict, judge
+from cmkms.monitoring.health import ChainHealth, RefusedRequest, evaluate_chain
 from cmkms.monitoring.on_chain import OnChain
 from cmkms.monitoring.recent_requests import RecentRequests
 from cmkms.monitoring.status import ChainStatus, LastSigned, PubKey
@@ -34,11 +34,11 @@ class ChainStatuses:
         self._since = WeakKeyDictionary[Chain, tuple[bool, float]]()
         """Whether each chain could sign at its last evaluation, and when that last changed."""
 
-    def evaluate(self, chain: Chain, on_chain: OnChain | None) -> Verdict:
+    def evaluate(self, chain: Chain, on_chain: OnChain | None) -> ChainHealth:
         """Evaluate whether the cluster can sign, and whether the nodes are requesting votes that it may sign."""
         recent, name = self._recent, chain.chain_id
         refused = recent.refused(name)
-        verdict = judge(
+        verdict = evaluate_chain(
             replace(
                 chain.situation,
                 nodes=chain.nodes,
@@ -46,8 +46,8 @@ class ChainStatuses:
                 signed_elsewhere=chain.on_chain.signed_elsewhere,
                 rivals=chain.rivals.names,
                 skipped=chain.witnesses.blocking_height,
-                refused=refused and Refused(refused.chain_id, refused.height, refused.reason, refused.round),
-                in_vain=recent.in_vain(name),
+                refused=refused and RefusedRequest(refused.chain_id, refused.height, refused.reason, refused.round),
+                unanswered_seconds=recent.unanswered_seconds(name),
                 nil_heights=recent.votes[name].nil_heights,
                 standing=on_chain or OnChain(),
                 awaits_cut_over=_awaits_cut_over(chain),

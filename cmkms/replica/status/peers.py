@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterable
 from contextlib import suppress
 
-from cmkms.cluster.other_replicas import OtherReplica, OtherReplicas
+from cmkms.cluster.peer_state import OtherReplica, OtherReplicas
 from cmkms.cluster.peers.link_status import PeerLinkStatus
 from cmkms.config.syntax import parse_listen_addr
 from cmkms.core.guard.status import GuardStatus

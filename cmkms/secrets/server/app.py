@@ -33,15 +33,15 @@ from cmkms.monitoring.rate_limit import RepeatFilter
 from cmkms.monitoring.times import duration
 from cmkms.problems import text_of
 from cmkms.secrets.answers import ShareState
-from cmkms.secrets.config import TRIAL_CHAIN
+from cmkms.secrets.config import DEV_CHAIN
 from cmkms.secrets.encoding import SIGNATURE_HEADER, from_base64, signed_reply, to_base64
 from cmkms.secrets.publications import MAX_PUBLICATION_BYTES, Publication
 from cmkms.secrets.releases import MAX_NAME, Release
 from cmkms.secrets.server import eigenx
 from cmkms.secrets.server.attestation import (
     ProofError,
+    RequestSignature,
     SealingKey,
-    Signed,
     check_challenge,
     check_token,
     check_unproven,
@@ -49,7 +49,7 @@ from cmkms.secrets.server.attestation import (
 from cmkms.secrets.server.key_server import Server
 from cmkms.secrets.server.link import MAX_QUESTION_BYTES, open_question
 from cmkms.secrets.server.master_key import Answers
-from cmkms.secrets.server.metrics import Metrics
+from cmkms.secrets.server.metrics import KeyServerMetrics
 
 _log: Final = Log()
 _MAX_ADDRESSES: Final = 10_000
@@ -78,7 +78,7 @@ class _SecretsRequest(Struct):
     attest_time: Any = None
 
 
-class _SignRequest(Signed):
+class _SignRequest(RequestSignature):
     """The body of `POST /app/sign`."""
 
     app_id: _AppId
@@ -86,7 +86,7 @@ class _SignRequest(Signed):
     attest_time: _Seconds
 
 
-class _Challenge(Signed):
+class _Challenge(RequestSignature):
     """The attestation in a signed request."""
 
     image_digest: str
@@ -152,7 +152,7 @@ class _Routes:
 
     def __init__(self, server: Server, rate: float, burst: int) -> None:
         self._server, self._rate, self._burst = server, rate, burst
-        self._metrics = Metrics(server.master, lambda: server.trouble)
+        self._metrics = KeyServerMetrics(server.master, lambda: server.trouble)
         self._refusals = RepeatFilter()
         self._template, self._headers = load_template(Path(__file__).with_name("page.html"))
         self._lock = asyncio.Lock()
@@ -246,7 +246,7 @@ class _Routes:
         releases = self._server.releases(app_id)
         if not releases:
             # In development mode, the application should keep retrying until its secrets have been encrypted.
-            is_pending = self._server.chain_id == TRIAL_CHAIN and not self._server.service.releases
+            is_pending = self._server.chain_id == DEV_CHAIN and not self._server.service.releases
             raise ProofError(503 if is_pending else 404, f"app_id: no release found for {app_id}")
         return releases
 
@@ -418,7 +418,7 @@ async def _attested(
     server: Server, query: _SecretsRequest, releases: Sequence[Release], sealing: SealingKey
 ) -> tuple[Release, str]:
     """Verify an application's attestation, and return its release and the method used. May raise `ProofError`."""
-    is_trial = server.chain_id == TRIAL_CHAIN
+    is_trial = server.chain_id == DEV_CHAIN
     method = eigenx.METHODS.get(query.attestation_method, query.attestation_method) or ("none" if is_trial else "jwt")
     try:
         attestation = from_base64(query.attestation)

@@ -22,7 +22,7 @@ from cryptography.hazmat.primitives.asymmetric.rsa import RSAPublicKey
 from cryptography.hazmat.primitives.serialization import load_pem_public_key
 from msgspec import Struct
 
-from cmkms.config.files import normalise_utf8
+from cmkms.config.files import normalize_utf8
 from cmkms.core.errors import CmkmsError
 from cmkms.core.files import read_bounded
 from cmkms.core.json_text import read_json
@@ -102,14 +102,16 @@ _log: Final = Log()
 _unsupported: Final = RepeatFilter()
 
 
-class Signed(Struct):
+class RequestSignature(Struct):
     """A request's Ed25519 public key and its signature over `statement`, both in base64."""
 
     public_key: str
     signature: str
 
 
-def check_challenge(releases: Sequence[Release], digest: str, at: int, sealing: SealingKey, signed: Signed) -> Release:
+def check_challenge(
+    releases: Sequence[Release], digest: str, at: int, sealing: SealingKey, signed: RequestSignature
+) -> Release:
     """Verify a signed request and return its release (the latest, if `digest` is empty). May raise `ProofError`."""
     app_id = releases[-1].app_id
     if not any(release.keys for release in releases):
@@ -184,7 +186,7 @@ class TokenKeys:
                 return cached
             self._fetched_at, self._file_version = now, version
             try:
-                keys = _usable(read_json(normalise_utf8(await self._load(where))))
+                keys = _usable(read_json(normalize_utf8(await self._load(where))))
             except (CmkmsError, OSError, ValueError) as error:
                 why = f"cannot read the keys for {rules.issuer} from {where}: {error}"
                 if not cached:

@@ -13,7 +13,7 @@ from cmkms.core.errors import CmkmsError, OperatorError
 from cmkms.core.files import make_private_dir, read_bounded, write_durably
 from cmkms.monitoring.logs import Log
 from cmkms.secrets.client import KMSClient
-from cmkms.secrets.config import TRIAL_CHAIN
+from cmkms.secrets.config import DEV_CHAIN
 from cmkms.secrets.environment import read_environment
 from cmkms.secrets.server.app import create_app
 from cmkms.secrets.server.key_server import Options, run
@@ -30,7 +30,7 @@ def serve_here(folder: Path, app_id: str, env_file: Path, port: int) -> int:
     release = _Release(folder, app_id, env_file, port)
     release.write()
     threading.Thread(target=release.follow, daemon=True).start()
-    return run(Options(1, TRIAL_CHAIN, folder / "node-1", config=release.config, make_at=0), create_app)
+    return run(Options(1, DEV_CHAIN, folder / "node-1", config=release.config, make_at=0), create_app)
 
 
 class _Release:

@@ -31,7 +31,7 @@ from cmkms.common.systemd import notify
 from cmkms.common.tcp import listen
 from cmkms.config.files import is_missing
 from cmkms.config.home import Home, HomeLock, HomeLockedError, check_private_dir
-from cmkms.config.home_detection import NEW, Kind, classify_folder
+from cmkms.config.home_detection import NEW, DirectoryKind, classify_folder
 from cmkms.config.model import HostPort
 from cmkms.core.errors import CmkmsError, ConfigError, DiskError, OperatorError, PeerError, UnavailableError
 from cmkms.core.files import make_private_dir, read_bounded, write_durably
@@ -51,7 +51,7 @@ from cmkms.problems.key_server import (
     RegistryUnreachable,
 )
 from cmkms.secrets.answers import ServerStatus
-from cmkms.secrets.config import TRIAL_CHAIN, Operator, Service, read_service, trial_port, trial_seed
+from cmkms.secrets.config import DEV_CHAIN, Operator, Service, read_service, trial_port, trial_seed
 from cmkms.secrets.encoding import from_base64, to_base64
 from cmkms.secrets.http_client import fetch, new_http
 from cmkms.secrets.publications import Developers, Publication, PublishedReleases, changes
@@ -111,7 +111,7 @@ class Options:
 
     def address(self, own: Operator | None) -> HostPort:
         """Return the address to listen on. `own` is this server's entry in the list of key servers."""
-        if self.chain_id != TRIAL_CHAIN:
+        if self.chain_id != DEV_CHAIN:
             return HostPort(self.host, self.port or _PORT)
         listed = urlsplit(own.url).port if own else None
         return HostPort(self.host or "127.0.0.1", self.port or listed or trial_port(self.node_id))
@@ -138,7 +138,7 @@ def run(options: Options, create_app: Callable[[Server], ASGIApp]) -> int:
 
 def _open_home(options: Options) -> Home:
     home, found = Home(options.home), classify_folder(options.home)
-    if found.kind not in {*NEW, Kind.KEY_SERVER} and not is_missing(home.config_file):
+    if found.kind not in {*NEW, DirectoryKind.KEY_SERVER} and not is_missing(home.config_file):
         raise OperatorError(f"{found.description}; a key server needs its own directory, so choose another --home")
     options.home.parent.mkdir(parents=True, exist_ok=True, mode=0o700)
     for folder in (home.path, home.data_dir, home.priv_dir):
@@ -169,7 +169,7 @@ def _read_key(options: Options, home: Home) -> SigningKey:
                 "--p2p-private-key: expected a base64-encoded Ed25519 key; omit it to generate one and store it in "
                 "--home"
             ) from None
-    elif options.chain_id == TRIAL_CHAIN:
+    elif options.chain_id == DEV_CHAIN:
         key = _trial_key(options)
     else:
         if is_missing(home.identity_file):
@@ -267,7 +267,7 @@ class Server:
             )
         own = service.operators.get(self.id)
         if own is not None and own.public_key != bytes(self.key.verify_key):
-            if self.chain_id == TRIAL_CHAIN and own.public_key == bytes(_trial_key(self._options).verify_key):
+            if self.chain_id == DEV_CHAIN and own.public_key == bytes(_trial_key(self._options).verify_key):
                 self._log.warning("--p2p-private-key is not used: the others know this server by a public test key")
                 self.key = _trial_key(self._options)
                 return service
@@ -382,7 +382,7 @@ class Server:
         self._log.info(
             "kms-server is up", id=self.id, http=str(address), chain=self.chain_id, home=str(self._home.path)
         )
-        if self.chain_id == TRIAL_CHAIN:
+        if self.chain_id == DEV_CHAIN:
             self._log.warning(
                 "chain 31337 is for trials only: attestations are not checked, and the keys of the servers are public"
             )

@@ -21,7 +21,7 @@ _RESULTS: Final = ("answered", "refused", "busy", "failed")
 _REFUSED, _BUSY, _FAILED = 400, 429, 500
 
 
-class Metrics(Collector):
+class KeyServerMetrics(Collector):
     """All of one key server's metrics."""
 
     def __init__(self, master: MasterKey, trouble: Callable[[], Problem | None]) -> None:

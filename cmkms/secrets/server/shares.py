@@ -10,8 +10,8 @@ from cmkms.config.home import Home
 from cmkms.config.secret_sources import FORMS, is_source, read_source
 from cmkms.core.errors import ConfigError, OperatorError
 from cmkms.core.files import make_private_dir
+from cmkms.keys.encrypted_file import OwnSealer
 from cmkms.keys.identity import create_identity
-from cmkms.keys.sealed import OwnSealer
 from cmkms.secrets.curve import G2
 from cmkms.secrets.server.master_key import KEY_NAME
 from cmkms.signing.shares.epoch import Epoch

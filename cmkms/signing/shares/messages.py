@@ -7,7 +7,7 @@ from typing import Annotated, Final
 from msgspec import Struct
 
 from cmkms.common.binary import FLAG, U8, U64, Many, OneOf, Record, Rest, Sized, exactly, plain, sentence
-from cmkms.signing.shares.dealing_session import PLAN, DealingPlan
+from cmkms.signing.shares.dkg import PLAN, DealingPlan
 from cmkms.signing.shares.holdings import MAX_ANNOUNCED, StoredEpoch
 
 _ID: Final = exactly(32)
@@ -29,8 +29,8 @@ class Open(Struct, frozen=True):
     plan: Annotated[DealingPlan, PLAN]
 
 
-class Said(Struct, frozen=True):
-    """Wraps a message from `dealing_session.py`."""
+class SessionMessage(Struct, frozen=True):
+    """Wraps a message from `dkg.py`."""
 
     session: _Session
     data: Annotated[bytes, Rest(64 * 1024)]
@@ -38,10 +38,10 @@ class Said(Struct, frozen=True):
 
 BUSY: Final = "it is in another session"
 FINISHED: Final = "it is over"
-"""The two values of `Refused.why` that mark a refusal as transient. Peers compare them, so they must not change."""
+"""The values of `SessionRefused.why` that mark a refusal as transient. Peers compare them, so they must not change."""
 
 
-class Refused(Struct, frozen=True):
+class SessionRefused(Struct, frozen=True):
     """The sender declines to take part in a session."""
 
     session: _Session
@@ -61,7 +61,7 @@ class Listed(Struct, frozen=True):
     members: Annotated[tuple[Line, ...], Many("B", 64, Record(Line))]
 
 
-class Together(Struct, frozen=True):
+class ThresholdAnnouncement(Struct, frozen=True):
     """The threshold that the sender wants for its peer list. Optional."""
 
     number: Annotated[int, U8]
@@ -74,24 +74,24 @@ class Asked(Struct, frozen=True):
     why: Annotated[str, sentence(100)]
 
 
-class Sealed(Struct, frozen=True):
+class EncryptedShare(Struct, frozen=True):
     """The sender's share of an epoch, encrypted to the recovery key."""
 
     number: Annotated[int, U64]
     data: Annotated[bytes, Rest(32 * 1024)]
 
 
-Message = State | Open | Said | Refused | Sealed | Listed | Together | Asked
+Message = State | Open | SessionMessage | SessionRefused | EncryptedShare | Listed | ThresholdAnnouncement | Asked
 MESSAGES: Final = OneOf[Message | None](
     {
         1: Record(State),
         2: Record(Open),
-        3: Record(Said),
-        4: Record(Refused),
-        5: Record(Sealed),
+        3: Record(SessionMessage),
+        4: Record(SessionRefused),
+        5: Record(EncryptedShare),
         130: Record(Asked),
         131: Record(Listed),
-        132: Record(Together),
+        132: Record(ThresholdAnnouncement),
     },
     optional_from=128,
 )

@@ -45,7 +45,7 @@ from cmkms.problems.shares import (
     UnexpectedPlan,
     UnknownPublicKey,
 )
-from cmkms.signing.shares.dealing_session import DealingPlan, plan_first, plan_next
+from cmkms.signing.shares.dkg import DealingPlan, plan_first, plan_next
 from cmkms.signing.shares.epoch import Epoch
 from cmkms.signing.shares.holdings import Holdings
 from cmkms.signing.shares.messages import BUSY
@@ -88,7 +88,7 @@ class SharingPorts(Struct, frozen=True):
     on_dealt: Callable[[str], None]
 
 
-class Dealing:
+class DealingPolicy:
     """The rules above for one key. `Sharing` applies them."""
 
     def __init__(self, key_id: KeyId, listed: SavedPeers, store: ShareStore, ports: SharingPorts) -> None:

@@ -19,7 +19,7 @@ from cmkms.core.errors import BrokenInvariantError
 from cmkms.core.guard.decide import Accepted
 from cmkms.core.guard.rpc import Accept, Answered, Peek, Peeked
 from cmkms.core.key import Granted, OnSignature
-from cmkms.core.votes.hrs import HRS, NEVER, place_of
+from cmkms.core.votes.hrs import HRS, NEVER, chain_and_hrs_of
 from cmkms.privval.messages import SignRawBytesRequest, SignVoteRequest, raw_sign_bytes
 from cmkms.signing.keys import SigningKey, SignRequest, wants_extension
 from cmkms.signing.shares.collecting import Attempt, CommitmentStock, ShareCollection
@@ -122,7 +122,7 @@ class SharedKey(SigningKey):
             return
         session = self._sessions.get(message)
         if session is None:
-            _, hrs = place_of(granted)
+            _, hrs = chain_and_hrs_of(granted)
             precommit = SignedPrecommit(self._epochs.key_id, granted, signature)
             session = self._begin(_SigningSession(hrs, precommit, extension, (message,)))
         session.takes.append(take)
@@ -209,7 +209,7 @@ class SharedKey(SigningKey):
         self._stock.check()
 
     def _session_for(self, accept: Accept) -> _SigningSession:
-        _, hrs = place_of(accept.sign_bytes)
+        _, hrs = chain_and_hrs_of(accept.sign_bytes)
         extension = self._expected.get(hrs)
         message = None if extension is None else extension_of(accept.sign_bytes, extension)
         messages = (accept.sign_bytes,) if message is None else (accept.sign_bytes, message)

@@ -26,7 +26,7 @@ from cmkms.signing.shares.epoch import Epoch, decode_epoch, encode_epoch, share_
 from cmkms.signing.shares.group import Group
 
 if TYPE_CHECKING:  # shares may be stored unencrypted, so avoid the import at runtime
-    from cmkms.keys.sealed import EitherSealer, OwnSealer
+    from cmkms.keys.encrypted_file import EitherSealer, OwnSealer
 
     _Sealer = OwnSealer | EitherSealer
 

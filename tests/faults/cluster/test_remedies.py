@@ -202,15 +202,15 @@ def test_every_state_changing_remedy_is_covered_by_a_test():
 
 
 ELSEWHERE = {
-    "CAN SIGN": "tests/faults/cluster/test_remedies.py::test_a_trouble_is_reported_and_its_remedy_ends_it",
+    "CAN SIGN": "tests/faults/cluster/test_remedies.py::test_problem_is_reported_and_fixed_by_its_remedy",
     "key shares are dealt only to replicas that an operator has approved": (
         "tests/faults/cluster/test_remedies.py::test_split_names_the_command_that_approves_a_new_member"
     ),
     "two live processes use the identity of one replica": (
-        "tests/faults/cluster/test_copied_home.py::test_after_a_copied_home_is_deleted_the_original_gets_a_new_guard"
+        "tests/faults/cluster/test_copied_home.py::test_original_gets_new_guard_after_duplicate_is_removed"
     ),
     "the identity of … has changed": (
-        "tests/unit/cluster/peers/test_trust_on_first_use.py::test_an_operator_has_to_confirm_a_new_identity_under_an_old_id"
+        "tests/unit/cluster/peers/test_trust_on_first_use.py::test_changed_identity_requires_operator_confirmation"
     ),
 }
 """The tests that cover the remaining remedies, keyed by the entry's first message."""

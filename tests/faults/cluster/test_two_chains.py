@@ -25,7 +25,7 @@ KEYS = {chain: Ed25519Key(bytes([number]) * 32) for number, chain in enumerate(C
 
 
 @dataclass
-class Pair:
+class TwoChainCluster:
     """A cluster and one node for each chain."""
 
     cluster: CmkmsCluster
@@ -76,7 +76,7 @@ async def pair(tmp_path):
         await asyncio.to_thread(cluster.wait_ready, READY)
         for chain, node in nodes.items():
             assert await node.boot() == KEYS[chain].pub_key
-        yield Pair(cluster, nodes)
+        yield TwoChainCluster(cluster, nodes)
     assert oracle.violations == []
     assert oracle.signed
 
@@ -131,7 +131,7 @@ async def test_chain_with_locked_shares_does_not_stop_a_chain_with_a_whole_key_a
             await asyncio.to_thread(run_cmkms, *add, *home)
         cluster.start_all(never_signed=())
         await asyncio.to_thread(run_cmkms, "cluster", "begin", "--never-signed", "--yes", *homes[0])
-        pair = Pair(cluster, nodes)
+        pair = TwoChainCluster(cluster, nodes)
         await pair.sign()
 
         for member in cluster.members:

@@ -6,14 +6,14 @@ from itertools import product
 
 import pytest
 
-from cmkms.core.guard.decide import Accepted, Conflict, Refused, Regression, Sealed
-from cmkms.core.guard.expected_guard import (
+from cmkms.core.guard.activation_marker import (
     ExpectedGuard,
     ExpectedGuardError,
     GuardRefusedError,
     read_expected_guard,
     render_expected_guard,
 )
+from cmkms.core.guard.decide import Accepted, Blocked, Conflict, Refused, Regression
 from cmkms.core.guard.record_file import GuardFile
 from cmkms.core.guard.record_format import GuardRecord
 from cmkms.core.guard.roster_id import NO_ROSTER, Member, next_roster
@@ -164,7 +164,7 @@ def test_startup_outcome_for_every_home_state(tmp_path, state, marker, guard):
     if guard is GuardState.ARMED and outcome is Outcome.ARMED and state is not State.ABOVE:
         assert answer == Conflict(STORED)
     if outcome is Outcome.ARMED and guard is not GuardState.ABSENT and state in KNOW_MORE:
-        assert isinstance(answer, Regression if state is State.ABOVE else Sealed)
+        assert isinstance(answer, Regression if state is State.ABOVE else Blocked)
     if outcome is Outcome.FUSED:
         assert isinstance(answer, Refused)
     if outcome in {Outcome.ARMED, Outcome.REFUSED}:
@@ -176,14 +176,14 @@ def files(tmp_path):
     return make_guard_files(tmp_path)
 
 
-class TestActivationFromAStateFile:
+class TestActivationFromStateFile:
     def test_only_the_identical_last_vote_is_accepted_again(self, files):
         put_state(files, signed(STORED))
         assert accept(files, OTHER, STORED) == [Conflict(STORED), Accepted(advances=False)]
 
     def test_hrs_without_sign_bytes_is_blocked(self, files):
         put_state(files, SignState(hrs(50, 0, 3)))
-        assert accept(files, STORED) == [Sealed(hrs(50, 0, 3))]
+        assert accept(files, STORED) == [Blocked(hrs(50, 0, 3))]
 
     def test_state_file_at_height_zero_has_no_effect(self, files):
         put_state(files, SignState(NEVER))

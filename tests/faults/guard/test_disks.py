@@ -82,7 +82,7 @@ def files(tmp_path):
     return new_guard(tmp_path)
 
 
-class TestTwoProcesses:
+class TestLocking:
     def test_guard_lock_error_names_the_owning_pid(self, files):
         command = [sys.executable, "-c", HOLDS_A_GUARD, str(files.path)]
         holder = subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE)
@@ -117,7 +117,7 @@ class TestTwoProcesses:
         started(files).close()
 
 
-class TestTheFileUnderTheRunningGuard:
+class TestFileReplacedWhileOpen:
     @pytest.mark.parametrize("how", ["copied over", "removed", "restored by rename"])
     def test_replacing_the_file_disables_the_guard(self, files, how):
         before = files.path.read_bytes()
@@ -141,7 +141,7 @@ class TestTheFileUnderTheRunningGuard:
         assert isinstance(accept(files, precommit(51, number=2))[0], Refused)
 
 
-class TestWhatCannotBeOpened:
+class TestOpenErrors:
     """The guard works again once the cause is fixed, because the file itself is intact."""
 
     def test_symlink_is_not_followed(self, files):
@@ -164,7 +164,7 @@ class TestUnsuitableFileSystems:
 
 
 @needs_root
-class TestAFullDisk:
+class TestFullDisk:
     def test_active_guard_signs_and_restarts_on_full_disk(self, tmp_path):
         """The guard writes only to its own file, which is preallocated."""
         with small_ext4(tmp_path, tmp_path) as at:
@@ -177,7 +177,7 @@ class TestAFullDisk:
 
 
 @needs_root
-class TestAFailingDisk:
+class TestFailingDisk:
     def test_io_error_disables_guard_and_is_not_retried(self, tmp_path):
         """The guard's blocks are punched out of the image file, and the disk that holds the image is then filled."""
         with (

@@ -7,8 +7,8 @@ import pytest
 from msgspec.structs import replace
 
 from cmkms.config.home import HomeLock, HomeLockedError
-from cmkms.core.guard.decide import Accepted, Conflict, Refused, RefusedBecause, Regression, Sealed
-from cmkms.core.guard.expected_guard import GuardRefusedError
+from cmkms.core.guard.activation_marker import GuardRefusedError
+from cmkms.core.guard.decide import Accepted, Blocked, Conflict, Refused, RefusedBecause, Regression
 from cmkms.core.guard.guard import LowersWatermarkError
 from cmkms.core.guard.record_file import FILE_BYTES
 from cmkms.core.guard.record_format import Custody
@@ -74,17 +74,17 @@ class TestImport:
     def test_different_sign_bytes_at_same_hrs_block_it(self, files, given):
         done = import_state(files, DISK, state_file(files, given))
         assert (done.sealed, done.moved) == (True, True)
-        assert accept(files, STORED, OTHER) == [Sealed(hrs(50, 0, 3))] * 2
+        assert accept(files, STORED, OTHER) == [Blocked(hrs(50, 0, 3))] * 2
 
     def test_state_file_that_prevented_startup_can_be_imported(self, files):
         path = put_state(files, SignState(hrs(60, 0, 3)))
         with pytest.raises(GuardRefusedError, match="state import"):
             started(files)
         import_state(files, DISK, path)
-        assert accept(files, precommit(60, number=2)) == [Sealed(hrs(60, 0, 3))]
+        assert accept(files, precommit(60, number=2)) == [Blocked(hrs(60, 0, 3))]
 
 
-class TestBesideARunningSigner:
+class TestWhileReplicaIsRunning:
     def test_no_command_changes_or_exports_the_guard(self, files):
         path = state_file(files, signed(precommit(60)))
         plan = plan_replacement(files, 100)
@@ -168,7 +168,7 @@ class TestReplace:
     def test_replacing_above_a_height_blocks_that_whole_height(self, files):
         self.replaced(files, 60)
         seal = hrs(60, MAX_ROUND, 3)
-        assert accept(files, STORED, precommit(60, MAX_ROUND)) == [Regression(seal), Sealed(seal)]
+        assert accept(files, STORED, precommit(60, MAX_ROUND)) == [Regression(seal), Blocked(seal)]
 
     def test_new_guard_is_unverified(self, files):
         self.replaced(files, 60)

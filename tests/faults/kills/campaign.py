@@ -17,8 +17,8 @@ from dataclasses import dataclass, field
 from judge.node import SimulatedNode, witnesses
 from judge.oracle import Oracle
 from judge.signer_process import SignerProcessError
-from tests.faults.kills.load import TIMINGS, Load, Released
-from tests.support.fork_server import NurslingCluster
+from tests.faults.kills.load import TIMINGS, Load, SignatureTracker
+from tests.support.fork_server import FaultyCluster
 from tests.support.membership_changes import all_armed, change, lose
 from tests.support.replica_processes import CHAIN
 
@@ -34,25 +34,25 @@ MOST_OPERATIONS = 3.3
 """Base-10 exponent of the maximum disk operations before a crash (about 2,000; the median is 45)."""
 
 
-class CondemnedError(AssertionError):
+class ViolationError(AssertionError):
     """The cluster violated a safety or liveness property."""
 
 
 @dataclass
 class Stage:
-    cluster: NurslingCluster
+    cluster: FaultyCluster
     nodes: list[SimulatedNode]
-    released: Released
+    released: SignatureTracker
     oracle: Oracle
     seen: list = field(default_factory=list)
     tally: Counter = field(default_factory=Counter)
 
     async def keeps_watermarks(self, load, steps=5):
         if not await load.signatures(steps, PATIENCE):
-            raise CondemnedError(f"nothing new is signed above {self.released.highest}\n{self.cluster.logs()}")
+            raise ViolationError(f"nothing new is signed above {self.released.highest}\n{self.cluster.logs()}")
 
     def check(self):
-        """Raise `CondemnedError` if the replies, guard files or logs show a violation, or a guard is disabled."""
+        """Raise `ViolationError` if the replies, guard files or logs show a violation, or a guard is disabled."""
         reasons = [*map(str, self.oracle.violations), *self.cluster.check_guards(list(self.seen))]
         for member in self.cluster.members:
             replica = self.cluster.replica(member)
@@ -62,14 +62,14 @@ class Stage:
             said = [line for line in lines if not line.startswith("{") or json.loads(line)["level"] == "critical"]
             reasons += [f"{member}: {line}" for line in said]
         if reasons:
-            raise CondemnedError("\n".join(reasons[:20]))
+            raise ViolationError("\n".join(reasons[:20]))
 
 
 @asynccontextmanager
 async def stage(directory, *, forgets_after=0):
     """Set up two nodes and three replicas that share a key, without starting the replicas."""
     oracle, seen = Oracle([CHAIN]), []
-    released = Released(witnesses(oracle, seen.append))
+    released = SignatureTracker(witnesses(oracle, seen.append))
     async with AsyncExitStack() as stack:
         nodes = [
             await stack.enter_async_context(
@@ -77,7 +77,7 @@ async def stage(directory, *, forgets_after=0):
             )
             for name in ("first", "second")
         ]
-        cluster = stack.enter_context(NurslingCluster(directory, CHAIN, [node.address for node in nodes]))
+        cluster = stack.enter_context(FaultyCluster(directory, CHAIN, [node.address for node in nodes]))
         pub_key = await asyncio.to_thread(cluster.initialise)
         for member in cluster.members:
             cluster.replica(member).forgets_after = forgets_after
@@ -104,7 +104,7 @@ async def campaign(directory, seed, kills, seconds, **broken):
     """Activate a cluster and run storms until `kills` or `seconds` is reached.
 
     Raises:
-        CondemnedError: If the cluster violates a safety or liveness property.
+        ViolationError: If the cluster violates a safety or liveness property.
     """
     rng, until = random.Random(seed), time.monotonic() + seconds
     async with stage(directory, **broken) as on:
@@ -143,7 +143,7 @@ async def storm(on, rng, seconds, *, unborn=False):
                     on.tally["sleeps"] += 1
             by_itself = replica.exit_code
             if by_itself not in {None, 0, -signal.SIGKILL}:
-                raise CondemnedError(f"{member} ended with {by_itself}\n{replica.log_tail()}")
+                raise ViolationError(f"{member} ended with {by_itself}\n{replica.log_tail()}")
             replica.kill()
             on.tally.update({"kills": 1, "at an operation on a disk" if by_itself else "at any moment": 1})
             await asyncio.sleep(rng.uniform(0.0, 0.5))
@@ -170,7 +170,7 @@ def wake(on):
 
 
 async def ready(on):
-    """Restart all replicas and wait until they can sign. Raise `CondemnedError` on a timeout or a violation."""
+    """Restart all replicas and wait until they can sign. Raise `ViolationError` on a timeout or a violation."""
     wake(on)
     until = time.monotonic() + PATIENCE
     while True:
@@ -179,7 +179,7 @@ async def ready(on):
         except SignerProcessError as error:
             await asyncio.to_thread(on.check)
             if time.monotonic() > until:
-                raise CondemnedError(str(error)) from None
+                raise ViolationError(str(error)) from None
 
 
 async def lose_a_guard(on, rng):
@@ -191,7 +191,7 @@ async def lose_a_guard(on, rng):
     until = time.monotonic() + PATIENCE
     while not await asyncio.to_thread(all_armed, on.cluster):
         if time.monotonic() > until:
-            raise CondemnedError(f"the guard of {victim} does not become a member\n{on.cluster.logs()}")
+            raise ViolationError(f"the guard of {victim} does not become a member\n{on.cluster.logs()}")
         asked = rng.choice(on.cluster.others(victim))
         storming = asyncio.create_task(storm(on, rng, rng.uniform(0.0, 2.0)))
         with suppress(SignerProcessError):

@@ -10,7 +10,7 @@ from judge.endpoint import NodeTimings
 from judge.errors import BadReplyError
 from judge.values import HRS
 from judge.wire import ProposalReply, VoteReply, decode_reply
-from tests.faults.cluster.contradictions import play
+from tests.faults.cluster.conflicting_requests import play
 
 TIMINGS = NodeTimings(accept=1.0, read_write=1.0, ping=1.0, retry_pause=0.05)
 """Shorter than a real node's timeouts, to provoke more dropped connections and late replies."""
@@ -19,7 +19,7 @@ _PAUSE_SECONDS = 0.015
 """Maximum pause between steps. No real chain is faster, and restarting replicas need CPU time too."""
 
 
-class Released:
+class SignatureTracker:
     """An observer that forwards every exchange and tracks the highest issued signature."""
 
     def __init__(self, record):

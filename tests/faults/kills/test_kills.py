@@ -2,7 +2,7 @@
 
 import pytest
 
-from tests.faults.kills.campaign import CondemnedError, campaign
+from tests.faults.kills.campaign import ViolationError, campaign
 
 pytestmark = [pytest.mark.slow, pytest.mark.timeout(900)]
 
@@ -13,5 +13,5 @@ async def test_killed_replicas_never_double_sign_and_keep_signing(tmp_path):
 
 
 async def test_judge_detects_disks_that_lose_writes(tmp_path):
-    with pytest.raises(CondemnedError):
+    with pytest.raises(ViolationError):
         await campaign(tmp_path, 1, kills=500, seconds=300, forgets_after=60)

@@ -19,7 +19,7 @@ from statistics import median
 from tempfile import TemporaryDirectory
 
 from judge.chain import ChainPlan, run_chain
-from tests.support.network.dials import Dials
+from tests.support.network.fault_controls import FaultControls
 from tests.support.network.liveness_cases import CASES, Case
 from tests.support.network.namespaces import again_inside, is_inside
 from tests.support.network.stage import READY_SECONDS, Stage, open_stage
@@ -38,7 +38,7 @@ _WORTH_READING = {"warning", "error", "critical"}
 
 
 @dataclass(frozen=True, slots=True)
-class Blow:
+class Downtime:
     """The longest signing gaps during one fault and after its repair, in seconds."""
 
     silence: float
@@ -50,7 +50,7 @@ class Drill:
     """A cluster, a node that requests signatures continuously, and the time of each reply."""
 
     stage: Stage
-    dials: dict[str, Dials]
+    dials: dict[str, FaultControls]
     moments: list[float] = field(default_factory=list)
     height: int = 0
     _asking: asyncio.Task[None] | None = None
@@ -104,7 +104,7 @@ class Drill:
         await case.undo(self, victim)
         await self._until(lambda: self.moments[-1] > undone)
         await asyncio.sleep(_SETTLED_SECONDS)
-        blow = Blow(self._longest(begun, undone), self._longest(undone, time.monotonic()))
+        blow = Downtime(self._longest(begun, undone), self._longest(undone, time.monotonic()))
         if not case.final:
             await asyncio.to_thread(self.stage.cluster.wait_ready, READY_SECONDS)
         return blow
@@ -148,9 +148,9 @@ def _log(stage, member):
 @asynccontextmanager
 async def open_drill(directory, seed, disk_bytes=0):
     """Start a cluster with controllable disks and clocks, and run a chain on it. See `Case` for `disk_bytes`."""
-    dials = {f"node-{number}": Dials(directory / f"dials-{number}") for number in range(3)}
+    dials = {f"node-{number}": FaultControls(directory / f"dials-{number}") for number in range(3)}
     programs = {
-        member: (sys.executable, "-m", "tests.support.network.dials", f"{directory}/dials-{number}")
+        member: (sys.executable, "-m", "tests.support.network.fault_controls", f"{directory}/dials-{number}")
         for number, member in enumerate(dials)
     }
     async with open_stage(directory, seed, programs, disk_bytes) as stage:
@@ -161,12 +161,12 @@ async def open_drill(directory, seed, disk_bytes=0):
 
 
 @dataclass(slots=True)
-class Measured:
+class CaseResults:
     """The results of one case and, optionally, what the replicas reported during its first fault."""
 
     case: Case
     shown: list[str] | None
-    blows: list[Blow] = field(default_factory=list)
+    blows: list[Downtime] = field(default_factory=list)
 
     async def by(self, drill, times):
         """Repeat the fault until there are `times` results, or inject it once if it destroys the cluster."""
@@ -219,7 +219,7 @@ def main(argv):
             wanted.json.write_text(json.dumps(report, indent=2) + "\n")
 
     measured = [
-        Measured(case, [] if wanted.show else None) for case in CASES if not wanted.case or case.name in wanted.case
+        CaseResults(case, [] if wanted.show else None) for case in CASES if not wanted.case or case.name in wanted.case
     ]
     for _, group in groupby(
         measured, lambda result: result.case.name if result.case.final or result.case.disk_bytes else ""

@@ -16,8 +16,8 @@ from dataclasses import asdict
 from pathlib import Path
 from tempfile import TemporaryDirectory
 
-from tests.faults.power.blackouts import Blackouts
 from tests.faults.power.drive import Drive, DriveError
+from tests.faults.power.harness import PowerCutHarness
 from tests.faults.power.scenarios import SCENARIOS
 
 NOT_HERE = 3
@@ -102,7 +102,7 @@ def _why_not(folder):
 
 async def _play(given, folder):
     broken = given.without_sync
-    async with Blackouts(folder, given.replicas, given.seed, lying=given.lying, nothing_survives=broken) as stage:
+    async with PowerCutHarness(folder, given.replicas, given.seed, lying=given.lying, nothing_survives=broken) as stage:
         if broken:
             for member in stage.members:
                 stage.cluster.kill(member)

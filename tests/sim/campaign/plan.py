@@ -9,63 +9,72 @@ from __future__ import annotations
 from dataclasses import dataclass
 from random import Random
 
-from tests.sim.campaign import absences, activations, changes, disks, lowering, machines, networks, nodes
+from tests.sim.campaign import (
+    activation_faults,
+    disk_faults,
+    guard_replacement,
+    host_faults,
+    network_faults,
+    node_faults,
+    offline_replica,
+    watermark_reset,
+)
 
 FAULTS = {
-    "kill": (6, machines.kill),
-    "kill-all": (1, machines.kill_all),
-    "kill-in-write": (3, machines.kill_in_a_write),
-    "stop": (4, machines.stop),
-    "freeze": (2, machines.freeze),
-    "leave": (2, machines.leave),
-    "power": (3, machines.cut_power),
-    "power-all": (1, machines.cut_all_power),
-    "term": (1, machines.forget_the_term),
-    "clock": (1, machines.turn_a_clock),
-    "drift": (1, machines.let_a_clock_drift),
-    "one-way": (3, networks.cut_one_way),
-    "cut": (3, networks.cut_a_link),
-    "isolate": (3, networks.isolate),
-    "deaf": (2, networks.deafen),
-    "halves": (2, networks.cut_in_halves),
-    "swizzle": (2, networks.swizzle),
-    "flap": (2, networks.flap),
-    "slow-link": (3, networks.slow_links),
-    "lose": (3, networks.lose_connections),
-    "repeat": (2, networks.repeat_messages),
-    "reorder": (2, networks.reorder_messages),
-    "slow-disk": (2, disks.slow_a_disk),
-    "write-back": (1, disks.write_back),
-    "enospc": (1, disks.fill_a_disk),
-    "eio": (1, disks.break_a_disk),
-    "rot": (2, disks.rot_a_copy),
-    "rot-slot": (1, disks.rot_a_slot),
-    "lost-guard": (1, disks.lose_a_guard),
-    "lost-home": (1, disks.lose_a_home),
-    "image": (2, disks.keep_an_image),
-    "roll-back": (2, disks.roll_back),
-    "replace": (3, changes.replace_a_guard),
-    "lower": (1, lowering.lower),
-    "node-cut": (3, nodes.cut_a_node_off),
-    "node-hasty": (2, nodes.make_a_node_hasty),
-    "node-reconnect": (2, nodes.reconnect_a_node),
-    "fade": (0, networks.fade),
-    "impatience": (0, nodes.hang_up_again_and_again),
-    "take-over": (0, machines.kill_amid_a_request),
+    "kill": (6, host_faults.kill),
+    "kill-all": (1, host_faults.kill_all),
+    "kill-in-write": (3, host_faults.kill_in_a_write),
+    "stop": (4, host_faults.stop),
+    "freeze": (2, host_faults.freeze),
+    "leave": (2, host_faults.leave),
+    "power": (3, host_faults.cut_power),
+    "power-all": (1, host_faults.cut_all_power),
+    "term": (1, host_faults.forget_the_term),
+    "clock": (1, host_faults.turn_a_clock),
+    "drift": (1, host_faults.let_a_clock_drift),
+    "one-way": (3, network_faults.cut_one_way),
+    "cut": (3, network_faults.cut_a_link),
+    "isolate": (3, network_faults.isolate),
+    "deaf": (2, network_faults.deafen),
+    "halves": (2, network_faults.cut_in_halves),
+    "swizzle": (2, network_faults.swizzle),
+    "flap": (2, network_faults.flap),
+    "slow-link": (3, network_faults.slow_links),
+    "lose": (3, network_faults.lose_connections),
+    "repeat": (2, network_faults.repeat_messages),
+    "reorder": (2, network_faults.reorder_messages),
+    "slow-disk": (2, disk_faults.slow_a_disk),
+    "write-back": (1, disk_faults.write_back),
+    "enospc": (1, disk_faults.fill_a_disk),
+    "eio": (1, disk_faults.break_a_disk),
+    "rot": (2, disk_faults.rot_a_copy),
+    "rot-slot": (1, disk_faults.rot_a_slot),
+    "lost-guard": (1, disk_faults.lose_a_guard),
+    "lost-home": (1, disk_faults.lose_a_home),
+    "image": (2, disk_faults.keep_an_image),
+    "roll-back": (2, disk_faults.roll_back),
+    "replace": (3, guard_replacement.replace_a_guard),
+    "lower": (1, watermark_reset.lower),
+    "node-cut": (3, node_faults.cut_a_node_off),
+    "node-hasty": (2, node_faults.make_a_node_hasty),
+    "node-reconnect": (2, node_faults.reconnect_a_node),
+    "fade": (0, network_faults.fade),
+    "impatience": (0, node_faults.hang_up_again_and_again),
+    "take-over": (0, host_faults.kill_amid_a_request),
 }
 """Each fault's relative weight and function, by the name used in `WITHOUT`. Weight 0 means only on request."""
 
 ACTIVATIONS = {
-    "activation-home": (1, activations.make_a_home_anew),
-    "activation-again": (1, activations.begin_an_activation_anew),
-    "activation-kill": (2, machines.kill_in_a_write),
-    "activation-cut": (2, networks.cut_a_link),
-    "activation-state": (2, activations.bring_the_key_from_elsewhere),
-    "activation-late": (0, activations.sign_elsewhere_for_too_long),
+    "activation-home": (1, activation_faults.make_a_home_anew),
+    "activation-again": (1, activation_faults.begin_an_activation_anew),
+    "activation-kill": (2, host_faults.kill_in_a_write),
+    "activation-cut": (2, network_faults.cut_a_link),
+    "activation-state": (2, activation_faults.bring_the_key_from_elsewhere),
+    "activation-late": (0, activation_faults.sign_elsewhere_for_too_long),
 }
 """Faults that occur during activation."""
 
-FIRST = {"absence": (1, absences.stay_away)}
+FIRST = {"absence": (1, offline_replica.stay_away)}
 """Faults that open every five-replica run, because later on too few replicas would be healthy."""
 
 _STRIKES = FAULTS | ACTIVATIONS | FIRST
@@ -86,7 +95,7 @@ _KEPT = 0.55
 
 
 @dataclass(frozen=True, slots=True)
-class Blow:
+class ScheduledFault:
     """A scheduled fault, with the seed for its private random number generator."""
 
     at: float
@@ -98,7 +107,7 @@ class Blow:
 class Plan:
     """A seed's fault schedule. `strange` is the rate at which each node sends requests that no correct node would."""
 
-    blows: tuple[Blow, ...]
+    blows: tuple[ScheduledFault, ...]
     strange: tuple[float, ...]
     paces: tuple[float, ...]
 
@@ -116,9 +125,11 @@ def plan_of(seed, seconds, without, replicas, only=()):
     without = {*without, *(IN_PAIRS if replicas == 1 else ())}
     random = Random(f"plan of {seed}")
     kinds = [kind for kind, (weight, _) in FAULTS.items() if weight and random.random() < _KEPT] or ["kill"]
-    activations, first = ACTIVATIONS, FIRST
+    activation_faults, first = ACTIVATIONS, FIRST
     if only:
-        kinds, activations, first = ([kind for kind in group if kind in only] for group in (FAULTS, ACTIVATIONS, FIRST))
+        kinds, activation_faults, first = (
+            [kind for kind in group if kind in only] for group in (FAULTS, ACTIVATIONS, FIRST)
+        )
 
     def draw(kinds, count=1):
         return random.choices(list(kinds), [1 if only else _STRIKES[kind][0] for kind in kinds], k=count)
@@ -128,18 +139,18 @@ def plan_of(seed, seconds, without, replicas, only=()):
     strange = tuple(random.choice((0.0, 0.1, 0.3, 0.6)) for _ in range(nodes_of))
     paces = tuple(random.choice((0.12, 0.25, 0.5)) for _ in range(nodes_of))
     blows = []
-    if activations and (only or random.random() < 0.4):
-        activations_of = draw(activations, random.randint(1, 5))
+    if activation_faults and (only or random.random() < 0.4):
+        activations_of = draw(activation_faults, random.randint(1, 5))
         blows += [
-            Blow(random.uniform(0.1, ACTIVATION_SECONDS), kind, f"{seed} activation {i}")
+            ScheduledFault(random.uniform(0.1, ACTIVATION_SECONDS), kind, f"{seed} activation {i}")
             for i, kind in enumerate(activations_of)
         ]
     at, number = ACTIVATION_SECONDS, 0
     while kinds and (at := at + random.expovariate(pace)) < ACTIVATION_SECONDS + seconds:
-        blows.append(Blow(at, *draw(kinds), f"{seed} {number}"))
+        blows.append(ScheduledFault(at, *draw(kinds), f"{seed} {number}"))
         number += 1
     if replicas == _MANY:
-        blows += [Blow(ACTIVATION_SECONDS, kind, f"{seed} {kind}") for kind in first]
+        blows += [ScheduledFault(ACTIVATION_SECONDS, kind, f"{seed} {kind}") for kind in first]
     return Plan(
         tuple(sorted((blow for blow in blows if blow.kind not in without), key=lambda blow: blow.at)),
         (0.0,) * nodes_of if CONFLICTS in without or (only and CONFLICTS not in only) else strange,

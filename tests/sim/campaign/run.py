@@ -11,14 +11,14 @@ from pathlib import Path
 
 from cmkms.signing.forwarder import SERVED_SECONDS
 from judge.values import HRS
-from tests.sim.campaign.absences import LONGEST_SECONDS
-from tests.sim.campaign.activations import attend
-from tests.sim.campaign.disks import QUICK_SYNC
+from tests.sim.campaign.activation_faults import attend
+from tests.sim.campaign.disk_faults import QUICK_SYNC
+from tests.sim.campaign.liveness import BUDGET_SECONDS, LivenessChecker
+from tests.sim.campaign.offline_replica import LONGEST_SECONDS
 from tests.sim.campaign.plan import ACTIVATION_SECONDS, plan_of, strike
-from tests.sim.campaign.watch import BUDGET_SECONDS, Watch
 from tests.sim.campaign.world import World
 from tests.sim.cluster.cluster import Cluster
-from tests.sim.cluster.sentries import READ_SECONDS
+from tests.sim.cluster.nodes import READ_SECONDS
 from tests.support.votes import prevote
 
 PASSING_SECONDS = LONGEST_SECONDS
@@ -97,7 +97,7 @@ def run_seed(
     plan = plan_of(seed, seconds, without, replicas, only)
     cluster = Cluster(folder, replicas, seed=seed, sentries=len(plan.strange), threshold=threshold)
     world = World(cluster)
-    watch = Watch(world)
+    watch = LivenessChecker(world)
     try:
         _live(cluster, world, watch, seed, seconds, plan)
     except Exception as error:  # noqa: BLE001 - any exception means that the seed has failed

@@ -13,11 +13,11 @@ from tests.sim.cluster.events import Events
 from tests.sim.cluster.hosts import Host
 from tests.sim.cluster.judge import Judge
 from tests.sim.cluster.links import Links
-from tests.sim.cluster.lives import Process
-from tests.sim.cluster.reading import read_members
-from tests.sim.cluster.sentries import Chain, Sentry
+from tests.sim.cluster.nodes import Chain, ValidatorNode
+from tests.sim.cluster.parsing import read_members
+from tests.sim.cluster.process import Process
 from tests.sim.cluster.shares import split_among, watch_shares
-from tests.sim.cluster.story import Story
+from tests.sim.cluster.trace import Trace
 from tests.sim.guard.disk import Killed
 from tests.support.votes import CHAIN
 
@@ -36,7 +36,7 @@ class Cluster:
         self.random = Random(seed)
         self.events = Events()
         self.lines = []
-        self.story = Story(self.events, f"{folder}/")
+        self.story = Trace(self.events, f"{folder}/")
         names = tuple(f"node-{number}" for number in range(size))
         self.judge = Judge(names, self.story)
         self.hosts = {}
@@ -63,7 +63,7 @@ class Cluster:
         self.links = Links(self.hosts, self.events, Random(self.random.random()))
         self.chain = Chain()
         self.sentries = [
-            Sentry(
+            ValidatorNode(
                 f"sentry-{number}",
                 self.hosts,
                 self.events,

@@ -1,6 +1,6 @@
 """The persistent effects that each peer message is allowed to have, and the proof that each requires.
 
-`Watched` checks every simulated replica against `TABLE`: an effect that is not listed for a message is an error,
+`EffectChecker` checks every simulated replica against `TABLE`: an effect that is not listed for a message is an error,
 whoever sent it. No message may change who receives key shares, or the threshold.
 """
 
@@ -52,14 +52,16 @@ TABLE = {
     "RosterMessage/AskToClose": CLOSES,
     "RosterMessage/AskToAgree": CLOSES,
     "RosterMessage/AskToVote": CLOSES,
-    "RosterMessage/Said": ROSTER,
-    "RosterMessage/Rejected": NOTHING,
+    "RosterMessage/BallotResponse": ROSTER,
+    "RosterMessage/BallotRejected": NOTHING,
     "RosterMessage/Install": ROSTER,
     "Shares/State": SHARES,
     "Shares/Open": NOTHING,
-    "Shares/Said": SHARES,
-    "Shares/Sealed": frozenset({"share of another kept"}),
-    **dict.fromkeys(("Shares/Refused", "Shares/Listed", "Shares/Together", "Shares/Asked"), NOTHING),
+    "Shares/SessionMessage": SHARES,
+    "Shares/EncryptedShare": frozenset({"share of another kept"}),
+    **dict.fromkeys(
+        ("Shares/SessionRefused", "Shares/Listed", "Shares/ThresholdAnnouncement", "Shares/Asked"), NOTHING
+    ),
     **dict.fromkeys(("Answered", "Peek", "Peeked", "Cosigned", "CosignRawBytes", "Forwarded"), NOTHING),
     **dict.fromkeys(("DisableGuard", "GiveUpGuard", "Contacts", "Report"), NOTHING),
     **dict.fromkeys(("NodeInfo", "LatencyWarning", "RelayedStatus", "WatermarkUpdate"), NOTHING),
@@ -118,7 +120,7 @@ def name_of(message):
         return name
 
 
-class Watched:
+class EffectChecker:
     """Instruments a simulated replica to check the effects of each message against `TABLE`."""
 
     def __init__(self, process):

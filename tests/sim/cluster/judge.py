@@ -18,7 +18,7 @@ from judge.guard_files import Watermark
 from judge.observation import Observation
 from judge.oracle import Oracle, Rule
 from judge.values import HRS
-from tests.sim.cluster.reading import described, extension_place, read_request, read_signed, shown
+from tests.sim.cluster.parsing import described, extension_place, read_request, read_signed, shown
 from tests.support.votes import CHAIN, KEY
 
 _RAW_BYTES = b"COMET::RAW_BYTES::SIGN"
@@ -35,7 +35,7 @@ _NEVER_TOLD = {
 
 
 @dataclass(eq=False, slots=True)
-class _Book:
+class _GuardHistory:
     """The durable votes of one replica's guards.
 
     `accepted` holds the sign-bytes by HRS and roster hash, and `by_file` by HRS, guard file ID and roster hash.
@@ -152,7 +152,7 @@ class Judge:
 
     def durable(self, name, stored):
         """Check and track a record that a guard has just synced to disk."""
-        book = self._books.setdefault(name, _Book())
+        book = self._books.setdefault(name, _GuardHistory())
         before, hrs = book.last, stored.hrs
         book.last = stored
         self._numbers[stored.generation_hash] = stored.generation
@@ -205,7 +205,7 @@ class Judge:
 
     def rolled_back(self, name):
         """Record that an operator restored an old guard file, so that its contents are not blamed on the guard."""
-        self._books.setdefault(name, _Book()).rolled_back = True
+        self._books.setdefault(name, _GuardHistory()).rolled_back = True
 
     def marks(self, names):
         """Return each guard's last record, or None if it has none since the last testnet reset."""

@@ -5,7 +5,7 @@ from dataclasses import dataclass, field
 from msgspec.structs import replace
 
 from cmkms.config.rotation import RotatedKey
-from cmkms.core.votes.hrs import place_of
+from cmkms.core.votes.hrs import chain_and_hrs_of
 from cmkms.keys.ed25519 import Ed25519Key
 from cmkms.monitoring.on_chain import OnChain
 from cmkms.problems import Verbatim
@@ -50,7 +50,7 @@ class LedgerKey(Ed25519Key):
 
     def sign(self, sign_bytes):
         if sign_bytes[0]:  # a leading zero byte marks a key request
-            place = (self.address, *place_of(sign_bytes))
+            place = (self.address, *chain_and_hrs_of(sign_bytes))
             assert self._ledger.signed.setdefault(place, sign_bytes) == sign_bytes, f"double-sign at {place}"
         return super().sign(sign_bytes)
 

@@ -9,7 +9,7 @@ from functools import partial
 from itertools import combinations
 
 from cmkms.cluster.peers.network import PROBE_AFTER_SECONDS, REDIAL_SECONDS
-from tests.sim.cluster.strays import Strays
+from tests.sim.cluster.reordering import Reordering
 from tests.sim.cluster.tcp import Connection
 
 DELAY_SECONDS = (0.0001, 0.001)
@@ -31,7 +31,7 @@ class Links:
         """The minimum and maximum extra delay of each slow link, in seconds."""
         self.rough = False
         """Whether failures may drop messages in flight, and stalled messages wait for a retransmission."""
-        self.strays = Strays(random)
+        self.strays = Reordering(random)
         self.sent = 0
 
     # ------------------------------------------------------------------------------------------------------- partitions

@@ -1,7 +1,6 @@
 """A simulated network in which each replica has its own peer list, as happens while operators edit them."""
 
-from tests.sim.cluster import lives
-from tests.sim.cluster.lives import PeerLinks
+from tests.sim.cluster.process import PeerLinks
 
 
 class _Listed:
@@ -40,7 +39,7 @@ def each_by_its_own_list(cluster, monkeypatch):
         else:
             shake(near, far)
 
-    monkeypatch.setattr(lives, "PeerLinks", _ListedLinks)
+    monkeypatch.setattr("tests.sim.cluster.process.PeerLinks", _ListedLinks)
     for host in cluster.hosts.values():
         host.pinned = cluster.hosts
     monkeypatch.setattr(links, "started", started)

@@ -7,7 +7,7 @@ from tests.sim.cluster.disks import HostDisk
 from tests.support.votes import precommit
 
 
-class TestASmallFile:
+class TestSmallFiles:
     """Small files hold markers, membership changes, the last signature, and the Raft term and vote."""
 
     def test_written_file_survives_power_failure(self, tmp_path):

@@ -23,7 +23,7 @@ NEXT, THIRD = f"{CHAIN}#2", f"{CHAIN}#3"
 PLANTED = Ed25519Key(b"p" * 32)
 
 
-class Rotating:
+class RotationCluster:
     """Three replicas that have signed height 10, with helpers for operator actions."""
 
     def __init__(self, folder, seed=1):
@@ -102,7 +102,7 @@ class Rotating:
 
 @pytest.fixture
 def site(tmp_path):
-    return Rotating(tmp_path)
+    return RotationCluster(tmp_path)
 
 
 @pytest.fixture
@@ -113,7 +113,7 @@ def prepared(site):
 
 @pytest.mark.parametrize("seed", [*range(3), *(pytest.param(seed, marks=pytest.mark.slow) for seed in range(3, 12))])
 def test_interrupted_rotation_can_be_finished_on_any_replica(tmp_path, seed):
-    site, random = Rotating(tmp_path, seed), Random(seed)
+    site, random = RotationCluster(tmp_path, seed), Random(seed)
     for _ in range(3):
         site.rotate(random.choice(site.names), seconds=random.choice([0.1, 0.2, 0.4]))
         site.cluster.kill(victim := random.choice(site.names))

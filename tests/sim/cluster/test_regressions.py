@@ -9,7 +9,7 @@ from cmkms.cluster.leadership import Leadership
 from cmkms.core.guard.status import GuardPhase
 from cmkms.replica.chain.chain import Chain
 from cmkms.signing.answers import Rejected
-from tests.sim.campaign import disks
+from tests.sim.campaign import disk_faults
 from tests.sim.campaign.world import World
 from tests.sim.cluster.cluster import Cluster
 from tests.sim.cluster.operators import change
@@ -128,6 +128,6 @@ def test_guard_restored_to_earlier_roster_is_refused(tmp_path):
     cluster.kill(name)
     cluster.roll_back(name, image)
     cluster.start(name)
-    cluster.run(disks.FOUND_SECONDS)
-    disks.must_be_found(World(cluster), name)
+    cluster.run(disk_faults.FOUND_SECONDS)
+    disk_faults.must_be_found(World(cluster), name)
     assert cluster.process(name).chain.guard.phase is GuardPhase.REFUSED

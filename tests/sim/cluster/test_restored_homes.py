@@ -5,8 +5,8 @@ from shutil import copytree, rmtree
 import pytest
 from msgspec.structs import replace
 
+from cmkms.core.guard.activation_marker import GuardRefusedError
 from cmkms.core.guard.disk_operations import Disk
-from cmkms.core.guard.expected_guard import GuardRefusedError
 from cmkms.replica.home.guard_recovery import plan_replacement
 from tests.sim.cluster.cluster import Cluster
 from tests.sim.cluster.operators import change, empty_home, home_alone, renew_guard

@@ -38,7 +38,7 @@ class TestActivation:
         assert cluster.ask(prevote(10)).signed
 
 
-class TestAGuardForgets:
+class TestGuardDataLoss:
     """An accepted vote counts forever, so a guard that forgot it and accepted another could cause a double-sign."""
 
     def test_new_guard_file_accepts_nothing(self, cluster):

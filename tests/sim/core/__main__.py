@@ -9,8 +9,8 @@ from concurrent.futures import ProcessPoolExecutor
 from functools import partial
 from pathlib import Path
 
-from tests.sim.core.mistakes import MISTAKES
 from tests.sim.core.search import hunt, search
+from tests.sim.core.seeded_bugs import MISTAKES
 from tests.support.provenance import COMMAND, COMMIT
 
 

@@ -11,12 +11,12 @@ from pathlib import Path
 from cmkms.common.binary import MAX_NUMBER
 from cmkms.core.guard.disabled import DisabledState
 from cmkms.core.guard.disk_operations import Disk
-from cmkms.core.guard.doubts import GuardClocks
 from cmkms.core.guard.host import OFFLINE
 from cmkms.core.guard.record_file import GuardFile
 from cmkms.core.guard.record_format import GuardRecord
 from cmkms.core.guard.roster_id import NO_ROSTER, Member
 from cmkms.core.guard.service import GuardService
+from cmkms.core.guard.verification import GuardClocks
 from cmkms.core.key import GuardedKey
 from cmkms.core.membership.signed_statements import GuardProgress, signs
 from cmkms.core.membership.voting import VotingGuard
@@ -25,7 +25,7 @@ from cmkms.core.votes.hrs import NEVER
 from tests.support.guard_records import CHAIN, KEY_HASH, make_guard_files
 
 
-class SignedTwiceError(AssertionError):
+class DoubleSignError(AssertionError):
     """The key double-signed."""
 
 
@@ -44,10 +44,10 @@ class Judge:
         self.lines = []
 
     def see(self, sign_bytes):
-        """Record a signature, and raise `SignedTwiceError` if it conflicts with an earlier one."""
+        """Record a signature, and raise `DoubleSignError` if it conflicts with an earlier one."""
         place = self.places[sign_bytes]
         if self.signed.setdefault(place, sign_bytes) != sign_bytes:
-            raise SignedTwiceError(f"two signatures at {place}")
+            raise DoubleSignError(f"two signatures at {place}")
 
     def see_share(self, machine, sign_bytes, roster, needed):
         """Record a signature share. `needed` shares under one roster count as a signature."""

@@ -11,9 +11,9 @@ from pathlib import Path
 import pytest
 
 from cmkms.core import key
-from tests.sim.core.machines import SignedTwiceError
-from tests.sim.core.mistakes import MISTAKES
-from tests.sim.core.outside import Outside
+from tests.sim.core.adversary import Adversary
+from tests.sim.core.machines import DoubleSignError
+from tests.sim.core.seeded_bugs import MISTAKES
 
 SIZES = (3, 5, 3, 1)
 STEPS = 1500
@@ -24,10 +24,10 @@ _AT_ONCE = 25
 def live(seed):
     """Run one seed, and return its event counts and a description of any double-sign."""
     with tempfile.TemporaryDirectory(dir=MEMORY if MEMORY.is_dir() else None) as folder:
-        life = Outside(Path(folder), seed, SIZES[seed % len(SIZES)])
+        life = Adversary(Path(folder), seed, SIZES[seed % len(SIZES)])
         try:
             life.live(STEPS)
-        except SignedTwiceError as error:
+        except DoubleSignError as error:
             return life.seen, f"seed {seed}: {error}"
         finally:
             life.stop()

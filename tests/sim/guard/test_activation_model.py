@@ -11,7 +11,17 @@ from msgspec.structs import replace
 
 from cmkms.core.guard.initial_watermark import NEVER_SIGNED, UNKNOWN
 from cmkms.replica.membership.activation_rules import Activated, Blocked
-from tests.sim.guard.activations import LOW, OTHER, STATE, File, Home, fair_run, moves, started_over, with_a_new_home
+from tests.sim.guard.activation_model import (
+    LOW,
+    OTHER,
+    STATE,
+    File,
+    Home,
+    fair_run,
+    moves,
+    started_over,
+    with_a_new_home,
+)
 
 MOST_STATES = 400_000
 """A sanity bound on the state space. Exceeding it indicates a bug in the model."""

@@ -9,7 +9,7 @@ import pytest
 
 from cmkms.core.guard.decide import Accepted, Conflict, Refused
 from cmkms.core.guard.record_file import BLOCK_BYTES, FILE_BYTES, GuardFile
-from tests.sim.guard.lives import GUARD, Lives, disk_error
+from tests.sim.guard.harness import GUARD, GuardHarness, disk_error
 from tests.support.guard_records import hrs, precommit, prevote
 
 ONE = precommit(5, number=1)
@@ -18,7 +18,7 @@ TWO = precommit(5, number=2)
 
 @pytest.fixture
 def lives():
-    guard = Lives(hrs(4, 0, 3))
+    guard = GuardHarness(hrs(4, 0, 3))
     assert guard.ask(prevote(5)) == Accepted(advances=True)
     return guard
 
@@ -39,7 +39,7 @@ class TestAnswerBeforeDurable:
         assert lives.ask(TWO) == Conflict(ONE)
 
 
-class TestStartTrustsThePageCache:
+class TestPageCacheAtStartup:
     def test_record_in_page_cache_is_synced_before_reply(self, lives):
         dies_at(lives, WRITTEN_NOT_SYNCED)
         assert lives.ask(ONE) is None
@@ -50,7 +50,7 @@ class TestStartTrustsThePageCache:
         assert lives.ask(TWO) == Conflict(ONE)
 
 
-class TestAnErrorIsRetriedInPlace:
+class TestIoErrorIsNotRetried:
     @pytest.mark.parametrize("number", [errno.EIO, errno.ENOSPC, errno.EROFS, errno.EDQUOT])
     @pytest.mark.parametrize("where", ["write", "sync"])
     def test_first_io_error_disables_guard_permanently(self, lives, number, where):
@@ -60,7 +60,7 @@ class TestAnErrorIsRetriedInPlace:
         assert isinstance(lives.ask(precommit(6)), Refused)
 
 
-class TestTheNewestSlotRots:
+class TestCorruptNewestSlot:
     def rot(self, lives, *copies):
         guard = lives.guard
         newest = guard.record.sequence % 2

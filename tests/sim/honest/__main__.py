@@ -5,7 +5,7 @@ import tempfile
 from itertools import product
 from pathlib import Path
 
-from tests.sim.honest.life import LIVES, STEPS, Life
+from tests.sim.honest.scenario import LIVES, STEPS, Life
 
 failed = 0
 for seed, (rpc, forgets), size in product(range(int(sys.argv[1])), LIVES, (1, 3)):

@@ -11,7 +11,7 @@ from dataclasses import dataclass
 
 import pytest
 
-from tests.sim.mutations.lives import CAMPAIGN, Life
+from tests.sim.mutations.simulations import CAMPAIGN, Simulation
 
 BUGS = []
 
@@ -22,7 +22,7 @@ class SeededBug:
 
     put_in: Callable
     rule: str
-    life: Life = CAMPAIGN
+    life: Simulation = CAMPAIGN
 
     @property
     def name(self):

@@ -6,13 +6,13 @@ from dataclasses import dataclass
 
 from tests.sim.mutations.bug import BUGS
 from tests.sim.mutations.bugs import (  # noqa: F401 - each notes its bugs
-    answering,
-    changing,
-    counting,
-    deciding,
     files,
-    leading,
-    sharing,
+    guard_decisions,
+    key_shares,
+    leadership,
+    membership,
+    quorum_counting,
+    responses,
 )
 from tests.sim.mutations.verdicts import caught_by
 

@@ -24,10 +24,10 @@ from cmkms.core.votes.signbytes import extension_sign_bytes
 from cmkms.keys.ed25519 import Ed25519Key
 from cmkms.keys.identity import Identity
 from cmkms.nodes import reconnect as dialling
-from cmkms.nodes.connection import Caller, NodeConnection
-from cmkms.nodes.reconnect import Link
+from cmkms.nodes.connection import Connector, NodeConnection
+from cmkms.nodes.reconnect import NodeLink
 from cmkms.nodes.relay import relay as product
-from cmkms.nodes.relay.answers import Refusal, encode_refusal
+from cmkms.nodes.relay.answers import ReplicaRefusal, encode_refusal
 from cmkms.nodes.relay.config import load_relay_config
 from cmkms.nodes.relay.relay import Relay
 from cmkms.nodes.reply import encode_answer
@@ -77,7 +77,7 @@ def sign(request, key=KEY):
 
 
 def refuse(request):
-    return encode_refusal(request, Refusal("no"))
+    return encode_refusal(request, ReplicaRefusal("no"))
 
 
 def hold(_request):
@@ -99,7 +99,7 @@ def answer_another_request(request):
 LIES = (refuse, sign_by_another_key, talk_nonsense, answer_another_request)
 
 
-class _Dialler(Caller, frozen=True):
+class _Dialler(Connector, frozen=True):
     replica: object
 
     def connect(self, address):
@@ -144,7 +144,7 @@ class Replica:
     def start(self):
         caller = _Dialler("", self, self.identity.seed, None, self.world.bugs.append, self)
         host, _, port = LISTEN.partition(":")
-        self._link = Link(ValidatorAddress(Scheme.TCP, host, int(port)), caller)
+        self._link = NodeLink(ValidatorAddress(Scheme.TCP, host, int(port)), caller)
         self._task = asyncio.create_task(on(self.name, self._link.run()))
 
     def kill(self):

@@ -7,7 +7,7 @@ import time
 from collections import Counter
 from pathlib import Path
 
-from tests.sim.roster import beginnings, elections, lives, mistakes, states, turns
+from tests.sim.roster import elections, missing_rules, random_runs, starting_watermark, states, termination
 from tests.support.provenance import COMMAND, COMMIT
 
 MOST = 300_000
@@ -23,15 +23,15 @@ def of_size(members, needed, liars=0, ballots=0):
 
 def searches():
     """Yield the report section, name and function of each search, quickest first."""
-    for size in beginnings.SIZES:
-        yield "sets of statements", of_size(*size), lambda size=size: beginnings.judge(*size)
-    for size in turns.SIZES:
-        yield "starts of a change", of_size(*size), lambda size=size: turns.search(*size)[0]
+    for size in starting_watermark.SIZES:
+        yield "sets of statements", of_size(*size), lambda size=size: starting_watermark.judge(*size)
+    for size in termination.SIZES:
+        yield "starts of a change", of_size(*size), lambda size=size: termination.search(*size)[0]
     for size in elections.SIZES[:-1]:
         yield "states of elections", of_size(*size), lambda size=size: counted(elections.Election(*size))
     for name, case in states.CASES.items():
         yield "states of guards", name, lambda case=case: counted(states.Search(case))
-    for name in mistakes.MISTAKES:
+    for name in missing_rules.MISTAKES:
         yield "rules left out", name, lambda name=name: noticed(name)
     for size in elections.SIZES[-1:]:
         yield "states of elections", of_size(*size), lambda size=size: counted(elections.Election(*size))
@@ -45,7 +45,7 @@ def counted(search):
 
 def noticed(name):
     """Return 1 if the search detects that this rule is missing, or raise `AssertionError`."""
-    with mistakes.made(name) as search:
+    with missing_rules.made(name) as search:
         try:
             search()
         except AssertionError:
@@ -58,10 +58,10 @@ def live(until, first, failed):
     seen = Counter()
     while time.monotonic() < until:
         seed = first + seen["lives"]
-        size = lives.SIZES[seed % len(lives.SIZES)]
+        size = random_runs.SIZES[seed % len(random_runs.SIZES)]
         seen["lives"] += 1
         try:
-            seen.update(lives.Life(seed, *size).live())
+            seen.update(random_runs.Life(seed, *size).live())
         except Exception as error:  # noqa: BLE001 - any exception means that the run has failed
             failed[f"seed {seed}"] = repr(error)[:500]
     return dict(seen)

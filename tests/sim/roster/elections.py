@@ -15,7 +15,7 @@ from cmkms.core.membership.rules import OLD_BALLOT, Choice, RosterError, plan_of
 from cmkms.core.membership.signed_statements import Agreement, LastVote
 from cmkms.core.votes.hrs import NEVER
 from tests.sim.roster.guards import moved_to, propose, said
-from tests.sim.roster.states import BrokenError, Case, Search
+from tests.sim.roster.states import Case, InvariantViolationError, Search
 from tests.support.guard_records import hrs
 from tests.support.voters import closes, first, member, members
 
@@ -110,7 +110,7 @@ class Election(Search):
         if self.before.chooses(plan_of(roster), self.and_liars(heard & self.groups["votes", choice])):
             heard |= self.bit("force", self.rosters[roster])
             if (heard & self.groups["force",]).bit_count() > 1:
-                raise BrokenError("two rosters of one number are in force")
+                raise InvariantViolationError("two rosters of one number are in force")
         return heard
 
     def proposals(self, roster, ballot, heard):
@@ -153,6 +153,6 @@ class Election(Search):
         reported = [guard.close(ballot)[1] for guard in guards]
         chosen = propose(self.before, ballot, reported, self.approved[0]).roster
         if not self.before.chooses(plan_of(chosen), {*self.guards}):
-            raise BrokenError("the honest members never come to an end")
+            raise InvariantViolationError("the honest members never come to an end")
         if any(self.rosters.of[word[1]] != chosen for word in self.told(heard, "force")):
-            raise BrokenError("the honest members would choose another roster than the one in force")
+            raise InvariantViolationError("the honest members would choose another roster than the one in force")

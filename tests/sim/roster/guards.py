@@ -69,7 +69,7 @@ class Guard(NamedTuple):
     def install(self, chain):
         """Install the last roster in a chain of proofs, provided that this file is a member of it."""
         missed = [proof.roster for proof in signed_statements.follow(self.roster, chain)]
-        newest, stand = missed[-1], rules.where_it_stands(self.stand, missed)
+        newest, stand = missed[-1], rules.watermark_after_install(self.stand, missed)
         if not newest.has(self.me):
             raise RosterError("not a member")
         return Guard(self.me, newest, stand)

@@ -1,7 +1,7 @@
 """Exhaustive state search of membership changes, with lost, late and repeated messages and interrupted ballots.
 
 Anyone can use any statement at any later time, and a crashed guard simply takes no more steps. All members are honest
-here; see `elections.py` and `lives.py` for Byzantine ones.
+here; see `elections.py` and `random_runs.py` for Byzantine ones.
 """
 
 import math
@@ -30,7 +30,7 @@ PLACES = (prevote, precommit)
 LATER = precommit(6)
 
 
-class BrokenError(AssertionError):
+class InvariantViolationError(AssertionError):
     """An invariant violation, with the steps that led to it."""
 
 
@@ -265,7 +265,7 @@ class Search:
         if (heard & accepts).bit_count() >= self.rosters.of[roster].needed:
             heard |= signed
             if (heard & self.groups["signed", at]).bit_count() > 1:
-                raise BrokenError("two values are signed at one place")
+                raise InvariantViolationError("two values are signed at one place")
         return heard & ~self.groups["accepts", at, value] if heard & signed else heard  # further ones are irrelevant
 
     def elect(self, heard, before, choice):
@@ -280,7 +280,7 @@ class Search:
             self.chains[roster] = (*self.chains.get(before, ()), proof(self.rosters.of[before], chosen, voters))
         heard |= self.bit("force", chosen.roster.number, roster)
         if (heard & self.groups["force", chosen.roster.number]).bit_count() > 1:
-            raise BrokenError("two rosters of one number are in force")
+            raise InvariantViolationError("two rosters of one number are in force")
         self.agree_with_older(heard)
         if self.case.ballots == 1:  # nothing else can follow from this or any other ballot
             heard &= ~(votes | self.groups["closes", before, ballot])
@@ -291,7 +291,7 @@ class Search:
             if (heard & self.groups["moved", names]).bit_count() >= majority(3):
                 for _, _, roster in self.told(heard, "force", 2):
                     if self.rosters.of[roster].members != members(names):
-                        raise BrokenError("another roster than the one for which older releases sign")
+                        raise InvariantViolationError("another roster than the one for which older releases sign")
 
     # ------------------------------------------------------------------------------------------------------ termination
 
@@ -315,7 +315,7 @@ class Search:
                 if self.case.values == 1 and last.sign_bytes:
                     guard.accept(last.sign_bytes)
         except RosterError as error:
-            raise BrokenError(f"a change does not end, or a vote cannot be signed: {error}") from None
+            raise InvariantViolationError(f"a change does not end, or a vote cannot be signed: {error}") from None
 
     # ----------------------------------------------------------------------------------------------------------- search
 
@@ -323,7 +323,7 @@ class Search:
         """Visit all states, or the first `limit`, and return their number.
 
         Raises:
-            BrokenError: If an invariant is violated. The message lists the steps that led there.
+            InvariantViolationError: If an invariant is violated. The message lists the steps that led there.
         """
         state = (*(self.files[Guard(member(name), self.rosters.of[self.first])] for name in self.guards), 0)
         reached, queue = {state: None}, deque([state])
@@ -336,12 +336,14 @@ class Search:
                         if after not in reached:
                             reached[after] = state, step
                             queue.append(after)
-        except BrokenError as broken:
+        except InvariantViolationError as broken:
             story = []
             while reached[state]:
                 state, step = reached[state]
                 story.append(self.words(*step))
-            raise BrokenError("\n  ".join([f"{broken}, after", *reversed(story), "and one more step"])) from None
+            raise InvariantViolationError(
+                "\n  ".join([f"{broken}, after", *reversed(story), "and one more step"])
+            ) from None
         self.is_complete = not queue
         return len(reached)
 

@@ -2,11 +2,11 @@
 
 import pytest
 
-from tests.sim.roster import beginnings, turns
+from tests.sim.roster import starting_watermark, termination
 from tests.sim.roster.elections import SIZES, Election
-from tests.sim.roster.lives import SIZES as LIVES
-from tests.sim.roster.lives import Life
-from tests.sim.roster.mistakes import MISTAKES, made
+from tests.sim.roster.missing_rules import MISTAKES, made
+from tests.sim.roster.random_runs import SIZES as LIVES
+from tests.sim.roster.random_runs import Life
 from tests.sim.roster.states import CASES, Search
 
 QUICK = 600
@@ -14,14 +14,14 @@ QUICK = 600
 EASY = {"a guard accepts before it is on disk", "a proof says itself who was needed", "only the first member leads"}
 
 
-@pytest.mark.parametrize("size", beginnings.SIZES)
+@pytest.mark.parametrize("size", starting_watermark.SIZES)
 def test_new_roster_misses_no_signature(size):
-    assert beginnings.judge(*size)
+    assert starting_watermark.judge(*size)
 
 
-@pytest.mark.parametrize("size", turns.SIZES)
+@pytest.mark.parametrize("size", termination.SIZES)
 def test_membership_change_always_terminates(size):
-    assert turns.search(*size)
+    assert termination.search(*size)
 
 
 @pytest.mark.parametrize("name", CASES)

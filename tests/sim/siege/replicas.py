@@ -9,7 +9,7 @@ from random import Random
 
 from tests.sim.cluster.cluster import Cluster
 from tests.sim.cluster.operators import try_to_change
-from tests.sim.siege.mouth import FAR, Mouth
+from tests.sim.siege.attacker import FAR, Attacker
 from tests.support.votes import prevote
 
 SIZES = ((3, 0), (5, 0), (3, 2), (3, 2), (3, 3), (5, 4), (5, 4))
@@ -35,7 +35,7 @@ def live(random, folder, sizes=SIZES):
     for sentry in cluster.sentries:
         sentry.pace = 0.05
         sentry.begin()
-    mouth = Mouth(cluster, liar, Random(random.random()))
+    mouth = Attacker(cluster, liar, Random(random.random()))
     mouth.begin()
     until = cluster.events.now + SIEGE_SECONDS
     while cluster.events.now < until:

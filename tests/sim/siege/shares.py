@@ -4,8 +4,8 @@ It checks that everything the attacker has seen is not enough to reconstruct the
 still sign. No message may crash an honest replica.
 """
 
-from tests.sim.sharing.hostile import Besieged, Seen, siege
-from tests.sim.siege.released import released
+from tests.sim.sharing.hostile import AttackerKnowledge, CompromisedCluster, siege
+from tests.sim.siege.previous_release import released
 
 SIZES = ((3, 2), (3, 2), (3, 3), (5, 3), (5, 4), (5, 4))
 """(replicas, threshold)."""
@@ -18,7 +18,7 @@ HEALED_SECONDS = 700
 """Twice a replica's maximum backoff after failed sessions."""
 
 
-class _Robbed(Besieged):
+class _Robbed(CompromisedCluster):
     """A cluster in which some replicas may run the previous release, and whose disks the attacker can copy."""
 
     def __init__(self, folder, ids, **options):
@@ -84,7 +84,12 @@ def live(random, folder):
 def be_born(folder, random):
     """Run DKG among three hosts, one of which is malicious and has a second identity."""
     cluster = _Robbed(folder, "abcz", renew=RENEW_SECONDS, seed=random.random())
-    cluster.lists, cluster.liar, cluster.other_name, cluster.seen = dict.fromkeys("abc", "abc"), "c", "z", Seen()
+    cluster.lists, cluster.liar, cluster.other_name, cluster.seen = (
+        dict.fromkeys("abc", "abc"),
+        "c",
+        "z",
+        AttackerKnowledge(),
+    )
     cluster.seen.invent("cz")
     cluster.start(*random.sample("abcz", 4))
     keys = set()

@@ -20,4 +20,4 @@ def test_rows_match_observed_effects(tmp_path):
     assert cluster.ask(prevote(11)).signed
     seen = {name for process in cluster.running for name, _ in process.effects.seen}
     assert {"Accept", "Cosign"} & seen
-    assert {"RosterMessage/AskToClose", "RosterMessage/AskToVote", "Shares/Said"} <= seen
+    assert {"RosterMessage/AskToClose", "RosterMessage/AskToVote", "Shares/SessionMessage"} <= seen

@@ -10,7 +10,7 @@ from collections.abc import Callable
 from dataclasses import dataclass
 from pathlib import Path
 
-from tests.support.network.dials import FAILING
+from tests.support.network.fault_controls import FAILING
 from tests.support.network.wire import FOUL, SLOW
 
 _SHORT = 3.0

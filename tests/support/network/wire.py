@@ -22,7 +22,7 @@ _TARGET = slice(16, 20)
 
 
 @dataclass(frozen=True, slots=True)
-class Weather:
+class LinkConditions:
     """Network conditions: `delay` and `jitter` in seconds, and the probability of each per-packet fault.
 
     `reordered` packets skip the delay and so overtake others, which means that reordering requires a delay.
@@ -35,10 +35,10 @@ class Weather:
     doubled: float = 0.0
 
 
-FAIR = Weather()
-FOUL = Weather(delay=0.05, jitter=0.02, lost=0.05, reordered=0.25, doubled=0.01)
+FAIR = LinkConditions()
+FOUL = LinkConditions(delay=0.05, jitter=0.02, lost=0.05, reordered=0.25, doubled=0.01)
 """A bad intercontinental link: tens of milliseconds of delay, 5% loss and 25% reordering."""
-SLOW = Weather(delay=0.25, jitter=0.02)
+SLOW = LinkConditions(delay=0.25, jitter=0.02)
 """A congested link, with no loss and a round trip of half a second."""
 
 

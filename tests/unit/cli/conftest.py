@@ -7,7 +7,7 @@ import os
 import pytest
 
 from tests.support.operator import Operator
-from tests.unit.cli.served import Served
+from tests.unit.cli.fake_replica import FakeReplica
 
 
 @pytest.fixture(autouse=True)
@@ -24,7 +24,7 @@ def operator(tmp_path):
 
 @pytest.fixture
 def served():
-    with Served() as running:
+    with FakeReplica() as running:
         yield running
 
 

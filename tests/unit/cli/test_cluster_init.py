@@ -36,7 +36,7 @@ def make(operator, out, *words, nodes=NODES):
     return operator.run("cluster", "init", *nodes, "--out", str(out), *words)
 
 
-class TestTheHomes:
+class TestGeneratedHomes:
     def test_homes_share_a_pinned_peer_list_and_have_no_guard(self, operator, out):
         assert make(operator, out, *SETTINGS).code == 0
         identities = [load_identity(out / name / "priv" / "identity_key.json") for name in "abc"]
@@ -76,7 +76,7 @@ class TestTheHomes:
         assert len({Home(out / name).noise_key_file(CHAIN).read_bytes() for name in "abc"}) == 1
 
 
-class TestItsOutput:
+class TestOutput:
     def test_no_private_key_is_shown(self, operator, out):
         ran = make(operator, out, *SETTINGS, "--generate-key")
         for path in out.rglob("*_key.json"):

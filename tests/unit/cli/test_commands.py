@@ -112,7 +112,7 @@ def test_never_signed_for_unknown_chain_is_refused(ready):
     assert (ran.returncode, "--never-signed other: no such chain" in ran.stderr) == (2, True)
 
 
-class TestTheProcess:
+class TestSubprocess:
     def test_error_is_one_line_on_stderr_with_exit_code_2(self, tmp_path):
         (tmp_path / "priv").mkdir()
         ran = process("key", "show", "--home", str(tmp_path))

@@ -7,12 +7,12 @@ import pytest
 from msgspec.structs import replace
 
 from cmkms import alive
-from cmkms.monitoring.can_sign import Code
+from cmkms.monitoring.health import Code
 from cmkms.monitoring.on_chain import OnChain
 from cmkms.problems.signing import NoValidator
 from tests.support.statuses import CHAIN, STATUS
 from tests.unit.cli.displays import page
-from tests.unit.cli.served import Served
+from tests.unit.cli.fake_replica import FakeReplica
 
 OTHER_SIGNER, TOO_FEW = "another signer uses this key", "2 of 3 replicas must sign together"
 TROUBLES = {
@@ -46,7 +46,7 @@ COMMANDS = {
 def test_all_commands_and_pages_report_the_same_problem(ready, changed, codes):
     [text] = [value for name, value in changed.items() if name in {"alarm", "waiting_for", "notice"}]
     text = text.partition("(")[0]
-    with Served(home=ready.home) as served:
+    with FakeReplica(home=ready.home) as served:
         served.status = replace(STATUS, chains=(replace(CHAIN, connections=CHAIN.connections[:1], **changed),))
         for name, words in COMMANDS.items():
             ran = ready.at_home(*words)
@@ -59,7 +59,7 @@ def test_all_commands_and_pages_report_the_same_problem(ready, changed, codes):
 def test_jail_on_one_chain_leaves_the_other_signing(ready):
     report = OnChain(is_jailed=True)
     jailed = replace(CHAIN, chain_id="testnet-2", notice="this validator is jailed", code=Code.JAILED, on_chain=report)
-    with Served(home=ready.home) as served:
+    with FakeReplica(home=ready.home) as served:
         served.status = replace(STATUS, chains=(CHAIN, jailed))
         shown = ready.at_home("status").out
         codes = [ready.at_home("status", "--check", *chain).code for chain in ((), ("testnet-1",), ("testnet-2",))]
@@ -71,7 +71,7 @@ def test_jail_on_one_chain_leaves_the_other_signing(ready):
 def test_container_health_check_finds_each_kind_of_process(ready, tmp_path, monkeypatch):
     """A replica is found through its home, from a flag or variable; a relay or key server through its address."""
     monkeypatch.setattr(alive, "_FIRST", tmp_path / "cmdline")
-    with Served(home=ready.home) as served:
+    with FakeReplica(home=ready.home) as served:
         url = f"http://{served.address}/healthz"
         for words, variables in (
             (f"cmkms start --home {ready.home}", {}),

@@ -9,14 +9,14 @@ from msgspec.structs import replace
 
 from cmkms.config.home import Home
 from cmkms.core.guard.disk_operations import Disk
-from cmkms.monitoring.can_sign import ReplicaHealth
+from cmkms.monitoring.health import ReplicaHealth
 from cmkms.monitoring.status import ConnectionStatus, FuseStatus
 from tests.support.guard_homes import open_alone
 from tests.support.node_rpc import node as rpc_of_a_node
 from tests.support.operator import CHAIN
 from tests.support.ports import free_port
 from tests.support.statuses import STATUS, peer
-from tests.unit.cli.served import Served
+from tests.unit.cli.fake_replica import FakeReplica
 
 
 def findings(operator, *words):
@@ -26,7 +26,7 @@ def findings(operator, *words):
 
 
 def findings_while_running(operator, status):
-    with Served(home=operator.home) as running:
+    with FakeReplica(home=operator.home) as running:
         running.status = status
         return findings(operator)[1]
 
@@ -105,7 +105,7 @@ def test_reports_each_problem_once_with_its_remedy(ready):
     chain = replace(
         chain, parts=(ReplicaHealth("a"), ReplicaHealth("b", why), ReplicaHealth("c", "not connected", away=True))
     )
-    with Served(home=ready.home) as running:
+    with FakeReplica(home=ready.home) as running:
         running.status = replace(STATUS, peers=(fused, gone), chains=(chain,))
         ran = ready.at_home("doctor", "--allow-unsafe-disk")
     assert ran.code == 1

@@ -48,7 +48,7 @@ def test_malformed_values_are_refused_before_anything_is_created(operator):
     assert not operator.home.exists()
 
 
-class TestWithoutAList:
+class TestMissingPeerList:
     """Standalone is never the default, since three homes that each assumed it would be three signers of one key."""
 
     @pytest.mark.parametrize("command", [("start", "--never-signed", CHAIN), ("config", "check"), ("guard", "show")])
@@ -65,7 +65,7 @@ class TestWithoutAList:
         assert not list((operator.home / "data").iterdir())
 
 
-class TestAlone:
+class TestStandalone:
     @pytest.mark.parametrize(
         ("more", "listed"),
         [
@@ -82,7 +82,7 @@ class TestAlone:
         assert [str(peer) for peer in operator.config().peers] == [listed]
 
 
-class TestOneOfSeveral:
+class TestClusterMember:
     def test_peer_list_with_fingerprints_is_valid(self, operator):
         listed = f"a=10.0.0.10:9430#{'01' * 32},b=10.0.0.11:9430,c=10.0.0.12:9430#{'03' * 32}"
         assert operator.init("--id", "b", "--peer", listed, "--raft-addr", ":9430").code == 0
@@ -98,7 +98,7 @@ class TestOneOfSeveral:
 GOLDEN = Path(__file__).parents[2] / "data" / "signers" / "cometkms" / "node-1"
 
 
-class TestAHomeOfTheGoCometKMS:
+class TestGoCometKMSHome:
     @pytest.fixture
     def theirs(self, operator):
         home = operator.home
@@ -134,7 +134,7 @@ def test_old_name_of_allow_unsafe_disk_still_works(operator):
     assert not operator.config(CMKMS_ALLOW_UNSAFE="false").allow_unsafe_disk
 
 
-class TestAKeyInShares:
+class TestKeyShares:
     WORDS = ("--shares", "--public-key", KEY.pub_key.hex())
 
     def test_public_key_can_be_added_later_but_not_changed(self, operator):

@@ -14,7 +14,7 @@ from cmkms.signing.shares.store import KeyMarker, write_key_marker
 from tests.support.operator import CHAIN
 from tests.support.sources import sources
 from tests.support.statuses import STATUS
-from tests.unit.cli.served import Served
+from tests.unit.cli.fake_replica import FakeReplica
 
 CONSUMER = "consumer-1"
 OFFLINE_VAULT = '[vault]\naddr = "http://127.0.0.1:1"\n'
@@ -70,7 +70,7 @@ def test_retired_key_is_kept_while_another_chains_key_is_unknown(ready, key):
 
 def test_retired_key_is_kept_for_a_chain_that_is_still_served_but_no_longer_configured(ready):
     old = retire(ready)
-    with Served(home=ready.home) as running:
+    with FakeReplica(home=ready.home) as running:
         running.status = replace(STATUS, chains=(replace(STATUS.chains[0], chain_id=CONSUMER, address=old.address),))
         assert_kept(ready, f"still signs for {CONSUMER}")
 

@@ -4,8 +4,8 @@ import pytest
 from msgspec.structs import replace
 
 from cmkms.config.rotation import RotatedKey, write_rotated_key
+from cmkms.core.guard.activation_marker import GuardRefusedError
 from cmkms.core.guard.disk_operations import Disk
-from cmkms.core.guard.expected_guard import GuardRefusedError
 from cmkms.keys.file import generate_key, load_key_file
 from cmkms.replica.rotation.files import store_key
 from tests.support.guard_homes import open_offline

@@ -41,7 +41,7 @@ SECRET = "s3cret-id"
 
 
 @dataclass
-class Used:
+class StoreUnderTest:
     """A key store under test, with its configuration and hooks that revoke access or delete the key."""
 
     reference: str
@@ -80,9 +80,11 @@ def used(request):
     store = request.getfixturevalue(request.param)
     if request.param == "infisical":
         store.secrets["prod", "/mpc", "passphrase"] = ["correct horse"]
-        return Used("lux-kms:validator", lux(store), "lux-kms:passphrase", store.may.clear, store.secrets.clear)
+        return StoreUnderTest(
+            "lux-kms:validator", lux(store), "lux-kms:passphrase", store.may.clear, store.secrets.clear
+        )
     store.do("POST", "secret/data/passphrase", {"data": {"passphrase": "correct horse"}})
-    return Used(
+    return StoreUnderTest(
         "vault:secret/validator",
         vault(store),
         "vault:secret/passphrase",

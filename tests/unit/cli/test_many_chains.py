@@ -7,8 +7,8 @@ import pytest
 from msgspec.structs import replace
 
 from cmkms.cli.commands.status import print_status
-from cmkms.monitoring.can_sign import Code
 from cmkms.monitoring.headline import headline, table
+from cmkms.monitoring.health import Code
 from cmkms.problems.signing import NoValidator
 from tests.support.statuses import CHAIN, STATUS, peer
 from tests.unit.cli.displays import page, terminal

@@ -11,8 +11,8 @@ import pytest
 from msgspec.structs import replace
 
 from cmkms.core.errors import OperatorError
+from cmkms.core.guard.activation_marker import read_expected_guard
 from cmkms.core.guard.disk_operations import Disk
-from cmkms.core.guard.expected_guard import read_expected_guard
 from cmkms.core.guard.initial_watermark import NEVER_SIGNED
 from cmkms.core.guard.record_file import GuardFile
 from cmkms.core.guard.roster_id import Member, first_roster

@@ -23,7 +23,7 @@ from cmkms.replica.control.replies import (
     SharesReply,
 )
 from cmkms.replica.control.requests import (
-    Change,
+    ApproveChange,
     CheckApprovals,
     GetKeys,
     GetProgress,
@@ -31,16 +31,16 @@ from cmkms.replica.control.requests import (
 )
 from cmkms.signing.shares.epoch import encode_epoch, split_key, whole_key
 from cmkms.signing.shares.group import ED25519
+from cmkms.signing.shares.resharing import Sharing, SharingPorts
 from cmkms.signing.shares.saved_peers import SavedPeers
-from cmkms.signing.shares.sharing import Sharing, SharingPorts
 from cmkms.signing.shares.store import KeyMarker, ShareStore, read_key_marker
 from tests.sim.cluster.cluster import Cluster
 from tests.sim.cluster.control import handle
 from tests.support.guard_records import GOLDEN_PUB_KEY, SIGNERS
 from tests.support.operator import replace_in
 from tests.support.sharing_cluster import SharingCluster
+from tests.unit.cli.fake_replica import FakeReplica
 from tests.unit.cli.samples import ADDRESS, NODES, tree
-from tests.unit.cli.served import Served
 from tests.unit.replica.control.golden import golden_reply
 
 
@@ -101,7 +101,7 @@ def test_new_cluster_has_no_key_until_dkg_has_run(operator, tmp_path):
     assert "they will generate it" in operator.run("key", "show", "--home", str(tmp_path / "homes" / "a")).refused
 
 
-class ServedShares(Served):
+class FakeShareHolder(FakeReplica):
     """A fake replica that only reports the shares of a simulated one."""
 
     def __init__(self, replica, home):
@@ -129,14 +129,14 @@ def test_show_lists_holders_and_reason_for_overdue_renewal(operator, tmp_path):
     cluster.until(cluster.settled)
     cluster.kill("c")
     cluster.run(200)
-    with ServedShares(cluster.live["a"], operator.home):
+    with FakeShareHolder(cluster.live["a"], operator.home):
         shown = operator.at_home("shares", "show").out
     assert "; renewed every 1m\nthreshold   2 of 3\n  a  set 1\n  b  set 1\n  c  away\n" in shown
     assert "\noverdue     since " in shown
     assert "are offline: c" in shown
 
 
-class ServedCluster(Served):
+class FakeClusterMember(FakeReplica):
     """Forwards requests to a simulated replica, and repeats each change on the others to approve it."""
 
     def __init__(self, cluster, home):
@@ -147,7 +147,7 @@ class ServedCluster(Served):
         try:
             return handle(self._cluster.process("node-0").replica, request)
         finally:
-            for name in ("node-1", "node-2") if isinstance(request, Change) else ():
+            for name in ("node-1", "node-2") if isinstance(request, ApproveChange) else ():
                 with suppress(OperatorError):
                     handle(self._cluster.process(name).replica, request)
             self._cluster.run(0.5)
@@ -156,12 +156,12 @@ class ServedCluster(Served):
 def test_threshold_change_needs_enough_approvals(operator, tmp_path):
     (tmp_path / "sim").mkdir()
     operator.init("--alone")
-    with ServedCluster(Cluster(tmp_path / "sim", threshold=2).up(), operator.home):
+    with FakeClusterMember(Cluster(tmp_path / "sim", threshold=2).up(), operator.home):
         done = operator.at_home("shares", "threshold", "3", "--why", "two may be stolen")
         assert (done.code, "requires     this command on 3 of node-0, node-1, node-2" in done.out) == (0, True)
         assert done.out.endswith("\n3 of 3 replicas are needed to sign\n")
         assert "threshold   3 of 3 (two may be stolen)" in operator.at_home("shares", "show").out
-        assert "expected 2 to 3" in operator.at_home("shares", "threshold", "1").err
+        assert "must be between 2 and 3" in operator.at_home("shares", "threshold", "1").err
 
 
 def by_itself(store):
@@ -174,7 +174,7 @@ def by_itself(store):
 
 def test_shares_dealt_by_a_single_host_are_overdue_immediately(operator, homes):
     operator.init("--alone")
-    with ServedShares(by_itself(ShareStore(Home(homes / "a"), "golden-1", KeyMarker())), operator.home):
+    with FakeShareHolder(by_itself(ShareStore(Home(homes / "a"), "golden-1", KeyMarker())), operator.home):
         shown = operator.at_home("shares", "show").out
     assert "set 1, dealt by a single host; renewed every 24h" in shown
     assert "\noverdue     any stolen shares" in shown
@@ -184,14 +184,14 @@ def test_split_plan_is_a_dry_run(operator, tmp_path):
     operator.init("--alone")
     secret = ED25519.random_scalar()
     store = ShareStore(Home(tmp_path), "x", KeyMarker(), whole_key(ED25519.base(secret), secret, "abc", "a"))
-    with ServedShares(by_itself(store), operator.home):
+    with FakeShareHolder(by_itself(store), operator.home):
         planned = operator.at_home("cluster", "change", "--shares", "--plan")
     assert (planned.code, "a, b, c will each get a share" in planned.out) == (0, True)
 
 
 def test_key_in_shares_is_not_split_again(operator, homes):
     operator.init("--alone")
-    with ServedShares(by_itself(ShareStore(Home(homes / "a"), "golden-1", KeyMarker())), operator.home):
+    with FakeShareHolder(by_itself(ShareStore(Home(homes / "a"), "golden-1", KeyMarker())), operator.home):
         assert "is already split into shares" in operator.at_home("cluster", "change", "--shares", "--plan").refused
 
 

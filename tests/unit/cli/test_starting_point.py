@@ -6,7 +6,7 @@ import shutil
 import pytest
 from msgspec.structs import replace
 
-from cmkms.cli.commands.cluster.starting_point import MARGIN, NOW, Doubt, find, missing_request
+from cmkms.cli.commands.cluster.starting_point import MARGIN, NOW, StartWarning, find, missing_request
 from cmkms.core.errors import OperatorError
 from cmkms.core.guard.initial_watermark import NEVER_SIGNED, UNKNOWN, InitialWatermark, WatermarkKind
 from cmkms.core.votes.hrs import HRS, NEVER, Step, end_of
@@ -60,27 +60,37 @@ def doubts(history, *source, above=None, never_signed=False):
 
 
 DOUBTS = {
-    "an old state": (history(requested_height=400), (TMKMS,), None, Doubt.TOO_LOW),
-    "an absurd state": (history(initial_watermarks={"a": state(10**9)}), (), None, Doubt.TOO_HIGH),
-    "a height below the chain": (history(requested_height=400), (), "31", Doubt.TOO_LOW),
-    "a height that no node bears out": (history(requested_height=0, is_requesting=False), (), "31", Doubt.UNPROVEN),
+    "an old state": (history(requested_height=400), (TMKMS,), None, StartWarning.TOO_LOW),
+    "an absurd state": (history(initial_watermarks={"a": state(10**9)}), (), None, StartWarning.TOO_HIGH),
+    "a height below the chain": (history(requested_height=400), (), "31", StartWarning.TOO_LOW),
+    "a height that no node bears out": (
+        history(requested_height=0, is_requesting=False),
+        (),
+        "31",
+        StartWarning.UNPROVEN,
+    ),
     "a state that was written by hand": (
         history(is_requesting=False, initial_watermarks={"a": state(31)}),
         (),
         None,
-        Doubt.UNPROVEN,
+        StartWarning.UNPROVEN,
     ),
-    "one digit too many": (history(requested_height=400), (), "4000", Doubt.TOO_HIGH),
-    "a node that waits since another signer's last vote": (history(request_age=60.0), (), NOW, Doubt.OLD),
+    "one digit too many": (history(requested_height=400), (), "4000", StartWarning.TOO_HIGH),
+    "a node that waits since another signer's last vote": (history(request_age=60.0), (), NOW, StartWarning.OLD),
     "a node that asks for an absurd height": (
         history(requested_height=10**9, latest_block=400),
         (),
         NOW,
-        Doubt.TOO_HIGH,
+        StartWarning.TOO_HIGH,
     ),
-    "an RPC that lies about its height": (history(requested_height=400, latest_block=10**9), (), NOW, Doubt.TOO_HIGH),
-    "an RPC that is behind": (history(rpc_lag="its newest block is 5 h old"), (), NOW, Doubt.BEHIND),
-    "a signer that still has the node": (history(foreign_node="tcp://n"), (), "40", Doubt.IN_USE),
+    "an RPC that lies about its height": (
+        history(requested_height=400, latest_block=10**9),
+        (),
+        NOW,
+        StartWarning.TOO_HIGH,
+    ),
+    "an RPC that is behind": (history(rpc_lag="its newest block is 5 h old"), (), NOW, StartWarning.BEHIND),
+    "a signer that still has the node": (history(foreign_node="tcp://n"), (), "40", StartWarning.IN_USE),
 }
 
 
@@ -93,7 +103,7 @@ def test_suspicious_starting_point_produces_a_warning(now, source, above, doubt)
 def test_unattended_run_skips_more_heights(seconds, height, is_old):
     """The margin assumes 0.4 s per block. An interactive run asks when the old signer was stopped instead."""
     point = find(history(request_age=seconds), (), NOW, unattended=True)
-    assert (point.height, Doubt.OLD in point.doubts) == (height, is_old)
+    assert (point.height, StartWarning.OLD in point.doubts) == (height, is_old)
     assert find(history(request_age=seconds), (), NOW).height == 32 + MARGIN
 
 
@@ -104,7 +114,7 @@ def test_newest_state_wins():
 def test_unproven_state_warns_until_a_node_sends_a_request(tmp_path):
     alone = tmp_path / "state.json"
     shutil.copy(TMKMS / "tmkms-state.json", alone)
-    assert doubts(history(is_requesting=False), alone) == {Doubt.UNPROVEN}
+    assert doubts(history(is_requesting=False), alone) == {StartWarning.UNPROVEN}
     assert doubts(history(is_requesting=False), TMKMS) == set()
     assert doubts(history(), alone) == set()
 
@@ -118,7 +128,7 @@ def test_state_at_height_0_proves_nothing(tmp_path):
 
 def test_never_signed_warns_on_an_established_chain():
     assert find(history(requested_height=1), [], None, never_signed=True).initial == NEVER_SIGNED
-    assert doubts(history(requested_height=400), never_signed=True) == {Doubt.TOO_LOW}
+    assert doubts(history(requested_height=400), never_signed=True) == {StartWarning.TOO_LOW}
 
 
 def test_latest_block_can_only_raise_above_now():

@@ -9,12 +9,12 @@ import pytest
 from msgspec.structs import replace
 
 from cmkms.cli.replica_client import read_status
-from cmkms.monitoring.can_sign import Code, ReplicaHealth, Verdict
 from cmkms.monitoring.headline import Headline, headline, table
+from cmkms.monitoring.health import ChainHealth, Code, ReplicaHealth
 from cmkms.monitoring.status import ConnectionStatus, FuseStatus, status_json
 from tests.support.statuses import CHAIN, STATUS, peer
 from tests.unit.cli.displays import terminal
-from tests.unit.cli.served import Served
+from tests.unit.cli.fake_replica import FakeReplica
 
 
 def ask(operator, served, *words):
@@ -84,7 +84,7 @@ SHOWN = {
 }
 
 
-class TestThePage:
+class TestOutput:
     def test_shows_the_cluster_first_and_then_this_replica(self, operator, served):
         ran = ask(operator, served)
         assert ran.code == 0
@@ -155,14 +155,14 @@ class TestThePage:
 def test_status_of_previous_release_is_parsed():
     body = json.loads(status_json(STATUS))
     for chain in body["chains"]:
-        for new in Verdict.__struct_fields__:
+        for new in ChainHealth.__struct_fields__:
             if new not in {"can_sign", "waiting_for"}:
                 del chain[new]
     reported = read_status(json.dumps(body), "here")
     assert headline(reported) == Headline("good", "Can sign", "as far as this replica can tell", (), "")
 
 
-class TestForPrograms:
+class TestCheck:
     def test_check_exits_0_with_one_line_if_it_can_sign(self, operator, served):
         ran = ask(operator, served, "--check")
         assert (ran.code, ran.out, ran.err) == (0, "can sign: testnet-1; b is the leader (term 7)\n", "")
@@ -186,16 +186,16 @@ class TestForPrograms:
         assert "warning: testnet-1: no node is connected" in ask(operator, served, "--check").failed
 
 
-class TestWhomItAsks:
+class TestReplicaSelection:
     def test_queries_the_replica_running_in_the_home(self, operator):
         operator.init("--id", "a")
-        with Served(home=operator.home):
+        with FakeReplica(home=operator.home):
             assert operator.at_home("status", "--check").code == 0
             assert operator.at_home("cluster", "wait", "--timeout", "0").code == 0
         assert "no replica is running in this home directory" in operator.at_home("status").failed
 
 
-class TestWhoAnswers:
+class TestUnexpectedServer:
     @pytest.mark.parametrize(
         ("answer", "why"),
         [

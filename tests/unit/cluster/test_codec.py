@@ -6,8 +6,8 @@ from cmkms.cluster.codec import (
     MAX_INDEX,
     Acknowledge,
     AppendEntries,
-    Entry,
     InstallView,
+    LogEntry,
     decode,
     encode,
 )
@@ -30,9 +30,9 @@ def test_every_message_round_trips_and_rejects_wrong_length(message):
 def test_command_that_would_be_unpickled_is_rejected(command):
     """pysyncobj unpickles command types 2 (membership) and 3 (code version)."""
     with pytest.raises(PeerError, match="unsupported command type"):
-        decode(encode(AppendEntries(5, 1.0, 1, 1, 0, (Entry(5, command),))))
+        decode(encode(AppendEntries(5, 1.0, 1, 1, 0, (LogEntry(5, command),))))
     with pytest.raises(PeerError, match="unsupported command type"):
-        decode(encode(InstallView(5, 1.0, 1, 1, Entry(4, command), NO_OP, b"")))
+        decode(encode(InstallView(5, 1.0, 1, 1, LogEntry(4, command), NO_OP, b"")))
 
 
 def test_log_starting_above_its_commit_index_is_rejected():

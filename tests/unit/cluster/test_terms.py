@@ -4,7 +4,7 @@ from cmkms.cluster.codec import AnswerPreVote, GrantVote, LogEnd, RequestPreVote
 from cmkms.cluster.peers.messages import RaftMessage
 from cmkms.cluster.terms import TermVote
 from tests.sim.cluster.cluster import Cluster
-from tests.unit.cluster.alone import Alone
+from tests.unit.cluster.isolated_member import IsolatedMember
 
 
 def test_vote_is_durable_before_it_is_sent(tmp_path):
@@ -26,7 +26,7 @@ def test_vote_is_durable_before_it_is_sent(tmp_path):
 
 
 def test_restarted_member_does_not_vote_twice_in_one_term():
-    alone = Alone(3, TermVote(1, "node-1"))
+    alone = IsolatedMember(3, TermVote(1, "node-1"))
     alone.now += 10
     for term in (1, 2):
         alone.received("node-2", encode(RequestVote(term, LogEnd(1, 1), transfer=False)))
@@ -35,7 +35,7 @@ def test_restarted_member_does_not_vote_twice_in_one_term():
 
 def test_restarted_member_does_not_vote_until_any_lease_has_expired():
     """node-1 may hold a lease that this member acknowledged before it restarted."""
-    alone = Alone(3, TermVote(1, "node-1"))
+    alone = IsolatedMember(3, TermVote(1, "node-1"))
     for seconds in (0.0, 0.3, 0.3):
         alone.now += seconds
         alone.received("node-2", encode(RequestPreVote(2, LogEnd(1, 1), "node-1")))

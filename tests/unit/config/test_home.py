@@ -102,7 +102,7 @@ class TestReadSecret:
 
 
 @as_root
-class TestVolumesOfKubernetes:
+class TestKubernetesVolumes:
     """Volumes as the kubelet prepares them (pkg/volume/volume_linux.go, and `AtomicWriter` for a Secret)."""
 
     GROUP = 65532
@@ -181,7 +181,7 @@ def let_in(path, user, group=0):
 
 
 @as_root
-class TestWhatOthersHandOver:
+class TestExternallyManagedSecrets:
     """Secrets whose mode is set by another program: systemd credentials and files mounted into a container."""
 
     def test_systemd_credential_is_readable_by_the_service_user(self, secret, monkeypatch):

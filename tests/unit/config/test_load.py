@@ -55,7 +55,7 @@ def peers(count):
     return tuple(f"node-{n}=10.0.0.{10 + n}:9430#{pin(n + 1)}" for n in range(count))
 
 
-class TestAGoodConfiguration:
+class TestValidConfiguration:
     def test_all_values_are_loaded(self, tmp_path):
         node, priv = ValidatorAddress(Scheme.TCP, "10.0.0.20", 26659), tmp_path / "priv"
         key = KeyReference("file", str(priv / "priv_validator_key.json"))
@@ -129,7 +129,7 @@ class TestUnknownKeys:
         assert re.fullmatch(rf"config\.toml: {key}: unknown key; did you mean {meant}\w*\?", found)
 
 
-class TestTheFile:
+class TestFileSyntax:
     def test_invalid_toml_is_reported_with_its_line(self, tmp_path):
         found = problem(tmp_path, "id = 'node-0\x01'\n")
         assert re.fullmatch(r"config\.toml: invalid TOML: .*\(at line 1, column \d+\)", found)

@@ -13,7 +13,7 @@ def load(**flags):
     return load_config(Flags(**given | {"validator_addr": ("unix:///run/node.sock",)} | flags), {})
 
 
-class TestANodesAddress:
+class TestNodeAddress:
     @pytest.mark.parametrize("http_addr", ["127.0.0.1:8080", ":8080", "0.0.0.0:8080"])
     def test_replicas_own_http_addr_is_refused(self, http_addr):
         with pytest.raises(ConfigError, match="tcp://localhost:8080 is this replica's own http_addr"):
@@ -31,7 +31,7 @@ class TestANodesAddress:
         assert why in str(warning)
 
 
-class TestAChainOfCelestia:
+class TestCelestia:
     """A Celestia validator cannot propose blocks unless it signs raw bytes."""
 
     @pytest.mark.parametrize("chain_id", ["celestia", "mocha-4", "arabica-11"])
@@ -49,7 +49,7 @@ class TestAChainOfCelestia:
         assert 'without raw_bytes = "celestia", this validator can vote but cannot propose' in str(warning)
 
 
-class TestAsPeopleSaveIt:
+class TestEncodingsAndQuotes:
     @pytest.mark.parametrize("encoding", ["utf-8-sig", "utf-16"])
     def test_file_saved_on_windows_is_read(self, tmp_path, encoding):
         lines = ['id = "a"', 'peer = "a=127.0.0.1:1"', 'chain_id = "c"', 'validator_addr = "TCP://n:26659/"']

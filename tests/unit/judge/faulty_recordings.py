@@ -6,7 +6,7 @@ from judge.chain import block_id
 from judge.oracle import Rule
 from judge.signbytes import extension_sign_bytes
 from judge.values import NIL_BLOCK, Vote
-from tests.unit.judge.hand_made import (
+from tests.unit.judge.exchanges import (
     CHAIN,
     KEY,
     OTHER_KEY,

@@ -6,13 +6,7 @@ import pytest
 
 from judge.oracle import Oracle, Rule, judge
 from judge.values import NIL_BLOCK, Vote
-from tests.unit.judge.faulty_recordings import (
-    FAULTY,
-    B,
-    seen,
-    with_extension,
-)
-from tests.unit.judge.hand_made import (
+from tests.unit.judge.exchanges import (
     CHAIN,
     at,
     exchange,
@@ -25,6 +19,12 @@ from tests.unit.judge.hand_made import (
     signed,
     signed_by_chance,
     unanswered,
+)
+from tests.unit.judge.faulty_recordings import (
+    FAULTY,
+    B,
+    seen,
+    with_extension,
 )
 
 RIGHT = {

@@ -5,9 +5,9 @@ from dataclasses import replace
 import pytest
 
 from judge.guard_files import check_guards, read_watermark
+from tests.unit.judge.exchanges import CHAIN as HAND_MADE
+from tests.unit.judge.exchanges import exchange, precommit, prevote, sign_bytes
 from tests.unit.judge.guard_file import Record, blank, guard_file
-from tests.unit.judge.hand_made import CHAIN as HAND_MADE
-from tests.unit.judge.hand_made import exchange, precommit, prevote, sign_bytes
 
 OLD = Record(sequence=6, height=5, step=2, sign_bytes=b"old")
 NEW = Record(sequence=7, height=5, round=1, step=3, sign_bytes=b"new", flags=1 | 4)
@@ -38,7 +38,7 @@ def test_any_changed_byte_invalidates_a_record():
         assert read_watermark(guard_file(bytes(record))) is None, f"byte {byte}"
 
 
-class TestAfterARun:
+class TestMajorityCheck:
     """The highest issued signature must be covered by a majority of the guard files."""
 
     SEEN = (exchange((0, 1), prevote(4)), exchange((2, 3), precommit(5)), exchange((4, 5), prevote(5)))

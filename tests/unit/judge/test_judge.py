@@ -6,9 +6,9 @@ import pytest
 
 from judge.judge import main
 from judge.recorder import Recorder
+from tests.unit.judge.exchanges import CHAIN, exchange, precommit, prevote, sign_bytes, unanswered
 from tests.unit.judge.faulty_recordings import FAULTY
 from tests.unit.judge.guard_file import Record, guard_file
-from tests.unit.judge.hand_made import CHAIN, exchange, precommit, prevote, sign_bytes, unanswered
 
 GOOD = [exchange((0, 1), prevote(5)), replace(exchange((2, 3), precommit(5)), replica="pid:7")]
 

@@ -8,12 +8,12 @@ from msgspec.structs import replace
 
 from cmkms.cli.terminal import CommandPrefix, printable
 from cmkms.monitoring.advice import advice
-from cmkms.monitoring.can_sign import Code, ReplicaHealth
 from cmkms.monitoring.headline import headline
+from cmkms.monitoring.health import Code, ReplicaHealth
 from cmkms.monitoring.status import ProblemStatus
 from cmkms.problems import Verbatim
 from cmkms.problems.guards import PeerGuardDisabled
-from cmkms.problems.machine import ConfigUnreadable, RestartNeeded, SettingsNotApplied
+from cmkms.problems.host import ConfigUnreadable, RestartNeeded, SettingsNotApplied
 from cmkms.problems.membership import NotActivated
 from tests.support.command_lines import named_in
 from tests.support.command_tree import complaint

@@ -6,7 +6,7 @@ from msgspec.structs import replace
 from cmkms.common.reports import Maintenance, SignEvent
 from cmkms.monitoring.history import MAX_FILE_BYTES, History, read_history
 from cmkms.monitoring.on_chain import OnChain
-from cmkms.monitoring.recent_requests import RecentRequests, Request
+from cmkms.monitoring.recent_requests import CompletedRequest, RecentRequests
 from cmkms.monitoring.status import LeaseStatus
 from tests.support.statuses import CHAIN, STATUS, peer
 
@@ -24,7 +24,7 @@ def test_records_leader_changes_and_lost_votes(tmp_path):
     )
     lost = SignEvent("testnet-1", "prevote", 21, 0, 2, b"", "x", "gone", "outage", "2 of 3 guards are needed", 5.0)
     for _ in range(3):
-        history.request(Request(1_700_000_005.0, "a", lost, 5.0))
+        history.request(CompletedRequest(1_700_000_005.0, "a", lost, 5.0))
     history.write()
     assert kept(tmp_path / "history") == [
         "The disk on c is slow: writes take 60 ms",
@@ -71,7 +71,7 @@ def test_consecutive_refusals_of_a_lagging_node_are_one_entry(tmp_path):
     history = History(tmp_path / "history")
     for height in (*range(21, 500), 1000):
         past = SignEvent("testnet-1", "prevote", height, 0, 2, b"", "x", "refused", "regression", "it is signed")
-        history.request(Request(1_700_000_000.0 + 6 * height, "a", past, 0.0))
+        history.request(CompletedRequest(1_700_000_000.0 + 6 * height, "a", past, 0.0))
     assert [(event.kind, event.text.partition(" on ")[0]) for event in history.latest] == [
         ("doubt", "Refused: prevote 1000/0"),
         ("doubt", "Refused: prevote 21/0"),
@@ -97,11 +97,11 @@ def test_outage_lasts_until_the_next_signature(tmp_path):
     for _ in range(16):
         now += 5.0
         recent.signed(asked)
-    assert recent.in_vain("testnet-1") == 80.0
+    assert recent.unanswered_seconds("testnet-1") == 80.0
     now += 1.8
     recent.signed(replace(asked, result="signed", reason="", detail="", seconds=1.8))
     assert history.latest[0].text == "Late: prevote 21/0 on testnet-1 was signed after 1 min 21 s"
-    assert recent.in_vain("testnet-1") == 0.0
+    assert recent.unanswered_seconds("testnet-1") == 0.0
 
 
 class TestMaintenance:
@@ -173,19 +173,19 @@ def test_same_event_on_many_chains_is_one_entry(tmp_path):
         history.record_changes(status, {})
     for name in names:
         event = SignEvent(name, "prevote", 21, 0, 2, b"", "x", "gone", "outage", "why", 5.0)
-        history.request(Request(now, "a", event, 5.0))
+        history.request(CompletedRequest(now, "a", event, 5.0))
     now += 60
     for status in (lost, lost):
         history.record_changes(status, {})
     for name in names:
         event = SignEvent(name, "prevote", 21, 0, 2, b"", "x", "refused", "sealed", f"above {name[6:]}")
-        history.request(Request(now, "a", event, 0.0))
+        history.request(CompletedRequest(now, "a", event, 0.0))
     for status in (good, *[replace(good, chains=tuple(begins))] * 2):
         history.record_changes(status, {})
     assert [entry.text for entry in history.latest][::-1] == [
         "Cannot sign for chain-0, chain-1, chain-2 and 27 more: b",
         "Signing resumed for chain-0, chain-1, chain-2 and 27 more",
-        f"No signature: {', '.join(f'prevote 21/0 of chain-{n} in 5.0 s' for n in range(3))} and 27 more: why",
+        f"No signature: {', '.join(f'prevote 21/0 on chain-{n} within 5.0 s' for n in range(3))} and 27 more: why",
         "Cannot sign for chain-0, chain-1, chain-2 and 27 more: b",
         "Refused for chain-0, chain-1, chain-2 and 27 more: above \u2026",
         "Signing resumed for chain-0, chain-1, chain-2 and 27 more",

@@ -7,7 +7,7 @@ from cmkms.monitoring.events import ConnectionEvent, RawBytesEvent
 from cmkms.monitoring.history import History
 from cmkms.monitoring.logs import Log
 from cmkms.monitoring.metrics import Metrics
-from cmkms.monitoring.recent_requests import Request
+from cmkms.monitoring.recent_requests import CompletedRequest
 from cmkms.monitoring.request_log import Journal
 from tests.support.statuses import STATUS
 
@@ -92,7 +92,7 @@ def test_conflicting_proposal_is_not_an_alarm(log_pipe, tmp_path):
     metrics, history = Metrics(["testnet-1"]), History(tmp_path / "history")
     for event in (replace(vote, kind="proposal", step=1), vote):
         Journal(Log(), metrics).signed(event)
-        history.request(Request(1000.0, "a", event, 0.0))
+        history.request(CompletedRequest(1000.0, "a", event, 0.0))
     assert [line["level"] for line in log_pipe.objects()] == ["info", "error"]
     assert [entry.text.split(" on ")[0] for entry in history.latest] == ["Refused: precommit 1234/1"]
     page = metrics.expose(STATUS).decode()

@@ -13,7 +13,7 @@ from cmkms.monitoring.logs import Log
 from cmkms.monitoring.unhandled import loop_exception_handler
 
 
-class Watched:
+class MonitoredLoop:
     """An event loop with our exception handler, which records fatal errors and log output."""
 
     def __init__(self, loop, log_pipe):
@@ -35,7 +35,7 @@ class Watched:
 @pytest.fixture(params=[uvloop.new_event_loop, asyncio.new_event_loop], ids=["uvloop", "asyncio"])
 def watched(request, log_pipe):
     loop = request.param()
-    yield Watched(loop, log_pipe)
+    yield MonitoredLoop(loop, log_pipe)
     loop.close()
 
 

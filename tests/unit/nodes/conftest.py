@@ -4,7 +4,7 @@ import pytest
 import uvloop
 
 from tests.support.node_peers import Listener
-from tests.unit.nodes.seat import Seat
+from tests.unit.nodes.link_harness import LinkHarness
 
 
 def pytest_asyncio_loop_factories():
@@ -13,7 +13,7 @@ def pytest_asyncio_loop_factories():
 
 @pytest.fixture
 def seat():
-    seat = Seat()
+    seat = LinkHarness()
     yield seat
     seat.close()
 

@@ -7,7 +7,7 @@ from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
 
 from cmkms.config.model import ValidatorAddress
 from cmkms.nodes import connection
-from cmkms.nodes.connection_errors import TroubleKind
+from cmkms.nodes.connection_errors import ConnectionProblemKind
 from judge.wire import PingReply, PingRequest
 
 
@@ -30,7 +30,7 @@ async def test_stalled_handshake_times_out(seat, listener, monkeypatch):
     async with seat.dialling(listener.address):
         peer = await listener.accept()
         await peer.send(b"\x22\x0a\x20")
-        await seat.trouble(TroubleKind.HANDSHAKE_TIMEOUT)
+        await seat.trouble(ConnectionProblemKind.HANDSHAKE_TIMEOUT)
         assert await peer.gone()
         await serve(await listener.accept())
 
@@ -49,7 +49,7 @@ async def test_node_with_wrong_id_is_disconnected(seat, listener):
         peer = await listener.accept()
         await peer.handshake_and_ask(PingRequest())
         assert await peer.gone()
-        await seat.trouble(TroubleKind.WRONG_ID)
+        await seat.trouble(ConnectionProblemKind.WRONG_ID)
         assert link.status().requests == 0
 
 
@@ -67,7 +67,7 @@ async def test_invalid_first_message_closes_only_its_connection(seat, listener, 
         peer = await listener.accept()
         await peer.send(hello)
         assert await peer.gone()
-        await seat.trouble(TroubleKind.PROTOCOL)
+        await seat.trouble(ConnectionProblemKind.PROTOCOL)
         await serve(await listener.accept())
 
 
@@ -77,5 +77,5 @@ async def test_node_that_disconnects_during_handshake_is_redialed(seat, listener
         await peer.receive()
         await peer.send(b"\x22")
         peer.close()
-        await seat.trouble(TroubleKind.CLOSED)
+        await seat.trouble(ConnectionProblemKind.CLOSED)
         await serve(await listener.accept())

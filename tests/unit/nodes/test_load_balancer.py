@@ -8,9 +8,9 @@ import pytest
 import urllib3
 
 from cmkms.core.votes.hrs import HRS, Step
-from cmkms.nodes.backends import SAMPLES
+from cmkms.nodes.load_balancers import SAMPLES
 from cmkms.nodes.rpc.client import NodeRpc
-from cmkms.nodes.witness import Witness
+from cmkms.nodes.rpc_observer import RpcObserver
 from tests.support.web_server import web
 from tests.unit.nodes.vote_rpc import OURS, doctor, rpc
 
@@ -42,7 +42,7 @@ def balancer(order):
 
 def observe(order, polls, height=100):
     with balancer(order) as url:
-        witness = Witness(NodeRpc(url), "c-1", OURS)
+        witness = RpcObserver(NodeRpc(url), "c-1", OURS)
         for _ in witness.survey():
             pass
         return [observed for _ in range(polls) for observed in witness.show(height)]
@@ -51,7 +51,7 @@ def observe(order, polls, height=100):
 @pytest.mark.parametrize("order", ["os", "oos", "o" * (SAMPLES - 1) + "s", "o-", "ooo-"])
 def test_address_is_not_treated_as_own_node_if_a_sentry_may_be_behind_it(order):
     with balancer(order) as url:
-        witness = Witness(NodeRpc(url), "c-1", OURS)
+        witness = RpcObserver(NodeRpc(url), "c-1", OURS)
         shown = [observed for _ in range(SAMPLES) for observed in witness.show(1)]
     assert shown
     assert not any(observed.is_own for observed in shown)
@@ -69,7 +69,7 @@ def test_votes_are_not_requested_if_that_would_hang_any_backend():
 
 def test_own_node_becomes_a_sentry_when_one_appears_behind_it():
     with balancer("o" * 2 * SAMPLES + "s" * 100) as url:
-        witness = Witness(NodeRpc(url), "c-1", OURS)
+        witness = RpcObserver(NodeRpc(url), "c-1", OURS)
         is_own = [[*witness.show(1)][-1].is_own for _ in range(2 * SAMPLES)]
     assert (is_own[0], is_own[-1]) == (True, False)
 

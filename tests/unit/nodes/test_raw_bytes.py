@@ -11,7 +11,7 @@ from cmkms.config.syntax import parse_raw_bytes
 from cmkms.core.votes.errors import SignBytesError
 from cmkms.core.votes.signbytes import parse_sign_bytes
 from cmkms.keys.file import load_key_file
-from cmkms.keys.stores.deferred import DeferredKey
+from cmkms.keys.stores.async_key import DeferredKey
 from cmkms.keys.stores.store import SILENT, InputRejectedError
 from cmkms.privval.messages import (
     SignRawBytesRequest,
@@ -28,7 +28,7 @@ from tests.support.node_peers import Listener
 from tests.support.raw_bytes import message
 from tests.support.timeouts import eventually
 from tests.support.votes import CHAIN, KEY, is_signature
-from tests.unit.nodes.seat import vote
+from tests.unit.nodes.link_harness import vote
 
 RECORDED = json.loads((GOLDEN / "raw-bytes.json").read_text())
 CELESTIA = parse_raw_bytes("celestia")

@@ -5,10 +5,10 @@ from contextlib import asynccontextmanager
 
 import pytest
 
-from cmkms.core.guard.doubt_rules import ChainObservation
+from cmkms.core.guard.verification_rules import ChainObservation
 from cmkms.nodes.connection import MAX_QUEUED_EVENTS
-from cmkms.nodes.connection_errors import TroubleKind
-from cmkms.nodes.witness import pack
+from cmkms.nodes.connection_errors import ConnectionProblemKind
+from cmkms.nodes.rpc_observer import pack
 from cmkms.privval.messages import PingRequest as ProductPing
 from cmkms.privval.messages import encode_request
 from judge.chain import ChainPlan, block_id, run_chain
@@ -31,7 +31,7 @@ from judge.wire import (
 from tests.support.node_peers import address_of
 from tests.support.timeouts import eventually
 from tests.support.votes import CHAIN, KEY
-from tests.unit.nodes.seat import NOW, vote
+from tests.unit.nodes.link_harness import NOW, vote
 
 ANSWER_LIMIT = 300
 
@@ -130,13 +130,13 @@ async def test_undecodable_request_is_logged_and_connection_stays_open(seat, pee
 async def test_unanswerable_message_closes_only_its_connection(seat, listener, peer, message):
     await peer.write(delimited(message))
     assert await peer.gone()
-    await seat.trouble(TroubleKind.PROTOCOL)
+    await seat.trouble(ConnectionProblemKind.PROTOCOL)
     await (await listener.meet()).ask(PingRequest())
 
 
 async def test_oversized_message_closes_connection_before_it_is_read(seat, peer):
     await peer.write(b"\xff\xff\xff\xff\x07")
-    await seat.trouble(TroubleKind.PROTOCOL)
+    await seat.trouble(ConnectionProblemKind.PROTOCOL)
     assert await peer.gone()
 
 
@@ -193,6 +193,6 @@ class TestPipelined:
             await peer.ask(PingRequest())
             await asyncio.sleep(0.01)
         assert await peer.gone()
-        await seat.trouble(TroubleKind.PROTOCOL)
+        await seat.trouble(ConnectionProblemKind.PROTOCOL)
         assert seat.signer.signing == 0
         assert [event.result for event in seat.signs] == ["gone"]

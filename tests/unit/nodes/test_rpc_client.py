@@ -21,7 +21,7 @@ from cmkms.core.votes.hrs import MAX_HEIGHT
 from cmkms.nodes.rpc.client import NodeRpc
 from cmkms.nodes.rpc.endpoint import RpcError
 from cmkms.nodes.rpc.replies import without_transactions
-from cmkms.nodes.witness import Witness
+from cmkms.nodes.rpc_observer import RpcObserver
 from tests.support.certificates import certify
 from tests.support.web_server import web
 
@@ -126,7 +126,7 @@ def test_huge_string_is_never_decoded_and_no_failed_response_is_retained(field):
         return (200, dump) if path == "/dump_consensus_state" else GOOD
 
     with web(answer) as url:
-        witness = Witness(NodeRpc(url), "c-1", "AB" * 20)
+        witness = RpcObserver(NodeRpc(url), "c-1", "AB" * 20)
         _, peak = peak_memory(lambda: [[*witness.show(MAX_HEIGHT)] for _ in range(3)])
     assert ("unexpected format" in str(witness.problem), peak < 12 * MIB) == (True, True)
 

@@ -9,7 +9,7 @@ from urllib.parse import parse_qs, urlsplit
 
 from cmkms.config.home import Home
 from cmkms.nodes.rpc.client import NodeRpc
-from cmkms.nodes.witness import Witness
+from cmkms.nodes.rpc_observer import RpcObserver
 from cmkms.replica.doctor.cluster import diagnose_witnesses
 from tests.support.web_server import web
 
@@ -92,7 +92,7 @@ def rpc(
 @contextmanager
 def node(**how):
     with rpc(**how) as url:
-        yield Witness(NodeRpc(url), "c-1", OURS)
+        yield RpcObserver(NodeRpc(url), "c-1", OURS)
 
 
 def doctor(url, home):

@@ -9,16 +9,16 @@ from pathlib import Path
 from cmkms.config.home import Home
 from cmkms.config.key_reference import KeyReference
 from cmkms.config.model import ChainConfig, HostPort, LogFormat, LogLevel, NodeConfig, OnOutage, Peer
-from cmkms.core.guard.expected_guard import ExpectedGuard, render_expected_guard
+from cmkms.core.guard.activation_marker import ExpectedGuard, render_expected_guard
 from cmkms.core.guard.roster_id import NO_ROSTER, Member, key_hash, next_roster
 from cmkms.keys.file import write_key_file
 from cmkms.keys.identity import create_identity
 from tests.support.votes import CHAIN, KEY
-from tests.unit.replica.lone import IDS, Lone, config_of
+from tests.unit.replica.isolated_replica import IDS, IsolatedReplica, config_of
 
 
 @dataclass(frozen=True, slots=True)
-class Activated:
+class ActivatedHome:
     """The home of node-0, with an activation marker but no guard file."""
 
     config: NodeConfig
@@ -34,7 +34,7 @@ class Activated:
         path.chmod(0o600)
 
     def start(self, config=None):
-        return Lone(config or self.config)
+        return IsolatedReplica(config or self.config)
 
 
 def marker_of(identity, *, chain_id=CHAIN):
@@ -59,7 +59,7 @@ def activated_home(folder):
     identity = create_identity(home.identity_file)
     write_key_file(home.default_key_file, KEY)
     config = config_of(home, chain_config(home))
-    activated = Activated(config, marker_of(hashlib.sha256(identity.public_key).digest()))
+    activated = ActivatedHome(config, marker_of(hashlib.sha256(identity.public_key).digest()))
     activated.mark(activated.marker)
     return activated
 

@@ -9,10 +9,10 @@ from cmkms.monitoring.events import ConnectionEvent
 from cmkms.monitoring.metrics import Metrics
 from cmkms.monitoring.request_log import Journal
 from cmkms.replica.daemon.chain_nodes import ChainNodes, NodeServices
-from cmkms.replica.daemon.faults import Faults
+from cmkms.replica.daemon.fault_isolation import Faults
 from tests.support.votes import CHAIN
 from tests.unit.replica.homes import activated_home
-from tests.unit.replica.lone import IDS
+from tests.unit.replica.isolated_replica import IDS
 
 REFUSED = ConnectionEvent(CHAIN, "tcp://127.0.0.1:1", "dialling", "refused")
 

@@ -10,7 +10,7 @@ from cmkms.core.guard.roster import Roster
 from cmkms.core.votes.hrs import HRS, Step
 from cmkms.keys.state_file import SignState
 from cmkms.replica.peers.signature_exchange import SignatureExchange
-from cmkms.signing.released_signatures import Signatures
+from cmkms.signing.last_signature import Signatures
 from tests.support.guard_records import CHAIN, KEY, KEY_HASH, hrs, precommit
 
 PLACE = HRS(5, 0, Step.PREVOTE)

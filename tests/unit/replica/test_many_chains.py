@@ -10,8 +10,8 @@ from cmkms.config.model import MAX_CLUSTER_KEYS
 from cmkms.config.rotation import RotatedKey, write_rotated_key
 from cmkms.config.value_sources import Flags
 from cmkms.core.errors import ConfigError
+from cmkms.core.guard.activation_marker import GuardRefusedError
 from cmkms.core.guard.disk_operations import Disk
-from cmkms.core.guard.expected_guard import GuardRefusedError
 from cmkms.keys.guard_files import GuardFiles
 from cmkms.replica.daemon.reload_plan import Running, plan_reload
 from cmkms.replica.home.guard_index import GuardIndex

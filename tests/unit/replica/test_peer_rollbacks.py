@@ -8,7 +8,13 @@ from cmkms.cluster.peers.messages import Hello
 from cmkms.core.guard.initial_watermark import UNKNOWN
 from cmkms.core.guard.roster_id import RosterId
 from cmkms.core.guard.status import GuardPhase, GuardStatus
-from cmkms.replica.peers.peer_rollbacks import CROSSED_SECONDS, MOST_FILES, Rollback, RollbackWatch, SeenWatermark
+from cmkms.replica.peers.peer_rollbacks import (
+    CROSSED_SECONDS,
+    MAX_TRACKED_FILES,
+    Rollback,
+    RollbackDetector,
+    SeenWatermark,
+)
 from tests.support.guard_records import CHAIN, hrs
 
 NONCE = b"n" * 16
@@ -26,7 +32,7 @@ def clock():
 
 @pytest.fixture
 def watch(clock):
-    watch = RollbackWatch(lambda: clock.now)
+    watch = RollbackDetector(lambda: clock.now)
     assert watch.check("node-1", CHAIN, NONCE, 7, at(5, 0, 3)) is None
     return watch
 
@@ -36,7 +42,7 @@ def test_invented_guard_files_cannot_exhaust_memory(watch):
         nonce = number.to_bytes(16)
         watch.check("node-2", CHAIN, nonce, 2)
         watch.check("node-2", CHAIN, nonce, 1)
-    assert len(watch.rollbacks_of("node-2")) == len(watch._seen) - 1 == MOST_FILES
+    assert len(watch.rollbacks_of("node-2")) == len(watch._seen) - 1 == MAX_TRACKED_FILES
     assert not watch.trusts("node-2", CHAIN, nonce)
     assert watch.check("node-1", CHAIN, NONCE, 6) == Rollback(NONCE, 7, 6)
 

@@ -11,7 +11,7 @@ from cmkms.config.key_reference import KeyReference
 from cmkms.config.model import ChainConfig, LogLevel, OnOutage
 from cmkms.config.syntax import parse_validator_addr
 from cmkms.replica.daemon.reload_plan import Running, plan_reload
-from tests.unit.replica.lone import config_of
+from tests.unit.replica.isolated_replica import config_of
 
 
 def chain(key_id, port):

@@ -9,13 +9,13 @@ from cmkms.privval.messages import SignProposalRequest, SignVoteRequest, decode_
 from cmkms.problems.signing import CutOff, Electing
 from cmkms.signing.answers import Signed
 from cmkms.signing.keys import UnsharedKey
+from cmkms.signing.last_signature import Signatures
 from cmkms.signing.messages import Forward, Forwarded
 from cmkms.signing.pending_votes import hrs_and_sign_bytes
-from cmkms.signing.released_signatures import Signatures
 from cmkms.signing.routing import LocalLeader, NoLeader, Route, Routing, ViaPeer
 from cmkms.signing.signer import Signer
 from tests.support.votes import CHAIN, KEY, is_signature
-from tests.unit.signing.delayed_quorum import CountingKey, DelayedQuorum, StillClock, ask
+from tests.unit.signing.fakes import CountingKey, DelayedQuorum, ManualClock, ask
 
 __all__ = ["CUT_OFF", "ELECTION", "FAR", "THIRD", "RoutedSigner", "answer_to", "forward_of", "request_in"]
 
@@ -54,7 +54,7 @@ class RoutedSigner:
         self.routes = FixedRoutes(to)
         self.quorum = DelayedQuorum(waiting_for="node-1 is not connected")
         self.key = CountingKey()
-        self.clock = StillClock()
+        self.clock = ManualClock()
         self.sent = []
         self.disconnected = []
         self.asked = []

@@ -137,7 +137,7 @@ class TestRouteChanges:
         assert here.signer.signing == 0
 
 
-class TestADetour:
+class TestDetour:
     """The leader is connected but not responding."""
 
     @pytest.fixture
@@ -167,7 +167,7 @@ class TestNoLeader:
         assert len(asked.answers) == 1
 
 
-class TestHangingUp:
+class TestDisconnecting:
     """A partitioned replica disconnects from its node, so that the node tries another replica."""
 
     def test_disconnects_after_the_timeout(self):

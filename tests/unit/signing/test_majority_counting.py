@@ -7,21 +7,21 @@ from cmkms.core.guard.decide import Accepted, Refused, RefusedBecause
 from cmkms.core.guard.roster_id import RosterId
 from cmkms.core.guard.rpc import digest_of
 from tests.support.guard_records import hrs, precommit
-from tests.unit.signing.board import ACCEPTED, ME, Board, granted
+from tests.unit.signing.quorum_harness import ACCEPTED, ME, QuorumHarness, granted
 
 ASKED = precommit(5)
 
 
 @pytest.fixture
 def board():
-    board = Board(3)
+    board = QuorumHarness(3)
     board.lead()
     return board
 
 
 @pytest.fixture
 def five():
-    board = Board(5)
+    board = QuorumHarness(5)
     board.lead()
     return board
 

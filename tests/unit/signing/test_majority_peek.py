@@ -6,7 +6,7 @@ from msgspec.structs import replace
 from cmkms.core.guard.decide import Conflict
 from cmkms.core.guard.rpc import Peeked
 from tests.support.guard_records import hrs, precommit
-from tests.unit.signing.board import ME, Board, granted
+from tests.unit.signing.quorum_harness import ME, QuorumHarness, granted
 
 OURS = precommit(5, at=9)
 THEIRS = precommit(5, at=1)
@@ -15,7 +15,7 @@ THEIRS = precommit(5, at=1)
 @pytest.fixture
 def board():
     """A fully connected cluster with no leader."""
-    board = Board(3)
+    board = QuorumHarness(3)
     board.all_up()
     return board
 
@@ -134,7 +134,7 @@ class TestBlocked:
 
 def test_leader_keeps_its_variant_while_it_can_reach_a_quorum():
     """If two leaders each switched to the other's variant immediately, neither would get three of five guards."""
-    board = Board(5)
+    board = QuorumHarness(5)
     board.lead()
     board.guards["node-4"].hold(THEIRS)
     outcomes = board.propose(OURS)

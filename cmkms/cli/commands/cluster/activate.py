@@ -22,8 +22,8 @@ from msgspec.structs import replace
 from cmkms.cli.commands.cluster.starting_point import (
     NOW,
     UNATTENDED_SECONDS,
-    Doubt,
     StartingPoint,
+    StartWarning,
     find,
     last_signature,
     missing_request,
@@ -49,10 +49,10 @@ from cmkms.core.votes.hrs import MAX_ROUND, Step
 from cmkms.core.votes.names import KeyId, chain_of, signs_for
 from cmkms.keys.state_file import SignState, render_state
 from cmkms.keys.types import address_of
-from cmkms.monitoring.status import group_by_text, name_some, summarise_troubles
+from cmkms.monitoring.status import group_by_text, name_some, summarize_problems
 from cmkms.nodes.rpc.client import NodeRpc
 from cmkms.nodes.rpc.endpoint import RpcError
-from cmkms.nodes.witness import Witness
+from cmkms.nodes.rpc_observer import RpcObserver
 from cmkms.replica.control.compat import ChainSummary, configured_chains
 from cmkms.replica.control.replies import (
     KeyHistory,
@@ -169,7 +169,7 @@ def activate(
     if chains.ready:
         _confirm_stopped(chains, points, given)
         _activate(replica, chains, points, given, require_request)
-    for line in summarise_troubles((name, why) for name, why in chains.troubles.items() if name not in left_out):
+    for line in summarize_problems((name, why) for name, why in chains.troubles.items() if name not in left_out):
         typer.echo(printable(line), err=True)
     if chains.troubles:
         raise typer.Exit(EXIT_FAILED)
@@ -276,8 +276,8 @@ def _starting_point(given: _Options, history: KeyHistory) -> StartingPoint:
             f"{halts}, so signing will start there. If another signer has signed at that height, the validator "
             "will double-sign"
         )
-        others = {doubt: text for doubt, text in point.doubts.items() if doubt is not Doubt.TOO_LOW}
-        return replace(point, doubts={**others, Doubt.NEEDED: why})
+        others = {doubt: text for doubt, text in point.doubts.items() if doubt is not StartWarning.TOO_LOW}
+        return replace(point, doubts={**others, StartWarning.NEEDED: why})
     if hrs.round == MAX_ROUND:
         raise OperatorError(
             f"{halts}, so it would halt. If nothing has been signed at that height, use --above {asked - 1}"
@@ -315,7 +315,7 @@ def _sentries_are_there(chain: ChainConfig, history: KeyHistory) -> bool:
     """
     address = address_of(bytes.fromhex(history.pub_key))
     height = max(history.requested_height, history.latest_block + 1)
-    answers = [[*Witness(NodeRpc(url), history.key_id, address).show(height)] for url in chain.rpc]
+    answers = [[*RpcObserver(NodeRpc(url), history.key_id, address).show(height)] for url in chain.rpc]
     sentries = [observed for observed in answers if not (observed and observed[-1].is_own)]
     return bool(sentries) and all(len(observed) > 1 and observed[-1].newest == height - 1 for observed in sentries)
 
@@ -326,7 +326,7 @@ def _sentries_are_there(chain: ChainConfig, history: KeyHistory) -> bool:
 def _warn_about_rpc(histories: Iterable[KeyHistory]) -> None:
     """Warn about failing RPC endpoints, because the first vote may have to wait for them."""
     problems = ((history.chain_id, f"rpc: {problem}") for history in histories for problem in history.rpc_problems)
-    for line in summarise_troubles(problems):
+    for line in summarize_problems(problems):
         typer.echo(printable(f"warning: {line}"), err=True)
 
 
@@ -355,7 +355,7 @@ def _show_all(chains: PendingChains, points: Mapping[KeyId, StartingPoint]) -> N
     ]
     if rows:
         typer.echo("\n".join(aligned(("chain", "validator", "last known", "starts at"), rows)))
-    for line in summarise_troubles(chains.troubles.items()):
+    for line in summarize_problems(chains.troubles.items()):
         typer.echo(printable(line), err=True)
 
 
@@ -394,18 +394,18 @@ def _leave_out_doubtful(chains: PendingChains, points: Mapping[KeyId, StartingPo
             chains.troubles[key_id] = f"{doubts}. Run {command} to see the details and activate it"
 
 
-def _open_doubts(point: StartingPoint, given: _Options) -> list[Doubt]:
+def _open_doubts(point: StartingPoint, given: _Options) -> list[StartWarning]:
     """Return the warnings that the prompt in `_confirm_stopped` does not cover."""
-    return [doubt for doubt in point.doubts if given.yes or doubt is not Doubt.OLD]
+    return [doubt for doubt in point.doubts if given.yes or doubt is not StartWarning.OLD]
 
 
 def _confirm_stopped(chains: PendingChains, points: Mapping[KeyId, StartingPoint], given: _Options) -> None:
     """Have the operator confirm that no other signer uses any of the keys, and exit otherwise."""
-    old, when = [chain for chain in chains.ready if Doubt.OLD in points[chain].doubts], ""
+    old, when = [chain for chain in chains.ready if StartWarning.OLD in points[chain].doubts], ""
     if old and not given.yes:
         # Signers that were stopped before the oldest request were also stopped before all the later ones.
         oldest = max(old, key=lambda chain: chains.histories[chain].request_age)
-        typer.echo(f"{oldest}: {points[oldest].doubts[Doubt.OLD]}", err=True)
+        typer.echo(f"{oldest}: {points[oldest].doubts[StartWarning.OLD]}", err=True)
         when = " before that request"
     keys = "this key" if chains.is_single else "these keys"
     ask_operator(f"Have you permanently stopped every other signer for {keys}{when}?", yes=given.yes)
@@ -425,20 +425,22 @@ def _activate(
         require_request(history)
         chain, point = history.key_id, _starting_point(given, history)
         before = shown[chain]
-        if new := [doubt.value for doubt in point.doubts if doubt not in before.doubts and doubt is not Doubt.OLD]:
+        if new := [
+            doubt.value for doubt in point.doubts if doubt not in before.doubts and doubt is not StartWarning.OLD
+        ]:
             raise OperatorError(f"the situation changed after you confirmed: {', '.join(new)}. Run the command again")
         if point.initial != before.initial:
             raised[chain] = (
                 f"more votes were signed after you confirmed; signing starts after {point.initial.hrs.words}"
             )
-        initial = starting_at(history.requested_height) if Doubt.NEEDED in point.doubts else point.initial
+        initial = starting_at(history.requested_height) if StartWarning.NEEDED in point.doubts else point.initial
         if given.chain_waits:
             initial = _requested_height(history, point, given.confirm)
         members = [member for member in history.members if member not in given.without]
         replica.call(Activate(chain=chain, initial=initial, members=members))
 
     chains.wait(request_activation)
-    for line in summarise_troubles(raised.items(), total=len(chains.histories)):
+    for line in summarize_problems(raised.items(), total=len(chains.histories)):
         typer.echo(printable(line))
     chains.wait(_require_active)
     signing = ((", ".join(chains.histories[chain].signers), chain) for chain in chains.ready)

@@ -16,7 +16,7 @@ import typer
 from msgspec.structs import replace
 
 from cmkms.cli.commands.cluster.approval import approve
-from cmkms.cli.home_set import command_for_home
+from cmkms.cli.home_setup import command_for_home
 from cmkms.cli.options import HomeDir, Timeout, Yes, argument, parse_given
 from cmkms.cli.replica_client import ReplicaClient, ask_status
 from cmkms.cli.terminal import confirm, printable
@@ -33,7 +33,7 @@ from cmkms.replica.control.replies import (
 from cmkms.replica.control.requests import (
     GetMachines,
     GetShares,
-    Plan,
+    PlanChange,
     RenewGuard,
     SetPeers,
 )
@@ -72,7 +72,7 @@ def add(
     if joining := [peer.id for peer in new.values() if not _is_member(peer, cluster)]:
         for chain in chains:
             _show_key(chain, joining, seconds)
-    request = Plan(members=[f"+{name}" for name in new], identities={one: new[one].identity.hex() for one in new})
+    request = PlanChange(members=[f"+{name}" for name in new], identities={one: new[one].identity.hex() for one in new})
     approve(chains, lambda _: request, seconds)
 
 
@@ -129,13 +129,13 @@ def renew_guard(
             wait_for(seconds, partial(key.call, RenewGuard(member=name)))
         wait_for(seconds, partial(_require_new_guard, key, key_id, name), "Run this command again")
     affected = [chain for chain in chains if chain.chain in {*map(chain_of, lost)}]
-    approve(affected, lambda key: Plan(members=[f"+{name}"]) if key.id in lost else None, seconds)
+    approve(affected, lambda key: PlanChange(members=[f"+{name}"]) if key.id in lost else None, seconds)
 
 
 def _would_rejoin(key: ReplicaClient, name: str) -> bool:
     """Return whether a member has a new guard that a membership change could admit."""
     try:
-        return name in key.call(Plan(members=[f"+{name}"])).new
+        return name in key.call(PlanChange(members=[f"+{name}"])).new
     except (OperatorError, UnavailableError):
         return False
 
@@ -146,7 +146,7 @@ def _require_new_guard(key: ReplicaClient, key_id: KeyId, name: str) -> None:
     if key_id in problems and name not in problems[key_id]:
         return  # The same command on another host has already completed the renewal.
     try:
-        plan = key.call(Plan(members=[f"+{name}"]))
+        plan = key.call(PlanChange(members=[f"+{name}"]))
     except (OperatorError, UnavailableError) as error:
         raise NotYetError(error) from None
     if name not in plan.new:
@@ -185,7 +185,7 @@ def remove(
         typer.echo(f"{chain:<12} remaining members: {', '.join(name for name in members if name not in removed)}")
     has_relay = any(link.relay for chain in ask_status(home).chains for link in chain.connections)
     confirm("Continue?", yes=yes)
-    approve(chains, lambda _: Plan(members=[f"!{name}" for name in removed]), seconds)
+    approve(chains, lambda _: PlanChange(members=[f"!{name}" for name in removed]), seconds)
     _save_peers(replica, _with_current_keys(replica.call(GetMachines()), _current_keys(chains)), {}, removed, seconds)
     typer.echo(f"Now stop {', '.join(sorted(removed))} and delete the key from each removed host.")
     if has_relay:

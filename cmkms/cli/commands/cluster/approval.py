@@ -25,10 +25,10 @@ from cmkms.replica.control.replies import (
     ServedKey,
 )
 from cmkms.replica.control.requests import (
-    Change,
+    ApproveChange,
     GetMachines,
     GetProgress,
-    Plan,
+    PlanChange,
 )
 
 _FOLLOW_SECONDS: Final = 2.0
@@ -43,7 +43,7 @@ _CONTINUE: Final = (
 
 def approve(
     chains: Sequence[ReplicaClient],
-    request: Callable[[ServedKey], Plan | None],
+    request: Callable[[ServedKey], PlanChange | None],
     seconds: float,
     confirmed: PlanReply | None = None,
 ) -> None:
@@ -80,7 +80,7 @@ class _ChainChange:
     """Tracks a change across all keys of one chain, including keys that are activated while it is in progress."""
 
     def __init__(
-        self, replica: ReplicaClient, request: Callable[[ServedKey], Plan | None], confirmed: PlanReply | None
+        self, replica: ReplicaClient, request: Callable[[ServedKey], PlanChange | None], confirmed: PlanReply | None
     ) -> None:
         self._replica = replica
         self._request = request
@@ -123,7 +123,7 @@ class _Outcome(NamedTuple):
 class _KeyChange:
     """Tracks one key's change from planning until it takes effect."""
 
-    def __init__(self, replica: ReplicaClient, request: Plan, confirmed: PlanReply | None) -> None:
+    def __init__(self, replica: ReplicaClient, request: PlanChange, confirmed: PlanReply | None) -> None:
         self._replica = replica
         self._request = request
         self._confirmed = confirmed
@@ -176,7 +176,7 @@ class _KeyChange:
             plan = self._confirmed or self._replica.call(replace(self._request, allow_no_effect=True))
             # With key shares, even a completed change must be recorded in this host's approved list.
             if plan.has_effect or self._replica.call(GetProgress()).in_shares:
-                self._replica.call(Change.approving(self._request, plan.generation))
+                self._replica.call(ApproveChange.approving(self._request, plan.generation))
         except OperatorError as error:
             if self._confirmed:
                 raise

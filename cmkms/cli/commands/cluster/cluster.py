@@ -16,13 +16,13 @@ from msgspec.structs import replace
 
 from cmkms.cli.commands.cluster.activate import activate
 from cmkms.cli.commands.cluster.add_replace_remove import add, remove, renew_guard
-from cmkms.cli.commands.cluster.approve_change import change, reset_watermark
+from cmkms.cli.commands.cluster.change_and_reset import change, reset_watermark
 from cmkms.cli.commands.cluster.history import history
 from cmkms.cli.commands.guard import retry_activation
 from cmkms.cli.commands.key import KeyTypeName, make_key
 from cmkms.cli.commands.status import ChainName, can_sign_sentence, print_can_sign
 from cmkms.cli.help import SectionedGroup
-from cmkms.cli.home_set import (
+from cmkms.cli.home_setup import (
     FROM_STATE,
     HomeChain,
     HomeSet,
@@ -30,7 +30,7 @@ from cmkms.cli.home_set import (
     command_for_home,
     fit_ttl,
     make_homes,
-    parse_nodes,
+    parse_replicas,
     print_next,
 )
 from cmkms.cli.options import HomeDir, StatusAddr, Timeout, argument, flag, parse_given, takes_settings
@@ -55,7 +55,7 @@ from cmkms.monitoring.status import NodeStatus
 from cmkms.replica.control.requests import (
     HandOver,
 )
-from cmkms.replica.home.key_life import stored_key_in_use
+from cmkms.replica.home.key_lifecycle import stored_key_in_use
 from cmkms.signing.shares.shamir import usual_threshold
 
 _HANDOVER_SECONDS: Final = 10.0
@@ -93,7 +93,7 @@ def init(
     case they start signing immediately.
     """
     harden_process()
-    nodes = parse_nodes(replicas)
+    nodes = parse_replicas(replicas)
     if len(nodes) == 1:
         raise ConfigError("--replica: a cluster needs more than one replica; use `cmkms init` for a standalone replica")
     # Given a peer list, `raft_addr` can be any address, because peers connect to the one in the list.

@@ -13,7 +13,7 @@ from cmkms.cli.options import HomeDir, OnlyChain, Output, OutputFormat, flag, pa
 from cmkms.cli.terminal import EXIT_OPERATOR, print_json, printable
 from cmkms.config.syntax import parse_replica_id
 from cmkms.core.errors import OperatorError
-from cmkms.core.guard.expected_guard import read_expected_guard
+from cmkms.core.guard.activation_marker import read_expected_guard
 from cmkms.core.guard.roster import Roster
 from cmkms.core.guard.roster_id import majority
 from cmkms.core.membership.files import read_rosters, roster_of

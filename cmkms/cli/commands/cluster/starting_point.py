@@ -42,7 +42,7 @@ _MANY_HEIGHTS: Final = 1000
 """If `--above HEIGHT` skips more heights than this, it is probably a typo that would stop signing for months."""
 
 
-class Doubt(Enum):
+class StartWarning(Enum):
     """A reason to warn the operator that the starting point may be wrong."""
 
     TOO_LOW = "the chain is ahead of the key's last known signature"
@@ -58,7 +58,7 @@ class StartingPoint(Struct, frozen=True):
     """An initial watermark, above which the key may sign, and any warnings with their explanations."""
 
     initial: InitialWatermark
-    doubts: dict[Doubt, str]
+    doubts: dict[StartWarning, str]
 
     @property
     def height(self) -> int:
@@ -104,7 +104,7 @@ def find(
         unproven = None if is_proven else f"the unsigned state at {initial.hrs.words}"
     doubts = dict(_doubts(history, initial.hrs.height, above, unproven))
     if is_late and history.request_age <= UNATTENDED_SECONDS:
-        doubts.pop(Doubt.OLD, None)
+        doubts.pop(StartWarning.OLD, None)
     if never_signed and history.requested_height > 1:
         # By accepting the warning, the operator confirms that the key is new, so no height needs to be skipped.
         initial = starting_at(history.requested_height)
@@ -133,28 +133,30 @@ def starting_at(height: int) -> InitialWatermark:
     return InitialWatermark(WatermarkKind.STATE, HRS(height, 0, Step.NONE))
 
 
-def _doubts(history: KeyHistory, height: int, above: str | None, unproven: str | None) -> list[tuple[Doubt, str]]:
-    doubts: list[tuple[Doubt, str]] = []
+def _doubts(
+    history: KeyHistory, height: int, above: str | None, unproven: str | None
+) -> list[tuple[StartWarning, str]]:
+    doubts: list[tuple[StartWarning, str]] = []
     if history.requested_height > height + 1:
         why = (
             f"The node is {history.requested_height - height - 1} heights ahead. If this key has signed any of them, "
             "starting here could double-sign. --above now is safe"
         )
-        doubts.append((Doubt.TOO_LOW, why))
+        doubts.append((StartWarning.TOO_LOW, why))
     reached = min(filter(None, (history.requested_height, history.latest_block)), default=0)
     if unproven and reached and (unsigned := height + 1 - reached) > _MANY_HEIGHTS:
         why = f"The chain is at height {reached}, so the validator would miss {unsigned} blocks"
-        doubts.append((Doubt.TOO_HIGH, f"{why}. --above now misses only {MARGIN}"))
+        doubts.append((StartWarning.TOO_HIGH, f"{why}. --above now misses only {MARGIN}"))
     if unproven and not history.is_requesting:
         why = (
             f"Cannot verify that {unproven} is at or above this key's last signature. Start the node so that its next "
             "request can confirm it"
         )
-        doubts.append((Doubt.UNPROVEN, why))
+        doubts.append((StartWarning.UNPROVEN, why))
     if above == NOW and history.rpc_lag:
         doubts.append(
             (
-                Doubt.BEHIND,
+                StartWarning.BEHIND,
                 (f"{history.rpc_lag}. A node that is behind may request heights that have already been signed"),
             )
         )
@@ -164,9 +166,9 @@ def _doubts(history: KeyHistory, height: int, above: str | None, unproven: str |
             "waiting since. If another signer was still running after that, it may have signed later heights for a "
             "different node; in that case, restart the node and try again"
         )
-        doubts.append((Doubt.OLD, why))
+        doubts.append((StartWarning.OLD, why))
     if problem := other_signer(history):
-        doubts.append((Doubt.IN_USE, str(problem)))
+        doubts.append((StartWarning.IN_USE, str(problem)))
     return doubts
 
 

@@ -12,8 +12,8 @@ from cmkms.replica.chain.catch_up import CatchUp
 from cmkms.replica.home import guard_opening
 from cmkms.replica.membership.activation import Activation
 from tests.sim.mutations.bug import seeds
-from tests.sim.mutations.bugs.deciding import lax_file
-from tests.sim.mutations.lives import ROTATION, faults
+from tests.sim.mutations.bugs.guard_decisions import lax_file
+from tests.sim.mutations.simulations import ROTATION, faults
 
 DURABLE = "a vote is durable (fdatasync) before the guard replies ACCEPTED"
 
@@ -79,7 +79,7 @@ def fall_back_to_the_older_slot(product):
 
     def lenient(data):
         found = strict(data)
-        is_unreadable = found.rot is not None and found.rot.kind is record_file.Rot.UNREADABLE_SLOT
+        is_unreadable = found.rot is not None and found.rot.kind is record_file.Corruption.UNREADABLE_SLOT
         return replace(found, rot=None) if is_unreadable and found.highest is not None else found
 
     product.setattr(record_file, "survey", lenient)
@@ -89,7 +89,7 @@ def fall_back_to_the_older_slot(product):
     "a failed write or fsync disables the guard, which then accepts nothing",
     faults("eio", "enospc", "power-all", "isolate"),
 )
-def accept_after_the_fuse(product):
+def accept_while_disabled(product):
     """A guard whose disk has failed keeps replying from memory."""
     # A failed write leaves memory ahead of the disk, and the disabled state is ignored.
     accept, write = Guard.accept, GuardFile.write
@@ -131,7 +131,7 @@ def retry_a_failed_sync(product):
 
 
 @seeds("a disabled guard stays disabled after a restart", faults("roll-back", "kill"))
-def a_restart_clears_the_fuse(product):
+def reenable_on_restart(product):
     """A guard's disabled marker is not read at startup."""
 
     product.setattr(disabled, "read_disabled", lambda _path: None)
@@ -167,6 +167,6 @@ def read_the_state_file_once(product):
 
 
 @seeds("a replica has only one guard per key and chain", ROTATION)
-def begin_a_key_again_under_another_name(product):
+def reactivate_a_key_under_another_id(product):
     """A validator's old key is treated as a new key and gets a second set of guards."""
     product.setattr(guard_opening, "_under_another_name", lambda _files, _index: "")

@@ -5,7 +5,7 @@ from functools import partial
 
 import pytest
 
-from cmkms.cli.migration.export import Signer, render_for
+from cmkms.cli.migration.export import ExportFormat, render_for
 from cmkms.core.votes.hrs import MAX_ROUND, NEVER
 from cmkms.keys.state_file import SignState, parse_state
 from cmkms.keys.types import signed_by
@@ -15,11 +15,11 @@ LAST = parse_state(golden("cosmos-kms"), "state", GOLDEN_CHAIN, partial(signed_b
 
 
 def test_tmkms_state_matches_golden_file():
-    assert render_for(Signer.TMKMS, LAST) == golden("tmkms")
+    assert render_for(ExportFormat.TMKMS, LAST) == golden("tmkms")
 
 
 def test_cosmos_kms_and_cometbft_states_match_golden_file():
-    for signer in (Signer.COSMOS_KMS, Signer.COMETBFT):
+    for signer in (ExportFormat.COSMOS_KMS, ExportFormat.COMETBFT):
         assert json.loads(render_for(signer, LAST)) == json.loads(golden("cosmos-kms"))
 
 
@@ -29,5 +29,5 @@ def test_cosmos_kms_and_cometbft_states_match_golden_file():
 )
 def test_tmkms_starts_above_a_vote_without_sign_bytes(signed, begins):
     """Without a block ID in its state, tmkms would sign nil at that HRS."""
-    found = json.loads(render_for(Signer.TMKMS, SignState(signed)))
+    found = json.loads(render_for(ExportFormat.TMKMS, SignState(signed)))
     assert (found["height"], found["round"], found["step"]) == begins

@@ -15,7 +15,7 @@ from cmkms.keys.certificate import make_leaf
 from tests.support.peer_replica import PATIENCE
 
 
-class GoneError(Exception):
+class ConnectionClosedError(Exception):
     """The other side has closed the connection."""
 
 
@@ -50,33 +50,33 @@ class Caller:
         await self.send(with_length(encode(message)))
 
     async def send(self, data):
-        """Send raw bytes, or raise `GoneError` if the connection is closed."""
+        """Send raw bytes, or raise `ConnectionClosedError` if the connection is closed."""
         try:
             self._writer.write(data)
             await self._writer.drain()
         except OSError as error:
-            raise GoneError from error
+            raise ConnectionClosedError from error
 
     async def next_message(self):
-        """Return the next message, or raise `GoneError` if the connection is closed."""
+        """Return the next message, or raise `ConnectionClosedError` if the connection is closed."""
         while (frame := self._frames.next_frame()) is None:
             self._frames.feed(await self.receive())
         return decode(frame)
 
     async def receive(self):
-        """Return the next bytes, or raise `GoneError` if the connection is closed."""
+        """Return the next bytes, or raise `ConnectionClosedError` if the connection is closed."""
         try:
             async with asyncio.timeout(PATIENCE):
                 data = await self._reader.read(1 << 16)
         except (ConnectionError, ssl.SSLError) as error:
-            raise GoneError from error
+            raise ConnectionClosedError from error
         if not data:
-            raise GoneError
+            raise ConnectionClosedError
         return data
 
     async def wait_closed(self):
         """Wait until the other side has closed the connection."""
-        with suppress(GoneError):
+        with suppress(ConnectionClosedError):
             while True:
                 await self.receive()
         self.close()

@@ -39,7 +39,7 @@ from cmkms.cluster.peers.messages import (
 from cmkms.cluster.replicated_state import LeaseTaken, View
 from cmkms.common.reports import KeyState, Maintenance, NodeSeen, SignEvent
 from cmkms.core.errors import PeerError
-from cmkms.core.guard.decide import Accepted, Conflict, Held, Refused, RefusedBecause, Regression, Sealed
+from cmkms.core.guard.decide import Accepted, Blocked, Conflict, Held, Refused, RefusedBecause, Regression
 from cmkms.core.guard.initial_watermark import UNKNOWN, InitialWatermark, WatermarkKind
 from cmkms.core.guard.roster_id import RosterId
 from cmkms.core.guard.rpc import Accept, Answered, Outranked, Peek, Peeked
@@ -70,7 +70,7 @@ VIEW = bytes.fromhex(
 """A view as encoded by the first release, which also included earlier leases."""
 VERDICTS = (
     *(Accepted(advances=True), Accepted(advances=False), Held(SIGN_BYTES), Conflict(SIGN_BYTES)),
-    *(Sealed(PLACE), Regression(PLACE), Outranked(7), *(Refused(because, "why") for because in RefusedBecause)),
+    *(Blocked(PLACE), Regression(PLACE), Outranked(7), *(Refused(because, "why") for because in RefusedBecause)),
 )
 ANSWERS = (
     *(Signed(SIGN_BYTES, b"signature", b"", replayed=False), NotLeader("node-2", 4)),

@@ -55,7 +55,9 @@ async def test_changed_identity_requires_operator_confirmation(renewed):
         new.identity = identity()
         await new.start()
         await eventually(lambda: left.has_reported(f"`cmkms identity forget {new.me}`"))
-        await eventually(lambda: new.has_reported(f'{left.me} declined the session: "the identity of {new.me} has changed'))
+        await eventually(
+            lambda: new.has_reported(f'{left.me} declined the session: "the identity of {new.me} has changed')
+        )
         assert not left.connected()
         assert new.count("up", left.me) == 1
         left.home.known_peer_file(new.me).unlink()

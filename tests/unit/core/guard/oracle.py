@@ -12,7 +12,7 @@ from typing import NamedTuple
 STEPS = {"proposal": 1, "prevote": 2, "precommit": 3}
 
 
-class Asked(NamedTuple):
+class ModelRequest(NamedTuple):
     """A structured request. `block` is 0 for nil, and `pol` is a proposal's POL round or None for a vote."""
 
     kind: str
@@ -32,8 +32,8 @@ class Oracle:
     """The model's state. If `last` is None and `point` is above zero, that HRS is blocked."""
 
     point: tuple[int, int, int] = (0, 0, 0)
-    last: Asked | None = None
-    accepted: dict[tuple[int, int, int], Asked] = field(default_factory=dict)
+    last: ModelRequest | None = None
+    accepted: dict[tuple[int, int, int], ModelRequest] = field(default_factory=dict)
 
     def expect(self, asked):
         """Return the name of the verdict that the decision table requires."""
@@ -59,7 +59,7 @@ class Oracle:
     def _same(self, asked):
         held = self.last
         if held is None:
-            return "SEALED"  # "no SignBytes found"
+            return "BLOCKED"  # "no SignBytes found"
         if asked == held:
             return "ACCEPTED"
         if asked._replace(time=held.time) == held:

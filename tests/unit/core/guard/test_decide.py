@@ -9,12 +9,12 @@ from cmkms.core.guard.decide import (
     MAX_HEIGHT_JUMP,
     Accepted,
     AcceptRequest,
+    Blocked,
     Conflict,
     Held,
     Refused,
     RefusedBecause,
     Regression,
-    Sealed,
     decide,
 )
 from cmkms.core.guard.record_format import Custody
@@ -23,7 +23,7 @@ from cmkms.core.votes.errors import SignBytesError
 from cmkms.core.votes.hrs import MAX_HEIGHT, NEVER, end_of
 from cmkms.core.votes.signbytes import extension_sign_bytes
 from tests.support.guard_records import CHAIN, KEY_HASH, ROSTER, hrs, precommit, prevote, proposal, record, request
-from tests.unit.core.guard.oracle import Asked, Oracle
+from tests.unit.core.guard.oracle import ModelRequest, Oracle
 
 HELD_BYTES = precommit(5, 1)
 AT = hrs(5, 1, 3)
@@ -41,7 +41,7 @@ def name_of(verdict):
     return type(verdict).__name__.upper()
 
 
-class TestTheTable:
+class TestDecisionTable:
     @pytest.mark.parametrize(
         "above",
         [prevote(6), proposal(6), precommit(5, 2), proposal(5, 2), prevote(6, 2**31 - 1)],
@@ -74,7 +74,7 @@ class TestTheTable:
 
     @pytest.mark.parametrize("asked", [HELD_BYTES, precommit(5, 1, at=7), precommit(5, 1, 2), precommit(5, 1, 0)])
     def test_nothing_is_accepted_at_a_blocked_hrs(self, asked):
-        assert decide(replace(STORED, sign_bytes=None), request(asked)) == Sealed(AT)
+        assert decide(replace(STORED, sign_bytes=None), request(asked)) == Blocked(AT)
 
     def test_votes_above_a_blocked_hrs_are_accepted(self):
         assert decide(replace(STORED, sign_bytes=None), request(proposal(5, 2))) == Accepted(advances=True)
@@ -112,18 +112,18 @@ class TestRefusals:
         assert decide(record(NEVER, None), request(precommit(MAX_HEIGHT))) == Accepted(advances=True)
 
 
-class TestAKeyThatHasLeft:
+class TestExportedKey:
     EXPORTED = STORED.in_custody(Custody.EXPORTED)
 
     @pytest.mark.parametrize("asked", [prevote(5, 2), prevote(6), precommit(9, number=0)])
     def test_signs_nothing_above_its_watermark(self, asked):
-        assert decide(self.EXPORTED, request(asked)) == Sealed(end_of(request(asked).hrs.height))
+        assert decide(self.EXPORTED, request(asked)) == Blocked(end_of(request(asked).hrs.height))
 
     def test_repeats_its_last_signature(self):
         assert decide(self.EXPORTED, request(HELD_BYTES)) == Accepted(advances=False)
 
 
-class TestWhatARequestIs:
+class TestRequestParsing:
     def test_chain_id_and_hrs_are_parsed_from_the_bytes(self):
         made = AcceptRequest(KEY_HASH, ROSTER, prevote(9, 2, chain="elsewhere"))
         assert (made.chain_id, made.hrs) == ("elsewhere", hrs(9, 2, 2))
@@ -145,13 +145,13 @@ class TestWhatARequestIs:
 
 WORLD = tuple(
     [
-        Asked(kind, height, round_, number, time)
+        ModelRequest(kind, height, round_, number, time)
         for kind in ("prevote", "precommit")
         for height, round_ in product((1, 2), (1, 2))
         for number, time in product((0, 1, 2), (7, 8))
     ]
     + [
-        Asked("proposal", height, round_, number, time, pol)
+        ModelRequest("proposal", height, round_, number, time, pol)
         for height, round_ in product((1, 2), (1, 2))
         for number, time, pol in product((1, 2), (7, 8), (-1, 0, 1))
     ]
@@ -174,7 +174,7 @@ def step(guard, oracle, asked):
     return replace(guard, hrs=REQUESTS[asked].hrs, sign_bytes=BYTES[asked]) if verdict.advances else guard
 
 
-class TestExhaustively:
+class TestAgainstOracle:
     def test_every_message_has_unique_bytes(self):
         assert len(set(BYTES.values())) == len(WORLD)
 

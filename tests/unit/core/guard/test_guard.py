@@ -7,13 +7,13 @@ from cmkms.core.errors import BrokenInvariantError
 from cmkms.core.guard.decide import Refused, RefusedBecause
 from cmkms.core.guard.roster_id import NO_ROSTER
 from cmkms.core.guard.status import GuardPhase
-from tests.sim.guard.lives import GUARD, Lives, disk_error
+from tests.sim.guard.harness import GUARD, GuardHarness, disk_error
 from tests.support.guard_records import hrs, precommit
 
 
-class TestTheFuse:
+class TestDisabling:
     def test_disk_error_disables_guard_and_is_reported_once(self):
-        lives = Lives(hrs(5, 0, 3), precommit(5))
+        lives = GuardHarness(hrs(5, 0, 3), precommit(5))
         reasons = lives.host.reasons
         lives.disk.sync_error = disk_error()
         verdict = lives.ask(precommit(6))
@@ -26,9 +26,9 @@ class TestTheFuse:
         assert lives.guard.phase is GuardPhase.FUSED
 
 
-class TestTheFile:
+class TestRecordFile:
     def test_invalid_successor_record_raises_and_is_not_written(self):
-        lives = Lives(hrs(5, 0, 3), precommit(5))
+        lives = GuardHarness(hrs(5, 0, 3), precommit(5))
         file = lives.guard._file
         before = bytes(lives.disk.media[GUARD].platter)
         last = file.record

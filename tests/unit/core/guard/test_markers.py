@@ -5,14 +5,14 @@ import json
 import pytest
 from msgspec.structs import replace
 
-from cmkms.core.guard.disabled import DisabledState, read_disabled
-from cmkms.core.guard.disk_operations import Disk
-from cmkms.core.guard.expected_guard import (
+from cmkms.core.guard.activation_marker import (
     ExpectedGuard,
     ExpectedGuardError,
     read_expected_guard,
     render_expected_guard,
 )
+from cmkms.core.guard.disabled import DisabledState, read_disabled
+from cmkms.core.guard.disk_operations import Disk
 from cmkms.core.guard.roster_id import NO_ROSTER, Member, RosterId, next_roster
 from cmkms.core.votes.hrs import NEVER
 from tests.support.guard_records import CHAIN, IDENTITY, KEY_HASH, NONCE, record
@@ -39,7 +39,7 @@ NASTY = [
 ]
 
 
-class TestTheBornMarker:
+class TestActivationMarker:
     def test_marker_round_trips(self, tmp_path):
         path = tmp_path / "marker.json"
         path.write_bytes(render_expected_guard(MARKER, CHAIN))
@@ -73,7 +73,7 @@ class TestTheBornMarker:
             read_expected_guard(path)
 
 
-class TestTheFuse:
+class TestDisabledMarker:
     def test_guard_stays_disabled_after_restart(self, tmp_path):
         path = tmp_path / "fuse.json"
         assert DisabledState(Disk(), path).disable("the disk failed", 12.5)

@@ -15,7 +15,7 @@ from cmkms.core.membership.rules import (
     Choice,
     RosterError,
     may_follow,
-    where_it_stands,
+    watermark_after_install,
 )
 from cmkms.core.membership.signed_statements import (
     APPROVED_SECONDS,
@@ -55,7 +55,7 @@ ABD, ACD = following(ABC, "abd"), following(ABC, "acd")
 CHOICE = Choice(2, ABD)
 
 
-class TestASignedStatement:
+class TestSignedStatement:
     SIGNED = sign("a")(Agreement(ABC.id.hash, 2, ABD.id.hash))
 
     def test_round_trips(self):
@@ -106,7 +106,7 @@ def test_longest_statement_fits_and_oversized_fields_are_rejected():
             decoder.decode(msgspec.msgpack.encode(replace(guard, voted=voted)))
 
 
-class TestWhoIsCounted:
+class TestCounting:
     def test_only_members_count_and_each_only_once(self):
         said = (*agrees("aad", CHOICE), replace(agrees("b", CHOICE)[0], signature=bytes(64)))
         assert len(for_choice(said, Agreement, ABC, CHOICE)) == 1
@@ -117,7 +117,7 @@ class TestWhoIsCounted:
         assert len(for_choice((*agrees("ab", CHOICE), *others), Agreement, ABC, CHOICE)) == 2
 
 
-class TestWhatAClosingGuardStates:
+class TestPromiseStatement:
     def test_includes_watermark_and_last_vote(self):
         voted = LastVote(CHOICE, agrees("ab", CHOICE))
         (said,) = statements([closes("a", ABC, 3, AT, voted=voted)], ABC, 3)
@@ -157,7 +157,7 @@ class TestWhatAClosingGuardStates:
             assert said.stand == Watermark(AT.hrs)
 
 
-class TestAClosedGuard:
+class TestPromiseRecord:
     GUARD = PromiseRecord(ABC)
 
     def test_promises_only_higher_ballots(self):
@@ -204,7 +204,7 @@ def approved(names, *, by, needed=2, at=NOW, epoch=b"", of=ABC, lowers_to=None, 
     return ApprovedPlan(plan, tuple(sign(name)(said) for name in by), joins(of, *new, epoch=epoch) if join else ())
 
 
-class TestAnApproval:
+class TestApprovals:
     SHARES = first("abcde", 4, epoch=b"one")
 
     def check(self, what, of=ABC, now=NOW, stand=AT.hrs):
@@ -268,7 +268,7 @@ def elected(roster, before, by="ab", ballot=2):
     return MembershipProof(before, roster, ballot, votes(by, Choice(ballot, roster)))
 
 
-class TestTheProof:
+class TestMembershipProof:
     THIRD = following(ABD, "abd", Watermark(hrs(7, 0, 3), precommit(7)))
 
     def test_requires_a_quorum_of_votes_in_one_ballot(self):
@@ -284,7 +284,10 @@ class TestTheProof:
         last, next_one = elected(self.THIRD, ABD), elected(ABD, ABC)
         assert follow(ABC, [last, next_one]) == (next_one, last)
         above = Watermark(hrs(9, 0, 3), precommit(9))
-        assert [where_it_stands(stand, (ABD, self.THIRD)) for stand in (AT, above)] == [self.THIRD.begins, above]
+        assert [watermark_after_install(stand, (ABD, self.THIRD)) for stand in (AT, above)] == [
+            self.THIRD.begins,
+            above,
+        ]
 
     def test_never_leads_to_an_earlier_or_unrelated_roster(self):
         for known in (self.THIRD, ACD):

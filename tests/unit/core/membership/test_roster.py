@@ -12,8 +12,8 @@ from cmkms.core.membership.rules import (
     RosterError,
     Statement,
     may_follow,
-    where_it_begins,
-    where_it_stands,
+    starting_watermark,
+    watermark_after_install,
 )
 from cmkms.core.votes.hrs import NEVER
 from cmkms.replica.membership.ballot_leader import leader
@@ -42,7 +42,7 @@ def following(plan, begins, before=ABC):
     return type(before)(*of, plan.members, plan.needed, begins, plan.epoch, lowered)
 
 
-class TestWhoMayFollow:
+class TestSuccessorSelection:
     def test_change_needs_a_quorum(self):
         with pytest.raises(RosterError, match="1 of the 2 members"):
             may_follow(ABC, 2, stated(a=at(5)), ABD)
@@ -88,7 +88,7 @@ class TestWhoMayFollow:
         assert (roster.begins, roster.lowered) == (Watermark(NEVER), True)
 
 
-class TestALostGuard:
+class TestLostGuard:
     """A replacement file votes for a lost guard without any record of what that guard did."""
 
     def test_new_file_may_vote_if_quorum_is_all_members(self):
@@ -103,54 +103,54 @@ class TestALostGuard:
             may_follow(ABC, 2, [a, replace(c, forgot=True)], ABD)
 
 
-class TestWhereItBegins:
+class TestInitialWatermark:
     def test_keeps_the_bytes_that_may_have_been_signed(self):
-        assert where_it_begins(3, 2, [at(6, b"x"), at(5)]) == at(6, b"x")
+        assert starting_watermark(3, 2, [at(6, b"x"), at(5)]) == at(6, b"x")
 
     def test_is_blocked_if_either_of_two_votes_may_have_been_signed(self):
-        assert where_it_begins(3, 2, [at(6, b"x"), at(6, b"y")]) == at(6)
+        assert starting_watermark(3, 2, [at(6, b"x"), at(6, b"y")]) == at(6)
 
     def test_stays_open_if_nothing_can_have_been_signed(self):
-        assert where_it_begins(3, 2, [at(6, b"x"), at(6, b"y"), at(5)]) == at(6, step=2)
+        assert starting_watermark(3, 2, [at(6, b"x"), at(6, b"y"), at(5)]) == at(6, step=2)
 
     def test_blocked_guard_may_have_accepted_any_bytes(self):
-        assert where_it_begins(3, 2, [at(6, b"x"), at(6), at(5)]) == at(6, b"x")
+        assert starting_watermark(3, 2, [at(6, b"x"), at(6), at(5)]) == at(6, b"x")
 
     def test_one_dishonest_member_of_five_has_no_effect(self):
         signed = [at(6, b"x")] * 3
         for lie in (Watermark(NEVER), at(6, b"y"), at(10**9, b"y")):
-            assert where_it_begins(5, 4, [*signed, lie]) == at(6, b"x")
+            assert starting_watermark(5, 4, [*signed, lie]) == at(6, b"x")
 
     def test_watermark_far_above_all_others_needs_corroboration(self):
         far = at(7 + FAR, b"y")
         with pytest.raises(RosterError, match="bring one more replica online"):
-            where_it_begins(3, 2, [at(6, b"x"), far])
-        assert where_it_begins(3, 2, [at(6, b"x"), far], signed=hrs(7)) == far
-        assert where_it_begins(3, 2, [at(6, b"x"), far, at(6, b"x")]) == at(6, b"x")
+            starting_watermark(3, 2, [at(6, b"x"), far])
+        assert starting_watermark(3, 2, [at(6, b"x"), far], signed=hrs(7)) == far
+        assert starting_watermark(3, 2, [at(6, b"x"), far, at(6, b"x")]) == at(6, b"x")
 
     def test_standalone_replica_starts_at_its_watermark(self):
-        assert where_it_begins(1, 1, [at(6, b"x")]) == at(6, b"x")
+        assert starting_watermark(1, 1, [at(6, b"x")]) == at(6, b"x")
 
 
-class TestWhereAGuardStands:
+class TestWatermarkAfterChange:
     SECOND = following(ABD, at(6, b"x"))
 
     def test_new_guard_starts_at_the_rosters_watermark(self):
-        assert where_it_stands(Watermark(NEVER), [self.SECOND]) == at(6, b"x")
+        assert watermark_after_install(Watermark(NEVER), [self.SECOND]) == at(6, b"x")
 
     def test_guard_above_initial_watermark_keeps_its_vote(self):
-        assert where_it_stands(at(9, b"y"), [self.SECOND]) == at(9, b"y")
+        assert watermark_after_install(at(9, b"y"), [self.SECOND]) == at(9, b"y")
 
     def test_rosters_bytes_win_at_the_initial_watermark(self):
-        assert where_it_stands(at(6, b"y"), [self.SECOND]) == at(6, b"x")
+        assert watermark_after_install(at(6, b"y"), [self.SECOND]) == at(6, b"x")
 
     def test_guard_that_missed_a_watermark_reset_is_reset_too(self):
         lowered = following(replace(ABC.renewed, lowers_to=NEVER), Watermark(NEVER))
         third = following(ABD, at(2, b"x"), lowered)
-        assert where_it_stands(at(900, b"y"), [lowered, third]) == at(2, b"x")
+        assert watermark_after_install(at(900, b"y"), [lowered, third]) == at(2, b"x")
 
 
-class TestAChangeOfAnOlderRelease:
+class TestLegacyChange:
     """In earlier releases each guard switched independently, so some may already be signing under the change."""
 
     @staticmethod
@@ -177,7 +177,7 @@ class TestAChangeOfAnOlderRelease:
         assert may_follow(ABC, 2, [*reported, self.moved(c, ACD)], ACD).members == ACD.members
 
 
-class TestTheRoster:
+class TestRoster:
     def test_initial_roster_id_matches_the_one_from_activation(self):
         assert ABC.id == first_roster(CHAIN, KEY_HASH, *ABC.members)
 

@@ -7,7 +7,7 @@ from cmkms.config.value_sources import RelayFlags
 from cmkms.keys.identity import Identity
 from cmkms.nodes.relay.config import load_relay_config
 from cmkms.nodes.relay.relay import Relay
-from cmkms.nodes.witness import unpack
+from cmkms.nodes.rpc_observer import unpack
 from tests.sim.cluster.hosts import key_of
 from tests.support.timeouts import eventually, within
 from tests.support.votes import KEY, prevote

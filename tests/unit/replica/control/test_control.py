@@ -16,7 +16,7 @@ from cmkms.replica.control.requests import GetStatus, HandOver, Reopen
 from cmkms.replica.control.server import ControlServer, respond
 
 
-class Served:
+class RecordingServer:
     """A server that records its requests, and fails or refuses if the chain is named "fail" or "refuse"."""
 
     def __init__(self, path):
@@ -43,7 +43,7 @@ class Served:
 
 @pytest.fixture
 async def served(tmp_path):
-    served = Served(tmp_path / "@control")
+    served = RecordingServer(tmp_path / "@control")
     await served.server.start()
     yield served
     await served.server.stop()
@@ -91,7 +91,7 @@ async def test_only_the_owner_can_use_the_socket(served):
 async def test_path_longer_than_the_socket_address_limit_works(tmp_path):
     folder = tmp_path / ("x" * 120)
     folder.mkdir()
-    served = Served(folder / "@control")
+    served = RecordingServer(folder / "@control")
     await served.server.start()
     assert await served.ask(Reopen()) == Done()
     await served.server.stop()

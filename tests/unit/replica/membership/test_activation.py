@@ -75,7 +75,7 @@ def test_unknown_last_signature_requires_operator_activation():
     assert waiting(step(*(unbound(name, UNKNOWN) for name in NAMES))) == NotActivated("guarded-1")
 
 
-class TestWhatCannotBeFinished:
+class TestStuckActivation:
     def test_replica_returned_with_a_different_guard_file(self):
         for known in ((), MEMBERS):
             problem = stuck(step(bound("node-0"), bound("node-1"), with_new_file(unbound("node-2")), known=known))
@@ -111,7 +111,7 @@ class TestWhatCannotBeFinished:
         assert (problem.code, problem.members, problem.local) == ("guard-not-member", ("node-1", "node-2"), "node-0")
 
 
-class TestWhoCannotBeMembersTogether:
+class TestIncompatibleMembers:
     def test_duplicate_identity_is_reported_as_copied_home(self):
         copied = replace(unbound("node-2"), identity=identity("node-1"))
         assert stuck(step(unbound("node-0"), unbound("node-1"), copied)) == CopiedHome(("node-1", "node-2"), "identity")

@@ -1,0 +1,127 @@
+"""`cmkms cluster change` and `reset-watermark`: low-level membership changes and watermark resets.
+
+These commands only record an approval. The replicas carry out the change once enough operators have approved it.
+"""
+
+from __future__ import annotations
+
+from typing import Annotated
+
+import typer
+from msgspec.structs import replace
+
+from cmkms.cli.commands.cluster.approval import approve
+from cmkms.cli.commands.cluster.split_key import split_keys
+from cmkms.cli.options import ChainAgain, HomeDir, OnlyChain, Timeout, Yes, flag
+from cmkms.cli.replica_client import ReplicaClient
+from cmkms.cli.terminal import confirm, confirm_by_chain_id
+from cmkms.config.ids import chain_named
+from cmkms.core.errors import OperatorError
+from cmkms.replica.control.replies import (
+    PlanReply,
+    ServedKey,
+)
+from cmkms.replica.control.requests import (
+    PlanChange,
+)
+
+
+def change(
+    chain: OnlyChain = None,
+    member: Annotated[
+        list[str] | None,
+        flag("--member ID", "Replica to keep or add. Repeatable. Default: all current members and peers."),
+    ] = None,
+    home: HomeDir = None,
+    yes: Yes = False,
+    shares: Annotated[
+        bool, flag("--shares", "Split the key into shares so that no host holds the whole key (docs/KEYS.md).")
+    ] = False,
+    plan_only: Annotated[bool, flag("--plan", "Show the plan without applying it.")] = False,
+    seconds: Timeout = 60,
+) -> None:
+    """Apply a membership change after editing the `peer` lists by hand.
+
+    `cmkms cluster add` and `cmkms cluster remove` do both steps for you. Run this on an active member while all
+    replicas are running. The nodes stay connected, and signing pauses briefly. The change continues even if you
+    interrupt the command.
+    """
+    if shares:
+        split_keys(home, chain, seconds, yes=yes, plan_only=plan_only)
+        return
+    replica = ReplicaClient(home, chain)
+    in_use, *others = replica.served_keys()
+    plan = replica.for_key(in_use).call(PlanChange(members=member, allow_no_effect=True))
+
+    def request(key: ServedKey) -> PlanChange:
+        if key.id == in_use.id:
+            return PlanChange(members=member)
+        # Other keys follow the key in use, but shares still go only to identities approved on this host.
+        return PlanChange(members=plan.members, identities=None if key.in_shares else plan.identities)
+
+    def lags(key: ServedKey) -> bool:
+        try:
+            return replica.for_key(key).call(replace(request(key), allow_no_effect=True)).has_effect
+        except OperatorError:
+            return True  # A new member has not received this key yet.
+
+    if not plan.has_effect and not any(lags(key) for key in others if key.is_current):
+        plan = replica.for_key(in_use).call(
+            PlanChange(members=member)
+        )  # Raises with an explanation of why nothing changes.
+    show_plan(plan)
+    if plan_only:
+        return
+    confirm("Continue?", yes=yes)
+    approve([ReplicaClient(home, in_use.id)], request, seconds, confirmed=plan)
+
+
+def reset_watermark(
+    height: Annotated[
+        int, flag("--to HEIGHT", "Resume signing above this height; 0 starts from the beginning.", min=0)
+    ],
+    chain: OnlyChain = None,
+    home: HomeDir = None,
+    yes: Yes = False,
+    confirm: ChainAgain = None,
+    seconds: Timeout = 300,
+) -> None:
+    """Reset the watermark after a testnet restarts with the same chain ID.
+
+    Never use this on a chain that has not been reset: the validator would double-sign and be slashed.
+
+    Run the same command on every replica while all of them are running. The guards are reset together after the last
+    approval.
+    """
+    replica = ReplicaClient(home, chain)
+    plan = replica.call(PlanChange(lower_to=height))
+    replica.chain = name = chain_named(plan.key_id)
+    typer.echo(
+        f"chain        {name}, signed up to {plan.watermark}\nreset to     {plan.lowers_to}; the guards will forget "
+        f"everything above it\nrequires     this command on each of {', '.join(plan.members)}"
+    )
+    what = f"make this guard forget what it signed above height {height}"
+    confirm_by_chain_id(plan.key_id, confirm, what, yes=yes)
+    if replica.call(PlanChange(lower_to=height)).watermark != plan.watermark:
+        raise OperatorError(
+            f"chain {name} is still running: the key signed more votes while you were confirming. Nothing was "
+            "changed. If the chain really was reset, stop its old nodes and try again"
+        )
+    approve(
+        [replica], lambda key: PlanChange(lower_to=height) if key.height > height else None, seconds, confirmed=plan
+    )
+
+
+def show_plan(plan: PlanReply) -> None:
+    typer.echo(f"chain        {chain_named(plan.key_id)}, signed up to {plan.watermark}")
+    typer.echo(f"members      {', '.join(plan.former_members)} (membership version {plan.generation})")
+    typer.echo(f"change to    {', '.join(plan.members)} (quorum {plan.quorum_size})")
+    for members, text in (
+        (plan.new, "gets a new guard, which starts above everything signed so far"),
+        (plan.away, "is offline or has a disabled guard; it remains a member and will catch up later"),
+        (plan.dropped, "will no longer sign; stop it once the change is complete"),
+    ):
+        for member in members:
+            typer.echo(f"  {member}   {text}")
+    if plan.approvals > 1:
+        typer.echo(f"requires     this command on {plan.approvals} of {', '.join(plan.former_members)}")

@@ -1,0 +1,339 @@
+"""Generate replica home directories (identity keys, peer list, configuration and key) and print the next steps.
+
+Shared by `cmkms init`, `cmkms cluster init` and `cmkms import`. Nothing here overwrites a file or activates a guard.
+After a partial failure, the operator is told which directories were left behind.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import base64
+import os
+import shlex
+from collections.abc import Callable, Generator, Iterable, Mapping, Sequence
+from contextlib import contextmanager, suppress
+from pathlib import Path
+from typing import Final
+
+import typer
+from msgspec import Struct, field
+from msgspec.structs import replace
+
+from cmkms.cli.options import parse_given
+from cmkms.cli.terminal import print_steps
+from cmkms.cluster.peers.trust_on_first_use import TrustOnFirstUse
+from cmkms.cluster.timing import fitting_ttl
+from cmkms.config.files import is_missing
+from cmkms.config.home import Home
+from cmkms.config.home_detection import DirectoryKind, classify_folder
+from cmkms.config.ids import key_named
+from cmkms.config.load import list_faults
+from cmkms.config.model import ChainConfig, HostPort, NodeConfig, Peer, Scheme, ValidatorAddress
+from cmkms.config.settings import DEFAULT_TTL, HTTP_ADDR, KEY, NODE, RECOVERY, SHARES_TABLE
+from cmkms.config.syntax import parse_listen_addr, parse_peer, parse_validator_addr
+from cmkms.config.value_sources import SERVICE_HOME, Flags, split_list, toml_string
+from cmkms.config.writing import ChainTable, render_sample, with_values
+from cmkms.core.errors import CmkmsError, ConfigError, OperatorError
+from cmkms.core.files import create_durably, make_private_dir
+from cmkms.keys.file import load_key_file, write_key_file
+from cmkms.keys.identity import Identity, create_identity, load_identity, write_identity
+from cmkms.keys.types import KEY_TYPES, WholeKey
+from cmkms.replica.doctor.network import distance
+from cmkms.replica.home.key_lifecycle import stored_key_in_use
+from cmkms.replica.home.stored_members import stored_members
+from cmkms.signing.shares.epoch import Epoch, split_key
+from cmkms.signing.shares.group import ED25519
+from cmkms.signing.shares.shamir import usual_threshold
+from cmkms.signing.shares.store import KeyMarker, ShareStore, read_key_marker, write_key_marker
+
+FROM_STATE: Final = "--from STATE_FILE    (or --above now, or --never-signed for a new key)"
+"""Placeholder for the `cmkms cluster activate` option that supplies the last signed height."""
+
+
+def make_home(home: Home) -> Identity:
+    """Create a home's directories and identity key if they are missing, and return the identity."""
+    if (found := classify_folder(home.path)).kind is DirectoryKind.PART:
+        # A new home nested inside the old one would let the replica start without its guard.
+        raise OperatorError(f"{found.description}; use that home, or choose a different --home")
+    for directory in (home.path, home.data_dir, home.priv_dir):
+        make_private_dir(directory, parents=directory == home.path)
+    return create_identity(home.identity_file) if is_missing(home.identity_file) else load_identity(home.identity_file)
+
+
+class HomeChain(Struct, frozen=True):
+    """The settings for one chain in a new home."""
+
+    id: str
+    validator_addr: tuple[str, ...]
+    key: WholeKey | None
+    place: str = ""
+    """The key reference, if the key is stored outside the home."""
+    rpc: tuple[str, ...] = ()
+
+
+class HomeSet(Struct, frozen=True):
+    """A description of the homes to create.
+
+    Attributes:
+        flags: Settings shared by all replicas, including those of the chain if there is only one.
+        state: The contents of a state file to place in each home.
+    """
+
+    out: Path
+    nodes: tuple[Peer, ...]
+    flags: Flags
+    chains: tuple[HomeChain, ...]
+    state: bytes | None = None
+    threshold: int = 0
+    """The signing threshold with key shares, or 0 if every replica holds the whole key."""
+    shares: Mapping[str, Epoch] = field(default_factory=dict)
+    """Existing shares of the key, by replica ID."""
+    recovery_key: str = ""
+    """The recovery public key to which the shares are also encrypted."""
+    device: Mapping[str, str] = field(default_factory=dict)
+    http_addrs: Mapping[str, HostPort] = field(default_factory=dict)
+    """HTTP addresses carried over from another signer, by replica ID."""
+
+    def path(self, node: Peer) -> Path:
+        return self.out / node.id
+
+    @property
+    def key(self) -> WholeKey | None:
+        """The first chain's key."""
+        return self.chains[0].key
+
+    @property
+    def is_local(self) -> bool:
+        return all(node.addr.is_loopback for node in self.nodes)
+
+    def http_addr(self, node: Peer) -> HostPort:
+        """Return the address of a replica's status page, using a different port for each replica on the same host."""
+        if node.id in self.http_addrs:
+            return self.http_addrs[node.id]
+        first = parse_listen_addr(self.flags.http_addr or HTTP_ADDR.default or "")
+        here = node.addr
+        before = [
+            other
+            for other in self.nodes[: self.nodes.index(node)]
+            if other.addr.host == here.host or (other.addr.is_loopback and here.is_loopback)
+        ]
+        return HostPort(first.host, first.port + len(before) if first.port else 0)
+
+
+def parse_replicas(texts: list[str]) -> tuple[Peer, ...]:
+    """Parse each replica's `ID=HOST:PORT`, raising ConfigError if the list is invalid."""
+    nodes = tuple(map(_parse_node, split_list(texts)))
+    for fault in list_faults(nodes, None):
+        raise ConfigError(f"--replica: {fault}")
+    return nodes
+
+
+def _parse_node(text: str) -> Peer:
+    node, where = parse_given("--replica", text, parse_peer), f"--replica: {toml_string(text)}"
+    if node.pin:
+        raise ConfigError(f"{where}: omit the fingerprint, because this command generates the identity keys")
+    if node.addr.is_every_interface:
+        raise ConfigError(f"{where}: expected an address at which the other replicas can reach it")
+    if node.id in {".", ".."}:
+        raise ConfigError(f"{where}: this ID is not valid as a directory name")
+    return node
+
+
+def fit_ttl(flags: Flags, nodes: Sequence[Peer]) -> Flags:
+    """Tune `default_ttl` to the round-trip time to the replicas, if it can be measured from here."""
+    if flags.default_ttl is not None or (seconds := asyncio.run(distance(nodes))) <= 0:
+        return flags
+    if (ttl := fitting_ttl(seconds)) == DEFAULT_TTL.default:
+        return flags
+    typer.echo(f"The round-trip time to the replicas is {seconds:.2g} s, so default_ttl has been set to {ttl}.")
+    return replace(flags, default_ttl=ttl)
+
+
+def make_homes(plan: HomeSet) -> tuple[Peer, ...]:
+    """Create all the homes, writing config.toml last, and return the peer list with fingerprints.
+
+    Raises:
+        OperatorError: If any of the homes already exists. Nothing is created in that case.
+        DiskError: If a write fails.
+    """
+    homes = {node: Home(plan.path(node)) for node in plan.nodes}
+    if existing := [str(home.path) for home in homes.values() if os.path.lexists(home.path)]:
+        raise OperatorError(
+            f"already exists: {', '.join(existing)}. Nothing was changed. To create another cluster, choose a "
+            "different --out; to add a chain to these replicas, run `cmkms chain add` on each"
+        )
+    shares = plan.shares
+    if plan.threshold and plan.key is not None and not shares:
+        if why := KEY_TYPES[plan.key.type_name].why_not_in_shares:
+            raise OperatorError(f"{why}. Nothing was written; omit --shares")
+        shares = split_key(ED25519, plan.key.scalar(), plan.threshold, [node.id for node in plan.nodes])
+    make_private_dir(plan.out, parents=True)
+    with _explain_unfinished([home.path for home in homes.values()]):
+        members = [replace(node, pin=make_home(home).public_key.hex()) for node, home in homes.items()]
+        if plan.threshold:
+            _write_shares(plan, homes, shares)
+        for home in homes.values():
+            for chain in plan.chains if not plan.threshold else ():
+                if chain.key is not None:
+                    make_private_dir((path := home.path / _key_reference(plan, home, chain)).parent)
+                    write_key_file(path, chain.key)
+            if plan.state is not None:
+                create_durably(home.default_state_file, plan.state)
+        for node, home in homes.items():
+            create_durably(home.config_file, _config_of(plan, node, home, members).encode())
+    return tuple(members)
+
+
+def _config_of(plan: HomeSet, node: Peer, home: Home, members: Sequence[Peer]) -> str:
+    peer = tuple(str(member) for member in members)
+    flags = replace(plan.flags, id=node.id, peer=peer, http_addr=str(plan.http_addr(node)))
+    tables = [
+        ChainTable(chain.id, chain.validator_addr, _key_reference(plan, home, chain), chain.rpc)
+        for chain in plan.chains
+    ]
+    content = render_sample(flags, tables if len(tables) > 1 else ())
+    if plan.recovery_key:
+        content += f"\n[{SHARES_TABLE}]\n{RECOVERY.key} = {toml_string(plan.recovery_key)}\n"
+    if len(tables) == 1 and (place := plan.chains[0].place):
+        content = with_values(content, flags.chain_id or "", {KEY.key: place}) or content
+    if plan.device:
+        lines = (f"{name} = {toml_string(value)}\n" for name, value in plan.device.items())
+        content += f"\n[pkcs11]\n{''.join(lines)}"
+    return content
+
+
+def _write_shares(plan: HomeSet, homes: Mapping[Peer, Home], shares: Mapping[str, Epoch]) -> None:
+    usual = plan.threshold == usual_threshold(len(plan.nodes))
+    marker = KeyMarker(threshold=0 if usual else plan.threshold, why="" if usual else "cluster init --threshold")
+    key_id = key_named(plan.flags.chain_id or "")
+    at_noise = any(addr.startswith("noise://") for addr in plan.flags.validator_addr)
+    # A Noise node sees all replicas as one signer, and without the whole key they cannot derive that identity.
+    signer = Identity.generate() if at_noise else None
+    for node, home in homes.items():
+        write_key_marker(home, key_id, marker)
+        if signer is not None:
+            write_identity(home.noise_key_file(key_id), signer)
+        if (epoch := shares.get(node.id)) is not None:
+            store = ShareStore(home, key_id, marker)
+            store.stage(epoch)
+            store.use(epoch.id)
+
+
+def _key_reference(plan: HomeSet, home: Home, chain: HomeChain) -> str:
+    """Return a chain's key reference. With several chains, each gets its own directory for its key and state."""
+    file = home.chain_key_file(key_named(chain.id)) if len(plan.chains) > 1 else home.default_key_file
+    return chain.place or str(file.relative_to(home.path))
+
+
+@contextmanager
+def _explain_unfinished(paths: list[Path]) -> Generator[None]:
+    try:
+        yield
+    except BaseException:
+        if existing := [str(path) for path in paths if os.path.lexists(path)]:
+            message = (
+                f"The command did not finish. {', '.join(existing)} may contain identity keys and the consensus key"
+            )
+            typer.echo(f"{message}. Delete them before you try again.", err=True)
+        raise
+
+
+# ----------------------------------------------------------------------------------------------------------- next steps
+
+
+def command_for_home(quoted_home: str, command: str) -> str:
+    is_service = quoted_home == SERVICE_HOME
+    return f"sudo -u cmkms cmkms {command}" if is_service else f"cmkms {command} --home {quoted_home}"
+
+
+def print_next(plan: HomeSet, before: Sequence[str], begin: Callable[[str], str]) -> None:
+    """Print the steps that take the new homes to a signing cluster.
+
+    Args:
+        plan: The homes that were created.
+        before: Steps to complete before the homes are copied to their hosts.
+        begin: Returns the activation step, given the path of one replica's home on its host.
+    """
+    homes = [shlex.quote(str(plan.path(node))) for node in plan.nodes]
+    if plan.is_local:
+        start = "\n".join(["Start the replicas:", *(f"cmkms start --home {quoted}" for quoted in homes)])
+        print_steps([*before, start, *_relay_step(plan), begin(homes[0])])
+        return
+    copy = ["Copy each home to its own host, and nowhere else. For example:"]
+    for home, node in zip(homes, plan.nodes, strict=True):
+        host = f"[{node.addr.host}]" if ":" in node.addr.host else node.addr.host
+        copy.append(f"rsync -a --chmod=D700,F600 {home}/ root@{host}:{SERVICE_HOME}/")
+    # The user name matches the systemd unit.
+    run = f"sudo chown -R cmkms:cmkms {SERVICE_HOME} && sudo systemctl enable --now cmkms"
+    key = "all shares of the key" if plan.threshold else "the key"
+    secret = key if any(chain.key for chain in plan.chains) else "the replicas' identity keys"
+    destroy = (
+        f"Delete the local copies of the homes, which contain {secret}:\nfind {' '.join(homes)} -type f -exec shred "
+        f"-u {{}} + ; rm -r {' '.join(homes)}"
+    )
+    steps = ["\n".join(copy), f"Start the replica on each host:\n{run}", *_relay_step(plan), begin(SERVICE_HOME)]
+    print_steps([*before, *steps, destroy])
+
+
+def _relay_step(plan: HomeSet) -> list[str]:
+    """Return the step that starts the relays, if the nodes are on other hosts."""
+    pins = {node.id: load_identity(Home(plan.path(node)).identity_file).public_key.hex() for node in plan.nodes}
+    keys = [chain.key.pub_key if chain.key else b"" for chain in plan.chains]
+    nodes = [map(parse_validator_addr, chain.validator_addr) for chain in plan.chains]
+    if not (commands := relay_commands(zip(nodes, keys, strict=True), pins)):
+        return []
+    listens = f'priv_validator_laddr = "{NODE.example}"'
+    why = "With a relay, the node misses no blocks when a replica's host fails (see docs/OPERATING.md)."
+    return ["\n".join([f"{why} On the validator host, set {listens} in the node's config.toml and run:", *commands])]
+
+
+def begin_step(command: str) -> str:
+    stop = "Stop the old signer, make sure it cannot restart, and remove its key."
+    return f"{stop} Then activate the cluster on one replica:\n{command}"
+
+
+# ------------------------------------------------------------------------------------------------------- relay commands
+
+
+def relay_commands(chains: Iterable[tuple[Iterable[ValidatorAddress], bytes]], pins: Mapping[str, str]) -> list[str]:
+    """Return a `cmkms relay` command for each remote node, listening on the address that the replicas dial.
+
+    An empty key or fingerprint becomes a placeholder for the operator to fill in.
+
+    Args:
+        chains: Each chain's node addresses and public key.
+        pins: Each replica's fingerprint, by ID.
+    """
+    replicas = " ".join(f"--replica {name}#{pin or 'PIN'}" for name, pin in pins.items())
+    return [
+        f"cmkms relay --node {NODE.example} --listen {HostPort(addr.host, addr.port)} "
+        f"--pub-key {base64.b64encode(key).decode() or 'KEY'} {replicas}"
+        for addrs, key in chains
+        for addr in addrs
+        if addr.scheme is not Scheme.UNIX and not HostPort(addr.host, addr.port).is_loopback
+    ]
+
+
+def relay_commands_of(config: NodeConfig, own_pin: str) -> list[str]:
+    """Return the relay commands for the nodes in a replica's configuration, which may be incomplete."""
+    first_seen = TrustOnFirstUse(config.home, ())
+    pins = {}
+    for name, peer in stored_members(config).items():
+        remembered = None
+        with suppress(CmkmsError):
+            remembered = first_seen.known(name)
+        pins[name] = own_pin if name == config.id else (peer and peer.pin) or (remembered.hex() if remembered else "")
+    keys = (stored_key_in_use(config, chain) for chain in config.chain_ids)
+    return relay_commands(((key.validator_addrs, _pub_key_of(config, key)) for key in keys), pins)
+
+
+def _pub_key_of(config: NodeConfig, chain: ChainConfig) -> bytes:
+    """Return the chain's public key, or empty bytes if it would have to be fetched from a store or device."""
+    if chain.key.pub_key:
+        return bytes.fromhex(chain.key.pub_key)
+    with suppress(CmkmsError):
+        if (marker := read_key_marker(config.home, chain.id)) is not None:
+            return marker.key
+        if chain.key.store == "file" and chain.key.path is not None:
+            return load_key_file(chain.key.path).pub_key
+    return b""

@@ -1,0 +1,95 @@
+"""Dial a peer, either to open a session or to check whether its port is open."""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import socket
+import ssl
+from collections.abc import Callable
+from typing import Final, TypeVar
+
+from cmkms.cluster.peers.links import PeerLink
+from cmkms.cluster.peers.sockets import HANDSHAKE_SECONDS, LOOP_HANDSHAKE_SECONDS, SHUTDOWN_SECONDS, dial
+from cmkms.cluster.peers.tls import Credentials
+from cmkms.core.sandbox_hints import explain_limit
+
+OTHER_KEY: Final = (
+    "a different consensus key, or none; compare the output of `cmkms key show` there and here (older releases also "
+    "need a fingerprint)"
+)
+"""The explanation shown when a peer's identity is not certified by any of this replica's consensus keys."""
+
+
+_Protocol = TypeVar("_Protocol", bound=asyncio.Protocol)
+
+
+async def connect_tls(link: PeerLink, context: ssl.SSLContext, make_protocol: Callable[[], _Protocol]) -> _Protocol:
+    """Dial a peer and return the new connection's protocol. Raises `OSError`, which includes `ssl.SSLError`."""
+    sock = await dial(link.host, link.peer.addr.port)
+    try:
+        async with asyncio.timeout(HANDSHAKE_SECONDS):
+            _, protocol = await asyncio.get_running_loop().create_connection(
+                make_protocol,
+                sock=sock,
+                ssl=context,
+                server_hostname="",
+                ssl_handshake_timeout=LOOP_HANDSHAKE_SECONDS,
+                ssl_shutdown_timeout=SHUTDOWN_SECONDS,
+            )
+    except BaseException:
+        sock.close()
+        raise
+    return protocol
+
+
+async def present_certificate(link: PeerLink, credentials: Credentials) -> None:
+    """Present this replica's certificate to an untrusted peer and hang up.
+
+    This lets the peer tell its own operator that the consensus keys differ.
+    """
+    with contextlib.suppress(OSError, UnicodeError):
+        await connect_tls(link, credentials.trusting_any(), _HangUp)
+
+
+class _HangUp(asyncio.Protocol):
+    def connection_made(self, transport: asyncio.BaseTransport) -> None:
+        transport.close()
+
+
+async def is_listening(link: PeerLink) -> bool | None:
+    """Return whether a peer's port is open, or None if that cannot be determined."""
+    try:
+        sock = await dial(link.host, link.peer.addr.port)
+    except ConnectionRefusedError:
+        return False
+    except (OSError, UnicodeError):
+        return None
+    sock.close()
+    return True
+
+
+def explain_dial_error(error: OSError | UnicodeError, link: PeerLink) -> str:
+    address = link.peer.addr
+    match error:
+        case ssl.SSLCertVerificationError():
+            if not link.pinned:
+                return f"the host at {address} has {OTHER_KEY}"
+            return (
+                f"the host at {address} does not match the fingerprint for {link.id} in the peer list "
+                f"({link.peer.pin}); run `cmkms identity show` on {link.id} to get the correct one"
+            )
+        case ssl.SSLError():
+            return f"the service at {address} is not a compatible cmkms replica: {error.reason or error}"
+        case TimeoutError():
+            return f"no response from {address}: the host or network is down, or a firewall is blocking the connection"
+        case ConnectionRefusedError():
+            return f"the host is up, but cmkms is not running on it: nothing is listening on {address}"
+        case ConnectionError():
+            return f"{address} closed the connection during the TLS handshake"
+        case UnicodeError():
+            return f"{address.host} is not a valid host name"
+        case socket.gaierror():
+            return f"cannot resolve {address.host}: {error.strerror}"
+        case _:
+            return f"cannot reach {address}: {error.strerror or error}{explain_limit(error)}"

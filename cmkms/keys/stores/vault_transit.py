@@ -1,0 +1,139 @@
+"""Keys in Vault Transit (HashiCorp Vault or OpenBao), which signs remotely so that the key never leaves the server.
+
+Names are `KEY`, or `MOUNT/KEY` if the engine is not mounted at `transit`. The API is documented at
+https://developer.hashicorp.com/vault/api-docs/secret/transit.
+"""
+
+from __future__ import annotations
+
+import os
+from base64 import b64decode, b64encode
+from functools import partial
+from http import HTTPStatus
+from typing import Any, Final
+from urllib.parse import quote
+
+from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
+from cryptography.hazmat.primitives.asymmetric.padding import MGF1, OAEP
+from cryptography.hazmat.primitives.asymmetric.rsa import RSAPublicKey
+from cryptography.hazmat.primitives.hashes import SHA256
+from cryptography.hazmat.primitives.keywrap import aes_key_wrap_with_padding
+from cryptography.hazmat.primitives.serialization import Encoding, NoEncryption, PrivateFormat, load_pem_public_key
+
+from cmkms.core.errors import AlreadyThereError, OperatorError, UnavailableError
+from cmkms.keys.ed25519 import SEED_BYTES, Ed25519Key
+from cmkms.keys.stores.async_key import DeferredKey, Sign
+from cmkms.keys.stores.store import InputRejectedError, KeyLog, SigningStore, StoreTable
+from cmkms.keys.stores.vault import vault_client
+from cmkms.keys.types import WholeKey
+
+_RSA_KEYGEN_SECONDS: Final = 60.0
+"""The timeout for generating the wrapping key, which rarely takes more than a few seconds on an idle host."""
+_BAD_INPUT: Final = frozenset({HTTPStatus.BAD_REQUEST, HTTPStatus.REQUEST_ENTITY_TOO_LARGE})
+
+
+class Transit(SigningStore):
+    """Signs with keys in Vault Transit, configured by the `[vault]` table."""
+
+    def __init__(self, table: StoreTable) -> None:
+        self._client = vault_client(table)
+
+    def load(self, name: str, pub_key: str, log: KeyLog) -> DeferredKey:
+        """Open a key. If it has been rotated in Vault, use the version that has this public key."""
+        found, sign = self._find(name, pub_key)
+        return DeferredKey(bytes.fromhex(found), lambda: self._find(name, found)[1], log, sign)
+
+    def _find(self, name: str, pub_key: str) -> tuple[str, Sign]:
+        """Return the expected public key, or else the newest, and a function that signs with that version."""
+        status, answer = self._call("GET", name, "keys/*")
+        mount, _, key = name.rpartition("/")
+        path = f"{mount or 'transit'}/keys/{key}"
+        match answer:
+            case {"data": {"soft_deleted": True}}:
+                raise UnavailableError(
+                    f"vault-transit:{name} has been deleted; restore it with: bao write -f {path}/soft-delete-restore"
+                )
+            case {"data": {"type": "ed25519", "derived": False, "keys": dict(versions)} as details}:
+                known = {b64decode(version["public_key"]).hex(): int(number) for number, version in versions.items()}
+            case {"data": {"type": kind}}:
+                raise OperatorError(
+                    f"vault-transit:{name} is a key of type {kind}, but a validator needs a non-derived ed25519 key"
+                )
+            case _:
+                raise OperatorError(
+                    f"vault-transit:{name}: no such key (status {status}); list the keys with `vault list transit/keys`"
+                )
+        # Versions below the first limit are not listed, and those below the second fail to sign with status 500 (see
+        # `SignWithOptions` in Vault's `sdk/helper/keysutil/policy.go`).
+        least = max(details.get("min_decryption_version", 0), details.get("min_encryption_version", 0))
+        lowest = max(1, details.get("min_available_version", 0))
+        if pub_key and known.get(pub_key, 0) < least > lowest:
+            raise UnavailableError(
+                f"vault-transit:{name} signs only with version {least} and later, none of which is the validator's "
+                f"key; re-enable the earlier versions with: vault write {path}/config min_decryption_version={lowest} "
+                f"min_encryption_version={lowest}"
+            )
+        if pub_key not in {"", *known}:
+            raise OperatorError(
+                f"vault-transit:{name}: none of versions {min(known.values())} to {max(known.values())} is the "
+                f"validator's key {pub_key}; correct the name, or restore this key from a backup with: vault write "
+                f"{mount or 'transit'}/restore/{key} backup=@FILE"
+            )
+        found = pub_key or max(known, key=lambda key: known[key])
+        return found, partial(self._sign, name, known[found], found)
+
+    def _sign(self, name: str, version: int, pub_key: str, sign_bytes: bytes) -> bytes:
+        body = {"input": b64encode(sign_bytes).decode(), "key_version": version}
+        try:
+            status, answer = self._call("POST", name, "sign/*", body)
+        except UnavailableError:
+            # A version that has since been disabled looks like a server error, so check for that first.
+            self._find(name, pub_key)
+            raise
+        match answer:
+            case {"data": {"signature": str(signature)}}:
+                return b64decode(signature.rpartition(":")[2])
+            case _:
+                self._find(name, pub_key)
+                kind = InputRejectedError if status in _BAD_INPUT else UnavailableError
+                raise kind(f"vault-transit:{name}: signing failed (status {status})")
+
+    def create(self, name: str, key: WholeKey) -> None:
+        if not isinstance(key, Ed25519Key):
+            raise OperatorError(
+                f"vault-transit:{name}: cannot import this key, because Transit requires an Ed25519 key with its seed"
+            )
+        if self._call("GET", name, "keys/*")[0] == HTTPStatus.OK:
+            raise AlreadyThereError(f"vault-transit:{name}")
+        # The first call generates a 4096-bit RSA wrapping key.
+        self._client.timeout = _RSA_KEYGEN_SECONDS
+        _, answer = self._call("GET", name, "wrapping_key")
+        wrapping_key = None
+        match answer:
+            case {"data": {"public_key": str(pem)}}:
+                wrapping_key = load_pem_public_key(pem.encode())
+        if not isinstance(wrapping_key, RSAPublicKey):
+            raise OperatorError(
+                f"vault-transit:{name}: no transit engine is mounted at that path; enable one with: vault secrets "
+                "enable transit"
+            )
+        body = {"type": "ed25519", "ciphertext": _wrapped(key, wrapping_key), "hash_function": "SHA256"}
+        status, _ = self._call("POST", name, "keys/*/import", body)
+        if status not in {HTTPStatus.OK, HTTPStatus.NO_CONTENT}:
+            raise OperatorError(f"cannot write vault-transit:{name} (status {status})")
+
+    def _call(self, method: str, name: str, what: str, body: Any = None) -> tuple[int, dict[str, Any]]:
+        """Call the Transit endpoint `what`, in which `*` stands for the key name."""
+        mount, _, key = name.rpartition("/")
+        path = f"{mount or 'transit'}/{what.replace('*', key)}"
+        verb = "read" if method == "GET" else "update"
+        return self._client.ask(method, f"/{quote(path)}", name, f"no policy allows it to {verb} {path}", body=body)
+
+
+def _wrapped(key: Ed25519Key, wrapping_key: RSAPublicKey) -> str:
+    """Wrap a key for import into Vault, using a new AES key that is itself encrypted with Vault's RSA key."""
+    aes_key = os.urandom(32)
+    seed = Ed25519PrivateKey.from_private_bytes(key.expose_secret()[:SEED_BYTES])
+    inner = seed.private_bytes(Encoding.DER, PrivateFormat.PKCS8, NoEncryption())
+    outer = wrapping_key.encrypt(aes_key, OAEP(MGF1(SHA256()), SHA256(), None))
+    return b64encode(outer + aes_key_wrap_with_padding(aes_key, inner)).decode()

@@ -1,0 +1,248 @@
+"""Problems with a replica's process or host, as reported by the status and by `cmkms doctor`."""
+
+from __future__ import annotations
+
+from pathlib import PurePath
+
+from cmkms.problems.problem import Problem
+
+# ---------------------------------------------------------------------------------------------------------- the process
+
+
+class Unreachable(Problem, frozen=True):
+    code = "this-machine"
+    message = "the other replicas cannot connect to {replica}: {cause}"
+
+    replica: str
+    cause: Problem
+
+
+class NoStatusPage(Problem, frozen=True):
+    code = "service-degraded"
+    message = "the status page and metrics are unavailable: http_addr: {reason}"
+
+    reason: str
+
+
+class NoControlSocket(Problem, frozen=True):
+    code = "service-degraded"
+    message = "the control socket is unavailable, so CLI commands will not work: {path}: {reason}"
+
+    path: PurePath
+    reason: str
+
+
+class JobFailed(Problem, frozen=True):
+    code = "internal-error"
+    message = "{subject}: {cause}"
+
+    subject: str
+    cause: Problem
+
+
+class RestartNeeded(Problem, frozen=True):
+    code = "restart-needed"
+    message = "config.toml has a change that requires a restart; restart the replicas one at a time"
+    command = "sudo systemctl restart cmkms"
+    first = "make sure that `cmkms config check` passes"
+
+
+class ConfigUnreadable(Problem, frozen=True):
+    code = "config-not-applied"
+    message = "config.toml is invalid, so this replica is still using its previous settings: {cause}"
+
+    cause: Problem
+
+
+class SettingsNotApplied(Problem, frozen=True):
+    code = "config-not-applied"
+    message = (
+        "{chain}: the new settings in config.toml cannot be applied yet, so the previous ones are still in use: {cause}"
+    )
+
+    chain: str
+    cause: Problem
+
+
+class ChainUnlisted(Problem, frozen=True):
+    code = "config-not-applied"
+    message = (
+        "{chain}: this chain is no longer in config.toml, but will be served until this replica restarts. Add it "
+        "back, or run {run} to stop signing for it"
+    )
+    command = "cmkms chain remove {chain}"
+
+    chain: str
+
+
+class FormerNodesServed(Problem, frozen=True):
+    code = "config-not-applied"
+    message = "{chain}: no node is reachable at {listed}, so the previously configured {former} is still being served"
+
+    chain: str
+    listed: tuple[str, ...]
+    former: tuple[str, ...]
+
+
+# --------------------------------------------------------------------------------------------------- the home directory
+
+
+class WholeKeyLeftOver(Problem, frozen=True):
+    code = "whole-key-left"
+    message = (
+        "{path} contains the whole key, although the cluster uses key shares. Keep one copy offline, then run {run}"
+    )
+    command = "shred -u {path}"
+    first = "keep one copy offline"
+
+    path: PurePath
+
+
+class UnsafeDisk(Problem, frozen=True):
+    code = "unsafe-disk"
+    message = (
+        "{path} is on {file_system}, so the guard could lose records in a power failure or a migration. Use a local "
+        "ext4 or XFS disk, or --allow-unsafe-disk for testing"
+    )
+
+    path: PurePath
+    file_system: str
+
+
+class UnsafeDiskAllowed(Problem, frozen=True):
+    code = "unsafe-disk"
+    message = (
+        "--allow-unsafe-disk: the guard is on {file_system} and can lose records. Never use this for a real validator"
+    )
+
+    file_system: str
+
+
+class DiskUnwritable(Problem, frozen=True):
+    code = "disk-fails"
+    message = "cannot write to {path}: {reason}. Free up space or replace the disk"
+
+    path: PurePath
+    reason: str
+
+
+class DiskSlow(Problem, frozen=True):
+    code = "disk-fails"
+    message = (
+        "writes take {median} (maximum {longest}), and every signature waits for one. Use a local SSD with little "
+        "other write traffic"
+    )
+
+    median: str
+    longest: str
+
+
+class ClockUnsynchronized(Problem, frozen=True):
+    code = "clock"
+    message = "not synchronized. Signing does not depend on the clock, but membership changes do. Install chrony"
+
+
+class PythonUnoptimized(Problem, frozen=True):
+    code = "python"
+    message = (
+        "built without optimizations, which makes signing about 6% slower. Use your distribution's Python, or build "
+        "it with --enable-optimizations"
+    )
+
+
+class PythonTooNew(Problem, frozen=True):
+    code = "python"
+    message = (
+        "the next system upgrade will install Python {version}, which this release does not support. Upgrade cmkms "
+        "first"
+    )
+
+    version: str
+
+
+# ---------------------------------------------------------------------------------------- the node and its RPC endpoint
+
+
+class NotAHostName(Problem, frozen=True):
+    code = "wrong-node-address"
+    message = "cannot resolve {host}; correct validator_addr"
+
+    host: str
+
+
+class NodeSendsNothing(Problem, frozen=True):
+    code = "wrong-node-address"
+    message = (
+        "accepts connections but sends nothing; either it uses another signer, or this is not its priv_validator_laddr"
+    )
+
+
+class WrongScheme(Problem, frozen=True):
+    code = "wrong-node-address"
+    message = "the node listens on tcp://; use tcp:// here, or noise:// in its priv_validator_laddr"
+
+
+class NotANode(Problem, frozen=True):
+    code = "wrong-node-address"
+    message = "this is not a node's signer port; use the address from its priv_validator_laddr"
+
+
+class RpcOfOtherChain(Problem, frozen=True):
+    code = "rpc-fails"
+    message = "{node} is on chain {theirs}, but this replica signs for {ours}"
+
+    node: str
+    theirs: str
+    ours: str
+
+
+class RpcCatchingUp(Problem, frozen=True):
+    code = "rpc-fails"
+    message = "{node} is still catching up, and will not request signatures until it has"
+
+    node: str
+
+
+class NoSlashingFigures(Problem, frozen=True):
+    code = "rpc-fails"
+    message = "missed blocks and jail status are unavailable: {reason}"
+
+    reason: str
+
+
+class SentriesUnusable(Problem, frozen=True):
+    code = "rpc-fails"
+    message = (
+        "{reasons}. After a restart, votes on {chain} may have to wait for it. Fix it, or remove it from rpc in "
+        "config.toml"
+    )
+
+    reasons: str
+    chain: str
+
+
+class NoSentry(Problem, frozen=True):
+    code = "no-sentry"
+    message = (
+        "no node can confirm what the key for {chain} has signed, so it could double-sign after a restore. Add a "
+        "sentry to rpc in config.toml"
+    )
+
+    chain: str
+
+
+class LoadBalancer(Problem, frozen=True):
+    code = "load-balancer"
+    message = (
+        "{node} is a load balancer: {count} different nodes respond there{including}. It could hide a sentry, and "
+        "with it what the key for {chain} has signed. List each node directly under rpc in config.toml"
+    )
+
+    node: str
+    count: int
+    has_own_node: bool
+    chain: str
+
+    @property
+    def including(self) -> str:
+        return ", including the validator's own" * self.has_own_node

@@ -1,0 +1,73 @@
+"""Detect split brain: peers that sign with the same key as part of a different cluster.
+
+Each roster descends from the previous one. If a peer's guard has a roster outside our lineage, the two clusters could
+sign conflicting votes, so both report the problem. A standalone replica also stops signing, because it has no other
+guard to prevent a double-sign.
+"""
+
+from __future__ import annotations
+
+from typing import Final
+
+from cmkms.core.guard.status import GuardPhase, GuardStatus
+from cmkms.problems import Problem
+from cmkms.problems.guards import RivalSigns
+from cmkms.replica.chain.key_export import KeyExport
+from cmkms.replica.membership.change import RosterChange
+from cmkms.replica.membership.guard_set import GuardSet
+
+PATIENCE_SECONDS: Final = 3.0
+"""Grace period for a replica that missed a membership change to receive the new roster."""
+
+
+class RivalSigners:
+    """Tracks connected peers that belong to a different cluster."""
+
+    def __init__(self, guards: GuardSet, change: RosterChange, key_handover: KeyExport) -> None:
+        self._guards = guards
+        self._others = guards.others
+        self._change = change
+        self._key_handover = key_handover
+        self._since: float | None = None
+        self.names: tuple[str, ...] = ()
+
+    @property
+    def why_stopped(self) -> Problem | None:
+        """The conflict, if any, that currently keeps this replica from signing."""
+        roster = self._guards.membership.roster
+        is_alone = roster is not None and roster.needed == 1 and roster.member(self._others.me) is not None
+        return RivalSigns(tuple(heard)) if is_alone and (heard := self._heard) else None
+
+    def check_for_rivals(self) -> None:
+        """Update `names`, and stop a standalone replica that has a conflicting signer.
+
+        The stop is persistent, because the replica may not reach that signer again after a restart.
+        """
+        heard, now = self._heard, self._others.clock()
+        if not heard:
+            self._since, self.names = None, ()
+            return
+        self._since = now if self._since is None else self._since
+        if now < self._since + PATIENCE_SECONDS:
+            return
+        self.names = tuple(heard)
+        if self.why_stopped:
+            self._key_handover.try_give_away()
+
+    @property
+    def _heard(self) -> list[str]:
+        return sorted(member for member, guard in self._guards.peers.items() if self._is_foreign(member, guard.claim))
+
+    def _is_foreign(self, member: str, claim: GuardStatus) -> bool:
+        roster, change = self._guards.roster, self._change
+        if roster is None or claim.roster_id == roster.id or claim.key_hash != self._guards.files.key_hash:
+            return False
+        if self._guards.is_closed or change.under_way:
+            return False
+        if change.is_followed_by(member, roster):
+            return False  # A membership change removed its guard, which still reports the old roster.
+        before = {(proof.before.number, proof.before.id.hash) for proof in change.proofs}
+        known = {*before, *((proof.roster.number, proof.roster.id.hash) for proof in change.proofs)}
+        known |= {(roster.number, roster.id.hash), (roster.number - 1, roster.previous)}
+        reported = claim.roster_id.number, claim.roster_id.hash
+        return claim.phase is GuardPhase.ARMED and not claim.is_exported and reported not in known

@@ -1,0 +1,154 @@
+"""Poll the endpoints in the `rpc` setting from background threads, and pass the results to the event loop.
+
+Each endpoint gets two threads, so that a query for a vote never queues behind a status poll. Nothing ever blocks on
+these threads or joins them.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import threading
+import time
+from collections.abc import Callable, Collection, Sequence
+from contextlib import suppress
+from typing import Final
+
+from cmkms.monitoring.on_chain_polling import IDLE_SECONDS, INACTIVE_SECONDS
+from cmkms.nodes.rpc.client import NodeRpc
+from cmkms.nodes.rpc.endpoint import MAX_PAUSE_SECONDS
+from cmkms.nodes.rpc.validator import ValidatorReader
+from cmkms.nodes.rpc_observer import RpcObserver
+from cmkms.problems import Problem, Verbatim
+from cmkms.replica.home.key_loading import LoadedKey
+from cmkms.replica.ports import RpcListener
+
+_PAUSE_SECONDS: Final = 0.1
+"""Minimum delay between two rounds of requests."""
+_MAX_BACKOFF_SECONDS: Final = 0.8
+"""Cap on the exponential backoff. It is low because a vote waits only 3 s for a sentry unless the chain is halted."""
+_THROTTLED_POLL_SECONDS: Final = 10.0
+"""Delay between polls of a rate-limited endpoint, which saves its quota for vote queries."""
+
+
+class _Worker:
+    """A daemon thread that runs `job` repeatedly until stopped. The job is responsible for waiting on `wanted`."""
+
+    def __init__(self, job: Callable[[], None]) -> None:
+        self.wanted: Final = threading.Event()
+        self._job = job
+        self._thread: threading.Thread | None = None
+        self.is_stopped = False
+
+    def start(self) -> None:
+        """Start the thread, or restart it if an unexpected error killed it."""
+        if not self.is_stopped and not (self._thread and self._thread.is_alive()):
+            self._thread = threading.Thread(target=self._run, name="rpc", daemon=True)
+            self._thread.start()
+
+    def wake(self) -> None:
+        self.wanted.set()
+        self.start()
+
+    def stop(self) -> None:
+        self.is_stopped = True
+        self.wanted.set()
+
+    def _run(self) -> None:
+        with suppress(RuntimeError):  # The replica has stopped and closed its event loop.
+            while not self.is_stopped:
+                self._job()
+
+
+class PolledNodes:
+    """The daemon's `RpcNodes` implementation. `addresses` holds the addresses of all the validator's keys."""
+
+    def __init__(self, key: LoadedKey, addresses: Collection[str]) -> None:
+        self._key = key
+        self._addresses = addresses
+        nodes = (NodeRpc(url, patience=2 * MAX_PAUSE_SECONDS) for url in key.config.rpc)
+        # The number distinguishes two endpoints on the same host, since the URL path is never shown.
+        self._clients = {f"rpc {number} ({node.name})": node for number, node in enumerate(nodes, 1)}
+        self.names: Final = tuple(self._clients)
+        self._polled: list[_PolledNode] = []
+
+    def start(self, listener: RpcListener) -> None:
+        for name, node in self._clients.items():
+            self._polled.append(_PolledNode(name, node, self._key, self._addresses, listener))
+
+    def ask(self, height: int, /) -> None:
+        for node in self._polled:
+            node.ask(height)
+
+    def problems(self, *, is_awaited: bool) -> Sequence[Problem]:
+        return [problem for node in self._polled if (problem := node.problem(is_awaited=is_awaited))]
+
+    def close(self) -> None:
+        for node in self._polled:
+            node.end()
+
+
+class _PolledNode:
+    """Polls one RPC endpoint for one key."""
+
+    def __init__(
+        self, name: str, node: NodeRpc, key: LoadedKey, addresses: Collection[str], listener: RpcListener
+    ) -> None:
+        self._name = name
+        self._node = node
+        self._listener = listener
+        self._reader = ValidatorReader(node, key.config.id, key.key.address)
+        self._witness = RpcObserver(node, key.config.id, key.key.address, addresses)
+        self._loop = asyncio.get_running_loop()
+        self._height = 0
+        self._trouble: Problem | None = None
+        self._backoff = _PAUSE_SECONDS
+        self._survey_at = 0.0
+        self._is_surveyed = False
+        self._poller, self._observer = _Worker(self._poll), _Worker(self._observe)
+        self._poller.wake()
+        self._observer.start()
+
+    def problem(self, *, is_awaited: bool) -> Problem | None:
+        """Return the reason, if any, why the endpoint is currently unusable."""
+        return self._node.endpoint.throttled or self._trouble or (self._witness.problem if is_awaited else None)
+
+    def ask(self, height: int) -> None:
+        """Query the endpoint for the votes at `height`, or for its latest blocks if `height` is 0."""
+        if height:
+            self._height = height
+        (self._observer if height else self._poller).wake()
+
+    def end(self) -> None:
+        """Stop polling, because the key is no longer being served or is being reopened."""
+        self._poller.stop()
+        self._observer.stop()
+
+    def _poll(self) -> None:
+        self._poller.wanted.wait()
+        self._poller.wanted.clear()
+        if self._poller.is_stopped:
+            return
+        reading = self._reader.read()
+        self._trouble = Verbatim(reading.report.trouble) if reading.report.trouble else None
+        self._deliver(self._listener.report, self._name, *reading)
+        time.sleep(_THROTTLED_POLL_SECONDS if self._node.endpoint.was_throttled else _PAUSE_SECONDS)
+
+    def _observe(self) -> None:
+        if not self._observer.wanted.wait(max(0.0, self._survey_at - time.monotonic())):
+            self._survey()
+        elif not self._observer.is_stopped:
+            self._observer.wanted.clear()
+            for shown in self._witness.show(self._height):
+                self._deliver(self._listener.observe, self._name, shown)
+            self._backoff = min(2 * self._backoff, _MAX_BACKOFF_SECONDS) if self._witness.problem else _PAUSE_SECONDS
+            time.sleep(self._backoff)
+
+    def _survey(self) -> None:
+        """Discover the backends behind the endpoint before a vote depends on them. A vote interrupts the survey."""
+        self._survey_at = time.monotonic() + (IDLE_SECONDS if self._listener.is_active() else INACTIVE_SECONDS)
+        if not self._is_surveyed or not self._witness.backends.has_sentry:
+            self._is_surveyed = not any(self._observer.wanted.wait(_PAUSE_SECONDS) for _ in self._witness.survey())
+
+    def _deliver(self, receive: Callable[..., object], *answer: object) -> None:
+        if not self._poller.is_stopped:  # Both workers stop together.
+            self._loop.call_soon_threadsafe(receive, *answer)

@@ -1,0 +1,58 @@
+"""Coordinate the end of a run: graceful shutdown on a signal, exit on a bug, or an in-process restart."""
+
+from __future__ import annotations
+
+import asyncio
+from typing import Final
+
+from cmkms.core.guard.roster import Roster
+from cmkms.core.sandbox_hints import explain_limit
+from cmkms.core.votes.names import KeyId
+from cmkms.monitoring.logs import Log
+
+
+class Lifecycle:
+    """Signals the end of a run, and carries the state that the next run needs.
+
+    Attributes:
+        ended: Set when the run must stop.
+        started: Set when startup has nothing left to wait for.
+        exit_code: 0 after a signal, 1 after a bug.
+        is_restarting: Whether everything must be reopened, for example for a new key or peer list.
+        lost_guards: The keys for which an operator requested a new guard, each with the roster it should join.
+        generated_keys: The keys that the cluster generated during this run, which have never signed.
+    """
+
+    def __init__(self, log: Log) -> None:
+        self._log = log
+        self.ended: Final = asyncio.Event()
+        self.started: Final = asyncio.Event()
+        self.exit_code = 0
+        self.is_restarting = False
+        self.lost_guards: Final[dict[KeyId, Roster | None]] = {}
+        self.generated_keys: Final[set[KeyId]] = set()
+
+    def stop(self) -> None:
+        self.is_restarting = False
+        self._end()
+
+    def restart(self) -> None:
+        self.is_restarting |= not self.ended.is_set()
+        self._end()
+
+    def restart_soon(self) -> None:
+        """Restart once the current command has received its reply."""
+        asyncio.get_running_loop().call_soon(self.restart)
+
+    def fatal(self, error: BaseException) -> None:
+        """Terminate the process because of a bug. The next process recovers from the state on disk."""
+        if why := explain_limit(error):
+            self._log.critical("a limit ends this process", reason=f"{error}{why}")
+        else:
+            self._log.critical("a bug ends this process; please report it", exc_info=error)
+        self.exit_code = 1
+        self._end()
+
+    def _end(self) -> None:
+        self.ended.set()
+        self.started.set()  # Startup may be stuck resolving the HTTP address.

@@ -1,0 +1,32 @@
+"""Test two standalone replicas that were activated separately with the same key and later connect to each other."""
+
+from cmkms.core.guard.status import GuardPhase
+from cmkms.replica.chain.conflicting_cluster import PATIENCE_SECONDS
+from tests.sim.cluster.machines import Machines
+from tests.support.votes import prevote
+
+ONE, OTHER = "node-0", "node-1"
+
+
+def test_one_of_two_standalone_replicas_with_same_key_stops_permanently(tmp_path, monkeypatch):
+    machines = Machines(tmp_path, 1, monkeypatch)
+    cluster, hosts = machines.cluster, machines.hosts
+    machines.found((ONE,))
+    machines.cluster.kill(ONE)
+    hosts[OTHER].never_signed = True
+    machines.list_at((OTHER,), (OTHER,))
+    machines.cluster.start(OTHER)
+    assert cluster.run(5, until=lambda: hosts[OTHER].process.chain.guard.phase is GuardPhase.ARMED)
+    machines.cluster.kill(OTHER)
+    hosts[OTHER].never_signed = False
+    machines.list_at((ONE, OTHER), (ONE, OTHER))
+    machines.cluster.start(ONE, OTHER)
+    cluster.run(PATIENCE_SECONDS + 2)
+    [stopped] = [process for process in cluster.running if process.chain.key_handover.is_exported]
+    [rival] = [process.host.name for process in cluster.running if process is not stopped]
+    assert stopped.chain.rivals.names == (rival,)
+    machines.cluster.kill(rival)
+    cluster.sentries[0].connect(stopped.host.name)
+    asked = cluster.sentries[0].ask(prevote(101))
+    cluster.run(5)
+    assert not asked.signed

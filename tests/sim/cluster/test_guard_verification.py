@@ -1,0 +1,361 @@
+"""Tests for unverified guards without RPC, for key export and reclaim, and for conflicting signer detection."""
+
+import pytest
+
+from cmkms.core.guard.verification_rules import ChainObservation
+from cmkms.monitoring.on_chain import OnChain
+from cmkms.problems.guards import KeyExported
+from cmkms.problems.signing import NotReady
+from cmkms.replica.chain.on_chain_signatures import CONFIRMING_SECONDS
+from cmkms.signing.answers import RejectedBecause
+from cmkms.signing.pending_votes import PendingRequest, hrs_and_sign_bytes
+from tests.sim.cluster.cluster import Cluster
+from tests.sim.cluster.control import operate
+from tests.sim.cluster.operators import begin, copy_state
+from tests.support.votes import BLOCK_B, CHAIN, KEY, NIL, precommit, prevote
+
+SIZES = pytest.mark.parametrize("size", [1, 3])
+
+
+def signed_up_to(folder, height, size=3):
+    cluster = Cluster(folder, size).up()
+    assert cluster.ask(precommit(height)).signed
+    cluster.run(0.5)
+    cluster.chain.jumps = True
+    return cluster
+
+
+def are_signed(cluster, *heights, block=BLOCK_B):
+    """Request a prevote at each height in turn, and return whether each was signed."""
+    signed = []
+    for height in heights:
+        signed.append(cluster.ask(prevote(height, block=block)).signed)
+        cluster.run(0.5)
+    return signed
+
+
+def do(cluster, what, **more):
+    return operate(cluster.running[0].replica, {"do": what, "chain": CHAIN, **more})
+
+
+def restart(cluster, *, power=True):
+    """Restart all replicas at once. A power failure also clears their liveness markers."""
+    names = [process.host.name for process in cluster.running]
+    cluster.cut_power(*names) if power else cluster.kill(*names)
+    cluster.start()
+    cluster.run(3)
+
+
+class TestChainAdvanced:
+    @SIZES
+    @pytest.mark.parametrize("power", [True, False])
+    def test_one_height_is_skipped(self, tmp_path, size, power):
+        cluster = signed_up_to(tmp_path, 10, size)
+        restart(cluster, power=power)
+        assert are_signed(cluster, 31, 32, 33, block=NIL) == [False, True, True]
+
+    @SIZES
+    def test_request_for_impossible_height_skips_nothing(self, tmp_path, size):
+        cluster = signed_up_to(tmp_path, 10, size)
+        restart(cluster, power=False)
+        assert are_signed(cluster, 2**62, 11, 12) == [False, True, True]
+
+    @SIZES
+    def test_no_height_is_skipped_while_node_stays_connected(self, tmp_path, size):
+        """With `adaptive_sync`, CometBFT 0.39 and later may receive blocks outside of consensus."""
+        cluster = signed_up_to(tmp_path, 10, size)
+        assert all(are_signed(cluster, *range(12, 40, 2)))
+
+    @pytest.mark.parametrize("dies", [0, 1])
+    def test_returning_replica_skips_no_height_known_to_its_peers(self, tmp_path, dies):
+        cluster = signed_up_to(tmp_path, 10)
+        away, third = cluster.others
+        cluster.cut_power(away)
+        for height in range(11, 31):
+            assert cluster.ask(precommit(height)).signed
+        cluster.run(0.5)
+        cluster.start(away)
+        cluster.run(1)
+        cluster.kill((cluster.holder, third)[dies])
+        cluster.run(1)
+        assert are_signed(cluster, 31) == [True]
+
+    def test_follower_relays_refusal_of_past_height(self, tmp_path):
+        """Otherwise a relay waits 3 s for a second refusal, and its node falls further behind."""
+        cluster = signed_up_to(tmp_path, 10)
+        restart(cluster)
+        for process in cluster.running:
+            process.chain.guard.doubts.observe("sentry", ChainObservation(CHAIN, 11, newest=15))
+        answers, follower = [], cluster.process(cluster.others[0])
+        follower.run(lambda: follower.chain.signer.submit(PendingRequest(prevote(11), answers.append, lambda: None)))
+        cluster.run(0.3)
+        assert [answer.because for answer in answers] == [RejectedBecause.SEALED]
+
+
+class TestChainHalted:
+    @SIZES
+    @pytest.mark.parametrize("seconds", [0, 600])
+    def test_pending_vote_is_signed_after_restart(self, tmp_path, size, seconds):
+        """The chain cannot advance without this key, as with a single validator or two of equal power."""
+        cluster = signed_up_to(tmp_path, 10, size)
+        cluster.cut_power(*cluster.hosts)
+        cluster.run(seconds)
+        cluster.start()
+        cluster.run(3)
+        assert are_signed(cluster, 11, 12) == [True, True]
+
+    @SIZES
+    def test_operator_can_confirm_height_after_gap(self, tmp_path, size):
+        cluster = signed_up_to(tmp_path, 10, size)
+        restart(cluster)
+        assert "cmkms cluster activate" in cluster.ask(prevote(31)).answer.description
+        cluster.run(0.5)
+        assert do(cluster, "known")["skipped"] == 31
+        for wrong in (9, 32, None, "31"):
+            assert not do(cluster, "open", height=wrong)["ok"]
+        assert do(cluster, "open", height=31)["ok"]
+        cluster.run(0.5)
+        assert are_signed(cluster, 31, 32) == [True, True]
+        assert not do(cluster, "open", height=31)["ok"]
+
+    def test_new_key_skips_no_height(self, tmp_path):
+        cluster = Cluster(tmp_path).up()
+        cluster.chain.jumps = True
+        assert are_signed(cluster, 5000, 5001) == [True, True]
+
+
+class TestOldStateFile:
+    @pytest.fixture
+    def cluster(self, tmp_path):
+        cluster = Cluster(tmp_path)
+        for host in cluster.hosts.values():
+            host.never_signed = False
+        copy_state(cluster.hosts["node-0"], 200)
+        cluster.start()
+        cluster.run(1)
+        assert begin(cluster, "node-0")["ok"]
+        cluster.run(1)
+        cluster.chain.jumps = True
+        return cluster
+
+    @pytest.mark.parametrize("power", [None, False, True])
+    @pytest.mark.parametrize("asked", [201, 202, 300])
+    def test_first_height_above_state_file_is_skipped(self, cluster, asked, power):
+        """This holds even if the replicas are restarted first."""
+        if power is not None:
+            restart(cluster, power=power)
+        assert are_signed(cluster, asked, asked + 1) == [False, True]
+
+
+class TestKeyExport:
+    @pytest.fixture
+    def cluster(self, tmp_path):
+        cluster = signed_up_to(tmp_path, 10)
+        cluster.run(1)
+        assert do(cluster, "leave")["served"]
+        cluster.sentries[0]._leave()
+        cluster.run(1)
+        assert do(cluster, "leave")["ok"]
+        cluster.run(1)
+        assert do(cluster, "leave")["left"] == 3
+        return cluster
+
+    def test_nothing_is_signed_after_export(self, cluster):
+        assert are_signed(cluster, 11, 12, 50, 51) == [False] * 4
+        restart(cluster)
+        assert are_signed(cluster, 52, 53) == [False] * 2
+        assert cluster.running[0].chain.waiting_for == NotReady(KeyExported())
+
+    def test_signing_resumes_after_reclaim(self, cluster):
+        """The first height is skipped, because the other signer may have signed it."""
+        assert do(cluster, "come back")["ok"]
+        cluster.run(1)
+        assert do(cluster, "known")["left"] is False
+        assert are_signed(cluster, 11, 12) == [False, True]
+
+
+@pytest.mark.parametrize("size", [2, 3])
+class TestAlternatingExportAndReclaim:
+    """Exports and reclaims alternate while the node is stopped, and the latest command wins."""
+
+    @pytest.fixture
+    def cluster(self, tmp_path, size):
+        cluster = signed_up_to(tmp_path, 10, size)
+        cluster.sentries[0]._leave()
+        cluster.run(1)
+        return cluster
+
+    def test_reclaim_on_replica_that_has_not_finished_export(self, cluster):
+        first, last = cluster.running[0], cluster.running[-1]
+        assert do(cluster, "leave")["ok"]
+        assert cluster.run(1, until=lambda: last.chain.key_handover.gone)
+        assert (first.chain.key_handover.is_exported, last.chain.key_handover.is_exported) == (True, False)
+
+        assert operate(last.replica, {"do": "come back", "chain": CHAIN})["ok"]
+        cluster.run(1)
+
+        assert are_signed(cluster, 11, 12) == [False, True]
+
+    def test_export_after_reclaim(self, cluster, size):
+        for order in ("leave", "come back", "leave"):
+            assert do(cluster, order)["ok"]
+            cluster.run(2)
+
+        assert sum(process.chain.key_handover.is_exported for process in cluster.running) == size
+        assert are_signed(cluster, 11, 12) == [False, False]
+        assert do(cluster, "come back")["ok"]
+        cluster.run(1)
+        assert are_signed(cluster, 13, 14) == [False, True]
+
+
+def test_export_waits_until_all_members_know_of_last_reclaim(tmp_path):
+    cluster = signed_up_to(tmp_path, 10)
+    cluster.sentries[0]._leave()
+    cluster.run(1)
+    assert do(cluster, "leave")["ok"]
+    cluster.run(1)
+    cluster.kill("node-2")
+    assert do(cluster, "come back")["ok"]
+    cluster.run(5)
+
+    assert do(cluster, "leave") == {"ok": True, "left": 0, "is_returning": True}
+    cluster.start("node-2")
+    cluster.run(3)
+    assert do(cluster, "leave")["left"] == 1
+    cluster.run(1)
+    assert do(cluster, "leave")["left"] == 3
+
+
+class TestHighThreshold:
+    @pytest.fixture
+    def cluster(self, tmp_path):
+        cluster = Cluster(tmp_path, threshold=3).up()
+        assert cluster.ask(precommit(10)).signed
+        cluster.run(1)
+        cluster.chain.jumps = True
+        return cluster
+
+    def confirm(self, cluster, index, what, **more):
+        """Send a request to one replica and return True if a second replica must confirm it."""
+        reply = operate(cluster.running[index].replica, {"do": what, "chain": CHAIN, **more})
+        cluster.run(1)
+        return reply["needs_second_replica"]
+
+    def test_reclaim_needs_two_confirmations(self, cluster):
+        cluster.sentries[0]._leave()
+        cluster.run(1)
+        assert not self.confirm(cluster, 0, "leave")
+        assert self.confirm(cluster, 0, "come back")
+        assert do(cluster, "known")["left"]
+        assert not self.confirm(cluster, 1, "come back")
+        assert are_signed(cluster, 11, 12) == [False, True]
+
+    def test_each_reclaim_needs_two_new_confirmations(self, cluster):
+        cluster.sentries[0]._leave()
+        cluster.run(1)
+        for _ in range(2):
+            cluster.run(1)
+            self.confirm(cluster, 0, "leave")
+            assert do(cluster, "leave")["left"] == 3
+            assert [self.confirm(cluster, index, "come back") for index in (1, 2)] == [True, False]
+        assert are_signed(cluster, 11, 12) == [False, True]
+
+    def test_signing_skipped_height_needs_two_confirmations(self, cluster):
+        restart(cluster)
+        assert are_signed(cluster, 31) == [False]
+        assert self.confirm(cluster, 0, "open", height=31)
+        assert are_signed(cluster, 31) == [False]
+        assert not self.confirm(cluster, 1, "open", height=31)
+        assert are_signed(cluster, 31) == [True]
+
+
+class TestConflictingSigner:
+    """The chain includes another signer's precommit, whose timestamp differs from ours."""
+
+    def in_block(self, cluster, height):
+        sign_bytes = hrs_and_sign_bytes(precommit(height, seconds=7))[1]
+        process = cluster.running[0]
+        process.run(lambda: process.chain.on_chain.observe(sign_bytes, KEY.sign(sign_bytes)))
+
+    def test_one_foreign_signature_delays_votes_and_two_stop_signing(self, tmp_path):
+        cluster = signed_up_to(tmp_path, 10, 1)
+        cluster.hosts["node-0"].besieged = True
+        self.in_block(cluster, 10)
+        chain = cluster.running[0].chain
+        assert chain.on_chain.signed_elsewhere == 10
+        asked = cluster.sentries[0].ask(precommit(11))
+        cluster.run(CONFIRMING_SECONDS - 1)
+        assert asked.answer is None
+        cluster.run(3)
+        assert asked.signed
+        self.in_block(cluster, 11)
+        cluster.run(0.5)
+        assert are_signed(cluster, 12, 13) == [False, False]
+        assert do(cluster, "come back")["ok"]
+        cluster.run(30)
+        assert are_signed(cluster, 14, 15) == [False, True]
+
+    def test_restored_guard_recognizes_its_own_votes_on_chain(self, tmp_path):
+        cluster = signed_up_to(tmp_path, 10, 1)
+        image = cluster.image("node-0")
+        assert all(cluster.ask(precommit(height)).signed for height in (11, 12))
+        cluster.cut_power("node-0")
+        cluster.roll_back("node-0", image)
+        cluster.hosts["node-0"].home.released_file(CHAIN).unlink(missing_ok=True)
+        cluster.start()
+        cluster.run(1)
+        for height in (11, 12):
+            sign_bytes = hrs_and_sign_bytes(precommit(height))[1]
+            cluster.running[0].chain.on_chain.observe(sign_bytes, KEY.sign(sign_bytes))
+            cluster.run(2)
+        assert not cluster.running[0].chain.on_chain.signed_elsewhere
+        assert not cluster.ask(precommit(12, block=BLOCK_B)).signed
+
+
+class TestFrequentPolls:
+    """While votes are being missed, the nodes are polled at every block."""
+
+    def observe(self, process, height):
+        sign_bytes = hrs_and_sign_bytes(precommit(height))[1]
+        process.run(lambda: process.chain.on_chain.observe(sign_bytes, KEY.sign(sign_bytes)))
+
+    def test_conflicting_signer_is_detected_when_each_block_supersedes_the_last(self, tmp_path):
+        cluster = signed_up_to(tmp_path, 10, 1)
+        cluster.hosts["node-0"].besieged = True
+        for height in range(11, 19):
+            self.observe(cluster.running[0], height)
+            cluster.run(0.4)
+        assert cluster.running[0].chain.on_chain.signed_elsewhere
+
+    def test_partitioned_replica_does_not_mistake_peers_for_conflicting_signer(self, tmp_path):
+        cluster = signed_up_to(tmp_path, 10, 3)
+        cut_off = cluster.process(cluster.others[0])
+        cluster.isolate(cluster.others[0])
+        self.observe(cut_off, 11)
+        cluster.run(2.5)
+        assert not cut_off.chain.on_chain.signed_elsewhere
+
+
+class TestJail:
+    JAILED = OnChain(height=20, window=100, is_outside=True, is_jailed=True)
+
+    @pytest.mark.parametrize(
+        ("then", "is_jailed"),
+        [
+            pytest.param(OnChain(trouble="no answer"), True, id="node fails"),
+            pytest.param(OnChain(height=25, is_outside=True, incomplete="HTTP 403"), True, id="query fails"),
+            pytest.param(OnChain(height=25, window=100, is_outside=True), False, id="unjailed"),
+            pytest.param(OnChain(height=3, is_outside=True), False, id="testnet reset"),
+        ],
+    )
+    def test_jailed_status_persists_until_node_reports_otherwise(self, tmp_path, then, is_jailed):
+        on_chain = signed_up_to(tmp_path, 10, 1).running[0].chain.on_chain
+        on_chain.observe_node("node", self.JAILED, ())
+        on_chain.observe_node("node", then, ())
+        assert on_chain.newest_report.is_jailed is is_jailed
+
+    def test_later_vote_clears_jailed_status_that_no_node_confirms(self, tmp_path):
+        on_chain = signed_up_to(tmp_path, 22, 1).running[0].chain.on_chain
+        on_chain.observe_node("node", self.JAILED, ())
+        on_chain.observe_node("node", OnChain(trouble="no answer"), ())
+        assert not on_chain.newest_report.is_jailed

@@ -1,0 +1,83 @@
+"""Check safety and liveness with honest operators, and that each guard verification rule is necessary."""
+
+import pytest
+
+from cmkms.core.guard import verification
+from cmkms.core.guard.verification_rules import Verdict
+from tests.sim.cluster import process
+from tests.sim.cluster.operators import change, renew_guard
+from tests.sim.honest.scenario import LIVES, STEPS, Life
+from tests.support.votes import precommit
+
+MOST_SEEDS = 60
+
+
+@pytest.mark.parametrize("size", [1, 3])
+@pytest.mark.parametrize(("rpc", "forgets"), LIVES)
+@pytest.mark.parametrize("seed", [0, pytest.param(1, marks=pytest.mark.slow)])
+def test_honest_run_is_safe_and_live(tmp_path, seed, rpc, forgets, size):
+    Life(tmp_path, seed, size, rpc, forgets=forgets).run(STEPS)
+
+
+def accept_all(product):
+    product.setattr(verification, "judge", lambda doubt, *_, **__: (Verdict.ACCEPTED, doubt))
+
+
+def believe_one_guard(product):
+    product.setattr(verification, "majority", lambda _members: 1)
+
+
+def trust_each_start(product):
+    class Vouching(process.FakeLivenessMarker):
+        vouches = property(lambda _: True, lambda *_: None)
+
+    product.setattr(process, "FakeLivenessMarker", Vouching)
+
+
+@pytest.mark.timeout(300)
+@pytest.mark.parametrize(
+    "leave_out",
+    [trust_each_start, *(pytest.param(rule, marks=pytest.mark.slow) for rule in (accept_all, believe_one_guard))],
+)
+def test_removing_verification_rule_causes_double_sign(tmp_path, monkeypatch, leave_out):
+    leave_out(monkeypatch)
+    for seed in range(MOST_SEEDS):
+        folder = tmp_path / str(seed)
+        folder.mkdir()
+        try:
+            Life(folder, seed, 3, "sentry", forgets=True).run(STEPS)
+        except AssertionError as error:
+            if "two messages" in str(error):
+                return
+    raise AssertionError("nobody signs twice without it")
+
+
+@pytest.mark.parametrize("asked", ["own", "sentry", "none"])
+def test_no_height_is_missed_when_most_members_are_new(tmp_path, asked):
+    """One replica grows to three. The new guards cannot prove that they are new, so they verify against the chain."""
+    life = Life(tmp_path, 1, 3, asked, forgets=False)
+    cluster, life.chain.needs_key = life.cluster, False
+    change(cluster, "node-0", "node-0")
+    assert life.block()
+    renew_guard(cluster, "node-1")
+    renew_guard(cluster, "node-2")
+    change(cluster, "node-0", *cluster.hosts)
+    assert all(life.block() for _ in range(4))
+
+
+@pytest.mark.parametrize("size", [1, 3])
+def test_unresponsive_sentry_delays_signing_by_at_most_three_times_the_downtime(tmp_path, size):
+    """The node keeps requesting the next height until it is refused, and then catches up."""
+    life = Life(tmp_path, 1, size, "sentry", forgets=False)
+    cluster, chain, away = life.cluster, life.chain, 20.0
+    chain.needs_key = False
+    assert life.block()
+    chain.trouble = "silent"
+    cluster.cut_power(*cluster.hosts)
+    cluster.run(away)
+    life._start()
+    back, height = cluster.events.now, chain.height
+    while not life.ask(precommit(chain.height)):
+        chain.height = height + int(cluster.events.now - back)
+        assert cluster.events.now < back + 3 * away + 30, "it is refused for longer"
+        cluster.run(0.5)

@@ -1,0 +1,81 @@
+"""Problems on a replica's own host, such as unusable addresses, which `cmkms status` lists first."""
+
+import socket
+import subprocess
+import sys
+from contextlib import closing, contextmanager
+
+import pytest
+from msgspec.structs import replace
+
+from cmkms.config.home import Home
+from cmkms.monitoring.headline import headline
+from cmkms.monitoring.health import Code
+from tests.support.ports import free_port
+from tests.support.statuses import CHAIN, STATUS
+from tests.support.timeouts import wait_until
+
+AT = "127.0.0.1"
+NOT_HERE = "192.0.2.1"
+
+
+@contextmanager
+def started(operator, raft_addr, http_addr):
+    """Run the first of three replicas in the home of `operator`."""
+    peers = (f"--peer={name}={AT}:{free_port()}" for name in "bc")
+    words = ("start", "--home", str(operator.home), "--id=a", f"--peer=a={raft_addr}", *peers, "--allow-unsafe-disk")
+    process = subprocess.Popen([sys.executable, "-m", "cmkms", *words, "--http-addr", http_addr])
+    try:
+        yield process
+    finally:
+        process.terminate()
+        process.wait(30)
+
+
+def first_lines(operator, *words):
+    """Wait until `cmkms status` succeeds, and return its output without the headline."""
+    ran = []
+    wait_until(lambda: ran.append(operator.at_home("status", *words)) or ran[-1].code == 0, what=ran)
+    return ran[-1].out.splitlines()[1:]
+
+
+@pytest.mark.parametrize("wrong", ["taken", "not here"])
+def test_unusable_listen_address_is_reported_with_its_effect(ready, wrong):
+    with closing(socket.create_server((AT, 0))) as one, closing(socket.create_server((AT, 0))) as other:
+        ports = [f"{AT}:{taken.getsockname()[1]}" for taken in (one, other)]
+        raft_addr, http_addr = ports if wrong == "taken" else (f"{NOT_HERE}:9430", f"{NOT_HERE}:8080")
+        with started(ready, raft_addr, http_addr):
+            wait_until(
+                lambda: "the status page and metrics are unavailable" in "".join(first_lines(ready)),
+                what="its HTTP address is tried",
+            )
+            first, second, *_ = first_lines(ready)
+    assert first.startswith(f"- the other replicas cannot connect to a: raft_addr: cannot listen on {raft_addr}: ")
+    assert second.startswith(
+        f"- the status page and metrics are unavailable: http_addr: cannot listen on {http_addr}: "
+    )
+
+
+def test_unavailable_control_socket_is_reported_and_retried(ready, monkeypatch):
+    in_the_way, http_addr = Home(ready.home).control_socket, f"{AT}:{free_port()}"
+    in_the_way.mkdir(parents=True)
+    in_the_way.parent.chmod(0o700)
+    with started(ready, f"{AT}:{free_port()}", http_addr):
+        assert first_lines(ready, "--http-addr", http_addr)[0].startswith(
+            "- the control socket is unavailable, so CLI commands will not work: "
+        )
+        in_the_way.rmdir()
+        assert not any("control socket is unavailable" in line for line in first_lines(ready))
+
+
+def test_only_danger_outranks_local_problems():
+    trouble = "the other replicas cannot connect to a: raft_addr"
+    cannot = replace(CHAIN, can_sign=False, waiting_for="b is gone", code=Code.TOO_FEW)
+    danger = replace(CHAIN, code=Code.NODE_TAKEN, alarm="another signer")
+    for chain, first, code in (
+        (CHAIN, trouble, Code.THIS_MACHINE),
+        (cannot, trouble, Code.THIS_MACHINE),
+        (danger, "testnet-1: another signer", Code.NODE_TAKEN),
+    ):
+        shown = headline(replace(STATUS, chains=(chain,), troubles=(trouble,)))
+        assert (shown.lines[0], shown.code, shown.tone == "good") == (first, code, False)

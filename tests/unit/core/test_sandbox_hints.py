@@ -1,0 +1,48 @@
+"""Error hints that name the systemd, container or ulimit restriction behind an OS error."""
+
+import errno
+import os
+
+import pytest
+
+from cmkms.config.model import Scheme, ValidatorAddress
+from cmkms.core import sandbox_hints
+from cmkms.core.files import why_denied
+from cmkms.nodes.connection_errors import from_os_error
+
+SERVICE, POD = {"INVOCATION_ID": "1"}, {"KUBERNETES_SERVICE_HOST": "10.0.0.1"}
+CAUSES = [
+    (errno.EROFS, SERVICE, "ReadWritePaths="),
+    (errno.EROFS, POD, "mount one at that path"),
+    (errno.EROFS, {}, ""),
+    (errno.EMFILE, SERVICE, "LimitNOFILE="),
+    (errno.EMFILE, {}, "`ulimit -n 4096`"),
+    (errno.ENOSPC, SERVICE, ""),
+]
+
+
+@pytest.fixture(autouse=True)
+def _nowhere(monkeypatch):
+    """Make the process appear to run outside any service or container."""
+    monkeypatch.setattr(sandbox_hints, "_ENGINES", ())
+    for name in (*SERVICE, *POD):
+        monkeypatch.delenv(name, raising=False)
+
+
+@pytest.mark.parametrize(("code", "environment", "lifted_by"), CAUSES)
+def test_limit_is_reported_with_its_remedy(monkeypatch, code, environment, lifted_by):
+    for name, value in environment.items():
+        monkeypatch.setenv(name, value)
+    said = why_denied(OSError(code, os.strerror(code)))
+    assert lifted_by in said
+    assert (said == f": {os.strerror(code)}") is not bool(lifted_by)
+
+
+@pytest.mark.parametrize(
+    ("host", "told"), [("127.0.0.1", True), ("::1", True), ("localhost", True), ("10.0.0.2", False)]
+)
+def test_refused_loopback_connection_in_a_container_gets_a_hint(monkeypatch, host, told):
+    node = ValidatorAddress(Scheme.TCP, host, 26659)
+    assert "itself" not in from_os_error(ConnectionRefusedError(), node).detail
+    monkeypatch.setenv(*next(iter(POD.items())))
+    assert (f"{host} is the container itself" in from_os_error(ConnectionRefusedError(), node).detail) is told

@@ -1,0 +1,124 @@
+"""PKCS#11 key handling against a fake HSM that mimics the quirks of real devices.
+
+For example, the source of the YubiHSM 2 module shows that it requires the curve to be given by name.
+"""
+
+import pkcs11
+import pytest
+from pkcs11 import Attribute, ObjectClass
+
+from cmkms.core.errors import OperatorError
+from cmkms.keys.ed25519 import Ed25519Key
+from cmkms.keys.stores import pkcs11_hsm
+from cmkms.keys.stores.store import SILENT, InputRejectedError, StoreTable
+
+KEY = Ed25519Key(bytes(range(32)))
+
+
+class Stored(dict):
+    def sign(self, sign_bytes, mechanism):
+        assert mechanism is pkcs11.Mechanism.EDDSA
+        if len(sign_bytes) > 2019:
+            raise pkcs11.DataLenRange
+        return Ed25519Key(self[Attribute.VALUE]).sign(sign_bytes)
+
+
+class PickyDevice:
+    """A fake PKCS#11 module, token and session in one, which requires the curve by name.
+
+    Attributes:
+        header: The prefix of its encoded public keys.
+        makes_both: Whether it derives the public key object itself and refuses to import one.
+    """
+
+    def __init__(self):
+        self.objects = []
+        self.header = b""
+        self.makes_both = True
+
+    def get_token(self, **_):
+        return self
+
+    def open(self, **_):
+        return self
+
+    def get_objects(self, wanted):
+        return (found for found in self.objects if wanted.items() <= found.items())
+
+    def create_object(self, given):
+        is_public = given[Attribute.CLASS] is ObjectClass.PUBLIC_KEY
+        point = self.header + (KEY.pub_key if is_public else Ed25519Key(given[Attribute.VALUE]).pub_key)
+        if b"edwards25519" not in given[Attribute.EC_PARAMS] or given.get(Attribute.EC_POINT, point) != point:
+            raise pkcs11.AttributeValueInvalid
+        self.objects.append(Stored(given))
+        if self.makes_both:
+            assert not is_public
+            self.objects.append(given | {Attribute.CLASS: ObjectClass.PUBLIC_KEY, Attribute.EC_POINT: point})
+        return self.objects[0]
+
+
+@pytest.fixture
+def table(tmp_path, monkeypatch):
+    there = PickyDevice()
+    monkeypatch.setattr(pkcs11_hsm.pkcs11, "lib", lambda _: there)
+    module = tmp_path / "module.so"
+    module.touch()
+    return StoreTable("pkcs11", tmp_path, {"module": str(module), "token": "YubiHSM", "pin": "0001password"})
+
+
+def test_key_written_concurrently_by_two_replicas_signs(table):
+    pkcs11_hsm.Device(table).create("validator", KEY)
+    there = pkcs11_hsm.pkcs11.lib("")
+    there.objects *= 2
+    assert pkcs11_hsm.Device(table).load("validator", "", SILENT).sign(b"vote") == KEY.sign(b"vote")
+
+
+def test_oversized_message_is_rejected_without_reinitializing_the_module(table):
+    """The fake cannot be reinitialized, so any attempt would make the second signature fail."""
+    (store := pkcs11_hsm.Device(table)).create("validator", KEY)
+    key = store.load("validator", "", SILENT)
+    with pytest.raises(InputRejectedError, match="DataLenRange"):
+        key.sign(bytes(2500))
+    assert key.sign(b"vote") == KEY.sign(b"vote")
+
+
+def test_key_object_with_different_label_is_found_by_id(table):
+    pkcs11_hsm.Device(table).create("validator", KEY)
+    private, public = pkcs11_hsm.pkcs11.lib("").objects
+    for other in (public, private):
+        other[Attribute.LABEL] = ""
+        assert pkcs11_hsm.Device(table).load("validator", "", SILENT).sign(b"vote") == KEY.sign(b"vote")
+        other[Attribute.LABEL] = "validator"
+    by_id = "id=" + "".join(f"%{byte:02x}" for byte in private[Attribute.ID])
+    assert pkcs11_hsm.Device(table).load(by_id, "", SILENT).pub_key == KEY.pub_key
+
+
+def test_private_key_without_public_object_signs_if_public_key_is_pinned(table):
+    pkcs11_hsm.Device(table).create("validator", KEY)
+    public = pkcs11_hsm.pkcs11.lib("").objects.pop()
+    with pytest.raises(OperatorError, match="has the private key but not its public key"):
+        pkcs11_hsm.Device(table).load("validator", "", SILENT)
+    with pytest.raises(OperatorError, match="does not match"):
+        pkcs11_hsm.Device(table).load("validator", "ab" * 32, SILENT)
+    assert pkcs11_hsm.Device(table).load("validator", KEY.pub_key.hex(), SILENT).sign(b"vote") == KEY.sign(b"vote")
+    pkcs11_hsm.pkcs11.lib("").objects[:] = [public]
+    with pytest.raises(OperatorError, match="has the public key, but its private key is missing"):
+        pkcs11_hsm.Device(table).load("validator", "", SILENT)
+
+
+FORMS = {"PKCS#11 2.40": b"\x04\x20", "PKCS#11 3.0": b"\x03\x21\x00", "PKCS#11 3.1": b""}
+
+
+@pytest.mark.parametrize("header", FORMS.values(), ids=FORMS)
+def test_public_key_round_trips_in_every_pkcs11_encoding(table, header):
+    there = pkcs11_hsm.pkcs11.lib("")
+    there.header, there.makes_both = header, False
+    pkcs11_hsm.Device(table).create("validator", KEY)
+    assert pkcs11_hsm.Device(table).load("validator", "", SILENT).pub_key == KEY.pub_key
+
+
+def test_device_loads_public_key_starting_with_der_prefix(table):
+    unlucky = Ed25519Key(int.to_bytes(50154, 32))
+    assert unlucky.pub_key.startswith(b"\x04\x20")
+    pkcs11_hsm.Device(table).create("validator", unlucky)
+    assert pkcs11_hsm.Device(table).load("validator", "", SILENT).pub_key == unlucky.pub_key

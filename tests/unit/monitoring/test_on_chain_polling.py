@@ -1,0 +1,96 @@
+"""The RPC polling schedule, on a simulated chain with a block every two seconds."""
+
+from itertools import pairwise
+
+import pytest
+from msgspec.structs import replace
+
+from cmkms.monitoring.on_chain import OnChain, combine
+from cmkms.monitoring.on_chain_polling import TICK_SECONDS, Activity, RefreshSchedule
+
+BLOCK_SECONDS = 2
+HEALTHY = OnChain(height=100, signed=100, missed=3, window=10_000, may_miss=500)
+JAILED = replace(HEALTHY, signed=0, missed=0, is_outside=True, is_jailed=True)
+
+
+class Replica:
+    def __init__(self):
+        self.now, self.report = 0.0, HEALTHY
+        self.activity = Activity("A", is_active=True, is_served=True, height=100, missed=0)
+        self._schedule = RefreshSchedule()
+        self.polls(30)
+
+    def polls(self, seconds, *, votes=True):
+        """Advance the clock, and return the offset in seconds of each poll that became due."""
+        start, due = self.now, []
+        while self.now < start + seconds:
+            self.now += TICK_SECONDS
+            if votes and self.now % BLOCK_SECONDS == 0:
+                self.activity = self.activity._replace(height=self.activity.height + 1)
+            if self._schedule.take_turn(self.now, self.activity, self.report):
+                due.append(self.now - start)
+        return due
+
+
+def gaps(polls):
+    return [later - earlier for earlier, later in pairwise(polls)]
+
+
+def test_healthy_validator_is_polled_once_a_minute():
+    assert set(gaps(Replica().polls(600))) == {60}
+
+
+def test_polling_follows_every_block_once_votes_stop():
+    polls = Replica().polls(100, votes=False)
+    assert (polls[0] <= 2 * BLOCK_SECONDS, set(gaps(polls))) == (True, {BLOCK_SECONDS})
+
+
+def test_late_block_costs_a_single_poll():
+    replica = Replica()
+    assert len(replica.polls(BLOCK_SECONDS, votes=False) + replica.polls(20)) == 1
+
+
+def test_first_vote_after_a_time_outside_the_set_triggers_a_poll():
+    replica = Replica()
+    replica.report = replace(JAILED, is_jailed=False)
+    replica.polls(30, votes=False)
+    assert replica.polls(10)[0] == BLOCK_SECONDS
+
+
+@pytest.mark.parametrize("change", [{"address": "B"}, {"is_served": False}, {"missed": 1}], ids=str)
+def test_event_triggers_an_immediate_poll_and_only_a_few_more(change):
+    replica = Replica()
+    replica.activity = replica.activity._replace(**change)
+    polls = replica.polls(50)
+    assert (polls[0], len(polls) <= 5) == (TICK_SECONDS, True)
+
+
+@pytest.mark.parametrize(
+    ("report", "interval"),
+    [
+        (JAILED, BLOCK_SECONDS),
+        (replace(JAILED, is_tombstoned=True), 60),
+        (replace(JAILED, is_jailed=False), 60),
+    ],
+    ids=["jailed", "tombstoned", "outside"],
+)
+def test_validator_outside_the_set_is_polled_often_only_while_it_is_jailed(report, interval):
+    replica = Replica()
+    replica.report = report
+    replica.polls(30, votes=False)
+    assert set(gaps(replica.polls(200, votes=False))) == {interval}
+
+
+def test_failing_node_is_retried_with_backoff():
+    replica = Replica()
+    replica.report = OnChain(trouble="down")
+    intervals = gaps(replica.polls(200))
+    assert (intervals[0], intervals[-1], intervals == sorted(intervals)) == (1, 15, True)
+
+
+def test_rotation_shows_the_record_of_whichever_key_has_it():
+    unknown = OnChain(height=100, is_outside=True)
+    assert combine([unknown, HEALTHY]) == HEALTHY
+    assert combine([unknown, JAILED]) == JAILED
+    # The new key enters the validator set one block before the slashing record moves to it.
+    assert combine([replace(HEALTHY, is_outside=True), OnChain(height=100)]) == HEALTHY

@@ -1,0 +1,105 @@
+"""Harness for one of three replicas in isolation. The test records what it sends and fakes what it receives."""
+
+from __future__ import annotations
+
+import hashlib
+import random
+from contextlib import nullcontext
+from functools import partial
+from pathlib import Path
+from types import SimpleNamespace
+
+from cmkms.cluster.peers.messages import Hello, HelloMember, Status
+from cmkms.config.home import Home
+from cmkms.config.model import HostPort, LogFormat, LogLevel, NodeConfig, Peer
+from cmkms.core.guard.disk_operations import Disk
+from cmkms.core.guard.liveness import LivenessMarker
+from cmkms.keys.identity import Identity
+from cmkms.monitoring.history import History
+from cmkms.monitoring.recent_requests import RecentRequests
+from cmkms.replica.assembly import Keys, build_replica
+from cmkms.replica.daemon.node_connections import NodeConnections
+from cmkms.replica.daemon.rpc_polling import PolledNodes
+from cmkms.replica.daemon.startup import load_keys
+from cmkms.replica.ports import Environment, Ports
+from cmkms.replica.replica import PROTOCOL_VERSION
+from tests.sim.cluster.hosts import FakeMetrics
+from tests.unit.cluster.isolated_member import MemoryTermStore
+from tests.unit.signing.fakes import ManualClock
+
+IDS = ("node-0", "node-1", "node-2")
+TTL_SECONDS = 0.4
+MEMBERS = tuple(HelloMember(name, "") for name in IDS)
+
+
+class Log(list):
+    """The events that the replica logs."""
+
+    def _append(self, event, **_):
+        self.append(event)
+
+    debug = info = warning = error = critical = _append
+
+
+def config_of(home, *chains):
+    return NodeConfig(
+        home=home,
+        id=IDS[0],
+        raft_addr=HostPort("127.0.0.1", 0),
+        http_addr=HostPort("127.0.0.1", 0),
+        default_ttl_seconds=TTL_SECONDS,
+        peers=tuple(Peer(name, HostPort("127.0.0.1", 9_000 + at)) for at, name in enumerate(IDS)),
+        chains=chains,
+        log_level=LogLevel.INFO,
+        log_format=LogFormat.PLAIN,
+        allow_unsafe_disk=True,
+    )
+
+
+class IsolatedReplica:
+    """node-0, with the keys from `config` or with none."""
+
+    def __init__(self, config=None):
+        self.clock = clock = ManualClock()
+        self.sent = []
+        self.log = Log()
+        if config is None:
+            config, keys = config_of(Home(Path("/nowhere"))), Keys(Identity.from_seed(bytes(32)), (), {}, ())
+        else:
+            keys, _ = load_keys(config, (), self.log, {})
+        network = SimpleNamespace(send=self._send, set_signers=lambda _identities: None)
+        self.ports = ports = Ports(
+            environment=Environment(
+                lambda: clock.now, lambda: clock.now, clock.later, partial(clock.later, 0.0), self.log
+            ),
+            every=lambda _seconds, _job: None,
+            random=random.Random(1),
+            disk=Disk(),
+            terms=MemoryTermStore(),
+            liveness=LivenessMarker,
+            keys=SimpleNamespace(stored={}),
+            network=lambda _setup: network,
+            rpc=lambda key: PolledNodes(key, ()),
+            nodes=NodeConnections(config, History(config.home.history_file)),
+            supervisor=SimpleNamespace(save_peers=None, note=None),
+            metrics=FakeMetrics(),
+            recent=RecentRequests(config.id, config.chain_ids, lambda _request: None),
+            synced=lambda _chain_id, _seconds: None,
+        )
+        self.replica, _ = build_replica(config, keys, ports, nullcontext)
+
+    def _send(self, member, message):
+        self.sent.append((self.clock.now, member, message))
+        return True
+
+    def meet(self, member):
+        """Simulate the start of a session with another replica."""
+        hello = Hello(PROTOCOL_VERSION, PROTOCOL_VERSION, "tested", member, member.encode().ljust(16), 400, MEMBERS, ())
+        self.replica.peer_up(member, hashlib.sha256(member.encode()).digest(), hello)
+
+    def report_leader(self, holder, *, by, able=()):
+        """Deliver a heartbeat that names the leader."""
+        self.replica.received(by, Status(3, holder, IDS, 0, able, ()))
+
+    def of_kind(self, kind):
+        return [(at, to, message) for at, to, message in self.sent if isinstance(message, kind)]

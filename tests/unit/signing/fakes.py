@@ -1,0 +1,204 @@
+"""Test doubles for the signer: a manually driven quorum and clock, and a key that records what it signs."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from dataclasses import dataclass
+
+from msgspec.structs import replace as changed
+
+from cmkms.core.guard.decide import Accepted, AcceptRequest, Conflict, Held, Regression
+from cmkms.core.guard.roster import Roster
+from cmkms.core.guard.roster_id import NO_ROSTER, Member, key_hash
+from cmkms.core.guard.rpc import Answered, digest_of
+from cmkms.core.key import Granted
+from cmkms.core.votes.hrs import HRS, Step
+from cmkms.core.votes.signbytes import parse_sign_bytes
+from cmkms.signing.answers import Answer
+from cmkms.signing.keys import UnsharedKey
+from cmkms.signing.last_signature import Signatures
+from cmkms.signing.pending_votes import PendingRequest
+from cmkms.signing.routing import LocalLeader, Routing
+from cmkms.signing.signer import Signer
+from tests.support.votes import CHAIN, KEY, at
+
+_ONLY = Member("node-0", bytes(32), bytes(16))
+_ROSTER = Roster(CHAIN, key_hash(KEY.type_name, KEY.pub_key), 1, NO_ROSTER.hash, (_ONLY,), 1)
+
+
+def granted(sign_bytes):
+    """Return a `Granted` outcome from a single-guard quorum."""
+    hrs = AcceptRequest(_ROSTER.key_hash, _ROSTER.id, sign_bytes).hrs
+    said = Answered(1, CHAIN, _ROSTER.id, hrs, digest_of(sign_bytes), _ONLY.nonce, 1, Accepted(advances=True))
+    return Granted(sign_bytes, _ROSTER, (said,))
+
+
+class DelayedQuorum:
+    """A fake `MajorityQuorum` that keeps votes in `pending` until `decide` is called."""
+
+    def __init__(self, waiting_for=""):
+        self.pending = []
+        self.proposed = []
+        self.forgotten = []
+        self.waiting_for = waiting_for
+        self.at_once = False
+        """Whether votes are decided immediately."""
+        self._hrs = None
+        self._accepted = b""
+
+    def propose(self, vote):
+        self.proposed.append(vote.asked)
+        self.pending.append(vote)
+        if self.at_once:
+            self.decide()
+
+    def forget(self, hrs):
+        """Record the call. A pending vote may still be decided afterwards."""
+        self.forgotten.append(hrs)
+
+    def decide(self, index=0):
+        """Decide one pending vote against what was accepted earlier."""
+        vote = self.pending.pop(index)
+        outcome = self._outcome(vote)
+        vote.decided(vote, outcome)
+        return outcome
+
+    def accept(self, sign_bytes):
+        """Accept sign-bytes as if another leader had requested them."""
+        message = parse_sign_bytes(sign_bytes)
+        self._hrs = HRS(message.height, message.round, Step.of(message.type))
+        self._accepted = sign_bytes
+
+    def _outcome(self, vote):
+        asked = parse_sign_bytes(vote.asked)
+        hrs = HRS(asked.height, asked.round, Step.of(asked.type))
+        if self._hrs is None or hrs > self._hrs:
+            self._hrs, self._accepted = hrs, vote.asked
+            return granted(vote.asked)
+        if hrs < self._hrs:
+            return Regression(self._hrs)
+        if self._accepted == vote.asked:
+            return granted(vote.asked)
+        held = parse_sign_bytes(self._accepted)
+        if changed(held, timestamp=at(0)) != changed(asked, timestamp=at(0)):
+            return Conflict(self._accepted)
+        return granted(self._accepted) if vote.may_differ_in_timestamp else Held(self._accepted)
+
+
+@dataclass(eq=False, slots=True)
+class Alarm:
+    """A timer scheduled on a `ManualClock`."""
+
+    due: float
+    ring: Callable[[], None]
+    cancelled: bool = False
+
+    def cancel(self):
+        self.cancelled = True
+
+
+class ManualClock:
+    """A fake clock that moves only when `advance` is called."""
+
+    def __init__(self):
+        self.now = 0.0
+        self._alarms = []
+
+    def later(self, delay, callback, /):
+        alarm = Alarm(self.now + delay, callback)
+        self._alarms.append(alarm)
+        return alarm
+
+    @property
+    def armed(self):
+        """The number of active timers."""
+        return sum(not alarm.cancelled for alarm in self._alarms)
+
+    def advance(self, seconds):
+        """Advance the clock and run all due timers in order."""
+        end = self.now + seconds
+        while due := [alarm for alarm in self._alarms if alarm.due <= end]:
+            alarm = min(due, key=lambda waiting: waiting.due)
+            self._alarms.remove(alarm)
+            if not alarm.cancelled:
+                self.now = max(self.now, alarm.due)
+                alarm.ring()
+        self.now = end
+
+
+class CountingKey:
+    """A real key that records what it signed, in order."""
+
+    def __init__(self, key=KEY):
+        self._key = key
+        self.type_name = key.type_name
+        self.pub_key = key.pub_key
+        self.address = key.address
+        self.signed = []
+
+    def sign(self, sign_bytes):
+        self.signed.append(sign_bytes)
+        return self._key.sign(sign_bytes)
+
+
+@dataclass(slots=True)
+class SubmittedRequest:
+    """A request submitted to a signer, and the replies it has received."""
+
+    pending: PendingRequest
+    answers: list[Answer]
+
+    @property
+    def answer(self):
+        (only,) = self.answers
+        return only
+
+
+def ask(signer, request):
+    answers = []
+    pending = PendingRequest(request, answers.append)
+    signer.submit(pending)
+    return SubmittedRequest(pending, answers)
+
+
+class LocalRoutes:
+    """The routes of a standalone replica, which is always the leader."""
+
+    def route(self):
+        return LocalLeader()
+
+    def reaches(self, _member):
+        return False
+
+    def detour(self, _way):
+        return None
+
+
+ALONE = Routing(LocalRoutes(), lambda *_: False, lambda *_: False, lambda *_: False)
+
+
+class SignerHarness:
+    """A leader's signer, wired to test doubles."""
+
+    def __init__(self):
+        self.quorum = DelayedQuorum()
+        self.clock = ManualClock()
+        self.key = CountingKey()
+        self.signatures = Signatures()
+        self.signer = Signer(
+            CHAIN,
+            UnsharedKey(self.key),
+            self.signatures,
+            self.clock.later,
+            ALONE,
+            on_repeat=lambda _: None,
+            on_forwarded=lambda _: None,
+        )
+        self.signer.majority = self.quorum
+
+    def ask(self, request):
+        return ask(self.signer, request)
+
+    def withdraw(self, asked):
+        """Withdraw a request, as when its node disconnects."""
+        self.signer.withdraw(asked.pending)
