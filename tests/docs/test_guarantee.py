@@ -12,7 +12,7 @@ EXCEPTIONS = (
     ("another signer", "same time"),
     ("restore", "sentry", "`rpc`"),
     ("disk", "`fdatasync`"),
-    ("thief", "key"),
+    ("steals", "key"),
 )
 """The terms that identify each exception, in the order in which both pages list them."""
 

@@ -33,11 +33,11 @@ from cmkms.signing.shares.store import KeyMarker, read_key_marker, write_key_mar
 def init(
     flags: Flags,
     alone: Annotated[
-        bool, flag("--standalone", "Set this replica up as the only signer for its key, with no peers.")
+        bool, flag("--standalone", "Run this replica as the only signer for its key, with no peers.")
     ] = False,
-    shares: Annotated[bool, flag("--shares", "Set this replica up to receive a key share (docs/KEYS.md).")] = False,
+    shares: Annotated[bool, flag("--shares", "Prepare this replica to receive a key share (docs/KEYS.md).")] = False,
     public_key: Annotated[
-        str, flag("--public-key KEY", "Public key of the shared key, as printed by `cmkms key show` on a member.")
+        str, flag("--public-key KEY", "The validator's public key, as printed by `cmkms key show` on a member.")
     ] = "",
 ) -> None:
     """Create the home directory for a single replica.

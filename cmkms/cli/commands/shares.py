@@ -125,7 +125,7 @@ def threshold(
 ) -> None:
     """Change how many replicas are needed to sign.
 
-    The command tells you on how many replicas you need to run it. The threshold must be at least a majority. A higher
+    The output says how many replicas must run this command. The threshold must be at least a majority. A higher
     threshold tolerates more compromised hosts but fewer failed ones. The replicas receive new shares without
     interrupting signing.
     """
@@ -158,7 +158,7 @@ def delete_old(chain: OnlyChain = None, home: HomeDir = None) -> None:
     """Delete the share that this host kept from before the last change.
 
     Run this on each host. When every replica is needed to sign, losing one host would lose the key, so cmkms keeps the
-    old shares as a fallback. An attacker who compromises enough hosts could use them, however.
+    old shares as a fallback. However, an attacker who compromises enough hosts could use them.
     """
     replica = ReplicaClient(home, chain)
     shared = [replica.for_key(key) for key in replica.served_keys() if key.in_shares]
@@ -368,7 +368,7 @@ def recovery_key(out: Annotated[Path, flag("--out FILE", "File for the private k
 @app.command()
 def combine(
     homes: Annotated[
-        list[Path], argument("HOME...", "Home directories of at least a threshold of replicas, which must be stopped.")
+        list[Path], argument("HOME...", "Home directories of enough replicas to meet the threshold. Stop them first.")
     ],
     out: Annotated[Path, flag("--out FILE", "File to write the key to.")],
     chain: Annotated[
@@ -378,7 +378,7 @@ def combine(
         ),
     ] = None,
     recovery: Annotated[
-        Path | None, flag("--recovery FILE", "Private recovery key, with which one home is enough.")
+        Path | None, flag("--recovery FILE", "Private recovery key. With it, one home is enough.")
     ] = None,
     cmkms: Annotated[bool, flag("--cmkms", "Write the key in cmkms's format instead of tmkms's.")] = False,
 ) -> None:

@@ -46,7 +46,7 @@ _CLEARED: Final = "\x1b[H\x1b[2J"
 _DOUBTFUL, _BAD = "yellow", "red"
 _COLORS: Final = {"good": "green", "doubt": _DOUBTFUL, "soft": _DOUBTFUL, "bad": _BAD}
 
-ChainName = Annotated[str | None, argument("[CHAIN]", "Limit this to one chain.")]
+ChainName = Annotated[str | None, argument("[CHAIN]", "Chain ID. Default: every chain.")]
 
 
 def status(

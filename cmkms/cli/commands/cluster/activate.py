@@ -109,7 +109,7 @@ def activate(
     ] = None,
     chain_waits: Annotated[
         bool,
-        flag("--chain-waits", "The chain is halted without this validator: sign the height that the node requests."),
+        flag("--chain-waits", "Sign the requested height. Use this if the chain is halted waiting for this validator."),
     ] = False,
     home: HomeDir = None,
     yes: Annotated[
@@ -126,12 +126,12 @@ def activate(
     configured, the replicas look up what the key has signed and no options are needed.
 
     Without `rpc`, specify the last signed height with --from, --above or --never-signed. The first height is then
-    skipped, because the previous signer may have signed it. If the chain is halted without your validator, that height
-    is signed once you confirm by typing the chain ID; add --chain-waits if the command cannot detect this from the
-    node. --above now misses about 20 blocks.
+    skipped, because the previous signer may have signed it. If the chain is halted waiting for your validator, that
+    height is signed once you confirm by typing the chain ID; add --chain-waits if the command cannot detect this from
+    the node. With `--above now`, the validator misses about 20 blocks.
 
-    On an active cluster this command changes nothing, unless --from contains a later signature from another signer, in
-    which case the cluster continues above it.
+    On an active cluster, this command resumes signing after an export or after another signer was detected, and offers
+    to sign a skipped height. If --from contains a later signature from another signer, the cluster continues above it.
 
     Several chains can be activated together with one confirmation. To activate a chain despite a warning, name it
     explicitly.

@@ -54,7 +54,7 @@ def add(
     that member. No restart is needed, and the nodes stay connected. If the command is interrupted, run it again to
     resume.
 
-    Passing the lines of current members approves them on this host as holders of key shares.
+    With key shares, you can also pass the entries of current members to approve them as share holders on this host.
     """
     new = {peer.id: peer for peer in map(_parse_line, line)}
     replica = ReplicaClient(home)

@@ -303,7 +303,7 @@ def doctor(config: _File, chain_id: _ChainId = 1, ca_file: CaFile = None, output
 @kms_server.command()
 def recover(
     left: Annotated[Path, argument("HOME", "Home directory of a surviving key server, which must be stopped.")],
-    node_id: Annotated[int, flag("--node-id N", "That key server's number.")],
+    node_id: Annotated[int, flag("--node-id N", "Number of the surviving key server.")],
     recovery: Annotated[Path, flag("--recovery FILE", "The offline recovery key.")],
     out: Annotated[Path, flag("--out DIR", "Directory in which to create the other key servers' homes.")],
     passphrase: _Passphrase = "",
