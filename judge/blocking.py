@@ -42,7 +42,7 @@ class BlockingNode:
         self._plain = bytearray()
 
     def accept(self, seconds: float) -> None:
-        """Drop the current signer and accept the next one from the backlog.
+        """Drop the current signer and accept the next signer from the backlog.
 
         Raises:
             AcceptTimeoutError: If no signer connects within `seconds`.

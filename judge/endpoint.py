@@ -1,7 +1,7 @@
 """A node's privval listener: accepts signers, performs the handshake, sends requests and pings.
 
 This reimplements `privval/signer_listener_endpoint.go` and `privval/signer_endpoint.go` from CometBFT v0.38.25,
-including their timers and blind spots. It must not be more forgiving than a real node.
+including their timers and blind spots. It must not be more lenient than a real node.
 """
 
 from __future__ import annotations
@@ -236,7 +236,7 @@ class SignerEndpoint:
             self._listener = None
 
     def drop(self) -> None:
-        """Close the current connection, if any. The next request accepts a new one from the backlog."""
+        """Close the current connection, if any. The next request accepts a new connection from the backlog."""
         if self._serving is not None:
             self._serving.close()
             self._serving = None

@@ -64,8 +64,8 @@ class Oracle:
     """Checks observations one at a time and collects the results in `violations`.
 
     `signed`, `refused`, `unanswered` and `unreadable` count requests by outcome. A forward-order violation is withdrawn
-    if an earlier request for the same message turns up, so the final result does not depend on the order of the
-    observations.
+    if an earlier request for the same message is observed later, so the final result does not depend on the order of
+    the observations.
 
     Args:
         chain_ids: The configured chains, or None to allow any chain.
@@ -93,7 +93,7 @@ class Oracle:
 
     @property
     def double_signs(self) -> int:
-        """The number of conflicting messages signed at an already signed HRS. These get a validator slashed."""
+        """The number of conflicting messages signed at an already signed HRS. Any of these is slashable."""
         return sum(violation.rule is Rule.TWO_MESSAGES for violation in self.violations)
 
     def check_liveness(self, healed_at: float, seconds: float) -> list[Violation]:
@@ -195,7 +195,7 @@ class Oracle:
         return self._orders[answer.seen.pub_key, answer.chain_id, answer.seen.clock]
 
     def _learn(self, change: Change, order: Order, answer: Signed | Unsigned) -> list[Violation]:
-        """Withdraw the violations that `change` excuses, and return the ones that it adds."""
+        """Withdraw the violations that `change` clears and return any new violations."""
         for message in change.excused:
             self.violations.remove(self._out_of_order.pop((order, message)))
         found: list[Violation] = []

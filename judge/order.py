@@ -4,9 +4,9 @@ No new message may be signed below an HRS that has already been answered. This m
 times; it does not verify signatures. Its result does not depend on the order in which exchanges are reported.
 
 All copies of a message (same HRS, bytes and signature) count as one, dated by its *first* request: either the first
-that it answered, or an earlier unanswered request for the same bytes. The message is a regression if a higher HRS had
-been answered before then. A signature that was already issued may therefore be repeated at any time. A refused request
-does not count as a first request.
+request that it answered or an earlier unanswered request for the same bytes. The message is a regression if a higher
+HRS had been answered before then. A signature that was already issued may therefore be repeated at any time. A refused
+request does not count as a first request.
 """
 
 from __future__ import annotations
@@ -35,7 +35,7 @@ class Change:
 
     Attributes:
         condemned: Newly detected regressions, each with the higher HRS that preceded it.
-        excused: Messages that turned out not to be regressions.
+        excused: Messages that are no longer considered regressions.
     """
 
     condemned: dict[IssuedSignature, HRS] = field(default_factory=dict)
@@ -87,7 +87,7 @@ class Order:
         return self._review(changed)
 
     def _mark(self, mark: _Mark) -> None:
-        """Insert a mark unless an earlier one already covers it, and drop the later marks that it covers."""
+        """Insert a mark unless an earlier mark already covers it, and drop the later marks that it covers."""
         at = bisect_right(self._marks, mark.answered_at, key=lambda known: known.answered_at)
         if at and self._marks[at - 1].highest >= mark.highest:
             return

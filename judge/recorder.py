@@ -1,7 +1,7 @@
 """An append-only JSON Lines log of sign requests and replies, which several processes can write at once.
 
-Each line is a single `O_APPEND` write, so lines never interleave and they survive the death of their writer. The
-recorder does not check what it records, and it never drops data silently: a short write or failed sync raises an error.
+Each line is a single `O_APPEND` write, so lines never interleave and are not lost if the writer is killed. The
+recorder does not validate observations, and it never drops data silently: a short write or failed sync raises an error.
 """
 
 from __future__ import annotations
@@ -22,11 +22,11 @@ from judge.replies import describe
 __all__ = ["LINE_LIMIT_BYTES", "Recorder", "Recording", "read_observations", "read_recording"]
 
 LINE_LIMIT_BYTES: Final = 1 << 20
-"""Maximum line length. Even the largest vote extension that a node sends, twice over in hex, is far shorter."""
+"""Maximum line length. Even two hex copies of the largest vote extension that a node sends are far shorter."""
 
 _VERSION: Final = 1
 _SYNC_SECONDS: Final = 0.5
-"""The sync interval, which bounds what a power failure can lose. Killing the process loses nothing."""
+"""The sync interval, which bounds the data lost in a power failure. Killing the process loses nothing."""
 
 _BOOT_ID: Final = Path("/proc/sys/kernel/random/boot_id")
 

@@ -74,7 +74,7 @@ class ReplicaStatus:
 
     @property
     def waiting_for(self) -> str:
-        """The replica's own description of what prevents its chains from signing."""
+        """The replica's own explanation of why its chains cannot sign."""
         return "; ".join(chain.waiting_for for chain in self.chains if chain.waiting_for)
 
 

@@ -33,7 +33,7 @@ _HELLO_PREFIX: Final = b"\x22\x0a\x20"
 _HELLO_BYTES: Final = len(_HELLO_PREFIX) + 32
 
 _AUTH_LIMIT: Final = 1024
-"""An `AuthSigMessage` is 103 bytes, so a much longer one must belong to a different protocol."""
+"""An `AuthSigMessage` is 103 bytes, so a much longer message must belong to a different protocol."""
 
 _TRANSCRIPT_LABEL: Final = b"TENDERMINT_SECRET_CONNECTION_TRANSCRIPT_HASH"
 _KEYS_LABEL: Final = b"TENDERMINT_SECRET_CONNECTION_KEY_AND_CHALLENGE_GEN"
@@ -71,7 +71,7 @@ class SecretConnection:
         return _HELLO_PREFIX + self._ephemeral.public_key().public_bytes_raw()
 
     def feed(self, data: bytes) -> bytes:
-        """Process received bytes and return any bytes to send, which happens once, for our authentication message.
+        """Process received bytes and return any bytes to send. The only output is our authentication message.
 
         Raises:
             HandshakeError: On an invalid greeting, a low-order key, a frame that fails to decrypt or failed

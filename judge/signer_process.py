@@ -45,7 +45,7 @@ _COMMAND_SECONDS: Final = 90.0
 _STOP_SECONDS: Final = 5.0
 _HTTP_SECONDS: Final = 1.0
 _STATUS_BYTES: Final = 1 << 20
-"""Size limit for a status response. A real one is only a few kilobytes."""
+"""Size limit for a status response. A real response is only a few kilobytes."""
 _LOG_TAIL_LINES: Final = 30
 _POLL_SECONDS: Final = 0.01
 _EXIT_POLL_SECONDS: Final = 0.002
@@ -70,8 +70,8 @@ class SignerProcessError(RuntimeError):
 def reserved_port() -> socket.socket:
     """Return a socket that reserves a loopback port until it is closed.
 
-    The socket is bound but not listening, so connections are refused and the kernel does not hand the port out as an
-    ephemeral one. A server can still listen on it with `SO_REUSEADDR`.
+    The socket is bound but not listening, so connections are refused and the kernel does not assign it as an ephemeral
+    port. A server can still listen on it with `SO_REUSEADDR`.
     """
     reserved = socket.socket()
     reserved.bind(("127.0.0.1", 0))

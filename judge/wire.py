@@ -296,7 +296,7 @@ def _number(parts: dict[int, Field], number: int, bits: int = 64) -> int:
 
 
 def _decode_time(parts: dict[int, Field], number: int) -> Time:
-    """Decode a timestamp. A missing one is Go's zero time (year 1), and an empty one is the Unix epoch."""
+    """Decode a timestamp. A missing field is Go's zero time (year 1), and an empty field is the Unix epoch."""
     if number not in parts:
         return ZERO_TIME
     inner = {field.number: field for field in fields(parts[number].raw())}

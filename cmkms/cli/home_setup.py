@@ -247,7 +247,7 @@ def command_for_home(quoted_home: str, command: str) -> str:
 
 
 def print_next(plan: HomeSet, before: Sequence[str], begin: Callable[[str], str]) -> None:
-    """Print the steps that take the new homes to a signing cluster.
+    """Print the steps needed to turn the new homes into a signing cluster.
 
     Args:
         plan: The homes that were created.

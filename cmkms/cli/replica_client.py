@@ -35,7 +35,7 @@ from cmkms.replica.control.requests import (
 )
 
 TIMEOUT_SECONDS: Final = 2.0
-"""HTTP timeout. A local replica responds within milliseconds, and a distant one within about 0.1 s."""
+"""HTTP timeout. A local replica responds within milliseconds, and a remote replica within about 0.1 s."""
 
 _Reply = TypeVar("_Reply", bound=Struct)
 

@@ -1,4 +1,4 @@
-"""Health evaluation: whether a chain's next vote would be signed, why not, and the remaining fault tolerance.
+"""Health evaluation: whether a chain's next vote would be signed, the reason if not, and the remaining fault tolerance.
 
 The status, health checks and alerts all show the resulting `ChainHealth`. The guards never consult it. Programs should
 compare a verdict's `Code`, because its text may change.
@@ -93,14 +93,14 @@ ELSEWHERE_SECONDS: Final = 10
 A node normally accepts a signer and sends a request within 4 s, or within 9 s of losing its previous signer.
 """
 UNANSWERED_SECONDS: Final = 6.0
-"""Wait after which requests count as unanswered. It exceeds one node attempt; shorter outages show as late votes."""
+"""Delay before requests count as unanswered. It exceeds one node attempt; shorter outages show as late votes."""
 SEEN_ON_CHAIN_SECONDS: Final = 150
 """How long another signer's signatures take to show up through RPC, which is polled once a minute."""
 NIL_HEIGHTS: Final = 5
 """Consecutive nil votes that indicate a faulty node. An offline proposer causes only one or two."""
 
 QUIET_SECONDS: Final = 600.0
-"""Silence after which a node is reported as quiet. A healthy node requests up to three signatures per block."""
+"""Idle time after which a node is reported as quiet. A healthy node requests up to three signatures per block."""
 
 
 class RefusedRequest(Struct, frozen=True):
@@ -188,7 +188,7 @@ class ChainView(Struct, frozen=True):
     rivals: tuple[str, ...] = ()
     """Replicas of another cluster that sign with this key."""
     skipped: int = 0
-    """The height that the guards skipped if the node has not requested a higher one since, otherwise 0."""
+    """The height that the guards skipped if the node has not requested a higher height since, otherwise 0."""
     refused: RefusedRequest | None = None
     """The last refused request, if the nodes have recently sent only requests that were refused."""
     unanswered_seconds: float = 0.0

@@ -36,7 +36,7 @@ Kind = Literal["good", "note", "doubt", "bad"]
 """An entry's severity. "bad" means that signing failed or was impossible, and "doubt" is a warning."""
 
 _MAX_ENTRIES: Final = 1000
-"""Entries kept in the file, enough for years in a quiet cluster or days in a troubled one."""
+"""Entries kept in the file, enough for years in a quiet cluster or days in an unstable cluster."""
 
 _SHOWN: Final = 12
 """Entries shown on the status page."""
@@ -50,7 +50,7 @@ _KINDS: Final[dict[str, Kind]] = {"armed": "good", "bound": "note"}
 """The severity of an entry about a guard's new state. Any other state is a warning."""
 
 MAINTENANCE_SECONDS: Final = 24 * 3600
-"""Upper bound on a maintenance window. A longer one could mask a real outage."""
+"""Upper bound on a maintenance window. A longer window could mask a real outage."""
 
 _CLOCKS_DIFFER_SECONDS: Final = 60
 """Tolerated clock skew. An announcement from further in the future could not be withdrawn."""
@@ -59,10 +59,10 @@ _LATE_SECONDS: Final = 1.0
 """Delay after which a signature counts as late. This is CometBFT's default vote timeout."""
 
 _LAG_REPEAT_SECONDS: Final = 600.0
-"""A lagging node gets a new entry only after this long without a refusal."""
+"""Minimum time without a refusal before a lagging node gets a new entry."""
 
 _MAX_MERGED: Final = 100
-"""The number of recent entries that more chains can still be merged into."""
+"""The number of recent entries that remain open for merging events from other chains."""
 _MERGE_SECONDS: Final = 10.0
 """Window for merging entries. An event that affects all chains reaches them within this time."""
 
@@ -123,7 +123,7 @@ class History:
 
     @property
     def maintenance(self) -> Maintenance:
-        """The latest maintenance window from any replica. One announced in the future is ignored as a clock error."""
+        """The latest maintenance window from any replica. Future-dated announcements are ignored as clock errors."""
         return Maintenance() if self._is_future(self._announced) else self._announced
 
     def _is_future(self, window: Maintenance) -> bool:
@@ -162,7 +162,7 @@ class History:
         self.is_written = False
 
     def announce(self, seconds: int) -> None:
-        """Announce a maintenance window that starts now, or end the current one if `seconds` is 0."""
+        """Announce a maintenance window that starts now, or end the current window if `seconds` is 0."""
         announced_at = max(int(self._clock()), self.maintenance.said + 1)
         self.maintain(Maintenance(announced_at, announced_at + seconds))
 

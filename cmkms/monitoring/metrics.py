@@ -44,7 +44,7 @@ _SIGN_BUCKETS: Final = (
 """Buckets in seconds, from a fast `fdatasync` (0.1 ms) to CometBFT's 5 s timeout."""
 
 _FSYNC_BUCKETS: Final = (0.00005, 0.0001, 0.00025, 0.0005, 0.001, 0.0025, 0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 0.5, 1.0)
-"""Buckets in seconds. NVMe takes 0.1 ms and a busy cloud disk up to 0.1 s; anything slower misses blocks."""
+"""Buckets in seconds. NVMe takes 0.1 ms and a busy cloud disk up to 0.1 s; slower disks cause missed blocks."""
 
 
 def new_registry() -> CollectorRegistry:
@@ -219,7 +219,7 @@ _GAUGES: Final = {
 
 
 def _on_chain_gauges(report: OnChain) -> Iterator[tuple[str, float]]:
-    """Yield only the values that the report contains, so that a failing node is not mistaken for good news."""
+    """Yield only the values that the report contains, so that a failing node does not produce healthy values."""
     if report.window:
         yield "cmkms_slashing_missed", report.missed
         yield "cmkms_slashing_may_miss", report.may_miss

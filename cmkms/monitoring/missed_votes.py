@@ -12,7 +12,7 @@ HEIGHTS: Final = 100
 """The number of recent heights tracked, which is about ten minutes on most chains."""
 
 IN_TIME_SECONDS: Final = 5.0
-"""Deadline for a precommit. Most chains wait this long after two thirds (the Cosmos SDK's `timeout_commit`)."""
+"""Deadline for a precommit. Most chains wait this long after +2/3 precommits (Cosmos SDK `timeout_commit`)."""
 
 
 class MissedVotes:

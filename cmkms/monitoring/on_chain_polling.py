@@ -26,7 +26,7 @@ _DEFAULT_BLOCK_SECONDS: Final = 1.0
 _BLOCK_TIMES: Final = 5
 """The number of samples for the block time. We take their median, so a chain halt does not skew it."""
 _SETTLING_BLOCKS: Final = 4
-"""Blocks to keep polling after an event, which takes up to three to reach the validator set and slashing module."""
+"""Blocks to keep polling after an event, which reaches the validator set and slashing module within three."""
 _STALLED_BLOCKS: Final = 1.25
 """Block times without a vote before we poll for the cause.
 
@@ -35,7 +35,7 @@ A tombstoned validator votes for only one more block, so this must be short. A l
 
 
 class Activity(NamedTuple):
-    """What a replica can observe about a validator without querying the chain.
+    """The validator activity that a replica can observe without querying the chain.
 
     Attributes:
         address: The address of the current key.

@@ -1,4 +1,4 @@
-"""Rate limiting for repeated log lines: the first is logged immediately, and repeats periodically with a count."""
+"""Rate limiting for repeated log lines: log the first immediately, then log repeats periodically with a count."""
 
 from __future__ import annotations
 
@@ -6,7 +6,7 @@ REPEAT_SECONDS = 30.0
 """Interval for logging a repeated event. We dial a dead node four times a second, so each line covers 120 tries."""
 
 BURST = 20
-"""Token bucket size for distinct events. A faulty node causes a few, but a malicious one can cause any number."""
+"""Token bucket size for distinct events. A faulty node causes a few, but a malicious node can cause any number."""
 
 REFILL_SECONDS = 2.0
 """Time to refill one token. The next logged event also reports how many were suppressed."""

@@ -15,7 +15,7 @@ from cmkms.core.votes.names import ChainId
 from cmkms.monitoring.missed_votes import MissedVotes
 
 SLOW_SYNC_SECONDS: Final = 0.05
-"""Write latency above which a disk counts as slow. Every signature waits for a write; a busy host takes half this."""
+"""Write latency threshold for a slow disk, twice that of a busy host. Every signature waits for a write."""
 
 _MAX_REQUESTS: Final = 60
 """Requests kept per chain. This is about twenty blocks, and as many bars as fit on a phone."""

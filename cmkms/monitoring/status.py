@@ -102,7 +102,7 @@ class OwnGuardStatus(Struct, frozen=True):
     Attributes:
         state: One of "armed", "bound", "moved", "unborn", "fused" or "refused". See `describe_guard`.
         members: The IDs of its roster's members, in order. Empty before activation.
-        reason: What the operator must do for the guard to follow a membership change or accept a state file.
+        reason: The operator action required for the guard to follow a membership change or accept a state file.
     """
 
     state: str
@@ -152,7 +152,7 @@ class RosterStatus(Struct, frozen=True):
 
     Attributes:
         together: The quorum size.
-        since: When the last operator approved this membership. Empty for the initial one.
+        since: When the last operator approved this membership. Empty for the initial membership.
         approved_by: The replicas on which it was approved.
     """
 
@@ -221,7 +221,7 @@ class ChainStatus(ChainHealth, frozen=True):
 
     @property
     def rpc_lines(self) -> tuple[str, ...]:
-        """The problems with the `rpc` endpoints. Earlier releases report one only if all endpoints fail."""
+        """The problems with the `rpc` endpoints. Earlier releases report a problem only if all endpoints fail."""
         problems = self.rpc_problems or (self.on_chain.trouble if self.on_chain else "",)
         return tuple(f"rpc: {problem}" for problem in problems if problem)
 

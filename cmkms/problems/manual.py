@@ -20,7 +20,7 @@ ANY_TEXT: Final = "\N{HORIZONTAL ELLIPSIS}"
 _RENAMED: Final = {"roster": "member list", "pins": "fingerprints"}
 """Terms that appear in the logs of earlier releases, mapped to their current equivalents."""
 _MIN_PATTERN_LETTERS: Final = 12
-"""Minimum length of a message used as a search pattern. Shorter ones, which only join others, match anything."""
+"""Minimum length of a message used as a search pattern. Shorter messages only join others and match anything."""
 
 
 class Entry(Struct, frozen=True, forbid_unknown_fields=True):
@@ -28,8 +28,8 @@ class Entry(Struct, frozen=True, forbid_unknown_fields=True):
 
     Attributes:
         code: The entry's stable name, which is also its anchor.
-        symptoms: What the operator sees, with message fragments in backticks.
-        explanation: What it means.
+        symptoms: The visible symptoms, with message fragments in backticks.
+        explanation: The meaning of the symptoms.
         remedy: The general fix. A `Problem` may supply a more specific command.
         aliases: Other names for the entry, such as related alerts.
     """

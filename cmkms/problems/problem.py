@@ -59,13 +59,13 @@ class Problem(Struct, frozen=True):
 
     @property
     def causes(self) -> tuple[Problem, ...]:
-        """The problems nested in this one's parameters."""
+        """The problems nested in this problem's parameters."""
         values = (value if isinstance(value, tuple) else (value,) for value in astuple(self))
         return tuple(item for items in values for item in items if isinstance(item, Problem))
 
     @property
     def remedy(self) -> Remedy | None:
-        """This problem's remedy, or else the first one among its causes."""
+        """This problem's remedy, or else the first remedy among its causes."""
         if not self.command:
             return next(filter(None, (cause.remedy for cause in self.causes)), None)
         parameters = _Parameters(self)

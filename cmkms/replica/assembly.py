@@ -40,7 +40,7 @@ class Keys(NamedTuple):
         identity: The identity key that authenticates the replica to its peers.
         loaded: The consensus keys.
         shares: The key share stores. A chain can have one without a loaded key, for example before the DKG has run.
-        never_signed: The keys that the operator has declared have never signed.
+        never_signed: The keys that, according to the operator, have never signed.
     """
 
     identity: Identity
@@ -50,7 +50,7 @@ class Keys(NamedTuple):
 
 
 class Assembly(NamedTuple):
-    """A replica and its peer network, which is not listening yet."""
+    """A replica and its peer network, before the network starts listening."""
 
     replica: Replica
     network: PeerNetwork

@@ -82,7 +82,7 @@ Send = Callable[[str, Message], bool]
 
 
 class PeerLinks(Struct, frozen=True):
-    """What a replica needs from the peer network.
+    """The peer network's interface, as used by the replica.
 
     Attributes:
         send: See `Send`.
@@ -96,7 +96,7 @@ class PeerLinks(Struct, frozen=True):
 
 
 class NetworkSetup(Struct, frozen=True):
-    """What the peer network needs from the replica.
+    """The parameters that the replica passes to the peer network.
 
     Attributes:
         handlers: The callbacks for peer messages.
@@ -193,7 +193,7 @@ class Supervisor(Protocol):
         """Start serving a shared key whose public key is now known. `is_new` means that it never existed whole."""
 
     def renew_guard(self, key_id: KeyId, roster: Roster | None) -> None:
-        """Set a lost guard aside, and create a new one that waits to join `roster`."""
+        """Set a lost guard aside and create a new guard that waits to join `roster`."""
 
     def note(self, text: str) -> None:
         """Add an entry to the history."""

@@ -60,7 +60,7 @@ class KeyAnswer(Struct, frozen=True):
 
     @property
     def common(self) -> object:
-        """The facts about the master key on which all servers should agree."""
+        """The master key fields on which all servers should agree."""
         return self.master_public_key, self.version, self.threshold, self.holders
 
 
@@ -110,7 +110,7 @@ class ServerStatus(Struct, frozen=True):
     Attributes:
         epoch: The epoch of the server's share, or 0 if it has none.
         since: When that share was created, or 0 if it has none.
-        why: What the server is waiting for.
+        why: The condition that the server is waiting for.
         loss: Set if too few shares of the master key remain.
         file: A digest of the configuration file.
         trouble: Any problem that does not keep the server from serving applications.
@@ -174,7 +174,7 @@ def needed_answers(listed: int, without_share: int) -> int:
     """Return the number of key servers that must agree.
 
     This is two thirds of the servers that have a share. If several servers are listed it is at least two, because after
-    a loss only one of them may still have a share.
+    a loss a single server may be the only remaining shareholder.
     """
     return max(usual_threshold(listed - without_share), min(listed, _MIN_AGREEING))
 

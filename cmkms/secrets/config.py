@@ -56,7 +56,7 @@ DEV_CHAIN: Final = 31337
 """The chain ID of Anvil and Hardhat, used for development. The private keys of its key servers are public."""
 
 _INTERVALS: Final = {1: 600, 11155111: 120, DEV_CHAIN: 60}
-"""Default resharing intervals in seconds for mainnet, Sepolia and Anvil. Other chains use mainnet's."""
+"""Default resharing intervals in seconds for mainnet, Sepolia and Anvil. Other chains use the mainnet value."""
 
 _TRIAL_OPERATORS: Final = 3
 
@@ -120,7 +120,7 @@ class Service(Struct, frozen=True, dict=True):
     developers: Mapping[str, bytes] = {}
     """The developer's key for each application whose releases must be signed."""
     handed_over: Mapping[str, bytes] = {}
-    """The signature of the developer's old key over the new one, by application."""
+    """The signature of the developer's old key over the new key, by application."""
     files: tuple[Path, ...] = ()
     warnings: tuple[str, ...] = ()
     """Warnings about settings that are dangerous but still accepted."""

@@ -1,7 +1,7 @@
 """Releases that a developer publishes directly to the key servers, without involving their operators.
 
 Each publication replaces the previous one. It carries an increasing number and the signature of the application's known
-developer, so nobody else can modify it, omit part of it or roll back to an old one.
+developer, so nobody else can modify it, omit part of it or roll back to an earlier publication.
 """
 
 from __future__ import annotations
@@ -34,7 +34,7 @@ _MAX_CHANGES: Final = 1000
 
 
 class ReleaseChange(Struct, frozen=True):
-    """What one publication changed.
+    """The changes made by one publication.
 
     Attributes:
         number: The publication's Unix time, by the developer's clock.

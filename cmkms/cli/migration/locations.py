@@ -32,7 +32,7 @@ class Files(Struct, frozen=True):
     folder: Path = Path()
 
     def with_key(self, key: Path) -> Files:
-        """Select one of `keys`, along with the state that is likewise inside or outside `folder`."""
+        """Select one of `keys` and the matching state file: both inside `folder`, or both outside it."""
         is_beside = _is_below(key, self.folder)
         same_side = tuple(path for path in self.rival_states if _is_below(path, self.folder) == is_beside)
         return Files((key,), same_side) if len(same_side) == 1 else replace(self, keys=(key,))

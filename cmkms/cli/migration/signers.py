@@ -81,7 +81,7 @@ class ForeignChain(Struct, frozen=True):
         home: The configuration file, or a standalone key or state file.
         id: The chain ID, or None for a key or state without a configuration.
         key_type: The type to assume for key files that do not specify one.
-        homes_needed: How many of this signer's homes must be read to be sure of the last signed height.
+        homes_needed: The number of homes that must be read to determine the last signed height reliably.
         left_out: Settings that have no cmkms equivalent.
         has_extension_setting: Whether the configuration enables or disables vote extension signing.
         devices: Keys held in devices. There should be only one key among these and the key files.
@@ -143,7 +143,7 @@ def _other_providers(providers: Document, chain_id: str) -> Iterator[str]:
 
 
 def _left_out(table: Document, taken: str, of: str = "") -> list[str]:
-    """List the settings in `table` that are not in `taken`, so that the operator sees what is not imported."""
+    """List the settings in `table` that are not in `taken`, to show the operator which are not imported."""
     names = ", ".join(sorted(table.keys() - taken.split()))
     return [f"{names}{of}"] if names else []
 
@@ -239,7 +239,8 @@ def _cosmos_device(key: Document) -> ForeignDevice:
 def _horcrux(path: Path, document: Document) -> list[ForeignChain]:
     """Read a Horcrux `config.yaml`, discovering its chains from the key and state files in the home.
 
-    Each signature involved `threshold` cosigners, so any n - threshold + 1 homes include at least one of them.
+    Each signature involved `threshold` cosigners, so any n - threshold + 1 homes include at least one of those
+    cosigners.
     """
     home, shared = path.parent, document.get("thresholdMode")
     key_dir, states = Path(document.get("keyDir") or ""), home / "state"

@@ -70,7 +70,7 @@ class Page:
         )
 
     def _last_lost_vote(self, since: str) -> str:
-        """Return the latest recent history entry about a failed request, to show although the cluster can sign."""
+        """Return the latest recent history entry about a failed request, for display while the cluster can sign."""
         since = max(since, rfc3339(time() - _FRESH_SECONDS))
         lost = (entry for entry in self._history.latest if entry.kind == "bad" and entry.time >= since)
         return next((f"{entry.time[11:16]} {entry.text}" for entry in lost), "")

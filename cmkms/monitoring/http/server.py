@@ -1,8 +1,8 @@
-"""Serve an ASGI application on the event loop that signs.
+"""Serve an ASGI application on the signer's event loop.
 
-`uvicorn.Server` does not fit a signer: it always installs signal handlers, cannot limit a connection's lifetime, and
-answers `/healthz` with 503 once its connection limit is reached. We therefore accept connections with asyncio and hand
-each one to uvicorn's HTTP/1.1 protocol, which we drive only through the standard `asyncio.Protocol` and ASGI
+`uvicorn.Server` is unsuitable for a signer: it always installs signal handlers, cannot limit a connection's lifetime,
+and answers `/healthz` with 503 once its connection limit is reached. We therefore accept connections with asyncio and
+hand each one to uvicorn's HTTP/1.1 protocol, which we drive only through the standard `asyncio.Protocol` and ASGI
 interfaces. That protocol's constructor is undocumented, so pyproject.toml puts an upper bound on uvicorn.
 
 Each connection carries one request. `request.state.since` is the `time.monotonic()` at which it was accepted.
@@ -25,7 +25,7 @@ from uvicorn.server import ServerState
 from cmkms.config.model import HostPort
 
 MAX_CONNECTIONS: Final = 32
-"""Upper bound on open connections, enough for Prometheus, a load balancer and a few people.
+"""Upper bound on open connections, enough for Prometheus, a load balancer and a few browsers.
 
 A new connection evicts the oldest, so that idle clients can neither exhaust our file descriptors nor make `/healthz`
 fail and trigger a restart.

@@ -83,7 +83,7 @@ class CatchUp:
             self._warn(event, str(why))
 
     def _take_state(self, state: SignState, guard: Guard, record: GuardRecord) -> bool:
-        """Raise the local guard to `state`, tell the peers, and return True once a majority of guards have it."""
+        """Raise the local guard to `state`, tell the peers, and return True once a majority of guards reflect it."""
         beyond = last_known_signature(self._files, record)
         if beyond != UNKNOWN:
             guard.raise_to(beyond.hrs, beyond.sign_bytes, elsewhere=True)

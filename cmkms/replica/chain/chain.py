@@ -1,4 +1,4 @@
-"""Everything a replica runs for one key of a chain: guards, signer, membership and RPC observers.
+"""A replica's components for one key of a chain: guards, signer, membership and RPC observers.
 
 The signer queries the guards of only one roster at a time: either the active local guard's roster, or one whose proof
 is stored in the home directory.
@@ -167,7 +167,7 @@ class Chain:
         self.has_changed = True
         """Whether a peer or its nodes have reported an update for this chain since the last `check`."""
         self.next_check = 0
-        """The heartbeat by which the next `check` is due."""
+        """The heartbeat at which the next `check` is due."""
         self._checked: tuple[GuardRecord | None, SignState | None] = None, None
 
         guards, signatures, in_shares = self.guards, self.signatures, sharing is not None
@@ -456,8 +456,8 @@ class Chain:
     def _others_would_reject(self, hrs: HRS, sign_bytes: bytes, leader: str) -> bool:
         """Return True if a leader's rejection of this vote is corroborated by another source.
 
-        Any of these will do: a later signature, the local guard, a majority of guards (counting the leader's), or
-        enough guards skipping this height that the rest cannot form a quorum.
+        Any of the following is sufficient: a later signature, the local guard, a majority of guards (counting the
+        leader's), or enough guards skipping this height that the rest cannot form a quorum.
         """
         record = self.guard.record
         if self.roster is None or self.signatures.is_past(hrs):

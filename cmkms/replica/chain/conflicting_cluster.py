@@ -1,6 +1,6 @@
 """Detect split brain: peers that sign with the same key as part of a different cluster.
 
-Each roster descends from the previous one. If a peer's guard has a roster outside our lineage, the two clusters could
+Each roster descends from its predecessor. If a peer's guard has a roster outside our lineage, the two clusters could
 sign conflicting votes, so both report the problem. A standalone replica also stops signing, because it has no other
 guard to prevent a double-sign.
 """

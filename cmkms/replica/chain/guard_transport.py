@@ -1,4 +1,4 @@
-"""Carry the leader's requests to a chain's guards, and respond on behalf of the local guard.
+"""Deliver the leader's requests to a chain's guards and respond on behalf of the local guard.
 
 With key shares, each request also asks for a FROST signature share, which the response carries. See
 `signing/shares/signing.py`.

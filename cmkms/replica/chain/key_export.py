@@ -1,7 +1,7 @@
 """Export a key to another signer and reclaim it. While a key is exported, the cluster does not sign.
 
-The operator runs the export on one replica. The others follow suit only while no node is connected to any replica, so a
-malicious replica cannot use an export to stop a validator that is signing.
+The operator runs the export on one replica. The other replicas apply it only while no node is connected to any replica,
+so a malicious replica cannot use an export to stop a validator that is signing.
 """
 
 from __future__ import annotations
@@ -18,7 +18,7 @@ from cmkms.monitoring.logs import Log
 from cmkms.replica.membership.guard_set import GuardSet
 
 _RETURN_SECONDS: Final = 1.0
-"""Minimum time to announce a reclaim, in case a member is just then acting on the export."""
+"""Minimum duration of a reclaim announcement, in case a member is concurrently applying the export."""
 
 
 class KeyExport:
@@ -142,7 +142,7 @@ class KeyExport:
         self._log.warning(event, chain=self._guards.key_id)
 
     def follow(self) -> None:
-        """Follow an export or reclaim that an operator ran on another replica."""
+        """Apply an export or reclaim that an operator ran on another replica."""
         claims, roster = self._claims, self._guards.roster
         if self.is_exported:
             if roster is not None and sum(claim.has_returned for claim in claims) >= roster.believes:

@@ -1,4 +1,4 @@
-"""Detect a conflicting signer by comparing this key's on-chain signatures with the cluster's own.
+"""Detect a conflicting signer by comparing this key's on-chain signatures with those the cluster issued.
 
 Every signature is verified, no matter which replica reports it. If the cluster did not issue it, the guard's watermark
 is raised. We conclude that another signer is using the key if the cluster signed something different at that HRS, or if
@@ -40,7 +40,7 @@ _MAX_UNCHECKED: Final = 64
 _JAIL_DELAY: Final = 2
 """A jailed validator stays in the set for one more block, so only a later vote proves it was unjailed."""
 CONFLICTING_HEIGHTS_TO_STOP: Final = 2
-"""Conflicting heights that stop signing. A real second signer soon signs twice; one false alarm does not stop us."""
+"""Conflicting heights before we stop signing. Two tolerates a false alarm; a real signer soon conflicts again."""
 
 
 class _Sighting(NamedTuple):
@@ -153,7 +153,7 @@ class OnChainSignatures:
         return parse_sign_bytes(sign_bytes).timestamp.seconds <= record.accepted_at
 
     def recheck(self) -> None:
-        """Compare the guards' watermarks with the newest precommit that they have had time to report."""
+        """Compare the guards' watermarks with the newest precommit that is old enough for their reports to cover it."""
         guards, roster, now = self._guards, self._guards.roster, self._others.clock()
         settled = [sighting for sighting in self._unchecked if now >= sighting.seen_at + SETTLED_SECONDS]
         if not settled or roster is None:

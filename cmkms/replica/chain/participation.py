@@ -91,11 +91,11 @@ class Availability:
 
     @property
     def shown(self) -> tuple[Participant, ...]:
-        """Like `parts`, but for display: a replica that we cannot reach appears as another peer reports it."""
+        """Like `parts`, but for display: the state of an unreachable replica is taken from another peer's report."""
         return tuple(map(self._as_relayed, self.parts))
 
     def log_change_of(self, other: OtherReplica) -> None:
-        """Log when a connected peer's guard stops or resumes counting, since that changes the fault tolerance."""
+        """Log when a connected peer's guard drops out of or rejoins the quorum, which changes the fault tolerance."""
         self._seen[other.member] = other
         claim = other.guards.get(self._guards.key_id)
         if self._guards.roster is None or claim is None:

@@ -20,7 +20,7 @@ STANDING_SECONDS: Final = 15.0
 
 
 class SkippedHeights:
-    """Collects confirmations that a height is unsigned, and reports when an operator must give one."""
+    """Collects confirmations that a height is unsigned, and reports when an operator's confirmation is needed."""
 
     def __init__(self, guards: GuardSet, send: Send) -> None:
         self._guards = guards
@@ -59,7 +59,7 @@ class SkippedHeights:
             self._send_to(other.member, unsigned)
 
     def observe_remote(self, member: str, unsigned: UnsignedHeight) -> None:
-        """Record a peer's confirmation. It takes effect once enough peers agree that one must be honest."""
+        """Record a peer's confirmation. It takes effect once the confirming peers must include an honest replica."""
         self._reported[member] = unsigned
         roster = self._guards.roster
         if roster is not None and list(self._reported.values()).count(unsigned) >= roster.believes:

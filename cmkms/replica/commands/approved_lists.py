@@ -40,7 +40,7 @@ class ListDifference(Struct, frozen=True):
 
     Attributes:
         replica: The replica that runs on that host.
-        is_local: Whether that is this replica.
+        is_local: Whether `replica` is the local replica.
         unapproved: Members that are missing from the list, or listed without their fingerprint.
         surplus: Listed replicas that are not members.
         lines: The peer lines that approve the other members on that host.
@@ -60,7 +60,7 @@ class ListDifference(Struct, frozen=True):
 
 
 def list_differences(replica: Replica, chain: Chain) -> list[ListDifference]:
-    """Return the members whose approved list differs from this key's membership, the local one first.
+    """Return the members whose approved list differs from this key's membership, starting with the local replica.
 
     The comparison relies on each peer's own report, so offline peers are omitted. An inactive key has no membership,
     and therefore no differences.

@@ -60,7 +60,7 @@ class Process(Protocol):
 
 
 class Context(Struct, frozen=True):
-    """The first argument of every handler."""
+    """The context that every handler receives as its first argument."""
 
     replica: Replica
     process: Process

@@ -1,4 +1,4 @@
-"""Handlers that export a chain's keys to another signer and reclaim them. Each acts on all of the keys."""
+"""Handlers that export a chain's keys to another signer and reclaim them. Each handler acts on all of the keys."""
 
 from __future__ import annotations
 
@@ -54,7 +54,7 @@ class _ChainKeys:
     """The keys of one chain.
 
     Attributes:
-        current: The keys that are signing or may start to.
+        current: The keys that are signing or may start signing.
         usable: The current keys, plus every other healthy, active key.
     """
 

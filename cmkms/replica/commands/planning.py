@@ -38,7 +38,7 @@ class PlannedChange(Struct, frozen=True):
 
 
 class _Role(Enum):
-    """The part that a replica would play in the next roster."""
+    """A replica's prospective role in the next roster."""
 
     KEPT = auto()
     NEW = auto()
@@ -119,7 +119,7 @@ def _lowers_to(request: PlanChange) -> HRS | None:
 
 
 def _roles(replica: Replica, chain: Chain, roster: Roster, machines: Iterable[Machine]) -> dict[str, _Role]:
-    """Return each replica's role, or raise an `OperatorError` that names every one that cannot take part."""
+    """Return each replica's role, or raise an `OperatorError` that lists all replicas that cannot take part."""
     connected = {Machine(other.member, other.identity) for other in replica.others}
     roles: dict[str, _Role] = {}
     unfit: list[str] = []

@@ -1,4 +1,4 @@
-"""Backward compatibility for the control protocol, kept here so that no other code has to deal with it.
+"""Backward compatibility for the control protocol, isolated from the rest of the code.
 
 The CLI may be newer or older than the replica it talks to. An older replica omits the reply fields that were added
 after its release, and does not recognize newer requests.

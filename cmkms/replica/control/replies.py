@@ -113,10 +113,10 @@ class KeyHistory(Struct, frozen=True, kw_only=True):
         chain_node_count: The number of connected nodes for this chain.
         foreign_node: The address of a node that accepts connections but uses none of our replicas, if any.
         requested_height: A height that the chain has reached, because a node requested it or the key signed the
-            previous one.
+            previous height.
         is_requesting: Whether a node is waiting for a vote. Only then is `requested_height` the current height.
         latest_block: The latest block according to RPC. It can raise the starting height but cannot establish it.
-        rpc_responds: Whether an RPC endpoint is responding, so that the guards can check what the key has signed.
+        rpc_responds: Whether an RPC endpoint is responding, so that the guards can check the key's past signatures.
         has_rpc: Whether `rpc` is configured at all.
         rpc_lag: Why the RPC node is considered to be behind. Empty if it is up to date.
         request_age: Seconds since a node first requested `requested_height`.
@@ -277,7 +277,7 @@ class Progress(Struct, frozen=True, kw_only=True):
     Attributes:
         key_id: The key ID.
         is_under_way: Whether a change has been approved or is being voted on.
-        waiting_for: What is delaying the change, for display. Empty if nothing is.
+        waiting_for: Why the change is delayed, for display. Empty if it is not.
         generation: The number of the current roster, or 0 if the key is inactive.
         members: The current members.
         quorum_size: The number of guards that must accept a vote.
@@ -305,7 +305,7 @@ class Progress(Struct, frozen=True, kw_only=True):
 
 
 class SharesReply(SharesStatus, frozen=True, kw_only=True, omit_defaults=True):
-    """The state of a key's shares or, for an unsplit key, what prevents a split.
+    """The state of a key's shares or, for an unsplit key, any obstacle to splitting it.
 
     Attributes:
         needs_reopening: Whether the replica must reopen its keys first.
@@ -317,7 +317,7 @@ class SharesReply(SharesStatus, frozen=True, kw_only=True, omit_defaults=True):
 
 
 class RotationPlan(Struct, frozen=True):
-    """What `cmkms key rotate` is about to do.
+    """The rotation that `cmkms key rotate` is about to perform.
 
     Attributes:
         key_id: The new key, which is created unless it is already pending.

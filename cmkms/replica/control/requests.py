@@ -42,7 +42,7 @@ class Request(Struct, Generic[ReplyT_co], tag_field="do", frozen=True, kw_only=T
 
     Attributes:
         chain: The chain whose current key the request applies to. Optional if the replica serves only one chain.
-        is_exact: Whether `chain` is a key ID, which selects that key even if another one is current.
+        is_exact: Whether `chain` is a key ID, which selects that key even if it is not the current key.
     """
 
     chain: str | None = None
@@ -85,7 +85,7 @@ class SetPeers(Request[SetPeersReply], tag="list replicas", frozen=True, kw_only
 
 
 class AnnounceMaintenance(Request[MaintenanceReply], tag="maintenance", frozen=True, kw_only=True):
-    """Start a maintenance window that lasts `seconds`, or end the current one if `seconds` is 0."""
+    """Start a maintenance window that lasts `seconds`, or end the current window if `seconds` is 0."""
 
     seconds: int
 
@@ -159,8 +159,8 @@ class PlanChange(Request[PlanReply], tag="plan", frozen=True, kw_only=True):
     """Compute the effect of a membership change without approving it.
 
     Attributes:
-        members: The new members, or `+ID` and `!ID` entries that add to and remove from the current ones. Defaults to
-            the current members plus every replica in the peer list that has never been removed.
+        members: The new members, or `+ID` and `!ID` entries that add to and remove from the current members. Defaults
+            to the current members plus every replica in the peer list that has never been removed.
         identities: Hex-encoded identities entered by the operator, by replica ID.
         threshold: The number of guards that must accept a vote after the change.
         lower_to: Reset all watermarks to this height instead of changing the members.
@@ -234,7 +234,7 @@ class PlanRotation(Request[RotationPlanReply], tag="plan rotation", frozen=True,
 class RotateKey(Request[RotationProgress], tag="rotate key", frozen=True, kw_only=True):
     """Create and distribute a new key. Clients repeat the request until the key is ready.
 
-    `key_id` pins the planned key, so that a retry never acts on a later one.
+    `key_id` pins the planned key, so that a retry never acts on a later key.
     """
 
     key_id: KeyId | None = field(name="key", default=None)

@@ -60,7 +60,7 @@ class ServedChains:
     # -------------------------------------------------------------------------------------------------------- lifecycle
 
     async def start(self, errors: ChainErrors) -> None:
-        """Serve the chains that were opened at startup. `errors` holds the ones that failed to open."""
+        """Serve the chains that were opened at startup. `errors` holds the chains that failed to open."""
         for chain in tuple(self._replica.chains.values()):
             with errors.catching(chain.key_id):
                 await self._serve(chain)
@@ -83,7 +83,7 @@ class ServedChains:
             raise
 
     async def _close(self, chain: Chain, next_key: ConsensusKey | None = None) -> None:
-        """Close a chain, however far `_serve` got. `next_key` is the key that is about to replace it, if any."""
+        """Close a chain, even if `_serve` failed partway. `next_key` is the key that is about to replace it, if any."""
         if (nodes := self._nodes.get(chain.chain_id)) is not None:
             others = [key for key in nodes.served if key is not chain]
             if next_key is not None or not others:  # Otherwise the nodes keep using the other keys.
@@ -104,7 +104,7 @@ class ServedChains:
 
     @property
     def in_use(self) -> tuple[Chain, ...]:
-        """The current key of each chain, which is the one that signed last."""
+        """Each chain's current key, meaning the key that signed most recently."""
         return tuple(self._key_in_use(nodes.served) for nodes in self._nodes.values() if nodes.served)
 
     def _key_in_use(self, keys: Sequence[Chain]) -> Chain:

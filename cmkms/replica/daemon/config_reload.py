@@ -1,6 +1,7 @@
 """Config reload: watch `config.toml` so that chains can be added and removed without a restart.
 
-An invalid file leaves the running configuration unchanged.
+The file is polled for changes. SIGHUP does not trigger a reload: it stops the replica, unless the signal is ignored, as
+it is under `nohup`. An invalid file leaves the running configuration unchanged.
 """
 
 from __future__ import annotations
@@ -29,7 +30,7 @@ CONFIG_SECONDS: Final = 2.0
 
 
 class Reloader:
-    """Reloads the configuration when the file changes, a command requests it or a failed chain is due a retry."""
+    """Reloads the configuration when the file changes, a command requests it or a failed chain needs a retry."""
 
     def __init__(
         self,

@@ -22,7 +22,7 @@ STEADY_HISTORY_SECONDS: Final = 10.0
 
 
 class HistoryKeeper:
-    """Feeds the history during one run of the replica."""
+    """Records status changes in the history during one run of the replica."""
 
     def __init__(self, history: History, replica: Replica, status: Callable[[], NodeStatus], ports: Ports) -> None:
         self._history = history

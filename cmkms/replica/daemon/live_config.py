@@ -1,4 +1,4 @@
-"""A running replica's configuration, whose chains and peer list can change without a new process."""
+"""A running replica's configuration, whose chains and peer list can change without restarting the process."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ def with_chains(config: NodeConfig, other: NodeConfig) -> NodeConfig:
 
 
 class LiveConfig:
-    """The effective configuration, and the means to reload it.
+    """The effective configuration and its reload hooks.
 
     Attributes:
         started: The configuration at the start of this run. The network uses its peer list.

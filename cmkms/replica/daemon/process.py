@@ -72,7 +72,7 @@ _POLL_SECONDS: Final = 0.002
 
 
 class _Outcome(NamedTuple):
-    """How a run ended, along with the configuration and keys for the next one."""
+    """How a run ended, along with the configuration and keys for the next run."""
 
     end: Lifecycle
     config: NodeConfig
@@ -84,7 +84,7 @@ def run(config: NodeConfig, never_signed: frozenset[str], load: Callable[[], Nod
 
     Args:
         config: The initial configuration.
-        never_signed: The chains whose keys the operator has declared have never signed.
+        never_signed: The chains whose keys, according to the operator, have never signed.
         load: Rereads the configuration.
 
     Returns:

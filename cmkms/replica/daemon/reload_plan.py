@@ -1,8 +1,8 @@
 """Plan a config reload by comparing a running replica with a new `config.toml`.
 
-`ServedChains.apply` executes the plan. Whatever works keeps working until its replacement is ready: a chain keeps its
-settings until the new ones have loaded, and a chain that is missing from the file is served until an operator removes
-it.
+`ServedChains.apply` executes the plan. A working component stays in service until its replacement is ready: a chain
+keeps its settings until the new settings have loaded, and a chain that is missing from the file is served until an
+operator removes it.
 """
 
 from __future__ import annotations

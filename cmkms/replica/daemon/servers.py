@@ -22,7 +22,7 @@ if TYPE_CHECKING:
     from cmkms.monitoring.http.server import HttpServer
 
 SIGNING_FIRST_SECONDS: Final = 1.0
-"""How long HTTP startup waits for the replica to be able to sign. After that, the status page can explain why not."""
+"""How long HTTP startup waits for the replica to be able to sign. It then starts anyway, to show the cause."""
 RETRY_SECONDS: Final = 5.0
 """Retry interval for a server that fails to start.
 

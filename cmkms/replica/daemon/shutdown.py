@@ -1,4 +1,7 @@
-"""Coordinate the end of a run: graceful shutdown on a signal, exit on a bug, or an in-process restart."""
+"""Coordinate the end of a run: graceful shutdown on a signal, exit on a bug, or an in-process restart.
+
+The graceful shutdown sequence itself is in `process.py`.
+"""
 
 from __future__ import annotations
 
@@ -16,7 +19,7 @@ class Lifecycle:
 
     Attributes:
         ended: Set when the run must stop.
-        started: Set when startup has nothing left to wait for.
+        started: Set when startup no longer needs to wait.
         exit_code: 0 after a signal, 1 after a bug.
         is_restarting: Whether everything must be reopened, for example for a new key or peer list.
         lost_guards: The keys for which an operator requested a new guard, each with the roster it should join.

@@ -57,7 +57,7 @@ def starting(errors: ChainErrors, key_id: KeyId) -> AbstractContextManager[None]
 
 
 def require_a_chain(usable: Sized, errors: ChainErrors) -> None:
-    """Raise the chains' combined errors if no chain is usable or about to be, which leaves nothing to run."""
+    """Raise the chains' combined errors if no chain is usable or about to become usable."""
     if not len(usable) and not any(isinstance(error, KeyNotGeneratedError) for error in errors.values()):
         raise _combined(list(errors.values()))
 
@@ -66,7 +66,7 @@ def _open_all_shares(config: NodeConfig, log: Log) -> tuple[dict[KeyId, ShareSto
     """Open the key shares of all chains.
 
     If no chain can start and at least one is waiting for a passphrase from an offline key store, keep retrying. Exiting
-    instead would trigger the supervisor's ever-longer restart backoff.
+    instead would trigger the supervisor's increasing restart backoff.
     """
     while True:
         shares, errors = dict[KeyId, ShareStore](), ChainErrors()

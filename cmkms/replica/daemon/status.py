@@ -107,7 +107,7 @@ class StatusReporter:
         )
 
     def log_reminders(self) -> None:
-        """Log again whatever keeps a chain from signing, since nobody will find a log line from last week."""
+        """Log the reasons why chains cannot sign again, because an old log line is easily missed."""
         log = self._ports.environment.log
         for chain in self._chains.in_use:
             verdict = self._statuses.evaluate(chain, chain.on_chain.newest_report)
@@ -139,7 +139,7 @@ class StatusReporter:
         return LeaseStatus(leader, term, round(max(0.0, remaining), 3))
 
     def _chain_statuses(self) -> tuple[ChainStatus, ...]:
-        """Return the status of every chain in configuration order, followed by the misconfigured ones."""
+        """Return the status of every chain in configuration order, followed by any misconfigured chains."""
         shown: dict[str, ChainStatus] = {chain.chain_id: self._status_or_error(chain) for chain in self._chains.in_use}
         refused = [(key_id, error) for key_id, error in self._errors.refused.items() if chain_of(key_id) not in shown]
         shown |= {self._shown_name(key_id): self._error_status(key_id, error) for key_id, error in refused}
@@ -182,7 +182,7 @@ class StatusReporter:
         return explained_by(status, NotReady(reason or Starting()))
 
     def _by_chain(self, peer: PeerStatus) -> PeerStatus:
-        """Return a peer's status with one guard per chain, namely that of the current key.
+        """Return a peer's status with only the current key's guard for each chain.
 
         The name of a chain that is not configured here is untrusted input from the peer, so it is quoted.
         """

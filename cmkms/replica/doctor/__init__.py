@@ -1,4 +1,4 @@
-"""Diagnostics and preflight checks that find anything that would keep a replica from signing.
+"""Diagnostics and preflight checks for problems that would keep a replica from signing.
 
 Each finding states a fact and a remedy. `cmkms start` and `cmkms config check` run only the checks in `home`, and
 `cmkms doctor` runs them all. No check modifies the replica's state.

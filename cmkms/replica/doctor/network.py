@@ -28,7 +28,7 @@ _DIAL_SECONDS: Final = 3.0
 _DISTANCE_SECONDS: Final = 2.0
 """Time limit for measuring latency, enough for three intercontinental connections."""
 _DIALS: Final = 3
-"""Connection attempts per peer. We take the fastest, since the peer may have been busy during the others."""
+"""Connection attempts per peer. We use the fastest attempt, since the peer may be busy at times."""
 _FIRST_BYTES_SECONDS: Final = 1.0
 """How long to wait for a node's handshake, which starts immediately if the node has no signer."""
 

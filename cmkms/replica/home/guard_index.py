@@ -1,4 +1,4 @@
-"""Find a chain's guard files in a home directory without rereading those of every other chain."""
+"""Find a chain's guard files in a home directory without rereading every other chain's files."""
 
 from __future__ import annotations
 

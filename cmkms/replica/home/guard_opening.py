@@ -1,9 +1,9 @@
 """Open or create a guard file, or explain why it must not be used.
 
 A new guard is a file with a fresh random ID (its `nonce`) and no members. `replica/membership/activation_rules.py`
-defines what the replicas must agree on to activate it. Each replica then calls `Guard.bind` and `Guard.activate`, which
-first writes the marker in `priv/`. Every step is durable before the next begins, so a process that is killed resumes
-where it left off.
+defines the agreement that the replicas must reach to activate it. Each replica then calls `Guard.bind` and
+`Guard.activate`, which first writes the marker in `priv/`. Every step is durable before the next begins, so a process
+that is killed resumes where it left off.
 """
 
 from __future__ import annotations
@@ -207,7 +207,7 @@ def _resume(
 
 
 def _finish_installing(guard: VotingGuard, record: GuardRecord, proofs: tuple[MembershipProof, ...]) -> bool:
-    """Install the newest proven roster if a process crashed after writing its proof but before installing it.
+    """Install the newest proven roster if a process crashed between writing the proof and installing the roster.
 
     No peer would send that proof again.
 
@@ -280,7 +280,7 @@ def _why_lost(files: GuardFiles, marker: ExpectedGuard | None) -> Problem | None
 
 
 def _under_another_name(files: GuardFiles, index: GuardIndex) -> Problem | None:
-    """Refuse a key that has a guard under another name, even a removed one, since two guards could double-sign."""
+    """Refuse a key that has a guard under another name (even if removed), since two guards could double-sign."""
     for path, record in index.guards_beside(files.home, files.key_id):
         if record.key_hash == files.key_hash and record.chain_id != files.key_id:
             return KeyHasAnotherName(files.key_id, record.chain_id, path)
@@ -309,9 +309,9 @@ def _marker_objection(files: GuardFiles, record: GuardRecord, marker: ExpectedGu
 def _peer_list_objection(files: GuardFiles, proofs: tuple[MembershipProof, ...]) -> Problem | None:
     """Return the reason, if any, why the peer list is unsafe for this guard.
 
-    A standalone replica queries no other guards, so it must have the only one. In a cluster, the roster rather than the
-    configuration determines which guards are queried. However, a peer that started an activation with this guard may
-    have finished it and be signing, so it must stay in the peer list until this guard is active.
+    A standalone replica queries no other guards, so its guard must be the only guard. In a cluster, the roster rather
+    than the configuration determines which guards are queried. However, a peer that started an activation with this
+    guard may have finished it and be signing, so it must stay in the peer list until this guard is active.
     """
     if not files.alone:
         return _unlisted_founders(files)
@@ -343,7 +343,7 @@ def _rollback_objection(files: GuardFiles, record: GuardRecord) -> Problem | Non
 def state_objection(files: GuardFiles, record: GuardRecord) -> Problem | None:
     """Return the reason, if any, why the home's state file rules out using this active guard.
 
-    A state file with a signature proves its height, and simply raises the guard. One without a signature is only an
+    A state file with a signature proves its height, and simply raises the guard. A file without a signature is only an
     operator's claim, and a wrong height could keep the key from ever signing again, so we refuse it. We also refuse a
     different signature at an HRS where this guard has already accepted a vote.
 

@@ -1,6 +1,6 @@
 """Offline guard maintenance and recovery: import or export a sign state, or replace a stopped replica's guard.
 
-Every operation locks the home directory and the guard, so it cannot run alongside a signer. None of them lets a guard
+Every operation locks the home directory and the guard, so it cannot run alongside a signer. No operation lets a guard
 start below a watermark recorded in its home, unless the operator confirms that the chain was reset.
 """
 
@@ -253,9 +253,9 @@ def set_guard_aside(files: GuardFiles, disk: Disk, roster: Roster | None = None)
 
 
 def restart_activation(files: GuardFiles, disk: Disk) -> Path:
-    """Rename an inactive guard so that the next start creates a new one, and return its new path.
+    """Rename an inactive guard so that the next start creates a new guard, and return its new path.
 
-    The new guard has a different file ID, so an activation that involves the old one can never finish.
+    The new guard has a different file ID, so an activation that involves the old guard can never finish.
 
     Raises:
         GuardRefusedError: If the guard does not exist or may have accepted votes.
@@ -284,7 +284,7 @@ def _set_aside(disk: Disk, path: Path, why: str) -> Path:
 
 
 def _refuse_if_busy(files: GuardFiles, disk: Disk) -> None:
-    """Raise `GuardBusyError` if a process is using the old guard. Other faults are why we are replacing it."""
+    """Raise `GuardBusyError` if a process is using the old guard. Other faults are expected and ignored."""
     try:
         disk.open_locked(files.path).close()
     except LockHeldError as error:
@@ -353,7 +353,7 @@ def plan_replacement(files: GuardFiles, source: Path | int, *, lowers: bool = Fa
 
 
 def replace_guard(files: GuardFiles, disk: Disk, plan: Replacement, sign: Sign) -> GuardRecord:
-    """Replace the guard with one that has a new file ID and roster, keeping a copy of the old file.
+    """Replace the guard, giving it a new file ID and roster and keeping a copy of the old file.
 
     This replica was the only member, so `sign` alone votes for the new roster with its identity key. The marker is
     written before the guard, so that after a crash the replica refuses to start until the command is run again.
@@ -392,7 +392,7 @@ def replace_guard(files: GuardFiles, disk: Disk, plan: Replacement, sign: Sign) 
 def _successor(
     files: GuardFiles, marker: ExpectedGuard | None, plan: Replacement, member: Member, sign: Sign
 ) -> MembershipProof:
-    """Return the proof of a roster that succeeds the lost guard's and contains only the new guard."""
+    """Return the proof of a roster that succeeds the lost guard's roster and contains only the new guard."""
     proofs = read_rosters(files)
     if marker is not None:
         before = roster_of(files, marker, proofs)
@@ -437,7 +437,7 @@ def _require_standalone(files: GuardFiles) -> None:
 
 
 def set_unused_guards_aside(files: GuardFiles, disk: Disk) -> None:
-    """Set aside the never-activated guard left under a renamed key's old ID, since a key may have only one."""
+    """Set aside the never-activated guard left under a renamed key's old ID, since a key has only one guard."""
     entries = read_rotated_keys(files.home)
     for key_id in keys_of(files.chain_id, entries):
         record = readable_record(files.home.guard_file(key_id)) if entries[key_id].is_deleted else None

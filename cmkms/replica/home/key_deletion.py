@@ -27,7 +27,7 @@ from cmkms.signing.shares.store import overwrite, share_files
 
 
 class KeyInUseError(OperatorError):
-    """A key was not deleted because a chain signs with it, or might."""
+    """A key was not deleted because a chain signs with it or might do so."""
 
 
 def delete_key(

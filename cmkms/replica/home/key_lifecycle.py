@@ -1,4 +1,4 @@
-"""The lifecycle of a validator's consensus keys during key rotation: their states, and which one is current.
+"""The lifecycle of a validator's consensus keys during key rotation: key states and the choice of the current key.
 
 | From      | To        | When                                                                          |
 |-----------|-----------|-------------------------------------------------------------------------------|

@@ -1,6 +1,6 @@
 """Load a configured chain's consensus key or key shares, and locate its guard files.
 
-The daemon and all commands share this code, so that they accept and refuse exactly the same things.
+The daemon and all commands share this code, so that they all apply exactly the same validation.
 """
 
 from __future__ import annotations

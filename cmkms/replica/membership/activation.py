@@ -47,13 +47,13 @@ class HighestRequest:
         self.height = 0
 
     def note(self, height: int) -> None:
-        """Record that a node is requesting `height`, or that none is if it is 0."""
+        """Record that a node is requesting `height`. A height of 0 means that there is no request."""
         if height > self.height:
             self.height, self._since = height, self._clock()
 
     @property
     def seconds(self) -> float:
-        """Seconds since the height was first requested. An old signer may have signed more for another node since."""
+        """Seconds since the height was first requested. An old signer may since have served another node."""
         return self._clock() - self._since
 
 
@@ -94,13 +94,13 @@ class Activation:
         if never_signed and self._takes_part:
             self._said.initial = NEVER_SIGNED
         self._predecessor: Guard | None = None
-        """For a rotated key, the current key's guard. A chain's first key has only the peer list to go by."""
+        """For a rotated key, the current key's guard. A chain's first key relies on the peer list instead."""
         self.members = guards.others.members
         """The replicas being activated together: the predecessor's members, or all peers that were not excluded."""
         self.is_blocked = False
         """Whether the activation cannot finish without an operator."""
         self.waiting: Problem = guards.refusal or Starting()
-        """What the activation is waiting for."""
+        """The condition that the activation is waiting for."""
 
     def begin(self, initial: InitialWatermark, members: tuple[str, ...]) -> None:
         """Set the key's initial watermark and the members to activate.

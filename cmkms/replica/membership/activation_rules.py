@@ -1,6 +1,6 @@
 """The activation protocol, which bootstraps a key's guards. This module performs no I/O.
 
-Given the status (`claim`) of every guard, `next_step` decides what one replica does next. An activation specifies one
+Given the status (`claim`) of every guard, `next_step` determines one replica's next action. An activation specifies one
 guard *file* per member, by its file ID (`nonce`), and the watermark at which they all start. Each replica computes the
 same activation from the same statuses, and announces its digest.
 
@@ -17,8 +17,8 @@ that share none would require a new home for every member.
 
 An operator sets the initial watermark on one replica. A state file does not start an activation, but a guard that is
 not active yet will activate above it. A bound guard reports the watermark that it is bound to, and the other guards
-bind to the same one. The proposal therefore stays fixed while only some guards are bound, whatever the others learn in
-the meantime.
+bind to the same watermark. The proposal therefore stays fixed while only some guards are bound, regardless of any new
+information that the unbound guards receive.
 """
 
 from __future__ import annotations
@@ -292,7 +292,7 @@ def _phase_reached(claim: GuardStatus) -> GuardPhase:
     """Return the phase that a guard reached, even if it has since been disabled.
 
     Binding and activation are permanent. A disabled guard that was only bound still announces its activation digest,
-    whereas one that was active does not.
+    whereas a guard that was active does not.
     """
     if claim.phase is not GuardPhase.FUSED or claim.roster_id == NO_ROSTER:
         return claim.phase

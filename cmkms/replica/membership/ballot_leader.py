@@ -1,6 +1,6 @@
 """The proposer for membership changes, which leads Paxos-style ballots to elect the next roster.
 
-It queries the members and counts their responses. Each guard validates what it receives against
+It queries the members and counts their responses. Each guard validates every request against
 `core/membership/rules.py`, so this module is responsible only for liveness, not for safety.
 """
 
@@ -121,7 +121,7 @@ class RosterElection:
     offered: ApprovedPlan | None = None
     """The last plan received from a leader, which this replica may not have derived itself."""
     why: Problem | None = None
-    """What the election is waiting for, other than the members' responses."""
+    """The condition that the election is waiting for, other than the members' responses."""
     _ballot: _Ballot | None = None
     _last_ballot: int = OLD_BALLOT
     """The number of the last ballot that this replica led."""
@@ -143,7 +143,7 @@ class RosterElection:
         return leader(ids, turn % (_TURNS_PER_CYCLE * len(ids))) == member
 
     def step(self, approved: ApprovedPlan | None, available: Collection[str]) -> None:
-        """Advance our ballot, or start one if it is our turn.
+        """Advance our ballot, or start a new ballot if it is our turn.
 
         Args:
             approved: The current plan. Defaults to the plan that the local guard closed for, or else to `offered`.
@@ -213,7 +213,7 @@ class RosterElection:
         return None
 
     def _close(self, ballot: _Ballot, member: str) -> None:
-        """Ask the members to close once enough are ready. Closing fewer would only interrupt signing."""
+        """Ask the members to close once enough are ready. Closing too few guards would only interrupt signing."""
         match ballot.step:
             case _Preparing(ready):
                 ready.add(member)

@@ -3,7 +3,7 @@
 Operators approve a change, and the replicas exchange those approvals along with any new guard files. Once enough
 operators have approved and all new members are connected, the members take turns leading ballots (`ballot_leader.py`)
 until a roster is chosen. A replica that missed any rosters is sent their proofs. An interrupted change therefore
-completes on its own, with either the new members or the old ones, as soon as enough members are connected.
+completes on its own, with either the new or the old membership, as soon as enough members are connected.
 
 Safety does not depend on this module. Every response comes from a guard, which persists it before it is sent, and every
 proof is verified. The rules are in `core/membership/rules.py`.
@@ -100,7 +100,7 @@ class RosterChange:
         self._peer_rosters: dict[str, Roster | None] = {}
         """The roster reported by each connected peer. Earlier releases do not report one."""
         self._state: RosterElection | Problem | None = None
-        """The running election or, before it starts, what an approved change is waiting for."""
+        """The running election or, before it starts, the condition that an approved change is waiting for."""
 
     def _read_rosters(self) -> tuple[MembershipProof, ...]:
         try:
@@ -116,7 +116,7 @@ class RosterChange:
 
     @property
     def why(self) -> Problem | None:
-        """What the current change is waiting for, if anything."""
+        """The condition, if any, that the current change is waiting for."""
         return self._state.why if isinstance(self._state, RosterElection) else self._state
 
     # ------------------------------------------------------------------------------------------------- operator actions
@@ -151,7 +151,7 @@ class RosterChange:
         self._peer_rosters.pop(member, None)
 
     def is_followed_by(self, member: str, roster: Roster) -> bool:
-        """Return True if a connected peer reports `roster` as current, even if its guard has a different one."""
+        """Return True if a connected peer reports `roster` as current, even if its guard has another roster."""
         followed = self._peer_rosters.get(member)
         return followed is not None and followed.id == roster.id
 
@@ -334,7 +334,7 @@ class RosterChange:
         return approved
 
     def _agree(self, message: AskToAgree, roster: Roster) -> SignedStatement:
-        """Have the local guard agree to a roster. Refuse to keep the old members while the new ones are available."""
+        """Have the local guard agree to a roster. Refuse to keep the old members if the new members are available."""
         guard, signed = self._guards.local, NEVER
         if message.signed is not None and self._guards.files.verify(*message.signed):
             with suppress(SignBytesError):
@@ -353,7 +353,7 @@ class RosterChange:
     # ---------------------------------------------------------------------------------------------- installing a roster
 
     def _install(self, rosters: tuple[MembershipProof, ...]) -> None:
-        """Install the rosters that have a valid proof and are newer than the current one."""
+        """Install the rosters that have a valid proof and are newer than the current roster."""
         known = self._guards.roster
         try:
             newest = self._newest(known, rosters)

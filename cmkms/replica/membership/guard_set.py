@@ -26,7 +26,7 @@ class Membership:
 
 @dataclass(slots=True)
 class Announcement:
-    """What a replica reports about its guard in addition to the guard's record.
+    """The information that a replica reports about its guard in addition to the guard's record.
 
     Attributes:
         initial: The initial watermark, if this replica's operator has set one.
@@ -46,7 +46,7 @@ class Announcement:
 
 
 class GuardSet:
-    """A key's local guard, together with the peers' reports about theirs."""
+    """A key's local guard, together with the peers' reports about their guards."""
 
     def __init__(self, files: GuardFiles, local: VotingGuard, others: OtherReplicas, membership: Membership) -> None:
         self.files: Final = files

@@ -195,7 +195,7 @@ class Approvals:
     # --------------------------------------------------------------------------------------------------------- planning
 
     def plan(self, roster: Roster) -> ApprovedPlan | Problem | None:
-        """Return the approved plan if it is ready to run, otherwise what it is waiting for, if anything."""
+        """Return the approved plan if it is ready to run, otherwise the condition (if any) that it is waiting for."""
         wanted = self.wanted
         if wanted is None:
             return None
@@ -222,7 +222,7 @@ class Approvals:
         return ApprovedPlan(plan, tuple(self._approvals.values()), tuple(self._joins.values())).counted(roster)
 
     def _member(self, roster: Roster, machine: Machine, epoch: bytes) -> Member | Problem:
-        """Return the `Member` that this replica will become, or the problem that is holding it up."""
+        """Return the `Member` that this replica will become, or the problem that is blocking it."""
         former = roster.member(machine.id)
         if former is not None and former.identity != machine.identity:
             former = None
@@ -255,7 +255,7 @@ class Approvals:
         return MembersOffline(tuple(member.id for member in roster.members if member.id not in present))
 
     def are_enough_ready(self, roster: Roster, ready: set[str], approved: ApprovedPlan | None) -> bool:
-        """Return True if `ready` can choose the approved plan. A guard that replaces a lost one may report falsely."""
+        """Return True if `ready` can choose the approved plan. A lost guard's replacement may report falsely."""
         sure = sum((guard := self.guard_of(member)) is not None and roster.has(guard.member) for member in ready)
         unsure = min(len(ready) - sure, most_false(len(roster.members), roster.needed, len(ready)))
         # If the guard is already closed, signing has stopped anyway.

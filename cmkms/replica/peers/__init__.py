@@ -1,1 +1,1 @@
-"""What a replica exchanges with its peers: status, signatures, rollback detection and leader placement."""
+"""Coordination between a replica and its peers: status, signatures, rollback detection and leader placement."""

@@ -17,7 +17,7 @@ from cmkms.replica.ports import NodeView, Send
 
 
 class StatusBroadcast:
-    """Remembers the last status sent to the peers, and sends updates to it."""
+    """Tracks the last status sent to the peers and broadcasts changes."""
 
     def __init__(
         self,

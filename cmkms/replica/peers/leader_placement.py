@@ -1,4 +1,4 @@
-"""Leader placement: prefer a replica with working guards, ideally the one that is connected to the node.
+"""Leader placement: prefer a replica with working guards, ideally the replica that is connected to the node.
 
 Forwarding a request through another replica costs an extra round trip. This replica only offers a leadership transfer;
 the leader election decides the outcome. This module performs no I/O.
@@ -30,7 +30,7 @@ MIN_ASKED: Final = 4
 
 
 class LeaderPlacement:
-    """Ranks the replicas, and transfers leadership to a better one."""
+    """Ranks the replicas and transfers leadership to a better candidate."""
 
     def __init__(
         self,
@@ -131,7 +131,7 @@ class LeaderPlacement:
     # ------------------------------------------------------------------------------------------------ choosing a leader
 
     def better_leader(self) -> str | None:
-        """Return the replica that should lead instead of this one, or None if this one is as good as any.
+        """Return a better leader than the local replica, or None if no peer ranks higher.
 
         Replicas are ranked first by the number of chains for which they can reach a quorum, and then by whether their
         own guards work.
@@ -146,7 +146,7 @@ class LeaderPlacement:
         return best if best and ranks[best] > (able, sound) else None
 
     def _signed_for(self, heard: Iterable[OtherReplica]) -> set[KeyId]:
-        """Return the keys that a leader should serve: ours, plus any with active guards on a majority of replicas.
+        """Return the keys that a leader should serve: local keys, plus any that are active on a majority of replicas.
 
         A chain that failed to open here must not be stuck with a leader that cannot serve it. For a chain that is not
         even configured here, one peer's report is not enough, since a peer could invent chains to make itself the best
@@ -172,7 +172,7 @@ class LeaderPlacement:
         return {key_id for key_id in key_ids if not later or number_of(key_id) >= signed.get(chain_of(key_id), 1)}
 
     def handover_target(self) -> str | None:
-        """Return the replica that should take over, or None if this one is best or it is too early to tell."""
+        """Return the replica that should take over, or None if the local replica is best or it is too early to tell."""
         now = self._clock()
         if now - self._looked < LOOK_SECONDS or (now - self._looked < LOOK_BESIDE_A_NODE_SECONDS and self._nodes()):
             return None

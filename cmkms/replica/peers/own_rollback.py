@@ -1,10 +1,10 @@
 """Rollback detection for the local guards, using signed progress statements that peers store for us.
 
-A guard cannot tell that it was restored from a snapshot or that its disk lost writes. Its peers can, but one of them
-might lie. Each replica therefore signs its guards' sequence numbers, and the peers send these statements back when it
-reconnects. A guard trusts only its own signature: a statement from an earlier process about a later state of its file
-proves a rollback. So does such a statement from the current process, if the host was restored along with its memory.
-The same mechanism stops one of two duplicate processes that share an identity.
+A guard cannot tell that it was restored from a snapshot or that its disk lost writes. Its peers can detect this, but a
+peer might lie. Each replica therefore signs its guards' sequence numbers, and the peers send these statements back when
+it reconnects. A guard trusts only its own signature: a statement from an earlier process about a later state of its
+file proves a rollback. Such a statement from the current process also proves a rollback: the host was restored
+along with its memory. The same mechanism stops one of two duplicate processes that share an identity.
 """
 
 from __future__ import annotations
@@ -28,7 +28,7 @@ class SignedSequences:
         self._chains, self._identity, self._boot, self._sign = chains, identity, boot, sign
         self._own: dict[KeyId, tuple[GuardProgress, SignedSequence]] = {}
         self._kept: dict[tuple[str, KeyId], dict[bytes, tuple[GuardProgress, SignedSequence]]] = {}
-        """Each peer's latest statements, by key and file. Old files are kept because a restore can bring one back."""
+        """Each peer's latest statements, by key and file. Old files are kept because they may be restored."""
         self._began: dict[KeyId, int] = {}
         """The sequence number of each local guard file when this process started."""
 
@@ -49,7 +49,7 @@ class SignedSequences:
         return found
 
     def to_announce(self, member: str) -> list[SignedSequence]:
-        """Return the statements to send to a newly connected peer: its own latest ones, followed by ours."""
+        """Return the statements to send to a newly connected peer: the peer's latest statements, followed by ours."""
         self.sign_changes()
         return [*self.sequences_of(member), *(message for _, message in self._own.values())]
 
@@ -59,7 +59,7 @@ class SignedSequences:
         return [message for files in kept for _, message in files.values()]
 
     def store(self, member: str, identity: bytes, message: SignedSequence) -> None:
-        """Store a peer's statement, or check one of our own that a peer has sent back.
+        """Store a peer's statement, or check a local statement that a peer has sent back.
 
         `identity` is the sender's identity, or empty if the sender is connected to another process with our identity.
         """

@@ -20,7 +20,7 @@ from cmkms.replica.chain.chain import Chain
 
 
 class SignatureExchange:
-    """Publishes each chain's last signature to the replicated state, and learns newer ones from it."""
+    """Publishes each chain's last signature to the replicated state, and adopts newer signatures from it."""
 
     def __init__(self, chains: Mapping[KeyId, Chain]) -> None:
         """Initialize the exchange. `chains` is a live mapping that may still be empty."""

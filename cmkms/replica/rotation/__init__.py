@@ -1,1 +1,1 @@
-"""Key rotation: create a validator's next consensus key, distribute it to the replicas and retire the old one."""
+"""Key rotation: create a validator's next consensus key, distribute it to the replicas and retire the old key."""

@@ -4,8 +4,8 @@
    this.
 2. A replica that is missing an activated key, after a restore or on a new host, fetches it once a majority of the other
    members report it. Until then it serves no node, because it might give the node the wrong key.
-3. Whole keys are sent only to members, as authenticated by mTLS. Fetching one also requires a signature from another of
-   the chain's keys, so a stolen disk is useless without its passphrase or key store credential.
+3. Whole keys are sent only to members, as authenticated by mTLS. Fetching a whole key also requires a signature from
+   another of the chain's keys, so a stolen disk is useless without its passphrase or key store credential.
 4. A single member's report is enough to discard a pending key, because that only stops the key from being offered.
 """
 

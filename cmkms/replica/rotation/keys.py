@@ -16,7 +16,7 @@ from cmkms.replica.home.key_lifecycle import key_in_use, key_states
 MAX_LIVE_KEYS: Final = 8
 """Upper bound on live keys per chain.
 
-Each has its own guards, and a malicious peer could otherwise add keys forever.
+Each has its own guards, so a malicious peer must not add keys endlessly.
 """
 
 

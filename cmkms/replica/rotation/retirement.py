@@ -1,8 +1,8 @@
 """Decide when a key has been permanently replaced, and retire it.
 
-We require two independent sources, because either one alone could be wrong. The guards must show that another key has
-voted at a later height, which a malicious replica could arrange. This replica's own RPC endpoint must also show that
-key in a block and the old key outside the validator set, which a faulty node could misreport.
+We require two independent sources, because either source alone could be wrong. The guards must show that another key
+has voted at a later height, which a malicious replica could arrange. This replica's own RPC endpoint must also show
+that key in a block and the old key outside the validator set, which a faulty node could misreport.
 """
 
 from __future__ import annotations
@@ -85,7 +85,7 @@ def _last_height(keys: ValidatorKeys, key_id: KeyId) -> int:
 
 
 def _chain_shows_change(old: Chain, new: Chain) -> bool:
-    """Return True if RPC shows the new key in a block and the old one outside the set. Otherwise, poll again."""
+    """Return True if RPC shows the new key in a block and the old key outside the set. Otherwise, poll again."""
     of_old, of_new = old.on_chain.newest_report, new.on_chain.newest_report
     if of_old is not None and of_new is not None and of_old.is_outside and of_new.signed > old.guards.voted_height:
         return True

@@ -1,4 +1,4 @@
-"""Build a key's status: whether it can sign, the state of its guard, and what it has signed and missed."""
+"""Build a key's status: whether it can sign, the state of its guard, and its signed and missed votes."""
 
 from __future__ import annotations
 

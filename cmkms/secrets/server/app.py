@@ -58,7 +58,7 @@ BURST: Final = 1000
 RATE: Final = 100
 """Sustained requests per second per client address. Each request takes about 2 ms of CPU time."""
 _QUEUE_SECONDS: Final = 25.0
-"""Queueing time after which we shed a request with `Retry-After`. That costs half as much as serving it."""
+"""Queueing time after which we shed a request with `Retry-After`. Shedding costs half as much as serving."""
 _LONGEST_WAIT_SECONDS: Final = 30
 _MAX_BODY_BYTES: Final = 256 * 1024
 """Upper bound on a request body. An attestation with its certificates is about 10 KiB."""
@@ -183,7 +183,7 @@ class _Routes:
         ]
 
     def _in_turn(self, answer: Callable[[Request, bytes], Awaitable[Response]]) -> Callable[..., Awaitable[Response]]:
-        """Serve applications one at a time. If we interleaved a thousand, all would wait as long as the last."""
+        """Serve applications one at a time. Interleaving would make every request wait as long as the last."""
 
         async def answer_in_turn(request: Request) -> Response:
             body = await _body(request, _MAX_BODY_BYTES)

@@ -44,7 +44,7 @@ CHALLENGE_SECONDS: Final = 300
 """Maximum age of a signed request, which is also the tolerated clock skew."""
 
 _RSA_BITS: Final = (2048, 8192)
-"""Accepted RSA key sizes. Shorter keys can be broken, and longer ones only waste CPU time."""
+"""Accepted RSA key sizes. Shorter keys can be broken, and longer keys only waste CPU time."""
 
 _MAX_JWKS_BYTES: Final = 256 * 1024
 _JWKS_SECONDS: Final = 600.0

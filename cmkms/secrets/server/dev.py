@@ -52,7 +52,7 @@ class _Release:
         write_durably(self.config, text.encode())
 
     def follow(self) -> None:
-        """Re-encrypt the secrets whenever their file changes, and log how to fetch them or what went wrong."""
+        """Re-encrypt the secrets whenever their file changes, and log either how to fetch them or the error."""
         client, served, trouble = KMSClient(config=self.config), object(), ""
         while True:
             if (version := file_version(self._env_file)) != served:

@@ -21,7 +21,7 @@ from cmkms.signing.shares.shamir import usual_threshold
 _CLOCK_SECONDS: Final = 30
 """Clock skew at which we report a problem. Tokens tolerate one minute, and signed requests five."""
 _RENEWALS: Final = 3
-"""The number of missed resharings that triggers a warning. Restarting a server can cause one."""
+"""The number of missed resharings that triggers a warning. A server restart can cause a single miss."""
 
 
 def diagnose_file(service: Service, path: Path) -> Iterator[Finding]:
@@ -36,7 +36,7 @@ def diagnose_file(service: Service, path: Path) -> Iterator[Finding]:
 
 
 def diagnose_changes(old: Service, new: Service, path: Path) -> Iterator[Finding]:
-    """Report what a new configuration changes. A changed developer key is a warning for each operator to check."""
+    """Report the changes in a new configuration, with a warning that each operator must check any new developer key."""
     for change in changes(old, new):
         doubtful = change.is_developer_key and change.edit is not Edit.ADDED
         yield Finding("doubt" if doubtful else "good", f"differs from {path}", str(change))

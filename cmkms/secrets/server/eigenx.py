@@ -35,8 +35,8 @@ def readable_env(public_env: Mapping[str, str]) -> str:
 def readable_key(operator: str, master_key: bytes) -> dict[str, Any]:
     """Return the EigenX fields for `/pubkey`.
 
-    `commitments` is empty because older EigenX clients sum the commitments of all servers that respond. If one were
-    offline, they would encrypt to a key that nobody holds.
+    `commitments` is empty because older EigenX clients sum the commitments of all servers that respond. If a server
+    were offline, they would encrypt to a key that nobody holds.
     """
     return {"operatorAddress": operator, "commitments": [], "masterPublicKey": _point(master_key), "isActive": True}
 

@@ -82,7 +82,7 @@ _LOSS_SECONDS: Final = 30.0
 """Interval for checking for key loss. It outlasts a resharing, during which a share can be missing briefly."""
 _MAX_KNOWN_BYTES: Final = 64 * 1024
 _CONNECTIONS: Final = 3900
-"""Connection limit. It exceeds what we can serve in time, so that the excess requests get a proper refusal."""
+"""Connection limit. It exceeds our serving capacity, so that excess requests get an explicit refusal."""
 _OTHER_FILES: Final = 196
 """File descriptors reserved for links to other key servers, logs and shares."""
 
@@ -349,7 +349,7 @@ class Server:
             await asyncio.sleep(_FORWARD_SECONDS)
 
     def _read_known(self) -> dict[str, Operator]:
-        """Return every key server that has ever been listed. A resharing may still need one that was removed."""
+        """Return every key server that has ever been listed. A resharing may still need a removed server."""
         try:
             listed = read_json(read_bounded(self._home.key_servers_file, _MAX_KNOWN_BYTES))
             return {number: Operator(number, url, bytes.fromhex(key)) for number, (url, key) in listed.items()}

@@ -45,7 +45,7 @@ KEY_NAME: Final = KeyId("kms")
 
 
 class Answers:
-    """The responses that a server can give from one share, each computed only once."""
+    """The responses that a server derives from one share, each computed only once."""
 
     def __init__(self, operator: str, epoch: Epoch) -> None:
         self.epoch = epoch
@@ -68,7 +68,7 @@ class Answers:
 
 
 class FileList(SavedPeers):
-    """The master key's holders according to the shared configuration file, which also pins each one's key."""
+    """The master key's holders according to the shared configuration file, which also pins their keys."""
 
     def __init__(self, me: str, operators: Iterable[str], store: ShareStore, threshold_override: int) -> None:
         super().__init__(me, dict.fromkeys(operators, b""), store)
@@ -81,8 +81,8 @@ class FileList(SavedPeers):
     def threshold_among(self, count: int) -> int:
         """Return the threshold to use if only `count` of the servers receive a share.
 
-        We keep the normal threshold as long as one of them could still fail, so that nobody can lower it by keeping a
-        server offline.
+        We keep the normal threshold as long as it still tolerates one failure, so that nobody can lower the threshold
+        by keeping a server offline.
         """
         usual = self.threshold(len(self.members))
         return usual if self._override == usual else max(min(usual, count - 1), usual_threshold(count))
@@ -92,7 +92,7 @@ class FileList(SavedPeers):
         return None
 
     def takers(self, there: Iterable[str]) -> tuple[str, ...]:
-        """Return the servers that receive shares. One with a different file is reported and awaited, not skipped."""
+        """Return the servers that receive shares. We report and wait for any whose file differs."""
         connected = tuple(member for member in self.members if member in {*there})
         return connected if len(connected) > self.threshold_among(len(connected)) else self.members
 
@@ -101,7 +101,7 @@ class FileList(SavedPeers):
         return member not in self.lists or self.lists[member].keys() == {*self.members}
 
     def objection_to(self, members: tuple[str, ...], needed: int) -> Problem | None:  # noqa: ARG002
-        """Object only to unlisted servers. `MasterKey._takers` decides which listed ones may be left out."""
+        """Object only to unlisted servers. `MasterKey._takers` decides which listed servers may be omitted."""
         if {*members} <= {*self.members}:
             return None
         return LocalFileDiffers(self.me, self.members)
@@ -159,7 +159,7 @@ class MasterKey(Sharing):
 
     @property
     def _serving_epoch(self) -> Epoch | None:
-        """The epoch to serve from, which is the newest one that a threshold of servers are using.
+        """The epoch to serve from, which is the newest epoch that a threshold of servers are using.
 
         If a key server fails during a resharing, some of the others may have switched to the new shares while the rest
         have not.
@@ -168,7 +168,7 @@ class MasterKey(Sharing):
         return next((epoch for epoch in epochs if epoch and self._count_users(epoch) >= epoch.threshold), self.current)
 
     def _count_users(self, epoch: Epoch) -> int:
-        """Return the number of servers that are using their share from `epoch`, counting this one."""
+        """Return the number of servers that are using their share from `epoch`, including the local server."""
         return sum(
             member == self._me or any(held.id == epoch.id and not held.staged for held in self._held.of(member))
             for member in self._held.having(epoch)
@@ -242,8 +242,8 @@ class MasterKey(Sharing):
     def _takers(self) -> tuple[str, ...]:
         """Return the servers that receive shares in the next resharing.
 
-        A new key server need not wait for an offline one, as long as one more could still fail. A routine resharing
-        needs all servers, because otherwise every failure would leave fewer shares.
+        Adding a key server need not wait for an offline server, as long as one more failure can still be tolerated. A
+        routine resharing needs all servers, because otherwise every failure would leave fewer shares.
         """
         source = self._held.source
         is_joined = source is None or any(
