@@ -243,7 +243,7 @@ class RosterChange:
             self._send_news()
 
     def _learn_roster(self, member: str, theirs: Roster) -> bool:
-        """Adopt a peer's roster if the local guard is new. Return True if updates about that roster count."""
+        """Adopt a peer's roster if the local guard is new. Return True if updates about that roster are accepted."""
         mine = self._guards.roster
         # A renewed guard remembers a roster, but it may come from a backup that no available proof links to.
         is_renewed = self._guards.local.joins and self._guards.local.phase is GuardPhase.UNBOUND

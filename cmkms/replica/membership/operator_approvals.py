@@ -184,7 +184,7 @@ class Approvals:
         return True
 
     def _epoch(self, roster: Roster, wanted: Approval) -> tuple[bytes, bool]:
-        """Return the share epoch for these members, and whether it has been dealt. Unchanged members keep theirs."""
+        """Return the members' share epoch and whether it has been dealt. An unchanged membership keeps its epoch."""
         sharing = self._sharing
         if sharing is None or (_are_members(wanted.machines, roster) and wanted.needed == roster.needed):
             return roster.epoch, True
