@@ -1,7 +1,7 @@
 """The wire format of Raft messages for leader election and the replicated view: a closed, strictly decoded set.
 
 pysyncobj's other messages (forwarded commands, pickled chunks, membership and code version changes) have no encoding
-here, so no peer can send them. Unlike pysyncobj's acknowledgments, ours carry the term and send time of the message
+here, so no peer can send them. Unlike in pysyncobj, acknowledgments carry the term and send time of the message
 that they acknowledge.
 """
 

@@ -17,7 +17,7 @@ guards' votes.
 These rules also prevent overlapping leases:
 
 1. A member grants no votes or pre-votes until the minimum election timeout has passed since it last heard from the
-   leader. That outlasts any lease that its last acknowledgment can have granted.
+   leader. This timeout outlasts any lease that its last acknowledgment could have granted.
 2. The exceptions are when the leader is gone (its connection ended *and* its port is closed, or it sent a goodbye), is
    itself the candidate, or has asked the candidate to take over.
 3. After a restart, or on becoming a voter, a member acts as if it had just heard from a leader.
@@ -39,10 +39,10 @@ from cmkms.cluster.timing import Timing
 from cmkms.core.guard.roster_id import majority
 
 _VOTE_STEPS: Final = 2
-"""How many stagger steps a member waits after granting a vote. After a pre-vote it waits one."""
+"""How many stagger steps a member waits after granting a vote. After a pre-vote, it waits one step."""
 
 _CANDIDACY_STEPS: Final = 2
-"""Stagger steps between one candidacy and the next attempt, plus up to as many again as random jitter."""
+"""Stagger steps between one candidacy and the next attempt, plus random jitter of up to the same amount."""
 
 _HANDED_OVER_STEPS: Final = 34
 """Stagger steps (1 s with a 400 ms lease) during which a member does not campaign after a leadership transfer."""
@@ -51,16 +51,16 @@ _PROMPT: Final = 1 / 4
 """The longest acceptable round trip, as a fraction of the lease. A slower follower would struggle to keep a lease."""
 
 _SHORTEST_GROWTH: Final = 1.1
-"""How fast the tracked minimum delay may grow per acknowledgment, so that a load spike is not taken for distance."""
+"""How fast the tracked minimum delay may grow per acknowledgment, so a load spike is not mistaken for latency."""
 
 _LONGEST_DECAY: Final = 0.8
 """How fast the tracked maximum delay decays per acknowledgment. There are four acknowledgments per lease."""
 
 _MAX_UNSTEADY_LEASES: Final = 2.5
-"""How many lease durations a leader may go without a steady lease. This outlasts an election or a network blip."""
+"""How many lease durations a leader may go without a steady lease. This outlasts an election or a brief outage."""
 
 _TOO_SLOW_SECONDS: Final = 60.0
-"""The minimum interval at which a member steps down for being slow, in case all members are too slow."""
+"""The minimum interval between step-downs for slowness, in case all members are too slow."""
 
 
 class Lease(Struct, frozen=True):
@@ -95,9 +95,9 @@ class Leader(Struct):
     term: int
     since: float
     steady_at: float
-    """The last time at which it had held the lease for a full lease duration without a gap."""
+    """The last time at which the leader had held the lease for a full lease duration without a gap."""
     lapsed_at: float
-    """The last time at which it did not hold the lease."""
+    """The last time at which the leader did not hold the lease."""
     acknowledged: dict[str, float] = field(default_factory=dict)
     confirmed: float = -inf
     """The send time of the newest message that a majority acknowledged. Cached because every signature reads it."""
@@ -222,7 +222,7 @@ class Election:
         self._granted.clear()
 
     def lost(self, now: float) -> None:
-        """Record that this member lost the leadership to no known successor, and schedule a new campaign."""
+        """Record that this member lost leadership without a known successor, and schedule a new campaign."""
         self.role = Leaderless()
         self._due_at = now + self._retry_delay()
 
@@ -231,7 +231,7 @@ class Election:
         self._due_at = now
 
     def handed_over(self, successor: str, now: float) -> None:
-        """Record a leadership transfer, and hold off campaigning for a while unless the successor disconnects."""
+        """Record a leadership transfer, and temporarily suspend campaigning unless the successor disconnects."""
         self._successor = successor
         self._not_before = now + _HANDED_OVER_STEPS * self._timing.stagger
         self._due_at = now + self._random_between(self._timing.election_min, self._timing.election_max)
@@ -267,7 +267,7 @@ class Election:
                 return None
 
     def defends_lease(self, now: float) -> bool:
-        """Return True if this leader must deny votes to others: it holds the lease, or may be about to acquire it."""
+        """Return True if this leader must deny votes to others: it holds the lease or may be about to acquire it."""
         role = self.role
         return isinstance(role, Leader) and now < max(role.since, role.confirmed) + self._timing.lease
 

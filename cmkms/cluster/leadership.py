@@ -1,7 +1,8 @@
 """Leader election and failover: wires `elections.py` and the replicated view to pysyncobj and the peer connections.
 
-Everything here runs on the event loop, without threads or sockets, and safety does not depend on it. Any exception
-other than a `PeerError` for an invalid message is a bug and terminates the process.
+The leader lease and its rules are in `elections.py`. Everything here runs on the event loop, without threads or
+sockets, and safety does not depend on this module. Any exception other than a `PeerError` for an invalid message is a
+bug and terminates the process.
 """
 
 from __future__ import annotations
@@ -40,12 +41,12 @@ from cmkms.core.votes.names import KeyId
 
 _TERMS_A_SECOND: Final = 2
 _ENTRIES_A_SECOND: Final = 1000
-"""Upper bounds on how fast terms and the log can have grown since 1970.
+"""Upper bounds on how fast terms and the log could have grown since 1970.
 
-They stop a member from exhausting the number space with an inflated value, and give all replicas the same limit.
+These bounds stop a member from exhausting the number space with an inflated value and give all replicas the same limit.
 """
 _MAX_TERMS_AHEAD: Final = 1000
-"""How far ahead of ours a member's term may always be, regardless of the clock."""
+"""A member's term may always exceed the local term by this much, regardless of the clock."""
 
 _MAX_CALLS: Final = 1024
 """Upper bound on queued re-entrant calls. Exceeding it indicates infinite recursion."""
@@ -98,7 +99,7 @@ class Leadership:
         self._changed = changed
         self.view: Final = view
         self.yields_leadership = False
-        """Whether this replica is giving up the leadership; see `yield_leadership`."""
+        """Whether this replica is yielding leadership; see `yield_leadership`."""
         self._transfer_target: str | None = None
         self._unsent: set[KeyId] = set()
         """The entries of the view that have not been sent to the leader yet."""
@@ -182,7 +183,7 @@ class Leadership:
             self._send_view(member)
 
     def hand_over(self, to: str | None = None) -> bool:
-        """Transfer the leadership to `to`, or to the follower heard from last, and return True if it was asked.
+        """Transfer leadership to `to` or the most recently active follower. Return True if the request was sent.
 
         The lease ends immediately.
         """
@@ -201,7 +202,7 @@ class Leadership:
         return leader in self.election.linked and self._send_message(leader, TimeoutNow(self.term))
 
     def yield_leadership(self, *, aside: bool, to: str | None = None) -> None:
-        """While `aside` is set, hand over the leadership, preferably to `to`, and do not campaign.
+        """While `aside` is set, transfer leadership, preferably to `to`, and do not campaign.
 
         If `to` is given, this replica still accepts a transfer, because the leader may have newer information.
         """
@@ -210,7 +211,7 @@ class Leadership:
     # ---------------------------------------------------------------------------------------------------- serialization
 
     def _run(self, call: Callable[[], None]) -> None:
-        """Run a call now, or queue it behind the current one, because pysyncobj is not re-entrant."""
+        """Run a call now or queue it behind the call in progress, because pysyncobj is not re-entrant."""
         if len(self._calls) >= _MAX_CALLS:
             raise BrokenInvariantError("re-entrant call queue overflowed")
         self._calls.append(call)
@@ -291,7 +292,7 @@ class Leadership:
             self.election.handed_over("", now)
 
     def _campaign_when_due(self) -> None:
-        """Request pre-votes if a campaign is due, or set a timer if one falls due before the next tick."""
+        """Request pre-votes if a campaign is due, or set a timer if it will be due before the next tick."""
         if self.yields_leadership or self._raft.leads or self._me not in self.members:
             return
         now, due_at = self._clock(), self.election.due_at

@@ -1,4 +1,4 @@
-"""What this replica knows about its peers: their connections, their latest heartbeats and the route to the leader.
+"""This replica's view of its peers: their connections, their latest heartbeats and the route to the leader.
 
 If the direct connection to the leader is down, the route goes through a third replica. This module performs no I/O; the
 clock is passed in.
@@ -29,7 +29,7 @@ _COUNTED: Final = {GuardPhase.BOUND, GuardPhase.ARMED}
 
 
 _RELAYED_SECONDS: Final = 3.0
-"""How long a relayed status stays valid. They are sent every second."""
+"""How long a relayed status stays valid. Statuses are relayed every second."""
 
 
 class OtherReplica(Struct):
@@ -47,7 +47,7 @@ class OtherReplica(Struct):
     node_info: NodeInfo | None = None
     """Its latest `NodeInfo`, which older releases do not send."""
     nodes: dict[ChainId, tuple[NodeSeen, ...]] = field(default_factory=dict)
-    """The state of its nodes as it sees them, by chain."""
+    """The peer's view of its nodes, by chain."""
     served: frozenset[ChainId] = frozenset()
     """The chains for which it is serving a node."""
     too_far: float = 0.0
@@ -233,7 +233,7 @@ class OtherReplicas(Struct):
                 return "", 0
 
     def _reported_route(self) -> ViaPeer | None:
-        """Return a route to the leader that peers report, either directly or through one of them."""
+        """Return a route, either direct or through a peer, to the leader that the peers report."""
         found: ViaPeer | None = None
         for member, status in self._recently_heard():
             leader = status.leader

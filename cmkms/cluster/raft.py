@@ -1,7 +1,7 @@
 """The Raft adapter around pysyncobj, which tallies votes, sends heartbeats and replicates changes to the view.
 
 This is the only module that uses pysyncobj's private names; docs/adr/0009 explains why the library's known defects are
-harmless here. As wrapped, it uses no threads, sockets or files, pickles nothing and makes no decisions by its own
+harmless here. As wrapped, it uses no threads, sockets or files, pickles nothing and makes no decisions based on its own
 clock. Calls are not re-entrant, and any exception terminates the process.
 """
 
@@ -72,8 +72,8 @@ class _Transport(Transport):
 class Raft(SyncObj):
     """One member's Raft state machine, driven entirely by its caller.
 
-    `say(member, message)` sends a message. `led(leads)` is called from within a method when the leadership is won or
-    lost. `apply(delta)` merges a committed change and must not raise, whatever the bytes.
+    `say(member, message)` sends a message. `led(leads)` is called from within a method when leadership is won or lost.
+    `apply(delta)` merges a committed change and must not raise on any input.
     """
 
     def __init__(  # noqa: PLR0913, PLR0917 - one argument per collaborator
@@ -279,7 +279,7 @@ class Raft(SyncObj):
         self._store_vote()
 
     def _send(self, node: Node, message: dict[str, Any]) -> bool:
-        """Send a message on behalf of pysyncobj. Only those defined in `codec.py` can be encoded."""
+        """Send a message on behalf of pysyncobj. Only the messages defined in `codec.py` can be encoded."""
         self._store_vote()
         return self._send_out(node.id, self._translate(message))
 
@@ -314,7 +314,7 @@ class Raft(SyncObj):
             self._apply(command[1:])
 
     def _SyncObj__tryLogCompaction(self) -> None:  # noqa: N802
-        """Drop applied entries, which the view already contains. A leader's log keeps at least two."""
+        """Drop applied entries, which the view already contains. A leader keeps at least two entries."""
         if len(self._log) > _COMPACT_BEYOND:
             self._SyncObj__deleteEntriesTo(self.raftLastApplied - 1)
 

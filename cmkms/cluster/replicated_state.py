@@ -21,7 +21,7 @@ LEASE: Final = KeyId("")
 """The name under which the lease is tracked alongside the key IDs."""
 
 MAX_CHAINS: Final = 256
-"""Upper bound on the keys in a view, which is as many as a replica can serve."""
+"""Upper bound on the keys in a view, equal to the maximum number that a replica can serve."""
 
 MAX_DELTA_BYTES: Final = 16 * 1024
 """Upper bound on one change in the log, well below the size at which pysyncobj splits an entry."""

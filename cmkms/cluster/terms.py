@@ -1,7 +1,7 @@
 """Persist a member's Raft term and vote, so that it cannot vote twice in one term across a restart.
 
-Safety does not depend on this; at worst, two members lead for a while. A corrupt or unwritable file therefore causes
-only a warning.
+Safety does not depend on this; at worst, there are temporarily two leaders. A corrupt or unwritable file therefore
+causes only a warning.
 """
 
 from __future__ import annotations

@@ -1,7 +1,7 @@
 """Declarative, big-endian binary encoding for peer messages, built from one composable `Form` per value type.
 
-A form decodes only what it could have encoded, and a length field never allocates more memory than the data that came
-with it. Use `unpack` for untrusted input; it raises `PeerProtocolError`. An exception from `write` (`ValueError`,
+A form decodes only bytes that it could have produced, and a length field never causes an allocation larger than the
+input. Use `unpack` for untrusted input; it raises `PeerProtocolError`. An exception from `write` (`ValueError`,
 `KeyError` or `struct.error`) indicates a bug.
 """
 
@@ -145,7 +145,7 @@ class Sized(Form[T]):
 
 
 def name(limit: int, code: str = "B") -> Sized[str]:
-    """Return a form for a string that is compared, and so must be preserved exactly."""
+    """Return a form for a string that is used in comparisons and must therefore be preserved exactly."""
     return Sized(code, limit, str.encode, bytes.decode)
 
 

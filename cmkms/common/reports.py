@@ -1,4 +1,4 @@
-"""The types in which replicas report on nodes, requests and keys, shared by the peer protocol and monitoring."""
+"""Types for replicas' reports on nodes, requests and keys, shared by the peer protocol and monitoring."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ SignResult = Literal["signed", "replayed", "refused", "gone"]
 
 
 MAX_REPORTED: Final = 64
-"""Upper bound on the requests in a replica's once-a-second report. A chain makes about three per block."""
+"""Upper bound on the requests in a replica's once-a-second report. A chain generates about three per block."""
 
 
 class NodeSeen(Struct, frozen=True):
@@ -34,7 +34,7 @@ class NodeSeen(Struct, frozen=True):
 
 
 class Maintenance(Struct, frozen=True, order=True):
-    """A maintenance window, with the time at which it was announced and the time at which it ends (Unix time)."""
+    """A maintenance window, with its announcement time and end time (Unix time)."""
 
     said: int = 0
     until: int = 0
@@ -76,7 +76,7 @@ class SignEvent(Struct, frozen=True):
 
 
 class KeyState(StrEnum):
-    """A stage in a consensus key's lifecycle (`replica/home/key_lifecycle.py`). The peer protocol fixes this order."""
+    """A stage in a consensus key's lifecycle (`replica/home/key_lifecycle.py`). The order is part of the protocol."""
 
     PENDING = "pending"
     SIGNING = "signing"

@@ -1,6 +1,6 @@
 """TCP helpers: DNS resolution, dialing by host name (Happy Eyeballs) and listening.
 
-A dial uses the last known addresses while the resolver is slow, and switches as soon as new ones are available.
+A dial uses the last known addresses while the resolver is slow and switches as soon as new addresses are available.
 """
 
 from __future__ import annotations
@@ -210,7 +210,7 @@ _ADVICE: Final = {
 
 
 async def listen(address: HostPort) -> socket.socket:
-    """Bind to `address` and listen, on both IPv4 and IPv6 if it means all interfaces.
+    """Bind to `address` and listen, using both IPv4 and IPv6 for a wildcard address.
 
     Raises `UnavailableError` on failure. Callers should retry, because a DNS name or tunnel may come up later.
     """

@@ -1,6 +1,6 @@
 """The replica's home directory: its layout, permission checks for secret files, and the lock.
 
-Secrets are never read through a symlink, or from a file that another user could read or replace. Safety relies on each
+Secrets are never read through a symlink or from a file that another user could read or replace. Safety relies on each
 guard's own lock; the home lock additionally covers a home that has no active guard.
 """
 
@@ -148,8 +148,8 @@ def read_secret(path: Path, max_bytes: int) -> bytes:
 
     The checks use the open descriptor, so they apply to the file that is actually read. It must be a regular file
     rather than a symlink, be owned by the current user or root, and be inaccessible to group and others. Its directory
-    must have one of the same owners, and nobody else may be able to replace files in it. `_exposed_bits` and
-    `_secret_version` make exceptions for Kubernetes volumes.
+    must also be owned by the current user or root, and nobody else may be able to replace files in it. `_exposed_bits`
+    and `_secret_version` make exceptions for Kubernetes volumes.
 
     Raises:
         SecretFileError: If a check fails. The message includes the command that fixes it.
@@ -187,8 +187,8 @@ def _open_folder(path: Path, opened: ExitStack, within: int | None = None) -> in
 def _secret_version(name: str, folder: int) -> str | None:
     """Return the directory that holds this file in a Kubernetes Secret volume, or None for any other file.
 
-    The kubelet creates the symlinks NAME -> ..data/NAME and ..data -> ..TIME, and replaces the second when the Secret
-    changes. We require root to own all of them, so that no other user could have created them.
+    The kubelet creates the symlinks NAME -> ..data/NAME and ..data -> ..TIME, and replaces the second symlink when the
+    Secret changes. We require all of these to be owned by root, which ensures that no other user created them.
     """
     links = (name, _CURRENT_FILES)
     try:
@@ -203,7 +203,7 @@ def _secret_version(name: str, folder: int) -> str | None:
 def _exposed_bits(
     status: os.stat_result, folder: os.stat_result, path: Path | str, bits: int, *, is_volume: bool = False
 ) -> int:
-    """Return those of the permission `bits` that grant access to another user.
+    """Return the subset of the permission `bits` that grants access to other users.
 
     If the file has an ACL, its group bits are only a mask, so the ACL entries decide. systemd creates credentials this
     way (write_credential in its src/core/exec-credential.c).

@@ -71,7 +71,7 @@ class Folder(Struct, frozen=True):
 
     Attributes:
         signer: The other signer's name, for `DirectoryKind.SIGNER`.
-        owner: The user who owns `closed`, the part that is inaccessible.
+        owner: The user who owns the inaccessible path, `closed`.
         homes: The names of the homes inside the directory, or the path of the home that contains it.
     """
 

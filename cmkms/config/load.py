@@ -236,7 +236,7 @@ def _read_peers(reader: Reader, replica_id: str | None) -> tuple[Peer, ...]:
 
 
 def sole_entry(replica_id: str, listening: HostPort | None) -> Peer:
-    """Return a standalone replica's peer list entry, using its listen address if that has a host and port."""
+    """Return a standalone replica's peer list entry, using its listen address if it includes a host and port."""
     fits = listening is not None and listening.port != 0 and not listening.is_every_interface
     return Peer(replica_id, listening if listening is not None and fits else _SOLE_ADDR)
 
@@ -330,7 +330,7 @@ def foreign_pin(peers: tuple[Peer, ...], own: Peer, pin: str) -> Problem | None:
 
 
 def _read_chains(reader: Reader, home: Home) -> tuple[ChainConfig, ...]:
-    """Read every chain: one from the top-level settings, flags and variables, and one from each table."""
+    """Read all chains. The top-level settings, flags and variables define one chain, and each table another."""
     tables = reader.table.get(CHAIN_TABLE, [])
     if not isinstance(tables, list):
         reader.refuse_key(CHAIN_TABLE, f"expected [[{CHAIN_TABLE}]] tables, one for each chain")

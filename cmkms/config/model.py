@@ -253,11 +253,11 @@ class NodeConfig:
 
     @property
     def warnings(self) -> tuple[Problem, ...]:
-        """The result of `warnings_for` for a cluster of the size of the peer list."""
+        """The result of `warnings_for`, using the length of the peer list as the cluster size."""
         return self.warnings_for(len(self.peers))
 
     def warnings_for(self, count: int) -> tuple[Problem, ...]:
-        """Return the settings that are valid, but probably wrong, for a cluster of `count` members."""
+        """Return warnings about settings that are valid but probably wrong for a cluster of `count` members."""
         found = [warning for chain in self.chains if (warning := chain.warning)]
         found += [warning for chain in self.chains for addr in chain.validator_addrs if (warning := addr.warning)]
         if count > 1 and (count - 1) // 2 == 0:

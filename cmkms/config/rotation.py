@@ -1,4 +1,4 @@
-"""`priv/keys.json`: the record of the keys created by rotations, their locations, and which have been retired.
+"""`priv/keys.json`, which records the keys created by rotations, their locations and their retirement status.
 
 config.toml names a chain's first key. Later keys inherit that chain's settings, so a rotation never has to edit
 config.toml, which may be read-only. `replica/home/key_lifecycle.py` derives each key's state from this file.

@@ -5,7 +5,7 @@ from other replicas.
 
 1. The list is the value of `peer` until a command on this host, such as `cmkms cluster add`, saves it in the home.
 2. Later edits to `peer` (an added or removed entry, a new address or fingerprint) are merged entry by entry. The other
-   entries stay as the command saved them, so that correcting an address does not bring back a removed replica.
+   entries stay as the command saved them, so that correcting an address does not restore a removed replica.
 """
 
 from __future__ import annotations
@@ -28,7 +28,7 @@ _MAX_FILE_BYTES: Final = 64 * 1024
 
 
 class SavedPeerList(Struct, frozen=True):
-    """What a command saved: the new list, the value of `peer` at the time, and the IDs that it removed."""
+    """The state saved by a command: the new list, the value of `peer` at the time, and the IDs that it removed."""
 
     lines: tuple[Peer, ...]
     peer: tuple[Peer, ...]

@@ -1,6 +1,6 @@
 """Read passphrases, tokens and PINs from a file, a file descriptor, a systemd credential or a prompt.
 
-Secrets never appear in errors, and cannot be passed on the command line, where every local user could read them.
+Secrets never appear in errors and cannot be passed on the command line, where every local user could read them.
 """
 
 from __future__ import annotations

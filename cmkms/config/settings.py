@@ -35,7 +35,7 @@ class Setting(Struct, frozen=True):
     Attributes:
         meaning: The description for the sample file and the reference.
         default: The default as text, or None if there is none.
-        hint: The `--help` text. A setting without one has no flag, and no variables other than those in `environ`.
+        hint: The `--help` text. A setting without a hint has no flag and no variables other than those in `environ`.
         formerly: An earlier name that still works as a key, flag and variable.
         secret: Whether to show only the value's source, never the value itself.
     """

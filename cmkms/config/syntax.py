@@ -24,21 +24,21 @@ MAX_CHAIN_ID_BYTES: Final = 50
 """MaxChainIDLen in CometBFT's types/genesis.go."""
 
 MAX_UNIX_PATH_BYTES: Final = 107
-"""The longest Unix socket path: sun_path holds 108 bytes, including the terminating NUL (unix(7))."""
+"""Maximum length of a Unix socket path: sun_path holds 108 bytes, including the terminating NUL (unix(7))."""
 
 MIN_TTL_SECONDS: Final = Decimal("0.05")
-"""The shortest lease. One shorter than the 40 ms heartbeat could never be renewed."""
+"""Minimum lease duration. A lease shorter than the 40 ms heartbeat interval could never be renewed."""
 
 MAX_TTL_SECONDS: Final = Decimal(600)
-"""The longest lease. Failover can take this long, so more than ten minutes must be a typo."""
+"""Maximum lease duration. Failover can take this long, so a value above ten minutes is assumed to be a typo."""
 
 MIN_RENEWAL_SECONDS: Final = Decimal(60)
-"""The shortest renewal interval, which is mainly useful in tests. A shorter one would add no protection."""
+"""Minimum renewal interval, mainly useful in tests. A shorter interval would add no protection."""
 
 MAX_RENEWAL_SECONDS: Final = Decimal(365 * 24 * 3600)
 
 _MAX_HOST_LENGTH: Final = 253
-"""The longest hostname, which takes 255 bytes on the wire (RFC 1035, section 2.3.4)."""
+"""Maximum hostname length. Such a name takes 255 bytes on the wire (RFC 1035, section 2.3.4)."""
 
 _MAX_PORT: Final = 65535
 

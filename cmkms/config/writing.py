@@ -178,7 +178,7 @@ def _chain_span(content: str, table: Mapping[str, Any], index: int | None) -> tu
 
 
 def _checked(edited: str, wanted: Mapping[str, Any]) -> str | None:
-    """Return the edited file if it parses to exactly the wanted values, and None otherwise."""
+    """Return the edited file if it parses to exactly the expected values, and None otherwise."""
     try:
         return edited if parse_toml(edited) == wanted else None
     except ValueError:

@@ -32,7 +32,7 @@ class SecretFileError(OperatorError):
 
 
 class CredentialError(OperatorError):
-    """A PIN or secret was rejected. It is never retried, because a few failures lock out everyone who uses it."""
+    """A PIN or secret was rejected. It is never retried, because a few failed attempts lock out all of its users."""
 
 
 class AlreadyThereError(OperatorError):
@@ -48,7 +48,7 @@ class UnavailableError(CmkmsError):
 
 
 class RefusedError(UnavailableError):
-    """A key store denied access, possibly temporarily: a locked-out role looks the same as one without a policy."""
+    """A key store denied access, perhaps temporarily: a locked-out role looks like a role with no policy."""
 
 
 class PeerError(CmkmsError):

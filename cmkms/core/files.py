@@ -75,7 +75,7 @@ def read_at_most(descriptor: int, path: Path, max_bytes: int) -> bytes:
 def write_durably(path: Path, data: bytes, mode: int = PRIVATE_FILE_MODE) -> None:
     """Atomically replace the file at `path` with `data`, and sync both the file and its directory.
 
-    A crash or power failure at any point leaves either the complete old file or the complete new one. Raises
+    A crash or power failure at any point leaves either the old file or the new file intact. Raises
     `DiskError` on failure.
     """
     with _written_beside(path, data, mode) as temporary:

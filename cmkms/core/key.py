@@ -1,8 +1,8 @@
-"""Quorum enforcement for the consensus key, which signs a vote only given proof that a majority accepted it.
+"""Quorum enforcement for the consensus key: a vote is signed only with proof that a majority accepted it.
 
 The proof is the set of guard responses, and it never expires: any two majorities have a guard in common, and that guard
-accepts only one vote per HRS. Likewise, a guard that has left a roster never contributes to another of its majorities.
-It therefore does not matter who relays the responses, in what order or when. This module performs no I/O.
+accepts only one vote per HRS. Likewise, a guard that has left a roster never again counts toward a majority of that
+roster. It therefore does not matter who relays the responses, in what order or when. This module performs no I/O.
 """
 
 from __future__ import annotations
@@ -80,7 +80,7 @@ class GuardedKey:
         self._sign(granted.sign_bytes, on_signature)
 
     def sign_other(self, message: bytes, on_signature: OnSignature) -> None:
-        """Sign a message that is not a vote or proposal. Raises `BrokenInvariantError` if it may be one."""
+        """Sign a message that is not a vote or proposal. Raises `BrokenInvariantError` if it could be either."""
         if is_vote(message):
             raise BrokenInvariantError("attempt to sign a vote without the guards")
         self._sign(message, on_signature)

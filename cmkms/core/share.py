@@ -69,7 +69,7 @@ class GuardedShare(Generic[_With]):
         return self._sign(messages, self._guards.elected, using) if 2 * needed > members > 0 else ()
 
     def accept(self, request: Accept) -> Answered:
-        """Pass a request to the guard, and accept a recently accepted vote again even if the guard has moved past it.
+        """Pass a request to the guard. A recently accepted vote is accepted again even if the guard has moved past it.
 
         Otherwise a leader that is short of shares could not finish signing a vote that a majority has accepted. Raises
         `SignBytesError` if the bytes are not a vote or proposal.
@@ -92,7 +92,7 @@ class GuardedShare(Generic[_With]):
     def _follow(self, sequence: int) -> None:
         """Discard the remembered votes if anything else has written to the guard.
 
-        The guard may have been raised past another signer's signatures, or moved to another roster.
+        The guard may have been raised past another signer's signatures or moved to another roster.
         """
         if sequence != self._sequence:
             self._accepted.clear()

@@ -1,7 +1,7 @@
 """Parse CometBFT's Amino JSON key format: `{"type": "tendermint/PrivKeyEd25519", "value": "<base64>"}`.
 
-We never guess a private key's format, because any interpretation yields some key, and the wrong one is a different
-validator. Error messages must never include a key's value.
+We never guess a private key's format, because every interpretation yields a valid key and a wrong guess would sign as a
+different validator. Error messages must never include a key's value.
 """
 
 from __future__ import annotations
@@ -47,7 +47,7 @@ _BARE_FORMS: Final = {
 
 
 def parse_key_document(content: bytes, path: Path, expected: str) -> dict[str, object]:
-    """Parse the JSON object in a key file, or raise a `SecretFileError` that says what was `expected`.
+    """Parse the JSON object in a key file, or raise a `SecretFileError` that includes `expected`.
 
     Duplicate fields are rejected, because Go and Python interpret them differently.
     """
@@ -79,7 +79,7 @@ def _without_repetition(pairs: list[tuple[str, object]]) -> dict[str, object]:
 
 
 def _describe_bare(content: bytes) -> str:
-    """Describe a file that is not a JSON object. Its name is no help, because softsign keys also end in `.json`."""
+    """Describe a file that is not a JSON object. We ignore its name, as softsign key files also end in `.json`."""
     text = content.strip()
     if not text:
         return "empty"

@@ -10,7 +10,7 @@ _CHECKSUM_CHARS: Final = 6
 
 
 def bech32(prefix: str, data: bytes) -> str:
-    """Encode `data` with a lowercase prefix. Its length in bits must be a multiple of five, as an address's is."""
+    """Encode `data` with a lowercase prefix. The data's bit length must be a multiple of five, as in an address."""
     number = int.from_bytes(data, "big")
     values = [number >> shift & 31 for shift in range(len(data) * 8 - 5, -1, -5)]
     expanded_prefix = [ord(char) >> 5 for char in prefix] + [0] + [ord(char) & 31 for char in prefix]

@@ -37,7 +37,7 @@ class AsyncKey(ConsensusKey, Protocol):
 
     @property
     def trouble(self) -> Problem | None:
-        """The problem that currently keeps the key from signing, if one is known."""
+        """The problem that currently prevents the key from signing, if known."""
 
     @property
     def trouble_since(self) -> float:
@@ -66,7 +66,7 @@ def is_async(key: ConsensusKey) -> TypeGuard[AsyncKey]:
 
 
 def trouble_of(key: ConsensusKey) -> Problem | None:
-    """Return the problem that currently keeps a key from signing, if any. An in-memory key never has one."""
+    """Return the problem that currently keeps a key from signing, if any. In-memory keys can always sign."""
     return getattr(key, "trouble", None)
 
 
@@ -77,7 +77,7 @@ def signs_of(key: ConsensusKey) -> Callable[[bytes, OnSignature], None]:
 
 @dataclass(frozen=True, slots=True)
 class KeyInShares:
-    """A key that is split into shares. No host has more than one, so it can sign only through threshold signing."""
+    """A key that is split into shares. No host has more than one share, so it requires threshold signing."""
 
     pub_key: bytes
     type_name: str = "ed25519"

@@ -1,9 +1,8 @@
 """Ed25519 keys that every replica derives from the consensus key with HKDF.
 
 The authority certifies the replicas' identities (`certificate.py`) so that they need no fingerprints. It must never be
-stored or used to sign anything else. The identity for nodes is the one signer identity that a node accepts over
-`noise://`. Neither key grants any additional power, because any process that can derive them already has the consensus
-key.
+stored or used to sign anything else. The other key is the only signer identity that a node accepts over `noise://`.
+Neither key grants additional privileges, because any process that can derive them already has the consensus key.
 """
 
 from __future__ import annotations

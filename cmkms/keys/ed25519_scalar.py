@@ -1,4 +1,4 @@
-"""An Ed25519 key that was reconstructed from shares, so that only its secret scalar is known and not its seed.
+"""An Ed25519 key that was reconstructed from shares, so its secret scalar is known but its seed is not.
 
 It signs as specified in RFC 8032, section 5.1.6, using libsodium's arithmetic. The private key must never leak.
 """

@@ -58,7 +58,7 @@ class _Derivation(Struct, frozen=True):
 class Sealer(Unpicklable):
     """Encrypts and decrypts files with one passphrase.
 
-    The first use takes about 0.1 s and 64 MiB, and later ones reuse the salt and the derived key. Nonces are random,
+    The first use takes about 0.1 s and 64 MiB, and later calls reuse the salt and the derived key. Nonces are random,
     which is safe for 2^32 files (NIST SP 800-38D, 8.3).
     """
 
@@ -124,7 +124,7 @@ class OwnSealer:
         self._sealer: Sealer | None = None
 
     def prepare(self) -> None:
-        """Derive the key ahead of time, because that is slow."""
+        """Derive the key ahead of time, because key derivation is slow."""
         self.seal(b"", b"")
 
     def seal(self, secret: bytes, pub_key: bytes) -> bytes:
@@ -146,7 +146,7 @@ class OwnSealer:
 
 
 class EitherSealer:
-    """Supports a passphrase change by decrypting with either passphrase and encrypting with the new one."""
+    """Supports a passphrase change by decrypting with the old or new passphrase and encrypting with the new one."""
 
     def __init__(self, before: OwnSealer | None, after: OwnSealer) -> None:
         """Pass None for `before` if the files were not encrypted."""

@@ -1,6 +1,6 @@
 """Consensus key files: CometBFT's `priv_validator_key.json` (`privval/file.go`), gno.land's variant and bare base64.
 
-We never overwrite a key, or load one that other users could read.
+We never overwrite a key or load one that other users could read.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""The files in a home directory that belong to one key's guard, and what they record about the key's signatures.
+"""The files in a home directory that belong to one key's guard, including the records of the key's signatures.
 
 The **last issued signature** (`released`) is used to answer repeated requests, even if the guard is blocked at that
 HRS. It may be stale or missing, but no guard for the same key and roster may be below it.
@@ -108,7 +108,7 @@ class _JoinsNote(Struct, kw_only=True):
 
 
 def write_joins_note(files: GuardFiles, disk: Disk, roster: Roster | None) -> None:
-    """Record that the guard was abandoned, and which roster its successor should join.
+    """Mark the guard as abandoned and record the roster for its successor to join.
 
     Raises `DiskError` on failure.
     """
@@ -141,7 +141,7 @@ def store_released(files: GuardFiles, disk: Disk, state: SignState) -> None:
 
 
 def is_forgotten(released: SignState, roster_number: int) -> bool:
-    """Return True if this signature was issued under an earlier roster, and so does not constrain a guard of this one.
+    """Return True if the signature predates roster `roster_number` and therefore does not constrain its guards.
 
     The later roster starts above the signature, unless its operators reset the watermark.
     """
@@ -154,7 +154,7 @@ def home_state(files: GuardFiles, path: Path | None = None) -> SignState | None:
 
 
 def missing_state(files: GuardFiles) -> Problem | None:
-    """Return a problem if the configuration names a state file that does not exist. Raises what `state_at` raises."""
+    """Return a problem if the configured state file does not exist. Raises the same errors as `state_at`."""
     return StateFileMissing(files.state_file) if files.needs_state and home_state(files) is None else None
 
 
@@ -184,10 +184,10 @@ def knows_more(state: SignState, record: GuardRecord) -> Defect | None:
 
 
 def last_known_signature(files: GuardFiles, record: GuardRecord) -> InitialWatermark:
-    """Return the latest signature that this home has on record but the guard in `record` does not.
+    """Return the latest signature that is recorded in this home but unknown to the guard in `record`.
 
-    The sources are the state file and, until the guard is active, the last issued signature. Raises what `state_at`
-    raises.
+    The sources are the state file and, until the guard is active, the last issued signature. Raises the same errors as
+    `state_at`.
     """
     found = [home_state(files)]
     if not record.armed and (kept := load_released(files)) and not is_forgotten(kept, record.roster_id.number):
@@ -210,7 +210,7 @@ class ImportedState(Struct, frozen=True):
 def set_state_file_aside(files: GuardFiles, disk: Disk, record: GuardRecord) -> ImportedState | None:
     """Rename a state file that the active guard in `record` already covers. Return None if there is no such file.
 
-    A file with a later signature stays in place until the guard has been raised. Raises what `state_at` raises.
+    A file with a later signature stays in place until the guard has been raised. Raises the same errors as `state_at`.
     """
     state = home_state(files)
     if state is None or knows_more(state, record):

@@ -1,6 +1,6 @@
 """Load consensus keys from any key store, with retries and an optional fallback, and write them for `cmkms key move`.
 
-A store's module is imported only when a key reference names it. We never overwrite a key, or return one whose public
+A store's module is imported only when a key reference names it. We never overwrite a key or return one whose public
 key differs from the reference's.
 """
 
@@ -95,7 +95,7 @@ class KeyStores:
         """Read a key for a running replica, and return it with a notice for the operator.
 
         If the store is unreachable, the fallback copy is used if there is one. Otherwise, provided that the public key
-        is known, the replica runs without the key until the store is back. Unless `waits` is set, the store is tried
+        is known, the replica runs without the key until the store recovers. Unless `waits` is set, the store is tried
         only once, because the caller retries. Raises `OperatorError` or `UnavailableError`.
         """
         copy, cached = self.fallback(reference, owner), self._with_cached_pub_key(reference, owner)
@@ -212,10 +212,7 @@ class KeyStores:
         return DeferredKey(bytes.fromhex(reference.pub_key), lambda: self.load(reference, owner).sign, self._log)
 
     def create(self, reference: KeyReference, owner: Owner, key: WholeKey) -> None:
-        """Write a key unless a different one is already there, and verify it by reading it back.
-
-        Raises what `load` does.
-        """
+        """Write and read back a key, unless a different key exists. Raises the same errors as `load`."""
         write_error: AlreadyThereError | UnavailableError | None = None
         try:
             self._open(reference.store, owner).create(reference.name, key)
@@ -248,7 +245,7 @@ class KeyStores:
     def share_sealer(self, owner: Owner, sealed_by: str = "") -> OwnSealer | None:
         """Return the sealer that encrypts this home's key shares, or None if no passphrase is configured.
 
-        The passphrase comes from `sealed_by` and defaults to the one used for other encrypted files.
+        The passphrase comes from `sealed_by` and defaults to the passphrase for other encrypted files.
         """
         source = sealed_by or self._tables.get("encrypted-file", {}).get("passphrase", "")
         if not source:

@@ -1,6 +1,6 @@
 """An in-memory secp256k1 consensus key: ECDSA over SHA-256, as in CometBFT's `crypto/secp256k1/secp256k1.go`.
 
-The private key must never leak, and signatures must always have a low S, because nodes reject a high one.
+The private key must never leak, and signatures must always have a low S, because nodes reject high-S signatures.
 """
 
 from __future__ import annotations

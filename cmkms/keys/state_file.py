@@ -1,8 +1,8 @@
 """Parse and write sign state files (`priv_validator_state.json`) in the formats of CometBFT, tmkms and Horcrux.
 
-The format is detected from the contents. The result must never be lower than what was actually signed, because that
-could cause a double-sign. The formats are defined by `FilePVLastSignState` in CometBFT's `privval/file.go`, by
-`consensus/state.rs` in tendermint-rs and by `signer/sign_state.go` in Horcrux.
+The format is detected from the contents. The result must never be below the highest HRS that was actually signed,
+because that could cause a double-sign. The formats are defined by `FilePVLastSignState` in CometBFT's
+`privval/file.go`, by `consensus/state.rs` in tendermint-rs and by `signer/sign_state.go` in Horcrux.
 """
 
 from __future__ import annotations
@@ -198,7 +198,7 @@ def _base64(text: str) -> bytes:
 
 
 def _hex_or_base64(text: str) -> bytes:
-    """Decode sign-bytes from hex, or from the base64 that Horcrux writes for a whole key. Real ones are never both."""
+    """Decode sign-bytes from hex, or from Horcrux's base64 for a whole key. Real sign-bytes are never valid as both."""
     try:
         return bytes.fromhex(text)
     except ValueError:

@@ -38,7 +38,7 @@ There is no deadline for the first byte, because a node that is using another si
 listen backlog.
 """
 SILENCE_SECONDS: Final = 15.0
-"""The silence after which a connection is considered dead. An idle node pings every 3.3 s."""
+"""The idle time after which a connection is considered dead. An idle node pings every 3.3 s."""
 MAX_QUEUED_EVENTS: Final = 8
 """Upper bound on queued requests. A real node sends only one at a time."""
 
@@ -178,7 +178,7 @@ class NodeConnection(asyncio.Protocol):
     # --------------------------------------------------------------------------------------------------- for subclasses
 
     def _serve(self, request: Request) -> None:
-        """Handle any request but a ping, by responding now or by setting `_pending` until a response is ready."""
+        """Handle any request except a ping, by responding now or by setting `_pending` until a response is ready."""
         raise NotImplementedError
 
     def _handle_chain_state(self, packed: bytes) -> None:

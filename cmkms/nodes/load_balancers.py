@@ -15,10 +15,10 @@ from cmkms.nodes.rpc.client import NodeRpc
 from cmkms.nodes.rpc.replies import Status
 
 SAMPLES: Final = 16
-"""How many consecutive replies it takes to classify an endpoint as the validator's node.
+"""The number of consecutive replies required to classify an endpoint as the validator's node.
 
-Round-robin balancing over up to this many backends reaches all of them, and random balancing between two misses a given
-one about once in 65,000 times.
+Round-robin balancing reaches every backend if there are at most this many. Random balancing between two backends misses
+a given backend with a probability of about 1 in 65,000.
 """
 _MAX_BACKENDS: Final = 64
 """Bounds the memory that an endpoint can consume by inventing node IDs."""

@@ -11,7 +11,7 @@ _ASKED_AT_STARTUP: Final = 4
 
 
 class NodeProgress:
-    """A node's consensus progress, as far as its requests reveal it."""
+    """A node's consensus progress, inferred from its requests."""
 
     height = 0
     """The node's current height, or 0 if unknown."""

@@ -24,7 +24,7 @@ from cmkms.nodes.connection import Connector, NodeConnection
 from cmkms.nodes.connection_errors import ConnectionProblem, ConnectionProblemKind, from_os_error
 
 REDIAL_SECONDS: Final = (0.1, 0.4)
-"""The range of the random redial delay, so that replicas that lose a node together do not all return at once."""
+"""The range of the random redial delay, so that replicas that lose a node do not all reconnect at once."""
 REDIAL_TICK_SECONDS: Final = 0.05
 """Redials are aligned to multiples of this interval, so that one wake-up serves the links of many chains."""
 DIAL_SECONDS: Final = 3.0
@@ -135,7 +135,7 @@ class NodeLink:
         return trouble
 
     def _explain(self, error: OSError) -> ConnectionProblem:
-        """Explain a failed dial. Doing so inspects the host, so the result is reused while the same error repeats."""
+        """Explain a failed dial. This inspects the host, so the result is reused while the same error repeats."""
         former, self._dial_error = self._dial_error, (type(error), error.errno)
         if self._trouble is not None and error.errno is not None and former == self._dial_error:
             return self._trouble

@@ -67,7 +67,7 @@ class RpcObserver:
         self._voted = NEVER
         """The latest vote seen on any backend. A response from another backend must not retract it."""
         self.problem: Problem | None = None
-        """The reason the last `show` could not fetch the votes, or None if it did or had no need to."""
+        """The reason the last `show` could not fetch the votes, or None if it succeeded or did not need them."""
 
     def show(self, height: int) -> Iterator[ChainObservation]:
         """Yield observations about a vote at `height`, each superseding the previous one.
@@ -94,7 +94,7 @@ class RpcObserver:
             yield from self._show_votes(observed)
 
     def _show_votes(self, observed: ChainObservation) -> Iterator[ChainObservation]:
-        """Request the votes once per backend, as each request may reach a different one. Raise if all fail."""
+        """Request the votes once per backend, since each request may reach a different one. Raise if all fail."""
         if hanging := self.backends.versions & _HANGING:
             raise RpcError(f"{self._node.name}: CometBFT {min(hanging)} hangs when asked for its votes; upgrade it")
         # Keep only the messages, because an exception's traceback would keep the response alive.

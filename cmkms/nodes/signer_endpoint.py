@@ -45,10 +45,10 @@ class RequestObserver(Protocol):
     """Receives an event for every finished request."""
 
     def signed(self, event: SignEvent) -> None:
-        """Record a sign request that was answered, or abandoned by its node."""
+        """Record a sign request that was either answered or abandoned by its node."""
 
     def raw_bytes(self, event: RawBytesEvent) -> None:
-        """Record a raw bytes request that was answered, or abandoned by its node."""
+        """Record a raw bytes request that was either answered or abandoned by its node."""
 
 
 class SigningContext(Struct, frozen=True):
@@ -73,7 +73,7 @@ class ChainKeys:
         self.use(keys, ())
 
     def use(self, keys: Iterable[SigningContext], rpcs: Sequence[str]) -> None:
-        """Switch to these keys. `rpcs` are the endpoints used to find out which one is in the validator set."""
+        """Switch to these keys. `rpcs` are the endpoints used to determine which key is in the validator set."""
         self.all, self.validators = tuple(keys), ValidatorSets(rpcs)
 
     def log_if_changed(self, chain_id: ChainId, node: str, address: str) -> None:

@@ -1,6 +1,6 @@
 """Choose which of a validator's keys to give a node during a key rotation.
 
-A node asks for the public key after every block, and votes only if that key is in the validator set. A wrong choice
+A node asks for the public key after every block and votes only if that key is in the validator set. A wrong choice
 costs only that height's votes. It cannot cause a double-sign, because each key has its own guards.
 """
 
@@ -25,11 +25,11 @@ _PER_NODE_SECONDS: Final = 0.4
 _RETRY_SECONDS: Final = 0.03
 """The delay between lookups, since a node may have the latest block a moment later."""
 _UNUSED_HEIGHTS: Final = 3
-"""How many heights without a vote show that the RPC endpoint is wrong about the key. A slow node misses only one."""
+"""After this many heights without a vote, the RPC result is assumed wrong. A slow node misses only one height."""
 
 
 class KeyStanding(NamedTuple):
-    """What the replica knows about one key.
+    """The replica's information about one key.
 
     Attributes:
         height: The height of its last vote, or 0.
@@ -53,7 +53,7 @@ class ValidatorSets:
 
     def __init__(self, rpcs: Sequence[str]) -> None:
         self._nodes = [NodeRpc(rpc, patience=0) for rpc in rpcs]
-        """The endpoints to query. One that fails is moved to the end."""
+        """The endpoints to query. An endpoint that fails is moved to the end."""
 
     async def find(self, height: int, not_before: int) -> Collection[str]:
         """Return the validators' addresses at a height, or an empty collection if they are unknown.

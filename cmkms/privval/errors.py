@@ -1,7 +1,4 @@
-"""Errors in data from a node.
-
-Each either closes that connection or gets an error response, and affects nothing else.
-"""
+"""Errors in data from a node. Each results in a closed connection or an error response and has no other effect."""
 
 from __future__ import annotations
 

@@ -98,8 +98,8 @@ _PUBLIC_KEY_FIELDS = {
 class PubKeyRequest(Struct, frozen=True):
     """A request for the public key, which a node sends at startup and once per block.
 
-    The fields after `chain_id` are added by a relay. It spreads a node's requests over the replicas, so no replica sees
-    them all.
+    The fields after `chain_id` are added by a relay. The relay spreads a node's requests across the replicas, so no
+    single replica sees every request.
     """
 
     chain_id: str
@@ -217,7 +217,7 @@ def _ping_request(ping: bytes) -> PingRequest:
 
 
 def _find_request(message: bytes) -> tuple[RequestKind, bytes]:
-    """Extract the request manually. protobuf would merge duplicates and not report the kind of an invalid one."""
+    """Extract the request manually, because protobuf would merge duplicates and hide an invalid request's kind."""
     kind: RequestKind | None = None
     unknown: int | None = None
     body = b""
@@ -302,7 +302,7 @@ def _height_and_round(kind: RequestKind, wire: types_pb2.Vote | types_pb2.Propos
 
 
 def _block_id(kind: RequestKind, wire: types_pb2.BlockID) -> BlockID:
-    """Validate and convert a block ID. A missing one is nil."""
+    """Validate and convert a block ID. A missing block ID is treated as nil."""
     block_hash, parts = wire.hash, wire.part_set_header
     parts_hash = parts.hash
     for name, found in (("block", block_hash), ("parts", parts_hash)):

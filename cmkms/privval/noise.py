@@ -1,7 +1,7 @@
 """The Noise protocol, which encrypts `noise://` connections between a node and its signer. Performs no I/O.
 
-Each side expects a known identity: the signer knows the node's ID, and the node knows the signer's. The signer dials,
-and disconnects from the wrong node before revealing its own identity.
+Each side expects a known identity: the signer knows the node's ID, and the node knows the signer's. The signer dials
+and, if it reaches the wrong node, disconnects before revealing its own identity.
 
 The handshake is Noise_XX_25519_ChaChaPoly_SHA256, as in libp2p:
 

@@ -39,10 +39,10 @@ _FRAME_BYTES = _LENGTH.size + DATA_BYTES
 _TAG_BYTES = 16
 
 SEALED_FRAME_BYTES = _FRAME_BYTES + _TAG_BYTES
-"""The size of an encrypted frame, which is always the same."""
+"""The fixed size of an encrypted frame."""
 
 MAX_FRAMES = (1 << 64) - 1
-"""The most frames per direction, so that the 64-bit nonce never repeats (`incrNonce` in Go)."""
+"""Maximum number of frames per direction, so that the 64-bit nonce never repeats (`incrNonce` in Go)."""
 
 MAX_AUTH_BYTES = 1024 * 1024
 """Go's size limit for the message in step 3, which is actually 103 bytes."""
@@ -122,8 +122,8 @@ class FrameOpener(CountingCipher):
     def open(self, frame: bytes) -> bytes:
         """Return the payload of one 1,044-byte frame.
 
-        The padding is ignored, because Go leaves stale data in it. Raises `CipherError` if the frame was modified,
-        reordered or is invalid.
+        The padding is ignored, because Go leaves stale data in it. Raises `CipherError` if the frame is modified, out
+        of order or invalid.
         """
         plaintext = self.decrypt(frame)
         length: int = _LENGTH.unpack_from(plaintext)[0]

@@ -31,8 +31,8 @@ class RejectedBecause(Enum):
 class Signed(Struct, frozen=True):
     """A signature over `sign_bytes`, whose timestamp may be earlier than the requested one.
 
-    `replayed` is True if the signature had already been issued. When one is forwarded between replicas, the receiver
-    verifies it.
+    `replayed` is True if the signature had already been issued. A replica verifies any signature that is forwarded to
+    it.
     """
 
     sign_bytes: bytes
@@ -51,7 +51,7 @@ class Rejected(Struct, frozen=True):
 Answer = Signed | Rejected
 
 UNSIGNABLE: Final = Rejected(RejectedBecause.INTERNAL, "the signer's key store rejected this message")
-"""The error for a message that the key store rejects. The details name the store, so only the status shows them."""
+"""The error for a message that the key store rejects. Details would name the store, so only the status has them."""
 
 
 def is_answer_to(request: SignRequest, asked: bytes, signed: Signed, verify: Callable[[bytes, bytes], bool]) -> bool:

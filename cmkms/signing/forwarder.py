@@ -1,6 +1,6 @@
 """Forward sign requests to the leader, and relay them for replicas that cannot reach it directly.
 
-Every signature that comes back is verified before the node receives it. A request can safely be sent more than once,
+Every returned signature is verified before the node receives it. A request can safely be sent more than once,
 because the same bytes produce the same signature. This module performs no I/O; the connections are passed in.
 """
 
@@ -26,7 +26,7 @@ ForwardResult = Literal["signed", "refused", "not_holder", "lost"]
 SERVED_SECONDS: Final = 5.0
 """CometBFT's timeout for a signer's response."""
 MAX_SERVED: Final = 64
-"""Upper bound on concurrent requests from one replica. It has few nodes, and each sends one request at a time."""
+"""Upper bound on concurrent requests from one replica, whose few nodes each send one request at a time."""
 MAX_HOPS: Final = 2
 """The longest route: to a third replica, and from there to the leader."""
 

@@ -1,4 +1,4 @@
-"""A key's last issued signature, from any replica, for answering repeated requests, and its recent precommits."""
+"""A key's recent precommits and its last signature from any replica, which is used to answer repeated requests."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ from cmkms.core.votes.signbytes import differ_only_in_timestamp
 from cmkms.keys.state_file import SignState
 
 _PRECOMMITS_KEPT: Final = 500
-"""How many precommits to remember, which is more blocks than a node's RPC is expected to lag behind."""
+"""The number of precommits to remember. It exceeds the expected lag of a node's RPC, in blocks."""
 
 
 class Signatures:
@@ -70,7 +70,7 @@ class Signatures:
         return last.hrs > hrs
 
     def against(self, hrs: HRS, sign_bytes: bytes) -> Held | Conflict | None:
-        """Return what this key has signed at `hrs` if it differs from `sign_bytes`. No guard majority overrides this.
+        """Return the bytes already signed at `hrs` if they differ from `sign_bytes`. This overrides any guard majority.
 
         Some guards may hold a stale vote from before the key moved to another signer, while others are disconnected.
         """

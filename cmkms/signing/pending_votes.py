@@ -80,11 +80,11 @@ class PendingVote:
     decided: Callable[[PendingVote, Outcome], None]
     waiting: list[PendingRequest] = field(default_factory=list)
     conflicting_requests: list[PendingRequest] = field(default_factory=list)
-    """Requests for a different vote at the same HRS. They are tried after this one."""
+    """Requests for a different vote at the same HRS. They are tried once this vote is decided."""
     sign_bytes: bytes = field(init=False)
-    """The bytes that the guards are asked to accept: `asked`, or a variant that one of them has already accepted."""
+    """The bytes that the guards are asked to accept: `asked`, or a variant that a guard has already accepted."""
     question: Accept | None = None
-    """The request that is currently out to the guards, or None."""
+    """The in-flight request to the guards, or None."""
     digest: bytes = b""
     asked_at: float = 0.0
     begun: bool = False
@@ -101,7 +101,7 @@ class PendingVote:
     def may_differ_in_timestamp(self) -> bool:
         """Whether a variant with a different timestamp is a valid answer.
 
-        It is not for a proposal, because the node keeps its own timestamp and the signature would not match.
+        This is False for a proposal, because the node keeps its own timestamp and the signature would not match.
         """
         return self.hrs.step is not Step.PROPOSE
 
@@ -120,7 +120,7 @@ class PendingVote:
         self.against.pop(member, None)
 
     def reopen(self) -> None:
-        """Discard all responses. The guards will give them again."""
+        """Discard all responses. The guards will respond again."""
         self.begun, self.sign_bytes = False, self.asked
         self.accepted.clear()
         self.holds.clear()
@@ -130,8 +130,8 @@ class PendingVote:
         """Return True if this vote would need unresponsive guards to outvote those that hold a conflicting one.
 
         In that case it must not be proposed, because it would block the other vote, which could still win among the
-        responsive guards. The exception is if none of those guards could accept it: asking them then writes nothing and
-        gets the node its refusal.
+        responsive guards. The exception is when no responsive guard could accept this vote. Asking them then writes
+        nothing and yields a refusal for the node.
         """
         others = {
             member
@@ -159,7 +159,7 @@ class PendingVote:
         return skips if skips in self.against.values() and skips.hrs != self.hrs else None
 
     def change_to(self, sign_bytes: bytes) -> None:
-        """Switch to another variant. The members that accepted the previous one are recorded as holding it."""
+        """Switch to another variant. The members that accepted the previous variant are recorded as holding it."""
         former = dict.fromkeys(self.accepted, self.sign_bytes)
         self.holds = {member: held for member, held in (self.holds | former).items() if held != sign_bytes}
         self.accepted = {}
@@ -168,7 +168,8 @@ class PendingVote:
     def why_impossible(self) -> Outcome:
         """Return the reason this vote can never be granted.
 
-        A skipped height takes precedence, because what other guards accepted there was not necessarily signed.
+        A skipped height takes precedence, because a vote that other guards accepted at that height was not necessarily
+        signed.
         """
         if (skipped := self.skipped) is not None:
             return skipped

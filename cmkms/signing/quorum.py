@@ -1,12 +1,13 @@
 """Quorum counting: track which guards have accepted the same bytes until a majority is reached or impossible.
 
-A **pending vote** covers one HRS. Every guard is asked to accept it, including the local one. `answered` receives their
-responses along with the authenticated identity, and ignores any that do not echo the request.
+A **pending vote** covers one HRS. Every guard, including the local one, is asked to accept it. `answered` receives
+their responses along with the authenticated identity, and ignores any that do not echo the request.
 
-A new leader first reads the guards' watermarks (a **peek**), and waits for a majority of them before proposing
+A new leader first reads the guards' watermarks (a **peek**) and waits for a majority to respond before proposing
 anything. If a guard has already accepted the same vote with a different timestamp, the leader proposes that variant.
-After that, it switches variants only if its own can no longer win, meaning that more than n - q guards hold others
-(with n members and a quorum of q). As a result, no HRS becomes unsignable when a leader crashes (see docs/SAFETY.md).
+After that, it switches variants only if its own can no longer win, meaning that more than n - q guards hold other
+variants (with n members and a quorum of q). As a result, no HRS becomes unsignable when a leader crashes (see
+docs/SAFETY.md).
 
 A guard that is silent or refuses temporarily is asked again. A vote ends either as `Granted` or with a final refusal
 backed by more than n - q guards. This module performs no I/O.
@@ -32,7 +33,7 @@ ASK_AGAIN_SECONDS: Final = 0.1
 """The retry interval for guards that are silent or refuse temporarily. It is well within a node's 5 s timeout."""
 
 SKIPPED_SECONDS: Final = 1.0
-"""How long a height that some guards are skipping waits for disconnected guards. The chain advances in the meantime."""
+"""How long to wait for disconnected guards if other guards are skipping the height. The chain advances meanwhile."""
 
 _TEMPORARY: Final = frozenset({RefusedBecause.NOT_READY, RefusedBecause.FUSE, RefusedBecause.ROSTER})
 """Refusals that are temporary, so the request is held."""
@@ -87,7 +88,7 @@ class MajorityQuorum:
         """Called repeatedly while a vote waits for a disconnected guard because others hold a conflicting vote."""
 
     def _in_order(self, members: list[str]) -> list[str]:
-        """Put the local guard after the remote ones needed for a majority, so that all of them write in parallel."""
+        """Order the local guard after the remote guards needed for a majority, so that their writes overlap."""
         others = [member for member in members if member != self._me]
         own = [self._me] if self._me in self._members else []
         return [*others[: self._quorum - 1], *own, *others[self._quorum - 1 :]]
@@ -368,8 +369,8 @@ class MajorityQuorum:
     def _ask_again(self) -> None:
         """Resend every request that has no final response. This is cheap for the guards.
 
-        Guards that already accepted are asked too, because one may have since accepted a later vote, which ends this
-        one.
+        Guards that already accepted are asked too, because they may since have accepted a later vote, which supersedes
+        the pending vote.
         """
         self._retry_timer = None
         if self.term is None:
@@ -404,4 +405,4 @@ class MajorityQuorum:
 
 
 _PEEKS_KEPT: Final = 1000
-"""How many request IDs back a peek is still tracked. Late responses to older peeks are ignored."""
+"""The window of request IDs within which peeks are tracked. Late responses to older peeks are ignored."""

@@ -1,6 +1,6 @@
 """Raw bytes signing, which Celestia nodes need in addition to votes, for proposals and for the Fibre server.
 
-The guards are not consulted: signing two such messages is harmless, a node waits at most 10 ms, and none can be
+The guards are not consulted: signing two such messages is harmless, a node waits at most 10 ms, and raw bytes cannot be
 mistaken for a vote (see `RAW_BYTES_PREFIX`). The configuration lists the unique IDs that may be signed.
 """
 
@@ -18,7 +18,7 @@ from cmkms.signing.keys import SigningKey
 MAX_RAW_BYTES: Final = 1024 * 1024
 """Upper bound on a raw bytes message. The compact form of a 32 MiB block is about 35 KB."""
 _MAX_SHOWN: Final = 40
-"""The most characters of a node-supplied ID that are shown in an error."""
+"""Maximum length of a node-supplied ID in an error message."""
 
 
 class RawBytesRefusedError(CmkmsError):

@@ -7,7 +7,7 @@ Peers come from three sources:
 3. Announcements of an unknown ID by another replica, which is how a new host joins. These are ignored if an operator
    removed that ID here, or if the key is split into shares, in which case every member must be listed on every host.
 
-Announcements can add addresses, and keys for members without a fingerprint. They never override a fingerprint in the
+Announcements can add addresses and, for members without a fingerprint, keys. They never override a fingerprint in the
 peer list or remove a peer. They only establish connections: the local peer list decides who receives key shares.
 """
 

@@ -26,7 +26,7 @@ class PeerLink:
     def __init__(self, peer: Peer, *, dials: bool) -> None:
         self.dials = dials
         self.first_use_key: bytes | None = None
-        """The key from its first hello, which the consensus key certified (see `trust_on_first_use.py`)."""
+        """The key from the peer's first hello, which the consensus key certified (see `trust_on_first_use.py`)."""
         self.tls_context: ssl.SSLContext | None = None
         """The context for dialing, cached because it takes a millisecond to create."""
         self.session: Session | None = None
@@ -48,7 +48,7 @@ class PeerLink:
 
     @property
     def pinned(self) -> bool:
-        """Whether its key must be known in advance, so that a certificate from the consensus key is not enough."""
+        """Whether the peer's key must be known in advance, so a certificate from the consensus key is not enough."""
         return self.known.pinned
 
     @property
@@ -57,7 +57,7 @@ class PeerLink:
 
     @property
     def verified_key(self) -> bytes | None:
-        """The key of its current session or, failing that, its key in the roster. None if there is neither."""
+        """The peer's key from the current session or, failing that, from the roster. None if there is neither."""
         return (
             self.session.key if self.session is not None else next(filter(self.is_in_roster, sorted(self.keys)), None)
         )

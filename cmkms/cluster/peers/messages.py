@@ -1,8 +1,8 @@
 """The peer protocol: every message between replicas and its wire format, with strict and bounded decoding.
 
 Each frame holds one message. A receiver must understand all types below 128 and skips unknown types from 128 up (the
-optional messages), so a newer release can send additional messages to an older one. Released replicas speak this
-protocol, version 1, so existing messages must never change. To add a message, define a Struct with a form for each
+optional messages), so a newer release can send additional messages to an older one. Published releases use this
+protocol (version 1), so existing messages must never change. To add a message, define a Struct with a form for each
 field, and add a row to `MESSAGES` and an example to `tests/data/protocol-1.txt`. The guard and signer messages are
 defined in `core/guard/rpc.py` and `signing/messages.py`.
 """
@@ -87,7 +87,7 @@ DIGEST_BYTES: Final = 32
 MAX_KEY_BYTES: Final = 4096
 """Upper bound on a transferred key. A key file is about 350 bytes."""
 MAX_SIGNED_TOGETHER: Final = 2
-"""The most messages that are signed in one request: a precommit and its extension."""
+"""Maximum number of messages signed in one request: a precommit and its extension."""
 
 # ---------------------------------------------------------------------------------------------------------- field types
 
@@ -243,7 +243,7 @@ class SignedSequence(OwnMessage, frozen=True):
 
 
 class DisableGuard(OwnMessage, frozen=True):
-    """Reports that the receiver's guard was rolled back, or that the receiver has a duplicate process.
+    """Reports that the receiver's guard was rolled back or that the receiver has a duplicate process.
 
     Only releases that predate `SignedSequence` act on it. `nonce` and `sequence` identify the guard and the highest
     sequence number that the sender has seen. For a duplicate, `chain_id` is empty and `nonce` is the boot nonce of the
@@ -350,7 +350,7 @@ class NodeInfo(OwnMessage, frozen=True):
     """The state of the sender's keys and nodes. Sent every second, for display and health checks.
 
     `page` is the `host:port` of its status page, or empty if that is on loopback. `left` is set if an operator has
-    moved the leadership away from it.
+    transferred leadership away from the sender.
     """
 
     silent: Annotated[tuple[FailingKey, ...], Many("H", MAX_GUARDS, Record(FailingKey))] = ()
@@ -388,7 +388,7 @@ class NewKey(OwnMessage, frozen=True):
 
 
 class KeyReport(Struct, frozen=True):
-    """One of the sender's keys. `pub_key` is empty unless it serves the key; `is_active` means activated guards."""
+    """One of the sender's keys. `pub_key` is empty unless it is served. `is_active` means its guards are active."""
 
     key_id: KeyName
     state: Annotated[KeyState, numbered(dict(enumerate(KeyState)))]

@@ -73,7 +73,7 @@ class PeerHandlers(Protocol):
         """Handle a refused connection, which means that the peer's process has exited."""
 
     def received(self, member: str, message: Message) -> None:
-        """Handle any message but a `Hello`, in the order sent. Raise `PeerError` to have an invalid one ignored."""
+        """Handle any message except `Hello`, in the order sent. Raise `PeerError` to discard an invalid message."""
 
     def status(self) -> Status:
         """Return the status that was last sent to the peers, which serves as the heartbeat for older releases."""
@@ -81,7 +81,7 @@ class PeerHandlers(Protocol):
     def twin(self, member: str, boot: bytes) -> Iterable[Message]:
         """Handle the reconnection of a replaced process, which suggests a duplicate of this member.
 
-        Returns the messages to send before rejecting it, or none until it is certain that both are running.
+        Returns the messages to send before rejecting it, or no messages until both processes are known to be running.
         """
 
 
@@ -127,7 +127,7 @@ class PeerNetwork:
         """The identities of the current rosters' members, by ID."""
         self._identity_store = identity_store
         self._announced = {} if identity_store is None else {"": identity_store.contacts.known}
-        """The contacts that each peer has announced. Those stored by the previous run are under the empty string."""
+        """The contacts announced by each peer. Contacts from the previous run are keyed by the empty string."""
         self._contacts = Contacts(())
         unpinned = [link for link in self._links.values() if not link.pinned]
         is_open = unpinned or not self._links
@@ -266,7 +266,7 @@ class PeerNetwork:
         raise SessionDeclinedError(why)
 
     def established(self, session: Session, hello: Hello) -> None:
-        """Make this the member's session, replacing any other.
+        """Register the member's session, replacing any other.
 
         Raises `PeerError` if a new identity cannot be stored.
         """
@@ -455,7 +455,7 @@ class PeerNetwork:
             await asyncio.sleep(self._random.uniform(*REDIAL_SECONDS))
 
     async def _keep_calling_back(self, link: PeerLink) -> None:
-        """Keep dialing a roster member that should be dialing us but is not."""
+        """Keep dialing a roster member that should have dialed us but has not."""
         while self._links.get(link.id) is link:
             await asyncio.sleep(CALL_BACK_SECONDS)
             if link.session is None and link.id in self._signing:

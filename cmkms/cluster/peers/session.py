@@ -38,11 +38,9 @@ from cmkms.monitoring.unhandled import raised_in_guard
 HELLO_SECONDS: Final = 3.0
 """The time allowed from the end of the TLS handshake to a complete hello, which normally takes milliseconds."""
 SILENCE_SECONDS: Final = 1.0
-"""How long a peer may be silent before its session ends. A healthy one sends something at least every 300 ms."""
+"""How long a peer may be silent before its session ends. A healthy peer sends a message at least every 300 ms."""
 MAX_UNSENT_BYTES: Final = 4 * 1024 * 1024
-"""Upper bound on the send buffer, enough for three of the largest messages.
-
-A peer that falls further behind is stuck.
+"""Upper bound on the send buffer, enough for three maximum-size messages. A peer that falls further behind is stuck.
 """
 CLOSE_SECONDS: Final = 0.5
 """How long to wait for the final message to be sent."""

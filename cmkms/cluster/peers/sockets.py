@@ -12,7 +12,7 @@ DIAL_SECONDS: Final = 1.0
 HANDSHAKE_SECONDS: Final = 3.0
 """The TLS handshake timeout. A handshake normally takes 2 ms plus two round trips."""
 LOOP_HANDSHAKE_SECONDS: Final = 60.0
-"""The event loop's own handshake timeout. Ours must fire first, because its error looks like any other."""
+"""The event loop's own handshake timeout. It raises a generic error, so `HANDSHAKE_SECONDS` must expire first."""
 SHUTDOWN_SECONDS: Final = 0.2
 
 _OPTIONS: Final = (

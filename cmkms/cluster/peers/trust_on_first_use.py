@@ -26,7 +26,7 @@ _MAX_FILE_BYTES: Final = 4096
 class TrustOnFirstUse:
     """Stores peers' identities and contacts.
 
-    `authorities` has one CA for each consensus key in this home. The first one certifies this replica.
+    `authorities` has one CA for each consensus key in this home. The first CA certifies this replica.
     """
 
     def __init__(self, home: Home, authorities: tuple[Identity, ...]) -> None:

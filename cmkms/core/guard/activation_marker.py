@@ -1,8 +1,8 @@
-"""The activation marker, which records the guard that a home directory must have and the members it started with.
+"""The activation marker, which records a home directory's expected guard and that guard's initial members.
 
 The marker lives in `priv/` and the guard in `data/`. A marker without its guard means that the guard was lost, and the
-replica must never start over with a new one. The founders file uses the same format, and preserves the members across a
-restart between binding and activation.
+replica must never start over with a new guard. The founders file uses the same format and preserves the members
+across a restart between binding and activation.
 """
 
 from __future__ import annotations

@@ -30,10 +30,10 @@ from cmkms.core.votes.names import number_of, signs_for
 from cmkms.core.votes.signbytes import differ_only_in_timestamp
 
 MAX_HEIGHT_JUMP: Final = 10_000_000
-"""The largest permitted jump in height between signatures; more blocks than a chain produces in months.
+"""Maximum height increase between signatures. It exceeds the number of blocks that a chain produces in months.
 
-Without it, a single request for height 2^63-1 from a faulty or malicious node would advance every guard and make the
-key unusable on its chain.
+Without this limit, a single request for height 2^63-1 from a faulty or malicious node would advance every guard and
+make the key unusable on its chain.
 """
 
 
@@ -90,7 +90,7 @@ class Conflict(Struct, frozen=True):
 
 
 class Blocked(Struct, frozen=True):
-    """The guard is blocked up to `hrs`. If that is the end of a height above its watermark, it skips the height."""
+    """The guard is blocked up to `hrs`. If `hrs` ends a height above the watermark, that height is being skipped."""
 
     hrs: HRS
 

@@ -1,7 +1,7 @@
 """Disable a guard permanently, so that it accepts no more requests even after a restart.
 
-Disabling always takes effect in memory. If it cannot be persisted, the guard is still safe after a restart, because it
-rewrites and syncs its record before it responds to anything.
+Disabling always takes effect in memory. If the disabled state cannot be persisted, the guard is still safe after a
+restart, because it rewrites and syncs its record before it responds to anything.
 """
 
 from __future__ import annotations

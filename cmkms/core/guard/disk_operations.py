@@ -28,7 +28,7 @@ class Disk:
     """A local file system that supports flock(2) and fdatasync(2)."""
 
     def open_locked(self, path: Path) -> OpenFile:
-        """Open an existing file for reading and writing, without following a symlink, and lock it until it is closed.
+        """Open an existing file for reading and writing, without following symlinks, and lock it until it is closed.
 
         Raises `LockHeldError` if another process holds the lock, or `OSError` if the file cannot be opened.
         """

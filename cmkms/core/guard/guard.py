@@ -1,6 +1,6 @@
 """The guard: evaluates requests against its durable record, and writes the record before responding ACCEPTED.
 
-It handles one request at a time. It never acts on a record that is not on disk, and accepts nothing once disabled.
+It handles one request at a time. It never acts on a record that is not on disk and accepts nothing once disabled.
 """
 
 from __future__ import annotations
@@ -223,12 +223,12 @@ class Guard:
         return frozenset((member.id, member.identity) for member in self.members if signs)
 
     def bind(self, members: tuple[Member, ...], initial: InitialWatermark, predecessor: Guard | None = None) -> None:
-        """Durably bind the guard, once only, to an activation by `members` that starts at `initial`.
+        """Durably bind the guard to an activation by `members` that starts at `initial`. A guard binds only once.
 
         Any two majorities of replicas have a guard in common, and that guard binds only once, so two activations can
-        never both complete. Nor can one start in a home that has signed with another guard. A rotated key instead
-        requires all members of its `predecessor`, because the peer list may be out of date by then. A bound guard does
-        not accept votes yet.
+        never both complete. An activation also cannot start in a home that has signed with another guard. A rotated key
+        instead requires all members of its `predecessor`, because the peer list may be out of date by then. A bound
+        guard does not accept votes yet.
 
         Raises:
             RecordTooLargeError: If a field does not fit in the record.
@@ -263,7 +263,7 @@ class Guard:
         self._members = members
 
     def activate(self, members: tuple[Member, ...] = (), reported: Iterable[GuardStatus] = ()) -> None:
-        """Start accepting votes, once all members are bound to the activation or one of them is already active.
+        """Start accepting votes once all members are bound to the activation or one of them is already active.
 
         At that point no other activation involving any of these guard files can complete. Pass `members` if they were
         lost in a restart. Calling this again has no effect.
@@ -323,7 +323,7 @@ class Guard:
         self.doubts.start_new()
 
     def _stop_answering(self, after: RosterId) -> None:
-        """Stop accepting votes under the current roster. `after` stands in for the next roster until that is known."""
+        """Stop accepting votes under the current roster. `after` is a placeholder until the next roster is known."""
         record = self._usable_record()
         if record.roster_id != after:
             self._write(replace(record, sequence=record.sequence + 1, roster_id=after, armed=False))
@@ -443,7 +443,7 @@ class Guard:
 
 
 def _with_record(claim: GuardStatus, record: GuardRecord, initial: InitialWatermark) -> GuardStatus:
-    """Add the record's contents to a report. They take precedence over the state file or operator they came from."""
+    """Add the record's contents to a report. They override the values from the state file or the operator."""
     agrees = claim.agrees
     if not record.armed and record.roster_id != NO_ROSTER:
         kind = WatermarkKind.NEVER_SIGNED if record.hrs == NEVER else WatermarkKind.STATE

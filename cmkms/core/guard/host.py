@@ -10,7 +10,7 @@ from cmkms.core.guard.status import ObservedGuard
 
 
 class GuardHost(Protocol):
-    """What a guard reads from its replica, and what it reports to it."""
+    """The interface through which a guard reads its replica's state and reports events."""
 
     @property
     def peer_guards(self) -> Mapping[str, ObservedGuard]:
@@ -29,7 +29,7 @@ class GuardHost(Protocol):
         """The nodes that are queried over RPC. Their responses are passed to `GuardVerifier.observe`."""
 
     def ask_nodes(self, height: int, /) -> None:
-        """Query the nodes immediately for what this key has signed at `height`."""
+        """Query the nodes immediately for this key's signatures at `height`."""
 
     def status_changed(self) -> None:
         """Send the guard's new status to the other replicas immediately."""

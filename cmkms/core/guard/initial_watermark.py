@@ -33,7 +33,7 @@ class WatermarkKind(IntEnum):
 
 
 class InitialWatermark(Struct, frozen=True):
-    """The point at which a guard starts. It accepts nothing below `hrs`, nor at `hrs` if `sign_bytes` is None.
+    """A guard's starting point. The guard accepts nothing below `hrs`, nor at `hrs` if `sign_bytes` is None.
 
     `accepted_at` is when that vote was signed (Unix time).
     """

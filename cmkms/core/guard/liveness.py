@@ -1,7 +1,7 @@
 """The liveness marker: a guard file's sequence number, kept in shared memory to detect a restore.
 
 The marker survives a process restart, but not a reboot or a restore. If it matches the file at startup, the guard has
-lost no votes. If it is missing, the guard has to be verified against the chain.
+lost no votes. If the marker is missing, the guard has to be verified against the chain.
 """
 
 from __future__ import annotations
@@ -25,7 +25,7 @@ class LivenessMarker:
         """Open the marker and compare it with `sequence`, the guard file's sequence number when it was opened."""
         self._written = -1
         self.vouches = False
-        """Whether the guard file is as the previous process on this host left it."""
+        """Whether the guard file is unchanged since the previous process on this host last wrote it."""
         self._file = _open(folder / f"cmkms-{nonce.hex()}")
         if self._file is None:
             return

@@ -32,7 +32,7 @@ from cmkms.core.guard.record_format import RECORD_BYTES, GuardRecord, RecordDama
 from cmkms.core.guard.roster_id import FIRST_ROSTER, NO_ROSTER
 
 BLOCK_BYTES: Final = 4096
-"""The physical sector size of modern drives, which is the most that one failed write can damage."""
+"""The physical sector size of modern drives, which bounds the damage from a single failed write."""
 COPIES: Final = 2
 SLOTS: Final = 2
 SLOT_BYTES: Final = COPIES * BLOCK_BYTES
@@ -116,8 +116,8 @@ def readable_record(path: Path) -> GuardRecord | None:
 class LowersWatermarkError(OperatorError):
     """An operation would lower a guard's watermark.
 
-    Only a new roster may do that: either every operator approved a watermark reset, or the guard steps just below the
-    vote that the roster starts at in order to store it.
+    This is allowed only on entering a new roster, either because every operator approved a watermark reset or because
+    the guard must move just below the roster's starting vote in order to store that vote.
     """
 
 
@@ -296,8 +296,8 @@ def _is_lowered(older: GuardRecord, newer: GuardRecord) -> bool:
 def _not_the_next_roster(older: GuardRecord, newer: GuardRecord) -> Defect | None:
     """Return the reason the roster transition from `older` to `newer` is invalid, or None if it is valid.
 
-    A guard is inactive when it enters a roster, and never returns to an earlier one. If it moved to a change that did
-    not reach a majority, it may still join the change that did.
+    A guard is inactive when it enters a roster and never returns to an earlier roster. If it adopted a membership
+    change that failed to reach a majority, it may still join the winning change.
     """
     before, after = older.roster_id, newer.roster_id
     if after == before:

@@ -51,7 +51,7 @@ class Custody(Enum):
     """Whether another signer has, or recently had, the key."""
 
     HELD = "held"
-    """Only this cluster signs with it."""
+    """Only this cluster signs with the key."""
     UNPROVEN = "unproven"
     """Another signer may have signed past the watermark, so the next vote is verified (`verification_rules.py`)."""
     EXPORTED = "exported"
@@ -59,9 +59,9 @@ class Custody(Enum):
 
 
 MAX_ALLOWED_HEIGHT: Final = (1 << 62) - 1
-"""The highest real allowed height. Version 1 has no custody field, so larger values encode the custody."""
+"""Maximum actual allowed height. Version 1 has no custody field, so larger values encode the custody."""
 _STORED_UNPROVEN: Final = 1 << 62
-"""Any larger value except `_STORED_EXPORTED` means the same, because some releases added a height to it."""
+"""Any larger value except `_STORED_EXPORTED` is equivalent, because some releases added a height to this value."""
 _STORED_EXPORTED: Final = (1 << 62) + (1 << 61)
 
 # Plain integers, because `IntFlag` would add 10 us to the hot path.
@@ -116,7 +116,7 @@ class GuardRecord(Struct, frozen=True):
         )
 
     def raised(self, hrs: HRS, sign_bytes: bytes | None, accepted_at: int) -> GuardRecord:
-        """Return a record whose watermark covers another signer's signature, or `self` if this one already does.
+        """Return a record whose watermark covers another signer's signature, or `self` if it is already covered.
 
         If the sign-bytes differ at the same HRS, the HRS is blocked, because we cannot tell which bytes were signed.
         """

@@ -78,7 +78,7 @@ def next_roster(chain_id: KeyId, key: bytes, before: RosterId, members: tuple[Me
 def lowered_link(before: RosterId, hrs: HRS) -> bytes:
     """Return the link to `before` for a roster whose operators reset the watermark to `hrs`.
 
-    This makes its hash differ from that of a roster with the same members but no reset.
+    This makes the roster's hash differ from that of a roster with the same members but no reset.
     """
     return _digest(_LOWERED_DOMAIN, before.hash, b"%d/%d/%d" % (hrs.height, hrs.round, hrs.step))
 

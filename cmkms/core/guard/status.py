@@ -54,8 +54,8 @@ class GuardStatus(Struct, frozen=True):
     """The state of one guard, as reported by its replica.
 
     Attributes:
-        initial: The initial watermark given by an operator, or the one that the guard is bound to. For an active guard,
-            see `reported_when_armed`.
+        initial: The initial watermark, either as given by an operator or as fixed when the guard was bound. For an
+            active guard, see `reported_when_armed`.
         agrees: The digest of the activation that the guard is bound to or would bind to; later, the hash of the roster
             that it is ready to start. Empty if there is neither.
         reason: Advice for the operator if the guard is refused or disabled, missed a membership change or has an
@@ -85,7 +85,7 @@ class GuardStatus(Struct, frozen=True):
 
     @property
     def is_sure(self) -> bool:
-        """Whether the guard has lost no votes, and no other signer has had the key since it last accepted one."""
+        """Whether the guard has lost no votes and no other signer has had the key since the last accepted vote."""
         return self.phase is GuardPhase.ARMED and self.initial.kind is WatermarkKind.STATE
 
     @property
@@ -105,7 +105,7 @@ class GuardStatus(Struct, frozen=True):
         return self.phase is GuardPhase.ARMED and self.initial.accepted_at == RETURNED
 
     def knows(self, hrs: HRS, sign_bytes: bytes | None) -> bool:
-        """Return True if the guard rejects everything below `hrs`, and everything but `sign_bytes` at `hrs`."""
+        """Return True if the guard rejects everything below `hrs` and everything but `sign_bytes` at `hrs`."""
         if self.hrs != hrs:
             return self.hrs > hrs
         return self.sealed or (sign_bytes is not None and self.holds == digest_of(sign_bytes))

@@ -118,7 +118,7 @@ class GuardVerifier:
         return reported if isinstance(reported, Watermark) else None
 
     def _begin(self, *, elsewhere: bool = False) -> None:
-        """Start or restart verification. A guard that may have lost votes keeps that status while its node is away."""
+        """Start or restart verification. A guard that may have lost votes keeps that status while it has no node."""
         now = self._clocks.monotonic()
         if self._doubt is None:
             self._began, self._asked = now, (0, 0.0)
@@ -187,7 +187,7 @@ class GuardVerifier:
                 return Blocked(end_of(height))
 
     def repeated(self, height: int) -> None:
-        """Record that the node requested the last signed vote again, which shows that the chain has not advanced."""
+        """Record that the node re-requested the last signed vote, which shows that the chain has not advanced."""
         if self._doubt is not None:
             self._doubt = replace(self._doubt, repeated=height)
 
@@ -215,7 +215,7 @@ class GuardVerifier:
 
     @property
     def _reached_by_others(self) -> int:
-        """The last height that the other guards have accepted, allowing for one false report where that matters."""
+        """The last height that the other guards have accepted, tolerating one false report if necessary."""
         roster = self._host.roster
         claims = self._sure_claims(roster) if roster is not None else []
         heights = sorted((claim.hrs.height for claim in claims), reverse=True)
@@ -283,7 +283,7 @@ class GuardVerifier:
 
     @property
     def is_sure(self) -> bool:
-        """Whether the guard knows everything that the guards have accepted and is not skipping a height."""
+        """Whether the guard has caught up with the other guards and is not skipping a height."""
         return self._doubt is None or not (self._doubt.forgot or self._doubt.skipped)
 
     def report(self, record: GuardRecord, *, returned: bool) -> InitialWatermark:

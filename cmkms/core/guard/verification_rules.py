@@ -16,8 +16,8 @@ timestamp, and nodes expose the votes at their current height. While a guard is 
 | The chain has advanced without this key, or may have by now | Skip one height |
 
 The wait is unbounded while the chain cannot advance without this key. Once the guard accepts a vote, it is verified
-again. A node counts as silent if it does not respond, is behind or is on another chain. The validator's own node is not
-a sentry, because it is blocked on this very signature, so a vote never waits for it.
+again. A node counts as silent if it does not respond, is behind or is on another chain. A vote never waits for the
+validator's own node, which is blocked on the requested signature and so does not count as a sentry.
 
 This module performs no I/O; the nodes' responses are passed in.
 """
@@ -38,7 +38,7 @@ PATIENCE_SECONDS: Final = 3.0
 
 
 class ChainObservation(Struct, frozen=True):
-    """A node's view of its chain, as relevant to a vote at `height`."""
+    """A node's view of its chain, limited to the facts needed to decide a vote at `height`."""
 
     chain_id: str
     height: int
@@ -53,7 +53,7 @@ class ChainObservation(Struct, frozen=True):
     voted: HRS = NEVER
     """This key's last vote at `height`."""
     needs_key: bool = False
-    """Whether the other validators have too little voting power to commit a block without this one."""
+    """Whether the other validators have too little voting power to commit a block without this validator."""
 
 
 class VerificationState(Struct, frozen=True):
@@ -81,13 +81,13 @@ class VerificationState(Struct, frozen=True):
 
 
 class LocalKnowledge(Struct, frozen=True):
-    """What the guard knows without consulting the chain.
+    """The guard's local state, which is available without consulting the chain.
 
     Attributes:
         mark: The guard's watermark.
         reached: The last height at which the key is known to have signed.
         may_wait: Whether a vote may keep waiting for a silent sentry.
-        rested: Whether as much time has passed without a waiting vote as the guard spent away.
+        rested: Whether the time since a vote last had to wait is at least as long as the guard's absence.
     """
 
     mark: HRS
@@ -97,7 +97,7 @@ class LocalKnowledge(Struct, frozen=True):
 
 
 class Verdict(Enum):
-    """The outcome for a vote that is requested from an unverified guard."""
+    """The outcome of a vote request to an unverified guard."""
 
     ACCEPTED = "accepted"
     SKIPPED = "skipped"
@@ -116,7 +116,8 @@ def judge(
     """Decide a vote above the watermark, and return the verdict with the updated verification state.
 
     `nodes` has one observation per node, or None for a silent one. `waited` is the number of seconds since the nodes
-    were queried about this height. `opened` is True if an operator has confirmed that nothing was signed at it.
+    were queried about this height. `opened` is True if an operator has confirmed that nothing was signed at this
+    height.
     """
     reported = [node for node in nodes if node is not None]
     seen = max([doubt.seen, *(node.voted for node in reported if node.voted > known.mark)])

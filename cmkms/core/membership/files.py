@@ -33,7 +33,7 @@ _MAX_ROSTERS_BYTES: Final = 16 * 1024 * 1024
 """Enough for rosters of up to 16 members, each with a vote and an approval from every member."""
 MAX_CLOSED_BYTES: Final = 1024 * 1024
 _ROOM: Final = 64 * 1024
-"""The space that a change needs on top of the stored rosters: the new roster and two promise records."""
+"""The additional disk space that a membership change needs: the new roster and two promise records."""
 _FORMAT: Final = 1
 _CLOSED: Final = ".closed-"
 _PROMISE: Final = msgspec.msgpack.Decoder(PromiseRecord)
@@ -91,7 +91,7 @@ def read_closed(files: GuardLocation, record: GuardRecord) -> PromiseRecord | No
 
 
 def roster_of(files: GuardLocation, marker: ExpectedGuard, proven: tuple[MembershipProof, ...]) -> Roster:
-    """Return the roster that a marker names. If there is no proof for it, `needed` is taken to be a majority."""
+    """Return the roster that a marker names. If the roster has no proof, `needed` defaults to a majority."""
     members, roster_id = marker.members, marker.roster_id
     found = next((elected.roster for elected in proven if elected.roster.id == roster_id), None)
     return found or Roster(files.key_id, files.key_hash, roster_id.number, marker.link, members, majority(len(members)))

@@ -1,6 +1,7 @@
 """Compatibility with membership changes made by releases that predate rosters, in messages and on disk.
 
-In those releases each guard moved to a change once, on its own. We treat that as a vote in `OLD_BALLOT` (`rules.py`).
+In those releases, each guard adopted a change once, independently of the others. We treat that as a vote in
+`OLD_BALLOT` (`rules.py`).
 """
 
 from __future__ import annotations
@@ -50,7 +51,7 @@ class LegacyChange(Struct, frozen=True):
 
     @property
     def closed(self) -> PromiseRecord:
-        """The equivalent promise record for a guard that moved to this change but never became active."""
+        """The equivalent promise record for a guard that adopted this change but never became active."""
         chain, key = self.chain_id, self.key_hash
         left = Roster(chain, key, self.number, self.previous, self.leaving, majority(len(self.leaving)))
         begins = None if self.lowers_to is None else Watermark(self.lowers_to)

@@ -13,7 +13,7 @@ choose the next roster in ballots, which a leader runs one after another:
 4. INSTALL  A quorum of votes from one ballot is permanent proof, verifiable by anyone, that the roster is in effect.
 
 The quorum is normally the signing quorum. With 2-of-3 or 3-of-5 key shares, however, two signing quorums may overlap in
-a single malicious member that tells each of them something different. In that case any two quorums for choosing a
+a single malicious member, which could equivocate. In that case any two quorums for choosing a
 roster must overlap in two members (`Roster.chooses`).
 
 Every response is signed (`signed_statements.py`) and is durable before it is sent (`voting.py`). Nothing here depends
@@ -32,10 +32,10 @@ from cmkms.core.guard.roster_id import Member
 from cmkms.core.votes.hrs import HRS, NEVER, just_below
 
 OLD_BALLOT: Final = 1
-"""The ballot in which a guard counts as having voted if a release without ballots moved it to a change."""
+"""The implicit ballot of a guard that adopted a change under a release that predates ballots."""
 FIRST_BALLOT: Final = OLD_BALLOT + 1
 MOST_BALLOTS_AT_ONCE: Final = 1_000
-"""The most that a member raises its ballot in one step, so that one bogus message cannot exhaust the numbers."""
+"""Maximum ballot increment per step, so that one bogus message cannot exhaust the ballot number space."""
 FAR: Final = 100
 """How many heights one guard may be ahead of all others before its watermark needs corroboration."""
 
@@ -52,7 +52,7 @@ class Choice(Struct, frozen=True):
 
 
 class Statement(Struct, frozen=True):
-    """What a member reports when it promises a ballot.
+    """The state that a member reports when it promises a ballot.
 
     `stand` is its watermark. `voted` is its last vote, which is backed by agreements and so cannot be fabricated.
     `forgot` is True for a new guard file that replaces a lost one and has no record of its votes.
@@ -68,8 +68,8 @@ class Statement(Struct, frozen=True):
 def most_false(members: int, needed: int, heard: int) -> int:
     """Return how many of `heard` statements can be false without affecting safety.
 
-    That is fewer than half of the statements guaranteed to come from any given signing quorum, and fewer than the
-    overlap of two signing quorums. The result is 0 for 2-of-3 and 3-of-5, and 1 for 4-of-5 if all members are heard.
+    This number is less than half of the statements guaranteed to come from any given signing quorum, and less than the
+    overlap of two signing quorums. The result is 0 for 2-of-3 and 3-of-5, and 1 for 4-of-5 if all members respond.
     """
     return min((needed + heard - members - 1) // 2, 2 * needed - members - 1)
 
@@ -88,8 +88,9 @@ def starting_watermark(members: int, needed: int, reported: Iterable[Watermark],
 
     `reported` holds the watermarks from a quorum of closed guards, excluding replacements for lost ones. An HRS and a
     value must be confirmed by `enough` guards, each of which either holds them or may have accepted them earlier. For
-    example, if three of five guards accept each signature and four report, the silent guard may be one of the three, so
-    two of the four must confirm. `signed` is the highest HRS for which the leader has presented a signature.
+    example, if three of five guards accept each signature and four report, the silent guard may be among the three that
+    accepted, so two of the four reports must confirm the value. `signed` is the highest HRS for which the leader has
+    presented a signature.
 
     Raises:
         RosterError: If the result would rest on one guard that is more than `FAR` heights ahead of all other evidence.
@@ -155,7 +156,7 @@ def may_follow(roster: Roster, ballot: int, statements: Iterable[Statement], pla
 
 
 def bound_to(statements: Iterable[Statement]) -> Roster | None:
-    """Return the roster with the vote from the highest ballot, which may already be in effect, or None."""
+    """Return the roster voted for in the highest ballot, or None. That roster may already be in effect."""
     votes = [statement.voted for statement in statements if statement.voted]
     newest = max(votes, key=lambda vote: vote.ballot, default=None)
     return newest.roster if newest is not None and newest.ballot > OLD_BALLOT else None

@@ -1,4 +1,4 @@
-"""The signed statements that replicas exchange in a membership change, and what a closed guard stores of them.
+"""The signed statements that replicas exchange in a membership change, and the state that a closed guard stores.
 
 Each statement names its roster and is signed with its replica's identity key, so anyone can verify it later. The signed
 message has a domain separation prefix and is never 32 raw bytes, because SecretConnection signs such challenges with
@@ -55,7 +55,7 @@ Many = Annotated[tuple[SignedStatement, ...], Meta(max_length=MOST_MEMBERS)]
 
 
 class Machine(Struct, frozen=True):
-    """A replica as an operator specifies it: its ID and the hash of its identity key."""
+    """A replica as specified by an operator: its ID and the hash of its identity key."""
 
     id: str
     identity: bytes
@@ -65,7 +65,7 @@ class Machine(Struct, frozen=True):
 
 
 class Approval(Struct, frozen=True, tag="approval"):
-    """An operator's approval of the next members. Only a command run on the signing replica creates one.
+    """An operator's approval of the next members. It is created only by a command run on the replica that signs it.
 
     `at` is the time of approval (Unix time). `lowers_to` requests a watermark reset, in which all guards discard later
     votes; such an approval is void once the approving replica's guard is no longer at `stand`.
@@ -93,7 +93,7 @@ class JoinStatement(Struct, frozen=True, tag="joins"):
 
 
 class LastVote(Struct, frozen=True):
-    """A member's last vote and the agreements that justified it. There are none if an older release moved the guard."""
+    """A member's last vote and the agreements that justified it. A vote from an older release has no agreements."""
 
     choice: Choice
     agreements: Many = ()
@@ -185,7 +185,7 @@ def read_all(signed: Iterable[SignedStatement], kind: type[_Kind], roster: Roste
 def _each(
     signed: Iterable[SignedStatement], kind: type[_Kind], roster: Roster, members: Iterable[Member]
 ) -> Iterator[tuple[Member, _Kind]]:
-    """Yield every valid statement by these members, so that a replayed old one cannot mask a newer one."""
+    """Yield every valid statement by these members, so that a replayed statement cannot mask a newer one."""
     known = {member.identity: member for member in members}
     for statement in signed:
         if (member := known.get(statement.identity)) is not None:
@@ -330,7 +330,7 @@ def check_approved(
 
 
 def _keeps_shares(roster: Roster, machines: tuple[Machine, ...], needed: int, *, in_shares: bool) -> bool:
-    """Return True if the proposed members can sign with what they already have: the whole key or their shares."""
+    """Return True if the proposed members can sign with their existing key material (the whole key or shares)."""
     same = needed == roster.needed and {*machines} == {Machine(member.id, member.identity) for member in roster.members}
     return same or not (roster.epoch or in_shares)
 
@@ -342,7 +342,7 @@ class PromiseRecord(Struct, frozen=True):
     """The state that a guard stores from its first promise until it installs the next roster.
 
     Each method either raises `RosterError` or returns the new state, which must be durable before the response is sent.
-    `left` is the roster under which the guard no longer accepts votes, and `approved` is the plan that it closed for.
+    `left` is the roster under which the guard no longer accepts votes, and `approved` is the plan for which it closed.
     """
 
     left: Roster
@@ -352,7 +352,7 @@ class PromiseRecord(Struct, frozen=True):
     voted: LastVote | None = None
 
     def promise(self, ballot: int, approved: ApprovedPlan | None) -> PromiseRecord:
-        """Promise a ballot. A guard that is far behind promises a lower one, and the leader tries again."""
+        """Promise a ballot. A guard that is far behind promises a lower ballot, and the leader retries."""
         if ballot <= self.promised:
             raise RosterError(f"this guard has already made a promise for attempt {self.promised}")
         ballot = min(ballot, self.promised + MOST_BALLOTS_AT_ONCE)
@@ -405,7 +405,7 @@ class MembershipProof(Struct, frozen=True):
             raise RosterError(f"membership version {roster.id} has too few votes")
 
     def introduce(self, typed: frozenset[bytes]) -> None:
-        """Raise `RosterError` unless a new guard, which has no roster yet, can trust this one.
+        """Raise `RosterError` unless a new guard, which has no roster yet, can trust this proof.
 
         Anyone can fabricate members and their votes, so if the operator entered any identities on this host (`typed`),
         at least one voter must be among them.

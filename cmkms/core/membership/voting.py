@@ -183,7 +183,7 @@ class VotingGuard(Guard):
     def _missed(
         self, record: GuardRecord, known: Roster | None, proofs: tuple[MembershipProof, ...]
     ) -> tuple[MembershipProof, ...]:
-        """Return the proofs that lead from this guard's roster to the newest one, or only the last for a new guard."""
+        """Return the proofs from this guard's roster to the newest roster. A new guard gets only the last proof."""
         if not proofs:
             raise RosterError("no membership proof was provided")
         last, closed = proofs[-1], self.closed

@@ -1,8 +1,8 @@
-"""Encoding and strict decoding of sign-bytes, the canonical bytes that a validator's key signs.
+"""Encoding and strict decoding of sign-bytes: CometBFT's length-prefixed `CanonicalVote` and `CanonicalProposal`.
 
-We do not use a protobuf library, because the output must match byte for byte. Zero numbers, empty strings and a nil
-block are omitted, the timestamp is always present, and the message is prefixed with its length. Nothing here decides
-whether the bytes may be signed.
+These are the exact bytes that a validator's key signs. We do not use a protobuf library, because the output must match
+byte for byte. Zero numbers, empty strings and a nil block are omitted, the timestamp is always present, and the message
+is prefixed with its length. Nothing here decides whether the bytes may be signed.
 
 The format is unchanged from CometBFT v0.34 to v2. It is defined in `types/canonical.go`, `types/vote.go`,
 `types/proposal.go` and `proto/tendermint/types/canonical.proto`.
@@ -180,7 +180,7 @@ def _chain_id(number: int, chain_id: str) -> bytes:
 
 
 class _Fields:
-    """The fields of one message, by number. The last duplicate wins; re-encoding exposes any others."""
+    """The fields of one message, by number. If a field repeats, the last value wins; re-encoding detects this."""
 
     __slots__ = ("_values",)
 

@@ -1,4 +1,4 @@
-"""Immutable types for what a validator signs: votes, proposals and their components.
+"""Immutable types for the messages that a validator signs: votes, proposals and their components.
 
 Nothing here decides whether they may be signed.
 """
@@ -19,7 +19,7 @@ MIN_SECONDS = -62_135_596_800
 """0001-01-01T00:00:00Z, the earliest time that `google.protobuf.Timestamp` and gogoproto's `stdtime` allow."""
 
 MAX_SECONDS = 253_402_300_799
-"""9999-12-31T23:59:59Z, the latest time that they allow."""
+"""9999-12-31T23:59:59Z, the latest time that `google.protobuf.Timestamp` and gogoproto's `stdtime` allow."""
 
 MAX_NANOS = 999_999_999
 """The largest `nanos` value. Nanoseconds always count forward from the second, even before 1970."""

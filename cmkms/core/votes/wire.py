@@ -72,7 +72,7 @@ def chunk_field(number: int, value: bytes) -> bytes:
 
 @lru_cache(maxsize=16)
 def block_id_field(number: int, block: BlockID) -> bytes:
-    """Encode a block ID field, including its part set header even if that is empty."""
+    """Encode a block ID field, always including its part set header, even when empty."""
     parts = block.part_set_header
     inner = message_field(2, varint_field(1, parts.total) + chunk_field(2, parts.hash))
     return message_field(number, chunk_field(1, block.hash) + inner)

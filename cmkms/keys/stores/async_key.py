@@ -1,7 +1,7 @@
 """Asynchronous signing with a key that is slow or temporarily unreachable, such as one in an HSM or a remote store.
 
-A running replica signs with it on a worker thread, so the event loop never blocks. The thread retries a message with
-exponential backoff for as long as the store is failing. If the store fails on one message but signs others, that
+A running replica signs with such a key on a worker thread, so the event loop never blocks. The thread retries a message
+with exponential backoff for as long as the store is failing. If the store fails on one message but signs others, that
 message is rejected instead, so that later votes do not queue up behind it.
 """
 
@@ -26,7 +26,7 @@ Sign = Callable[[bytes], bytes]
 """A signing function. It raises `UnavailableError` for a temporary failure and `OperatorError` for a permanent one."""
 
 SIGN_SECONDS: Final = 1.0
-"""The time after which a signature is late and the leadership moves to another replica. A YubiHSM takes about 0.1 s."""
+"""The signing latency above which leadership moves to another replica. A YubiHSM takes about 0.1 s."""
 _OFFLINE_PAUSE_SECONDS: Final = 2.0
 """The maximum backoff while the store or device is unreachable."""
 _REFUSED_SECONDS: Final = 600.0
@@ -40,7 +40,7 @@ PROBE_SECONDS: Final = 30.0
 _ORDINARY_BYTES: Final = 512
 """A size that every store accepts. Votes and proposals are smaller; only extensions and raw bytes exceed it."""
 _UNEXPLAINED_FAILURES: Final = 3
-"""How many unexplained failures, each followed by a successful probe, it takes to reject a large message."""
+"""The number of unexplained failures, each followed by a successful probe, after which a large message is rejected."""
 _REJECTION_SECONDS: Final = 3600.0
 """How long the status shows a rejection: long enough for an alert to fire and for an operator to read the size."""
 
@@ -54,7 +54,7 @@ class DeferredKey:
         self.pub_key: Final = pub_key
         self.address: Final = address_of(pub_key)
         self.trouble: Problem | None = None if sign is not None else KeyNotRead()
-        """The problem that currently keeps the key from signing, if one is known."""
+        """The problem that currently prevents the key from signing, if known."""
         self.trouble_since = time.time()
         """When `trouble` last started or ended (Unix time)."""
         self._connect = connect

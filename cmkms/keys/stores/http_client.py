@@ -67,7 +67,7 @@ class StoreClient:
         self._addr = f"[{table.store}] {addr}"
         urls = [url.strip().rstrip("/").removesuffix(root) for url in table.needed(addr).split(",")]
         self._urls = {url: self._check_url(url) for url in urls}
-        """Maps each address to whether it is on this host. The last one that worked comes first."""
+        """Maps each address to whether it is on this host. The last working address comes first."""
         self._pools: dict[str, urllib3.PoolManager | urllib3.HTTPConnectionPool] = {}
         self.refusal_hint = "the token has expired"
         """The most likely reason for a request to be denied after a login."""

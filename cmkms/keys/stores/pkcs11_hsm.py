@@ -41,7 +41,7 @@ _BY_ID: Final = "id="
 _MODULE_LOCK: Final = threading.Lock()
 """Serializes calls, because modules are initialized without locking (`C_Initialize`) and may serve several chains."""
 _restarts: Final[dict[str, int]] = {}
-"""How many times each module has been reinitialized. A reconnected device needs that, but it closes all sessions."""
+"""How many times each module has been reinitialized. A reconnect requires this, but it closes all sessions."""
 _PIN_REFUSED: Final = (pkcs11.PinIncorrect, pkcs11.PinLocked, pkcs11.PinExpired, pkcs11.PinInvalid, pkcs11.PinLenRange)
 
 
@@ -203,8 +203,9 @@ class Device(SigningStore):
 def _find_key_objects(session: Any, name: str) -> tuple[list[Any], list[Any]]:
     """Return the private and public key objects with this name. There may be no public ones.
 
-    The name is a label, or an ID written as in a PKCS#11 URI (`id=%00%01`, RFC 7512). A half that has a different label
-    is found through its counterpart's ID. There may be two of each if two replicas wrote the same key concurrently.
+    The name is a label, or an ID written as in a PKCS#11 URI (`id=%00%01`, RFC 7512). If the two objects have different
+    labels, the other one is found by their shared ID. There may be two of each if two replicas wrote the same key
+    concurrently.
     """
     by_id = name.startswith(_BY_ID)
     wanted = {Attribute.ID: unquote_to_bytes(name.removeprefix(_BY_ID))} if by_id else {Attribute.LABEL: name}

@@ -20,7 +20,7 @@ PROBE: Final = b"cmkms: does this key sign?"
 
 
 class InputRejectedError(UnavailableError):
-    """A store blamed the request for its failure to sign. This is final only if the store signs other messages."""
+    """A store rejected a sign request as invalid. The error is final only if the store signs other messages."""
 
 
 class KeyLog(Protocol):
@@ -102,7 +102,7 @@ class StoreTable:
         return self.home / value if (value := self.get(key)) else None
 
     def secret(self, key: str) -> str:
-        """Return a secret setting, reading it from its source if it names one, or an empty string if it is unset."""
+        """Return a secret setting, or an empty string if it is unset. A reference to a secret source is resolved."""
         value = self.get(key)
         found = read_source(value, self.home, f"{key} of {self.store}") if value else b""
         return value if found is None else found.decode(errors="replace")

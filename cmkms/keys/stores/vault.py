@@ -107,9 +107,9 @@ class Vault(TextStore):
         return self._client.ask(method, f"/{quote(mount)}/data/{quote(path)}", name, denied, body=body)
 
     def _hint(self, name: str) -> str:
-        """Suggest the correct name if this one was copied from a policy or the API, where paths start with `data/`.
+        """Suggest a correction if the name was copied from a policy or the API, where paths start with `data/`.
 
-        We do not strip it automatically, because a secret's own path may also start that way.
+        We do not strip the prefix automatically, because a secret's own path may also start that way.
         """
         mount, path = self._split(name)
         return f"; try it without data/: vault:{mount}/{path[5:]}" if path.startswith("data/") and path[5:] else ""

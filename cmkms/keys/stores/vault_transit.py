@@ -44,7 +44,7 @@ class Transit(SigningStore):
         return DeferredKey(bytes.fromhex(found), lambda: self._find(name, found)[1], log, sign)
 
     def _find(self, name: str, pub_key: str) -> tuple[str, Sign]:
-        """Return the expected public key, or else the newest, and a function that signs with that version."""
+        """Return the expected public key (by default the newest) and a function that signs with that key version."""
         status, answer = self._call("GET", name, "keys/*")
         mount, _, key = name.rpartition("/")
         path = f"{mount or 'transit'}/keys/{key}"

@@ -1,6 +1,7 @@
 """Validate a replica's response against the node's request, and re-encode it for the node.
 
-A node trusts its signer, so the relay forwards only a signature by the validator's key over exactly what was requested.
+A node trusts its signer, so the relay forwards only a signature by the validator's key over exactly the requested
+message.
 """
 
 from __future__ import annotations
@@ -114,7 +115,7 @@ def encode_refusal(request: Request, refusal: ReplicaRefusal) -> bytes:
 
 
 def _signed(request: SignVoteRequest | SignProposalRequest, response: Response) -> tuple[bytes, Signed]:
-    """Return the requested sign-bytes and what the replica claims to have signed. A vote's timestamp may differ."""
+    """Return the requested sign-bytes and those the replica claims to have signed. A vote's timestamp may differ."""
     if isinstance(request, SignVoteRequest):
         requested = vote_sign_bytes(request.chain_id, request.vote)
         signed_bytes = vote_sign_bytes(request.chain_id, replace(request.vote, timestamp=response.timestamp))

@@ -1,7 +1,7 @@
 """The relay's core logic, without I/O: send a node's requests to the replicas, with hedging, and pick a response.
 
-A request goes first to the replica that responded last, and `HEDGE_SECONDS` later to all the others, so a host that
-loses power costs no more than that. The node receives the first valid response.
+A request goes first to the replica that responded last, and `HEDGE_SECONDS` later to all the others, which bounds the
+delay caused by a host losing power. The node receives the first valid response.
 
 A node never retries a refused request. The relay therefore holds a single refusal for `LONE_REFUSAL_SECONDS` in case
 another replica signs, but forwards a refusal immediately if a majority agrees. A request with no response stays open
@@ -11,7 +11,7 @@ The validator's key may be rotated (`cmkms key rotate`). The relay gives the nod
 replicas agree on it, and asks a majority again whenever the node stops voting. It adds the key's address to every
 proposal, because not every replica was asked for the key.
 
-A replica responds in order, so one that hangs also delays the next request. If a response that is no longer needed has
+A replica responds in order, so a hung request also delays the next one. If a response that is no longer needed has
 been pending for `STUCK_SECONDS`, the relay disconnects the replica, which then reconnects. For a response that is still
 needed, the limit is `HELD_SECONDS`, the node's own timeout.
 """
@@ -47,7 +47,7 @@ signature simply repeat it.
 LONE_REFUSAL_SECONDS: Final = 3.0
 """How long to hold a refusal from a minority of replicas. A node waits 5 s for a response."""
 STUCK_SECONDS: Final = 1.0
-"""The limit for a ping, which takes one round trip, or a request already answered elsewhere, which takes two."""
+"""The timeout for a ping (one round trip) or a request that was already answered elsewhere (two round trips)."""
 KEY_SECONDS: Final = 1.0
 """How long to wait for a response to a key request before giving the node the same key as before."""
 HELD_SECONDS: Final = 5.0
@@ -154,7 +154,7 @@ class Dispatcher:
     # --------------------------------------------------------------------------------------------------------- the node
 
     def ask(self, request: Request, respond: Respond) -> None:
-        """Handle any node request but a ping. `respond` receives the response, possibly before this method returns."""
+        """Handle any request except a ping. `respond` receives the response, possibly before this method returns."""
         self._progress.follow(request)
         if isinstance(request, PubKeyRequest):
             request = self._key_request(request.chain_id)
@@ -187,13 +187,13 @@ class Dispatcher:
             call.timers.append(self._timer(KEY_SECONDS, lambda: self._repeat_key(call)))
 
     def _repeat_key(self, call: _Call) -> None:
-        """Give the node its previous key because no replica responded. Without a key, it would sit out this height."""
+        """Give the node its previous key because no replica responded. Without a key, it would skip this height."""
         if self._is_open(call):
             call.answer = self._keys[self._node_key].message
             self._finish(call, call.answer)
 
     def withdraw(self) -> None:
-        """Record that the node has disconnected. Its request stays open, because it may come back for the response."""
+        """Record that the node has disconnected. Its request stays open, because the node may reconnect and retry."""
         self._progress = NodeProgress()
         if self._call is not None:
             self._call.respond = None
@@ -297,7 +297,7 @@ class Dispatcher:
             self._on_slow(call.request)
 
     def _ask(self, call: _Call, connection: ReplicaConnection) -> bool:
-        """Send a call to a replica unless it already has it. Return False if the replica is stuck or disconnected."""
+        """Send a call to a replica unless already sent. Return False if the replica is stuck or disconnected."""
         if connection in call.asked:
             return True
         if self._is_stuck(connection):

@@ -21,14 +21,14 @@ from cmkms.privval.framing import MAX_REQUEST_BYTES, MessageReader, delimit
 from cmkms.privval.secret_connection import SecretConnection
 
 MAX_ANSWER_BYTES: Final = 10 * 1024
-"""The largest response that nodes up to v0.39 will read. Ours are about 300 bytes."""
+"""Maximum response size that nodes up to v0.39 accept. Our responses are about 300 bytes."""
 MAX_UNKNOWN_CALLERS: Final = 32
-"""Upper bound on unauthenticated connections. Beyond it, a new one evicts the oldest.
+"""Upper bound on unauthenticated connections. At the limit, a new connection evicts the oldest.
 
-A real replica authenticates in about a millisecond, and reconnects within half a second if it is evicted.
+A real replica authenticates in about a millisecond and reconnects within half a second if it is evicted.
 """
 UNREAD_BYTES: Final = 4 * MAX_REQUEST_BYTES
-"""The unread data at which a replica is disconnected. A single vote extension may be 1 MiB."""
+"""The amount of unread data at which a replica is disconnected. A single vote extension may be 1 MiB."""
 
 
 class ReplicaListener:

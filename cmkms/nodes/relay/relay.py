@@ -33,7 +33,7 @@ SILENT_SECONDS: Final = 4.0
 """How long to keep serving replicas without an active node. A node sends at least a ping within 3.4 s of connecting."""
 PING_SECONDS: Final = 1.0
 RETRY_SECONDS: Final = 1.0
-"""How often to retry listening. Another process may release the address, or it may come up later."""
+"""How often to retry listening. The address may be released by another process or become available later."""
 OBSERVE_SECONDS: Final = 30.0
 """How often to send the chain state to the replicas, which discard it after two minutes."""
 

@@ -20,7 +20,7 @@ _BUCKETS: Final = (0.0005, 0.001, 0.0025, 0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 0
 LATE_SECONDS: Final = 1.0
 """The latency at which a vote may miss its round. CometBFT waits 1 s for votes by default."""
 _MAX_SHOWN: Final = 300
-"""The most characters of a replica's message that are logged."""
+"""Maximum number of characters logged from a replica's message."""
 
 
 class RelayMonitor:

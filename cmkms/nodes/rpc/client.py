@@ -25,10 +25,10 @@ _LIST_BYTES: Final = 2 * 1024 * 1024
 _CONSENSUS_STATE_BYTES: Final = 8 * 1024 * 1024
 """The size limit for a consensus state without its transactions, enough for 100 rounds of 200 validators."""
 _MAX_OBJECTS: Final = 65_536
-"""Upper bound on JSON objects, since many tiny ones decode to several times their size. A vote's text counts as one."""
+"""Upper bound on JSON objects, since tiny objects expand severalfold when decoded. Each vote string counts as one."""
 
 _PER_PAGE: Final = 100
-"""The largest page of validators that CometBFT returns (`rpc/core/env.go`)."""
+"""CometBFT's maximum page size for validators (`rpc/core/env.go`)."""
 _MAX_PAGES: Final = 10
 _NANOSECONDS: Final = 10**9
 

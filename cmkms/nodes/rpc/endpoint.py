@@ -31,9 +31,9 @@ from cmkms.problems import Problem
 from cmkms.problems.network import RpcRateLimited
 
 MAX_PAUSE_SECONDS: Final = 60.0
-"""The longest `Retry-After` that we honor, so that an endpoint cannot silence itself for a day."""
+"""Upper bound on `Retry-After`, so that an endpoint cannot suspend our requests for a whole day."""
 _FIRST_PAUSE_SECONDS: Final = 0.25
-"""The initial backoff after a 429 response. It doubles with each consecutive one."""
+"""The initial backoff after a 429 response. It doubles with each consecutive 429."""
 _RETRY_PAUSES: Final = (0.1, 0.2)
 """The delays before each retry of a request that a proxy could not forward."""
 _GATEWAY_ERRORS: Final = frozenset({HTTPStatus.BAD_GATEWAY, HTTPStatus.SERVICE_UNAVAILABLE, HTTPStatus.GATEWAY_TIMEOUT})
@@ -54,7 +54,7 @@ class RpcError(UnavailableError):
 
 
 class _TransientError(RpcError):
-    """A failure after which the same request may succeed a moment later."""
+    """A transient failure; the same request may succeed if retried."""
 
 
 class _ThrottledError(RpcError):
@@ -154,7 +154,7 @@ class Endpoint:
     def get(self, target: str, limits: Limits, *, retry: bool = True) -> HttpResponse:
         """Send a request, retrying after a rate limit or a gateway error. Raises `RpcError` on failure.
 
-        Retrying here rather than in the caller lets a sequence of calls resume at the one that failed.
+        Retrying here rather than in the caller lets a sequence of calls resume at the failed call.
         """
         give_up_at = time.monotonic() + self._patience
         pauses = iter(_RETRY_PAUSES if self._patience else ())

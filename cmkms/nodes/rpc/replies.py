@@ -232,7 +232,7 @@ class ConsensusState(Struct):
 
 _TRANSACTIONS: Final = re.compile(rb'"txs" ?: ?\[')
 _OVERLAP: Final = len(b'"txs" : ')
-"""The longest prefix of that pattern that can be split off at the end of a chunk."""
+"""Maximum length of a partial match of the `txs` pattern at the end of a chunk."""
 
 
 def without_transactions(chunks: Iterable[bytes]) -> Iterator[bytes]:

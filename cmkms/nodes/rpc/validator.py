@@ -23,7 +23,7 @@ from cmkms.problems import Problem
 from cmkms.problems.network import NodeCatchingUp, NodeHasNoRecentBlock
 
 _BEHIND_SECONDS: Final = 120.0
-"""The age of its latest block at which a node counts as behind. Most chains produce one every few seconds."""
+"""A node counts as behind if its latest block is older than this. Most chains produce a block every few seconds."""
 _PARAMS_SECONDS: Final = 60.0
 """How long the slashing parameters are cached. They change only through governance proposals."""
 

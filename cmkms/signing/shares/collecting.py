@@ -1,8 +1,8 @@
 """The leader's collection and aggregation of FROST signature shares.
 
-The leader asks only as many replicas as the threshold requires, fastest first, and replaces silent ones in a new
-attempt with fresh commitments. It verifies the aggregate signature, and checks individual shares only if that fails, to
-find the culprit. This module performs no I/O.
+The leader asks only as many replicas as the threshold requires, fastest first, and replaces unresponsive replicas in a
+new attempt with fresh commitments. It verifies the aggregate signature and, only if verification fails, checks the
+individual shares to identify the faulty replica. This module performs no I/O.
 """
 
 from __future__ import annotations
@@ -32,7 +32,7 @@ class CommitmentStock:
         self._of.setdefault(member, deque(maxlen=DEALT)).extend(commitments)
 
     def check(self) -> None:
-        """Validate the commitments ahead of time, so that the next signature does not have to."""
+        """Validate the commitments ahead of time, to keep that work off the signing path."""
         for member, commitments in self._of.items():
             if member != self._me:
                 for commitment in commitments:
@@ -104,7 +104,7 @@ class ShareCollection:
         """One signature per message, once enough shares have arrived."""
 
     def ask(self, members: Iterable[str]) -> Attempt | None:
-        """Start an attempt with the fastest of `members`, or return None if too few of them have commitments.
+        """Start an attempt with the fastest of `members`, or return None if too few members have commitments.
 
         While another attempt is in progress, this also returns None unless a silent replica can be replaced.
         """

@@ -85,7 +85,7 @@ class Epochs(Protocol):
         """Return the epoch with this number, or None if its share may not be used."""
 
     def doubt(self, number: int) -> None:
-        """Record that the other replicas did not provide shares for this epoch, so that another one is tried."""
+        """Record that the other replicas did not provide shares for this epoch, so that another epoch is tried."""
 
 
 @lru_cache(maxsize=8)

@@ -5,7 +5,7 @@
    resharing. It sends each member the commitments, a proof that it knows its secret and, encrypted, the polynomial's
    value for that member.
 3. Each member checks the values against the commitments and combines them into its new share. It sends all parties the
-   digests of what it received and a proof that it knows its new share.
+   digests of the received commitments and a proof that it knows its new share.
 4. A replica has the new epoch once it has received matching digests from all members. If it was only a dealer, it may
    delete its old share after the members have stored theirs.
 
@@ -32,7 +32,7 @@ from cmkms.signing.shares.shamir import commitment_at, interpolate_public, polyn
 
 MAX_PARTIES: Final = 64
 MAX_ELEMENT_BYTES: Final = 96
-"""Upper bound on a group element: the size of one in the larger of BLS12-381's two groups."""
+"""Upper bound on a group element, set by the element size of the larger BLS12-381 group."""
 _DIGEST_BYTES: Final = 32
 _BOX_KEY_BYTES: Final = 32
 
@@ -76,7 +76,7 @@ class DealingPlan(Struct, frozen=True):
     members: Annotated[tuple[Receiver, ...], Many("B", MAX_PARTIES, Record(Receiver))]
     dealers: Annotated[tuple[Dealer, ...], Many("B", MAX_PARTIES, Record(Dealer))]
     group_key: _Element
-    """The public key, or empty when generating a new one."""
+    """The public key, or empty when generating a new key."""
     last_index: _Index
 
     @property
@@ -114,7 +114,7 @@ def plan_next(
 ) -> DealingPlan:
     """Return the plan for resharing a key into epoch `number`. The `dealers` must hold shares of the old epoch.
 
-    Raises `ValueError` if there are too few of them. A replica that receives a plan checks it by recomputing it.
+    Raises `ValueError` if there are too few dealers. A replica that receives a plan checks it by recomputing it.
     """
     if len({*dealers} & {*old.holders}) < old.threshold or {*dealers} - {*old.holders}:
         raise ValueError(f"resharing requires {old.threshold} of the holders {', '.join(sorted(old.holders))}")

@@ -32,7 +32,7 @@ class Epoch(Unpicklable):
     number: int
     """The epoch number, which is higher than that of any earlier epoch."""
     since: int
-    """When it was stored here (Unix time). It is 0 if one host had the whole key, which makes a resharing due."""
+    """When it was stored here (Unix time). It is 0 if one host had the whole key, so that a resharing is due."""
     threshold: int
     group_key: bytes
     """The public key, which is the same in every epoch."""
@@ -40,7 +40,7 @@ class Epoch(Unpicklable):
     public_shares: Mapping[int, bytes]
     """Each holder's public share, by index."""
     last_index: int
-    """The highest index ever assigned. The next new holder gets the one after it."""
+    """The highest index ever assigned. The next new holder gets the following index."""
     index: int
     secret_share: bytes = field(repr=False)
 

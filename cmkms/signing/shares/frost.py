@@ -36,7 +36,7 @@ def _check(element: bytes) -> None:
 
 
 def check_ahead(commitment: Commitment) -> None:
-    """Validate the hiding commitment ahead of time. `Signing` validates the binding one as part of its computation."""
+    """Validate the hiding commitment ahead of time. `Signing` validates the binding commitment when it uses it."""
     with suppress(ValueError):
         _check(commitment.hiding)
 

@@ -5,10 +5,10 @@ itself. These rules tolerate as many malicious replicas as lost shares:
 
 1. An epoch is complete once each of its holders has reported storing it.
 2. Signing uses the newest complete epoch that fits the roster, meaning that its holders are either all of the guards or
-   a subset of at least threshold + 1. If too few replicas have that epoch, another one that enough of them have is
-   used. If the roster names an epoch, only that one and its resharings qualify.
+   a subset of at least threshold + 1. If too few replicas have that epoch, signing falls back to an epoch that enough
+   replicas have. If the roster names an epoch, only that epoch and its resharings qualify.
 3. An epoch is deleted only if it precedes a complete one that fits the roster. A replica that is no longer a guard
-   deletes all of its epochs once every guard uses a newer one.
+   deletes all of its epochs once every guard uses a newer epoch.
 4. If an epoch needs all of its shares, a single holder can destroy the key, so it replaces only other such epochs. The
    newest epoch with a spare share is kept until a newer one has a spare too, or an operator deletes it.
 
@@ -27,7 +27,7 @@ from cmkms.signing.shares.epoch import Epoch
 from cmkms.signing.shares.store import ShareStore
 
 MAX_ANNOUNCED: Final = 4
-"""Upper bound on the epochs in an announcement. Older releases accept no more."""
+"""Upper bound on the epochs in an announcement. Older releases reject longer lists."""
 
 
 class StoredEpoch(Struct, frozen=True):
@@ -129,7 +129,7 @@ class Holdings:
     def serves(self, epoch: Epoch) -> bool:
         """Return True if a share of this epoch may sign for the current roster.
 
-        Without this check, fewer or different replicas could sign without a majority of the guards.
+        Without this check, a smaller or different set of replicas could sign without a majority of the guards.
         """
         roster = self._roster
         if roster is None:
@@ -237,6 +237,6 @@ def has_a_spare(epoch: Epoch) -> bool:
 
 
 def _are_enough(epoch: Epoch, wanted: set[str]) -> bool:
-    """Return True if an epoch was dealt to all of `wanted`, or to enough of them to tolerate the loss of one share."""
+    """Return True if an epoch was dealt to all of `wanted`, or to enough replicas to tolerate one lost share."""
     holders = {*epoch.holders}
     return holders == wanted or (holders < wanted and has_a_spare(epoch))

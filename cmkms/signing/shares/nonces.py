@@ -19,13 +19,13 @@ from cmkms.signing.shares.frost import Commitment, Nonces, Signing, draw_nonces
 DEALT: Final = 8
 """The number of outstanding commitments per leader. A precommit uses two, and the response replaces them."""
 _AHEAD: Final = 2 * DEALT
-"""The number of pairs generated in advance, because generating one takes as long as using it."""
+"""The number of pairs generated in advance, because generating a pair takes as long as signing with it."""
 _REMEMBERED: Final = 4 * DEALT
 """The number of responses stored for repeated requests."""
 
 
 class _Dealt(Struct):
-    """One leader's unused nonces and the responses that consumed earlier ones, both keyed by commitment."""
+    """One leader's unused nonces and the stored responses for its used nonces, both keyed by commitment."""
 
     unused: dict[Commitment, Nonces] = field(default_factory=dict)
     answers: dict[Commitment, tuple[int, bytes, bytes]] = field(default_factory=dict)
@@ -56,14 +56,14 @@ class Cosigner:
     def forget(self, leader: str) -> None:
         """Delete a leader's nonces, because its session ended or it lost their commitments.
 
-        The pregenerated nonces are deleted too. Restoring a memory snapshot of the host ends all sessions, and must not
-        lead to their reuse.
+        The pregenerated nonces are deleted too. Restoring a memory snapshot of the host ends all sessions and must not
+        lead to nonce reuse.
         """
         self._dealt.pop(leader, None)
         self._ahead.clear()
 
     def shares(self, leader: str, epoch: Epoch, signings: Sequence[Signing]) -> tuple[bytes, ...]:
-        """Return one signature share per signing, or none at all if any of them cannot be produced."""
+        """Return one signature share per signing, or no shares if any share cannot be produced."""
         shares = [self._share(leader, epoch, signing) for signing in signings]
         return tuple(share for share in shares if share) if all(shares) else ()
 

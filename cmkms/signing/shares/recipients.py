@@ -1,17 +1,18 @@
 """Decide which replicas receive key shares in a DKG or resharing.
 
-Each host decides independently, based on its own peer list, its threshold and the public key once there is one. A plan
-from another replica must be consistent with that. Only `hand_to` changes the list, and only the control socket calls
-it, because any other replica may be compromised.
+Each host decides independently, based on its own peer list, its threshold and the public key, if known. A plan from
+another replica must be consistent with this local state. Only `hand_to` changes the list, and only the control socket
+calls it, because any other replica may be compromised.
 
 1. New shares go to the whole list. During a membership change, replicas that are offline or have a different list may
    be omitted, as long as at least threshold + 1 remain. They get their shares at the next resharing.
-2. Every new holder must be in the list and connected with the identity listed there. One host is never the only holder.
-3. The remaining holders are the dealers. Removed ones deal only if too few remain, so a stolen host has no say in its
+2. Every new holder must be in the list and connected with the identity listed there. There are always at least two
+   holders.
+3. The remaining holders are the dealers. Removed holders deal only if too few remain, so a stolen host cannot block its
    own removal.
-4. A replica accepts shares only of a key that it already knows, because it took part in the DKG or an operator entered
-   the public key.
-5. A new key is generated only if the whole list is connected and reports never having had one.
+4. A replica accepts shares only for a key that it already knows, either because it took part in the DKG or an operator
+   entered the public key.
+5. A new key is generated only if every listed replica is connected and reports that it has never had a key.
 6. Epoch numbers increase by a bounded step, and new shares are dated by the local clock.
 """
 
@@ -53,7 +54,7 @@ from cmkms.signing.shares.saved_peers import SavedPeers
 from cmkms.signing.shares.store import ShareStore
 
 MOST_EPOCHS_AT_ONCE: Final = 1000
-"""How far an epoch number may exceed the newest local one, so that a peer cannot exhaust the numbers.
+"""Maximum increment over the newest local epoch number, so that a peer cannot exhaust the number space.
 
 The limit grows by one for each second since that epoch, so that replicas with different numbers eventually converge.
 """
@@ -65,7 +66,7 @@ Once it is reached, run `cmkms shares renew` on this replica, restart it, or rem
 
 
 class SharingPorts(Struct, frozen=True):
-    """What one key's share management needs from its process.
+    """The dependencies that the process provides for managing one key's shares.
 
     Attributes:
         send: Sends a message to one replica.
@@ -109,7 +110,7 @@ class DealingPolicy:
 
     @property
     def how_to_join(self) -> Problem:
-        """What a new holder needs before it can accept a share."""
+        """The prerequisites for a new holder to accept a share."""
         return PublicKeyNeeded(self._me, self.chain_id)
 
     @property
@@ -189,7 +190,7 @@ class DealingPolicy:
         return self.listed.takers(self._held.connected)
 
     def _dealers(self, source: Epoch) -> list[str] | Problem:
-        """Return the dealers, or the problem that leaves too few of them."""
+        """Return the dealers, or a problem if there are too few."""
         having = self._held.having(source)
         if len(having) < source.threshold:
             return TooFewDealers(source.threshold, tuple(having), tuple(source.holders))

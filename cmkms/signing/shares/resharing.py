@@ -71,7 +71,7 @@ SETTLE_SECONDS: Final = 30.0
 WIPE_SECONDS: Final = 5.0
 """How long an old epoch is kept after its successor is complete, for requests that are still using it."""
 _TRANSIENT_REFUSALS: Final = {quoted(BUSY), quoted(FINISHED)}
-"""The transient refusal reasons as they are received, since decoding a message quotes its text."""
+"""The transient refusal reasons in their decoded form, since decoding adds quotes around the text."""
 
 
 class Sharing(DealingPolicy):
@@ -93,7 +93,7 @@ class Sharing(DealingPolicy):
         super().__init__(key_id, listed, store, ports)
         self.renew_seconds = renew_seconds
         self.recovery_key = b""
-        """The public key to which each share is encrypted for backup on the peers, or empty to disable that."""
+        """The public key to which each share is encrypted for backup on the peers, or empty for no backup."""
         self._session: DealingSession | None = None
         self._connected: dict[str, None] = {}
         """The connected replicas, in the order in which they connected."""
@@ -365,7 +365,7 @@ class Sharing(DealingPolicy):
     def deal_to_list(self) -> Problem | None:
         """Reshare to exactly the local peer list. Call this repeatedly until it returns None.
 
-        Until then, it returns the problem that it is waiting on.
+        Until then, it returns the problem that is blocking the resharing.
         """
         takers = self._takers()
         if self.dealt_to(self.listed.members, self.listed.needed):
@@ -425,7 +425,7 @@ class Sharing(DealingPolicy):
         return ListOutdated(tuple(differences))
 
     def _due_since(self, since: int) -> int:
-        """Return when the first resharing after `since` fell due, or 0 if none has. All replicas get the same time."""
+        """Return when the first resharing after `since` became due, or 0 if none is due. All replicas agree on this."""
         now, every = self._ports.wall(), self.renew_seconds
         if not every or now // every * every <= since <= now + every:
             return 0

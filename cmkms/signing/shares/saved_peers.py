@@ -88,7 +88,7 @@ class SavedPeers:
         )
 
     def takers(self, connected: Iterable[str]) -> tuple[str, ...]:
-        """Return who gets a share in a change: the willing replicas if they leave a spare, or else the whole list."""
+        """Return the share recipients: the agreeing replicas if they exceed the threshold, or else the whole list."""
         willing = tuple(member for member in self.members if member in {*connected} and self.agrees(member))
         return willing if len(willing) > self.needed else self.members
 

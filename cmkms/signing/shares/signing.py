@@ -27,11 +27,11 @@ from cmkms.signing.shares.cosigning import Cosign, Cosigned, CosignRawBytes, Epo
 from cmkms.signing.shares.epoch import Epoch
 
 OTHERS_AFTER_SECONDS: Final = 0.03
-"""How long to wait before asking other replicas. It doubles if the silent ones turn out to be merely slow."""
+"""How long to wait before asking other replicas. It doubles if the unresponsive replicas were only slow."""
 _LONGEST_SECONDS: Final = 0.5
-"""Upper bound on that wait, well below a node's timeout."""
+"""Upper bound on the wait before asking other replicas, well below a node's timeout."""
 _AT_ONCE: Final = 3
-"""How many attempts may follow one another immediately when the responses show that one has failed."""
+"""Maximum number of back-to-back attempts when the responses show that an attempt has failed."""
 _RAW_BYTES_SECONDS: Final = 3.0
 """The timeout for signing raw bytes. A node waits 5 s."""
 _MAX_STORED: Final = 16
@@ -243,7 +243,7 @@ class SharedKey(SigningKey):
             take(session.signatures[0])
 
     def _attempt(self, session: _SigningSession) -> bool:
-        """Start an attempt, unless one is already running and no other replica would be faster."""
+        """Start an attempt unless one is already running and no other replica would be faster."""
         epoch = self._epochs.for_signing
         if epoch is None:
             return False

@@ -16,7 +16,7 @@ class SharesStatus(Struct, frozen=True, kw_only=True):
         is_whole: Whether every replica still holds the whole key.
         epoch: The number of the current share set, or 0 if there is none.
         dealt_at: When that set was dealt (Unix time), or 0 if a single host generated it.
-        overdue_since: When a resharing fell due, or 0 if none is due.
+        overdue_since: When a resharing became due, or 0 if none is due.
         threshold: How many of the current shares a signature needs.
         share_count: How many shares the current set has.
         next_threshold: The threshold of the next set.
