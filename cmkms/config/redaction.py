@@ -11,7 +11,7 @@ REDACTED: Final = "(not shown)"
 _BASE64: Final = re.compile(r"(?<![\w+/])[A-Za-z0-9+/]{43,}={0,2}(?![\w+/])")
 _KEY_CHARS: Final = frozenset({43, 44, 86, 87, 88, 128})
 """The possible lengths of 32, 64 and 96 bytes in base64."""
-_LEAST_CAPITALS: Final = 6
+_MIN_CAPITALS: Final = 6
 """Minimum number of capitals in a random key. One key in 10,000 has fewer, while paths rarely have this many."""
 _HEX: Final = re.compile(r"(?<!\w)(?:[0-9A-Fa-f]{64}){1,2}(?!\w)")
 _MNEMONIC: Final = re.compile(r"\b[a-z]{3,8}(?:\s+[a-z]{3,8}){11,23}\b")
@@ -45,4 +45,4 @@ def redact_url(text: str) -> str:
 
 
 def _is_random(text: str) -> bool:
-    return len(text) in _KEY_CHARS and sum(map(str.isupper, text)) >= _LEAST_CAPITALS
+    return len(text) in _KEY_CHARS and sum(map(str.isupper, text)) >= _MIN_CAPITALS

@@ -27,7 +27,7 @@ from cmkms.core.membership.signed_statements import MembershipProof, PromiseReco
 from cmkms.core.votes.hrs import HRS, Step
 from cmkms.core.votes.names import KeyId
 
-_MOST_KEPT: Final = 256
+_MAX_STORED_ROSTERS: Final = 256
 """The number of rosters to retain. A replica that misses more changes than this needs a new guard."""
 _MAX_ROSTERS_BYTES: Final = 16 * 1024 * 1024
 """Enough for rosters of up to 16 members, each with a vote and an approval from every member."""
@@ -69,7 +69,7 @@ def keep_rosters(files: GuardLocation, disk: Disk, new: tuple[MembershipProof, .
         before = ()
         disk.rename(path, path.with_name(f"{path.name}.damaged"))
     known = {elected.roster.number: elected for elected in (*before, *new)}
-    kept = tuple(known[number] for number in sorted(known)[-_MOST_KEPT:])
+    kept = tuple(known[number] for number in sorted(known)[-_MAX_STORED_ROSTERS:])
     if kept != before:
         disk.make_dir(path.parent)
         disk.create(path, msgspec.json.format(msgspec.json.encode(_Rosters(_FORMAT, kept)), indent=1))

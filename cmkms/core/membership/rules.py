@@ -34,7 +34,7 @@ from cmkms.core.votes.hrs import HRS, NEVER, just_below
 OLD_BALLOT: Final = 1
 """The implicit ballot of a guard that adopted a change under a release that predates ballots."""
 FIRST_BALLOT: Final = OLD_BALLOT + 1
-MOST_BALLOTS_AT_ONCE: Final = 1_000
+MAX_BALLOT_INCREMENT: Final = 1_000
 """Maximum ballot increment per step, so that one bogus message cannot exhaust the ballot number space."""
 FAR: Final = 100
 """How many heights one guard may be ahead of all others before its watermark needs corroboration."""

@@ -20,10 +20,10 @@ from nacl.exceptions import BadSignatureError
 from nacl.signing import SigningKey, VerifyKey
 
 from cmkms.core.guard.initial_watermark import possible
-from cmkms.core.guard.roster import IN_SHARES, MOST_MEMBERS, Plan, Roster, Watermark, can_sign
+from cmkms.core.guard.roster import IN_SHARES, MAX_ROSTER_MEMBERS, Plan, Roster, Watermark, can_sign
 from cmkms.core.guard.roster_id import Member
 from cmkms.core.json_text import unpack
-from cmkms.core.membership.rules import MOST_BALLOTS_AT_ONCE, OLD_BALLOT, Choice, RosterError, Statement, plan_of
+from cmkms.core.membership.rules import MAX_BALLOT_INCREMENT, OLD_BALLOT, Choice, RosterError, Statement, plan_of
 from cmkms.core.votes.hrs import HRS
 
 _PURPOSE: Final = b"cmkms roster statement v1\n"
@@ -50,7 +50,7 @@ class SignedStatement(Struct, frozen=True):
         return hashlib.sha256(self.key).digest()
 
 
-Many = Annotated[tuple[SignedStatement, ...], Meta(max_length=MOST_MEMBERS)]
+Many = Annotated[tuple[SignedStatement, ...], Meta(max_length=MAX_ROSTER_MEMBERS)]
 """At most one statement per member. More would only waste the receiver's CPU time and disk space."""
 
 
@@ -355,7 +355,7 @@ class PromiseRecord(Struct, frozen=True):
         """Promise a ballot. A guard that is far behind promises a lower ballot, and the leader retries."""
         if ballot <= self.promised:
             raise RosterError(f"this guard has already made a promise for attempt {self.promised}")
-        ballot = min(ballot, self.promised + MOST_BALLOTS_AT_ONCE)
+        ballot = min(ballot, self.promised + MAX_BALLOT_INCREMENT)
         return replace(self, promised=ballot, approved=approved or self.approved)
 
     def agree(self, choice: Choice) -> PromiseRecord:

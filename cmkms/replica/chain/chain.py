@@ -173,11 +173,11 @@ class Chain:
         guards, signatures, in_shares = self.guards, self.signatures, sharing is not None
         self.saved_signature: Final = SavedSignature(guards, signatures, ports.disk, environment)
         self._catch_up = CatchUp(guards, ports.disk, signatures, log)
-        self.key_handover: Final = KeyExport(guards, ports.nodes.seen, log)
+        self.key_export: Final = KeyExport(guards, ports.nodes.seen, log)
         self.on_chain: Final = OnChainSignatures(
-            guards, signatures, self.key_handover, rpc.ask, environment, send, in_shares=in_shares
+            guards, signatures, self.key_export, rpc.ask, environment, send, in_shares=in_shares
         )
-        self.witnesses: Final = SkippedHeights(guards, send)
+        self.skipped_heights: Final = SkippedHeights(guards, send)
         self.asked: Final = HighestRequest(environment.clock)
         self.roster_change: Final = RosterChange(
             guards,
@@ -191,7 +191,7 @@ class Chain:
             on_closed=lambda: self.signer.pause(_CHANGING),
             on_roster=self._follow,
         )
-        self.rivals: Final = RivalSigners(guards, self.roster_change, self.key_handover)
+        self.rivals: Final = RivalSigners(guards, self.roster_change, self.key_export)
         self.service: Final = GuardService(self.key_id, self.guard, lambda: others.leadership.term, self._objection)
         self.transport: Final = GuardTransport(loaded, guards, self.service, sharing, environment, send)
         self.availability: Final = Availability(guards, self.key, sharing, self.transport.unanswered, log)
@@ -201,7 +201,7 @@ class Chain:
             signatures,
             environment.timer,
             Routing(others, send, self.files.verify, self._others_would_reject),
-            on_repeat=self.witnesses.asked_again,
+            on_repeat=self.skipped_heights.asked_again,
             on_forwarded=partial(ports.metrics.forwarded, self.chain_id),
             refuse_after=REFUSE_AFTER_SECONDS if config.on_outage is OnOutage.REFUSE else None,
             first_rpc=context.first_rpc,
@@ -310,7 +310,7 @@ class Chain:
             return self.activation.waiting
         if self.files.alone and self.guard.disabled:
             return OnlyGuardDisabled(self.guard.disabled.reason)
-        return KeyExported() if self.key_handover.is_exported else self.witnesses.waiting
+        return KeyExported() if self.key_export.is_exported else self.skipped_heights.waiting
 
     @property
     def nodes(self) -> dict[str, tuple[NodeSeen, ...]]:
@@ -336,7 +336,7 @@ class Chain:
         """Whether this replica has a working key or key share and can reach a quorum of guards."""
         if trouble_of(self.key) or (self.sharing is not None and self.sharing.current is None):
             return False
-        return self.is_active and self.availability.suffices and not self.key_handover.is_exported
+        return self.is_active and self.availability.suffices and not self.key_export.is_exported
 
     @property
     def can_sign(self) -> bool:
@@ -449,8 +449,8 @@ class Chain:
         if self.is_active and not self.guard.refused and not self.guards.is_closed:
             self._catch_up.raise_guard()
             self.on_chain.recheck()
-            self.guard.check_for_doubt(is_served=self.key_handover.is_served)
-            self.key_handover.follow()
+            self.guard.check_for_doubt(is_served=self.key_export.is_served)
+            self.key_export.follow()
             self.rivals.check_for_rivals()
 
     def _others_would_reject(self, hrs: HRS, sign_bytes: bytes, leader: str) -> bool:

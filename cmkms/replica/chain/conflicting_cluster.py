@@ -23,11 +23,11 @@ PATIENCE_SECONDS: Final = 3.0
 class RivalSigners:
     """Tracks connected peers that belong to a different cluster."""
 
-    def __init__(self, guards: GuardSet, change: RosterChange, key_handover: KeyExport) -> None:
+    def __init__(self, guards: GuardSet, change: RosterChange, key_export: KeyExport) -> None:
         self._guards = guards
         self._others = guards.others
         self._change = change
-        self._key_handover = key_handover
+        self._key_handover = key_export
         self._since: float | None = None
         self.names: tuple[str, ...] = ()
 

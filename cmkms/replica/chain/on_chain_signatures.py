@@ -59,7 +59,7 @@ class OnChainSignatures:
         self,
         guards: GuardSet,
         signatures: Signatures,
-        key_handover: KeyExport,
+        key_export: KeyExport,
         ask_nodes: Callable[[int], None],
         environment: Environment,
         send: Send,
@@ -69,7 +69,7 @@ class OnChainSignatures:
         """Initialize the tracker. See `RpcNodes.ask` for the meaning of `ask_nodes`."""
         self._guards = guards
         self._signatures = signatures
-        self._key_handover = key_handover
+        self._key_handover = key_export
         self._ask_nodes = ask_nodes
         self._others = guards.others
         self._environment = environment

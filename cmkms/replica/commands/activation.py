@@ -86,8 +86,8 @@ def _key_history(context: Context, chain: Chain) -> KeyHistory:
         guard_errors={member: guard.claim.reason for member, guard in guards.items() if guard.claim.reason},
         highest_vote=chain.guards.highest_vote,
         state_file=str(chain.files.state_file),
-        skipped_height=max(key.witnesses.last for key in current),
-        is_exported=any(key.key_handover.gone for key in current),
+        skipped_height=max(key.skipped_heights.last for key in current),
+        is_exported=any(key.key_export.gone for key in current),
         node_problems=problems.connections,
         rpc_problems=problems.rpc,
     )

@@ -24,13 +24,13 @@ from cmkms.replica.replica import Replica
 
 def export_key(context: Context, request: ExportKey) -> ExportReply:
     keys = _ChainKeys(context.replica, context.key(request))
-    if serving := keys.in_use.key_handover.served:
-        return ExportReply(stopped=keys.in_use.key_handover.gone, serving=serving)
-    if any(key.key_handover.is_return_announced for key in keys.usable):
+    if serving := keys.in_use.key_export.served:
+        return ExportReply(stopped=keys.in_use.key_export.gone, serving=serving)
+    if any(key.key_export.is_return_announced for key in keys.usable):
         return ExportReply(stopped=0, is_returning=True)
     if not all(key.healthy for key in keys.current[1:]):
         raise OperatorError("the guard of a new key is unusable on this replica; run this command on another replica")
-    keys.apply(keys.usable, lambda key: key.key_handover.mark_exported())
+    keys.apply(keys.usable, lambda key: key.key_export.mark_exported())
     return ExportReply(**asdict(keys.state()))
 
 
@@ -39,15 +39,15 @@ def reclaim_key(context: Context, request: ReclaimKey) -> SigningState:
     for key in keys.usable:
         if conflict := key.rivals.why_stopped:
             raise OperatorError(f"{conflict}; stop that signer first")
-    keys.apply(keys.usable, lambda key: key.key_handover.take_back())
-    return keys.state(needs_second_replica=any(key.key_handover.needs_second_return for key in keys.current))
+    keys.apply(keys.usable, lambda key: key.key_export.take_back())
+    return keys.state(needs_second_replica=any(key.key_export.needs_second_return for key in keys.current))
 
 
 def open_height(context: Context, request: OpenHeight) -> SigningState:
     keys, height = _ChainKeys(context.replica, context.key(request)), request.height
-    skipping = [key for key in keys.usable if key.witnesses.last == height] or [keys.in_use]
-    keys.apply(skipping, lambda key: key.witnesses.open(height))
-    return keys.state(needs_second_replica=any(key.witnesses.needs_second_opening(height) for key in skipping))
+    skipping = [key for key in keys.usable if key.skipped_heights.last == height] or [keys.in_use]
+    keys.apply(skipping, lambda key: key.skipped_heights.open(height))
+    return keys.state(needs_second_replica=any(key.skipped_heights.needs_second_opening(height) for key in skipping))
 
 
 class _ChainKeys:
@@ -80,8 +80,8 @@ class _ChainKeys:
 
     def state(self, *, needs_second_replica: bool = False) -> SigningState:
         return SigningState(
-            stopped=self.in_use.key_handover.gone,
+            stopped=self.in_use.key_export.gone,
             needs_second_replica=needs_second_replica,
-            can_sign=any(key.key_handover.may_still_sign for key in self.current),
+            can_sign=any(key.key_export.may_still_sign for key in self.current),
             highest_vote=max(key.guards.highest_vote for key in self.usable),
         )

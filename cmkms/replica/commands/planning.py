@@ -101,7 +101,7 @@ def _current_roster(chain: Chain) -> Roster:
         if armed:
             raise OperatorError(f"this replica is not a member yet; run this command on {' or '.join(armed)}")
         raise OperatorError(f"chain {chain.chain_id} is not active yet: {chain.waiting_for}")
-    if chain.key_handover.gone:
+    if chain.key_export.gone:
         raise OperatorError(
             "the key has been exported to another signer; reclaim it first with `cmkms cluster activate`"
         )

@@ -154,7 +154,7 @@ class ChainNodes:
         # requests would reach this guard.
         is_served_here = any(link.is_served for link in self.links)
         for served in self.served:
-            served.guard.check_for_doubt(is_served=is_served_here or served.key_handover.is_served_elsewhere)
+            served.guard.check_for_doubt(is_served=is_served_here or served.key_export.is_served_elsewhere)
 
     @property
     def why_former(self) -> Problem | None:

@@ -13,7 +13,7 @@ from typing import Final
 
 from cmkms.common.binary import quoted
 from cmkms.core.guard.roster import Roster
-from cmkms.core.membership.rules import MOST_BALLOTS_AT_ONCE, OLD_BALLOT, Choice, RosterError, may_follow
+from cmkms.core.membership.rules import MAX_BALLOT_INCREMENT, OLD_BALLOT, Choice, RosterError, may_follow
 from cmkms.core.membership.signed_statements import (
     Agreement,
     ApprovedPlan,
@@ -200,7 +200,7 @@ class RosterElection:
         match answer:
             case BallotRejected(ballot=promised, why=why):
                 # A member may lie, so cap how far a single response can raise the ballot.
-                self._promised[member] = min(promised, self._last_ballot + MOST_BALLOTS_AT_ONCE)
+                self._promised[member] = min(promised, self._last_ballot + MAX_BALLOT_INCREMENT)
                 if why and ballot is not None:
                     self.why = MemberRejects(member, quoted(why))
             case Ready(agrees=False) if not self._guards.is_closed:
@@ -256,7 +256,7 @@ class RosterElection:
                 elif len(closing.closes) >= self._roster.needed and closing.until == inf:
                     closing.until = now + _STRAGGLE_SECONDS
                     self._environment.timer(_STRAGGLE_SECONDS, self._schedule_step)
-            case Promise(ballot=behind) if before + MOST_BALLOTS_AT_ONCE <= behind < ballot.number:
+            case Promise(ballot=behind) if before + MAX_BALLOT_INCREMENT <= behind < ballot.number:
                 # The member raises its promise in bounded steps, so ask again.
                 self._promised[member] = behind
                 self._send(member, closing.question)

@@ -45,7 +45,7 @@ class ChainStatuses:
                 on_chain=on_chain and on_chain.newest_signed,
                 signed_elsewhere=chain.on_chain.signed_elsewhere,
                 rivals=chain.rivals.names,
-                skipped=chain.witnesses.blocking_height,
+                skipped=chain.skipped_heights.blocking_height,
                 refused=refused and RefusedRequest(refused.chain_id, refused.height, refused.reason, refused.round),
                 unanswered_seconds=recent.unanswered_seconds(name),
                 nil_heights=recent.votes[name].nil_heights,
@@ -89,7 +89,7 @@ class ChainStatuses:
     def _awaits_block(self, chain: Chain) -> bool:
         """Return True if the guard was just opened, and would have to wait for a sentry before accepting a vote."""
         is_new = self._clock() < chain.opened_at + _FIRST_BLOCK_SECONDS and chain.guard.phase is GuardPhase.ARMED
-        return is_new and bool(chain.config.rpc) and not chain.guard.doubts.is_over and chain.key_handover.is_served
+        return is_new and bool(chain.config.rpc) and not chain.guard.doubts.is_over and chain.key_export.is_served
 
 
 def _awaits_cut_over(chain: Chain) -> bool:

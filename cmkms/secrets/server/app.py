@@ -59,7 +59,7 @@ RATE: Final = 100
 """Sustained requests per second per client address. Each request takes about 2 ms of CPU time."""
 _QUEUE_SECONDS: Final = 25.0
 """Queueing time after which we shed a request with `Retry-After`. Shedding costs half as much as serving."""
-_LONGEST_WAIT_SECONDS: Final = 30
+_MAX_WAIT_SECONDS: Final = 30
 _MAX_BODY_BYTES: Final = 256 * 1024
 """Upper bound on a request body. An attestation with its certificates is about 10 KiB."""
 
@@ -126,7 +126,7 @@ class _RateLimit:
             self._buckets.clear()
         if left < 1:
             self._buckets[address] = left, refused + 1, now
-            raise _BusyError(min(_LONGEST_WAIT_SECONDS, 1 + int(refused / self._rate)))
+            raise _BusyError(min(_MAX_WAIT_SECONDS, 1 + int(refused / self._rate)))
         self._buckets[address] = left - 1, refused, now
 
 

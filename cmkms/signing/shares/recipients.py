@@ -53,12 +53,12 @@ from cmkms.signing.shares.messages import BUSY
 from cmkms.signing.shares.saved_peers import SavedPeers
 from cmkms.signing.shares.store import ShareStore
 
-MOST_EPOCHS_AT_ONCE: Final = 1000
+MAX_EPOCH_INCREMENT: Final = 1000
 """Maximum increment over the newest local epoch number, so that a peer cannot exhaust the number space.
 
 The limit grows by one for each second since that epoch, so that replicas with different numbers eventually converge.
 """
-MOST_KEPT: Final = 64
+MAX_INCOMPLETE_EPOCHS: Final = 64
 """Upper bound on stored incomplete epochs with the same holders, since a malicious holder may never confirm.
 
 Once it is reached, run `cmkms shares renew` on this replica, restart it, or remove that holder.
@@ -103,7 +103,7 @@ class DealingPolicy:
         self._keys: dict[str, bytes] = {}
         """The public key that each connected replica reports, or empty if it has none."""
         self._counted_from = 0
-        """Only epochs above this number count toward `MOST_KEPT`."""
+        """Only epochs above this number count toward `MAX_INCOMPLETE_EPOCHS`."""
         self._make_room()
         self.leaves_whole_key = False
         """Whether an operator has told this replica to split the whole key since the process started."""
@@ -179,7 +179,7 @@ class DealingPolicy:
     def _highest_number(self) -> int:
         """The highest acceptable number for the latest epoch, assuming that at most one peer lies about its own."""
         newest = self._store.epochs[-1]
-        own = newest.number + MOST_EPOCHS_AT_ONCE + max(0, int(self._ports.wall()) - newest.since)
+        own = newest.number + MAX_EPOCH_INCREMENT + max(0, int(self._ports.wall()) - newest.since)
         reported = sorted(max((held.number for held in epochs), default=0) for epochs in self._held.reported.values())
         return max([own, *reported[-2:-1]])
 
@@ -232,7 +232,7 @@ class DealingPolicy:
     def _is_full(self, members: tuple[str, ...]) -> bool:
         """Return True if the limit on incomplete epochs with these holders has been reached."""
         counted = [epoch for epoch in self._store.epochs if epoch.number > self._counted_from]
-        return sum({*epoch.holders} == {*members} for epoch in counted) >= MOST_KEPT
+        return sum({*epoch.holders} == {*members} for epoch in counted) >= MAX_INCOMPLETE_EPOCHS
 
     def _objection_to_key(self, plan: DealingPlan, known: bytes) -> Problem | None:
         """Return the reason not to accept a share of this key. For an unknown key, we cannot tell who else has it."""

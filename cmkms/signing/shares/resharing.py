@@ -59,9 +59,9 @@ from cmkms.signing.shares.shamir import usual_threshold
 from cmkms.signing.shares.status import SharesStatus
 from cmkms.signing.shares.store import ShareStore
 
-AGAIN_SECONDS: Final = 2.0
-"""The initial backoff after a failed session. It doubles with each further failure, up to `LONGEST_SECONDS`."""
-LONGEST_SECONDS: Final = 300.0
+RETRY_SECONDS: Final = 2.0
+"""The initial backoff after a failed session. It doubles with each further failure, up to `MAX_BACKOFF_SECONDS`."""
+MAX_BACKOFF_SECONDS: Final = 300.0
 CHANGE_SECONDS: Final = 300.0
 """How long the shares dealt for a planned membership change are exempt from scheduled resharing."""
 LOOK_SECONDS: Final = 0.5
@@ -102,12 +102,12 @@ class Sharing(DealingPolicy):
         self._next_try = 0.0
         self._settled_at = ports.clock()
         """The last time at which no guard had a staged epoch."""
-        self._made_at = ports.clock() - AGAIN_SECONDS
+        self._made_at = ports.clock() - RETRY_SECONDS
         """When the last session succeeded. Sessions from before this process started are not known."""
-        self._refused_at = -AGAIN_SECONDS
+        self._refused_at = -RETRY_SECONDS
         self._refusal: Problem | None = None
         """The reason a replica refused the last session, if the refusal is permanent."""
-        self._backoff = AGAIN_SECONDS
+        self._backoff = RETRY_SECONDS
         self._finished_sessions = deque[bytes](maxlen=64)
         self._wipes_at: float | None = None
         self._warned: Problem | None = None
@@ -315,7 +315,7 @@ class Sharing(DealingPolicy):
         Raises:
             OperatorError: If the session cannot start yet. The request remains in effect and is retried periodically.
         """
-        self.leaves_whole_key, self._backoff = True, AGAIN_SECONDS
+        self.leaves_whole_key, self._backoff = True, RETRY_SECONDS
         self.renew()
 
     def hand_to(self, machines: Mapping[str, bytes], needed: int) -> None:
@@ -370,13 +370,13 @@ class Sharing(DealingPolicy):
         takers = self._takers()
         if self.dealt_to(self.listed.members, self.listed.needed):
             return None
-        if self.under_way or self._ports.clock() < self._made_at + AGAIN_SECONDS:
+        if self.under_way or self._ports.clock() < self._made_at + RETRY_SECONDS:
             return self._refusal or DealingUnderWay()  # or the last shares are not confirmed yet
         plan = self._plan_next(takers)
         if isinstance(plan, Problem):
             return plan
         # Several replicas run the same command, so randomize which one starts.
-        if self._ports.clock() >= self._refused_at + AGAIN_SECONDS and not self._ports.random(1)[0] % len(takers):
+        if self._ports.clock() >= self._refused_at + RETRY_SECONDS and not self._ports.random(1)[0] % len(takers):
             self._begin(plan, "with `cmkms cluster change`")
         return self._refusal or DealingUnderWay()
 
@@ -521,9 +521,9 @@ class Sharing(DealingPolicy):
             why = f"{outcome.who}: {outcome.why}" if outcome.who else outcome.why
             self._fail(Verbatim(why) if outcome.by == self._me else PartyReportsFailure(outcome.by, quoted(why)))
             return
-        self._backoff, self.why, self._warned, self._refusal = AGAIN_SECONDS, None, None, None
+        self._backoff, self.why, self._warned, self._refusal = RETRY_SECONDS, None, None, None
         self._made_at = self._ports.clock()
-        self._next_try = self._made_at + AGAIN_SECONDS  # allow time for confirmations
+        self._next_try = self._made_at + RETRY_SECONDS  # allow time for confirmations
         if outcome.epoch is None:
             return
         # Date the epoch by the local clock, which determines when the next resharing is due.
@@ -552,7 +552,7 @@ class Sharing(DealingPolicy):
             self._finished_sessions.append(self._session.id)
         self._session, self.why = None, why
         self._next_try = self._ports.clock() + self._backoff
-        self._backoff = min(2 * self._backoff, LONGEST_SECONDS)
+        self._backoff = min(2 * self._backoff, MAX_BACKOFF_SECONDS)
         self._log.warning("no new shares", chain=self.key_id, reason=str(why))
 
     # ----------------------------------------------------------------------------------------------------------- epochs

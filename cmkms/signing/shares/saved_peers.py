@@ -20,7 +20,7 @@ from cmkms.problems.shares import (
 from cmkms.signing.shares.shamir import usual_threshold
 from cmkms.signing.shares.store import ShareStore
 
-FEWEST_HOLDERS: Final = 2
+MIN_HOLDERS: Final = 2
 """The minimum number of holders. A single holder would have the whole key."""
 
 
@@ -66,7 +66,7 @@ class SavedPeers:
             return FingerprintMissing(unknown, self.me)
         if strangers := tuple(name for name in others if self.proven.get(name, self.typed[name]) != self.typed[name]):
             return IdentityMismatch(strangers, self.me)
-        return SingleHolder() if len(members) < FEWEST_HOLDERS else None
+        return SingleHolder() if len(members) < MIN_HOLDERS else None
 
     def objection_to(self, members: tuple[str, ...], needed: int) -> Problem | None:
         """Return the reason this replica refuses to reshare to these members with this threshold, if any."""

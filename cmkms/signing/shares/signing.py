@@ -28,7 +28,7 @@ from cmkms.signing.shares.epoch import Epoch
 
 OTHERS_AFTER_SECONDS: Final = 0.03
 """How long to wait before asking other replicas. It doubles if the unresponsive replicas were only slow."""
-_LONGEST_SECONDS: Final = 0.5
+_MAX_WAIT_SECONDS: Final = 0.5
 """Upper bound on the wait before asking other replicas, well below a node's timeout."""
 _AT_ONCE: Final = 3
 """Maximum number of back-to-back attempts when the responses show that an attempt has failed."""
@@ -312,4 +312,4 @@ class SharedKey(SigningKey):
     def _adapt_timeout(self, session: _SigningSession, attempt: int) -> None:
         """Wait longer next time if the silent replicas were merely slow."""
         if session.question is not None and session.question.attempt != attempt:
-            self._others_after = min(2 * self._others_after, _LONGEST_SECONDS)
+            self._others_after = min(2 * self._others_after, _MAX_WAIT_SECONDS)

@@ -22,7 +22,7 @@ def test_one_of_two_standalone_replicas_with_same_key_stops_permanently(tmp_path
     machines.list_at((ONE, OTHER), (ONE, OTHER))
     machines.cluster.start(ONE, OTHER)
     cluster.run(PATIENCE_SECONDS + 2)
-    [stopped] = [process for process in cluster.running if process.chain.key_handover.is_exported]
+    [stopped] = [process for process in cluster.running if process.chain.key_export.is_exported]
     [rival] = [process.host.name for process in cluster.running if process is not stopped]
     assert stopped.chain.rivals.names == (rival,)
     machines.cluster.kill(rival)

@@ -188,8 +188,8 @@ class TestAlternatingExportAndReclaim:
     def test_reclaim_on_replica_that_has_not_finished_export(self, cluster):
         first, last = cluster.running[0], cluster.running[-1]
         assert do(cluster, "leave")["ok"]
-        assert cluster.run(1, until=lambda: last.chain.key_handover.gone)
-        assert (first.chain.key_handover.is_exported, last.chain.key_handover.is_exported) == (True, False)
+        assert cluster.run(1, until=lambda: last.chain.key_export.gone)
+        assert (first.chain.key_export.is_exported, last.chain.key_export.is_exported) == (True, False)
 
         assert operate(last.replica, {"do": "come back", "chain": CHAIN})["ok"]
         cluster.run(1)
@@ -201,7 +201,7 @@ class TestAlternatingExportAndReclaim:
             assert do(cluster, order)["ok"]
             cluster.run(2)
 
-        assert sum(process.chain.key_handover.is_exported for process in cluster.running) == size
+        assert sum(process.chain.key_export.is_exported for process in cluster.running) == size
         assert are_signed(cluster, 11, 12) == [False, False]
         assert do(cluster, "come back")["ok"]
         cluster.run(1)

@@ -105,7 +105,7 @@ class TestGuardRenewalRequest:
 
 def test_membership_cannot_change_while_key_is_exported(machines):
     """A new member would not know the last signature, and could double-sign."""
-    moves, pair = machines.cluster.process("node-0").chain.key_handover, ("node-0", "node-1")
+    moves, pair = machines.cluster.process("node-0").chain.key_export, ("node-0", "node-1")
     moves.mark_exported()
     machines.cluster.run(1)
     assert "exported to another signer" in machines.change("node-1", pair)["why"]

@@ -9,7 +9,7 @@ from msgspec.structs import replace
 
 from cmkms.core.guard.roster import Roster, Watermark
 from cmkms.core.membership import rules, signed_statements
-from cmkms.core.membership.rules import MOST_BALLOTS_AT_ONCE, Choice, RosterError, plan_of
+from cmkms.core.membership.rules import MAX_BALLOT_INCREMENT, Choice, RosterError, plan_of
 from cmkms.core.membership.signed_statements import (
     Agreement,
     MembershipProof,
@@ -105,7 +105,7 @@ def forgets_its_vote(closed, ballot, approved):
 
 
 def refuses_far_ballots(closed, ballot, approved):
-    if ballot > closed.promised + MOST_BALLOTS_AT_ONCE:
+    if ballot > closed.promised + MAX_BALLOT_INCREMENT:
         raise RosterError
     return WHOLE[PromiseRecord, "promise"](closed, ballot, approved)
 

@@ -3,13 +3,13 @@
 from contextlib import suppress
 from itertools import combinations
 
-from cmkms.core.membership.rules import MOST_BALLOTS_AT_ONCE, OLD_BALLOT, RosterError
+from cmkms.core.membership.rules import MAX_BALLOT_INCREMENT, OLD_BALLOT, RosterError
 from cmkms.core.membership.signed_statements import PromiseRecord
 from cmkms.replica.membership import ballot_leader
 from tests.support.voters import first
 
 SIZES = ((1, 1), (3, 2), (3, 3), (5, 3), (5, 4), (5, 5))
-APART = ((0, 0, 0), (0, 7, 1), (3, MOST_BALLOTS_AT_ONCE + 200, 2), (0, 2 * MOST_BALLOTS_AT_ONCE + 500, 0))
+APART = ((0, 0, 0), (0, 7, 1), (3, MAX_BALLOT_INCREMENT + 200, 2), (0, 2 * MAX_BALLOT_INCREMENT + 500, 0))
 """The ballots promised by the even and the odd guards, and the number of turns by which the odd ones lag."""
 TRIES = 4
 """The number of ballots that a leader starts per turn."""
@@ -50,7 +50,7 @@ def leads(guards, led_by, leader, liar):
         for _ in range(TRIES):
             for name in guards:
                 if led_by[name] == liar:
-                    promise(guards, name, guards[name].promised + MOST_BALLOTS_AT_ONCE)
+                    promise(guards, name, guards[name].promised + MAX_BALLOT_INCREMENT)
                 elif led_by[name] == leader:
                     promise(guards, name, ballot)
         if sum(guards[name].promised == ballot and led_by[name] == leader for name in guards) >= needed:

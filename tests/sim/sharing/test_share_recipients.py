@@ -15,7 +15,7 @@ from cmkms.problems.shares import (
 from cmkms.signing.shares.dkg import plan_next
 from cmkms.signing.shares.holdings import StoredEpoch
 from cmkms.signing.shares.messages import Asked
-from cmkms.signing.shares.recipients import MOST_EPOCHS_AT_ONCE
+from cmkms.signing.shares.recipients import MAX_EPOCH_INCREMENT
 from tests.support.dealing import run
 from tests.support.sharing_cluster import START, SharingCluster
 
@@ -273,7 +273,7 @@ def test_removal_does_not_wait_for_session_with_removed_member(tmp_path):
 def test_replicas_divided_by_liar_converge_again(tmp_path):
     """The liar starts a session with the highest allowed epoch number, and one of the others stores no share."""
     cluster, key = sharing(tmp_path, "abc", "abc")
-    far = plan(cluster, "c", "abc", "abc", more=MOST_EPOCHS_AT_ONCE + 1)
+    far = plan(cluster, "c", "abc", "abc", more=MAX_EPOCH_INCREMENT + 1)
     assert cluster.live["b"].objection(far) is None
     made = run(far, {name: cluster.live[name].current for name in "abc"})
     cluster.live["a"]._store.stage(made["a"].epoch)

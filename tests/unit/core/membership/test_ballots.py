@@ -8,9 +8,9 @@ from msgspec.structs import replace
 from nacl.signing import SigningKey
 
 from cmkms.core.guard.record_format import MAX_SIGN_BYTES
-from cmkms.core.guard.roster import MOST_MEMBERS, Plan, Watermark
+from cmkms.core.guard.roster import MAX_ROSTER_MEMBERS, Plan, Watermark
 from cmkms.core.membership.rules import (
-    MOST_BALLOTS_AT_ONCE,
+    MAX_BALLOT_INCREMENT,
     OLD_BALLOT,
     Choice,
     RosterError,
@@ -92,8 +92,8 @@ class TestSignedStatement:
 
 
 def test_longest_statement_fits_and_oversized_fields_are_rejected():
-    names = [f"{number:02}" + 30 * "m" for number in range(MOST_MEMBERS)]
-    before = replace(ABC, members=tuple(map(member, names)), needed=MOST_MEMBERS)
+    names = [f"{number:02}" + 30 * "m" for number in range(MAX_ROSTER_MEMBERS)]
+    before = replace(ABC, members=tuple(map(member, names)), needed=MAX_ROSTER_MEMBERS)
     choice = Choice(2**60, following(before, names, Watermark(AT.hrs, bytes(MAX_SIGN_BYTES)), epoch=bytes(32)))
     agreed = agrees(names, choice)
     said = closes(names[0], before, 2**61, choice.roster.begins, voted=LastVote(choice, agreed))
@@ -165,7 +165,7 @@ class TestPromiseRecord:
             self.GUARD.promise(7, None).promise(7, None)
 
     def test_advances_in_bounded_steps_when_far_behind(self):
-        guard, asked, far = self.GUARD, 0, 2 * MOST_BALLOTS_AT_ONCE + 10
+        guard, asked, far = self.GUARD, 0, 2 * MAX_BALLOT_INCREMENT + 10
         while guard.promised < far:
             guard, asked = guard.promise(far, None), asked + 1
         assert (guard.promised, asked) == (far, 3)
