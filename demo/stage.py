@@ -98,7 +98,7 @@ class Stage:
             await asyncio.sleep(_POLL_SECONDS)
 
     async def watch(self, story: Story) -> None:
-        """Keep the story's replica states up to date until canceled."""
+        """Poll the replicas and update their status in the story until canceled."""
         while True:
             await self.look(story)
             await asyncio.sleep(_LOOK_SECONDS)

@@ -1,8 +1,8 @@
-"""Leader election and failover: wires `elections.py` and the replicated view to pysyncobj and the peer connections.
+"""Leader election, failover and leadership transfer.
 
-The leader lease and its rules are in `elections.py`. Everything here runs on the event loop, without threads or
-sockets, and safety does not depend on this module. Any exception other than a `PeerError` for an invalid message is a
-bug and terminates the process.
+This module wires `elections.py`, which holds the leader lease and its rules, and the replicated view to pysyncobj and
+the peer connections. Everything here runs on the event loop, without threads or sockets, and safety does not depend on
+it. Any exception other than a `PeerError` for an invalid message is a bug and terminates the process.
 """
 
 from __future__ import annotations

@@ -190,7 +190,7 @@ class Supervisor(Protocol):
         """Save `members` as this host's peer list. May raise `CmkmsError`."""
 
     def key_generated(self, key_id: KeyId, *, is_new: bool) -> None:
-        """Start serving a shared key whose public key is now known. `is_new` means that it never existed whole."""
+        """Start signing with a threshold key once its public key is known. `is_new` means that DKG created it."""
 
     def renew_guard(self, key_id: KeyId, roster: Roster | None) -> None:
         """Set a lost guard aside and create a new guard that waits to join `roster`."""

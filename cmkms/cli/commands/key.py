@@ -124,7 +124,7 @@ def show(
     config = load_unfinished(Flags(home=home), os.environ)
     keys = _keys_named(config, chain_id, every_chain=True)
     states = _states(config, keys)
-    # A shared key that is being rotated in has no public key until the DKG completes.
+    # A threshold key that is being rotated in has no public key until the DKG completes.
     keys = [key for key in keys if not (key.is_rotated and _is_being_generated(config.home, key.id))] or keys
     found = [_look_up(config, key, chain_id, prefix) | {"state": states[key.id].value} for key in keys]
     if output is OutputFormat.JSON:

@@ -103,7 +103,7 @@ def _renew(key: ReplicaClient, seconds: float) -> SharesReply:
 
 
 def _keys_in_shares(replica: ReplicaClient) -> list[ServedKey]:
-    """Return the chain's current and pending shared keys, starting with the one in use."""
+    """Return the chain's current and pending threshold keys, starting with the one in use."""
     if not replica.call(GetShares()).pub_key:
         return []  # The first key has not been generated yet, so the chain is not being served.
     return [key for key in replica.served_keys() if key.in_shares and not key.is_outgoing]
@@ -418,11 +418,11 @@ def combine(
     typer.echo(f"Wrote the key of validator {key.address} to {out}, for use with {reader}.")
     typer.echo("Never start these replicas again: two signers with the same key will double-sign.")
     for other in others:
-        typer.echo(f"This chain has another shared key. To rebuild that one, add `--chain-id {shlex.quote(other)}`.")
+        typer.echo(f"This chain has another key in shares. To rebuild it, add `--chain-id {shlex.quote(other)}`.")
 
 
 def _keys_to_combine(configs: Sequence[NodeConfig], chain: str | None) -> list[KeyId]:
-    """Return the key to rebuild, followed by the chain's other shared keys.
+    """Return the key to rebuild, followed by the chain's other threshold keys.
 
     The home with the highest watermark determines which key is in use.
     """

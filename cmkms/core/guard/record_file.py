@@ -1,4 +1,4 @@
-"""Crash-safe storage for a guard's record: two slots with two copies each, overwritten in place and synced.
+"""Crash-safe storage for a guard's record: two slots with two copies each, overwritten in place, then fdatasync.
 
 Theory of operation
 -------------------
@@ -116,8 +116,8 @@ def readable_record(path: Path) -> GuardRecord | None:
 class LowersWatermarkError(OperatorError):
     """An operation would lower a guard's watermark.
 
-    This is allowed only on entering a new roster, either because every operator approved a watermark reset or because
-    the guard must move just below the roster's starting vote in order to store that vote.
+    This is allowed only during a membership change: either every operator approved a watermark reset, or the watermark
+    is lowered briefly so that the new roster's initial vote can be recorded.
     """
 
 

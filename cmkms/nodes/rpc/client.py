@@ -1,4 +1,4 @@
-"""The CometBFT RPC calls that cmkms makes, each with its own limits and a typed result."""
+"""A CometBFT RPC client for querying a sentry or the validator's node. Each call has its own limits and result type."""
 
 from __future__ import annotations
 

@@ -1,7 +1,7 @@
 """Approve a membership change for every key of a chain, and wait for it to take effect.
 
 Each key has its own roster. If a pending key missed a change, completing the rotation would hand the validator back to
-the old members. All keys are approved as early as possible, because a shared key also needs approval on the other
+the old members. All keys are approved as early as possible, because a threshold key also needs approval on the other
 hosts, and a new host receives the other keys only after it has joined the roster of the key in use.
 """
 
