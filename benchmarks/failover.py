@@ -261,7 +261,11 @@ def arguments(argv: list[str]) -> argparse.Namespace:
     )
     parser.add_argument("--seed", type=int, default=1, help="random seed for the fault timing (default: 1)")
     parser.add_argument("--json", type=Path, metavar="FILE", help="also write every result to this file")
-    return parser.parse_args(argv)
+    wanted = parser.parse_args(argv)
+    for part in wanted.case or ():
+        if not any(part in case.name for case in CASES):
+            parser.error(f"--case {part!r} matches none of: {'; '.join(case.name for case in CASES)}")
+    return wanted
 
 
 def main(argv: list[str]) -> int:

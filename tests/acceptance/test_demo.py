@@ -118,18 +118,18 @@ def test_latency_benchmark_reports_every_configuration(tmp_path):
     done = run(tmp_path, "benchmarks/sign_latency.py", *arguments, "--json", str(tmp_path / "runs.json"))
 
     assert done.returncode == 0, done.stdout + done.stderr
-    for line in ("x3 at holder tcp", "x3 forwarded tcp", "x1 tcp"):
+    for line in ("x3 at leader tcp", "x3 forwarded tcp", "x1 tcp"):
         assert line in done.stdout
     assert [path.name for path in tmp_path.iterdir()] == ["runs.json"]
 
 
 @pytest.mark.slow
 def test_failover_benchmark_reports_every_fault(tmp_path):
-    arguments = ("--blows", "1", "--case", "holder with the node", "--json", str(tmp_path / "blows.json"))
+    arguments = ("--blows", "1", "--case", "leader with the node", "--json", str(tmp_path / "blows.json"))
     done = run(tmp_path, "benchmarks/failover.py", *arguments)
 
     assert done.returncode == 0, done.stdout + done.stderr
-    assert "kill -9, holder with the node" in done.stdout
-    assert "SIGTERM, holder with the node" in done.stdout
-    assert "double-signs 0" in done.stdout
+    assert "kill -9, leader with the node" in done.stdout
+    assert "SIGTERM, leader with the node" in done.stdout
+    assert ", 0 double-signs" in done.stdout
     assert [path.name for path in tmp_path.iterdir()] == ["blows.json"]

@@ -124,7 +124,7 @@ async def test_chain_id_that_looks_like_a_rotated_key_id_keeps_signing(start, tm
         at_home = ("--home", str(homes[0]))
         assert "CAN SIGN" in await asyncio.to_thread(run_cmkms, "status", chain, *at_home)
         assert "is already active" in await asyncio.to_thread(run_cmkms, "cluster", "begin", *at_home)
-        with pytest.raises(SignerProcessError, match="cannot rotate the key of net#2"):
+        with pytest.raises(SignerProcessError, match="cannot rotate the key for net#2"):
             await asyncio.to_thread(run_cmkms, "key", "rotate", *at_home)
         second = ("net", "--validator-addr", "tcp://127.0.0.1:1", "--generate-key")
         with pytest.raises(SignerProcessError, match="look like two keys"):

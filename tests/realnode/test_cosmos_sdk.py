@@ -271,7 +271,7 @@ def test_status_matches_chain_through_outage_jail_rotation_and_tombstone(chain, 
 def _outage(validator):
     validator.stop_majority()
     validator.chain.grow(4)
-    assert re.search(r"checked .* ago\n.*can miss \d+ more before jail", validator.run("status").stdout)
+    assert re.search(r"checked .* ago\n.*can miss \d+ more without being jailed", validator.run("status").stdout)
     validator.start()
     validator.wait_until_signing()
 

@@ -176,7 +176,7 @@ def test_upgrade_followed_by_host_replacement_costs_no_round(tmp_path, hosts, fi
 
     for step in (upgrade, a_machine_is_lost):
         figure(f"{step.__name__.replace('_', ' ')}: at most {longest_pause(node, step):.2f} s without a block")
-    assert "member list 2" in there.type("kms-1", "cmkms cluster history --home /var/lib/cmkms")
+    assert "version 2" in there.type("kms-1", "cmkms cluster history --home /var/lib/cmkms")
     commits = node.check_commits(1, node.height() - 1)
     figure(f"{len(commits)} commits verified")
     assert [commit for commit in commits if commit.round > 0] == []

@@ -45,4 +45,4 @@ def test_running_old_signer_blocks_activation_and_is_reported(signer, tmp_path, 
     with pytest.raises(SignerProcessError, match=f"the node at {node.laddr} is not connected to any replica"):
         begin()
     begin("--confirm", CHAIN)
-    says(f"the node at {node.laddr} uses another signer")
+    says(f"the node at {node.laddr} is using another signer")

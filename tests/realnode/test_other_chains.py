@@ -58,7 +58,7 @@ def test_noise_validator_survives_failover(make_chain, homes_by, figure):
     ("transport", "address", "said"),
     [
         (Transport.NOISE, lambda own: own, "the node's priv_validator_laddr starts with noise://12D3KooW"),
-        (Transport.NOISE, lambda own: own.replace(own[8:60], STRANGER), "the node is 12D3KooW"),
+        (Transport.NOISE, lambda own: own.replace(own[8:60], STRANGER), "the node's ID is 12D3KooW"),
         (Transport.NOISE, lambda own: f"tcp://{own[61:]}", "starts with noise://"),
         (
             Transport.TCP,

@@ -29,7 +29,9 @@ async def test_cluster_grows_from_one_to_five_and_shrinks_to_three_without_resta
     await operator.add("node-0", "node-1", "node-2")
     pids = {name: machines[name].pid for name in three}
     await operator.add("node-1", "node-3", "node-4")
-    assert "signed for by node-1, node-3, node-4" in await operator.run("node-3", "remove", "node-0", "node-2")
+    assert "the members for chain testnet-1 are node-1, node-3, node-4" in await operator.run(
+        "node-3", "remove", "node-0", "node-2"
+    )
     assert {name: machines[name].pid for name in three} == pids
     gone = [machines["node-0"], machines["node-2"]]
     # A removed replica has no peers left, so it must drop its node instead of holding requests forever.
@@ -86,7 +88,9 @@ async def test_lost_guard_is_replaced_while_its_replica_runs(operator):
         await eventually(lambda: machines["node-0"].sees_all, machines.logs, READY)
         with pytest.raises(SignerProcessError, match="Run `cmkms cluster renew-guard node-2` there"):
             await operator.run("node-0", "replace", "--timeout", "2", "node-2")
-        assert "signed for by node-0, node-1, node-2" in await operator.run("node-2", "replace", "node-2")
+        assert "the members for chain testnet-1 are node-0, node-1, node-2" in await operator.run(
+            "node-2", "replace", "node-2"
+        )
     machines["node-1"].kill()
     await operator.the_chain_goes_on()
 
@@ -101,7 +105,9 @@ async def test_mistyped_fingerprint_can_be_corrected_on_any_replica(operator):
     slip = line[:-1] + ("0" if line[-1] != "0" else "1")
     with pytest.raises(SignerProcessError, match="`peer unreachable`"):
         await operator.run("node-0", "add", "--timeout", "3", slip)
-    assert "signed for by node-0, node-1, node-2, node-3" in await operator.run("node-1", "add", line)
+    assert "the members for chain testnet-1 are node-0, node-1, node-2, node-3" in await operator.run(
+        "node-1", "add", line
+    )
     machines["node-1"].kill()
     await operator.the_chain_goes_on()
 

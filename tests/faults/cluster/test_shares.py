@@ -81,9 +81,9 @@ async def test_resharing_moves_key_to_new_hosts_while_chain_advances(operator):
     key = machines["a"].shown_key
     await operator.add(first, last)
     for said in await operator.change_at(first, *first, *last):
-        assert "signed for by a, b, c, d, e, f; member list 2" in said
+        assert "are a, b, c, d, e, f (membership version 2)" in said
     for said in await operator.change_at(("a", "d", "e", "f"), *last):
-        assert "signed for by d, e, f; member list 3" in said
+        assert "are d, e, f (membership version 3)" in said
     await asyncio.to_thread(machines.write_peer, last, on=last)
     await asyncio.gather(asyncio.to_thread(machines.stop, *first), asyncio.to_thread(machines.restart, *last))
     await operator.the_chain_goes_on()

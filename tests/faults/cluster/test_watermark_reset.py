@@ -35,7 +35,7 @@ async def test_restarted_chain_is_signed_from_height_one_after_reset(cluster, no
         await signed(node, vote(1, block=1))
     for said in await asyncio.gather(*(lower(cluster.replica(member)) for member in cluster.members)):
         assert f"signed up to {OLD_HEIGHT}/0/2" in said
-        assert "member list 2" in said
+        assert "membership version 2" in said
     # Signatures for the old chain are no longer relevant.
     seen.clear()
     oracle = Oracle([CHAIN])

@@ -75,7 +75,7 @@ async def test_activation_is_refused_while_configured_state_file_is_missing(repl
     state, config = tmp_path / "old-state.json", replica.home / "config.toml"
     config.write_text(f'{config.read_text()}state = "{state}"\n')
     await replica.start()
-    with pytest.raises(SignerProcessError, match=r"old-state\.json: no such file"):
+    with pytest.raises(SignerProcessError, match=r"old-state\.json does not exist"):
         await begin(replica, "--above", "900", "--timeout", "1")
     write_state(state, {"height": "1000", "round": 0, "step": 3})
     with pytest.raises(SignerProcessError, match="knows of precommit at 1000/0"):
