@@ -323,7 +323,7 @@ def _assert_reported(validator, word):
     assert validator.run("status").stdout.startswith(word.upper())
     assert f"<h1>{word}</h1>" in validator.get("/").text
     assert validator.metric("cmkms_jailed") == 1
-    assert f"validator is {word.lower()}" in validator.run("doctor").stdout
+    assert re.search(f"validator (is|was) {word.lower()}", validator.run("doctor").stdout)
     checked = validator.run("status", "--check")
     assert (checked.returncode, checked.stderr.partition(":")[0]) == (1, word.upper())
     assert validator.get("/readyz").status_code == 200

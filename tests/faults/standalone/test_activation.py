@@ -78,7 +78,7 @@ async def test_activation_is_refused_while_configured_state_file_is_missing(repl
     with pytest.raises(SignerProcessError, match=r"old-state\.json does not exist"):
         await begin(replica, "--above", "900", "--timeout", "1")
     write_state(state, {"height": "1000", "round": 0, "step": 3})
-    with pytest.raises(SignerProcessError, match="knows of precommit at 1000/0"):
+    with pytest.raises(SignerProcessError, match="has a record of precommit at 1000/0"):
         await begin(replica, "--above", "900", "--confirm", CHAIN)
     assert "precommit at 1000/0" in await begin(replica, "--confirm", CHAIN)
 
