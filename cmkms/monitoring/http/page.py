@@ -93,7 +93,7 @@ class Page:
             "has_missed": bool(chain.heights_missed or (chain.on_chain and chain.on_chain.missed)),
             "checked": chain.on_chain.describe_age(time()) if chain.on_chain else "",
             "roster": "" if chain.roster is None else f"members: {chain.roster.summary}",
-            "latency": f"median latency {short_duration(median(times))}, maximum {short_duration(max(times))}"
+            "latency": f"latency p50 {short_duration(median(times))}, max {short_duration(max(times))}"
             if times
             else "",
             "to_do": chain.to_do,
