@@ -22,7 +22,7 @@ from typer.core import TyperOption
 from typer.main import get_group
 
 from cmkms import __version__
-from cmkms.cli.compat import add_aliases, upgrade_arguments
+from cmkms.cli.compat import RENAMED_COMMANDS, add_aliases, upgrade_arguments
 from cmkms.cli.help import SectionedGroup, complete_help
 from cmkms.cli.terminal import EXIT_FAILED, EXIT_OPERATOR, CommandPrefix, printable
 from cmkms.config.redaction import REDACTED, is_key
@@ -191,9 +191,10 @@ def _report(message: str) -> None:
 
 
 def _commands_named(word: str) -> list[str]:
-    """Return the full name of every subcommand called `word`, for use in a suggestion."""
+    """Return the current full name of every subcommand called `word`, for use in a suggestion."""
     groups = {name: getattr(_load(name), "commands", {}) for name in _COMMANDS if name not in _OPTIONAL}
-    return [f"cmkms {name} {word}" for name, subcommands in groups.items() if word in subcommands]
+    found = [f"{name} {word}" for name, subcommands in groups.items() if word in subcommands]
+    return [f"cmkms {RENAMED_COMMANDS.get(name, name)}" for name in found]
 
 
 def _resolve_alias(words: list[str]) -> list[str]:

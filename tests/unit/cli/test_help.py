@@ -71,3 +71,10 @@ def test_cluster_init_accepts_replicas_under_either_flag(operator, tmp_path, fla
 @pytest.mark.parametrize("flag", ["--standalone", "--alone"])
 def test_init_creates_a_standalone_replica_under_either_flag(operator, flag):
     assert "a standalone replica" in operator.at_home("init", flag).out
+
+
+@pytest.mark.parametrize(("old", "new"), RENAMED_COMMANDS.items())
+def test_suggestion_names_the_renamed_command(operator, old, new):
+    message = operator.run(old.split()[-1]).err
+    assert f"cmkms {new}" in message
+    assert f"cmkms {old}" not in message
