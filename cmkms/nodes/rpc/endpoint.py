@@ -57,7 +57,7 @@ class _TransientError(RpcError):
     """A transient failure; the same request may succeed if retried."""
 
 
-class _BusyError(RpcError):
+class _ThrottledError(RpcError):
     """The endpoint is rate limiting us."""
 
 
@@ -165,7 +165,7 @@ class Endpoint:
                 time.sleep(pause)
             try:
                 response = self._attempt(target, limits)
-            except _BusyError:
+            except _ThrottledError:
                 if not retry:
                     raise
             except _TransientError:
@@ -224,7 +224,7 @@ class Endpoint:
         if status == HTTPStatus.TOO_MANY_REQUESTS or (status == HTTPStatus.SERVICE_UNAVAILABLE and retry_after):
             reason = RpcRateLimited(self.name, call, status)
             self._throttle.pause(reason, _seconds_in(retry_after))
-            raise _BusyError(str(reason))
+            raise _ThrottledError(str(reason))
         if status in _GATEWAY_ERRORS:
             raise _TransientError(f"{failed}: a proxy cannot reach the node; check that the node is running")
         raise RpcError(f"{failed}: {self._remedy(status, response.headers.get('Location', ''))}")
