@@ -118,18 +118,24 @@ hand_over() {
     [ "$pid" = 0 ] || { kill -USR1 "$pid" && timeout 30 tail --pid="$pid" --sleep-interval=0.1 -f /dev/null; }
 }
 
-# A temporary copy of the service serves the node while the relay restarts, so that no vote is missed.
+# A temporary copy of the service serves the node while the relay restarts, so that no vote is missed. Neither relay is
+# stopped unless the other one is running.
 restart_relay() (
-    systemctl --quiet is-active cmkms-relay || exec systemctl restart cmkms-relay
+    trap '' HUP INT TERM
     standby=cmkms-relay-standby
-    trap 'systemctl stop $standby; rm -f /run/systemd/system/$standby.service; systemctl daemon-reload' EXIT
-    trap 'exit 1' HUP INT TERM
-    { systemctl cat cmkms-relay && printf '\n[Service]\nRestart=no\n'; } >/run/systemd/system/$standby.service
-    systemctl daemon-reload
-    systemctl restart $standby || fail "the new relay does not start, so the old one was left running. See: journalctl -u $standby"
-    hand_over cmkms-relay
-    systemctl start cmkms-relay
-    hand_over $standby
+    standby_unit=/run/systemd/system/$standby.service
+    if systemctl --quiet is-active cmkms-relay; then
+        { systemctl cat cmkms-relay && printf '\n[Service]\nRestart=no\n'; } >$standby_unit
+        systemctl daemon-reload
+        systemctl start $standby || fail "the new relay does not start, so the old one was left running. See: journalctl -u $standby"
+        hand_over cmkms-relay
+    fi
+    systemctl start cmkms-relay || fail "the relay does not start. See journalctl -u cmkms-relay, then run install.sh --relay again"
+    if [ -e $standby_unit ]; then
+        hand_over $standby
+        rm $standby_unit
+        systemctl daemon-reload
+    fi
 )
 
 make_key_server() {

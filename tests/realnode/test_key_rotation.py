@@ -211,6 +211,10 @@ def test_relay_accepts_new_key_that_is_not_in_its_config(make_node, ended, tmp_p
     chain.relay.start()
     wait_until(chain.own.everybody_voted, _BLOCKS_SECONDS, "the restarted relay knows the key", chain.relay.logs)
 
+    chain.relay.hand_over(READY_SECONDS)
+    chain.other.wait_for_height(chain.other.height() + 2, _BLOCKS_SECONDS)
+    wait_until(chain.own.everybody_voted, _BLOCKS_SECONDS, "its successor knows the key", chain.relay.logs)
+
 
 def test_noise_id_is_unchanged_by_rotation(make_node, ended, figure):
     chain = RotationHarness(make_node, ended, program=COMETBFT_0_40, transport=Transport.NOISE)

@@ -37,6 +37,11 @@ class Child:
         """Send SIGTERM, followed by SIGKILL if the process does not exit in time."""
         self._end(signal.SIGTERM)
 
+    def wait_after(self, number, seconds):
+        """Send a signal, wait for the process to exit, and return its exit status."""
+        self._process.send_signal(number)
+        return self._process.wait(seconds)
+
     def tail(self):
         """Return the last lines of the log, under a header with the file name and exit status."""
         lines = self.log.read_text(errors="replace").splitlines() if self.log.exists() else []

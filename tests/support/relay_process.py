@@ -3,6 +3,7 @@
 import base64
 import json
 import re
+import signal
 import sys
 
 import httpx
@@ -21,8 +22,9 @@ class Relay:
         self._home = str(directory / "home")
         self._listen = f"{host}:{free_port()}"
         self._http = f"127.0.0.1:{free_port()}"
-        self._child = Child(
-            [sys.executable, "-m", "cmkms", "relay", "--home", self._home], directory / "relay.log", environment()
+        command = [sys.executable, "-m", "cmkms", "relay", "--home", self._home]
+        self._child, self._standby = (
+            Child(command, directory / f"{name}.log", environment()) for name in ("relay", "standby")
         )
         self.address = f"tcp://{self._listen}"
         """The address that replicas dial, which includes the relay's ID after `initialise`."""
@@ -44,6 +46,14 @@ class Relay:
     def start(self):
         self._child.start()
 
+    def hand_over(self, seconds):
+        """Replace the relay with a new process, as install.sh does."""
+        self._standby.log.write_text("")
+        self._standby.start()
+        wait_until(lambda: "relay is up" in self._standby.log.read_text(), seconds, "the standby starts", self.logs)
+        assert self._child.wait_after(signal.SIGUSR1, seconds) == 0, self.logs()
+        self._child, self._standby = self._standby, self._child
+
     def ready(self):
         """Return True if the relay is connected to the node and to a replica."""
         try:
@@ -61,6 +71,7 @@ class Relay:
 
     def kill_9(self):
         self._child.kill_9()
+        self._standby.kill_9()
 
     def stop(self):
         self._child.stop()
