@@ -110,6 +110,11 @@ class TestRefusals:
         assert "lists tcp://10.0.0.20:26659 twice" in self.refused(operator, out, "--chain-id", "c-1", *twice)
         assert not out.exists()
 
+    @pytest.mark.parametrize("place", ["aws-kms:alias/validator", "vault:secret/validator", "pkcs11:validator"])
+    def test_key_in_a_store_is_refused_with_the_setting_to_use(self, operator, out, place):
+        assert f'set key = "{place}"' in self.refused(operator, out, *SETTINGS, "--key", place)
+        assert not out.exists()
+
     def test_type_without_generate_key_is_refused(self, operator, out):
         assert "requires --generate-key" in self.refused(operator, out, *SETTINGS, "--shares", "--type", "secp256k1")
 

@@ -39,6 +39,7 @@ from cmkms.cli.terminal import printable
 from cmkms.cli.waiting import NotYetError, wait_for
 from cmkms.common.hardening import harden_process
 from cmkms.config.ids import key_named
+from cmkms.config.key_reference import FILE, parse_key_reference
 from cmkms.config.load import load_config
 from cmkms.config.syntax import parse_recovery_key
 from cmkms.config.value_sources import Flags
@@ -153,7 +154,18 @@ def _whole_key(key: Path | None, key_type: str, *, new_key: bool) -> WholeKey | 
         raise OperatorError(
             f"--type {key_type} requires --generate-key; a file passed with --key specifies its own type"
         )
-    return make_key(key_type) if new_key else None if key is None else load_key_file(key)
+    return make_key(key_type) if new_key else None if key is None else _read_key(key)
+
+
+def _read_key(path: Path) -> WholeKey:
+    if not os.path.lexists(path):
+        reference = parse_given("--key", str(path), partial(parse_key_reference, home=Path()))
+        if reference.store != FILE:
+            raise OperatorError(
+                "--key needs a plain key file. To use a key store, omit --key. Then, in each home's config.toml, set "
+                f'key = "{reference.place}" and add the settings for {reference.store} (docs/KEYS.md)'
+            )
+    return load_key_file(path)
 
 
 def _threshold(count: int, given: int | None, flags: Flags, *, shares: bool) -> int:
