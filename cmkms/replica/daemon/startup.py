@@ -12,7 +12,6 @@ from cmkms.config.model import NodeConfig
 from cmkms.core.errors import CmkmsError, OperatorError, RefusedError, UnavailableError, needs_operator
 from cmkms.core.votes.names import KeyId
 from cmkms.keys.identity import load_identity
-from cmkms.keys.stores.store import BusyError
 from cmkms.monitoring.logs import Log
 from cmkms.replica.assembly import Keys
 from cmkms.replica.daemon.fault_isolation import ChainErrors, InternalError
@@ -77,12 +76,17 @@ def _open_all_shares(config: NodeConfig, log: Log) -> tuple[dict[KeyId, ShareSto
                     shares[chain.id] = store
             if chain.id in shares or chain.id in errors:
                 notify(_MORE_TIME)
-        offline = [key_id for key_id, error in errors.items() if type(error) in {UnavailableError, BusyError}]
+        offline = [key_id for key_id, error in errors.items() if _is_outage(error)]
         if not offline or len(errors) < len(config.chains):
             return shares, errors
         for key_id in offline:
             log.warning("the consensus key cannot be read yet", chain=key_id, reason=str(errors[key_id]))
         time.sleep(_SHARES_RETRY_SECONDS)
+
+
+def _is_outage(error: CmkmsError) -> bool:
+    """Return True for a transient error other than denied access, which fast retries could turn into a lockout."""
+    return isinstance(error, UnavailableError) and not isinstance(error, RefusedError | InternalError)
 
 
 def _combined(errors: list[CmkmsError]) -> BaseException:
