@@ -50,15 +50,22 @@ class KmsEmulator:
         self.allowed = None
         self.recover()
         self.calls = Counter()
-        self._server = ThreadingHTTPServer(("127.0.0.1", 0), self._handler())
-        self.url = f"http://127.0.0.1:{self._server.server_port}"
+        self._servers = []
+        self.listen()
+
+    def listen(self):
+        """Listen on loopback in this thread's network namespace, and make that the endpoint in the settings."""
+        server = ThreadingHTTPServer(("127.0.0.1", 0), self._handler())
+        self._servers.append(server)
+        self.url = f"http://127.0.0.1:{server.server_port}"
         self.location = {"region": REGION, "endpoint": self.url}
-        threading.Thread(target=self._server.serve_forever, args=(0.01,), daemon=True).start()
+        threading.Thread(target=server.serve_forever, args=(0.01,), daemon=True).start()
 
     def close(self):
         self.fault = lambda _operation, _arguments: "reset"  # Open connections outlive the listener.
-        self._server.shutdown()
-        self._server.server_close()
+        for server in self._servers:
+            server.shutdown()
+            server.server_close()
 
     def settings(self, secret=SECRET_ACCESS_KEY):
         return self.location | {"access_key_id": ACCESS_KEY_ID, "secret_access_key": secret}

@@ -17,6 +17,7 @@ from tests.support.timeouts import wait_until
 SYSTEMD = Path("/lib/systemd/systemd")
 _COMMAND_SECONDS = 120
 _BOOT_SECONDS = 30
+_NO_METADATA = "AWS_EC2_METADATA_DISABLED=true"
 
 # Deleting every enabled unit and generator keeps the real host's services from starting inside the server.
 _BOOT = f"""
@@ -40,6 +41,7 @@ mkdir /etc/systemd/system/sysinit.target.wants
 ln -s /lib/systemd/system/systemd-journald.service /etc/systemd/system/sysinit.target.wants
 tr -d - </proc/sys/kernel/random/uuid >/etc/machine-id
 echo "$1" >/etc/hostname
+printf '[Manager]\\nDefaultEnvironment={_NO_METADATA}\\n' >/etc/systemd/system.conf
 exec env -i container=test {SYSTEMD} --unit=multi-user.target
 """
 
@@ -86,7 +88,8 @@ class Server:
     @property
     def login(self):
         """The prefix that runs a command as root on this server, with a clean environment."""
-        return ["nsenter", f"--target={self.pid}", "--all", "env", "-i", f"PATH={machine.PATH}", "HOME=/root"]
+        variables = (f"PATH={machine.PATH}", "HOME=/root", _NO_METADATA)
+        return ["nsenter", f"--target={self.pid}", "--all", "env", "-i", *variables]
 
     def run(self, *command, check=True, stdin=""):
         """Run a command on this server and return its output."""

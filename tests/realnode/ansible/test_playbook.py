@@ -6,14 +6,21 @@ Each drill keeps two cores busy for minutes, so CI runs only the first. `make te
 import base64
 import json
 import re
+from contextlib import closing
 
 import pytest
+from nacl.signing import SigningKey
 
 from tests.realnode.ansible.site import REPLICAS
+from tests.support.aws_kms import KmsEmulator
+from tests.support.machines import on
 
 pytestmark = [pytest.mark.realnode, pytest.mark.timeout(800)]
 
 HOME = "/var/lib/cmkms"
+IN_KMS = "aws-kms:alias/validator"
+STANDBY = "cmkms-relay-standby"
+PUBLIC_KEY = bytes(SigningKey(bytes(32)).verify_key)
 
 
 def read_homes(site):
@@ -136,19 +143,39 @@ def test_resume_interrupted_deployment_and_upgrade_before_cutover(site, chain, n
     chain.wait_for_vote()
 
 
+@pytest.fixture
+def kms():
+    with closing(KmsEmulator()) as emulator:
+        yield emulator
+
+
+def move_key(site, name, kms):
+    """Move a replica's key to the emulated AWS KMS, and restart the service."""
+    with on(site[name].pid):
+        kms.listen()
+    with site[name].path(f"{HOME}/config.toml").open("a") as config:
+        config.write(f"\n{kms.table}")
+    site.cmkms(name, "key", "move", "--to", IN_KMS)
+    site[name].run("systemctl", "restart", "cmkms")
+    site.cmkms(name, "cluster", "wait", "--all")
+
+
 @pytest.mark.proof
-def test_rerun_after_other_procedures(site, chain):
+def test_rerun_after_other_procedures(site, chain, kms):
     deploy_and_sign(site, chain)
 
     # Restore a backup, which has everything except data/.
     site["kms-1"].run("sh", "-ec", f"systemctl stop cmkms; rm -r {HOME}/data")
-    assert "cluster renew-guard kms-1" in site.play(check=False).output
-    site.cmkms("kms-1", "cluster", "renew-guard", "kms-1", "--yes")
+    assert "The replica on kms-1 is stopped" in site.play(check=False).output
+    site["kms-1"].run("systemctl", "start", "cmkms")
+    remedy = re.search(r"`(cmkms cluster renew-guard .*?)`", site.play(check=False).output)[1]
+    site.follow("kms-1", f"sudo -u cmkms {remedy} --yes")
 
     site.cmkms("kms-0", "key", "rotate", "--yes")
-    key_file = f"{HOME}/priv/priv_validator_key.json"
     for name in REPLICAS:
-        site.cmkms(name, "chain", "add", "second-1", "--validator-addr", "tcp://10.0.0.20:26660", "--key", key_file)
+        move_key(site, name, kms)
+    for name in REPLICAS:
+        site.cmkms(name, "chain", "add", "second-1", "--validator-addr", "tcp://10.0.0.20:26660", "--key", IN_KMS)
     assert site.play().changed == set()
 
     site["validator"].run("sh", "-ec", "systemctl stop cmkms-relay; rm -r /var/lib/cmkms-relay")
@@ -159,4 +186,34 @@ def test_rerun_after_other_procedures(site, chain):
         site[name].run("sed", "-Ei", f"s|tcp://[0-9a-f]{{40}}@|tcp://{relay_id}@|", f"{HOME}/config.toml")
         site[name].run("systemctl", "restart", "cmkms")
     assert site.play().changed == {"validator"}
+    signatures = kms.calls["Sign"]
     chain.wait_for_vote()
+    assert kms.calls["Sign"] >= signatures + 3
+
+
+@pytest.mark.proof
+@pytest.mark.parametrize(("broken", "survivor"), [(STANDBY, "cmkms-relay"), ("cmkms-relay", STANDBY)])
+def test_relay_that_fails_to_start_leaves_the_other_one_running(site, archive, broken, survivor):
+    host = site["validator"]
+    host.path("/root/cmkms.tar.gz").write_bytes(archive.read_bytes())
+    host.run("tar", "-C", "/root", "-xf", "/root/cmkms.tar.gz")
+    install = (f"/root/{archive.name.removesuffix('.tar.gz')}/install.sh", "--relay")
+    settings = ("--node", "unix:///run/privval.sock", "--listen", ":26659", "--replica", PUBLIC_KEY.hex())
+    host.run(*install, "cometbft", *settings, "--pub-key", base64.b64encode(PUBLIC_KEY).decode())
+
+    def running():
+        return [
+            unit
+            for unit in ("cmkms-relay", STANDBY)
+            if host.run("systemctl", "is-active", unit, check=False) == "active\n"
+        ]
+
+    # The standby copies the relay's drop-ins, so the fault has to check which unit it is in.
+    fault = host.path("/etc/systemd/system/cmkms-relay.service.d/fault.conf")
+    fault.write_text(f"[Service]\nExecStartPre=/bin/test %N != {broken}\n")
+    assert "does not start" in host.run(*install, check=False)
+    assert running() == [survivor]
+
+    fault.unlink()
+    host.run(*install)
+    assert running() == ["cmkms-relay"]

@@ -16,8 +16,7 @@ home_state() {
     if [ -z "$files" ]; then echo empty
     elif [ "$files" = "$staged" ]; then echo staged
     elif [ -e "$staged" ]; then echo unpacking
-    elif [ -e "$home/data/@lock" ] && [ -e "$home/config.toml" ]; then echo used
-    elif [ -e "$home/config.toml" ]; then echo unused
+    elif [ -e "$home/config.toml" ]; then echo complete
     else echo incomplete
     fi
 }

@@ -44,10 +44,10 @@
           {{ inventory_hostname }} has cmkms {{ _cmkms_host.installed }}, which is newer than {{ _cmkms_archive }}.
           The playbook does not downgrade, so set cmkms_archive to a newer archive.
       # Starting a service that an operator stopped could bring a second signer online.
-      - ok: "{{ not _cmkms_is_replica or _cmkms_host.home != 'used' or _cmkms_host.replica != '' }}"
+      - ok: "{{ not _cmkms_is_replica or _cmkms_host.home != 'complete' or _cmkms_host.replica != '' }}"
         problem: >-
           The replica on {{ inventory_hostname }} is stopped. If no other signer has taken over the key, start it with
-          `sudo systemctl start cmkms`. If it does not start, see `journalctl -u cmkms`.
+          `sudo systemctl enable --now cmkms`. If it does not start, see `journalctl -u cmkms`.
       - ok: "{{ not _cmkms_is_node or _cmkms_host.relay_home != 'complete' or _cmkms_host.relay != '' }}"
         problem: >-
           The relay on {{ inventory_hostname }} is stopped. If the node should use it, start it with

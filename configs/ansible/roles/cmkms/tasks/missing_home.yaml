@@ -1,7 +1,7 @@
 - name: Read the settings that a new replica needs
   when: _cmkms_running != []
   vars:
-    _cmkms_running: "{{ _cmkms_replica_facts | selectattr('replica') | selectattr('home', 'eq', 'used') | map(attribute='name') | list }}"
+    _cmkms_running: "{{ _cmkms_replica_facts | selectattr('replica') | selectattr('home', 'eq', 'complete') | map(attribute='name') | list }}"
   block:
     - name: Query the replicas
       ansible.builtin.import_tasks: query.yaml
@@ -11,13 +11,6 @@
       delegate_to: "{{ _cmkms_running[0] }}"
       run_once: true
       register: _cmkms_config
-      changed_when: false
-
-    - name: Read the public key
-      ansible.builtin.command: "{{ _cmkms_command }} key show --home {{ _cmkms_home }} --chain-id {{ cmkms_chain_id | quote }} --output json"
-      delegate_to: "{{ _cmkms_running[0] }}"
-      run_once: true
-      register: _cmkms_keys
       changed_when: false
 
 - name: Show the recovery procedure

@@ -22,3 +22,13 @@
   vars:
     _cmkms_chain_ids: "{{ (_cmkms_status.stdout | from_json).chains | map(attribute='chain_id') | list }}"
   run_once: true
+
+- name: Wait for the validator's public key, which the replicas may still be generating
+  ansible.builtin.command: "{{ _cmkms_command }} key show --home {{ _cmkms_home }} --chain-id {{ cmkms_chain_id | quote }} --output json"
+  delegate_to: "{{ _cmkms_running[0] }}"
+  run_once: true
+  register: _cmkms_keys
+  until: _cmkms_keys is succeeded
+  retries: 30
+  delay: 2
+  changed_when: false

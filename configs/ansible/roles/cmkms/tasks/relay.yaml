@@ -1,13 +1,3 @@
-- name: Wait for the validator's public key, which the replicas may still be generating
-  ansible.builtin.command: "{{ _cmkms_command }} key show --home {{ _cmkms_home }} --chain-id {{ cmkms_chain_id | quote }} --output json"
-  delegate_to: "{{ _cmkms_replicas[0] }}"
-  run_once: true
-  register: _cmkms_keys
-  until: _cmkms_keys is succeeded
-  retries: 30
-  delay: 2
-  changed_when: false
-
 - name: Install the relay
   ansible.builtin.command:
     argv: "{{ [_cmkms_release ~ '/install.sh', '--relay', cmkms_node_user] + _cmkms_options + _cmkms_replica_options }}"

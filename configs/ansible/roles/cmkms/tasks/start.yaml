@@ -1,4 +1,4 @@
-- name: Unpack the new home
+- name: Unpack the new home and start its replica
   ansible.builtin.shell:
     chdir: "{{ _cmkms_home }}"
     cmd: |
@@ -7,13 +7,9 @@
       sync --file-system .
       mv {{ _cmkms_staged_home }} .unpacked-home.tar
       shred --remove .unpacked-home.tar
+      {{ _cmkms_release }}/install.sh
   changed_when: true
   when: _cmkms_is_replica and (_cmkms_is_new_cluster or _cmkms_host.home in ['staged', 'unpacking'])
-
-- name: Start the replicas that have never run
-  ansible.builtin.command: "{{ _cmkms_release }}/install.sh"
-  changed_when: true
-  when: _cmkms_is_replica and _cmkms_host.home != 'used' and not _cmkms_host.replica
 
 - name: Query the replicas
   ansible.builtin.import_tasks: query.yaml
