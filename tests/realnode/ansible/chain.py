@@ -61,14 +61,18 @@ class Chain:
         wait_until(lambda: not self._ask("status")["sync_info"]["catching_up"], _SECONDS, "the sentry is in sync")
 
     def cut_over(self, run):
-        """Stop the node, remove its key, apply the settings that the playbook printed, and start it again."""
+        """Apply the settings that the playbook printed."""
+        [laddr] = run.commands("priv_validator_laddr")
+        self.use_signer(laddr, run.commands(("RuntimeDirectory", "ExecStartPre")))
+
+    def use_signer(self, laddr, unit_lines):
+        """Stop the node, remove its key, add these lines to its configuration and its unit, and start it again."""
         self._node.run("systemctl", "stop", "cometbft")
         self._node.path(_KEY).unlink()
         config = self._node.path(f"{_HOME}/config/config.toml")
-        [laddr] = run.commands("priv_validator_laddr")
         config.write_text(re.sub(r"(?m)^priv_validator_laddr.*", laddr, config.read_text()))
         with self._node.path("/etc/systemd/system/cometbft.service").open("a") as unit:
-            unit.write("\n".join(run.commands(("RuntimeDirectory", "ExecStartPre"))))
+            unit.write("\n".join(unit_lines))
         self._node.run("systemctl", "daemon-reload")
         self._node.run("systemctl", "start", "cometbft")
 

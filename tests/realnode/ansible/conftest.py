@@ -1,4 +1,4 @@
-"""Fixtures for the playbook tests: release archives of the current commit, servers and a chain."""
+"""Fixtures for the playbook tests: release archives, servers and a chain."""
 
 import os
 import platform
@@ -18,25 +18,26 @@ _PYTHON_VERSION = "import ensurepip, sys; print('%d.%d' % sys.version_info[:2])"
 
 @pytest.fixture(scope="module")
 def build_archive(tmp_path_factory):
-    """Return a function that builds the current commit for the servers' platform, with a higher version each time."""
+    """Return a function that builds a commit for the servers' platform, or with `newer`, an empty commit after it."""
     if reason := why_unavailable():
         pytest.skip(f"no servers to deploy to: {reason}")
     python = subprocess.run(["/usr/bin/python3", "-c", _PYTHON_VERSION], capture_output=True, text=True, check=False)
     if python.stdout.strip() not in {"3.11", "3.12", "3.13", "3.14"}:
         pytest.skip("the servers need a supported /usr/bin/python3 with its venv module")
-    directory = tmp_path_factory.mktemp("archives")
-    run("git", "clone", "--quiet", REPOSITORY, directory / "clone")
     cache = os.environ.get("CMKMS_TEST_CACHE", REPOSITORY / ".cache")
-    build = ("env", f"PYTHONS={python.stdout.strip()}", f"PROCESSORS={platform.machine()}", f"CMKMS_TEST_CACHE={cache}")
+    variables = (f"PYTHONS={python.stdout.strip()}", f"PROCESSORS={platform.machine()}", f"CMKMS_TEST_CACHE={cache}")
     git = ("git", "-c", "user.name=tester", "-c", "user.email=tester@localhost", "-c", "commit.gpgsign=false")
 
-    def build_next():
-        out = tmp_path_factory.mktemp("dist")
-        run(*git, "commit", "--quiet", "--allow-empty", "--message", "Next", cwd=directory / "clone")
-        run(*build, "release/build.sh", sys.executable, out, cwd=directory / "clone")
-        return next(out.glob("cmkms-*.tar.gz"))
+    def build(commit="HEAD", *, newer=False):
+        clone = tmp_path_factory.mktemp("clone")
+        run("git", "clone", "--quiet", REPOSITORY, clone)
+        run("git", "checkout", "--quiet", commit, cwd=clone)
+        if newer:
+            run(*git, "commit", "--quiet", "--allow-empty", "--message", "Next", cwd=clone)
+        run("env", *variables, "release/build.sh", sys.executable, clone / "dist", cwd=clone)
+        return next(clone.glob("dist/cmkms-*.tar.gz"))
 
-    return build_next
+    return build
 
 
 @pytest.fixture(scope="module")
@@ -45,8 +46,8 @@ def archive(build_archive):
 
 
 @pytest.fixture(scope="module")
-def newer_archive(build_archive, archive):
-    return build_archive()
+def newer_archive(build_archive):
+    return build_archive(newer=True)
 
 
 @pytest.fixture

@@ -102,6 +102,12 @@ class Site(Network):
         assert done.returncode == 0 or not check, done.stdout[-6000:]
         return Run(done.returncode, done.stdout)
 
+    def unpack(self, name, archive):
+        """Unpack a release on a server by hand, and return the path of its installer."""
+        shutil.copy(archive, self[name].path("/root/cmkms.tar.gz"))
+        self[name].run("tar", "-C", "/root", "-xf", "/root/cmkms.tar.gz")
+        return f"/root/{archive.name.removesuffix('.tar.gz')}/install.sh"
+
     def cmkms(self, name, *words):
         """Run a cmkms command on a replica as the service user."""
         return self[name].run("runuser", "-u", "cmkms", "--", "cmkms", *words)

@@ -6,6 +6,7 @@ Each drill keeps two cores busy for minutes, so CI runs only the first. `make te
 import base64
 import json
 import re
+import shutil
 from contextlib import closing
 
 import pytest
@@ -19,6 +20,7 @@ pytestmark = [pytest.mark.realnode, pytest.mark.timeout(800)]
 
 HOME = "/var/lib/cmkms"
 IN_KMS = "aws-kms:alias/validator"
+RELEASED = "dfe574fd"
 STANDBY = "cmkms-relay-standby"
 PUBLIC_KEY = bytes(SigningKey(bytes(32)).verify_key)
 
@@ -27,6 +29,12 @@ def read_homes(site):
     """Return the files in the replicas' homes that only an operator changes."""
     names = ("config.toml", "priv/identity_key.json")
     return {(host, name): site[host].path(f"{HOME}/{name}").read_text() for host in REPLICAS for name in names}
+
+
+def assert_running(site, archive):
+    release = archive.name.removesuffix(".tar.gz")
+    for name, pid in site.pids().items():
+        assert site[name].path(f"/proc/{pid}/cmdline").read_text().startswith(f"/opt/{release}/")
 
 
 def leaks(site, run, secret):
@@ -76,9 +84,7 @@ def test_rerun_changes_nothing_and_upgrade_misses_no_vote(site, chain, archive, 
 
     site.variables["cmkms_archive"] = str(newer_archive)
     site.play()
-    version = newer_archive.name.removeprefix("cmkms-").removesuffix(".tar.gz")
-    for name, pid in site.pids().items():
-        assert site[name].path(f"/proc/{pid}/cmdline").read_text().startswith(f"/opt/cmkms-{version}/")
+    assert_running(site, newer_archive)
     assert chain.missed(first, chain.wait_for_vote()) == []
     assert read_homes(site) == homes
 
@@ -88,6 +94,39 @@ def test_rerun_changes_nothing_and_upgrade_misses_no_vote(site, chain, archive, 
     site["kms-1"].run("systemctl", "stop", "cmkms")
     assert "The replica on kms-1 is stopped" in site.play(check=False).output
     assert site.pids()["kms-1"] == 0
+
+
+@pytest.mark.proof
+def test_upgrade_of_a_released_cluster_that_was_installed_by_hand(site, chain, archive, build_archive):
+    released, first = build_archive(RELEASED), site[REPLICAS[0]]
+    installers = {name: site.unpack(name, released) for name in (*REPLICAS, "validator")}
+    for name in REPLICAS:
+        site[name].run(installers[name])
+    first.run("sh", "-ec", "umask 077; cat >/root/key.json", stdin=chain.key)
+    created = first.run(
+        *("cmkms", "cluster", "init", "--chain-id", site.variables["cmkms_chain_id"], "--key", "/root/key.json"),
+        *("--validator-addr", "tcp://10.0.0.20:26659", "--rpc", site.variables["cmkms_rpc"], "--out", "/root/homes"),
+        *(f"--node={name}={site[name].address}:9430" for name in REPLICAS),
+    )
+    for name in REPLICAS:
+        shutil.copytree(first.path(f"/root/homes/{name}"), site[name].path(HOME), dirs_exist_ok=True)
+        site[name].run(installers[name])
+    site["validator"].run(
+        *(installers["validator"], "--relay", "cometbft", "--node", "unix:///run/cometbft/privval.sock"),
+        *("--listen", "10.0.0.20:26659", "--pub-key", json.loads(chain.key)["pub_key"]["value"]),
+        *(f"--replica={pin}" for pin in set(re.findall("#([0-9a-f]{64})", created))),
+    )
+    chain.start()
+    chain.use_signer('priv_validator_laddr = "unix:///run/cometbft/privval.sock"', ["RuntimeDirectory=cometbft"])
+    site.cmkms("kms-0", "cluster", "begin", "--yes")
+    chain.wait_for_vote()
+
+    homes = read_homes(site)
+    site.play()
+    assert_running(site, archive)
+    assert read_homes(site) == homes
+    chain.wait_for_vote()
+    assert site.play().changed == set()
 
 
 @pytest.mark.proof
@@ -194,10 +233,7 @@ def test_rerun_after_other_procedures(site, chain, kms):
 @pytest.mark.proof
 @pytest.mark.parametrize(("broken", "survivor"), [(STANDBY, "cmkms-relay"), ("cmkms-relay", STANDBY)])
 def test_relay_that_fails_to_start_leaves_the_other_one_running(site, archive, broken, survivor):
-    host = site["validator"]
-    host.path("/root/cmkms.tar.gz").write_bytes(archive.read_bytes())
-    host.run("tar", "-C", "/root", "-xf", "/root/cmkms.tar.gz")
-    install = (f"/root/{archive.name.removesuffix('.tar.gz')}/install.sh", "--relay")
+    host, install = site["validator"], (site.unpack("validator", archive), "--relay")
     settings = ("--node", "unix:///run/privval.sock", "--listen", ":26659", "--replica", PUBLIC_KEY.hex())
     host.run(*install, "cometbft", *settings, "--pub-key", base64.b64encode(PUBLIC_KEY).decode())
 
