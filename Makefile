@@ -84,7 +84,7 @@ realnode: $(DEV) ## test against real CometBFT nodes (requires Go or prebuilt bi
 	$(PYTEST) $(AT_ONCE) -m "realnode and not proof"
 
 .PHONY: test-playbook
-test-playbook: $(DEV) ## drill the Ansible playbook on servers in namespaces (requires root and Go; 20 minutes)
+test-playbook: $(DEV) ## drill the Ansible playbook on servers in namespaces (requires root and Go; 30 minutes)
 	$(PYTEST) -m "" tests/realnode/ansible
 
 .PHONY: chains

@@ -85,7 +85,7 @@ def _open_all_shares(config: NodeConfig, log: Log) -> tuple[dict[KeyId, ShareSto
 
 
 def _is_outage(error: CmkmsError) -> bool:
-    """Return True for a transient error other than denied access, which fast retries could turn into a lockout."""
+    """Return True for a transient error, except a bug or denied access (fast retries could cause a lockout)."""
     return isinstance(error, UnavailableError) and not isinstance(error, RefusedError | InternalError)
 
 

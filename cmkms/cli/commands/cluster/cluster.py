@@ -38,6 +38,7 @@ from cmkms.cli.replica_client import ReplicaClient, ask_status
 from cmkms.cli.terminal import printable
 from cmkms.cli.waiting import NotYetError, wait_for
 from cmkms.common.hardening import harden_process
+from cmkms.config.files import is_missing
 from cmkms.config.ids import key_named
 from cmkms.config.key_reference import FILE, parse_key_reference
 from cmkms.config.load import load_config
@@ -158,7 +159,7 @@ def _whole_key(key: Path | None, key_type: str, *, new_key: bool) -> WholeKey | 
 
 
 def _read_key(path: Path) -> WholeKey:
-    if not os.path.lexists(path):
+    if is_missing(path):
         reference = parse_given("--key", str(path), partial(parse_key_reference, home=Path()))
         if reference.store != FILE:
             raise OperatorError(
