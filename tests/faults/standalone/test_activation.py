@@ -229,6 +229,18 @@ async def test_rpc_access_denied_is_reported_by_status_doctor_and_activate(repli
         await on_chain(replica)
         expected = f"{url}: /status failed with HTTP 403: access was denied; allow this host"
         assert expected in await replica.cmkms("status")
-        for command in (partial(replica.cmkms, "doctor"), partial(begin, replica)):
+        for command in (partial(replica.cmkms, "doctor"), partial(begin, replica, "--timeout", "2")):
             with pytest.raises(SignerProcessError, match=expected):
                 await command()
+
+
+@pytest.mark.slow
+async def test_activation_waits_for_an_endpoint_that_has_just_come_up(replica):
+    port = free_port()
+    configure_rpc(replica, NodeRpc(f"http://127.0.0.1:{port}"))
+    await replica.start()
+    await on_chain(replica)
+    await asyncio.sleep(2.5)  # Let the polling back off, so that the command sees the failed poll first.
+    with rpc_of_a_node(chain=CHAIN, address=KEY.address, validators=("CD" * 20,), at=("127.0.0.1", port)):
+        await begin(replica)
+        assert await replica.guard_state() != "unborn"

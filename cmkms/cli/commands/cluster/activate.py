@@ -49,6 +49,7 @@ from cmkms.core.votes.hrs import MAX_ROUND, Step
 from cmkms.core.votes.names import KeyId, chain_of, signs_for
 from cmkms.keys.state_file import SignState, render_state
 from cmkms.keys.types import address_of
+from cmkms.monitoring.on_chain_polling import INACTIVE_SECONDS
 from cmkms.monitoring.status import group_by_text, name_some, summarize_problems
 from cmkms.nodes.rpc.client import NodeRpc
 from cmkms.nodes.rpc.endpoint import RpcError
@@ -71,6 +72,8 @@ _ABSENT_HINT: Final = (
 _NODE_RPC_PORT: Final = 26657
 """CometBFT's default RPC port."""
 _NODE_RPC_SECONDS: Final = 1.0
+_RPC_RETRY_SECONDS: Final = INACTIVE_SECONDS + _NODE_RPC_SECONDS
+"""How long the replica takes to notice that an RPC endpoint has recovered."""
 ASKING_SECONDS: Final = 10.0
 """Upper bound on the time between a node's requests. A node waits 5 s for a response and then retries."""
 
@@ -152,6 +155,7 @@ def activate(
         if history.is_active:
             _resume_active_chain(ReplicaClient(home, history.key_id), history, given, seconds)
             return
+    chains.wait(partial(_require_rpc, given, time.monotonic() + min(_RPC_RETRY_SECONDS, seconds / 2)))
     if given.above != NOW:
         chains.each(partial(_starting_point, given))  # Report a bad state file before waiting for a node.
     require_request = partial(_require_request, given, time.monotonic() + ASKING_SECONDS)
@@ -219,6 +223,13 @@ def _require_replicas(history: KeyHistory, without: list[str]) -> None:
     hint = [_ABSENT_HINT] if absent else []
     if reasons := absent + hint + [f"{member}: {why}" for member, why in history.guard_errors.items()]:
         raise NotYetError("; ".join(reasons))
+
+
+def _require_rpc(given: _Options, deadline: float, history: KeyHistory) -> None:
+    """Raise NotYetError until `deadline` if `rpc` is failing, because it may have recovered since the last poll."""
+    relies_on_rpc = history.has_rpc and not (given.source or given.above or given.never_signed)
+    if relies_on_rpc and not history.rpc_responds and time.monotonic() < deadline:
+        raise NotYetError("waiting for an endpoint in `rpc` to respond")
 
 
 def _require_request(given: _Options, deadline: float, history: KeyHistory) -> None:
