@@ -3,11 +3,12 @@
 
 - name: Stop if a host has lost its home
   ansible.builtin.include_tasks: missing_home.yaml
-  when: >-
-    _cmkms_node_facts | selectattr('relay_home', 'eq', 'complete') | list != []
-    if _cmkms_is_new_cluster else
-    (_cmkms_replica_facts | selectattr('home', 'in', ['empty', 'incomplete']) | list
-     + _cmkms_node_facts | selectattr('relay_home', 'eq', 'empty') | list) != []
+  vars:
+    _cmkms_configured_relays: "{{ _cmkms_node_facts | selectattr('relay_home', 'eq', 'complete') | list }}"
+    _cmkms_without_home: >-
+      {{ _cmkms_replica_facts | selectattr('home', 'in', ['empty', 'incomplete']) | list
+         + _cmkms_node_facts | selectattr('relay_home', 'eq', 'empty') | list }}
+  when: (_cmkms_configured_relays if _cmkms_is_new_cluster else _cmkms_without_home) != []
 
 - name: Create the homes
   ansible.builtin.include_tasks: create.yaml
