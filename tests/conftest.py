@@ -1,15 +1,16 @@
-"""Hypothesis profiles and child process setup for all tests. Markers and timeouts are in pyproject.toml."""
+"""Hypothesis profiles, child process setup and fixtures for all tests. Markers and timeouts are in pyproject.toml."""
 
 import gc
 import os
 import signal
 import sys
+from contextlib import closing
 
 import pytest
 from hypothesis import settings
 
 from judge import signer_process
-from tests.support import child_processes, fork_server
+from tests.support import aws_kms, child_processes, fork_server
 
 # Per-example deadlines measure the host rather than the code, so rely on the test timeout instead. The blob makes a
 # failure on another host reproducible.
@@ -48,6 +49,14 @@ _SPREAD_OVER_TURNS = {"test_key_rotation.py", "test_guard_verification.py"}
 def usual_umask():
     """Reset the umask, which key-handling commands tighten when a test runs them in this process."""
     os.umask(0o022)
+
+
+@pytest.fixture
+def kms(monkeypatch, tmp_path):
+    """An emulated AWS KMS, with this host's AWS settings hidden from the SDK."""
+    aws_kms.isolate(monkeypatch, tmp_path)
+    with closing(aws_kms.KmsEmulator()) as emulator:
+        yield emulator
 
 
 def pytest_addoption(parser):

@@ -1,25 +1,17 @@
 """Three replicas that sign with a key in an emulated AWS KMS."""
 
 import asyncio
-from contextlib import closing
 from dataclasses import replace
 
 import pytest
 
 from judge.errors import RemoteSignerError
 from judge.values import MessageType
-from tests.support.aws_kms import SECRET_ACCESS_KEY, SIGNING_ONLY, KmsEmulator, isolate
+from tests.support.aws_kms import SECRET_ACCESS_KEY, SIGNING_ONLY
 from tests.support.replica_processes import READY, eventually, signed, vote, warnings
 from tests.support.timeouts import within
 
 pytestmark = pytest.mark.slow
-
-
-@pytest.fixture
-def kms(monkeypatch, tmp_path):
-    isolate(monkeypatch, tmp_path)
-    with closing(KmsEmulator()) as emulator:
-        yield emulator
 
 
 @pytest.fixture

@@ -5,7 +5,6 @@ import json
 import subprocess
 import sys
 from base64 import b64encode
-from contextlib import closing
 
 import pytest
 
@@ -18,20 +17,15 @@ from cmkms.keys.types import signed_by
 from cmkms.monitoring.logs import Log
 from cmkms.replica.home.key_loading import load_key
 from cmkms.replica.rotation.files import store_key
-from tests.support.aws_kms import ACCESS_KEY_ID, REGION, SECRET_ACCESS_KEY, SIGNING_ONLY, KmsEmulator, isolate
+from tests.support.aws_kms import ACCESS_KEY_ID, REGION, SECRET_ACCESS_KEY, SIGNING_ONLY
 from tests.support.operator import CHAIN, Operator
 from tests.support.timeouts import eventually, within
+
+pytestmark = pytest.mark.usefixtures("kms")
 
 ALIAS = "alias/validator"
 PLACE = f"aws-kms:{ALIAS}"
 NEXT = f"{CHAIN}#2"
-
-
-@pytest.fixture(autouse=True)
-def kms(monkeypatch, tmp_path):
-    isolate(monkeypatch, tmp_path)
-    with closing(KmsEmulator()) as emulator:
-        yield emulator
 
 
 @pytest.fixture
