@@ -125,6 +125,7 @@ restart_relay() (
     standby=cmkms-relay-standby
     standby_unit=/run/systemd/system/$standby.service
     if systemctl --quiet is-active cmkms-relay; then
+        hand_over $standby # A failed upgrade may have left it running.
         { systemctl cat cmkms-relay && printf '\n[Service]\nRestart=no\n'; } >$standby_unit
         systemctl daemon-reload
         systemctl start $standby || fail "the new relay does not start, so the old one was left running. See: journalctl -u $standby"

@@ -7,13 +7,11 @@ import base64
 import json
 import re
 import shutil
-from contextlib import closing
 
 import pytest
 from nacl.signing import SigningKey
 
 from tests.realnode.ansible.site import REPLICAS
-from tests.support.aws_kms import KmsEmulator
 from tests.support.machines import on
 
 pytestmark = [pytest.mark.realnode, pytest.mark.timeout(800)]
@@ -167,6 +165,14 @@ def test_resume_interrupted_deployment_and_upgrade_before_cutover(site, chain, n
     assert site.play(check=False).code == 2
     identity = site["kms-0"].path(f"{HOME}/priv/identity_key.json").read_text()
     broken_tar.unlink()
+
+    # Make it fail again after unpacking its home, and follow the advice that the next run gives.
+    broken_shred = site["kms-2"].path("/usr/local/bin/shred")
+    broken_shred.write_text('#!/bin/sh\n/usr/bin/shred "$@"\nexit 1\n')
+    broken_shred.chmod(0o755)
+    assert site.play(check=False).code == 2
+    broken_shred.unlink()
+    site.follow("kms-2", re.search(r"`(sudo systemctl enable .*?)`", site.play(check=False).output)[1])
     site.play()
     assert site["kms-0"].path(f"{HOME}/priv/identity_key.json").read_text() == identity
     for name in REPLICAS:
@@ -180,12 +186,6 @@ def test_resume_interrupted_deployment_and_upgrade_before_cutover(site, chain, n
     chain.cut_over(upgraded)
     site.cmkms("kms-0", "cluster", "activate", "--yes")
     chain.wait_for_vote()
-
-
-@pytest.fixture
-def kms():
-    with closing(KmsEmulator()) as emulator:
-        yield emulator
 
 
 def move_key(site, name, kms):
@@ -249,6 +249,12 @@ def test_relay_that_fails_to_start_leaves_the_other_one_running(site, archive, b
     fault.write_text(f"[Service]\nExecStartPre=/bin/test %N != {broken}\n")
     assert "does not start" in host.run(*install, check=False)
     assert running() == [survivor]
+
+    # A standby that is still running from that attempt does not show that the next release starts.
+    fault.write_text(f"[Service]\nExecStartPre=/bin/test %N != {STANDBY}\n")
+    host.run("sh", "-ec", "systemctl daemon-reload; systemctl restart cmkms-relay")
+    assert "the old one was left running" in host.run(*install, check=False)
+    assert running() == ["cmkms-relay"]
 
     fault.unlink()
     host.run(*install)

@@ -3,7 +3,7 @@
     chdir: "{{ _cmkms_home }}"
     cmd: |
       set -e
-      tar --skip-old-files -xf {{ _cmkms_staged_home }}
+      runuser -u cmkms -- tar --skip-old-files -xf - <{{ _cmkms_staged_home }}
       sync --file-system .
       mv {{ _cmkms_staged_home }} .unpacked-home.tar
       shred --remove .unpacked-home.tar
