@@ -24,8 +24,8 @@ PYTEST := $(BIN)/python -m pytest $(PYTEST_ARGS)
 JOBS ?= $(shell expr 2 \* $$(nproc))
 # Keep the tree's order, in which the quick files come last, so that no worker is left with a long file at the end.
 AT_ONCE := -n $(JOBS) --maxprocesses 4 --dist loadfile --no-loadscope-reorder
-# These suites start, break and restart real processes, and account for a third of the total test time.
-FAULT_SUITES := tests/faults tests/matrix
+# These suites inject faults into real and simulated clusters, and account for half of the total test time.
+FAULT_SUITES := tests/faults tests/matrix tests/sim
 
 # Pass SEED, SEEDS, REPLICAS, SECONDS, WITHOUT and OUT to `make sim` as options. Use SIM_ARGS for others, such as --shrink.
 SIM_GIVEN = $(if $(SEED),--seed $(SEED)) $(if $(SEEDS),--seeds $(SEEDS)) $(if $(REPLICAS),--replicas $(REPLICAS)) \
@@ -55,11 +55,11 @@ demo-secrets: $(DEV) ## serve an application's secrets from key servers while on
 venv: $(DEV) ## install the locked development dependencies into the virtual environment
 
 .PHONY: test
-test: $(DEV) ## run the unit, simulation and acceptance tests (3 to 4 minutes on two cores)
+test: $(DEV) ## run the unit and acceptance tests (under 3 minutes on two cores)
 	$(PYTEST) $(AT_ONCE) $(addprefix --ignore=,$(FAULT_SUITES))
 
 .PHONY: test-faults
-test-faults: $(DEV) ## inject faults into real processes, and run every command on homes in unusual states
+test-faults: $(DEV) ## inject faults into real and simulated clusters, and run every command on homes in unusual states
 	$(PYTEST) $(AT_ONCE) $(FAULT_SUITES)
 
 .PHONY: test-install

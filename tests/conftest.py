@@ -39,7 +39,7 @@ child_processes.kill_descendants_on_exit()
 # Fork replicas and commands from a process that has already imported the modules.
 signer_process.launch = fork_server.launch
 
-TURNS = 10
+TURNS = 20
 """The number of CI runs that it takes to run every long test once."""
 _SPREAD_OVER_TURNS = {"test_key_rotation.py", "test_guard_verification.py"}
 """Files that are too slow for a single CI run and need only the default node."""
