@@ -94,7 +94,7 @@ class Site(Network):
             "ANSIBLE_SSH_EXECUTABLE": str(self._ssh),
             "ANSIBLE_SSH_TRANSFER_METHOD": "piped",
         }
-        playbook = shutil.which("ansible-playbook", path=environment["PATH"])
+        playbook = shutil.which(os.environ.get("CMKMS_TEST_ANSIBLE", "ansible-playbook"), path=environment["PATH"])
         command = [playbook, "-i", "inventory.yaml", ANSIBLE / "cmkms.yaml", *options]
         streams = {"stdin": subprocess.DEVNULL, "stdout": subprocess.PIPE, "stderr": subprocess.STDOUT}
         how = {"cwd": self.controller, "env": environment, "timeout": _PLAYBOOK_SECONDS, "text": True}

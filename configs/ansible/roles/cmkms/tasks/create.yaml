@@ -9,7 +9,8 @@
 - name: Generate the homes in memory
   ansible.builtin.command:
     argv: "{{ ['sh', '-c', lookup('ansible.builtin.file', 'generate-homes.sh'), 'generate-homes'] + _cmkms_options }}"
-    stdin: "{{ lookup('ansible.builtin.file', _cmkms_key_path) if cmkms_key_file else '-' }}"
+    # Without the string filter, older versions of Ansible would parse the JSON.
+    stdin: "{{ (lookup('ansible.builtin.file', _cmkms_key_path) if cmkms_key_file else '-') | string }}"
   vars:
     _cmkms_options: "{{ lookup('ansible.builtin.template', 'init_options.j2').splitlines() }}"
   delegate_to: "{{ _cmkms_replicas[0] }}"
