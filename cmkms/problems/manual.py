@@ -99,6 +99,12 @@ def pattern(quote: str) -> str:
     return ".*".join(map(re.escape, quote.strip(ANY_TEXT).split(ANY_TEXT)))
 
 
+@cache
+def _compiled(quote: str) -> re.Pattern[str]:
+    """Compile a quote's pattern once. The manual has more quotes than the `re` module's cache can hold."""
+    return re.compile(pattern(quote), re.IGNORECASE)
+
+
 def search(text: str) -> list[Entry]:
     """Return the entries that match a code, alert, message or message fragment, best match first."""
     for old, new in _RENAMED.items():
@@ -115,7 +121,7 @@ def _score(entry: Entry, text: str) -> int:
         return len(text)
     messages = [outline(kind) for kind in problem_types() if kind.code == entry.code]
     known = [*entry.quotes, *(one for one in messages if len(one) >= _MIN_PATTERN_LETTERS or one == text)]
-    if matching := [one for one in known if re.search(pattern(one), text, re.IGNORECASE)]:
+    if matching := [one for one in known if _compiled(one).search(text)]:
         return max(map(len, matching))
     # A keyword such as "jailed" may appear in any column, or only in a message.
     words = text.lower().replace("-", " ").split()
