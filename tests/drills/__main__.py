@@ -28,8 +28,8 @@ from tests.drills.steps import STEPS
 from tests.support import child_processes, releases
 
 _REPOSITORY = Path(__file__).resolve().parents[2]
-_SLICE_SIZE = 14
-"""Drills per CI run, which take about two minutes on two cores."""
+_SLICE_SIZE = 8
+"""Drills per CI run, which take about 90 seconds on two cores."""
 
 
 def _parse_arguments():
