@@ -17,7 +17,7 @@ pid=/run/$name.pid
 grep -qs '^State:.[^Z]' "/proc/$(cat "$pid" 2>/dev/null || echo none)/status" || rm -f "$pid"
 case "$*" in
 *is-active*) exec test -e "$pid" ;;
-show*) exec cat "$pid" ;;
+show*) cat "$pid" 2>/dev/null || echo 0; exit ;;
 cat*) exec cat /usr/local/lib/systemd/system/$name.service /etc/systemd/system/$name.service.d/*.conf ;;
 esac
 case $1 in
