@@ -55,16 +55,16 @@ demo-secrets: $(DEV) ## serve an application's secrets from key servers while on
 venv: $(DEV) ## install the locked development dependencies into the virtual environment
 
 .PHONY: test
-test: $(DEV) ## run the unit and acceptance tests (under 3 minutes on two cores)
-	$(PYTEST) $(AT_ONCE) $(addprefix --ignore=,$(FAULT_SUITES))
+test: $(DEV) ## run the unit and acceptance tests (about 3 minutes on two cores)
+	$(PYTEST) $(AT_ONCE) $(addprefix --ignore=,$(FAULT_SUITES) tests/packaging)
 
 .PHONY: test-faults
 test-faults: $(DEV) ## inject faults into real and simulated clusters, and run every command on homes in unusual states
 	$(PYTEST) $(AT_ONCE) $(FAULT_SUITES)
 
 .PHONY: test-install
-test-install: $(DEV) ## test the wheel with the newest and oldest allowed dependencies (requires the package index)
-	$(PYTEST) -m install tests/packaging
+test-install: $(DEV) ## test the packages, also with the newest and oldest allowed dependencies (requires the package index)
+	$(PYTEST) $(AT_ONCE) -m "not slow and not realnode and not proof" tests/packaging
 
 .PHONY: proof
 proof: $(DEV) ## run the slow tests: faults, simulations, injected bugs, real nodes (TURN=N runs one CI slice)
