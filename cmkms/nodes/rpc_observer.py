@@ -130,7 +130,10 @@ class RpcObserver:
         if self._voted.height != height:
             self._voted = NEVER
         is_own = self.backends.is_own_node
-        return ChainObservation(network, height, newest, made, is_own, voted=self._voted, needs_key=self._needs_key())
+        newest_at = unix(status.sync_info.latest_block_time)
+        return ChainObservation(
+            network, height, newest, made, is_own, voted=self._voted, needs_key=self._needs_key(), newest_at=newest_at
+        )
 
     def _needs_key(self) -> bool:
         """Return True if this validator has at least a third of the voting power.
@@ -149,8 +152,8 @@ class RpcObserver:
         self._voted = max([self._voted, *(vote for vote in self._own_votes(state) if vote.height == observed.height)])
         if not _is_understood(state):
             raise RpcError(
-                f"{self._node.name}: it reports votes in an unknown format, so it cannot be used as a sentry; remove "
-                "it from `rpc`, and report the chain to the cmkms maintainers"
+                f"{self._node.name}: it reports votes in an unknown format, so it cannot be used as a sentry; report "
+                "the chain to the cmkms maintainers"
             )
         position = state.height, max(state.round, 0)
         peers = [peer.peer_state.round_state.height for peer in dump.peers or ()]

@@ -1,4 +1,4 @@
-"""A fake sentry RPC endpoint for key rotation tests."""
+"""A fake RPC endpoint of a sentry whose chain has been halted for years."""
 
 import json
 
@@ -6,17 +6,19 @@ from tests.support.standalone_replica import CHAIN, KEY
 from tests.support.web_server import web
 
 HEIGHT = 9
+HALTED_AT = "2020-01-01T00:00:00Z"
 
 
-def sentry(voters, validator=KEY.address):
+def sentry(voters, validator=KEY.address, *, has_time=False):
     """Serve the RPC of a sentry on a chain that is halted at `HEIGHT`, where `voters` have prevoted."""
 
     def answer(_method, path, _body):
         at = {"height": str(HEIGHT), "round": 0}
         votes = [{"round": 0, "prevotes": [f"Vote{{0:{address[:12]} " for address in voters], "precommits": []}]
-        signature = {"validator_address": "11" * 20, "block_id_flag": 2, "timestamp": "2020-01-01T00:00:00Z"}
+        signature = {"validator_address": "11" * 20, "block_id_flag": 2, "timestamp": HALTED_AT}
+        sync = {"latest_block_height": str(HEIGHT - 1)} | ({"latest_block_time": HALTED_AT} if has_time else {})
         results = {
-            "/status": {"node_info": {"network": CHAIN}, "sync_info": {"latest_block_height": str(HEIGHT - 1)}},
+            "/status": {"node_info": {"network": CHAIN}, "sync_info": sync},
             "/validators": {"validators": [{"address": validator, "voting_power": "1"}], "total": "1"},
             "/commit": {"signed_header": {"commit": {"signatures": [signature]}}},
             "/dump_consensus_state": {

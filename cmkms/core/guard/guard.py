@@ -51,6 +51,7 @@ from cmkms.core.guard.status import PHASE_TRANSITIONS, GuardPhase, GuardStatus, 
 from cmkms.core.guard.verification import GuardClocks, GuardVerifier
 from cmkms.core.votes.hrs import HRS, NEVER, Step, chain_and_hrs_of, just_below
 from cmkms.core.votes.names import KeyId, chain_of
+from cmkms.core.votes.signbytes import parse_sign_bytes
 
 
 class Guard:
@@ -261,6 +262,9 @@ class Guard:
         write_founders(self._files, self._disk, bound, members)
         self._write(bound)
         self._members = members
+        # No member is active yet, so there are no votes to have lost. That cannot be said at any later step, because a
+        # guard that is restored from a snapshot repeats those steps.
+        self.doubts.start_new()
 
     def activate(self, members: tuple[Member, ...] = (), reported: Iterable[GuardStatus] = ()) -> None:
         """Start accepting votes once all members are bound to the activation or one of them is already active.
@@ -320,7 +324,7 @@ class Guard:
             raised = raised.in_custody(Custody.UNPROVEN)
         self._write(replace(raised, sequence=record.sequence + 1))
         self._members, self.joins = members, False
-        self.doubts.start_new()
+        self.doubts.restart()
 
     def _stop_answering(self, after: RosterId) -> None:
         """Stop accepting votes under the current roster. `after` is a placeholder until the next roster is known."""
@@ -341,7 +345,7 @@ class Guard:
             armed=False,
             hrs=stand.hrs,
             sign_bytes=stand.sign_bytes,
-            accepted_at=int(self._clocks.wall()) if roster.lowered else record.accepted_at,
+            accepted_at=int(self._clocks.wall()) if roster.lowered else record.accepted_at or _signed_at(stand),
         )
         if stand.hrs < record.hrs:
             entered = entered.in_custody(Custody.HELD)
@@ -462,6 +466,11 @@ def _with_record(claim: GuardStatus, record: GuardRecord, initial: InitialWaterm
         agrees=agrees,
         holds=b"" if record.sign_bytes is None else digest_of(record.sign_bytes),
     )
+
+
+def _signed_at(stand: Watermark) -> int:
+    """Return the Unix time in a watermark's vote, or 0 if it has none. A joining guard has been away since then."""
+    return 0 if stand.sign_bytes is None else max(parse_sign_bytes(stand.sign_bytes).timestamp.seconds, 0)
 
 
 def _phase_of(record: GuardRecord) -> GuardPhase:

@@ -7,6 +7,7 @@ from typing import Final, Protocol
 
 from cmkms.core.guard.roster import Roster
 from cmkms.core.guard.status import ObservedGuard
+from cmkms.core.guard.watermark_reset import WatermarkReset
 
 
 class GuardHost(Protocol):
@@ -19,6 +20,10 @@ class GuardHost(Protocol):
     @property
     def roster(self) -> Roster | None:
         """The current roster, which determines whose guards count."""
+
+    @property
+    def reset(self) -> WatermarkReset | None:
+        """The most recent watermark reset, or None if the home has no record of one."""
 
     @property
     def released(self) -> bytes | None:
@@ -46,6 +51,7 @@ class OfflineHost:
 
     peer_guards: Mapping[str, ObservedGuard] = {}
     roster: Roster | None = None
+    reset: WatermarkReset | None = None
     released: bytes | None = None
     node_names: Sequence[str] = ()
 

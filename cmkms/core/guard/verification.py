@@ -1,7 +1,8 @@
 """Track whether a guard may have lost votes, and verify it. `verification_rules.py` has the rules for individual votes.
 
-1. A guard becomes unverified at startup, when its key is activated and whenever no node is connected. If the liveness
-   marker vouches for the guard file (`liveness.py`), the only remaining risk is that another signer used the key.
+1. A guard becomes unverified at startup, when it is activated or installs a roster, and whenever no node is connected.
+   It is assumed to have lost votes until it binds to its key's activation, or unless the liveness marker vouches for
+   its file (`liveness.py`). In those cases, the only remaining risk is that another signer used the key.
 2. The guard adopts the highest watermark reported by a majority of guards that have lost nothing. A smaller group could
    all have missed a signature. This step does not rule out another signer.
 3. Beyond that, only this replica's own observations of the chain can verify the guard. Reports from other replicas can
@@ -11,7 +12,6 @@
 from __future__ import annotations
 
 from collections.abc import Callable
-from typing import Final
 
 from msgspec import Struct
 from msgspec.structs import replace
@@ -36,9 +36,6 @@ from cmkms.core.guard.verification_rules import (
 from cmkms.core.votes.hrs import HRS, end_of
 from cmkms.core.votes.names import signs_for
 
-RESET_SECONDS: Final = 60.0
-"""A block that predates the last vote by more than this belongs to the chain from before a testnet reset."""
-
 
 class GuardClocks(Struct, frozen=True):
     """The clocks that a guard uses. `wall` is Unix time; `monotonic` keeps running while the host is suspended."""
@@ -61,7 +58,7 @@ class GuardVerifier:
         """The height from which the guard has been verified."""
         self._was_served = False
         self._asked = self._nodes_asked = (0, 0.0)
-        """The last requested height and when it was first requested, since `_began` and since the last `_begin`."""
+        """The last requested height and when it was first requested, since `_began` and since the last `restart`."""
         self._is_asked = False
         """Whether a vote has been requested since the last call to `check_for_doubt`."""
         self._asked_last = self._waited_at = -PATIENCE_SECONDS
@@ -87,6 +84,18 @@ class GuardVerifier:
         """Restart verification for a guard that is known to have lost no votes."""
         self._doubt = VerificationState(self._clocks.monotonic(), forgot=False)
 
+    def assume_lost_votes(self) -> None:
+        """Treat the guard as if it had just been restored from a snapshot, in this process and in the next."""
+        self._began = self._clocks.monotonic()
+        self._doubt = replace(self._doubt or VerificationState(self._began), forgot=True)
+        if self._liveness is not None:
+            self._liveness.clear()
+
+    def forget_chain(self) -> None:
+        """Discard what is known about the chain's heights, because a watermark reset reuses them."""
+        self._doubt = self._doubt and VerificationState(self._clocks.monotonic(), self._doubt.forgot)
+        self._nodes, self._opened = dict.fromkeys(self._nodes), 0
+
     def load_liveness(self, note: LivenessMarker) -> None:
         """Attach the liveness marker. If it vouches for the guard file, the guard has lost no votes."""
         self._liveness = note
@@ -110,15 +119,15 @@ class GuardVerifier:
         # Allow a grace period, because a peer reports its node slightly after that node's first request.
         asks = now < self._asked_last + PATIENCE_SECONDS
         if not is_served and (self._was_served or not asks):
-            self._begin()
+            self.restart()
         self._was_served = is_served
         self._read(record)
         self.written(record.sequence)
         reported = self._learn_from_guards(record, None)
         return reported if isinstance(reported, Watermark) else None
 
-    def _begin(self, *, elsewhere: bool = False) -> None:
-        """Start or restart verification. A guard that may have lost votes keeps that status while it has no node."""
+    def restart(self, *, elsewhere: bool = False) -> None:
+        """Start or restart verification. A guard that may have lost votes keeps that status."""
         now = self._clocks.monotonic()
         if self._doubt is None:
             self._began, self._asked = now, (0, 0.0)
@@ -138,7 +147,7 @@ class GuardVerifier:
     def _read(self, record: GuardRecord) -> None:
         """Start verification if the record indicates that another signer may have signed more."""
         if record.custody is Custody.UNPROVEN and (self._doubt is None or not self._doubt.elsewhere):
-            self._begin(elsewhere=True)
+            self.restart(elsewhere=True)
             if self._liveness is not None:
                 self._liveness.clear()
             self._host.status_changed()
@@ -230,21 +239,20 @@ class GuardVerifier:
         ]
 
     def _show(self, record: GuardRecord, height: int) -> dict[str, ChainObservation | None]:
-        """Return each node's observation for `height`. Observations for an earlier height carry no round."""
+        """Return each node's observation for `height`, or None if it counts as silent.
+
+        Observations for an earlier height carry no round. A sentry that has not followed a watermark reset is omitted.
+        """
         shown: dict[str, ChainObservation | None] = {}
+        reset = self._host.reset
         for name, one in self._nodes.items():
             if one is None or one.height > height or not signs_for(record.chain_id, one.chain_id):
                 shown[name] = None
-            elif not self._was_reset(record, one):
+            elif reset is None or not reset.may_be_on_old_chain(one, height):
                 shown[name] = one if one.height == height else replace(one, round=-1)
+            elif not (one.is_own or reset.is_on_old_chain(one, height)):
+                shown[name] = None
         return shown
-
-    def _was_reset(self, record: GuardRecord, shown: ChainObservation) -> bool:
-        """Return True if the observed block predates a testnet reset that the sentry has not followed yet."""
-        roster = self._host.roster
-        if roster is None or not roster.lowered or roster.begins is None:
-            return False
-        return record.hrs == roster.begins.hrs or shown.made + RESET_SECONDS < record.accepted_at
 
     def silent(self, record: GuardRecord) -> list[str]:
         """Return the sentries that a vote is waiting for because they have not yet shown the votes at its height."""

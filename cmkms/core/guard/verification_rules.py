@@ -54,6 +54,8 @@ class ChainObservation(Struct, frozen=True):
     """This key's last vote at `height`."""
     needs_key: bool = False
     """Whether the other validators have too little voting power to commit a block without this validator."""
+    newest_at: float | None = None
+    """The timestamp of the node's latest block (Unix time), or None if unknown."""
 
 
 class VerificationState(Struct, frozen=True):

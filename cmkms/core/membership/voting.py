@@ -13,7 +13,7 @@ from cmkms.core.errors import OperatorError
 from cmkms.core.guard.guard import Guard
 from cmkms.core.guard.record_format import GuardRecord
 from cmkms.core.guard.roster import Roster, Watermark
-from cmkms.core.guard.roster_id import FIRST_ROSTER, NO_ROSTER, RosterId
+from cmkms.core.guard.roster_id import FIRST_ROSTER, NO_ROSTER, RosterId, majority
 from cmkms.core.membership.files import check_room, forget_closed, keep_closed, keep_rosters, read_closed, read_rosters
 from cmkms.core.membership.rules import (
     Choice,
@@ -84,7 +84,8 @@ class VotingGuard(Guard):
             if record.is_exported:
                 # The new members would not know what the other signer has signed.
                 raise RosterError(
-                    "the key was exported to another signer; reclaim it first with `cmkms cluster activate`"
+                    "the key was exported to another signer; once that signer is permanently stopped, reclaim the key "
+                    "with `cmkms cluster activate`"
                 )
             if approved is None:
                 raise RosterError("no membership change has been approved")
@@ -136,6 +137,9 @@ class VotingGuard(Guard):
     def install(self, known: Roster | None, proofs: tuple[MembershipProof, ...]) -> None:
         """Install the newest of these rosters and start accepting votes under it, above all earlier signatures.
 
+        The roster's starting point is too low if it came from restored guards, so installing it never verifies a guard.
+        A guard that depends on that starting point is treated as if it had been restored itself.
+
         `known` is the roster that the replica has used so far. The call can be repeated after a crash.
         """
         record = self._usable_record()
@@ -143,6 +147,11 @@ class VotingGuard(Guard):
         roster = missed[-1].roster
         if not roster.has(self._member(record)):
             raise RosterError("it does not include this guard")
+        # This comes before the first write, because the next process completes an interrupted installation.
+        if any(proof.roster.lowered for proof in missed):
+            self.doubts.forget_chain()
+        if _is_new(record) or any(_shrinks_majority(proof) for proof in missed):
+            self.doubts.assume_lost_votes()
         # `keep_rosters` retains the highest numbers and the last entry for each, so the verified proofs go last.
         kept = (*(proof for proof in proofs if proof.roster.number < roster.number), *missed)
         keep_rosters(self._files, self._disk, tuple(proof.counted() for proof in kept))
@@ -187,7 +196,7 @@ class VotingGuard(Guard):
         if not proofs:
             raise RosterError("no membership proof was provided")
         last, closed = proofs[-1], self.closed
-        if not record.armed and record.roster_id.number <= FIRST_ROSTER:
+        if _is_new(record):
             last.introduce(self._files.typed)
             return (last,)
         if closed is None and not record.armed and record.roster_id == last.roster.id:
@@ -200,3 +209,13 @@ class VotingGuard(Guard):
         if own is None:
             raise RosterError(f"no successor of membership version {left} was found")
         return follow(own, proofs)
+
+
+def _is_new(record: GuardRecord) -> bool:
+    """Return True if the guard has never been active."""
+    return not record.armed and record.roster_id.number <= FIRST_ROSTER
+
+
+def _shrinks_majority(proof: MembershipProof) -> bool:
+    """Return True if guards that all missed a vote, as a minority may, could form a majority of the new roster."""
+    return majority(len(proof.roster.members)) < majority(len(proof.before.members))

@@ -54,6 +54,7 @@ from cmkms.replica.home.key_loading import LoadedKey
 from cmkms.replica.membership.activation import Activation, HighestRequest
 from cmkms.replica.membership.change import RosterChange
 from cmkms.replica.membership.guard_set import GuardSet, Membership
+from cmkms.replica.membership.history import last_reset
 from cmkms.replica.ports import Ports, ReplicaInfo, RpcListener, RpcNodes, Send
 from cmkms.signing.last_signature import Signatures
 from cmkms.signing.quorum import MajorityQuorum
@@ -481,6 +482,7 @@ class Chain:
     def _apply_roster(self, roster: Roster) -> None:
         context, transport = self._context, self.transport
         self.guards.membership.roster = roster = self._completed(roster)
+        self.guards.membership.reset = last_reset(self.roster_change.proofs, self.guard.record)
         if self.sharing is not None:
             self.sharing.serve(roster)
         if transport.quorum is not None:

@@ -146,11 +146,12 @@ class OnChainSignatures:
         return last is not None and last.hrs >= hrs and last.roster_number < signatures.roster_number
 
     def _was_reset(self, sign_bytes: bytes) -> bool:
-        """Return True if the precommit predates a chain reset for which the watermarks were reset."""
-        roster, record = self._guards.roster, self._guards.local.record
-        if roster is None or not roster.lowered or record is None:
-            return False
-        return parse_sign_bytes(sign_bytes).timestamp.seconds <= record.accepted_at
+        """Return True if the precommit predates a watermark reset.
+
+        If only an upper bound on its time is known, that bound is fixed, so an active signer is noticed all the same.
+        """
+        reset = self._guards.membership.reset
+        return reset is not None and reset.is_after(parse_sign_bytes(sign_bytes).timestamp.seconds)
 
     def recheck(self) -> None:
         """Compare the guards' watermarks with the newest precommit that is old enough for their reports to cover it."""

@@ -14,6 +14,7 @@ from cmkms.core.guard.host import GuardHost
 from cmkms.core.guard.roster import Roster
 from cmkms.core.guard.status import GuardPhase, ObservedGuard
 from cmkms.core.guard.verification import GuardClocks
+from cmkms.core.guard.watermark_reset import WatermarkReset
 from cmkms.core.membership.voting import VotingGuard
 from cmkms.core.votes.names import KeyId
 from cmkms.keys.guard_files import GuardFiles, load_released
@@ -49,6 +50,10 @@ class ReplicaHost(Struct, frozen=True):
     @property
     def roster(self) -> Roster | None:
         return self.membership.roster
+
+    @property
+    def reset(self) -> WatermarkReset | None:
+        return self.membership.reset
 
     @property
     def released(self) -> bytes | None:

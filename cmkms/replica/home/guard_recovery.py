@@ -35,7 +35,7 @@ from cmkms.core.guard.status import GuardPhase
 from cmkms.core.key import GuardedKey, Unsignable, granted_by
 from cmkms.core.membership.files import keep_rosters, read_rosters, roster_of
 from cmkms.core.membership.rules import FIRST_BALLOT
-from cmkms.core.membership.signed_statements import MembershipProof, MembershipVote, Sign
+from cmkms.core.membership.signed_statements import Approval, Machine, MembershipProof, MembershipVote, Sign
 from cmkms.core.votes.hrs import HRS, MAX_HEIGHT, NEVER, end_of
 from cmkms.core.votes.names import keys_of
 from cmkms.keys.consensus import ConsensusKey
@@ -403,9 +403,10 @@ def _successor(
         before = Roster(files.key_id, files.key_hash, lost.number, lost.hash, (member,), 1)
     begins, chain, key = Watermark(plan.seal), files.key_id, files.key_hash
     roster = Roster(chain, key, before.number + 1, before.id.hash, (member,), 1, begins, lowered=plan.lowers)
-    return MembershipProof(
-        before, roster, FIRST_BALLOT, (sign(MembershipVote(before.id.hash, FIRST_BALLOT, roster.id.hash)),)
-    )
+    vote = sign(MembershipVote(before.id.hash, FIRST_BALLOT, roster.id.hash))
+    # As in a cluster, the approval records the time of the reset.
+    approval = Approval(before.id.hash, (Machine(member.id, member.identity),), 1, int(time.time()), plan.seal)
+    return MembershipProof(before, roster, FIRST_BALLOT, (vote,), (sign(approval),) if plan.lowers else ())
 
 
 def _keep_a_copy(path: Path, disk: Disk) -> None:

@@ -11,6 +11,7 @@ from cmkms.cluster.peer_state import OtherReplicas
 from cmkms.core.guard.initial_watermark import UNKNOWN, InitialWatermark
 from cmkms.core.guard.roster import Roster
 from cmkms.core.guard.status import GuardPhase, GuardStatus, ObservedGuard, short_reason
+from cmkms.core.guard.watermark_reset import WatermarkReset
 from cmkms.core.membership.voting import VotingGuard
 from cmkms.core.votes.hrs import HRS
 from cmkms.keys.guard_files import GuardFiles
@@ -19,9 +20,10 @@ from cmkms.problems import Problem, problem_of, text_of
 
 @dataclass(slots=True)
 class Membership:
-    """Holds a key's current roster, which is None until the key is active on this replica."""
+    """Holds a key's current roster, which is None until the key is active here, and its last watermark reset."""
 
     roster: Roster | None = None
+    reset: WatermarkReset | None = None
 
 
 @dataclass(slots=True)

@@ -11,7 +11,9 @@ from functools import lru_cache
 
 from msgspec import Struct
 
-from cmkms.core.guard.roster import Roster, can_sign
+from cmkms.core.guard.record_format import GuardRecord
+from cmkms.core.guard.roster import Roster, Watermark, can_sign
+from cmkms.core.guard.watermark_reset import WatermarkReset
 from cmkms.core.membership.rules import RosterError, plan_of
 from cmkms.core.membership.signed_statements import Approval, Machine, MembershipProof, read_all
 from cmkms.monitoring.status import RosterStatus
@@ -48,14 +50,33 @@ class KeptRoster(Struct, frozen=True):
         if self.elected is None:
             origins = {0: "replaced a lost guard", 1: "initial membership"}
             return origins.get(self.roster.number, "this home directory has no record of who approved it")
+        before = self.elected.before.members
+        is_new_guard = before != self.roster.members and before[0].identity == self.roster.members[0].identity
+        if len(before) == len(self.roster.members) == 1 and (is_new_guard or not self.elected.approvals):
+            return f"the guard of {before[0].id} was replaced (cmkms guard replace)"
         if self.approvals:
             return f"approved on {', '.join(self.approvals)}"
-        before = self.elected.before.members
-        if len(before) == len(self.roster.members) == 1 and not self.elected.approvals:
-            return f"the guard of {before[0].id} was replaced (cmkms guard replace)"
         if self.roster.members == before:
             return "same members retained after an incomplete change"
         return "approvals not recorded"
+
+
+def last_reset(proofs: Iterable[MembershipProof], record: GuardRecord | None) -> WatermarkReset | None:
+    """Return the most recent watermark reset among these proofs, as seen by the guard with this record.
+
+    A reset is dated by the local operator's approval. The other members' clocks may be wrong, and a guard that was
+    offline or restored installs the roster much later.
+    """
+    resets = (proof for proof in proofs if proof.roster.lowered)
+    proof = max(resets, key=lambda proof: proof.roster.number, default=None)
+    if proof is None or record is None:
+        return None
+    roster = proof.roster
+    if (approved_at := KeptRoster(roster, proof).approvals.get(record.member_id)) is not None:
+        return WatermarkReset(approved_at)
+    # Earlier releases stored no approval for a standalone replica. Its record has the time until the first vote.
+    is_unused = len(roster.members) == 1 and roster.begins == Watermark(record.hrs, record.sign_bytes)
+    return WatermarkReset(record.accepted_at, is_exact=is_unused)
 
 
 def roster_history(proofs: Iterable[MembershipProof], named: Roster | None) -> tuple[KeptRoster, ...]:

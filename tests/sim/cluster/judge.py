@@ -207,6 +207,10 @@ class Judge:
         """Record that an operator restored an old guard file, so that its contents are not blamed on the guard."""
         self._books.setdefault(name, _GuardHistory()).rolled_back = True
 
+    def allow_low_starting_points(self):
+        """Let later rosters start below what was signed so far, because no available guard remembers it."""
+        self._highest_of.clear()
+
     def marks(self, names):
         """Return each guard's last record, or None if it has none since the last testnet reset."""
         last = [book.last if (book := self._books.get(name)) is not None else None for name in names]

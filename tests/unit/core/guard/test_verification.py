@@ -14,6 +14,7 @@ from cmkms.core.guard.verification_rules import (
     VerificationState,
     judge,
 )
+from cmkms.core.guard.watermark_reset import WatermarkReset
 from cmkms.core.votes.hrs import HRS, NEVER, Step
 from tests.support.guard_records import prevote, record, request
 
@@ -156,3 +157,34 @@ def test_first_vote_is_verified_against_the_sentry_even_if_the_process_created_t
     assert isinstance(doubts.check_vote(held, asked), Refused), "it waits for the sentry"
     doubts.observe("sentry", ChainObservation(held.chain_id, 8, 7, round=0, voted=HRS(8, 0, Step.PRECOMMIT)))
     assert isinstance(doubts.check_vote(held, asked), Blocked)
+
+
+RESET_AT = 500
+BEFORE, AFTER = RESET_AT - 1.0, RESET_AT + 1.0
+IGNORED, SILENT, BELIEVED = type(None), Refused, Blocked
+
+
+@pytest.mark.parametrize(
+    ("is_exact", "newest", "made", "newest_at", "expected"),
+    [
+        pytest.param(True, 30, BEFORE, BEFORE, IGNORED, id="old chain"),
+        pytest.param(True, 30, 0.0, BEFORE, IGNORED, id="old chain without a previous block"),
+        pytest.param(True, 30, BEFORE, None, SILENT, id="latest block has no time"),
+        pytest.param(True, 30, BEFORE, 0.0, SILENT, id="latest block has the zero time"),
+        pytest.param(True, 30, BEFORE, AFTER, SILENT, id="blocks on both sides of the reset"),
+        pytest.param(True, 8, BEFORE, BEFORE, SILENT, id="latest block may have been committed since"),
+        pytest.param(True, 30, AFTER, AFTER, BELIEVED, id="new chain"),
+        pytest.param(True, 7, BEFORE, BEFORE, BELIEVED, id="halted since before the reset"),
+        pytest.param(True, 7, 0.0, None, BELIEVED, id="halted without any time"),
+        pytest.param(False, 30, BEFORE, BEFORE, SILENT, id="undated reset, older blocks"),
+        pytest.param(False, 30, BEFORE, AFTER, BELIEVED, id="undated reset, newer blocks"),
+        pytest.param(False, 7, BEFORE, BEFORE, BELIEVED, id="undated reset, halted"),
+    ],
+)
+def test_sentry_is_ignored_only_if_it_is_known_to_predate_a_reset(is_exact, newest, made, newest_at, expected):
+    """The sentry shows a vote by this key at the height after the watermark."""
+    host, held = WithSentry(), record(LAST)
+    host.reset = WatermarkReset(RESET_AT, is_exact)
+    doubts = GuardVerifier(GuardClocks(wall=lambda: SINCE, monotonic=lambda: SINCE), host)
+    doubts.observe("sentry", ChainObservation(held.chain_id, 8, newest, made, voted=ASKED, newest_at=newest_at))
+    assert type(doubts.check_vote(held, request(prevote(8)))) is expected

@@ -1,0 +1,42 @@
+"""How a replica treats its sentry after `guard replace --lower`, whichever release ran that command."""
+
+import asyncio
+import subprocess
+
+import pytest
+
+from tests.support.releases import NOW, command_of
+from tests.support.sentry_rpc import HEIGHT, sentry
+from tests.support.standalone_replica import CHAIN, KEY, signs, vote
+
+UNDATED = "dc1fc9ad"
+"""The last release that did not record the time of a standalone replica's reset."""
+
+
+@pytest.fixture(scope="module", params=["this release", UNDATED])
+def program(request, tmp_path_factory):
+    return command_of(UNDATED, tmp_path_factory.mktemp("released")) if request.param == UNDATED else NOW
+
+
+async def reset(replica, node, program, above, url):
+    """Sign at a great height, reset the watermark with `program`, and start again with the sentry at `url`."""
+    await replica.start(never_signed=True)
+    assert await signs(node, vote(100))
+    await replica.stop()
+    words = ("guard", "replace", "--lower", "--above", str(above), "--confirm", CHAIN, CHAIN, "--home", replica.home)
+    await asyncio.to_thread(subprocess.run, [*program, *words], check=True, capture_output=True)
+    config = replica.home / "config.toml"
+    config.write_text(f'{config.read_text()}rpc = "{url}"\n')
+    await replica.start()
+
+
+async def test_vote_that_the_sentry_shows_is_not_signed_again(replica, node, program):
+    with sentry([KEY.address], has_time=True) as url:
+        await reset(replica, node, program, HEIGHT - 1, url)
+        assert not await signs(node, vote(HEIGHT))
+
+
+async def test_sentry_on_the_old_chain_is_ignored(replica, node, program):
+    with sentry([KEY.address], has_time=True) as url:
+        await reset(replica, node, program, 0, url)
+        assert await signs(node, vote(1))

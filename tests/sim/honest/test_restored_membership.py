@@ -1,0 +1,107 @@
+"""No step of an activation or a membership change makes up for votes that a restored guard has lost.
+
+In each scenario the chain is halted at a height that the key has signed, and the sentry is silent.
+"""
+
+import pytest
+
+from cmkms.core.guard.status import GuardPhase
+from tests.sim.cluster.operators import change, give_up_guard, renew_guard
+from tests.sim.honest.snapshots import Validator
+from tests.support.votes import BLOCK_B
+
+RESTORED, WITNESS, ABSENT = "node-0", "node-1", "node-2"
+KEYS = pytest.mark.parametrize("threshold", [0, 2], ids=["whole key", "key shares"])
+
+
+def forget_a_vote(validator, snapshot):
+    """Sign without one replica, then restore one of the two that signed and leave the other one down.
+
+    The absent replica is only stopped, so it knows that it has lost nothing.
+    """
+    cluster = validator.cluster
+    cluster.leave(ABSENT)
+    assert validator.vote()
+    markers = dict(cluster.hosts[ABSENT].notes)
+    validator.lose_all_and_restore({RESTORED: snapshot})
+    cluster.hosts[ABSENT].notes.update(markers)
+    validator.chain.trouble = "silent"
+    cluster.start(RESTORED, ABSENT)
+    cluster.run(3)
+
+
+def assert_signs_only_the_next_height(validator):
+    assert not validator.vote(BLOCK_B)
+    validator.chain.trouble = ""
+    assert not validator.vote(BLOCK_B)
+    validator.chain.go_on()
+    assert validator.vote()
+
+
+@KEYS
+def test_restored_guard_stays_unverified_after_catching_up_on_a_change(tmp_path, threshold):
+    validator = Validator(tmp_path, threshold=threshold)
+    validator.cluster.up()
+    validator.sign_blocks(2)
+    snapshot = validator.snapshot(RESTORED)
+    renew_guard(validator.cluster, WITNESS)
+    change(validator.cluster, RESTORED)
+    validator.sign_blocks(2)
+
+    forget_a_vote(validator, snapshot)
+
+    assert validator.cluster.process(RESTORED).chain.roster.number == 2
+    assert_signs_only_the_next_height(validator)
+
+
+def test_guard_restored_to_the_middle_of_its_activation_stays_unverified(tmp_path):
+    validator = Validator(tmp_path)
+    cluster = validator.cluster
+    cluster.start()
+    assert cluster.run(5, until=lambda: cluster.process(RESTORED).chain.guard.phase is GuardPhase.BOUND)
+    snapshot = validator.snapshot(RESTORED)
+    cluster.run(3)
+    validator.sign_blocks(2)
+
+    forget_a_vote(validator, snapshot)
+
+    assert cluster.process(RESTORED).chain.guard.phase is GuardPhase.ARMED
+    assert_signs_only_the_next_height(validator)
+
+
+@pytest.mark.parametrize("restarts", [False, True], ids=["at once", "after a restart"])
+@pytest.mark.parametrize("members", [(RESTORED, WITNESS, ABSENT), (ABSENT,)], ids=["new guard", "smaller majority"])
+def test_starting_point_from_a_restored_guard_is_not_trusted(tmp_path, members, restarts):
+    """The new quorum needs neither of the guards that accepted the vote."""
+    validator = Validator(tmp_path)
+    cluster = validator.cluster.up()
+    validator.sign_blocks(2)
+    forget_a_vote(validator, validator.snapshot(RESTORED))
+    if WITNESS in members:
+        give_up_guard(cluster.hosts[WITNESS])
+        cluster.start(WITNESS)
+        cluster.run(3)
+
+    change(cluster, ABSENT, *members)
+    cluster.kill(RESTORED)
+    if restarts:
+        running = [process.host.name for process in cluster.running]
+        cluster.kill(*running)
+        cluster.start(*running)
+    cluster.run(3)
+
+    assert cluster.process(ABSENT).chain.roster.number == 2
+    assert_signs_only_the_next_height(validator)
+
+
+@KEYS
+def test_replacing_a_guard_needs_no_sentry_if_the_others_have_lost_nothing(tmp_path, threshold):
+    validator = Validator(tmp_path, threshold=threshold)
+    cluster = validator.cluster.up()
+    validator.sign_blocks(2)
+    validator.chain.trouble = "silent"
+    renew_guard(cluster, WITNESS)
+    change(cluster, RESTORED)
+    cluster.kill(ABSENT)
+
+    validator.sign_blocks(2)
