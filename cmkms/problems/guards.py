@@ -123,7 +123,8 @@ class OtherConsensusKey(Problem, frozen=True):
     message = (
         "this home has signed for chain {chain} with a different consensus key ({path}). If the wrong key file was "
         "copied here, restore the old one. If the validator has a new key, it needs new homes: create them with "
-        "`{init}`, start them in place of these, and run `cmkms cluster activate --never-signed`"
+        "`{init}` and start them in place of these. Only if that key has never signed, run `cmkms cluster activate "
+        "--never-signed`"
     )
 
     chain: str
@@ -316,7 +317,8 @@ class LocalGuardIsNew(Problem, frozen=True):
     code = "guard-not-member"
     message = (
         "this guard is new and not yet a member; run {run} here, or `cmkms cluster add LINE` on an active member. If "
-        "no active member remains, create a new cluster and activate it above everything that was signed"
+        "no active member remains, permanently stop every replica, then create a new cluster and activate it above "
+        "everything that was signed"
     )
     command = "cmkms cluster renew-guard {replica}"
 
@@ -381,8 +383,8 @@ class RivalSigns(Problem, frozen=True):
 class SentriesSilent(Problem, frozen=True):
     code = "sentry-silent"
     message = (
-        "the vote is on hold until {nodes} can show whether this key has signed height {height}. Fix that node or, "
-        "only if no host was restored and no other signer had the key, run `cmkms cluster activate`"
+        "the vote is on hold until {nodes} can show whether this key has signed height {height}. Repair or replace "
+        "that sentry. Only if no host was restored and no other signer had the key, run `cmkms cluster activate`"
     )
 
     nodes: tuple[str, ...]

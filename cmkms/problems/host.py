@@ -213,8 +213,8 @@ class NoSlashingFigures(Problem, frozen=True):
 class SentriesUnusable(Problem, frozen=True):
     code = "rpc-fails"
     message = (
-        "{reasons}. After a restart, votes on {chain} may have to wait for it. Fix it, or remove it from rpc in "
-        "config.toml"
+        "{reasons}. After a restart, votes on {chain} may have to wait for it. Repair it, or replace it with "
+        "another sentry under rpc in config.toml"
     )
 
     reasons: str

@@ -151,8 +151,8 @@ class ActivatedWithoutGuard(Problem, frozen=True):
     message = (
         "{members:are} already active ({moving}membership version {roster}), and the guard of {local} is new and not "
         "yet a member. To admit it, run `cmkms cluster change` on an active member. Until then, the others sign "
-        "without it if they form a majority. If none of them can sign any more, create a new cluster and run `cmkms "
-        "cluster activate --above now`"
+        "without it if they form a majority. If none of them can sign any more, permanently stop every replica, "
+        "then create a new cluster and run `cmkms cluster activate --above now`"
     )
     command = "cmkms cluster change"
     run_on = "an active member"

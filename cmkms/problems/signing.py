@@ -216,10 +216,11 @@ class HeightSkipped(Problem, frozen=True):
     code = "height-skipped"
     message = (
         "height {height} is being skipped because this key may have signed it, before a restore or through another "
-        "signer, and the chain appears to be waiting there. If the key has not signed at that height, run {run}, "
-        "then restart the node"
+        "signer, and the chain appears to be waiting there. Only if the key has not signed at that height anywhere, "
+        "run {run}, then restart the node"
     )
     command = "cmkms cluster activate"
+    first = "make sure that the key has not signed at that height anywhere"
 
     height: int
 
@@ -227,8 +228,8 @@ class HeightSkipped(Problem, frozen=True):
 class NodeTooHigh(Problem, frozen=True):
     code = "node-too-high"
     message = (
-        "the node is requesting height {asked}, which is too far above the last signed height, {signed}. If the "
-        "chain really is at that height, stop each replica in turn and run {run}"
+        "the node is requesting height {asked}, which is too far above the last signed height, {signed}. Only if "
+        "the chain really is at that height, stop each replica in turn and run {run}"
     )
     command = "cmkms chain allow-height {chain} {asked}"
     run_on = EVERY_REPLICA

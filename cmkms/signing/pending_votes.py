@@ -224,5 +224,5 @@ def _why_sealed(hrs: HRS, asked: HRS) -> str:
         return f"the guard is blocked at {hrs}, so nothing more is signed at or below it"
     return (
         f"height {asked.height} is skipped because this key may already have signed it, before a restore or on "
-        "another signer. If the chain is waiting for this key, run `cmkms cluster activate`"
+        "another signer. Only if it has not, and the chain is waiting for this key, run `cmkms cluster activate`"
     )

@@ -365,11 +365,11 @@ def allow_height(
 ) -> None:
     """Allow signing at a height that cmkms is refusing to sign.
 
-    cmkms skips a height that the key may have signed before a restore or through another signer. To allow it, run this
-    on one replica while all of them are running.
+    cmkms skips a height that the key may have signed before a restore or through another signer. Only if you are
+    certain that it has not, run this on one replica while all of them are running.
 
-    cmkms also refuses heights more than ten million above the last signed one, in case a faulty node requests them. To
-    allow such a jump, stop each replica in turn and run this on its host.
+    cmkms also refuses heights more than ten million above the last signed one, in case a faulty node requests them.
+    Only if the chain really is at that height, stop each replica in turn and run this on its host.
     """
     files, *others = (key.files for key in load_keys(home, chain))
     reachable = height + MAX_HEIGHT_JUMP  # The chain advances while the operator restarts the replicas.
@@ -428,8 +428,8 @@ def export(
     """Export the last sign state and stop signing, to move to another signer.
 
     Stop the node first. If the replicas are running, the exported state reflects a majority of the guards, so one file
-    covers the whole cluster. The replicas sign nothing after an export, and you should stop them permanently. If you
-    never start the other signer, run `cmkms cluster activate` to reclaim the key.
+    covers the whole cluster. The replicas sign nothing after an export, and you should stop them permanently. Only if
+    the other signer is permanently stopped or was never started, run `cmkms cluster activate` to reclaim the key.
     """
     signer = ExportFormat(to) if to in tuple(ExportFormat) else ExportFormat.COMETBFT
     if to is not None and to != signer:

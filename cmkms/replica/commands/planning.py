@@ -103,7 +103,8 @@ def _current_roster(chain: Chain) -> Roster:
         raise OperatorError(f"chain {chain.chain_id} is not active yet: {chain.waiting_for}")
     if chain.key_export.gone:
         raise OperatorError(
-            "the key has been exported to another signer; reclaim it first with `cmkms cluster activate`"
+            "the key has been exported to another signer; once that signer is permanently stopped, reclaim the key "
+            "with `cmkms cluster activate`"
         )
     return chain.roster
 

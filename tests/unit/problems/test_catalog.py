@@ -1,5 +1,6 @@
 """The problem catalog: every problem renders, can be looked up by its message and has a shell-safe command."""
 
+import re
 import shlex
 from pathlib import PurePath
 from typing import get_args, get_origin, get_type_hints
@@ -12,7 +13,7 @@ from cmkms.core.guard.roster_id import NO_ROSTER, RosterId
 from cmkms.core.votes.hrs import HRS, end_of
 from cmkms.problems import Problem, Remedy, Verbatim, all_of, problem_of
 from cmkms.problems.guards import GuardIsNew, Offline
-from cmkms.problems.manual import outline, problem_types, search
+from cmkms.problems.manual import entries, outline, problem_types, search
 from cmkms.problems.membership import ReadyToBegin
 from cmkms.problems.problem import ANY_REPLICA, EVERY_REPLICA
 from cmkms.problems.shares import SplitNotOrdered, TooManyUnconfirmed
@@ -62,6 +63,25 @@ def test_terminal_adds_the_local_home_only_if_the_remedy_runs_locally(monkeypatc
     completed = {kind for kind in kinds if sample(kind).run not in printable(sample(kind))}
     assert completed == {kind for kind in kinds if kind.run_on in {"", ANY_REPLICA, EVERY_REPLICA}}
     assert 0 < len(completed) < len(kinds)
+
+
+def advice():
+    """Return every message in the catalog, and every remedy in the manual."""
+    messages = [str(sample(kind)) for kind in problem_types() if len(outline(kind)) > 15]
+    return messages + [entry.remedy for entry in entries() if entry.remedy]
+
+
+def test_no_advice_takes_a_sentry_out_of_rpc():
+    """That would end a hold, but nothing else protects a restored guard."""
+    assert [text for text in advice() if re.search(r"(?i)\b(remove|delete|drop)\b[^.]* from `?rpc\b", text)] == []
+
+
+def test_advice_states_the_condition_before_a_command_that_lifts_a_hold():
+    command = re.compile(r"`cmkms (cluster (activate|reset-watermark)|chain allow-height|guard replace --lower)")
+    condition = re.compile(r"(?i)only if|permanently stop|stop the old signer")
+    lifting = [(text, found) for text in advice() if (found := command.search(text))]
+    assert len(lifting) > 10
+    assert [text for text, found in lifting if not condition.search(text, 0, found.start())] == []
 
 
 def test_message_contains_the_quoted_command():

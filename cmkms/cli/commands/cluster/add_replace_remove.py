@@ -231,8 +231,8 @@ def _find_members(
     keys = _current_keys(chains)
     if exported := next((key.chain_id for key in keys if key.is_exported), None):
         raise OperatorError(
-            "the key has been exported to another signer; reclaim it first with `cmkms cluster activate "
-            f"{quote(exported)}`"
+            "the key has been exported to another signer; once that signer is permanently stopped, reclaim the key "
+            f"with `cmkms cluster activate {quote(exported)}`"
         )
     if shared := next((key for key in keys if key.in_shares), None):
         replica.require_approved(shared, changing)
