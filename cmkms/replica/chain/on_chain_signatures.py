@@ -140,10 +140,14 @@ class OnChainSignatures:
             self._unchecked.append(_Sighting(hrs, sign_bytes, self._others.clock(), self._guards.roster))
 
     def _is_from_before(self, hrs: HRS) -> bool:
-        """Return True if `hrs` predates the current roster, in which case the watermarks may have been reset."""
-        signatures = self._signatures
-        last = signatures.last
-        return last is not None and last.hrs >= hrs and last.roster_number < signatures.roster_number
+        """Return True if `hrs` predates the current roster, which may follow a reset that this home has no record of.
+
+        After a known reset, the new chain reuses those heights, so `_was_reset` decides by time instead.
+        """
+        last, is_reset = self._signatures.last, self._guards.membership.reset is not None
+        if is_reset or last is None:
+            return False
+        return last.hrs >= hrs and last.roster_number < self._signatures.roster_number
 
     def _was_reset(self, sign_bytes: bytes) -> bool:
         """Return True if the precommit predates a watermark reset.

@@ -136,6 +136,16 @@ def test_conflicting_precommit_is_noticed(tmp_path, size, is_dated, has_time):
 
 
 @SIZES
+def test_other_signer_is_noticed_before_the_first_vote_on_the_new_chain(tmp_path, size):
+    validator = reset(tmp_path, size)
+    process = validator.cluster.running[0]
+
+    show_precommit(validator, 3, int(process.host.wall()))
+
+    assert process.chain.on_chain.signed_elsewhere == 3
+
+
+@SIZES
 @RELEASES
 def test_precommit_from_the_old_chain_is_not_blamed_on_another_signer(tmp_path, size, is_dated):
     validator = reset(tmp_path, size, is_dated=is_dated)
