@@ -64,6 +64,26 @@ turn_link() {
     mv -T "$2.new" "$2"
 }
 
+# Show a warning about something that is about to start. In a terminal, let the operator back out.
+confirm_start() {
+    [ -n "$1" ] || return 0
+    printf '%s\n' "$1" >&2
+    if [ -t 0 ] && [ -t 1 ]; then
+        printf 'Start it now? [y/N]: ' >&2
+        read -r answer || answer=
+        case $answer in [yY]*) ;; *) fail "installed, but not started. When you are ready, run: $2" ;; esac
+    fi
+}
+
+# A new replica is inactive, so it must not compete with another signer for the node. Port 9440 belongs to the relay.
+displacement_warning() {
+    nodes=$(runuser -u cmkms -- "$program/bin/cmkms" config show --home "$home" 2>/dev/null | grep -E '(^| )validator_addr ' |
+        grep -oE '(tcp|noise|unix)://[^", ]+' | grep -v ':9440$' | paste -sd ' ' -)
+    [ -z "$nodes" ] || printf '%s\n' "Warning: do not run this replica while another signer serves the node at $nodes." \
+        "A node takes the first signer that connects, so after a restart it could get an inactive replica and miss blocks." \
+        "Stop the other signer first, or point validator_addr at a relay on port 9440 (see docs/MIGRATING.md)."
+}
+
 # Both health checks use the new release, because the old one may lack the command or its options.
 all_well() {
     runuser -u cmkms -- "$program-$version/bin/cmkms" cluster wait --home "$home" --all --skip-inactive --timeout "$1"
@@ -107,7 +127,12 @@ make_relay() {
     id "$user" >/dev/null 2>&1 || fail "--relay $user: no such user; specify the user that runs the node"
     install -d -m 0700 "$relay"
     chown -R "$user:" "$relay"
-    runuser -u "$user" -- "$program/bin/cmkms" relay --save --home "$relay" "$@"
+    # Only warnings and errors go to standard error.
+    { warnings=$(runuser -u "$user" -- "$program/bin/cmkms" relay --save --home "$relay" "$@" 2>&1 >&3); } 3>&1 || {
+        status=$?
+        printf '%s\n' "$warnings" >&2
+        exit $status
+    }
     mkdir -p /etc/systemd/system/cmkms-relay.service.d
     printf '[Service]\nUser=%s\n' "$user" >/etc/systemd/system/cmkms-relay.service.d/user.conf
 }
@@ -175,8 +200,10 @@ if [ "${1:-}" = --relay ]; then
     [ $# != 0 ] || [ -e "$relay/config.toml" ] || fail "--relay USER OPTIONS...: pass the options that \`cmkms cluster init\` printed"
     install_program "$program-$version"
     turn_link "$program-$version" "$program"
+    warnings=
     if [ $# != 0 ]; then make_relay "$@"; fi
     install_unit cmkms-relay
+    confirm_start "$warnings" "$here/install.sh --relay"
     if [ -d /run/systemd/system ]; then
         systemctl enable cmkms-relay
         restart_relay
@@ -227,13 +254,15 @@ fi
 turn_link "$program-$version" "$program"
 make_service
 if [ ! -e "$home/config.toml" ]; then
-    echo "Now copy this replica's home to $home, and run $here/install.sh again."
+    echo "Now copy this replica's home to $home, and run $here/install.sh again to start the replica."
 elif [ -e "$home/data/@lock" ]; then
     # The operator may have stopped it because the key now signs elsewhere.
     echo "The replica in $home has run before, so it was not started or restarted."
 elif [ -d /run/systemd/system ]; then
+    confirm_start "$(displacement_warning)" "systemctl enable --now cmkms"
     systemctl enable --now cmkms
     echo "The replica is running. To check it: sudo -u cmkms cmkms status --home $home"
 else
+    displacement_warning >&2
     echo "systemd is not running. Start the replica as the cmkms user: cmkms start --home $home"
 fi

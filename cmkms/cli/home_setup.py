@@ -10,8 +10,9 @@ import asyncio
 import base64
 import os
 import shlex
-from collections.abc import Callable, Generator, Iterable, Mapping, Sequence
+from collections.abc import Callable, Collection, Generator, Iterable, Mapping, Sequence
 from contextlib import contextmanager, suppress
+from itertools import count
 from pathlib import Path
 from typing import Final
 
@@ -29,7 +30,7 @@ from cmkms.config.home_detection import DirectoryKind, classify_folder
 from cmkms.config.ids import key_named
 from cmkms.config.load import list_faults
 from cmkms.config.model import ChainConfig, HostPort, NodeConfig, Peer, Scheme, ValidatorAddress
-from cmkms.config.settings import DEFAULT_TTL, HTTP_ADDR, KEY, NODE, RECOVERY, SHARES_TABLE
+from cmkms.config.settings import DEFAULT_TTL, HTTP_ADDR, KEY, NODE, RECOVERY, RELAY_PORT, SHARES_TABLE, USUAL_NODE_PORT
 from cmkms.config.syntax import parse_listen_addr, parse_peer, parse_validator_addr
 from cmkms.config.value_sources import SERVICE_HOME, Flags, split_list, toml_string
 from cmkms.config.writing import ChainTable, render_sample, with_values
@@ -38,6 +39,7 @@ from cmkms.core.files import create_durably, make_private_dir
 from cmkms.keys.file import load_key_file, write_key_file
 from cmkms.keys.identity import Identity, create_identity, load_identity, write_identity
 from cmkms.keys.types import KEY_TYPES, WholeKey
+from cmkms.monitoring.status import name_some
 from cmkms.replica.doctor.network import distance
 from cmkms.replica.home.key_lifecycle import stored_key_in_use
 from cmkms.replica.home.stored_members import stored_members
@@ -94,6 +96,8 @@ class HomeSet(Struct, frozen=True):
     """The tables of the stores that hold the keys, by store."""
     http_addrs: Mapping[str, HostPort] = field(default_factory=dict)
     """HTTP addresses carried over from another signer, by replica ID."""
+    old_signer_ports: frozenset[int] = frozenset()
+    """The ports on which the nodes are known to listen for another signer."""
 
     def path(self, node: Peer) -> Path:
         return self.out / node.id
@@ -256,9 +260,11 @@ def print_next(plan: HomeSet, before: Sequence[str], begin: Callable[[str], str]
         begin: Returns the activation step, given the path of one replica's home on its host.
     """
     homes = [shlex.quote(str(plan.path(node))) for node in plan.nodes]
+    dialed = [addr for chain in plan.chains for addr in chain.validator_addr]
+    caution = displacement_warning(dialed, plan.old_signer_ports)
     if plan.is_local:
         start = "\n".join(["Start the replicas:", *(f"cmkms start --home {quoted}" for quoted in homes)])
-        print_steps([*before, start, *_relay_step(plan), begin(homes[0])])
+        print_steps([*before, *_relay_step(plan), *caution, start, begin(homes[0])])
         return
     copy = ["Copy each home to its own host, and nowhere else. For example:"]
     for home, node in zip(homes, plan.nodes, strict=True):
@@ -272,20 +278,57 @@ def print_next(plan: HomeSet, before: Sequence[str], begin: Callable[[str], str]
         f"Delete the local copies of the homes, which contain {secret}:\nfind {' '.join(homes)} -type f -exec shred "
         f"-u {{}} + ; rm -r {' '.join(homes)}"
     )
-    steps = ["\n".join(copy), f"Start the replica on each host:\n{run}", *_relay_step(plan), begin(SERVICE_HOME)]
-    print_steps([*before, *steps, destroy])
+    steps = [*_relay_step(plan), *caution, "\n".join(copy), f"Start the replica on each host:\n{run}"]
+    print_steps([*before, *steps, begin(SERVICE_HOME), destroy])
+
+
+def displacement_warning(addrs: Iterable[str], node_ports: Collection[int] = ()) -> list[str]:
+    """Return a warning for inactive replicas that will dial these addresses, unless they are all on the relay's port.
+
+    Connecting to find out whether the node is in use would itself disturb it, so the operator has to decide.
+    """
+    parsed = [parse_validator_addr(addr) for addr in addrs]
+    direct = [str(addr) for addr in parsed if addr.port != RELAY_PORT or addr.port in node_ports]
+    if parsed and not direct:
+        return []
+    where = name_some(direct) if direct else "validator_addr"
+    return [
+        (
+            f"Warning: do not run the replicas while another signer serves the node at {where}.\n"
+            "A node takes the first signer that connects, so after a restart it could get an inactive replica and miss "
+            f"blocks.\nStop the other signer first, or point validator_addr at a relay on port {RELAY_PORT} (see "
+            "docs/MIGRATING.md)."
+        )
+    ]
 
 
 def _relay_step(plan: HomeSet) -> list[str]:
     """Return the step that starts the relays, if the nodes are on other hosts."""
     pins = {node.id: load_identity(Home(plan.path(node)).identity_file).public_key.hex() for node in plan.nodes}
     keys = [chain.key.pub_key if chain.key else b"" for chain in plan.chains]
-    nodes = [map(parse_validator_addr, chain.validator_addr) for chain in plan.chains]
-    if not (commands := relay_commands(zip(nodes, keys, strict=True), pins)):
+    nodes = [[parse_validator_addr(text) for text in chain.validator_addr] for chain in plan.chains]
+    node_ports = {USUAL_NODE_PORT, *plan.old_signer_ports}
+    taken = {(addr.host, addr.port) for addrs in nodes for addr in addrs}
+
+    def relay_for(addr: ValidatorAddress) -> ValidatorAddress:
+        if addr.port not in node_ports:
+            return addr
+        port = next(port for port in count(RELAY_PORT) if (addr.host, port) not in taken)
+        taken.add((addr.host, port))
+        return replace(addr, port=port)
+
+    if not (commands := relay_commands(zip((map(relay_for, addrs) for addrs in nodes), keys, strict=True), pins)):
         return []
-    listens = f'priv_validator_laddr = "{NODE.example}"'
-    why = "With a relay, the node misses no blocks when a replica's host fails (see docs/OPERATING.md)."
-    return ["\n".join([f"{why} On the validator host, set {listens} in the node's config.toml and run:", *commands])]
+    lines = [
+        (
+            "With a relay, the node misses no blocks when a replica's host fails (see docs/OPERATING.md). On the "
+            "validator host, run:"
+        ),
+        *commands,
+        "Set validator_addr in every home to the relay's --listen address, as tcp://HOST:PORT.",
+        f"""At the cutover, and not before, set priv_validator_laddr = "{NODE.example}" in the node's config.toml.""",
+    ]
+    return ["\n".join(lines)]
 
 
 def begin_step(command: str, *, is_key_in_store: bool = False) -> str:

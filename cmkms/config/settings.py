@@ -374,10 +374,15 @@ NODE: Final = Setting(
     metavar="ADDR",
     hint="Node's signer address (its priv_validator_laddr).",
 )
+USUAL_NODE_PORT: Final = 26659
+"""The customary port of a node's `priv_validator_laddr`."""
+RELAY_PORT: Final = 9440
+"""The port that we suggest for a relay. It is far from a node's ports, and leaves room for replicas above 9430."""
 LISTEN: Final = Setting(
     "listen",
-    "The address on which the relay listens for replicas. Use it as their `validator_addr`.",
-    "10.0.0.20:26659",
+    "The address on which the relay listens for replicas. Use it as their `validator_addr`. The port must not be one "
+    "of the node's.",
+    f"10.0.0.20:{RELAY_PORT}",
     metavar="HOST:PORT",
     hint="Address to listen on for replicas.",
 )

@@ -10,7 +10,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.support.packaging.machine import Machine, why_not_here
+from tests.support.packaging.machine import LIMIT_SECONDS, Machine, why_not_here
 
 REPOSITORY = Path(__file__).resolve().parents[2]
 VERSION = "9.8.7"
@@ -229,16 +229,55 @@ def test_installer_leaves_another_cmkms_binary_in_place(script, tmp_path):
         assert "starts a different program" in host.run(script, check=False)
 
 
+def answer_in_a_terminal(host, answer, *command):
+    """Run a command on a pseudo-terminal with `answer` as its input, and return its exit status and its warnings."""
+    keyboard, terminal = os.openpty()
+    os.write(keyboard, f"{answer}\n".encode())
+    try:
+        streams = {"stdin": terminal, "stdout": terminal, "stderr": subprocess.PIPE}
+        done = subprocess.run(host.words(*command), text=True, timeout=LIMIT_SECONDS, check=False, **streams)
+    finally:
+        os.close(keyboard)
+        os.close(terminal)
+    return done.returncode, done.stderr
+
+
+@pytest.mark.slow
+@on_a_machine
+def test_installer_asks_before_it_starts_a_replica_that_dials_a_node_directly(script, tmp_path):
+    with machine(tmp_path) as host:
+        install_this(host)
+        lay_home(host)
+        code, said = answer_in_a_terminal(host, "", script)
+        assert (code, host.run("ls", "/run").count("cmkms.pid")) == (1, 0)
+        assert "while another signer serves the node at tcp://127.0.0.1:26659." in said
+        assert answer_in_a_terminal(host, "y", script)[0] == 0
+        assert "cmkms.pid" in host.run("ls", "/run")
+
+
+@pytest.mark.slow
+@on_a_machine
+def test_installer_asks_before_it_starts_a_relay_that_could_displace_a_signer(script, tmp_path):
+    settings = ("--node", "tcp://127.0.0.1:26659", "--listen", "127.0.0.1:9440", "--pub-key", PUB_KEY, "--replica", PIN)
+    with machine(tmp_path) as host:
+        install_this(host)
+        host.run("useradd", "--system", "validator")
+        code, said = answer_in_a_terminal(host, "n", script, "--relay", "validator", *settings)
+        assert (code, host.run("ls", "/run").count("cmkms-relay.pid")) == (1, 0)
+        assert "still serves the node at tcp://127.0.0.1:26659" in said
+        assert "expected 64 hex digits" in host.run(script, "--relay", "validator", "--replica", "x", check=False)
+
+
 @pytest.mark.slow
 @on_a_machine
 def test_installer_sets_up_and_restarts_a_relay(script, tmp_path):
-    reported = ("--node", "unix:///run/privval.sock", "--listen", "10.0.0.20:26659", "--pub-key", PUB_KEY)
+    reported = ("--node", "unix:///run/privval.sock", "--listen", "10.0.0.20:9440", "--pub-key", PUB_KEY)
     with machine(tmp_path) as host:
         install_this(host)
         host.run("useradd", "--system", "validator")
         assert "no such user" in host.run(script, "--relay", "nosuch", *reported, check=False)
         said = host.run(script, "--relay", "validator", *reported, "--replica", f"a#{PIN}")
-        assert re.search(r'validator_addr = "tcp://[0-9a-f]{40}@10.0.0.20:26659"', said)
+        assert re.search(r'validator_addr = "tcp://[0-9a-f]{40}@10.0.0.20:9440"', said)
         assert host.run("stat", "-c", "%U", "/var/lib/cmkms-relay/identity_key.json") == "validator\n"
         first = host.run("cat", "/run/cmkms-relay.pid")
         assert host.run("ps", "-o", "user=", "-p", first.strip()) == "validator\n"

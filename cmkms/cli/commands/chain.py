@@ -6,12 +6,14 @@ These commands never modify a guard, so a chain that is removed and added again 
 from __future__ import annotations
 
 import os
+import shlex
 from pathlib import Path
 from typing import Annotated, Final
 
 import typer
 
 from cmkms.cli.commands.guard import allow_height
+from cmkms.cli.home_setup import displacement_warning
 from cmkms.cli.options import Chain, HomeDir, Output, OutputFormat, Yes, flag, parse_given
 from cmkms.cli.replica_client import ReplicaClient, ask_status, home_at
 from cmkms.cli.terminal import confirm, print_json, printable
@@ -63,6 +65,9 @@ def add(
     Run this on every host. No restart is needed, and other chains are not interrupted. If this host has signed for the
     chain before, it resumes where it left off. Otherwise, run `cmkms cluster activate` once, after adding the chain on
     all hosts.
+
+    A running replica dials the node at once. If another signer still serves the node at that address, stop it first, or
+    pass the address of a relay.
     """
     at = home_at(home)
     key_id = key_named(parse_given("CHAIN", chain, parse_chain_id))
@@ -84,6 +89,9 @@ def add(
             typer.echo(
                 f"Generated {own}. Back it up offline, and pass it to this command on the other hosts with --key."
             )
+    for warning in displacement_warning(nodes):
+        undo = f"cmkms chain remove {shlex.quote(chain)}"
+        typer.echo(f"{warning}\nA running replica dials the node from now on. To undo that, run: {undo}", err=True)
     _write_config(
         at, content, f"Add the following to config.toml. The replica will load it without a restart:\n\n{lines}"
     )

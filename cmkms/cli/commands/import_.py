@@ -9,6 +9,7 @@ from __future__ import annotations
 import re
 import shlex
 from collections.abc import Iterable, Sequence
+from contextlib import suppress
 from functools import partial, reduce
 from pathlib import Path
 from typing import Annotated, Final
@@ -82,6 +83,15 @@ class _Imported(Struct, frozen=True):
         return ", ".join(dict.fromkeys(map(str, key_files(list(self.found))))) if self.key else None
 
     @property
+    def old_ports(self) -> set[int]:
+        """The TCP ports that the other signer dials, even if --validator-addr overrides its addresses."""
+        ports: set[int] = set()
+        for addr in (addr for chain in self.found for addr in chain.nodes):
+            with suppress(ValueError):
+                ports.add(parse_validator_addr(addr).port)
+        return ports - {0}
+
+    @property
     def gaps(self) -> list[str]:
         """Descriptions of the information that the operator still has to provide."""
         missing = {
@@ -114,7 +124,8 @@ def import_(
     only shows what it found. With --out, it creates a home for each --replica, or for a single replica if none is
     given.
 
-    The old signer can keep running. At the cutover, `cmkms cluster activate --from` reads its last signed height.
+    The old signer can keep running during the import. Stop it before you start replicas that dial the same address. At
+    the cutover, `cmkms cluster activate --from` reads its last signed height.
 
     A key file among the paths overrides the key named in a configuration. With several chains, write --rpc and
     --validator-addr values as CHAIN=ADDRESS.
@@ -310,6 +321,7 @@ def _home_set(flags: Flags, node: list[str], out: Path, chains: list[_Imported],
         check_flags(replace(single, id=nodes[0].id, peer=tuple(map(str, nodes))))
         flags = single if len(usable) == 1 else replace(flags, validator_addr=(), rpc=())
     wanted = HomeSet(out.absolute(), nodes, flags, tuple(usable), key_stores=stores, http_addrs=http_addrs)
+    wanted = replace(wanted, old_signer_ports=frozenset(port for chain in chains for port in chain.old_ports))
     return _in_shares(wanted, chains[0].found) if in_shares else wanted
 
 

@@ -12,7 +12,7 @@ from typing import Annotated
 import typer
 from msgspec.structs import replace
 
-from cmkms.cli.home_setup import FROM_STATE, begin_step, command_for_home, make_home
+from cmkms.cli.home_setup import FROM_STATE, begin_step, command_for_home, displacement_warning, make_home
 from cmkms.cli.options import flag, parse_given, takes_settings
 from cmkms.cli.terminal import print_steps
 from cmkms.config.files import is_missing
@@ -21,7 +21,7 @@ from cmkms.config.ids import chain_named, key_named
 from cmkms.config.load import foreign_pin, load_unfinished
 from cmkms.config.model import Peer
 from cmkms.config.settings import ALLOW_UNSAFE_DISK
-from cmkms.config.value_sources import SERVICE_HOME, Flags, find_home, read_config_file, read_config_text
+from cmkms.config.value_sources import SERVICE_HOME, Flags, find_home, read_config_file, read_config_text, split_list
 from cmkms.config.writing import DEFAULT_ID, check_flags, listed_alone, render_sample, write_config
 from cmkms.core.errors import OperatorError
 from cmkms.core.files import create_durably
@@ -147,14 +147,16 @@ def _steps(home: Home, flags: Flags, joins: str, *, in_shares: bool) -> list[str
 Set peer in that file to every replica's "id=host:port", using the same list in every home.
 For a standalone replica: peer = ["{sole}"]""")
     start = "sudo systemctl enable --now cmkms" if where == SERVICE_HOME else command_for_home(where, "start")
+    caution = displacement_warning(split_list(flags.validator_addr))
     if in_shares:
-        return [*steps, start, f"Run this on as many members as the signing threshold requires:\n{joins}"]
+        return [*steps, *caution, start, f"Run this on as many members as the signing threshold requires:\n{joins}"]
     begins = begin_step(f"{command_for_home(where, f'cluster activate {chain}')} {FROM_STATE}")
     return [
         *steps,
         f"""\
 Copy the node's priv_validator_key.json to {home.default_key_file} (mode 0600), using the same key in every home.
 For a new validator, generate a key in one home only: {command_for_home(where, "key generate")}""",
+        *caution,
         f"{command_for_home(where, 'config check')}\n{start}",
         (
             f"To join a cluster that already signs for this chain, run this on one of its members:\n{joins}\n"

@@ -11,7 +11,7 @@ from cmkms.nodes.relay.config import load_relay_config
 
 KEY = "11qYAYKxCrfVS/7TyWQHOg7hcvPapiMlrwIaaPcHURo="
 PINS = tuple(f"{digit}" * 64 for digit in "abc")
-NEEDED = {"node": "unix:///run/node.sock", "listen": "10.0.0.20:26659", "pub_key": KEY, "replica": PINS}
+NEEDED = {"node": "unix:///run/node.sock", "listen": "10.0.0.20:9440", "pub_key": KEY, "replica": PINS}
 
 
 def load(home, environ=None, **flags):
@@ -57,19 +57,19 @@ def test_saved_settings_are_loaded(operator, tmp_path):
     words = [f"--{name.replace('_', '-')}={value}" for name, value in NEEDED.items() if name != "replica"]
     ran = operator.run("relay", "--save", "--home", str(tmp_path), *words, *(f"--replica={pin}" for pin in PINS))
     assert ran.code == 0, ran.err
-    assert re.search(r'^validator_addr = "tcp://[0-9a-f]{40}@10\.0\.0\.20:26659"$', ran.out, re.MULTILINE)
+    assert re.search(r'^validator_addr = "tcp://[0-9a-f]{40}@10\.0\.0\.20:9440"$', ran.out, re.MULTILINE)
     saved = load(tmp_path)
     assert (str(saved.node), len(saved.replicas)) == (NEEDED["node"], 3)
 
 
 def test_relay_command_printed_by_cluster_init_is_complete(operator, tmp_path):
     nodes = [f"--node={name}=10.0.0.1{number}:9430" for number, name in enumerate("abc")]
-    chain = ("--chain-id", "test-1", "--validator-addr", "tcp://10.0.0.20:26659", "--generate-key")
+    chain = ("--chain-id", "test-1", "--validator-addr", "tcp://10.0.0.20:9440", "--generate-key")
     ran = operator.run("cluster", "init", *nodes, *chain, "--out", str(tmp_path / "set"))
     (command,) = re.findall(r"^ +cmkms (relay .+)$", ran.out, re.MULTILINE)
     assert operator.run(*shlex.split(command), "--save", "--home", str(tmp_path / "relay")).code == 0
     saved = load(tmp_path / "relay")
-    assert ([*saved.replicas.values()], str(saved.listen)) == ([*"abc"], "10.0.0.20:26659")
+    assert ([*saved.replicas.values()], str(saved.listen)) == ([*"abc"], "10.0.0.20:9440")
     assert f"cmkms {command}" in operator.run("identity", "show", "--home", str(tmp_path / "set" / "b")).err
 
 
