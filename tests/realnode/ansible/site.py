@@ -82,8 +82,11 @@ class Site(Network):
         Path(f"{self._ssh}.{address}").write_text(f'exec {shlex.join(server.login)} "$@"\n')
         return server
 
-    def play(self, *options, check=True):
-        """Run the playbook from the controller's directory, which is also its home and holds its temporary files."""
+    def play(self, *options, check=True, **variables):
+        """Run the playbook from the controller's directory, which is also its home and holds its temporary files.
+
+        `variables` are added to its environment.
+        """
         (self.controller / "inventory.yaml").write_text(yaml.safe_dump(self._inventory))
         environment = {
             "PATH": f"{Path(sys.executable).parent}:{os.environ['PATH']}",
@@ -93,6 +96,7 @@ class Site(Network):
             "ANSIBLE_LOG_PATH": str(self.controller / "ansible.log"),
             "ANSIBLE_SSH_EXECUTABLE": str(self._ssh),
             "ANSIBLE_SSH_TRANSFER_METHOD": "piped",
+            **variables,
         }
         playbook = shutil.which(os.environ.get("CMKMS_TEST_ANSIBLE", "ansible-playbook"), path=environment["PATH"])
         command = [playbook, "-i", "inventory.yaml", ANSIBLE / "cmkms.yaml", *options]

@@ -24,7 +24,9 @@ def test_readme_shows_the_example_inventory():
         ({"cmkms_shares": "ture"}, (), "Set cmkms_shares to true or false."),
         ({"cmkms_chain_id": None}, (), "Set cmkms_chain_id to"),
         ({}, ("--limit", "kms-0"), "do not use --limit"),
-        ({}, (), "controller/missing.tar.gz is missing or is not a cmkms release archive."),
+        ({}, (), "cmkms_archive does not name a file."),
+        ({"cmkms_archive": "inventory.yaml"}, (), "inventory.yaml is not a cmkms release archive."),
+        ({"cmkms_relay_port": "10.0.0.20:9440"}, (), "Set cmkms_relay_port to a port number."),
     ],
 )
 def test_mistake_is_reported(tmp_path, variables, options, message):

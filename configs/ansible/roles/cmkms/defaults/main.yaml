@@ -11,7 +11,7 @@ cmkms_chain_id: ""
 
 # The RPC endpoint of a sentry, or a list of them.
 cmkms_rpc: []
-# The validator's priv_validator_key.json, which may be encrypted with ansible-vault.
+# The path of the validator's priv_validator_key.json, not its content. The file may be encrypted with ansible-vault.
 cmkms_key_file: ""
 # Split the key into shares. Without a key file, the replicas generate a new key that no host ever holds.
 cmkms_shares: "{{ shares | default(false) }}"
@@ -25,11 +25,13 @@ cmkms_address: "{{ ansible_host | default(inventory_hostname) }}"
 cmkms_id: "{{ inventory_hostname }}"
 cmkms_peer_port: 9430
 
-# Per node: the account that runs it (required), and the priv_validator_laddr that you will give it.
+# Per node: the account that runs it (required), and the priv_validator_laddr that you will give it at the cutover. The node
+# must not be using that address yet.
 cmkms_node_user: ""
 cmkms_node_laddr: unix:///run/cometbft/privval.sock
-# Per node: the port on which its relay listens for the replicas, and more options for `cmkms relay`.
-cmkms_relay_port: 26659
+# Per node: the port on which its relay listens for the replicas, and more options for `cmkms relay`. The port must not be
+# one of the node's. An existing relay keeps its port, even if its host is replaced.
+cmkms_relay_port: 9440
 cmkms_relay_options: []
 
 ansible_python_interpreter: auto_silent

@@ -2,6 +2,9 @@
   ansible.builtin.setup:
     gather_subset: ["!all", "!min", network, pkg_mgr, service_mgr]
 
+- name: Look for keys in the variables that refer to facts
+  ansible.builtin.import_tasks: misplaced_keys.yaml
+
 - name: Inspect the installation
   ansible.builtin.command:
     argv: [sh, -c, "{{ lookup('ansible.builtin.file', 'inspect.sh') }}", inspect, "{{ _cmkms_home }}", "{{ _cmkms_staged_home }}",
@@ -10,10 +13,17 @@
   changed_when: false
   check_mode: false
 
+- name: Find the addresses that the node uses
+  cmkms_node_addresses:
+    user: "{{ cmkms_node_user }}"
+    relay_home: "{{ _cmkms_relay_home }}"
+  register: _cmkms_addresses
+  when: _cmkms_is_node
+
 # Facts are visible to the other hosts, whereas role defaults are not.
 - name: Record the findings
   ansible.builtin.set_fact:
-    _cmkms_host: "{{ _cmkms_inspection.stdout | from_json | combine(_cmkms_settings) }}"
+    _cmkms_host: "{{ _cmkms_inspection.stdout | from_json | combine(_cmkms_settings, _cmkms_addresses.found | default({})) }}"
   vars:
     _cmkms_bracketed: "{{ '[%s]' % cmkms_address if ':' in cmkms_address else cmkms_address }}"
     _cmkms_settings:
@@ -21,7 +31,9 @@
       id: "{{ cmkms_id }}"
       peer: "{{ cmkms_id }}={{ _cmkms_bracketed }}:{{ cmkms_peer_port }}"
       peer_port: "{{ cmkms_peer_port }}"
-      relay_address: "{{ _cmkms_bracketed }}:{{ cmkms_relay_port }}"
+      address: "{{ cmkms_address }}"
+      relay_port: "{{ cmkms_relay_port }}"
+      relay_options: "{{ _cmkms_relay_options if _cmkms_is_node else [] }}"
       node_user: "{{ cmkms_node_user }}"
       node_laddr: "{{ cmkms_node_laddr }}"
       # A host cannot listen on its address if that is behind NAT, or is a name that resolves to loopback.
@@ -55,6 +67,9 @@
       - ok: "{{ not _cmkms_is_new_cluster or cmkms_key_file is truthy or cmkms_shares | bool }}"
         problem: Set cmkms_key_file to the validator's priv_validator_key.json, or set cmkms_shares to true to generate a new key.
       - ok: "{{ not _cmkms_is_new_cluster or cmkms_key_file is falsy or _cmkms_key_path is file }}"
-        problem: "{{ _cmkms_key_path }} does not exist. Set cmkms_key_file to the validator's priv_validator_key.json."
+        # The value is not shown, because it could be a key in a form that validate.yaml does not recognize.
+        problem: >-
+          cmkms_key_file does not name a file. Set it to the path of the validator's priv_validator_key.json, either absolute
+          or relative to {{ inventory_dir }}.
       - ok: "{{ not _cmkms_is_new_cluster or _cmkms_nodes != [] or '--validator-addr' in _cmkms_init_options | join(' ') }}"
         problem: List the validator's host in the cmkms_nodes group.

@@ -8,6 +8,13 @@
     - name: Inspect the hosts
       ansible.builtin.import_tasks: inspect.yaml
 
+    - name: Protect the keys
+      ansible.builtin.import_tasks: key_safety.yaml
+      when: _cmkms_is_new_cluster and _cmkms_is_replica
+
+    - name: Protect the nodes
+      ansible.builtin.import_tasks: node_safety.yaml
+
     - name: Report what a real run would start from
       ansible.builtin.debug:
         msg: >-

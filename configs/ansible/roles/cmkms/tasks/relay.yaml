@@ -6,7 +6,7 @@
     _cmkms_options: "{{ [] if _cmkms_host.relay_home == 'complete' else _cmkms_first_options + _cmkms_relay_options }}"
     _cmkms_first_options:
       - --node={{ cmkms_node_laddr }}
-      - --listen={{ _cmkms_host.relay_address if _cmkms_host.owns_address else ':' ~ cmkms_relay_port }}
+      - --listen={{ _cmkms_relay.relay_listen }}
       - --pub-key={{ _cmkms_key.pub_key.value }}
   throttle: 1
   changed_when: true

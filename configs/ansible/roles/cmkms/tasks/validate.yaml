@@ -1,10 +1,12 @@
+- name: Look for keys in the variables
+  ansible.builtin.import_tasks: misplaced_keys.yaml
+
 - name: Check the inventory
   ansible.builtin.assert:
     that: _cmkms_problems == []
     fail_msg: "{{ _cmkms_problems | join(' ') }}"
     quiet: true
   vars:
-    _cmkms_known: "{{ lookup('ansible.builtin.file', role_path ~ '/defaults/main.yaml') | from_yaml | select('match', 'cmkms_') | list }}"
     _cmkms_unknown: "{{ query('ansible.builtin.varnames', '^cmkms_') | difference(_cmkms_known) }}"
     _cmkms_problems: "{{ _cmkms_checks | rejectattr('ok') | map(attribute='problem') | list }}"
     _cmkms_checks:
@@ -18,14 +20,19 @@
         problem: Set cmkms_chain_id to the chain_id in the genesis file.
       - ok: "{{ cmkms_shares | string | lower in ['true', 'false', 'yes', 'no'] }}"
         problem: Set cmkms_shares to true or false.
+      - ok: "{{ cmkms_archive is falsy or _cmkms_archive_path is file }}"
+        problem: >-
+          cmkms_archive does not name a file. Set it to the path of a release's cmkms-VERSION.tar.gz, either absolute or
+          relative to {{ inventory_dir }}.
+      - ok: "{{ cmkms_relay_port | string is match('[1-9][0-9]*$') and cmkms_relay_port | int < 65536 }}"
+        problem: Set cmkms_relay_port to a port number.
       - ok: "{{ not _cmkms_is_node or cmkms_node_user is truthy }}"
         problem: Set cmkms_node_user to the account that runs the node on {{ inventory_hostname }}.
 
 - name: Find the archive
   ansible.builtin.set_fact:
-    _cmkms_archive: "{{ _cmkms_given if cmkms_archive else _cmkms_built }}"
+    _cmkms_archive: "{{ _cmkms_archive_path if cmkms_archive else _cmkms_built }}"
   vars:
-    _cmkms_given: "{{ [inventory_dir, cmkms_archive | expanduser] | path_join }}"
     _cmkms_top: "{{ (role_path ~ '/../../../..') | realpath | quote }}"
     _cmkms_candidates: "{{ _cmkms_top }}/dist/cmkms-*.tar.gz {{ _cmkms_top }}.tar.gz"
     _cmkms_built: "{{ lookup('ansible.builtin.pipe', 'ls -t ' ~ _cmkms_candidates ~ ' 2>/dev/null | head -n 1') }}"
@@ -42,7 +49,7 @@
   ansible.builtin.assert:
     that: _cmkms_version != ''
     fail_msg: >-
-      {{ _cmkms_archive ~ ' is missing or is not a cmkms release archive.' if _cmkms_archive else 'No archive was found.' }}
+      {{ _cmkms_archive ~ ' is not a cmkms release archive.' if _cmkms_archive else 'No archive was found.' }}
       Run `make dist`, or set cmkms_archive to the path of a release's cmkms-VERSION.tar.gz.
     quiet: true
   run_once: true

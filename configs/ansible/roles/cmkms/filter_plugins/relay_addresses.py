@@ -1,0 +1,155 @@
+"""Choose each relay's port, and find the addresses that would disturb a node that another signer still serves.
+
+A starting node takes the first signer that connects, and exits if that signer hangs up. Until the cutover, neither the
+replicas nor the relay may therefore dial an address of the node, and the relay may not occupy one.
+
+A `node` is a host's entry in `_cmkms_host` (tasks/inspect.yaml), and `chain` is the chain's entry in `cmkms status`,
+or empty if no replica is running.
+"""
+
+# ruff: noqa: INP001 - Ansible loads this file by path
+
+from __future__ import annotations
+
+import ipaddress
+import os
+import re
+from collections.abc import Callable, Iterator, Mapping, Sequence
+from typing import Any, NamedTuple
+
+Facts = Mapping[str, Any]
+
+_USUAL_NODE_PORTS = range(26656, 26661)
+"""CometBFT's defaults for P2P, RPC, ABCI and Prometheus, and the customary port of `priv_validator_laddr`."""
+_RELAY_HTTP_ADDR = "127.0.0.1:8081"
+_TCP_ADDRESS = re.compile(r"(?:\w+://)?(?:(\w+)@)?\[?(.*?)\]?:([0-9]+)")
+
+
+class _Address(NamedTuple):
+    """A TCP address, or a Unix socket, whose `host` is its path and whose `port` is 0."""
+
+    host: str
+    port: int
+    has_id: bool = False
+
+    @classmethod
+    def parse(cls, text: str) -> _Address:
+        if found := _TCP_ADDRESS.fullmatch(text):
+            return cls(found[2], int(found[3]), has_id=bool(found[1]))
+        return cls(re.sub(r"^/var/run/", "/run/", os.path.normpath(text.removeprefix("unix://"))), 0)
+
+    def is_like(self, other: _Address) -> bool:
+        """Return whether both are the same socket, or the same port on any interface."""
+        return self.port == other.port and (self.port != 0 or self.host == other.host)
+
+
+def with_relays(nodes: Sequence[Facts], chain: Facts) -> list[Facts]:
+    """Add `relay_listen`, `relay_address` (which the replicas dial) and `relay_problems` to each node."""
+    dialed = [_Address.parse(connection["address"]) for connection in chain.get("connections", ())]
+    hosts = {node["address"] for node in nodes}
+    # A relay's ID that is dialed at an unknown host belongs to a node that has moved.
+    moved = [address for address in dialed if address.has_id and address.host not in hosts]
+    is_active = bool(chain) and chain["guard"]["state"] != "unborn"
+    return [
+        _with_relay(node, [address for address in dialed if address.host == node["address"]] or moved, is_active)
+        for node in nodes
+    ]
+
+
+def _with_relay(node: Facts, dialed: Sequence[_Address], is_active: bool) -> Facts:
+    # Without an ID, the replicas may be dialing the node itself.
+    earlier = [one.port for one in dialed if one.has_id or not _conflict(node, _listen(node, one.port), exact=True)]
+    wanted = int(node["relay_port"])
+    problems: list[str] = []
+    if node["saved_listen"]:
+        listen = _Address.parse(node["saved_listen"])
+        remedy = "Change listen in the relay's config.toml and validator_addr on every replica, and restart them."
+    elif earlier:
+        listen = _listen(node, wanted if wanted in earlier else earlier[0])
+        remedy = "Change the port in validator_addr on every replica, and restart them."
+    else:
+        listen = _listen(node, wanted)
+        remedy = "Remove cmkms_relay_port from the inventory, or set it to a free port."
+
+    # A relay that serves an active cluster must stay upgradable, whatever old files lie around on its host.
+    if not (node["saved_listen"] and is_active):
+        is_kept = bool(node["saved_listen"] or earlier)
+        if why := _conflict(node, listen, exact=True) if is_kept else _suspected_conflict(node, listen):
+            problems.append(
+                f"The relay on {node['name']} cannot use port {listen.port}: {why}. The replicas would reach the node "
+                f"instead of the relay, and could keep it from starting. {remedy}"
+            )
+    if not node["saved_listen"]:
+        problems += _setting_problems(node, is_active)
+    return {
+        **node,
+        "relay_listen": _join(listen.host, listen.port),
+        "relay_address": _join(node["address"], listen.port),
+        "relay_problems": problems,
+    }
+
+
+def _setting_problems(node: Facts, is_active: bool) -> Iterator[str]:
+    """Check the other addresses that a new relay would be given. Its options override the playbook's own."""
+    options = node["relay_options"]
+    laddr = [node["node_laddr"], *option_values(options, "--node")][-1]
+    if not is_active and (why := _suspected_conflict(node, _Address.parse(laddr))):
+        yield (
+            f"The relay on {node['name']} cannot dial {laddr} before the cutover: {why}. It could displace the node's "
+            "current signer. Set cmkms_node_laddr to an address that the node does not use yet, and point the node at "
+            "it during the cutover."
+        )
+    for option, defaults in (("--listen", []), ("--http-addr", [_RELAY_HTTP_ADDR])):
+        for text in [*defaults, *option_values(options, option)][-1:]:
+            if why := _conflict(node, _Address.parse(text), configured_only=True):
+                yield f"The relay on {node['name']} cannot use {text}: {why}. Set {option} in cmkms_relay_options."
+
+
+def _listen(node: Facts, port: int) -> _Address:
+    return _Address(node["address"] if node["owns_address"] else "", port)
+
+
+def _conflict(node: Facts, wanted: _Address, *, exact: bool = False, configured_only: bool = False) -> str | None:
+    """Return the evidence that an address is taken. With `exact`, the same port on another IP address is not."""
+    evidence = [(use["address"], f"{use['source']} has {use['address']}") for use in node["configured"]]
+    if not configured_only:
+        evidence += [(address, f"another program is listening on {address}") for address in node["listening"]]
+    for text, why in evidence:
+        used = _Address.parse(text)
+        if used.is_like(wanted) and not (exact and _are_distinct_ips(used.host, wanted.host)):
+            return why
+    return None
+
+
+def _suspected_conflict(node: Facts, wanted: _Address) -> str | None:
+    """Like `_conflict`, but assume the usual ports for a node whose configuration was not found."""
+    if why := _conflict(node, wanted):
+        return why
+    if wanted.port in _USUAL_NODE_PORTS and not node["has_node_config"]:
+        return "nodes usually listen on this port, and this node's config.toml was not found"
+    return None
+
+
+def _are_distinct_ips(*hosts: str) -> bool:
+    try:
+        ips = {ipaddress.ip_address(host) for host in hosts}
+    except ValueError:
+        return False
+    return len(ips) == len(hosts) and not any(ip.is_unspecified for ip in ips)
+
+
+def _join(host: str, port: int) -> str:
+    return f"[{host}]:{port}" if ":" in host else f"{host}:{port}"
+
+
+def option_values(options: Sequence[object], name: str) -> list[str]:
+    """Return the values of a command-line option, which may be written as `NAME VALUE` or `NAME=VALUE`."""
+    values = re.findall(rf"(?:^| ){name}[= ](\S+)", " ".join(map(str, options)))
+    return [part for value in values for part in value.split(",")]
+
+
+class FilterModule:
+    """The entry point through which Ansible loads the filters."""
+
+    def filters(self) -> dict[str, Callable[..., object]]:
+        return {"cmkms_with_relays": with_relays, "cmkms_option_values": option_values}
