@@ -19,6 +19,22 @@ _GENESIS = f"{_HOME}/config/genesis.json"
 _RPC_SOCKET = f"{_HOME}/rpc.sock"
 """The RPC endpoint for the test, which is outside the servers' network."""
 _SETTINGS = f"--proxy_app=persistent_kvstore --p2p.pex=false --rpc.laddr=tcp://0.0.0.0:26657,unix://{_RPC_SOCKET}"
+_TMKMS = """
+[[chain]]
+id = "{chain}"
+key_format = {{ type = "hex" }}
+state_file = "/root/state.json"
+[[validator]]
+chain_id = "{chain}"
+addr = "tcp://{node}:26659"
+secret_key = "/root/identity.key"
+protocol_version = "v0.38"
+reconnect = true
+[[providers.softsign]]
+chain_ids = ["{chain}"]
+key_type = "consensus"
+path = "/root/consensus.key"
+"""
 
 
 class Chain:
@@ -65,12 +81,42 @@ class Chain:
         [laddr] = run.commands("priv_validator_laddr")
         self.use_signer(laddr, run.commands(("RuntimeDirectory", "ExecStartPre")))
 
-    def use_signer(self, laddr, unit_lines):
-        """Stop the node, remove its key, add these lines to its configuration and its unit, and start it again."""
-        self._node.run("systemctl", "stop", "cometbft")
+    def use_tmkms(self, server, executable):
+        """Before the chain starts, move the key to a tmkms service on `server`, which dials the usual port."""
+        shutil.copy(executable, server.path("/usr/local/bin/tmkms"))
+        server.path("/root/key.json").write_text(self.key)
+        server.run("tmkms", "softsign", "import", "/root/key.json", "/root/consensus.key")
+        server.run("tmkms", "softsign", "keygen", "-t", "consensus", "/root/identity.key")
+        server.path("/root/tmkms.toml").write_text(_TMKMS.format(chain=self._id, node=self._node.address))
+        server.run("systemd-run", "--unit=tmkms", "/usr/local/bin/tmkms", "start", "-c", "/root/tmkms.toml")
+        self._remove_key('priv_validator_laddr = "tcp://0.0.0.0:26659"')
+
+    def restart_node(self):
+        """Restart the validator's node, and return how often it exited before it voted again.
+
+        Another validator is paused meanwhile, so the chain waits for ours, however long this machine takes to start it.
+        """
+        paused = self._servers[-1]
+        paused.run("systemctl", "kill", "--signal=STOP", "cometbft")
+        self._wait_for_blocks(2)
+        self._node.run("sh", "-ec", "systemctl stop cometbft; systemctl start cometbft")
+        self._wait_for_blocks(2)
+        paused.run("systemctl", "kill", "--signal=CONT", "cometbft")
+        return int(self._node.run("systemctl", "show", "--value", "--property=NRestarts", "cometbft"))
+
+    def _wait_for_blocks(self, count):
+        last = self.height() + count
+        wait_until(lambda: self.height() >= last, _SECONDS, "the chain advances")
+
+    def _remove_key(self, laddr):
         self._node.path(_KEY).unlink()
         config = self._node.path(f"{_HOME}/config/config.toml")
         config.write_text(re.sub(r"(?m)^priv_validator_laddr.*", laddr, config.read_text()))
+
+    def use_signer(self, laddr, unit_lines):
+        """Stop the node, remove its key, add these lines to its configuration and its unit, and start it again."""
+        self._node.run("systemctl", "stop", "cometbft")
+        self._remove_key(laddr)
         with self._node.path("/etc/systemd/system/cometbft.service").open("a") as unit:
             unit.write("\n".join(unit_lines))
         self._node.run("systemctl", "daemon-reload")
@@ -91,8 +137,7 @@ class Chain:
 
     def wait_for_vote(self):
         """Wait until the validator has voted on a block that has yet to be proposed, and return the height."""
-        first = self.height() + 3
-        wait_until(lambda: self.height() >= first, _SECONDS, "the chain advances")
+        self._wait_for_blocks(3)
         wait_until(lambda: self.has_voted(self.height()), _SECONDS, "the validator votes")
         return self.height()
 

@@ -12,6 +12,7 @@ import pytest
 from nacl.signing import SigningKey
 
 from tests.realnode.ansible.site import REPLICAS
+from tests.support.binaries import TMKMS, binary_or_skip
 from tests.support.machines import on
 
 pytestmark = [pytest.mark.realnode, pytest.mark.timeout(800)]
@@ -61,6 +62,26 @@ def test_deploy_and_cut_over_without_leaking_keys(site, chain):
     site.follow("kms-0", f"{activate} --yes")
     chain.wait_for_vote()
     assert site.status()["chains"][0]["last_signed"]
+
+
+@pytest.mark.proof
+def test_deployment_beside_tmkms_misses_no_block_while_the_node_restarts(site, chain, figure):
+    old_signer = site.add("tmkms", "10.0.0.40")
+    chain.use_tmkms(old_signer, binary_or_skip(TMKMS))
+    chain.start()
+    first = chain.wait_for_vote()
+
+    deployed = site.play()
+    assert [chain.restart_node() for _ in range(5)] == [0] * 5
+    last = chain.wait_for_vote()
+    assert chain.missed(first, last) == []
+
+    old_signer.run("systemctl", "stop", "tmkms")
+    chain.cut_over(deployed)
+    site.cmkms("kms-0", "cluster", "activate", "--yes")
+    missed = chain.missed(last, chain.wait_for_vote())
+    assert site.status()["chains"][0]["last_signed"]
+    figure(f"0 of {last - first + 1} blocks missed before the cutover, and {len(missed)} during it")
 
 
 def deploy_and_sign(site, chain):
@@ -201,7 +222,10 @@ def move_key(site, name, kms):
 
 @pytest.mark.proof
 def test_rerun_after_other_procedures(site, chain, kms):
+    # The relay must keep a port that was the default when it was installed, even after it has lost its home.
+    site.variables["cmkms_relay_port"] = 26659
     deploy_and_sign(site, chain)
+    del site.variables["cmkms_relay_port"]
 
     # Restore a backup, which has everything except data/.
     site["kms-1"].run("sh", "-ec", f"systemctl stop cmkms; rm -r {HOME}/data")
@@ -219,6 +243,7 @@ def test_rerun_after_other_procedures(site, chain, kms):
 
     site["validator"].run("sh", "-ec", "systemctl stop cmkms-relay; rm -r /var/lib/cmkms-relay")
     stopped = site.play(check=False)
+    assert "tcp://ID@10.0.0.20:26659" in stopped.output
     [show_id] = stopped.commands("sudo -u cometbft")
     relay_id = site.follow("validator", show_id).strip()
     for name in REPLICAS:
@@ -234,7 +259,7 @@ def test_rerun_after_other_procedures(site, chain, kms):
 @pytest.mark.parametrize(("broken", "survivor"), [(STANDBY, "cmkms-relay"), ("cmkms-relay", STANDBY)])
 def test_relay_that_fails_to_start_leaves_the_other_one_running(site, archive, broken, survivor):
     host, install = site["validator"], (site.unpack("validator", archive), "--relay")
-    settings = ("--node", "unix:///run/privval.sock", "--listen", ":26659", "--replica", PUBLIC_KEY.hex())
+    settings = ("--node", "unix:///run/privval.sock", "--listen", ":9440", "--replica", PUBLIC_KEY.hex())
     host.run(*install, "cometbft", *settings, "--pub-key", base64.b64encode(PUBLIC_KEY).decode())
 
     def running():
