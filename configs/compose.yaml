@@ -6,9 +6,10 @@
 #   docker run --rm -v "$PWD/homes:/homes" cmkms cluster init --out /homes \
 #       --replica node-0=node-0:9430 --replica node-1=node-1:9430 --replica node-2=node-2:9430 \
 #       --raft-addr :9430 --http-addr :8080 --chain-id testnet-1 --validator-addr tcp://validator:26659
-#   # copy the same priv_validator_key.json into priv/ in every home (owner 65532, mode 0600), then:
+#   # copy the same priv_validator_key.json into priv/ in every home (owner 65532, mode 0600).
+#   # stop any other signer that serves the node, because the replicas would compete with it, then:
 #   docker compose -f configs/compose.yaml --project-directory . up -d
-#   # once the old signer is stopped (for a new key, use --never-signed):
+#   # once the old signer cannot restart (for a new key, use --never-signed):
 #   docker compose -f configs/compose.yaml --project-directory . exec node-0 cmkms cluster activate --above now
 #
 # Each replica needs its own home. Never share a home, `--scale` a replica or restore a home from a snapshot, because an old

@@ -2,8 +2,8 @@
 #
 #   1. Copy this directory, add the consensus key as priv_validator_key.json, and set the chain and node in config.toml.
 #      Build and push the image (see Dockerfile), and set its digest below.
-#   2. kubectl apply -k .
-#   3. Once the old signer is stopped (for a new key, use --never-signed):
+#   2. Stop any other signer that serves the node, because the replicas would compete with it. Then: kubectl apply -k .
+#   3. Once the old signer cannot restart (for a new key, use --never-signed):
 #      kubectl -n validators exec cmkms-0 -- cmkms cluster activate --above now --yes
 #      If it reports that the node has been waiting too long, restart the node, and the command will continue.
 #

@@ -13,7 +13,8 @@
 # The web UI is at http://127.0.0.1:8200. Choose the Username method, log in as `operator` with the PASSWORD from .env, and
 # open the secret/ engine. The store cannot be unsealed without .env.
 #
-# Attach the node to the `signing` network as `validator`, with priv_validator_laddr = "tcp://0.0.0.0:26659".
+# Attach the node to the `signing` network as `validator`, with priv_validator_laddr = "tcp://0.0.0.0:26659". If another
+# signer serves the node at that address, stop it first, because the replicas would compete with it.
 
 name: cmkms-openbao
 
