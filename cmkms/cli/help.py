@@ -32,7 +32,7 @@ EXAMPLES: Final = {
             --key priv_validator_key.json \\
             --replica kms-0=10.0.0.10:9430 --replica kms-1=10.0.0.11:9430 \\
             --replica kms-2=10.0.0.12:9430 \\
-            --validator-addr tcp://10.0.0.20:26659 --rpc http://10.0.0.30:26657
+            --validator-addr tcp://10.0.0.20:9440 --rpc http://10.0.0.30:26657
     """,
     "cluster activate": """
         # With `rpc` configured:
@@ -71,7 +71,7 @@ EXAMPLES: Final = {
     "chain allow-height": "cmkms chain allow-height testnet-1 1042318",
     "relay": """
         cmkms relay --node unix:///run/cometbft/privval.sock \\
-            --listen 10.0.0.20:26659 --pub-key KEY --replica kms-0#FINGERPRINT \\
+            --listen 10.0.0.20:9440 --pub-key KEY --replica kms-0#FINGERPRINT \\
             --replica kms-1#FINGERPRINT --replica kms-2#FINGERPRINT
     """,
     "status": """
