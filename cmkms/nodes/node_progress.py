@@ -25,7 +25,8 @@ class NodeProgress:
 
     def follow(self, request: Request) -> None:
         match request:
-            case PubKeyRequest(height=height, unvoted=unvoted) if unvoted:  # from a relay, which sees every request
+            case PubKeyRequest(height=height, unvoted=unvoted, validator=validator) if unvoted or validator:
+                # It comes from a relay, which sees every request.
                 self.height, self.unvoted = height, unvoted
             case PubKeyRequest():
                 self.height += self.height > 0

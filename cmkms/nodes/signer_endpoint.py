@@ -23,7 +23,8 @@ from cmkms.nodes.connection_errors import ConnectionProblem, ConnectionProblemKi
 from cmkms.nodes.node_progress import NodeProgress
 from cmkms.nodes.reply import ERROR_CODE, describe_wrong_chain, encode_answer, sign_event
 from cmkms.nodes.rpc_observer import unpack
-from cmkms.nodes.voting_key import KeyChoice, KeyStanding, ValidatorSets
+from cmkms.nodes.validator_sets import KeyQuery, ValidatorSets
+from cmkms.nodes.voting_key import KeyChoice, KeyStanding, named_key
 from cmkms.privval.errors import RequestKind
 from cmkms.privval.messages import (
     PubKeyRequest,
@@ -70,10 +71,11 @@ class ChainKeys:
         self._log = log
         self._sent: dict[str, str] = {}
         """The key that each node was last given, remembered across reconnects."""
-        self.use(keys, ())
+        self.all, self.validators = keys, ValidatorSets(())
 
     def use(self, keys: Iterable[SigningContext], rpcs: Sequence[str]) -> None:
         """Switch to these keys. `rpcs` are the endpoints used to determine which key is in the validator set."""
+        self.validators.close()
         self.all, self.validators = tuple(keys), ValidatorSets(rpcs)
 
     def log_if_changed(self, chain_id: ChainId, node: str, address: str) -> None:
@@ -97,7 +99,7 @@ class SignerEndpoint(NodeConnection):
     """A node connection that is served by the local signer.
 
     During a key rotation the validator has two keys. A vote specifies which key to use, and other requests use the key
-    that the node was last given.
+    that the node last received or voted with.
     """
 
     def __init__(self, address: ValidatorAddress, context: ConnectionContext) -> None:
@@ -111,24 +113,26 @@ class SignerEndpoint(NodeConnection):
 
     def _serve(self, request: Request) -> None:
         self._progress.follow(request)
-        if isinstance(request, PubKeyRequest) and request.validator:
-            self._choice.address = request.validator.hex().upper()
+        if named := named_key(request):
+            self._choice.address = named.hex().upper()
         self._signing = self._key_of(self._choice.address)
         match request:
+            case PubKeyRequest(chain_id=chain_id, unvoted=0) if named:  # a relay needs the key that a vote names
+                self._send_pub_key(chain_id)
             case PubKeyRequest(chain_id=chain_id):
                 self._choose_key(request, lambda: self._send_pub_key(chain_id))
-            case SignVoteRequest(validator=validator):
-                if len(self._keys.all) > 1:
-                    self._signing = self._key_of(validator.hex().upper())
+            case SignVoteRequest():
                 self._submit(request)
-            case SignProposalRequest(validator=validator):
-                if self._choice.address or validator:
-                    self._signing = self._key_of(validator.hex().upper() or self._choice.address)
-                    self._submit(request)
-                else:  # the node got its key from another replica
-                    self._choose_key(request, lambda: self._submit(request))
+            case SignProposalRequest():
+                self._with_node_key(request, lambda: self._submit(request))
             case SignRawBytesRequest():
-                self._sign_raw_bytes(request)
+                self._with_node_key(request, lambda: self._sign_raw_bytes(request))
+
+    def _with_node_key(self, request: SignProposalRequest | SignRawBytesRequest, proceed: Callable[[], None]) -> None:
+        if self._choice.address:
+            proceed()
+        else:  # the node got its key from another replica
+            self._choose_key(request, proceed)
 
     def _key_of(self, address: str) -> SigningContext:
         """Return the key with this address, or the oldest key if none matches."""
@@ -145,7 +149,9 @@ class SignerEndpoint(NodeConnection):
         self._pending = pending
         self._signing.signer.submit(pending)
 
-    def _choose_key(self, request: PubKeyRequest | SignProposalRequest, proceed: Callable[[], None]) -> None:
+    def _choose_key(
+        self, request: PubKeyRequest | SignProposalRequest | SignRawBytesRequest, proceed: Callable[[], None]
+    ) -> None:
         if len(self._keys.all) == 1 or request.chain_id != self._chain_id:
             self._choice.address = ""
             proceed()
@@ -153,7 +159,8 @@ class SignerEndpoint(NodeConnection):
 
         async def choose() -> None:
             last_vote = max((signing.standing().height for signing in self._keys.all), default=0)
-            validators = await self._keys.validators.find(self._progress.height, not_before=last_vote)
+            query = KeyQuery(self._signing.signer.chain_ids, self._progress.height, not_before=last_vote)
+            validators = await self._keys.validators.find(query, self._caller.fatal)
             if self._pending is request:
                 self._choice.choose([signing.standing() for signing in self._keys.all], validators, self._progress)
                 self._signing, self._pending = self._key_of(self._choice.address), None

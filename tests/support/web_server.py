@@ -11,6 +11,10 @@ def web(answer, tls=None, at=("127.0.0.1", 0)):
     """Serve `answer(method, path, body)`, which returns a status and body, and yield the server's URL."""
 
     class Handler(http.server.BaseHTTPRequestHandler):
+        def handle(self):
+            with contextlib.suppress(ConnectionError):  # The client has given up on a slow response.
+                super().handle()
+
         def do_GET(self):
             data = self.rfile.read(int(self.headers.get("content-length", 0)))
             status, body, *headers = answer(self.command, self.path, data)

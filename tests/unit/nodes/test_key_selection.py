@@ -1,6 +1,9 @@
 """Choosing which public key to give a node during key rotation. A node requests the key after every block."""
 
+import asyncio
 import json
+import threading
+from contextlib import contextmanager
 from functools import partial
 
 import pytest
@@ -8,7 +11,13 @@ from msgspec.structs import replace
 
 from cmkms.keys.ed25519 import Ed25519Key
 from cmkms.nodes.voting_key import KeyStanding
+from cmkms.privval import messages
+from cmkms.privval.errors import RequestKind
+from cmkms.signing.keys import UnsharedKey
+from cmkms.signing.raw_bytes import RawBytes
+from judge.protobuf import delimited
 from judge.wire import PubKeyReply, PubKeyRequest, SignVoteRequest
+from tests.support.timeouts import eventually, within
 from tests.support.votes import CHAIN, KEY
 from tests.support.web_server import web
 from tests.unit.nodes.link_harness import vote
@@ -20,25 +29,34 @@ CHANGED = 12
 
 @pytest.fixture
 def keys(seat):
-    """Return a function that installs both keys. They share a signer, since only public key replies matter."""
+    """Return a function that installs both keys. They share a signer, since votes are not verified."""
     seat.keys = keys = seat.context.keys
     (signing,) = keys.all
 
     def use(*rpcs, old=None, new=None):
         standings = {KEY: KeyStanding(KEY.address, **old or {"height": 1}), NEW: KeyStanding(NEW.address, **new or {})}
-        keys.use([replace(signing, key=key, standing=partial(standings.get, key)) for key in standings], rpcs)
+        raw_bytes = {key: RawBytes(CHAIN, frozenset({"block"}), UnsharedKey(key)) for key in standings}
+        keys.use(
+            [
+                replace(signing, key=key, raw_bytes=raw_bytes[key], standing=partial(standings.get, key))
+                for key in standings
+            ],
+            rpcs,
+        )
 
-    return use
+    yield use
+    keys.use((), ())
 
 
-def rpc(newest, validators=lambda height: [NEW if height >= CHANGED else KEY]):
-    """Serve the RPC of a node whose latest block is `newest`."""
+def rpc(newest, validators=lambda height: [NEW if height >= CHANGED else KEY], chain=CHAIN, before=lambda _path: None):
+    """Serve the RPC of a node whose latest block is `newest`. `before` is called for every request."""
 
     def answer(_method, path, _data):
+        before(path)
         height = int(path.partition("&height=")[2] or newest + 1)
         rows = [{"address": key.address, "voting_power": "1"} for key in validators(height)]
         result = {"validators": rows, "total": len(rows), "sync_info": {"latest_block_height": newest}}
-        result["node_info"] = {"network": CHAIN}
+        result["node_info"] = {"network": chain}
         return 200 if height <= newest + 1 else 500, json.dumps({"result": result}).encode()
 
     return web(answer)
@@ -111,3 +129,128 @@ async def test_each_key_change_is_logged_once(keys, peer, seat):
             await votes(peer, height)
             assert await public_key(peer) is (NEW if height + 1 >= CHANGED else KEY)
     assert seat.log == ["offering a key to the node"] * 2
+
+
+async def test_rpc_of_another_chain_is_ignored(keys, peer):
+    with rpc(CHANGED, chain="other-1") as foreign:
+        keys(foreign)
+        await votes(peer, CHANGED - 1)
+        assert await public_key(peer) is KEY
+
+
+# ---------------------------------------------------------------------------------------- endpoints that do not respond
+
+
+class Gate:
+    """Holds an endpoint's requests while it is closed."""
+
+    def __init__(self):
+        self.is_open = threading.Event()
+        self.paths = []
+
+    def __call__(self, path):
+        self.paths.append(path)
+        self.is_open.wait()
+
+
+@contextmanager
+def hung(newest=CHANGED):
+    gate = Gate()
+    with rpc(newest, before=gate) as url:
+        try:
+            yield url, gate
+        finally:
+            gate.is_open.set()
+
+
+@pytest.fixture
+def endless_patience(monkeypatch):
+    """Return a function after which a key request that waits for a hung endpoint is never answered."""
+
+    def extend():
+        monkeypatch.setattr("cmkms.nodes.validator_sets.PATIENCE_SECONDS", 3600)
+        monkeypatch.setattr("cmkms.nodes.validator_sets._REQUEST_SECONDS", 3600)
+
+    return extend
+
+
+async def test_node_waits_only_once_for_hung_endpoints(keys, peer, endless_patience):
+    with hung() as (first, _), hung() as (second, _):
+        keys(first, second)
+        assert await public_key(peer) is KEY
+        endless_patience()
+        for height in range(2, CHANGED - 1):
+            await votes(peer, height)
+            assert await public_key(peer) is KEY
+
+
+async def test_node_waits_only_once_for_a_hung_resolver(keys, peer, endless_patience, monkeypatch):
+    gate = Gate()
+
+    def resolve(host, *_):
+        gate(host)
+        raise OSError("no such host")
+
+    monkeypatch.setattr("socket.getaddrinfo", resolve)
+    keys("http://sentry.invalid:26657")
+    try:
+        assert await public_key(peer) is KEY
+        endless_patience()
+        for height in range(2, 22):
+            await votes(peer, height)
+            assert await public_key(peer) is KEY
+        assert gate.paths.count("sentry.invalid") < 10, "every request left a thread behind"
+    finally:
+        gate.is_open.set()
+
+
+async def test_hung_endpoint_does_not_delay_a_working_one(keys, peer, endless_patience):
+    endless_patience()
+    with hung() as (first, _), rpc(CHANGED) as second:
+        keys(first, second)
+        await votes(peer, CHANGED - 1)
+        assert await public_key(peer) is NEW
+
+
+async def test_rotation_is_followed_once_an_endpoint_has_recovered(keys, peer):
+    with hung() as (url, gate):
+        keys(url)
+        assert await public_key(peer) is KEY
+        gate.is_open.set()
+
+        async def offered():
+            await votes(peer, CHANGED - 1)
+            return await public_key(peer)
+
+        async with asyncio.timeout(within(10)):
+            while await offered() is not NEW:
+                pass
+
+
+async def test_failed_endpoint_is_probed_although_the_node_requests_nothing(keys, peer):
+    with hung() as (url, gate):
+        keys(url)
+        await public_key(peer)
+        await eventually(lambda: len(gate.paths) > 1)
+
+
+# ------------------------------------------------------------------------------------- requests that do not name a key
+
+
+async def exchange(peer, request, kind):
+    await peer.write(delimited(messages.encode_request(request)))
+    return messages.decode_response(kind, await peer.answer_bytes())
+
+
+async def test_raw_bytes_are_signed_by_the_current_key_if_the_node_got_it_elsewhere(keys, peer):
+    keys(new={"height": CHANGED})
+    request = messages.SignRawBytesRequest(CHAIN, b"data", "block")
+    signed = await exchange(peer, request, RequestKind.SIGN_RAW_BYTES)
+    assert signed.signature == NEW.sign(messages.raw_sign_bytes(request))
+
+
+async def test_relay_gets_the_key_that_a_vote_names_whatever_the_rpc_shows(keys, peer):
+    with rpc(CHANGED, lambda _height: [KEY]) as wrong:
+        keys(wrong)
+        request = messages.PubKeyRequest(CHAIN, bytes.fromhex(NEW.address), CHANGED, unvoted=0)
+        assert (await exchange(peer, request, RequestKind.PUB_KEY)).pub_key == NEW.pub_key

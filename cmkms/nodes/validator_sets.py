@@ -1,0 +1,170 @@
+"""Look up the validator set while a node waits for its public key.
+
+The lookup is optional: without it, a key rotation costs a block or two. A node requests its key at every height, so
+waiting for a broken endpoint would cost every block. The node therefore waits only for endpoints that have been
+responding promptly. After one failure, an endpoint is probed in the background until it has recovered.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import time
+from collections.abc import Callable, Collection, Sequence
+from contextlib import suppress
+from functools import partial
+from typing import Final, NamedTuple
+
+from cmkms.monitoring.unhandled import begin_job
+from cmkms.nodes.rpc.background import run_detached
+from cmkms.nodes.rpc.client import NodeRpc
+from cmkms.nodes.rpc.endpoint import RpcError
+
+PATIENCE_SECONDS: Final = 0.5
+"""How long a node waits for a lookup. CometBFT starts the next height after `timeout_commit`, which defaults to 1 s."""
+_REQUEST_SECONDS: Final = 1.0
+"""The timeout for one request. A result that is too late for this height still helps at the next one."""
+_RETRY_SECONDS: Final = 0.03
+"""The delay between requests to a node that is about to receive the latest block."""
+_PROBE_SECONDS: Final = 0.5
+"""The delay between probes of an endpoint that has failed."""
+_MAX_PROBATION: Final = 128
+"""Upper bound on the consecutive successes that a flapping endpoint needs, which is about a minute of probes."""
+_MAX_THREADS: Final = 4
+"""Upper bound on unfinished lookups per endpoint. A syncing node requests its key many times a second."""
+
+
+class KeyQuery(NamedTuple):
+    """A query for which of a validator's keys is in the validator set.
+
+    Attributes:
+        chain_ids: The chain IDs that an endpoint may report.
+        height: The node's height, or 0 if it is unknown.
+        not_before: The height of the validator's last vote. The set at an earlier height is out of date.
+    """
+
+    chain_ids: Collection[str]
+    height: int
+    not_before: int
+
+
+class _ValidatorSet(NamedTuple):
+    height: int
+    addresses: Collection[str]
+
+
+class ValidatorSets:
+    """Looks up the validator set from one chain's RPC endpoints."""
+
+    def __init__(self, rpcs: Sequence[str]) -> None:
+        self._sources = [_Source(NodeRpc(rpc, patience=0)) for rpc in rpcs]
+
+    async def find(self, query: KeyQuery, fatal: Callable[[BaseException], None]) -> Collection[str] | None:
+        """Return the validators' addresses at the query's height, or None if they are unknown.
+
+        If no endpoint reports that height in time, the most recent set is used. `fatal` receives unexpected errors.
+        """
+        awaited: set[asyncio.Task[None]] = set()
+        for source in self._sources:
+            if (lookup := source.start(query, fatal)) is not None and source.is_reliable:
+                awaited.add(lookup)
+        while True:
+            known = [source.latest for source in self._sources if source.latest is not None]
+            if exact := next((found for found in known if found.height == query.height), None):
+                return exact.addresses
+            if not awaited:
+                recent = [found for found in known if found.height >= query.not_before]
+                return max(recent, key=lambda found: found.height).addresses if recent else None
+            _, awaited = await asyncio.wait(awaited, return_when=asyncio.FIRST_COMPLETED)
+
+    def close(self) -> None:
+        """Stop probing."""
+        for source in self._sources:
+            source.close()
+
+
+class _Source:
+    """One endpoint and its track record.
+
+    Attributes:
+        latest: The result of the last lookup, or None if it failed.
+    """
+
+    def __init__(self, node: NodeRpc) -> None:
+        self._node = node
+        self.latest: _ValidatorSet | None = None
+        self._successes = 0
+        """The number of consecutive lookups that succeeded in time."""
+        self._probation = 0
+        """The successes needed before a node waits for this endpoint. It doubles with each relapse."""
+        self._running: set[asyncio.Future[_ValidatorSet | None]] = set()
+        self._lookups: set[asyncio.Task[None]] = set()
+        self._probing: asyncio.Task[None] | None = None
+        self._is_closed = False
+
+    @property
+    def is_reliable(self) -> bool:
+        return self._successes >= self._probation
+
+    def start(self, query: KeyQuery, fatal: Callable[[BaseException], None]) -> asyncio.Task[None] | None:
+        """Start a lookup and return a task that ends within `PATIENCE_SECONDS`, or None if the endpoint is busy."""
+        if len(self._running) >= _MAX_THREADS:
+            return None
+        # A node that keeps responding is still on the same chain.
+        running = run_detached(partial(_read_set, self._node, query, is_verified=self.latest is not None))
+        self._running.add(running)
+        running.add_done_callback(partial(self._store, fatal))
+        lookup = begin_job(self._track(running, query, fatal), fatal)
+        self._lookups.add(lookup)
+        lookup.add_done_callback(self._lookups.discard)
+        return lookup
+
+    def close(self) -> None:
+        self._is_closed = True
+
+    def _store(self, fatal: Callable[[BaseException], None], done: asyncio.Future[_ValidatorSet | None]) -> None:
+        self._running.discard(done)
+        if (error := done.exception()) is None:
+            self.latest = done.result()
+        else:
+            self.latest = None
+            fatal(error)
+
+    async def _track(
+        self, running: asyncio.Future[_ValidatorSet | None], query: KeyQuery, fatal: Callable[[BaseException], None]
+    ) -> None:
+        """Wait for a lookup for as long as a node would, and record whether it succeeded."""
+        await asyncio.wait([running], timeout=PATIENCE_SECONDS)
+        if running.done() and self.latest is not None:
+            self._successes += 1
+            if self._successes >= 2 * _MAX_PROBATION:
+                self._probation = 0
+            return
+        if self.is_reliable:
+            self._probation = min(max(1, 2 * self._probation), _MAX_PROBATION)
+        self._successes = 0
+        if self._probing is None or self._probing.done():
+            self._probing = begin_job(self._probe(query._replace(height=0), fatal), fatal)
+
+    async def _probe(self, query: KeyQuery, fatal: Callable[[BaseException], None]) -> None:
+        while not (self.is_reliable or self._is_closed):
+            if not self._running and (lookup := self.start(query, fatal)) is not None:
+                await lookup
+            await asyncio.sleep(_PROBE_SECONDS)
+
+
+def _read_set(node: NodeRpc, query: KeyQuery, *, is_verified: bool) -> _ValidatorSet | None:
+    """Return the set at the query's height if the node has it or is about to, and otherwise its latest set."""
+    deadline, height = time.monotonic() + PATIENCE_SECONDS, query.height
+    with suppress(RpcError):
+        while True:
+            if height and is_verified:
+                with suppress(RpcError):
+                    return _ValidatorSet(height, node.powers(_REQUEST_SECONDS, height))
+                time.sleep(_RETRY_SECONDS)
+            status = node.status(_REQUEST_SECONDS)
+            if status.node_info.network not in query.chain_ids:
+                return None
+            current, is_verified = status.sync_info.latest_block_height + 1, True
+            if not 0 < height <= current + 1 or time.monotonic() >= deadline:
+                return _ValidatorSet(current, node.powers(_REQUEST_SECONDS))
+    return None
