@@ -7,9 +7,9 @@ A node never retries a refused request. The relay therefore holds a single refus
 another replica signs, but forwards a refusal immediately if a majority agrees. A request with no response stays open
 until the node retries it.
 
-The validator's key may be rotated (`cmkms key rotate`). The relay gives the node a new key only when a majority of
-replicas agree on it, and asks a majority again whenever the node stops voting. It adds the key's address to every
-proposal, because not every replica was asked for the key.
+The validator's key may be rotated (`cmkms key rotate`), so the configured key is not necessarily the node's. The relay
+establishes the node's key before it forwards a request (`node_key.py`), and verifies the signature against it. It adds
+the key's address to every proposal, because not every replica was asked for the key.
 
 A replica responds in order, so a hung request also delays the next one. If a response that is no longer needed has
 been pending for `STUCK_SECONDS`, the relay disconnects the replica, which then reconnects. For a response that is still
@@ -21,6 +21,7 @@ from __future__ import annotations
 from collections import deque
 from collections.abc import Callable
 from dataclasses import dataclass, field
+from functools import partial
 from typing import Final, Protocol
 
 from msgspec.structs import replace
@@ -29,12 +30,17 @@ from cmkms.common.timer import Handle, Timer
 from cmkms.core.errors import PeerError
 from cmkms.nodes.node_progress import NodeProgress
 from cmkms.nodes.relay.answers import ReplicaRefusal, ValidatorKey, encode_refusal, read_answer, read_pub_key
+from cmkms.nodes.relay.node_key import KeyReports, NodeKey
+from cmkms.nodes.voting_key import named_key
+from cmkms.privval.errors import RequestKind
 from cmkms.privval.messages import (
     PingRequest,
     PubKeyRequest,
     Request,
     SignProposalRequest,
+    SignRawBytesRequest,
     SignVoteRequest,
+    decode_response,
     encode_request,
 )
 
@@ -49,15 +55,17 @@ LONE_REFUSAL_SECONDS: Final = 3.0
 STUCK_SECONDS: Final = 1.0
 """The timeout for a ping (one round trip) or a request that was already answered elsewhere (two round trips)."""
 KEY_SECONDS: Final = 1.0
-"""How long to wait for a response to a key request before giving the node the same key as before."""
+"""How long to wait for the replicas to agree on a key before assuming that it has not changed."""
 HELD_SECONDS: Final = 5.0
 """CometBFT's signer timeout. Replicas rely on it to detect a vote that is not being signed."""
 
 _SILENT: Final = "it did not respond in time"
+_UNCONFIRMED: Final = ReplicaRefusal("too few replicas agree on the validator's key; check `cmkms status` on each")
 _PING: Final = PingRequest()
 
 Respond = Callable[[bytes], None]
 """A callback that receives the response for the node."""
+_SignRequest = SignVoteRequest | SignProposalRequest | SignRawBytesRequest
 
 
 class ReplicaConnection(Protocol):
@@ -98,10 +106,7 @@ class _Call:
     answer: bytes = b""
     asked: set[ReplicaConnection] = field(default_factory=set)
     refusals: dict[str, ReplicaRefusal] = field(default_factory=dict)
-    key: ValidatorKey | None = None
-    """The key most recently reported by a replica."""
-    reporters: dict[bytes, set[str]] = field(default_factory=dict)
-    """The replicas that have reported each key, by key address."""
+    reports: KeyReports = field(default_factory=dict)
     timers: list[Handle] = field(default_factory=list)
 
     def cancel_timers(self) -> None:
@@ -130,12 +135,9 @@ class Dispatcher:
         on_slow: Callable[[Request], None],
     ) -> None:
         """Create a dispatcher. `replicas` is the number of configured replicas, whether or not they are connected."""
-        self._keys = {key.address: key}
-        """The validator's keys by address: the configured one, and any that a majority has reported."""
-        self._node_key = b""
-        """The address of the key that was last given to the node."""
-        self._progress = NodeProgress()
         self._majority = replicas // 2 + 1
+        self._node_key = NodeKey(key, self._majority)
+        self._progress = NodeProgress()
         self._clock = clock
         self._timer = timer
         self._observer = observer
@@ -151,23 +153,46 @@ class Dispatcher:
         """The connected replicas, in the order in which they are tried."""
         return [connection.name for connection in self._connections]
 
+    @property
+    def key(self) -> ValidatorKey:
+        """The key that the node was last known to use, or else the configured one."""
+        return self._node_key.latest
+
     # --------------------------------------------------------------------------------------------------------- the node
 
     def ask(self, request: Request, respond: Respond) -> None:
         """Handle any request except a ping. `respond` receives the response, possibly before this method returns."""
         self._progress.follow(request)
         if isinstance(request, PubKeyRequest):
-            request = self._key_request(request.chain_id)
-        if isinstance(request, SignProposalRequest):
-            request = replace(request, validator=self._node_key)
-        if isinstance(request, SignVoteRequest | SignProposalRequest) and request.validator not in {b"", *self._keys}:
-            # The relay has restarted since the node was given this key, so fetch the key first.
-            self._dispatch(self._key_request(request.chain_id), lambda _: self._dispatch(request, respond))
-        else:
-            self._dispatch(request, respond)
+            self._dispatch(self._key_request(request.chain_id), respond)
+        elif not isinstance(request, PingRequest):
+            named = named_key(request) if isinstance(request, SignVoteRequest) else None
+            if self._node_key.recognize(named) or self._is_retry(request):
+                self._forward(request, respond)
+            else:
+                self._dispatch(self._key_request(request.chain_id, named), partial(self._resume, request, respond))
 
-    def _key_request(self, chain_id: str) -> PubKeyRequest:
-        return PubKeyRequest(chain_id, self._node_key, self._progress.height, max(1, self._progress.unvoted))
+    def _key_request(self, chain_id: str, named: bytes | None = None) -> PubKeyRequest:
+        """Return a request for the key that a vote names or, by default, for the key at the node's height."""
+        if named is not None:
+            return PubKeyRequest(chain_id, named, self._progress.height, unvoted=0)
+        return PubKeyRequest(chain_id, self._node_key.address, self._progress.height, max(1, self._progress.unvoted))
+
+    def _resume(self, request: _SignRequest, respond: Respond, key_answer: bytes) -> None:
+        """Continue with a request that had to wait for the node's key."""
+        if (reason := decode_response(RequestKind.PUB_KEY, key_answer).error) is None:
+            self._forward(request, respond)
+        else:
+            respond(encode_refusal(request, ReplicaRefusal(reason)))
+
+    def _forward(self, request: _SignRequest, respond: Respond) -> None:
+        self._dispatch(self._addressed(request), respond)
+
+    def _addressed(self, request: _SignRequest) -> _SignRequest:
+        return replace(request, validator=self.key.address) if isinstance(request, SignProposalRequest) else request
+
+    def _is_retry(self, request: _SignRequest) -> bool:
+        return self._call is not None and self._call.request == self._addressed(request)
 
     def _dispatch(self, request: Request, respond: Respond) -> None:
         call = self._call
@@ -183,18 +208,19 @@ class Dispatcher:
         # Ask the first replica that is not stuck.
         if any(self._ask(call, connection) for connection in tuple(self._connections)):
             call.timers.append(self._timer(HEDGE_SECONDS, lambda: self._hedge(call)))
-        if isinstance(request, PubKeyRequest) and self._node_key:
-            call.timers.append(self._timer(KEY_SECONDS, lambda: self._repeat_key(call)))
+        if isinstance(request, PubKeyRequest) and self._node_key.address:
+            call.timers.append(self._timer(KEY_SECONDS, lambda: self._keep_key(call)))
 
-    def _repeat_key(self, call: _Call) -> None:
-        """Give the node its previous key because no replica responded. Without a key, it would skip this height."""
-        if self._is_open(call):
-            call.answer = self._keys[self._node_key].message
+    def _keep_key(self, call: _Call) -> None:
+        """Assume that the key is unchanged because the replicas have not settled on one, if that is plausible."""
+        if self._is_open(call) and self._node_key.keep(call.request, call.reports):
+            call.answer = self.key.message
             self._finish(call, call.answer)
 
     def withdraw(self) -> None:
         """Record that the node has disconnected. Its request stays open, because the node may reconnect and retry."""
         self._progress = NodeProgress()
+        self._node_key.node_left()
         if self._call is not None:
             self._call.respond = None
 
@@ -225,9 +251,9 @@ class Dispatcher:
         if call is not None and not self._is_open(call):
             return
         try:
-            if call is not None and self._awaits_majority_for_key(call, connection, message):
+            if call is not None and self._awaits_confirmation(call, connection, message):
                 return
-            answer = read_answer(_PING if call is None else call.request, message, self._key_of(call))
+            answer = read_answer(_PING if call is None else call.request, message, self.key)
         except PeerError as error:
             self._hang_up(connection, str(error))
             return
@@ -238,33 +264,20 @@ class Dispatcher:
         else:
             self._answered(call, connection, answer)
 
-    def _awaits_majority_for_key(self, call: _Call, connection: ReplicaConnection, message: bytes) -> bool:
-        """Return True if the key in a replica's response needs confirmation by a majority and does not have it yet.
-
-        One replica is enough only for a known key that the node is already voting with or is receiving at startup.
-        """
-        key = read_pub_key(message) if isinstance(call.request, PubKeyRequest) else None
-        if key is None:
+    def _awaits_confirmation(self, call: _Call, connection: ReplicaConnection, message: bytes) -> bool:
+        """Count the key in a replica's response, if any, and return True if more replicas must report it."""
+        if not isinstance(call.request, PubKeyRequest) or (key := read_pub_key(message)) is None:
             return False
-        call.key = key
-        if key.address in self._keys and self._node_key in {b"", key.address} and not self._progress.skipped:
+        is_first = not call.reports
+        call.reports.setdefault(key.address, set()).add(connection.name)
+        if self._node_key.accept(key, call.request, call.reports, self.order, is_voting=not self._progress.skipped):
             return False
-        reporters = call.reporters.setdefault(key.address, set())
-        reporters.add(connection.name)
-        if key.address == self._node_key and reporters >= {*self.order}:
-            return False  # waiting for absent replicas at every height would stop a lagging node from catching up
-        if len(reporters) >= self._majority:
-            self._keys[key.address] = key
-            return False
+        if is_first:
+            call.timers.append(self._timer(KEY_SECONDS, lambda: self._keep_key(call)))
+            # Holding the request indefinitely would stall the node, whose next vote will reveal its key.
+            call.timers.append(self._timer(LONE_REFUSAL_SECONDS, lambda: self._refuse(call)))
         self._ask_all(call)
         return True
-
-    def _key_of(self, call: _Call | None) -> ValidatorKey:
-        """Return the key that the response to `call` must be verified against."""
-        if call is not None and call.key is not None:
-            return call.key
-        named = getattr(None if call is None else call.request, "validator", b"") or self._node_key
-        return self._keys.get(named) or next(reversed(self._keys.values()))
 
     def release_replicas(self, why: str) -> None:
         """Disconnect the replicas, but keep the preferred one if the others form a majority without it."""
@@ -316,8 +329,6 @@ class Dispatcher:
         return True
 
     def _answered(self, call: _Call, connection: ReplicaConnection, answer: bytes) -> None:
-        if isinstance(call.request, PubKeyRequest):
-            self._node_key = self._key_of(call).address
         if next(iter(self._connections)) is not connection:
             self._connections = {connection: self._connections.pop(connection)} | self._connections
         self._observer.answered(connection.name, self._clock() - call.since)
@@ -338,7 +349,7 @@ class Dispatcher:
         if self._is_open(call):
             # Forget the request, because a retry may succeed.
             self._call = None
-            refusal = next(iter(call.refusals.values()))
+            refusal = next(iter(call.refusals.values()), _UNCONFIRMED)
             self._observer.refusal_sent(refusal.description)
             self._finish(call, encode_refusal(call.request, refusal))
 

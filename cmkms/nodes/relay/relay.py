@@ -25,6 +25,7 @@ from cmkms.nodes.relay.config import RelayConfig
 from cmkms.nodes.relay.dispatch import Dispatcher
 from cmkms.nodes.relay.listener import ReplicaListener
 from cmkms.nodes.relay.reporting import RelayMonitor
+from cmkms.nodes.rpc.background import run_detached
 from cmkms.nodes.rpc.client import NodeRpc
 from cmkms.nodes.rpc_observer import RpcObserver, pack
 from cmkms.privval.messages import Request, SignProposalRequest, SignVoteRequest
@@ -54,12 +55,11 @@ class Relay:
         self._changed = asyncio.Event()
         """Set whenever the node connection changes state."""
         self._silence: asyncio.TimerHandle | None = None
-        pub_key = config.pub_key
         self.monitor: Final = RelayMonitor(
             log, str(config.node), config.replicas.values(), lambda: self._dispatcher.order
         )
         self._dispatcher = Dispatcher(
-            ValidatorKey.of(pub_key),
+            ValidatorKey.of(config.pub_key),
             len(config.replicas),
             time.monotonic,
             loop.call_later,
@@ -67,8 +67,7 @@ class Relay:
             self._request_chain_state,
         )
         self._listener = ReplicaListener(identity.seed, config.replicas, self._dispatcher, self.monitor, fatal)
-        node = NodeRpc(config.node_rpc, patience=0) if config.node_rpc else None
-        self._witness = None if node is None else RpcObserver(node, KeyId(""), address_of(pub_key))
+        self._node_rpc = NodeRpc(config.node_rpc, patience=0) if config.node_rpc else None
         self._height = 0
         """The height for which a replica may need the chain state before it can sign."""
         self._chain_state_wanted = asyncio.Event()
@@ -159,8 +158,12 @@ class Relay:
 
     async def _keep_observing_chain(self) -> None:
         """Send the chain state to the replicas periodically, and whenever a vote needs it."""
-        while self._witness is not None:
-            if observed := await asyncio.to_thread(self._witness.show_own_node, self._height):
+        observers: dict[str, RpcObserver] = {}
+        while self._node_rpc is not None:
+            # The state includes whether the chain can advance without the key, so it must follow a rotation.
+            if (address := address_of(self._dispatcher.key.pub_key)) not in observers:
+                observers = {address: RpcObserver(self._node_rpc, KeyId(""), address)}
+            if observed := await run_detached(partial(observers[address].show_own_node, self._height)):
                 self._dispatcher.announce(pack(observed))
             with suppress(TimeoutError):
                 async with asyncio.timeout(OBSERVE_SECONDS):
@@ -190,6 +193,10 @@ class RelayedConnection(NodeConnection):
         super().__init__(address, caller)
         self._dispatcher = caller.dispatcher
 
+    def connection_lost(self, exc: Exception | None) -> None:
+        super().connection_lost(exc)
+        self._dispatcher.withdraw()
+
     def _serve(self, request: Request) -> None:
         self._pending = request
         self._dispatcher.ask(request, self._answered)
@@ -200,4 +207,3 @@ class RelayedConnection(NodeConnection):
 
     def _drop_pending(self) -> None:
         self._pending = None
-        self._dispatcher.withdraw()

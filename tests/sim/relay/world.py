@@ -31,7 +31,13 @@ from cmkms.nodes.relay.answers import ReplicaRefusal, encode_refusal
 from cmkms.nodes.relay.config import load_relay_config
 from cmkms.nodes.relay.relay import Relay
 from cmkms.nodes.reply import encode_answer
-from cmkms.privval.messages import PubKeyRequest, encode_pub_key_response
+from cmkms.privval.messages import (
+    PubKeyRequest,
+    SignRawBytesRequest,
+    encode_pub_key_response,
+    encode_signed_raw_bytes_response,
+    raw_sign_bytes,
+)
 from cmkms.signing.answers import Signed
 from cmkms.signing.keys import wants_extension
 from cmkms.signing.pending_votes import hrs_and_sign_bytes
@@ -68,6 +74,8 @@ def sign(request, key=KEY):
     """Respond as a healthy replica would."""
     if isinstance(request, PubKeyRequest):
         return encode_pub_key_response(key.type_name, key.pub_key)
+    if isinstance(request, SignRawBytesRequest):
+        return encode_signed_raw_bytes_response(_signature(key, raw_sign_bytes(request)))
     _, asked = hrs_and_sign_bytes(request)
     extension = b""
     if wants_extension(request):
@@ -223,9 +231,12 @@ class Node:
         return self._free.locked()
 
     async def ask(self, request, *, tries=50):
-        """Retry a request until there is a response, and return the response and the elapsed seconds."""
+        """Retry a request until there is a response, and return the response and the elapsed seconds.
+
+        An encoded request is sent as it is, and bypasses the oracle.
+        """
         loop = asyncio.get_running_loop()
-        begun, message = loop.time(), encode_request(request)
+        begun, message = loop.time(), request if isinstance(request, bytes) else encode_request(request)
         async with self._free:
             for _ in range(tries):
                 asked, answer = loop.time(), None
@@ -237,7 +248,7 @@ class Node:
                         self.signer.transport.abort()
                         self.signer = None
                 self._asked_at = loop.time()
-                if not isinstance(request, AskForKey | PingRequest):
+                if not isinstance(request, AskForKey | PingRequest | bytes):
                     self.oracle(Observation("node", 0, asked, loop.time(), KEY.pub_key, message, answer))
                 if answer is not None:
                     return answer, loop.time() - begun
@@ -311,7 +322,20 @@ class World:
     def start_relay(self):
         relay = Relay(self._config, Identity.from_seed(b"r" * 32), self.log, self.bugs.append)
         self.monitor = relay.monitor
-        self._task = asyncio.create_task(on("relay", relay.run(asyncio.Event())))
+        self._successor_ready = asyncio.Event()
+        self._task = asyncio.create_task(on("relay", relay.run(self._successor_ready)))
+
+    def hand_over(self):
+        """Start a second relay and let the first one hand over to it, as an upgrade does."""
+        self._predecessor, ready = self._task, self._successor_ready
+        self.start_relay()
+        ready.set()
+
+    def keep_replicas(self, count):
+        """Shrink the cluster before it starts."""
+        del self.replicas[count:]
+        names = {replica.identity.public_key: replica.name for replica in self.replicas}
+        self._config = replace(self._config, replicas=names)
 
     def kill_relay(self):
         self._task.cancel()

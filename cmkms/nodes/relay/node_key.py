@@ -1,0 +1,83 @@
+"""Establish which of the validator's keys the relay's node is using, without trusting any single replica.
+
+The relay stores nothing, so after a restart or a handover it knows only the configured key, which may have been rotated
+long ago. A key becomes the node's key in one of these ways:
+
+- The node names it in a vote. An address is the hash of the key, so any replica may supply the key itself.
+- A majority of the replicas report it.
+- It is the node's key already, and either the node is voting with it or no connected replica reports another.
+- The replicas do not agree in time, and it is the previous key or, failing that, the configured one.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Collection
+
+from cmkms.nodes.relay.answers import ValidatorKey
+from cmkms.privval.messages import PubKeyRequest, Request
+
+KeyReports = dict[bytes, set[str]]
+"""The replicas that have reported each key in response to one request, by key address."""
+
+
+class NodeKey:
+    """The key against which the relay verifies signatures.
+
+    Attributes:
+        latest: The key that the node was last known to use, or else the configured one.
+        address: The address of that key, or empty until the node is known to have used one.
+    """
+
+    def __init__(self, configured: ValidatorKey, majority: int) -> None:
+        self.latest = configured
+        self.address = b""
+        self._majority = majority
+        self._known = {configured.address: configured}
+        self._is_current = False
+
+    def node_left(self) -> None:
+        """Record that the node has disconnected. Another signer may give it a different key before it returns."""
+        self._is_current = False
+
+    def recognize(self, named: bytes | None) -> bool:
+        """Switch to the key that a request names, if any. Return False if the replicas must be asked for the key."""
+        if named is None:
+            return self._is_current
+        if named in self._known:
+            self._use(self._known[named])
+        return named in self._known
+
+    def accept(
+        self,
+        key: ValidatorKey,
+        request: PubKeyRequest,
+        reports: KeyReports,
+        connected: Collection[str],
+        *,
+        is_voting: bool,
+    ) -> bool:
+        """Switch to a key that a replica has just reported, or return False if that needs more evidence."""
+        reporters = reports[key.address]
+        if _is_for_vote(request):
+            is_evident = key.address == request.validator
+        else:
+            # Waiting for absent replicas at every height would stop a lagging node from catching up.
+            is_evident = key.address == self.address and ((self._is_current and is_voting) or reporters >= {*connected})
+        if is_accepted := is_evident or len(reporters) >= self._majority:
+            self._use(key)
+        return is_accepted
+
+    def keep(self, request: Request, reports: KeyReports) -> bool:
+        """Stay with the latest key after a timeout, or return False if nothing suggests that the node is using it."""
+        if is_plausible := not _is_for_vote(request) and (bool(self.address) or self.latest.address in reports):
+            self._use(self.latest)
+        return is_plausible
+
+    def _use(self, key: ValidatorKey) -> None:
+        self.latest, self.address, self._is_current = key, key.address, True
+        self._known[self.address] = key
+
+
+def _is_for_vote(request: Request) -> bool:
+    """Return True if this is a request for the key that a vote names, which the relay does not know yet."""
+    return isinstance(request, PubKeyRequest) and not request.unvoted
