@@ -75,6 +75,41 @@ class ChainUnlisted(Problem, frozen=True):
     chain: str
 
 
+class ChainNotOpen(Problem, frozen=True):
+    code = "chain-not-opened"
+    message = (
+        "{key_id} is not open on this replica: {cause}. Fix that and try again, or run the command on another replica"
+    )
+
+    key_id: str
+    cause: Problem
+
+
+class StillLoading(Problem, frozen=True):
+    code = "chain-not-opened"
+    message = "it is configured, but has not been loaded yet; see {run} and the log"
+    command = "cmkms status"
+
+
+class ChainInactiveHere(Problem, frozen=True):
+    code = "chain-not-opened"
+    message = "{chain} is active on {replicas:and} but not on this replica; run the command there instead"
+
+    chain: str
+    replicas: tuple[str, ...]
+
+
+class ChainOnlyElsewhere(Problem, frozen=True):
+    code = "chain-not-opened"
+    message = (
+        "{chain} is not configured on this replica, so its members will not change. Before you stop any replica, run "
+        "the same command on {replicas:or}"
+    )
+
+    chain: str
+    replicas: tuple[str, ...]
+
+
 class FormerNodesServed(Problem, frozen=True):
     code = "config-not-applied"
     message = "{chain}: no node is reachable at {listed}, so the previously configured {former} is still being served"

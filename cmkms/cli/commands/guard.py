@@ -16,6 +16,7 @@ import typer
 
 from cmkms.cli.chain_keys import load_chains, load_keys, signer_of
 from cmkms.cli.migration.export import WHERE_TO, ExportFormat, render_for
+from cmkms.cli.open_chains import open_chain
 from cmkms.cli.options import (
     Chain,
     ChainAgain,
@@ -491,7 +492,7 @@ def _stop_signing_everywhere(home: str | None, chain_id: str) -> SignState:
 
     Raises UnavailableError if a node is still connected or if no majority responds.
     """
-    replica = ReplicaClient(home, chain_id)
+    replica = open_chain(home, chain_id)
 
     def export() -> ExportReply:
         """Request the export, succeeding once no node is connected and too few guards remain to form a quorum."""

@@ -19,6 +19,7 @@ from cmkms.cli.chain_keys import select_keys
 from cmkms.cli.commands.cluster.approval import approve
 from cmkms.cli.commands.cluster.change_and_reset import show_plan
 from cmkms.cli.migration.export import key_for_tmkms
+from cmkms.cli.open_chains import open_chain
 from cmkms.cli.options import HomeDir, OnlyChain, Output, OutputFormat, Timeout, argument, flag, parse_given
 from cmkms.cli.replica_client import ReplicaClient
 from cmkms.cli.terminal import print_json, printable
@@ -80,7 +81,7 @@ def renew(chain: OnlyChain = None, home: HomeDir = None, seconds: Timeout = 30) 
 
     The key itself does not change, and signing is not interrupted.
     """
-    replica = ReplicaClient(home, chain)
+    replica = open_chain(home, chain)
     keys = _keys_in_shares(replica)
     for key in keys:
         replica.require_approved(key)
@@ -129,7 +130,7 @@ def threshold(
     threshold tolerates more compromised hosts but fewer failed ones. The replicas receive new shares without
     interrupting signing.
     """
-    replica = ReplicaClient(home, chain)
+    replica = open_chain(home, chain)
     if _awaits_first_share(replica):
         replica.call(SetThreshold(threshold=number, reason=why))
         typer.echo(f"the threshold will be {replica.call(GetShares()).next_threshold} once this replica has a share")
@@ -160,7 +161,7 @@ def delete_old(chain: OnlyChain = None, home: HomeDir = None) -> None:
     Run this on each host. When every replica is needed to sign, losing one host would lose the key, so cmkms keeps the
     old shares as a fallback. However, an attacker who compromises enough hosts could use them.
     """
-    replica = ReplicaClient(home, chain)
+    replica = open_chain(home, chain)
     shared = [replica.for_key(key) for key in replica.served_keys() if key.in_shares]
     for key in [key for key in shared if key.call(GetShares()).keeps_old] or shared[:1] or [replica]:
         key.call(DeleteOldShares())  # If there is nothing to delete, the replica explains why.

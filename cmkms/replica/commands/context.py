@@ -10,7 +10,7 @@ from msgspec import Struct
 from cmkms.cluster.peers.network import PeerNetwork
 from cmkms.config.ids import key_named
 from cmkms.config.model import NodeConfig
-from cmkms.core.errors import OperatorError
+from cmkms.core.errors import CmkmsError, OperatorError
 from cmkms.core.votes.names import ChainId, KeyId, chain_of
 from cmkms.monitoring.history import History
 from cmkms.monitoring.status import NodeStatus
@@ -43,6 +43,9 @@ class Process(Protocol):
     def status(self) -> NodeStatus: ...
 
     def keys_in_use(self) -> Mapping[ChainId, KeyId]: ...
+
+    def load_errors(self) -> Mapping[KeyId, CmkmsError]:
+        """Return the error for each configured key that is not being served."""
 
     def node_problems(self, chain_id: ChainId) -> NodeProblems: ...
 

@@ -51,6 +51,7 @@ def get_machines(context: Context, _request: GetMachines) -> MachinesReply:
         is_cut_off=replica.others.cut_off,
         others_sign=any(claim.phase is GuardPhase.ARMED for claim in reports),
         unreachable={link.id: link.detail for link in network.statuses() if link.detail},
+        load_errors={key_id: str(error) for key_id, error in context.process.load_errors().items()},
     )
 
 

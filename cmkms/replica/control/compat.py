@@ -28,7 +28,7 @@ from cmkms.replica.control.replies import (
     SharesReply,
     SigningState,
 )
-from cmkms.replica.control.requests import CheckApprovals, GetKeys, GetStatus, Request
+from cmkms.replica.control.requests import CheckApprovals, GetKeys, GetMachines, GetStatus, Request
 
 UNKNOWN_REQUEST: Final = "unknown-request"
 """The `Refusal.code` for an unknown request."""
@@ -55,7 +55,7 @@ _ADDED_FIELDS: Final[Mapping[type[Struct], Mapping[str, object]]] = {
         "rpc_problems": (),
     },
     SigningState: {"left": 0, "needs_second_replica": False, "can_sign": False, "stands": to_builtins(NEVER)},
-    MachinesReply: {"catching_up": False, "cut_off": False, "others_sign": False, "unreached": {}},
+    MachinesReply: {"catching_up": False, "cut_off": False, "others_sign": False, "unreached": {}, "load_errors": {}},
     PlanReply: {"changes": True, "identities": {}},
     SharesReply: {"overdue": 0, "keeps_old": False, "splitting": False},
     RotationProgress: {"needs_operator": False},
@@ -119,6 +119,13 @@ def served_keys(replica: Caller) -> list[ServedKey]:
     except UnknownRequestError:
         key = replica.call(_GetSingleKey())
         return [ServedKey(key.key_id, in_shares=key.in_shares)]
+
+
+def machines(replica: Caller) -> MachinesReply | None:
+    """Return a replica's view of the cluster, or None if its release does not report one."""
+    with suppress(UnknownRequestError):
+        return replica.call(GetMachines())
+    return None
 
 
 def check_approvals(replica: Caller, request: CheckApprovals) -> None:

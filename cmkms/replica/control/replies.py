@@ -209,7 +209,7 @@ class MachinesReply(Struct, frozen=True, kw_only=True):
     Attributes:
         me: The ID of the responding replica.
         members: The hex-encoded identity of each member, for each active key.
-        guard_problems: The problem with each unusable guard, by key and member.
+        guard_problems: The problem with each unusable guard, by key and member. Every open key has an entry.
         peers: The entries of the local peer list.
         lines: The peer line of every known replica.
         outdated: The replicas whose release is too old for membership changes.
@@ -217,6 +217,7 @@ class MachinesReply(Struct, frozen=True, kw_only=True):
         is_cut_off: Whether this replica reaches too few peers to be sure of the current membership.
         others_sign: Whether another replica has an active guard.
         unreachable: The disconnected replicas, each with the reason.
+        load_errors: The keys that this replica failed to open, each with the reason.
     """
 
     me: str
@@ -229,6 +230,7 @@ class MachinesReply(Struct, frozen=True, kw_only=True):
     is_cut_off: bool = field(name="cut_off")
     others_sign: bool
     unreachable: dict[str, str] = field(name="unreached")
+    load_errors: dict[KeyId, str]
 
 
 class RenewGuardReply(Struct, frozen=True):

@@ -18,6 +18,7 @@ from cmkms.replica.control.requests import AnyRequest
 from cmkms.replica.daemon.chains import ServedChains
 from cmkms.replica.daemon.fault_isolation import Faults
 from cmkms.replica.daemon.live_config import LiveConfig
+from cmkms.replica.daemon.load_errors import LoadErrors
 from cmkms.replica.daemon.node_connections import NodeConnections
 from cmkms.replica.daemon.shutdown import Lifecycle
 from cmkms.replica.ports import Ports
@@ -36,6 +37,7 @@ class Commands:
         *,
         chains: ServedChains,
         nodes: NodeConnections,
+        errors: LoadErrors,
         lifecycle: Lifecycle,
         history: History,
         faults: Faults,
@@ -48,6 +50,7 @@ class Commands:
         self._log = ports.environment.log
         self._chains = chains
         self._nodes = nodes.by_chain
+        self._errors = errors
         self._lifecycle = lifecycle
         self._faults = faults
         self._status = status
@@ -65,6 +68,9 @@ class Commands:
 
     def keys_in_use(self) -> Mapping[ChainId, KeyId]:
         return {served.chain_id: served.key_id for served in self._chains.in_use}
+
+    def load_errors(self) -> Mapping[KeyId, CmkmsError]:
+        return self._errors.refused
 
     def node_problems(self, chain_id: ChainId) -> NodeProblems:
         if (nodes := self._nodes.get(chain_id)) is None:

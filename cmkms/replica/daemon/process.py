@@ -191,6 +191,7 @@ class _Daemon:
             ports,
             chains=chains,
             nodes=nodes,
+            errors=load_errors,
             lifecycle=lifecycle,
             history=history,
             faults=faults,

@@ -3,12 +3,15 @@
 from __future__ import annotations
 
 import asyncio
+import re
 from contextlib import AsyncExitStack
 from dataclasses import dataclass, field
 from itertools import count
 
 import pytest
+from typer.testing import CliRunner
 
+from cmkms.cli import app
 from cmkms.core.files import make_private_dir
 from cmkms.keys.ed25519 import Ed25519Key
 from cmkms.keys.file import write_key_file
@@ -108,6 +111,37 @@ async def test_lost_guard_of_one_chain_does_not_affect_another(pair):
         await pair.sign(chain)
         await pair.restart(member)
         await pair.sign()
+
+
+async def test_member_is_removed_only_from_a_replica_that_can_change_both_chains(pair):
+    await pair.sign()
+    first, second, leaving = pair.cluster.members
+    home, key = pair.cluster.replica(first).home, f"priv/{CHAINS[1]}/priv_validator_key.json"
+
+    async def remove(at):
+        words = ["cluster", "remove", leaving, "--yes", "--home", str(pair.cluster.replica(at).home)]
+        return await asyncio.to_thread(CliRunner().invoke, app, words)
+
+    pair.cluster.kill(first)
+    (home / key).rename(home / "hidden")
+    await pair.restart(first)
+    refused = await remove(first)
+    assert (refused.exit_code, f"{CHAINS[1]} is not open" in refused.stderr) == (2, True)
+
+    (home / "hidden").rename(home / key)
+    await asyncio.to_thread(pair.cluster.wait_ready, READY)
+    done = await remove(second)
+    assert (done.exit_code, done.stdout.count("done: the members")) == (0, 2)
+    await pair.sign()
+
+
+async def test_removal_warns_of_a_chain_that_only_the_other_replicas_serve(pair):
+    await pair.sign()
+    first, second, leaving = pair.cluster.members
+    home = ("--home", str(pair.cluster.replica(first).home))
+    await asyncio.to_thread(run_cmkms, "chain", "remove", CHAINS[1], "--yes", *home)
+    ran = await asyncio.to_thread(CliRunner().invoke, app, ["cluster", "remove", leaving, "--yes", *home])
+    assert re.search(f"{CHAINS[1]}.* is not configured on this replica.* on {second}", ran.stderr)
 
 
 async def test_chain_with_locked_shares_does_not_stop_a_chain_with_a_whole_key_and_recovers(tmp_path):

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import os
 import time
-from collections.abc import Callable, Iterable, Mapping
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from contextlib import suppress
 from functools import partial
 from pathlib import Path
@@ -32,6 +32,7 @@ from cmkms.cli.commands.cluster.starting_point import (
     starting_at,
 )
 from cmkms.cli.migration.sources import find_chains
+from cmkms.cli.open_chains import unopened_keys
 from cmkms.cli.options import HomeDir, Timeout, argument, flag
 from cmkms.cli.replica_client import ON_A_SECOND_REPLICA, ReplicaClient, open_skipped
 from cmkms.cli.tables import aligned, most_common, short_address
@@ -143,7 +144,9 @@ def activate(
     given = _Options(source or [], above, never_signed, without or [], chain_waits, home, yes, confirm)
     _check(given)
     replica = ReplicaClient(home, chain)
-    chains = wait_for(seconds, lambda: PendingChains(replica, seconds, ASKING_SECONDS))
+    chains = wait_for(
+        seconds, lambda: PendingChains(replica, _chains_to_activate(home, chain), seconds, ASKING_SECONDS)
+    )
     if chains.active and len(chains.addresses) > 1:
         since = "If another signer has used one of their keys since, name that chain explicitly"
         typer.echo(f"{chains.active} of {len(chains.addresses)} chains are already active. {since}")
@@ -573,6 +576,18 @@ def _ask_history(replica: ReplicaClient, chain: str, *, exact: bool = False) -> 
     return replica.call(GetKeyHistory(chain=chain, is_exact=exact))
 
 
+def _chains_to_activate(home: str | None, named: str | None) -> list[ChainSummary]:
+    """Return the named chain or else all configured ones, including any that the replica has not loaded yet."""
+    if named is not None:
+        return [ChainSummary(named)]
+    unopened = unopened_keys(home, lambda _key_id: True)
+    chains = {chain.chain_id: chain for chain in configured_chains(ReplicaClient(home))}
+    for key_id, cause in unopened.items():
+        if key_id not in chains:
+            chains.setdefault(chain_of(key_id), ChainSummary(chain_of(key_id), waiting_for=str(cause)))
+    return [*chains.values()]
+
+
 class PendingChains:
     """The chains to activate: either the named chain or all inactive ones.
 
@@ -584,14 +599,14 @@ class PendingChains:
         active: The number of chains that are already active.
     """
 
-    def __init__(self, replica: ReplicaClient, seconds: float, patience: float) -> None:
-        """Query the replica for its chains, raising UnavailableError if it is not running.
+    def __init__(
+        self, replica: ReplicaClient, configured: Sequence[ChainSummary], seconds: float, patience: float
+    ) -> None:
+        """Query the replica about the `configured` chains, raising UnavailableError if it is not running.
 
         Each wait lasts at most `seconds`. After `patience` seconds, chains that are ready stop waiting for the others.
         """
         self._replica, self._seconds, self._patience = replica, seconds, patience
-        named = None if replica.chain is None else (ChainSummary(replica.chain),)
-        configured = named or configured_chains(replica)
         self.addresses: Final[dict[KeyId, str]] = {}
         self.is_single = len(configured) == 1
         self.histories: dict[KeyId, KeyHistory] = {}

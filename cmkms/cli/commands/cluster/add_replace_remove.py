@@ -17,6 +17,7 @@ from msgspec.structs import replace
 
 from cmkms.cli.commands.cluster.approval import approve
 from cmkms.cli.home_setup import command_for_home
+from cmkms.cli.open_chains import require_active, require_open
 from cmkms.cli.options import HomeDir, Timeout, Yes, argument, parse_given
 from cmkms.cli.replica_client import ReplicaClient, ask_status
 from cmkms.cli.terminal import confirm, printable
@@ -65,11 +66,14 @@ def add(
         typer.echo(f"{peer.id:<12} {_describe_new(peer, cluster)}; key {peer.pin}")
         if any(_is_running(peer, members, cluster.guard_problems[key]) for key, members in cluster.members.items()):
             raise OperatorError(f"{peer.id} is online and signing; stop it first, or give the new host a different ID")
+    joining = [peer.id for peer in new.values() if not _is_member(peer, cluster)]
+    if joining:
+        require_active(home, {*map(chain_of, cluster.members)}, distrusted=joining)
     confirm("Continue?", yes=yes)
     _save_peers(replica, cluster, new, (), seconds)
     if _was_removed(cluster):
         raise OperatorError(f"{cluster.me} is now connected to {', '.join(new)}, but {_describe_removed(cluster)}")
-    if joining := [peer.id for peer in new.values() if not _is_member(peer, cluster)]:
+    if joining:
         for chain in chains:
             _show_key(chain, joining, seconds)
     request = PlanChange(members=[f"+{name}" for name in new], identities={one: new[one].identity.hex() for one in new})
@@ -181,6 +185,7 @@ def remove(
     if unknown := removed - cluster.lines.keys():
         names = ", ".join(sorted(unknown))
         raise OperatorError(f"unknown or already removed: {names}; {_members_are(cluster)}")
+    require_active(home, {*map(chain_of, cluster.members)}, distrusted=removed)
     for chain, members in {chain_of(key): members for key, members in reversed(cluster.members.items())}.items():
         typer.echo(f"{chain:<12} remaining members: {', '.join(name for name in members if name not in removed)}")
     has_relay = any(link.relay for chain in ask_status(home).chains for link in chain.connections)
@@ -214,6 +219,7 @@ def _find_members(
     Raises:
         OperatorError: If the membership cannot be changed at the moment.
     """
+    require_open(home)
     replica = ReplicaClient(home)
     cluster, deadline = replica.call(GetMachines()), time.monotonic() + _SETTLE_SECONDS
     while (cluster.outdated or cluster.is_catching_up) and time.monotonic() < deadline:

@@ -12,6 +12,7 @@ from msgspec.structs import replace
 
 from cmkms.cli.commands.cluster.approval import approve
 from cmkms.cli.commands.cluster.split_key import split_keys
+from cmkms.cli.open_chains import open_chain
 from cmkms.cli.options import ChainAgain, HomeDir, OnlyChain, Timeout, Yes, flag
 from cmkms.cli.replica_client import ReplicaClient
 from cmkms.cli.terminal import confirm, confirm_by_chain_id
@@ -49,7 +50,7 @@ def change(
     if shares:
         split_keys(home, chain, seconds, yes=yes, plan_only=plan_only)
         return
-    replica = ReplicaClient(home, chain)
+    replica = open_chain(home, chain)
     in_use, *others = replica.served_keys()
     plan = replica.for_key(in_use).call(PlanChange(members=member, allow_no_effect=True))
 
@@ -93,7 +94,7 @@ def reset_watermark(
     Run the same command on every replica while all of them are running. The guards are reset together after the last
     approval.
     """
-    replica = ReplicaClient(home, chain)
+    replica = open_chain(home, chain)
     plan = replica.call(PlanChange(lower_to=height))
     replica.chain = name = chain_named(plan.key_id)
     typer.echo(

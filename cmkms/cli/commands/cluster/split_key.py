@@ -12,6 +12,7 @@ from typing import Final
 import typer
 
 from cmkms.cli.commands.cluster.approval import approve
+from cmkms.cli.open_chains import open_chain
 from cmkms.cli.replica_client import ReplicaClient, ask_status
 from cmkms.cli.terminal import confirm, printable
 from cmkms.cli.waiting import NotYetError, wait_for
@@ -36,7 +37,7 @@ _RESTART_SECONDS: Final = 10.0
 
 def split_keys(home: str | None, chain: str | None, seconds: float, *, yes: bool, plan_only: bool) -> None:
     """Split the key in use and any whole key that may succeed it, then list the copies to delete."""
-    replica = ReplicaClient(home, chain)
+    replica = open_chain(home, chain)
     in_use, *others = replica.served_keys()
     chain = in_use.chain_id
     whole = [key for key in (in_use, *(key for key in others if key.is_current)) if not key.in_shares]

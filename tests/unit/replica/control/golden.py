@@ -152,6 +152,7 @@ EXCHANGES = (
             is_cut_off=False,
             others_sign=True,
             unreachable={"c": "timed out"},
+            load_errors={"other": "no key"},
         ),
     ),
     (GetProgress(), _PROGRESS),

@@ -1,0 +1,111 @@
+"""Make sure that a command does not silently skip a chain or key that the running replica has not opened.
+
+A replica keeps running when a chain fails to load, and its control requests cover only the keys that are open. Every
+command that changes all chains, or all keys of one chain, must therefore call `require_open` first.
+"""
+
+from __future__ import annotations
+
+import os
+import time
+from collections.abc import Callable, Collection, Iterable
+from contextlib import suppress
+from typing import Final
+
+import typer
+
+from cmkms.cli.replica_client import ReplicaClient, ask_status
+from cmkms.cli.terminal import printable
+from cmkms.cli.waiting import STEP_SECONDS
+from cmkms.config.ids import chain_named
+from cmkms.config.load import load_running_config
+from cmkms.config.model import NodeConfig
+from cmkms.config.value_sources import Flags
+from cmkms.core.errors import CmkmsError, ConfigError, OperatorError
+from cmkms.core.votes.names import ChainId, KeyId, chain_of
+from cmkms.problems import Problem, Verbatim
+from cmkms.problems.host import ChainInactiveHere, ChainNotOpen, ChainOnlyElsewhere, StillLoading
+from cmkms.replica.control.compat import machines
+from cmkms.signing.shares.store import read_key_marker
+
+_LOAD_SECONDS: Final = 3.0
+"""How long to wait for a key that has not failed yet. The replica checks `config.toml` every 2 s."""
+
+
+def open_chain(home: str | None, chain: str | None) -> ReplicaClient:
+    """Return a client for a command that changes all keys of one chain, after `require_open`.
+
+    If `chain` is None, every chain must be open, or the replica would take the only open one for the only one.
+    """
+    require_open(home, lambda key_id: chain is None or chain_of(key_id) == chain_named(chain))
+    return ReplicaClient(home, chain)
+
+
+def require_unambiguous(home: str | None, chain: str | None) -> None:
+    """Raise OperatorError if no chain is named, and only some of the configured chains are open."""
+    if chain is None and (config := _saved_config(home)) and len({*config.chain_ids, *config.faulty}) > 1:
+        require_open(home)
+
+
+def require_open(home: str | None, is_affected: Callable[[KeyId], bool] = lambda _key_id: True) -> None:
+    """Raise OperatorError, naming each chain with the cause and remedy, unless all affected keys are open."""
+    if unopened := unopened_keys(home, is_affected):
+        raise _refusal(ChainNotOpen(key_id, cause) for key_id, cause in unopened.items())
+
+
+def require_active(home: str | None, active: Collection[ChainId], distrusted: Collection[str]) -> None:
+    """Raise OperatorError if the peers sign for a chain whose membership this replica cannot change.
+
+    A chain that is not configured here causes only a warning, because hosts may serve different chains.
+
+    Args:
+        home: Home directory of the replica to query.
+        active: The chains for which this replica knows the membership.
+        distrusted: The replicas that are being removed or replaced, which must not be able to prevent that.
+    """
+    status, elsewhere = ask_status(home), dict[str, tuple[str, ...]]()
+    for peer in status.peers:
+        for guard in peer.guards if peer.id not in distrusted else ():
+            if guard.state == "armed" and guard.chain_id not in active:
+                elsewhere[guard.chain_id] = (*elsewhere.get(guard.chain_id, ()), peer.id)
+    if inactive := [chain for chain in elsewhere if chain in status.chain_ids]:
+        raise _refusal(ChainInactiveHere(chain, elsewhere[chain]) for chain in inactive)
+    for chain, replicas in elsewhere.items():
+        typer.echo(printable(f"warning: {ChainOnlyElsewhere(chain, replicas)}"), err=True)
+
+
+def _refusal(problems: Iterable[Problem]) -> OperatorError:
+    lines = ("nothing was changed, because this command would skip a chain:", *map(str, problems))
+    return OperatorError("\n  ".join(lines))
+
+
+def unopened_keys(home: str | None, is_affected: Callable[[KeyId], bool]) -> dict[KeyId, Problem]:
+    """Return the affected keys that are configured but not open, each with the cause."""
+    replica, deadline = ReplicaClient(home), time.monotonic() + _LOAD_SECONDS
+    while (cluster := machines(replica)) is not None:
+        errors, config = cluster.load_errors, _saved_config(home)
+        configured = () if config is None else (*(key.id for key in config.chains), *config.faulty)
+        unopened = [
+            key_id
+            for key_id in dict.fromkeys((*errors, *configured))
+            if key_id not in cluster.guard_problems and is_affected(key_id) and not _awaits_generation(config, key_id)
+        ]
+        if errors.keys() >= {*unopened} or time.monotonic() >= deadline:
+            return {key_id: Verbatim(errors[key_id]) if key_id in errors else StillLoading() for key_id in unopened}
+        time.sleep(STEP_SECONDS)
+    return {}
+
+
+def _saved_config(home: str | None) -> NodeConfig | None:
+    """Return the configuration on disk, or None if it is invalid, in which case the replica ignores it too."""
+    with suppress(ConfigError):
+        return load_running_config(Flags(home=home), os.environ)
+    return None
+
+
+def _awaits_generation(config: NodeConfig | None, key_id: KeyId) -> bool:
+    """Return True if the key is to be generated as shares. It has no guard yet, and may need a change to proceed."""
+    with suppress(CmkmsError):
+        marker = None if config is None else read_key_marker(config.home, key_id)
+        return marker is not None and not marker.key
+    return False
