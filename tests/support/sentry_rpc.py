@@ -10,16 +10,20 @@ HALTED_AT = "2020-01-01T00:00:00Z"
 
 
 def sentry(voters, validator=KEY.address, *, has_time=False):
-    """Serve the RPC of a sentry on a chain that is halted at `HEIGHT`, where `voters` have prevoted."""
+    """Serve the RPC of a sentry on a chain that is halted at `HEIGHT`, where `voters` have prevoted.
+
+    `validator` is the address in the validator set, or a function that returns it.
+    """
 
     def answer(_method, path, _body):
         at = {"height": str(HEIGHT), "round": 0}
         votes = [{"round": 0, "prevotes": [f"Vote{{0:{address[:12]} " for address in voters], "precommits": []}]
         signature = {"validator_address": "11" * 20, "block_id_flag": 2, "timestamp": HALTED_AT}
         sync = {"latest_block_height": str(HEIGHT - 1)} | ({"latest_block_time": HALTED_AT} if has_time else {})
+        address = validator() if callable(validator) else validator
         results = {
             "/status": {"node_info": {"network": CHAIN}, "sync_info": sync},
-            "/validators": {"validators": [{"address": validator, "voting_power": "1"}], "total": "1"},
+            "/validators": {"validators": [{"address": address, "voting_power": "1"}], "total": "1"},
             "/commit": {"signed_header": {"commit": {"signatures": [signature]}}},
             "/dump_consensus_state": {
                 "round_state": at | {"votes": votes},

@@ -6,104 +6,137 @@ import os
 from collections.abc import Sequence
 from functools import partial
 from pathlib import Path
+from shlex import quote
 from typing import Annotated
 
 import typer
+from msgspec import Struct
 
+from cmkms.cli.open_chains import require_open, unopened_keys
 from cmkms.cli.options import HomeDir, Yes, flag
 from cmkms.cli.replica_client import ReplicaClient, ask_status
-from cmkms.cli.terminal import confirm, printable
+from cmkms.cli.terminal import confirm, confirm_by_chain_id, printable
 from cmkms.common.hardening import harden_process
 from cmkms.common.reports import KeyState
+from cmkms.config.files import is_missing
 from cmkms.config.load import load_config
 from cmkms.config.model import ChainConfig, NodeConfig
 from cmkms.config.rotation import RotatedKey, read_rotated_keys, update_rotated_key
 from cmkms.config.value_sources import Flags
 from cmkms.core.errors import OperatorError
-from cmkms.core.votes.names import KeyId, chain_of
+from cmkms.core.votes.names import KeyId, chain_of, signs_for
 from cmkms.keys.types import address_of
 from cmkms.replica.control.errors import NotRunningError
 from cmkms.replica.control.requests import (
     Reload,
 )
 from cmkms.replica.home.key_deletion import KeyInUseError, delete_key
-from cmkms.replica.home.key_loading import KeyNotGeneratedError, load_key
+from cmkms.replica.home.key_loading import public_key_of
+from cmkms.replica.home.key_necessity import check_with_chains
 from cmkms.replica.status.rotation import danger_of
+
+
+class _Options(Struct, frozen=True):
+    """The command-line options that apply to each key."""
+
+    home: str | None
+    yes: bool
+    confirmed_chain: str | None
+
+    def load_config(self) -> NodeConfig:
+        return load_config(Flags(home=self.home), os.environ)
 
 
 def delete_retired(
     home: HomeDir = None,
     discarded: Annotated[bool, flag("--discarded", "Also delete keys from aborted rotations.")] = False,
     yes: Yes = False,
+    confirmed_chain: Annotated[
+        str | None, flag("--confirm CHAIN", "Delete a key although the chain cannot be asked, by repeating its ID.")
+    ] = None,
 ) -> None:
     """Delete keys that were retired by a rotation.
 
-    Run this on every host. A key that another chain still uses is kept. The guards of deleted keys are kept too, so
-    that a restored copy of the key cannot sign here.
+    Run this on every host. A key that is in a validator set, or that another chain still uses, is kept. If no endpoint
+    in `rpc` can tell, you must also confirm with the chain ID. The guards of deleted keys are kept, so that a restored
+    copy of the key cannot sign here.
     """
     harden_process()
-    has_unloaded = discarded and _unload_discarded(home, yes=yes)
-    config = load_config(Flags(home=home), os.environ)
-    retired = {
-        key_id: key for key_id, key in read_rotated_keys(config.home).items() if key.pub_key and not key.is_deleted
-    }
-    if not retired and not has_unloaded:
+    given = _Options(home, yes, confirmed_chain)
+    config = given.load_config()
+    keys = _discarded_keys(config, home) if discarded else {}
+    for key_id, entry in read_rotated_keys(config.home).items():
+        if entry.pub_key and not entry.is_deleted:
+            keys[key_id] = bytes.fromhex(entry.pub_key)
+    if not keys:
         states = "retired or discarded" if discarded else "retired"
         raise OperatorError(f"no key on this host is {states}; check the rotation's progress with `cmkms status`")
     kept: list[str] = []
-    for key_id, key in retired.items():
-        pub_key = bytes.fromhex(key.pub_key)
-        ask = partial(_confirm_deletion, key_id, key, yes=yes or (has_unloaded and key.is_discarded))
+    # An unreadable key prevents the deletion of any other, so those go first.
+    for key_id, pub_key in sorted(keys.items(), key=lambda item: item[1] is not None):
         try:
-            files = delete_key(config, pub_key, served=_chains_served_with(home, address_of(pub_key)), confirm=ask)
+            if pub_key is None:
+                _forget(given, key_id)
+            else:
+                _delete(given, key_id, pub_key)
         except KeyInUseError as error:
             kept.append(str(error))
-            continue
-        update_rotated_key(config.home, key_id, is_deleted=True)
-        for file in files:
-            typer.echo(f"Deleted {file}")
-        if not files:
-            typer.echo("This key is not in any local file. If it is in a key store, delete it there.")
     if kept:
         raise OperatorError("\n".join(dict.fromkeys(kept)))
 
 
-def _unload_discarded(home: str | None, *, yes: bool) -> bool:
-    """Make the replica unload its discarded keys so that they can be deleted, and return whether it had any.
+def _discarded_keys(config: NodeConfig, home: str | None) -> dict[KeyId, bytes | None]:
+    """Return the public key of each discarded key, or None if this host does not have the key.
 
     The replica must be running, because only it knows whether such a key has started signing after all.
     """
-    config = load_config(Flags(home=home), os.environ)
-    stored, unused = read_rotated_keys(config.home), _discarded_keys(home)
-    pub_keys = {key.id: _pub_key(config, key) for key in config.chains if stored.get(key.id, RotatedKey()).is_discarded}
-    addresses = {key_id: pub_key and address_of(bytes.fromhex(pub_key)) for key_id, pub_key in pub_keys.items()}
-    key_ids = [key_id for key_id, address in addresses.items() if (chain_of(key_id), address) in unused]
-    if not key_ids:
-        return False
-    for key_id in key_ids:
-        typer.echo(printable(f"{chain_of(key_id)}: discarded key {addresses[key_id] or 'that was never generated'}"))
-    confirm(
-        "If the rotation transaction for a deleted key reaches the chain, the validator will stop signing. Delete "
-        "anyway?",
-        yes=yes,
-    )
-    for key_id in key_ids:
-        update_rotated_key(config.home, key_id, pub_key=pub_keys[key_id] or "", is_deleted=not pub_keys[key_id])
-    ReplicaClient(home).call(Reload())
-    return True
+    stored = read_rotated_keys(config.home)
+    candidates = [key for key in config.chains if stored.get(key.id, RotatedKey()).is_discarded]
+    missing = {key.id for key in candidates if _is_lost(config, key)}
+    lost = unopened_keys(home, missing.__contains__)
+    require_open(home, lambda key_id: key_id not in lost)
+    pub_keys = {key.id: None if key.id in lost else public_key_of(config, key) for key in candidates}
+    reported = {(chain.chain_id, key.address): key.state for chain in ask_status(home).chains for key in chain.keys}
+    return {
+        key_id: pub_key
+        for key_id, pub_key in pub_keys.items()
+        if reported.get((chain_of(key_id), address_of(pub_key) if pub_key else "")) is KeyState.DISCARDED
+    }
 
 
-def _discarded_keys(home: str | None) -> set[tuple[str, str]]:
-    """Return the chain ID and address of each key that the replica reports as discarded."""
-    chains = ask_status(home).chains
-    return {(chain.chain_id, key.address) for chain in chains for key in chain.keys if key.state is KeyState.DISCARDED}
+def _is_lost(config: NodeConfig, key: ChainConfig) -> bool:
+    """Return True if a whole key's file no longer exists."""
+    return key.key.path is not None and is_missing(key.key.path) and is_missing(config.home.shares_marker(key.id))
 
 
-def _pub_key(config: NodeConfig, key: ChainConfig) -> str | None:
-    try:
-        return load_key(config, key, ask=False).key.pub_key.hex()
-    except KeyNotGeneratedError:
-        return None
+def _forget(given: _Options, key_id: KeyId) -> None:
+    """Remove a discarded key that was never generated, or whose file is lost, from the list."""
+    home = given.load_config().home
+    if is_missing(home.shares_marker(key_id)):
+        _confirm_despite(given, key_id, f"cannot confirm that key {key_id} is unused, because its file is missing")
+    typer.echo(printable(f"{chain_of(key_id)}: discarded key {key_id}, which this host does not have"))
+    confirm("Delete it from the list?", yes=given.yes)
+    update_rotated_key(home, key_id, is_deleted=True)
+    ReplicaClient(given.home).call(Reload())
+
+
+def _delete(given: _Options, key_id: KeyId, pub_key: bytes) -> None:
+    config = given.load_config()
+    entry = read_rotated_keys(config.home)[key_id]
+
+    def prepare(files: Sequence[Path]) -> None:
+        _confirm_deletion(given, config, key_id, pub_key, files)
+        if not entry.has_ended:
+            update_rotated_key(config.home, key_id, pub_key=pub_key.hex())
+            ReplicaClient(given.home).call(Reload())
+
+    served = _chains_served_with(given.home, address_of(pub_key))
+    files = delete_key(config, pub_key, discarded=key_id, served=served, confirm=prepare)
+    update_rotated_key(config.home, key_id, is_deleted=True)
+    for file in files:
+        typer.echo(f"Deleted {file}")
+    if not files:
+        typer.echo("This key is not in any local file. If it is in a key store, delete it there.")
 
 
 def _chains_served_with(home: str | None, address: str) -> list[str]:
@@ -114,12 +147,35 @@ def _chains_served_with(home: str | None, address: str) -> list[str]:
         return []
 
 
-def _confirm_deletion(key_id: KeyId, key: RotatedKey, files: Sequence[Path], *, yes: bool) -> None:
-    address = address_of(bytes.fromhex(key.pub_key))
-    if not key.is_discarded:
-        typer.echo(printable(f"{chain_of(key_id)}: validator {address}, last signed at height {key.last_height}"))
+def _confirm_deletion(
+    given: _Options, config: NodeConfig, key_id: KeyId, pub_key: bytes, files: Sequence[Path]
+) -> None:
+    """Ask the chains and then the operator, raising KeyInUseError or exiting unless both agree."""
+    chain, address, entry = chain_of(key_id), address_of(pub_key), read_rotated_keys(config.home)[key_id]
+    ask_chains = partial(check_with_chains, config, key_id, pub_key)
+    if (doubt := ask_chains()) is not None:
+        _confirm_despite(given, key_id, f"cannot confirm that key {address} is unused, because {doubt}")
+    if entry.is_discarded:
+        typer.echo(printable(f"{chain}: discarded key {address}"))
+        typer.echo("If its rotation transaction still reaches the chain, the validator will stop signing.")
+    else:
+        typer.echo(printable(f"{chain}: validator {address}, last signed at height {entry.last_height}"))
         typer.echo(
             "No chain on this host uses this key. Unless it is used elsewhere, also delete its backups and any "
-            f"previous signer's copy: {danger_of(key)}."
+            f"previous signer's copy: {danger_of(entry)}."
         )
-    confirm(f"Delete {', '.join(map(str, files)) or 'it from the list'}?", yes=yes)
+    confirm(f"Delete {', '.join(map(str, files)) or 'it from the list'}?", yes=given.yes)
+    if not given.yes:
+        ask_chains()  # The transaction may have been included while the prompt was waiting.
+
+
+def _confirm_despite(given: _Options, key_id: KeyId, warning: str) -> None:
+    """Require the chain ID, which `--yes` does not stand in for, to delete a key that the chain might need."""
+    can_prompt = not given.yes and given.confirmed_chain is None
+    if not can_prompt and not signs_for(key_id, given.confirmed_chain or ""):
+        raise KeyInUseError(
+            f"{warning}. The key was not deleted. Fix that and try again or, if you have checked on the chain that the "
+            f"validator has a different key, add --confirm {quote(chain_of(key_id))}"
+        )
+    typer.echo(printable(f"warning: {warning}"), err=True)
+    confirm_by_chain_id(key_id, given.confirmed_chain, "confirm that the validator has a different key")

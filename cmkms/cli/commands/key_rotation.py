@@ -12,6 +12,7 @@ from typing import Annotated, Final
 import typer
 from msgspec.structs import replace
 
+from cmkms.cli.open_chains import require_unambiguous
 from cmkms.cli.options import HomeDir, OnlyChain, Output, OutputFormat, Timeout, Yes, flag
 from cmkms.cli.replica_client import ReplicaClient, ask_status
 from cmkms.cli.terminal import confirm, print_json, printable
@@ -27,7 +28,7 @@ from cmkms.monitoring.on_chain import OnChain
 from cmkms.monitoring.status import ChainStatus
 from cmkms.nodes.rpc.client import NodeRpc
 from cmkms.nodes.rpc.endpoint import RpcError
-from cmkms.nodes.rpc.validator import ValidatorReader
+from cmkms.nodes.rpc.validator import MAX_LAG_BLOCKS, ValidatorReader
 from cmkms.replica.control.replies import (
     RotationPlan,
 )
@@ -38,8 +39,6 @@ from cmkms.replica.control.requests import (
     RotateKey,
 )
 
-_MAX_LAG_BLOCKS: Final = 5
-"""Maximum lag of an RPC endpoint behind the last vote. A slower one would report the key change too late."""
 _GRACE_SECONDS: Final = 5.0
 """How long a problem must persist before the command gives up. This allows for a reconnect or a store retry."""
 _BEFORE: Final = """\
@@ -68,6 +67,7 @@ def rotate(
     While the new key is pending, running the command again resumes an interrupted rotation and prints the same
     transaction.
     """
+    require_unambiguous(home, chain)
     replica = ReplicaClient(home, chain)
     if abort:
         if shares:
@@ -131,7 +131,7 @@ def _ask_node(plan: RotationPlan, rpc: str) -> OnChain:
     report = ValidatorReader(node, plan.signing, plan.address).read().report
     if report.trouble:
         return report
-    if report.height < plan.height - _MAX_LAG_BLOCKS:
+    if report.height < plan.height - MAX_LAG_BLOCKS:
         return OnChain(trouble=f"{node.name} is {plan.height - report.height} blocks behind")
     try:
         return replace(report, is_outside=plan.address not in node.powers())

@@ -74,15 +74,33 @@ class NodeRpc:
 
         The timeout `seconds` applies to each page.
         """
+        return self._powers(seconds, height)[0]
+
+    def validators(self, height: int) -> frozenset[str]:
+        """Return the addresses in the validator set at `height`. Unlike `powers`, this rejects an incomplete set."""
+        powers, total = self._powers(TIMEOUT_SECONDS, height)
+        if not powers or len(powers) < total:
+            raise RpcError(f"{self.name}: /validators returned {len(powers)} of {total} validators; {CHECK_ADDRESS}")
+        return frozenset(powers)
+
+    def _powers(self, seconds: float, height: int) -> tuple[dict[str, int], int]:
+        """Return the powers from up to `_MAX_PAGES` pages, and the number of validators that the node reports."""
         at = f"&height={height}" if height else ""
-        powers: dict[str, int] = {}
+        powers, total = dict[str, int](), 0
         for number in range(1, _MAX_PAGES + 1):
             target = f"/validators?page={number}&per_page={_PER_PAGE}{at}"
             page = self._call(target, replies.ValidatorsPage, Limits(_LIST_BYTES, seconds))
             powers |= {validator.address.upper(): validator.voting_power for validator in page.validators}
+            total = max(total, page.total)
             if not page.validators or len(powers) >= min(page.total, _MAX_PAGES * _PER_PAGE):
                 break
-        return powers
+        return powers, total
+
+    def adds_validator(self, height: int, pub_key: bytes) -> bool:
+        """Return True if the block at `height` gives this key voting power, which takes effect two blocks later."""
+        limits = Limits(_CONSENSUS_STATE_BYTES, TIMEOUT_SECONDS)
+        updates = self._call(f"/block_results?height={height}", replies.BlockResults, limits).validator_updates
+        return any(update.power and update.has_key(pub_key) for update in updates or ())
 
     def consensus_state(self, idle_seconds: float = TIMEOUT_SECONDS) -> replies.ConsensusState:
         """Return the votes at the node's height and its peers' heights. `/consensus_state` would omit the latter."""

@@ -6,6 +6,7 @@ CometBFT encodes 64-bit integers as strings, so these types must be decoded with
 from __future__ import annotations
 
 import re
+from base64 import b64encode
 from collections.abc import Iterable, Iterator
 from typing import Annotated, Final
 
@@ -157,6 +158,26 @@ class QueryResult(Struct):
     """The result of `/abci_query`."""
 
     response: QueryResponse
+
+
+# ------------------------------------------------------------------------------------------------------- /block_results
+
+
+class ValidatorUpdate(Struct):
+    """A change to one validator's power. The key is left undecoded, because its nesting differs between versions."""
+
+    power: _Count = 0
+    pub_key: Raw = Raw()
+    pub_key_bytes: Raw = Raw()
+
+    def has_key(self, pub_key: bytes) -> bool:
+        return b'"%b"' % b64encode(pub_key) in bytes(self.pub_key) + bytes(self.pub_key_bytes)
+
+
+class BlockResults(Struct):
+    """The result of `/block_results`."""
+
+    validator_updates: list[ValidatorUpdate] | None = None
 
 
 # ------------------------------------------------------------------------------------------------ /dump_consensus_state

@@ -22,6 +22,8 @@ from cmkms.nodes.rpc.replies import Commit, CommitSignature, SyncInfo
 from cmkms.problems import Problem
 from cmkms.problems.network import NodeCatchingUp, NodeHasNoRecentBlock
 
+MAX_LAG_BLOCKS: Final = 5
+"""How far a node may lag behind the validator's last vote before its validator set counts as out of date."""
 _BEHIND_SECONDS: Final = 120.0
 """A node counts as behind if its latest block is older than this. Most chains produce a block every few seconds."""
 _PARAMS_SECONDS: Final = 60.0
@@ -75,7 +77,7 @@ class ValidatorReader:
             other = node.endpoint.quote(network)
             raise RpcError(f"{node.name} is on chain {other}, not {chain_of(self._key_id)}; correct `rpc`")
         height = sync.latest_block_height
-        if (height or sync.catching_up) and (reason := _lag(sync)):
+        if (height or sync.catching_up) and (reason := lag_of(sync)):
             return Reading(OnChain(height, trouble=f"{node.name} is not up to date: {reason}", is_behind=True))
         searched = range(height, max(height - SEARCHED_COMMITS, 0), -1)
         self._commits = {block: self._presence(network, block) for block in searched}
@@ -149,7 +151,7 @@ def _precommit(chain_id: str, commit: Commit, signature: CommitSignature) -> Pre
         return None
 
 
-def _lag(sync: SyncInfo) -> Problem | None:
+def lag_of(sync: SyncInfo) -> Problem | None:
     """Return the reason a node appears to be behind, judging by this host's clock, or None if it is current."""
     if sync.catching_up:
         return NodeCatchingUp()

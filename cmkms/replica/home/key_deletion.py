@@ -2,7 +2,7 @@
 
 Several chains can share one key, as a provider and its consumers do under Interchain Security. Every command that
 deletes a key must therefore call `delete_key`, and every message that suggests deleting a copy must get its path from
-`spare_copies`.
+`spare_copies`. Before it deletes the last copy, a command must also ask the chains (`key_necessity.py`).
 """
 
 from __future__ import annotations
@@ -19,10 +19,11 @@ from cmkms.config.model import NodeConfig
 from cmkms.config.rotation import read_rotated_keys
 from cmkms.core.errors import CmkmsError, ConfigError, OperatorError
 from cmkms.core.files import remove_durably
+from cmkms.core.votes.names import KeyId
 from cmkms.keys.file import parse_key
 from cmkms.keys.loading import KeyStores, Owner
 from cmkms.keys.types import address_of
-from cmkms.replica.home.key_loading import KeyNotGeneratedError, load_key
+from cmkms.replica.home.key_loading import public_key_of
 from cmkms.signing.shares.store import overwrite, share_files
 
 
@@ -35,6 +36,7 @@ def delete_key(
     pub_key: bytes,
     *,
     only_spare_copies: bool = False,
+    discarded: KeyId | None = None,
     served: Collection[str] = (),
     confirm: Callable[[Sequence[Path]], None],
 ) -> list[Path]:
@@ -44,6 +46,7 @@ def delete_key(
         config: The current configuration, including all chains.
         pub_key: The public key of the key to delete.
         only_spare_copies: Keep the key in use, and delete only the copies that no chain reads.
+        discarded: The ID under which the key is still configured although it is discarded. `confirm` must unload it.
         served: The chains that the running replica signs for with this key, even if no longer in `config.toml`.
         confirm: Called with the files before any is deleted. It can raise to cancel.
 
@@ -54,13 +57,14 @@ def delete_key(
         # Unlink rather than overwrite, which would also destroy any hard link that the operator keeps as a backup.
         files, delete = spare_copies(config, pub_key), remove_durably
     else:
-        if users := sorted({*served, *_chains_using(config, pub_key)}):
+        if users := sorted({*served, *_chains_using(config, pub_key, discarded)}):
             raise KeyInUseError(
                 f"key {address_of(pub_key)} was not deleted because it still signs for {', '.join(users)}; keep it "
                 "and its backups until you have rotated that chain's key too, or removed the chain"
             )
-        retired = [name for name, key in read_rotated_keys(config.home).items() if key.pub_key == pub_key.hex()]
-        shares = [file for name in retired for file in share_files(config.home, name)]
+        stored = read_rotated_keys(config.home)
+        ended = [name for name, key in stored.items() if key.pub_key == pub_key.hex() or name == discarded]
+        shares = [file for name in ended for file in share_files(config.home, name)]
         files, delete = [*_copies_of(pub_key, config.home), *shares], overwrite
     confirm(files)
     for file in files:
@@ -84,14 +88,12 @@ def is_key_file_in_use(config: NodeConfig, path: Path) -> bool:
     return os.path.realpath(path) in {os.path.realpath(key.path) for key in used if key and key.path}
 
 
-def _chains_using(config: NodeConfig, pub_key: bytes) -> set[str]:
+def _chains_using(config: NodeConfig, pub_key: bytes, discarded: KeyId | None) -> set[str]:
     users = set[str]()
     for chain in config.chains:
         try:
-            if load_key(config, chain, ask=False).key.pub_key == pub_key:
+            if chain.id != discarded and public_key_of(config, chain) == pub_key:
                 users.add(chain.chain_id)
-        except KeyNotGeneratedError:
-            continue
         except CmkmsError as error:
             raise KeyInUseError(
                 f"key {address_of(pub_key)} was not deleted because {chain.chain_id} may sign with it; fix or remove "

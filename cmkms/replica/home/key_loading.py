@@ -137,6 +137,14 @@ def load_key(
     return LoadedKey(chain, key, files, notice, () if former is None else _former_nodes(config, former))
 
 
+def public_key_of(config: NodeConfig, chain: ChainConfig) -> bytes | None:
+    """Return a key's public key, or None if it has not been generated yet. Raises the same errors as `load_key`."""
+    try:
+        return load_key(config, chain, ask=False).key.pub_key
+    except KeyNotGeneratedError:
+        return None
+
+
 def _former_nodes(config: NodeConfig, former: LoadedKey) -> tuple[ValidatorAddress, ...]:
     """Return the previously served nodes that no longer appear in any chain's settings."""
     nodes = (*former.config.validator_addrs, *former.former_nodes)

@@ -12,6 +12,7 @@ from cmkms.cli.commands.key_rotation import confirm_further_key
 from cmkms.common.reports import KeyState
 from cmkms.config.home import Home
 from cmkms.config.rotation import RotatedKey, read_rotated_keys, write_rotated_key
+from cmkms.keys.types import address_of
 from cmkms.replica.control.replies import RotationPlan
 from judge.errors import RemoteSignerError
 from judge.node import SimulatedNode
@@ -102,6 +103,57 @@ async def test_aborted_key_is_kept_until_it_is_deleted_and_never_offered_again(r
         await replica.cmkms("key", "delete-retired", "--discarded", "--yes")
         assert [path.stem for path in (replica.home / "priv/keys").iterdir()] == [pending]
         assert await states() == {KEY.address: "signing", pending: "pending"}
+
+
+@pytest.fixture
+def in_set():
+    """The address that the sentry shows in the validator set, as the only item of a list."""
+    return [KEY.address]
+
+
+@pytest.fixture
+async def discarded(replica, in_set):
+    """The file of a key whose rotation was aborted on the running replica."""
+    with sentry([], lambda: in_set[0]) as url:
+        config = replica.home / "config.toml"
+        config.write_text(f'{config.read_text()}rpc = "{url}"\n')
+        await replica.start(never_signed=True)
+        address = json.loads(await replica.cmkms("key", "rotate", "--output", "json"))["address"]
+        await replica.cmkms("key", "rotate", "--abort", "--yes")
+        yield replica.home / "priv/keys" / f"{address}.json"
+
+
+DELETE = ("key", "delete-retired", "--discarded", "--yes")
+
+
+async def test_discarded_key_in_the_validator_set_is_kept_and_still_served(replica, node, discarded, in_set):
+    in_set[0] = discarded.stem
+    refused = await replica.invoke(*DELETE, "--confirm", CHAIN)
+    assert (refused.exit_code, "transaction has reached the chain" in refused.stderr) == (2, True)
+    assert discarded.exists()
+    assert not read_rotated_keys(Home(replica.home))[f"{CHAIN}#2"].has_ended
+    assert address_of((await node.pub_key()).reply.pub_key) == discarded.stem
+
+
+async def test_discarded_key_needs_the_chain_id_while_the_validator_is_outside_the_set(replica, discarded, in_set):
+    in_set[0] = "11" * 20
+    assert "none of this validator's keys" in (await replica.invoke(*DELETE)).stderr
+    assert discarded.exists()
+    assert (await replica.invoke(*DELETE, "--confirm", CHAIN)).exit_code == 0
+    assert not discarded.exists()
+
+
+async def test_discarded_key_that_fails_to_load_blocks_changes_until_it_is_deleted(replica, discarded):
+    await replica.stop()
+    discarded.unlink()
+    await replica.start()
+    change = ("cluster", "reset-watermark", CHAIN, "--to", "0", "--yes")
+    assert f"{CHAIN}#2 is not open" in (await replica.invoke(*change)).stderr
+    assert f"--confirm {CHAIN}" in (await replica.invoke(*DELETE)).stderr
+    assert (await replica.invoke(*DELETE, "--confirm", CHAIN)).exit_code == 0
+    await replica.stop()
+    await replica.start()
+    assert "nothing to reset" in (await replica.invoke(*change)).stderr
 
 
 @pytest.mark.parametrize(

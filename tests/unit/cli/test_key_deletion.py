@@ -1,7 +1,10 @@
 """Safe key deletion: no command deletes a key, or advises deleting it, while a chain still signs with it."""
 
 import ast
+import json
 import shutil
+from base64 import b64encode
+from contextlib import ExitStack
 
 import pytest
 from msgspec.structs import replace
@@ -11,9 +14,11 @@ from cmkms.keys.file import generate_key, load_key_file, write_key_file
 from cmkms.replica.doctor.home import diagnose_home
 from cmkms.replica.rotation.files import store_key
 from cmkms.signing.shares.store import KeyMarker, write_key_marker
+from tests.support.node_rpc import node
 from tests.support.operator import CHAIN
 from tests.support.sources import sources
 from tests.support.statuses import STATUS
+from tests.support.web_server import web
 from tests.unit.cli.fake_replica import FakeReplica
 
 CONSUMER = "consumer-1"
@@ -32,8 +37,8 @@ def retire(operator):
     return old
 
 
-def assert_kept(operator, reason):
-    ran = operator.at_home("key", "delete-retired", "--yes")
+def assert_kept(operator, reason, *flags):
+    ran = operator.at_home("key", "delete-retired", "--yes", *flags)
     assert reason in ran.refused
     assert "backups" not in ran.out
     assert operator.key_file.exists()
@@ -57,7 +62,7 @@ def test_retired_key_is_kept_until_the_other_chain_is_removed(ready, tmp_path, w
             write_key_marker(ready.config().home, CONSUMER, KeyMarker(old.pub_key))
     assert_kept(ready, f"still signs for {CONSUMER}")
     ready.config_file.write_text(before)
-    assert ready.at_home("key", "delete-retired", "--yes").code == 0
+    assert ready.at_home("key", "delete-retired", "--yes", "--confirm", CHAIN).code == 0
     assert not ready.key_file.exists()
 
 
@@ -82,7 +87,7 @@ def test_retired_key_and_its_shares_are_deleted_if_the_other_chain_has_its_own_k
     (directory := ready.config().home.chain_dir(CHAIN)).mkdir(parents=True, exist_ok=True)
     for name in ("share-3", "sealed-3-kms-1"):
         (directory / name).write_text("a share")
-    assert ready.at_home("key", "delete-retired", "--yes").code == 0
+    assert ready.at_home("key", "delete-retired", "--yes", "--confirm", CHAIN).code == 0
     assert (ready.key_file.exists(), [*directory.iterdir()], own.exists()) == (False, [], True)
 
 
@@ -107,6 +112,100 @@ def test_whole_key_of_a_split_chain_is_not_called_a_leftover_while_another_chain
     assert all(command in advice() for command in ("shred -u", "rm /"))
     add_consumer(ready, ready.key_file)
     assert not any(command in advice() for command in ("shred -u", "rm /"))
+
+
+# ----------------------------------------------------------------------------------------------------- asking the chain
+
+OTHERS = [f"{number:040X}" for number in range(1, 151)]
+LAST_HEIGHT = {"latest_block_height": "40"}
+
+
+def responding(**results):
+    """Serve an RPC endpoint at height 100, with the given results by call. Any other call fails."""
+    results = {"status": {"node_info": {"network": CHAIN}, "sync_info": {"latest_block_height": "100"}}} | results
+
+    def answer(_method, path, _body):
+        result = results.get(path[1:].partition("?")[0])
+        return (200, json.dumps({"result": result}).encode()) if result else (500, b'{"error": "internal error"}')
+
+    return web(answer)
+
+
+def page(addresses, total):
+    return {"validators": [{"address": address, "voting_power": "1"} for address in addresses], "total": total}
+
+
+@pytest.fixture
+def use_rpc(ready):
+    """Return a function that starts RPC endpoints and lists them in config.toml."""
+    with ExitStack() as stack:
+
+        def use(*endpoints):
+            urls = [getattr(started, "name", started) for started in map(stack.enter_context, endpoints)]
+            ready.prepend(f"rpc = {json.dumps(urls)}")
+
+        yield use
+
+
+def sentry(*validators, **more):
+    return node(chain=CHAIN, validators=validators or OTHERS, **more)
+
+
+def entering(key):
+    pub_key = {"Sum": {"value": {"ed25519": b64encode(key.pub_key).decode()}}}
+    updates = {"validator_updates": [{"pub_key": pub_key, "power": "5"}]}
+    return responding(validators=page(OTHERS[:1], 1), block_results=updates)
+
+
+NEEDED = {
+    "in the set": lambda key: [sentry(key.address)],
+    "on the second page": lambda key: [sentry(*OTHERS, key.address)],
+    "endpoints disagree": lambda key: [sentry(), responding(), sentry(key.address)],
+    "only a lagging endpoint": lambda key: [sentry(key.address, sync=LAST_HEIGHT)],
+    "only in the next set": lambda key: [entering(key)],
+    "jailed": lambda key: [sentry(address=key.address, is_jailed=True)],
+}
+UNKNOWN = {
+    "no `rpc` setting": list,
+    "failed with": lambda: [responding()],
+    "is on chain": lambda: [node(chain="other-1")],
+    "catching up": lambda: [sentry(sync={"catching_up": True})],
+    "not up to date": lambda: [sentry(sync={"latest_block_time": "2020-01-01T00:00:00Z"})],
+    "1 of 2 validators": lambda: [responding(validators=page(OTHERS[:1], 2))],
+}
+
+
+@pytest.mark.parametrize("case", NEEDED)
+def test_key_that_the_chain_needs_is_kept_whatever_the_flags(ready, use_rpc, case):
+    use_rpc(*NEEDED[case](retire(ready)))
+    assert_kept(ready, "Keep the key and its backups", "--confirm", CHAIN)
+
+
+def test_key_in_another_chains_validator_set_is_kept(ready, use_rpc):
+    old = retire(ready)
+    use_rpc(sentry())
+    write_key_file(own := ready.home / "priv/consumer.json", generate_key())
+    with node(chain=CONSUMER, validators=[old.address]) as consumer:
+        add_consumer(ready, own, f'rpc = "{consumer.name}"')
+        assert_kept(ready, f"is in the validator set on {CONSUMER}", "--confirm", CHAIN)
+
+
+@pytest.mark.parametrize("reason", UNKNOWN)
+def test_deletion_needs_the_chain_id_if_no_endpoint_can_tell(ready, use_rpc, reason):
+    retire(ready)
+    if endpoints := UNKNOWN[reason]():
+        use_rpc(*endpoints)
+    assert_kept(ready, reason)
+    assert_kept(ready, f"--confirm {CHAIN}", "--confirm", CONSUMER)
+    assert "does not match" in ready.refused("key", "delete-retired", typed="y\n")
+    assert ready.at_home("key", "delete-retired", typed=f"{CHAIN}\ny\n").code == 0
+    assert not ready.key_file.exists()
+
+
+def test_one_current_endpoint_is_enough_despite_broken_and_lagging_ones(ready, use_rpc):
+    use_rpc(responding(), sentry(retire(ready).address, sync=LAST_HEIGHT), sentry())
+    assert ready.at_home("key", "delete-retired", "--yes").code == 0
+    assert not ready.key_file.exists()
 
 
 def test_only_known_modules_delete_files():

@@ -50,7 +50,7 @@ def test_retired_key_is_no_longer_served_and_can_be_deleted(ready):
     store_key(config, NEXT, generate_key(), RotatedKey())
     write_rotated_key(config.home, CHAIN, RotatedKey(pub_key=first.pub_key.hex(), last_height=41))
     assert [chain.id for chain in ready.config().chains] == [NEXT]
-    ran = ready.at_home("key", "delete-retired", "--yes")
+    ran = ready.at_home("key", "delete-retired", "--yes", "--confirm", CHAIN)
     assert f"validator {first.address}, last signed at height 41" in ran.out
     assert not ready.key_file.exists()
     assert "no key on this host is retired" in ready.refused("key", "delete-retired", "--yes")

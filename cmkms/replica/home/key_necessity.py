@@ -1,0 +1,83 @@
+"""Ask the chains whether a retired or discarded key can be deleted.
+
+The home records only what this replica has seen. A discarded key's transaction can reach the chain while the node is
+down, and a chain can be rolled back to a retired key, so only the chain knows whether a key is needed.
+"""
+
+from __future__ import annotations
+
+from concurrent.futures import Future, ThreadPoolExecutor
+from typing import Final
+
+from cmkms.config.model import NodeConfig
+from cmkms.config.rotation import RotatedKey, read_rotated_keys
+from cmkms.core.votes.names import ChainId, KeyId, chain_of
+from cmkms.keys.types import address_of
+from cmkms.nodes.rpc.client import NodeRpc
+from cmkms.nodes.rpc.key_usage import KeyUsage, Needed, Unknown, Unused, read_key_usage
+from cmkms.replica.home.key_deletion import KeyInUseError
+from cmkms.replica.home.key_lifecycle import stored_heights
+from cmkms.replica.home.key_loading import public_key_of
+
+_THREADS: Final = 32
+"""Upper bound on concurrent queries. Each unresponsive endpoint occupies a thread for 5 s."""
+
+
+def check_with_chains(config: NodeConfig, key_id: KeyId, pub_key: bytes) -> str | None:
+    """Query every chain's endpoints about a key, since several chains can share one.
+
+    Returns:
+        None if each chain that has had the key confirms that it is unused, and otherwise the reason for doubt.
+
+    Raises:
+        KeyInUseError: If any chain needs the key.
+    """
+    stored = read_rotated_keys(config.home)
+    entries = {chain_of(one): entry for one, entry in stored.items() if one == key_id or entry.pub_key == pub_key.hex()}
+    reports = _query(config, pub_key)
+    for chain, usages in reports.items():
+        _refuse_if_needed(chain, pub_key, usages, entries.get(chain, RotatedKey()))
+    doubts = (_doubt(config, chain, entry, reports.get(chain, [])) for chain, entry in entries.items())
+    return "; ".join(filter(None, doubts)) or None
+
+
+def _query(config: NodeConfig, pub_key: bytes) -> dict[ChainId, list[KeyUsage]]:
+    with ThreadPoolExecutor(_THREADS) as pool:
+        queries: dict[ChainId, list[Future[KeyUsage]]] = {}
+        for chain in config.chain_ids:
+            keys = config.keys_of(chain)
+            last_vote = max(stored_heights(config.home, (key.id for key in keys)).values())
+            nodes = map(NodeRpc, keys[0].rpc)
+            queries[chain] = [pool.submit(read_key_usage, node, keys[0].id, pub_key, last_vote) for node in nodes]
+    return {chain: [query.result() for query in pending] for chain, pending in queries.items()}
+
+
+def _refuse_if_needed(chain: ChainId, pub_key: bytes, usages: list[KeyUsage], entry: RotatedKey) -> None:
+    # A lagging node still shows a retired key at the heights that it signed, which a current node can overrule.
+    outdated = entry.last_height if any(isinstance(usage, Unused) for usage in usages) else 0
+    if found := next((usage for usage in usages if isinstance(usage, Needed) and usage.height > outdated), None):
+        remedy = (
+            "Its rotation transaction has reached the chain, so keep the key and its backups, start the node if it is "
+            "stopped, and follow the rotation with `cmkms status`"
+            if entry.is_discarded and not (entry.is_foreign or entry.pub_key)
+            else "Keep the key and its backups while the chain needs it. If that node is behind, let it catch up"
+        )
+        raise KeyInUseError(
+            f"key {address_of(pub_key)} was not deleted because it {found.finding} on {chain}, according to "
+            f"{found.node} at height {found.height}. {remedy}"
+        )
+
+
+def _doubt(config: NodeConfig, chain: ChainId, entry: RotatedKey, usages: list[KeyUsage]) -> str | None:
+    if not usages:
+        return f"{chain} has no `rpc` setting on this host"
+    sets = [usage.validators for usage in usages if isinstance(usage, Unused)]
+    if not sets:
+        reasons = "; ".join(usage.reason for usage in usages if isinstance(usage, Unknown))
+        return f"no endpoint in `rpc` can report the validator set of {chain}: {reasons}"
+    if entry.is_discarded:
+        # An inactive validator's key is not in the set either, so the set must show which key the validator has.
+        own = {address_of(key) for one in config.keys_of(chain) if (key := public_key_of(config, one))}
+        if all(own.isdisjoint(validators) for validators in sets):
+            return f"none of this validator's keys is in the validator set of {chain}, so it may have this one"
+    return None
