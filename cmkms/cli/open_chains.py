@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import os
 import time
-from collections.abc import Callable, Collection, Iterable
+from collections.abc import Collection, Iterable
 from contextlib import suppress
 from typing import Final
 
@@ -37,7 +37,7 @@ def open_chain(home: str | None, chain: str | None) -> ReplicaClient:
 
     If `chain` is None, every chain must be open, or the replica would take the only open one for the only one.
     """
-    require_open(home, lambda key_id: chain is None or chain_of(key_id) == chain_named(chain))
+    require_open(home, chain)
     return ReplicaClient(home, chain)
 
 
@@ -47,9 +47,9 @@ def require_unambiguous(home: str | None, chain: str | None) -> None:
         require_open(home)
 
 
-def require_open(home: str | None, is_affected: Callable[[KeyId], bool] = lambda _key_id: True) -> None:
-    """Raise OperatorError, naming each chain with the cause and remedy, unless all affected keys are open."""
-    if unopened := unopened_keys(home, is_affected):
+def require_open(home: str | None, chain: str | None = None, *, ignoring: Collection[KeyId] = ()) -> None:
+    """Raise OperatorError, with the cause and remedy, unless every key of `chain`, or of all chains, is open."""
+    if unopened := {key_id: cause for key_id, cause in unopened_keys(home, chain).items() if key_id not in ignoring}:
         raise _refusal(ChainNotOpen(key_id, cause) for key_id, cause in unopened.items())
 
 
@@ -79,8 +79,8 @@ def _refusal(problems: Iterable[Problem]) -> OperatorError:
     return OperatorError("\n  ".join(lines))
 
 
-def unopened_keys(home: str | None, is_affected: Callable[[KeyId], bool]) -> dict[KeyId, Problem]:
-    """Return the affected keys that are configured but not open, each with the cause."""
+def unopened_keys(home: str | None, chain: str | None = None) -> dict[KeyId, Problem]:
+    """Return the keys of `chain`, or of all chains, that are configured but not open, each with the cause."""
     replica, deadline = ReplicaClient(home), time.monotonic() + _LOAD_SECONDS
     while (cluster := machines(replica)) is not None:
         errors, config = cluster.load_errors, _saved_config(home)
@@ -88,7 +88,8 @@ def unopened_keys(home: str | None, is_affected: Callable[[KeyId], bool]) -> dic
         unopened = [
             key_id
             for key_id in dict.fromkeys((*errors, *configured))
-            if key_id not in cluster.guard_problems and is_affected(key_id) and not _awaits_generation(config, key_id)
+            if key_id not in cluster.guard_problems and not _awaits_generation(config, key_id)
+            if chain is None or chain_of(key_id) == chain_named(chain)
         ]
         if errors.keys() >= {*unopened} or time.monotonic() >= deadline:
             return {key_id: Verbatim(errors[key_id]) if key_id in errors else StillLoading() for key_id in unopened}

@@ -92,9 +92,8 @@ def _discarded_keys(config: NodeConfig, home: str | None) -> dict[KeyId, bytes |
     """
     stored = read_rotated_keys(config.home)
     candidates = [key for key in config.chains if stored.get(key.id, RotatedKey()).is_discarded]
-    missing = {key.id for key in candidates if _is_lost(config, key)}
-    lost = unopened_keys(home, missing.__contains__)
-    require_open(home, lambda key_id: key_id not in lost)
+    lost = {key.id for key in candidates if _is_lost(config, key) and key.id in unopened_keys(home, key.chain_id)}
+    require_open(home, ignoring=lost)
     pub_keys = {key.id: None if key.id in lost else public_key_of(config, key) for key in candidates}
     reported = {(chain.chain_id, key.address): key.state for chain in ask_status(home).chains for key in chain.keys}
     return {

@@ -1,5 +1,7 @@
 """A command that acts on all chains must refuse, and name the chain, if the replica has not opened one of them."""
 
+import socket
+
 import pytest
 
 from tests.support.standalone_replica import CHAIN, OTHER, signs, vote
@@ -58,4 +60,17 @@ async def test_chain_that_was_just_added_to_the_file_is_not_skipped(replica):
     replica.add_chain(OTHER, "tcp://127.0.0.1:1")
     replica.key_file(OTHER).unlink()
     refused = await replica.invoke("cluster", "renew-guard", "node-0", "--yes")
+    assert (refused.exit_code, f"{OTHER} is not open" in refused.stderr) == (2, True)
+
+
+async def test_chain_that_is_still_waiting_for_its_key_store_is_named(replica):
+    await replica.start(never_signed=True)
+    config, token = replica.home / "config.toml", replica.home / "priv/token"
+    token.touch(0o600)
+    token.write_text("a-token")
+    with socket.create_server(("127.0.0.1", 0)) as silent:
+        chain = f'[[chain]]\nid = "{OTHER}"\nvalidator_addr = ["tcp://127.0.0.1:1"]\nkey = "vault:secret/other"\n'
+        vault = f'[vault]\naddr = "http://127.0.0.1:{silent.getsockname()[1]}"\ntoken = "file:priv/token"\n'
+        config.write_text(config.read_text() + chain + vault)
+        refused = await replica.invoke("cluster", "renew-guard", "node-0", "--yes")
     assert (refused.exit_code, f"{OTHER} is not open" in refused.stderr) == (2, True)

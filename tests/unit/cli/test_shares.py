@@ -18,6 +18,7 @@ from cmkms.replica.control.codec import decode_reply
 from cmkms.replica.control.replies import (
     Done,
     KeysReply,
+    MachinesReply,
     Progress,
     ServedKey,
     SharesReply,
@@ -26,6 +27,7 @@ from cmkms.replica.control.requests import (
     ApproveChange,
     CheckApprovals,
     GetKeys,
+    GetMachines,
     GetProgress,
     GetShares,
 )
@@ -37,7 +39,7 @@ from cmkms.signing.shares.store import KeyMarker, ShareStore, read_key_marker
 from tests.sim.cluster.cluster import Cluster
 from tests.sim.cluster.control import handle
 from tests.support.guard_records import GOLDEN_PUB_KEY, SIGNERS
-from tests.support.operator import replace_in
+from tests.support.operator import CHAIN, replace_in
 from tests.support.sharing_cluster import SharingCluster
 from tests.unit.cli.fake_replica import FakeReplica
 from tests.unit.cli.samples import ADDRESS, NODES, tree
@@ -101,6 +103,12 @@ def test_new_cluster_has_no_key_until_dkg_has_run(operator, tmp_path):
     assert "they will generate it" in operator.run("key", "show", "--home", str(tmp_path / "homes" / "a")).refused
 
 
+def all_open():
+    """Return the reply of a replica that has opened its only chain."""
+    golden = decode_reply(golden_reply("machines"), MachinesReply)
+    return MachinesReply(**asdict(golden) | {"guard_problems": {CHAIN: {}}, "load_errors": {}})
+
+
 class FakeShareHolder(FakeReplica):
     """A fake replica that only reports the shares of a simulated one."""
 
@@ -114,6 +122,8 @@ class FakeShareHolder(FakeReplica):
                 return KeysReply([ServedKey(self._replica.key_id, in_shares=not self._replica.is_whole)])
             case GetShares():
                 return SharesReply(**asdict(self._replica.status()))
+            case GetMachines():
+                return all_open()
             case GetProgress():
                 return decode_reply(golden_reply("progress"), Progress)
         assert isinstance(request, CheckApprovals)
@@ -144,6 +154,8 @@ class FakeClusterMember(FakeReplica):
         self._cluster = cluster
 
     def _answer(self, request):
+        if isinstance(request, GetMachines):
+            return all_open()
         try:
             return handle(self._cluster.process("node-0").replica, request)
         finally:

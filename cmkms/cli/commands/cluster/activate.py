@@ -580,7 +580,7 @@ def _chains_to_activate(home: str | None, named: str | None) -> list[ChainSummar
     """Return the named chain or else all configured ones, including any that the replica has not loaded yet."""
     if named is not None:
         return [ChainSummary(named)]
-    unopened = unopened_keys(home, lambda _key_id: True)
+    unopened = unopened_keys(home)
     chains = {chain.chain_id: chain for chain in configured_chains(ReplicaClient(home))}
     for key_id, cause in unopened.items():
         if key_id not in chains:
