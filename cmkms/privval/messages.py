@@ -108,7 +108,10 @@ class PubKeyRequest(Struct, frozen=True):
     height: int = 0
     """The height that the node is voting on, or 0 if unknown."""
     unvoted: int = 0
-    """How many times the node has requested the key since its last vote (once per height), or 0 without a relay."""
+    """How many times the node has requested the key since its last vote (once per height), or 0 without a relay.
+
+    A relay sends 0 together with `validator` to request exactly that key.
+    """
 
 
 class SignVoteRequest(Struct, frozen=True):
