@@ -22,6 +22,8 @@ pytestmark = [pytest.mark.realnode, pytest.mark.skipif(bool(why_none()), reason=
 
 PAGE = (Path(__file__).parents[2] / "docs" / "OPERATING.md").read_text()
 NODE = "10.0.0.20"
+PORT = 9440
+"""The port that the manual's commands dial. They expect a relay there, but a node works too."""
 CHAIN = "testnet-1"
 RELEASED = "5953896"
 """The last release that changed membership without elections."""
@@ -100,7 +102,7 @@ def hosts(tmp_path, make_node):
         node = make_node(
             COMETBFT_0_38, "chain", transport=Transport.TCP, chain_id=CHAIN, consensus=NO_ROUND_IS_LOST_BY_CHANCE
         )
-        node._set("", "priv_validator_laddr", f"tcp://{NODE}:26659")
+        node._set("", "priv_validator_laddr", f"tcp://{NODE}:{PORT}")
         there = Hosts(tmp_path, dict(zip(names, others, strict=True)), node.key_file)
         try:
             yield node, there
@@ -157,7 +159,7 @@ def test_upgrade_followed_by_host_replacement_costs_no_round(tmp_path, hosts, fi
     there.type(
         "homes",
         f"PYTHONPATH={source} {sys.executable} -m cmkms cluster init {members} --chain-id {CHAIN} "
-        f"--validator-addr tcp://{NODE}:26659 --key {node.key_file} --out homes && mv homes/* .",
+        f"--validator-addr tcp://{NODE}:{PORT} --key {node.key_file} --out homes && mv homes/* .",
     )
     for name in first:
         there.start(name, "--never-signed", CHAIN, source=source)
