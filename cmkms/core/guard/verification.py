@@ -1,8 +1,8 @@
 """Track whether a guard may have lost votes, and verify it. `verification_rules.py` has the rules for individual votes.
 
 1. A guard becomes unverified at startup, when it is activated or installs a roster, and whenever no node is connected.
-   It is assumed to have lost votes until it binds to its key's activation, or unless the liveness marker vouches for
-   its file (`liveness.py`). In those cases, the only remaining risk is that another signer used the key.
+   It is known to have lost no votes when it binds to its key's activation, or when the liveness marker vouches for its
+   file (`liveness.py`). In those cases, the only remaining risk is that another signer used the key.
 2. The guard adopts the highest watermark reported by a majority of guards that have lost nothing. A smaller group could
    all have missed a signature. This step does not rule out another signer.
 3. Beyond that, only this replica's own observations of the chain can verify the guard. Reports from other replicas can

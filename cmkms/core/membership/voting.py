@@ -147,7 +147,7 @@ class VotingGuard(Guard):
         roster = missed[-1].roster
         if not roster.has(self._member(record)):
             raise RosterError("it does not include this guard")
-        # This comes before the first write, because the next process completes an interrupted installation.
+        # Do this before the first write, so that no liveness marker vouches for an interrupted installation.
         if any(proof.roster.lowered for proof in missed):
             self.doubts.forget_chain()
         if _is_new(record) or any(_shrinks_majority(proof) for proof in missed):
