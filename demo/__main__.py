@@ -5,14 +5,14 @@ from __future__ import annotations
 import signal
 import sys
 
-_EXIT_INTERRUPTED = 130
+from demo.interrupts import EXIT_INTERRUPTED, SIGNALS
 
 if __name__ == "__main__":
-    for number in (signal.SIGTERM, signal.SIGHUP):
+    for number in SIGNALS:
         signal.signal(number, signal.default_int_handler)
     try:
         from demo.command import main
 
         sys.exit(main(sys.argv[1:]))
     except KeyboardInterrupt:
-        sys.exit(_EXIT_INTERRUPTED)
+        sys.exit(EXIT_INTERRUPTED)

@@ -5,14 +5,13 @@ from __future__ import annotations
 import argparse
 import asyncio
 import shutil
-import signal
 import subprocess
 from pathlib import Path
 from typing import Final
 
 from rich.console import Console
 
-from demo import real_node, simulated
+from demo import interrupts, real_node, simulated
 from demo.pinned import COMETBFT, NotBuiltError, build, cached
 from demo.stage import Stage
 from demo.story import Story
@@ -27,7 +26,6 @@ _DEFAULT_REPLICAS: Final = 3
 _FRAMES_A_SECOND: Final = 8
 _EXIT_BROKEN: Final = 1
 _EXIT_USAGE: Final = 2
-_EXIT_INTERRUPTED: Final = 130
 
 
 def arguments(argv: list[str]) -> argparse.Namespace:
@@ -70,16 +68,14 @@ def choose_node(wanted: argparse.Namespace, console: Console) -> Path | None:
 
 
 async def perform(stage: Stage, story: Story, view: View, node: Path | None, transport: str) -> None:
-    """Run the demo while refreshing the view."""
+    """Run the demo while refreshing the view, and cancel it on an interrupt."""
     address = "tcp://127.0.0.1:0" if transport == "tcp" else f"unix://{stage.directory}/node.sock"
     play = simulated.play(stage, story, address) if node is None else real_node.play(stage, story, address, node)
     show = asyncio.create_task(play)
-    loop = asyncio.get_running_loop()
-    for number in (signal.SIGINT, signal.SIGTERM, signal.SIGHUP):
-        loop.add_signal_handler(number, show.cancel)
-    while not show.done():
+    while not show.done() and not interrupts.is_pending():
         view.refresh()
         await asyncio.wait([show], timeout=1 / _FRAMES_A_SECOND)
+    show.cancel()
     await show
 
 
@@ -91,15 +87,16 @@ def main(argv: list[str]) -> int:
     except (NotBuiltError, FileNotFoundError) as error:
         console.print(str(error), style="yellow", highlight=False)
         return _EXIT_USAGE
+    interrupts.defer()
     with Stage(_CHAIN_ID, wanted.replicas) as stage:
         story = Story("cmkms demo", stage.chain_id, "not started", length=wanted.seconds)
         plain = wanted.plain or not console.is_terminal
         view = PlainView(story, console) if plain else LiveView(story, console)
         try:
             asyncio.run(perform(stage, story, view, node, wanted.transport))
-        except (asyncio.CancelledError, KeyboardInterrupt):
+        except asyncio.CancelledError:
             story.tell("interrupted; cleaning up")
-            return _EXIT_INTERRUPTED
+            return interrupts.EXIT_INTERRUPTED
         except (NodeSideError, OSError, RuntimeError, subprocess.SubprocessError) as error:
             story.broken.append(str(error))
         finally:

@@ -21,6 +21,7 @@ from typing import Final
 import httpx
 
 from cmkms.secrets import CmkmsError, KMSClient
+from demo import interrupts
 
 __all__ = ["main"]
 
@@ -82,11 +83,13 @@ class Operators:
                 return dict(answer.json())
         return {}
 
-    def wait(self, what: str, is_so: Callable[[list[dict[str, object]]], bool]) -> dict[str, object]:
-        """Wait until all running servers agree and their reports satisfy `is_so`, or raise RuntimeError."""
+    def wait(
+        self, what: str, is_so: Callable[[list[dict[str, object]]], bool], leaving: int | None = None
+    ) -> dict[str, object]:
+        """Wait until all running servers but `leaving` agree and satisfy `is_so`, or raise RuntimeError."""
         end = time.monotonic() + _PATIENCE_SECONDS
-        while time.monotonic() < end:
-            reported = [self.epoch(one) for one in self.running]
+        while time.monotonic() < end and not interrupts.is_pending():
+            reported = [self.epoch(one) for one in self.running if one != leaving]
             if all(reported) and len({one["version"] for one in reported}) == 1 and is_so(reported):
                 return reported[0]
             if any(process.poll() is not None for process in self.running.values()):
@@ -107,6 +110,8 @@ def _perform(operators: Operators) -> None:
     begun = time.monotonic()
 
     def tell(text: str) -> None:
+        if interrupts.is_pending():
+            raise InterruptedError
         print(f"{time.monotonic() - begun:6.1f} s  {text}", flush=True)
 
     def application() -> None:
@@ -144,12 +149,10 @@ def _perform(operators: Operators) -> None:
     application()
     operators.write_config(2, 3, 4)
     time.sleep(1)
-    leaver = operators.running.pop(1)
-    reported = operators.wait("three holders", lambda reported: "1" not in dict(reported[0]["holders"]))  # type: ignore[call-overload]
-    operators.running[1] = leaver
+    reported = operators.wait("three holders", lambda reported: "1" not in dict(reported[0]["holders"]), leaving=1)  # type: ignore[call-overload]
     end = time.monotonic() + _PATIENCE_SECONDS
     while [*(operators.folder / "node-1").rglob("share-*")]:
-        if time.monotonic() > end:
+        if time.monotonic() > end or interrupts.is_pending():
             raise RuntimeError("server 1 has left, but still has its share")
         time.sleep(0.2)
     tell(f"server 1 has left and wiped its share: {reported['threshold']} of 3")
@@ -162,16 +165,15 @@ def _perform(operators: Operators) -> None:
 
 def main() -> int:
     """Run the demo, and return 0 if every check passed."""
-    for number in (signal.SIGTERM, signal.SIGHUP):
-        signal.signal(number, signal.default_int_handler)
+    interrupts.defer()
     operators = Operators(Path(tempfile.mkdtemp(prefix="cmkms-secrets-")))
     try:
         _perform(operators)
-    except (CmkmsError, RuntimeError) as error:
+    except (CmkmsError, InterruptedError, RuntimeError) as error:
+        if interrupts.is_pending():  # Ctrl-C also stops the servers, so it can surface as any error.
+            return interrupts.EXIT_INTERRUPTED
         print(f"FAILED: {error}")
         return 1
-    except KeyboardInterrupt:
-        return 130
     finally:
         operators.close()
     return 0

@@ -6,7 +6,6 @@ import pty
 import signal
 import subprocess
 import sys
-import time
 from pathlib import Path
 
 import pytest
@@ -18,6 +17,22 @@ ROOT = Path(__file__).resolve().parents[2]
 PATIENCE = 110.0
 CLEARED_SECONDS = 15.0
 """Time limit for an interrupted demo to stop its replicas."""
+
+INTERRUPTING = """
+import os, runpy, sys
+
+first, number, program = sys.argv.pop(1), int(sys.argv.pop(1)), sys.argv.pop(1)
+events = {first}
+
+def interrupt(event, arguments):
+    if event in events and os.environ["TMPDIR"] in str(arguments):
+        events.update(("subprocess.Popen", "shutil.rmtree"))
+        os.kill(os.getpid(), number)
+
+sys.addaudithook(interrupt)
+runpy.run_module(program, run_name="__main__")
+"""
+"""Runs a module that gets a signal at a given audit event, and again whenever it starts a process or cleans up."""
 
 
 def command(*arguments):
@@ -92,13 +107,16 @@ def test_demo_draws_live_view_and_summary_in_a_terminal(tmp_path):
     assert "all checks passed" in text
 
 
-def test_interrupted_demo_leaves_no_processes_or_files(tmp_path):
-    arguments = ("-m", "demo", "--simulated", "--seconds", "30")
-    with started(tmp_path, *arguments, stdout=subprocess.DEVNULL) as demo:
-        time.sleep(0.4)
-        demo.send_signal(signal.SIGINT)
-        demo.wait(PATIENCE)
+@pytest.mark.parametrize("program", ["demo --simulated --seconds 30", "demo.secrets"])
+@pytest.mark.parametrize(
+    ("event", "number"),
+    [("os.remove", signal.SIGINT), ("os.mkdir", signal.SIGHUP), ("subprocess.Popen", signal.SIGTERM)],
+    ids=["probing TMPDIR", "creating its directory", "starting a process"],
+)
+def test_interrupted_demo_leaves_no_processes_or_files(tmp_path, program, event, number):
+    done = run(tmp_path, "-c", INTERRUPTING, event, str(number.value), *program.split())
 
+    assert (done.returncode, done.stderr) == (128 + signal.SIGINT, "")
     assert list(tmp_path.iterdir()) == []
     assert processes_in(tmp_path) == []
 
