@@ -12,6 +12,8 @@ import pytest
 from typer.testing import CliRunner
 
 from cmkms.cli import app
+from cmkms.cli.open_chains import require_active
+from cmkms.core.errors import OperatorError
 from cmkms.core.files import make_private_dir
 from cmkms.keys.ed25519 import Ed25519Key
 from cmkms.keys.file import write_key_file
@@ -142,6 +144,15 @@ async def test_removal_warns_of_a_chain_that_only_the_other_replicas_serve(pair)
     await asyncio.to_thread(run_cmkms, "chain", "remove", CHAINS[1], "--yes", *home)
     ran = await asyncio.to_thread(CliRunner().invoke, app, ["cluster", "remove", leaving, "--yes", *home])
     assert re.search(f"{CHAINS[1]}.* is not configured on this replica.* on {second}", ran.stderr)
+
+
+async def test_chain_that_is_active_only_on_the_peers_blocks_a_change_unless_they_are_leaving(pair):
+    await pair.sign()
+    first, second, third = pair.cluster.members
+    home, active = str(pair.cluster.replica(first).home), {CHAINS[0]}
+    with pytest.raises(OperatorError, match=f"{CHAINS[1]} is active on {second} but not on this replica"):
+        await asyncio.to_thread(require_active, home, active, distrusted={third})
+    await asyncio.to_thread(require_active, home, active, distrusted={second, third})
 
 
 async def test_chain_with_locked_shares_does_not_stop_a_chain_with_a_whole_key_and_recovers(tmp_path):

@@ -4,30 +4,36 @@ import asyncio
 import base64
 
 from cmkms.config.value_sources import RelayFlags
+from cmkms.keys.ed25519 import Ed25519Key
 from cmkms.keys.identity import Identity
+from cmkms.nodes.relay.answers import ValidatorKey
 from cmkms.nodes.relay.config import load_relay_config
 from cmkms.nodes.relay.relay import Relay
 from cmkms.nodes.rpc_observer import unpack
 from tests.sim.cluster.hosts import key_of
 from tests.support.timeouts import eventually, within
 from tests.support.votes import KEY, prevote
-from tests.unit.nodes.vote_rpc import node
+from tests.unit.nodes.vote_rpc import OURS, rpc
+
+
+def observing(home, url):
+    """Return a relay, the observations that it announces, and the task that makes them."""
+    flags = RelayFlags(
+        home=str(home),
+        node=f"unix://{home}/node.sock",
+        listen="127.0.0.1:1",
+        pub_key=base64.b64encode(KEY.pub_key).decode(),
+        replica=(f"kms-0#{key_of('kms-0').public_key.hex()}",),
+        node_rpc=url,
+    )
+    relay, reported = Relay(load_relay_config(flags, {}), Identity.from_seed(b"r" * 32), None, None), []
+    relay._dispatcher.announce = lambda shown: reported.append(unpack(shown))
+    return relay, reported, asyncio.create_task(relay._keep_observing_chain())
 
 
 async def test_relay_queries_its_node_for_the_height_of_a_slow_vote(tmp_path):
-    replica = key_of("kms-0").public_key.hex()
-    with node(newest=9) as witness:
-        flags = RelayFlags(
-            home=str(tmp_path),
-            node=f"unix://{tmp_path}/node.sock",
-            listen="127.0.0.1:1",
-            pub_key=base64.b64encode(KEY.pub_key).decode(),
-            replica=(f"kms-0#{replica}",),
-            node_rpc=witness._node.name,
-        )
-        relay, reported = Relay(load_relay_config(flags, {}), Identity.from_seed(b"r" * 32), None, None), []
-        relay._dispatcher.announce = lambda shown: reported.append(unpack(shown))
-        looking = asyncio.create_task(relay._keep_observing_chain())
+    with rpc(newest=9) as url:
+        relay, reported, looking = observing(tmp_path, url)
         await eventually(lambda: reported)
         assert (reported[0].chain_id, reported[0].newest) == ("c-1", 9)
         relay._dispatcher._on_slow(prevote(10))
@@ -39,3 +45,15 @@ async def test_relay_queries_its_node_for_the_height_of_a_slow_vote(tmp_path):
         await asyncio.sleep(0)
         looking.cancel()
         await eventually(looking.cancelled, within(1))
+
+
+async def test_relay_reports_whether_the_chain_needs_the_rotated_key(tmp_path):
+    rotated = Ed25519Key(b"2" * 32)
+    with rpc(newest=9, power=10, rewrite=lambda body: body.replace(OURS, rotated.address)) as url:
+        relay, reported, looking = observing(tmp_path, url)
+        await eventually(lambda: reported)
+        relay._dispatcher._node_key.latest = ValidatorKey.of(rotated.pub_key)
+        relay._dispatcher._on_slow(prevote(10))
+        await eventually(lambda: reported[-1].height == 10)
+        looking.cancel()
+    assert (reported[0].needs_key, reported[-1].needs_key) == (False, True)
