@@ -110,6 +110,7 @@ class OtherReplicas(Struct):
 
     def down(self, member: str) -> None:
         self._connected.pop(member, None)
+        self._reported.pop(member, None)  # A relayed status may be older than what the session has shown.
 
     @property
     def names(self) -> tuple[str, ...]:

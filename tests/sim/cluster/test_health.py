@@ -60,6 +60,20 @@ def test_partition_between_two_replicas_leaves_no_fault_tolerance(tmp_path):
     assert cluster.process(one).replica.others.reported(other)[0] == cluster.holder
 
 
+def test_status_relayed_before_a_direct_connection_is_not_shown_after_it(tmp_path):
+    """The outdated report would hide that the replica is offline, and advise replacing its guard."""
+    cluster = Cluster(tmp_path)
+    cluster.links.block(cluster.links.ways("node-0", "node-2"))
+    cluster.start()
+    assert cluster.run(5, until=lambda: cluster.process("node-0").replica.others.reported("node-2"))
+    cluster.heal()
+    assert cluster.run(2, until=lambda: cluster.activated)
+    cluster.kill("node-2")
+    cluster.run(0.1)
+    *_, killed = verdicts(cluster)["node-0"].parts
+    assert (killed.away, killed.remedy) == (True, None)
+
+
 def test_offline_replica_is_distinguished_from_one_that_just_left(tmp_path):
     cluster = Cluster(tmp_path).up()
     gone = cluster.others[0]
