@@ -42,6 +42,26 @@ class PrivValServer:
         self._child.stop()
 
 
+def tmkms_config(chain_id, addr, *, state, identity, key):
+    """Return a `tmkms.toml` that signs for one node with a key file."""
+    return f"""
+        [[chain]]
+        id = "{chain_id}"
+        key_format = {{ type = "hex" }}
+        state_file = "{state}"
+        [[validator]]
+        chain_id = "{chain_id}"
+        addr = "{addr}"
+        secret_key = "{identity}"
+        protocol_version = "v0.38"
+        reconnect = true
+        [[providers.softsign]]
+        chain_ids = ["{chain_id}"]
+        key_type = "consensus"
+        path = "{key}"
+    """
+
+
 class Tmkms:
     """tmkms in KIRA's layout: a `tmkms.toml` with container paths, next to `secrets/` and `state/`."""
 
@@ -58,22 +78,13 @@ class Tmkms:
             done.start()
             assert done._process.wait(30) == 0, done.tail()
         self.state = self.home / "state" / f"{CHAIN}-consensus.json"
-        config = f"""
-            [[chain]]
-            id = "{CHAIN}"
-            key_format = {{ type = "hex" }}
-            state_file = "/tmkms/state/{self.state.name}"
-            [[validator]]
-            chain_id = "{CHAIN}"
-            addr = "{node.laddr}"
-            secret_key = "/tmkms/secrets/kms-identity.key"
-            protocol_version = "v0.38"
-            reconnect = true
-            [[providers.softsign]]
-            chain_ids = ["{CHAIN}"]
-            key_type = "consensus"
-            path = "/tmkms/secrets/priv_validator_key.json"
-        """
+        config = tmkms_config(
+            CHAIN,
+            node.laddr,
+            state=f"/tmkms/state/{self.state.name}",
+            identity="/tmkms/secrets/kms-identity.key",
+            key="/tmkms/secrets/priv_validator_key.json",
+        )
         (self.home / "tmkms.toml").write_text(config)
         # tmkms runs outside a container here, so it gets a copy of the file with host paths.
         real = directory / "tmkms-here.toml"

@@ -10,6 +10,7 @@ import shutil
 import httpx
 
 from tests.realnode.commits import Flag, check_commit
+from tests.realnode.other_signers import tmkms_config
 from tests.support.timeouts import wait_until
 
 _SECONDS = 60
@@ -19,22 +20,6 @@ _GENESIS = f"{_HOME}/config/genesis.json"
 _RPC_SOCKET = f"{_HOME}/rpc.sock"
 """The RPC endpoint for the test, which is outside the servers' network."""
 _SETTINGS = f"--proxy_app=persistent_kvstore --p2p.pex=false --rpc.laddr=tcp://0.0.0.0:26657,unix://{_RPC_SOCKET}"
-_TMKMS = """
-[[chain]]
-id = "{chain}"
-key_format = {{ type = "hex" }}
-state_file = "/root/state.json"
-[[validator]]
-chain_id = "{chain}"
-addr = "tcp://{node}:26659"
-secret_key = "/root/identity.key"
-protocol_version = "v0.38"
-reconnect = true
-[[providers.softsign]]
-chain_ids = ["{chain}"]
-key_type = "consensus"
-path = "/root/consensus.key"
-"""
 
 
 class Chain:
@@ -87,7 +72,14 @@ class Chain:
         server.path("/root/key.json").write_text(self.key)
         server.run("tmkms", "softsign", "import", "/root/key.json", "/root/consensus.key")
         server.run("tmkms", "softsign", "keygen", "-t", "consensus", "/root/identity.key")
-        server.path("/root/tmkms.toml").write_text(_TMKMS.format(chain=self._id, node=self._node.address))
+        config = tmkms_config(
+            self._id,
+            f"tcp://{self._node.address}:26659",
+            state="/root/state.json",
+            identity="/root/identity.key",
+            key="/root/consensus.key",
+        )
+        server.path("/root/tmkms.toml").write_text(config)
         server.run("systemd-run", "--unit=tmkms", "/usr/local/bin/tmkms", "start", "-c", "/root/tmkms.toml")
         self._remove_key('priv_validator_laddr = "tcp://0.0.0.0:26659"')
 
