@@ -24,7 +24,7 @@ GO_PRIVATE_BYTES: Final = 64
 """The size of a private key in Go's format, which is the seed followed by the public key."""
 _YUBIHSM_EXPORT_BYTES: Final = 96
 
-_ADDRESS_BYTES: Final = 20
+ADDRESS_BYTES: Final = 20
 """An address is the first 20 bytes of the public key's SHA-256 (see CometBFT's `crypto/tmhash`)."""
 
 GROUP_ORDER: Final = 2**252 + 27742317777372353535851937790883648493
@@ -97,7 +97,7 @@ def seed_of(value: bytes) -> bytes:
 
 def address_of(pub_key: bytes) -> str:
     """Return a public key's address as 40 uppercase hex digits (see CometBFT's `crypto/ed25519/ed25519.go`)."""
-    return hashlib.sha256(pub_key).digest()[:_ADDRESS_BYTES].hex().upper()
+    return hashlib.sha256(pub_key).digest()[:ADDRESS_BYTES].hex().upper()
 
 
 def verify(pub_key: bytes, sign_bytes: bytes, signature: bytes) -> bool:

@@ -9,10 +9,10 @@ from __future__ import annotations
 from collections.abc import Collection, Sequence
 from typing import Final, NamedTuple
 
+from cmkms.keys.ed25519 import ADDRESS_BYTES
 from cmkms.nodes.node_progress import NodeProgress
 from cmkms.privval.messages import PubKeyRequest, Request, SignProposalRequest, SignVoteRequest
 
-_ADDRESS_BYTES: Final = 20
 _UNUSED_HEIGHTS: Final = 3
 """After this many heights without a vote, the RPC result is assumed wrong. A slow node misses only one height."""
 
@@ -23,7 +23,7 @@ def named_key(request: Request) -> bytes | None:
     Some forks identify a validator in a vote by something other than the hash of its key.
     """
     address = request.validator if isinstance(request, PubKeyRequest | SignVoteRequest | SignProposalRequest) else b""
-    return address if len(address) == _ADDRESS_BYTES and any(address) else None
+    return address if len(address) == ADDRESS_BYTES and any(address) else None
 
 
 class KeyStanding(NamedTuple):
