@@ -109,7 +109,7 @@ class Home(Struct, frozen=True):
         """Return the file that holds the last signature issued for a key, with its sign-bytes."""
         return self.chain_dir(key_id) / "last_released.json"
 
-    def fuse_file(self, key_id: KeyId) -> Path:
+    def disabled_file(self, key_id: KeyId) -> Path:
         """Return the file that marks a key's guard as disabled and records why."""
         return self.chain_dir(key_id) / "fuse.json"
 

@@ -36,12 +36,12 @@ class AsyncKey(ConsensusKey, Protocol):
     """A key that signs asynchronously, because it is in a device or was unreachable at startup."""
 
     @property
-    def trouble(self) -> Problem | None:
+    def problem(self) -> Problem | None:
         """The problem that currently prevents the key from signing, if known."""
 
     @property
-    def trouble_since(self) -> float:
-        """When `trouble` last started or ended (Unix time)."""
+    def problem_since(self) -> float:
+        """When `problem` last started or ended (Unix time)."""
 
     @property
     def rejection(self) -> Problem | None:
@@ -65,9 +65,9 @@ def is_async(key: ConsensusKey) -> TypeGuard[AsyncKey]:
     return hasattr(key, "sign_soon")
 
 
-def trouble_of(key: ConsensusKey) -> Problem | None:
+def key_problem(key: ConsensusKey) -> Problem | None:
     """Return the problem that currently keeps a key from signing, if any. In-memory keys can always sign."""
-    return getattr(key, "trouble", None)
+    return getattr(key, "problem", None)
 
 
 def signs_of(key: ConsensusKey) -> Callable[[bytes, OnSignature], None]:

@@ -89,7 +89,7 @@ class LastSigned(Struct, frozen=True):
         return {1: "proposal", 2: "prevote", 3: "precommit"}.get(self.step, "")
 
 
-class FuseStatus(Struct, frozen=True):
+class DisabledStatus(Struct, frozen=True):
     """Why and when a guard was disabled."""
 
     reason: str
@@ -115,7 +115,7 @@ class OwnGuardStatus(Struct, frozen=True):
     step: int = 0
     sealed: bool = False
     max_height: int | None = None
-    fuse: FuseStatus | None = None
+    fuse: DisabledStatus | None = None
     members: tuple[str, ...] = ()
     reason: str = ""
 

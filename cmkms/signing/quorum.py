@@ -35,7 +35,7 @@ ASK_AGAIN_SECONDS: Final = 0.1
 SKIPPED_SECONDS: Final = 1.0
 """How long to wait for disconnected guards if other guards are skipping the height. The chain advances meanwhile."""
 
-_TEMPORARY: Final = frozenset({RefusedBecause.NOT_READY, RefusedBecause.FUSE, RefusedBecause.ROSTER})
+_TEMPORARY: Final = frozenset({RefusedBecause.NOT_READY, RefusedBecause.DISABLED, RefusedBecause.ROSTER})
 """Refusals that are temporary, so the request is held."""
 
 
@@ -141,14 +141,14 @@ class MajorityQuorum:
     @property
     def waiting_for(self) -> Problem | None:
         """The reason votes are being held, or None if a majority is responding."""
-        troubles = self.troubles
-        if len(troubles) <= self._max_missing:
+        problems = self.problems
+        if len(problems) <= self._max_missing:
             return None
-        unavailable = tuple(GuardUnavailable(member, reason) for member, reason in sorted(troubles.items()))
+        unavailable = tuple(GuardUnavailable(member, reason) for member, reason in sorted(problems.items()))
         return TooFewGuards(self._quorum, len(self._members), unavailable)
 
     @property
-    def troubles(self) -> dict[str, str]:
+    def problems(self) -> dict[str, str]:
         """The guards that are unavailable, each with the reason."""
         return dict.fromkeys(self._disconnected, "is not connected") | self._refusals
 

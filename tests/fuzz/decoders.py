@@ -349,7 +349,7 @@ def fuse(path):
     found = read_disabled(path)
     assert found is not None
     found = replace(found, reason=short_reason(found.reason))
-    claim = GuardStatus(CHAIN, KEY_HASH, GuardPhase.FUSED, ROSTER, NONCE, 1, NEVER, UNKNOWN, reason=found.reason)
+    claim = GuardStatus(CHAIN, KEY_HASH, GuardPhase.DISABLED, ROSTER, NONCE, 1, NEVER, UNKNOWN, reason=found.reason)
     encode(Status(1, "", (), 0, (), (claim,)))
     chain = STATUS.chains[0]
     status_json(replace(STATUS, chains=(replace(chain, guard=replace(chain.guard, state="fused", fuse=found)),)))
@@ -590,7 +590,7 @@ DECODERS = (
     Decoder("share-file", share_file, [encode_epoch(sharing()[0].current)], (ValueError,), JSON_TOKENS),
     Decoder("guard-file", guard_file, guard_files()),
     of_file("born-marker", lambda at: at.home.activation_marker(CHAIN), marker, markers(), (ExpectedGuardError,)),
-    of_file("fuse", lambda at: at.home.fuse_file(CHAIN), fuse, [b'{"reason": "EIO", "since": 1.5}']),
+    of_file("fuse", lambda at: at.home.disabled_file(CHAIN), fuse, [b'{"reason": "EIO", "since": 1.5}']),
     of_file("last-released", lambda at: at.home.released_file(CHAIN), lambda _: load_released(files()), [STATE]),
     Decoder("state-file", state_file, [*STATES, STATE], (StateFileError,), JSON_TOKENS),
     Decoder("older-change-file", change_file, [older_change().encode()], (), JSON_TOKENS),

@@ -9,7 +9,7 @@ import pytest
 from msgspec.structs import replace
 
 from cmkms.common.reports import SignEvent
-from cmkms.monitoring.status import ChainStatus, FuseStatus, LastSigned, OwnGuardStatus, PeerGuardStatus, PubKey
+from cmkms.monitoring.status import ChainStatus, DisabledStatus, LastSigned, OwnGuardStatus, PeerGuardStatus, PubKey
 from tests.support.statuses import peer
 
 PATHS = ["/", "/healthz", "/livez", "/readyz", "/status", "/metrics"]
@@ -110,7 +110,9 @@ class TestReadiness:
 
 async def test_disabled_guard_appears_at_top_level_and_in_its_chain(served):
     chain = served.status.chains[0]
-    guard = replace(chain.guard, state="fused", fuse=FuseStatus("fdatasync failed: EIO", "2023-11-14T22:13:20.000Z"))
+    guard = replace(
+        chain.guard, state="fused", fuse=DisabledStatus("fdatasync failed: EIO", "2023-11-14T22:13:20.000Z")
+    )
     served.status = replace(served.status, chains=(replace(chain, guard=guard),))
     body = (await served.client.get("/status")).json()
     why = {"reason": "fdatasync failed: EIO", "since": "2023-11-14T22:13:20.000Z"}

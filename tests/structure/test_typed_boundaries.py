@@ -193,7 +193,7 @@ def test_only_the_core_assigns_to_the_state_of_a_guard():
         (text_inspections, 'states.count("has a share")'),
         (optional_callbacks, "self.on_roster: Callable[[], None] = lambda: None"),
         (optional_callbacks, "def f(*, tell: Callable[[str], None] | None = None): pass"),
-        (core_assignments, "chain.guard.doubts.nodes[name] = shown"),
+        (core_assignments, "chain.guard.verifier.nodes[name] = shown"),
         (core_assignments, "guard.joins = True"),
         (untyped, "request: dict[str, Any]"),
     ],

@@ -19,7 +19,7 @@ ACTIVATED, UNBORN, JOINS = "activated", "unborn", "joins"
 
 
 def kind_of(guard):
-    activated = guard.phase in {GuardPhase.ARMED, GuardPhase.FUSED}
+    activated = guard.phase in {GuardPhase.ARMED, GuardPhase.DISABLED}
     return ACTIVATED if activated else JOINS if guard.joins else UNBORN
 
 

@@ -526,7 +526,7 @@ REFUSED_BECAUSE: Final = numbered(
         2: RefusedBecause.KEY,
         3: RefusedBecause.ROSTER,
         4: RefusedBecause.NOT_READY,
-        5: RefusedBecause.FUSE,
+        5: RefusedBecause.DISABLED,
         8: RefusedBecause.CEILING,
     }
 )

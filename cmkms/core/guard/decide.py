@@ -44,7 +44,7 @@ class RefusedBecause(Enum):
     KEY = "other key"
     ROSTER = "other membership"
     NOT_READY = "guard not ready"
-    FUSE = "guard disabled"
+    DISABLED = "guard disabled"
     CEILING = "too far ahead"
 
 

@@ -82,7 +82,7 @@ class Guard:
         self._last_record = None if refused or file is not None else readable_record(files.path)
         self._claim: tuple[object, GuardStatus] | None = None
         self._is_stopping = False
-        self.doubts: Final = GuardVerifier(clocks, host)
+        self.verifier: Final = GuardVerifier(clocks, host)
         """Tracks whether this guard may have lost votes."""
         self.disabled_state = disabled_state
         self.refused: Final = refused
@@ -114,7 +114,7 @@ class Guard:
         record = self.record
         if self.refused:
             return GuardPhase.REFUSED
-        return GuardPhase.FUSED if self.disabled_state.disabled is not None or record is None else _phase_of(record)
+        return GuardPhase.DISABLED if self.disabled_state.disabled is not None or record is None else _phase_of(record)
 
     @property
     def disabled(self) -> DisabledReason | None:
@@ -124,15 +124,16 @@ class Guard:
         """Evaluate one request. If the result is `Accepted`, the sign-bytes are already durable."""
         if self.disabled_state.disabled is not None or self._file is None:
             return Refused(
-                RefusedBecause.FUSE, self.disabled.reason if self.disabled and not self.refused else str(self.refused)
+                RefusedBecause.DISABLED,
+                self.disabled.reason if self.disabled and not self.refused else str(self.refused),
             )
         if self._is_stopping:
             return Refused(RefusedBecause.NOT_READY, "the guard is closed because this process is shutting down")
         try:
-            while isinstance(reported := self.doubts.check_vote(self._file.record, request), Watermark):
+            while isinstance(reported := self.verifier.check_vote(self._file.record, request), Watermark):
                 self.raise_to(reported.hrs, reported.sign_bytes)
         except DiskError as error:
-            return Refused(RefusedBecause.FUSE, str(error))
+            return Refused(RefusedBecause.DISABLED, str(error))
         if reported is not None:
             return reported
         record = self._file.record
@@ -145,7 +146,7 @@ class Guard:
         try:
             self._write(after)
         except DiskError as error:
-            return Refused(RefusedBecause.FUSE, str(error))
+            return Refused(RefusedBecause.DISABLED, str(error))
         return verdict
 
     def raise_to(self, hrs: HRS, sign_bytes: bytes | None, *, elsewhere: bool = False) -> bool:
@@ -174,7 +175,7 @@ class Guard:
     def load_liveness(self, open_note: Callable[[bytes, int], LivenessMarker] = LivenessMarker) -> None:
         """Load the liveness marker that the previous process left for this guard file."""
         if (record := self.record) is not None:
-            self.doubts.load_liveness(open_note(record.nonce, self.opened_at))
+            self.verifier.load_liveness(open_note(record.nonce, self.opened_at))
 
     def check_for_doubt(self, *, is_served: bool) -> None:
         """Check whether this guard may have lost votes, and recover them from its peers. Called every second.
@@ -184,7 +185,7 @@ class Guard:
         record = self.record
         if record is None or not record.armed:
             return
-        if (reported := self.doubts.check_for_doubt(record, is_served=is_served)) is not None:
+        if (reported := self.verifier.check_for_doubt(record, is_served=is_served)) is not None:
             with suppress(DiskError):  # a failed write disables the guard, which reports the error
                 self.raise_to(reported.hrs, reported.sign_bytes)
 
@@ -264,7 +265,7 @@ class Guard:
         self._members = members
         # No member is active yet, so there are no votes to have lost. That cannot be said at any later step, because a
         # guard that is restored from a snapshot repeats those steps.
-        self.doubts.start_new()
+        self.verifier.start_new()
 
     def activate(self, members: tuple[Member, ...] = (), reported: Iterable[GuardStatus] = ()) -> None:
         """Start accepting votes once all members are bound to the activation or one of them is already active.
@@ -283,7 +284,7 @@ class Guard:
         claims = [claim for claim in reported if claim.roster_id == record.roster_id]
         bound = {record.nonce, *(claim.nonce for claim in claims if claim.agrees == agreed)}
         has_begun = any(
-            claim.phase is GuardPhase.ARMED or (claim.phase is GuardPhase.FUSED and not claim.agrees)
+            claim.phase is GuardPhase.ARMED or (claim.phase is GuardPhase.DISABLED and not claim.agrees)
             for claim in claims
         )
         if not has_begun and not {member.nonce for member in members} <= bound:
@@ -324,7 +325,7 @@ class Guard:
             raised = raised.in_custody(Custody.UNPROVEN)
         self._write(replace(raised, sequence=record.sequence + 1))
         self._members, self.joins = members, False
-        self.doubts.restart()
+        self.verifier.restart()
 
     def _stop_answering(self, after: RosterId) -> None:
         """Stop accepting votes under the current roster. `after` is a placeholder until the next roster is known."""
@@ -390,7 +391,7 @@ class Guard:
         """
         record = self.record
         if record is not None and record.armed:
-            initial = self.doubts.report(record, returned=returned)
+            initial = self.verifier.report(record, returned=returned)
         disabled = self.disabled_state.disabled
         reported = (record, disabled.reason if disabled else note, initial, agrees)
         if self._claim is None or self._claim[0] != reported:
@@ -411,7 +412,7 @@ class Guard:
     def close(self) -> None:
         """Close the file and release its lock."""
         self._is_stopping = True
-        self.doubts.close()
+        self.verifier.close()
         if self._file is not None:
             self._file.close()
 
@@ -437,7 +438,7 @@ class Guard:
             raise
         if file.record != record:
             raise BrokenInvariantError(f"guard {self.path} wrote {record.hrs} but holds {file.record.hrs}")
-        self.doubts.written(record.sequence)
+        self.verifier.written(record.sequence)
         self._host.synced(self._clocks.monotonic() - started)
 
     def _usable_record(self) -> GuardRecord:
@@ -454,7 +455,7 @@ def _with_record(claim: GuardStatus, record: GuardRecord, initial: InitialWaterm
         initial = InitialWatermark(kind, record.hrs, record.sign_bytes, record.accepted_at)
         if record.roster_id.number == FIRST_ROSTER:
             agrees = _activation_of(record)
-    elif claim.phase is GuardPhase.FUSED:
+    elif claim.phase is GuardPhase.DISABLED:
         initial = UNKNOWN
     return replace(
         claim,

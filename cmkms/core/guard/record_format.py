@@ -93,6 +93,11 @@ class GuardRecord(Struct, frozen=True):
     def is_exported(self) -> bool:
         return self.custody is Custody.EXPORTED
 
+    @property
+    def is_unproven(self) -> bool:
+        """Whether another signer may have signed past the watermark."""
+        return self.custody is Custody.UNPROVEN
+
     def in_custody(self, custody: Custody) -> GuardRecord:
         """Return a copy with the given custody and no allowed height."""
         return replace(self, custody=custody, allowed_height=None)

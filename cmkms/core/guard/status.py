@@ -36,7 +36,7 @@ class GuardPhase(IntEnum):
     BOUND = 2
     """The guard is bound to an activation or closed for a membership change. It accepts no votes."""
     ARMED = 3
-    FUSED = 4
+    DISABLED = 4
 
 
 PHASE_TRANSITIONS: Final = {
@@ -47,7 +47,7 @@ PHASE_TRANSITIONS: Final = {
     (GuardPhase.BOUND, GuardPhase.ARMED): "all members are ready, or it installs the elected membership",
     (GuardPhase.ARMED, GuardPhase.BOUND): "operators change the membership, and it promises to accept no more votes",
 }
-"""The valid phase transitions. In any phase, a disk failure or a lost vote disables the guard (`FUSED`)."""
+"""The valid phase transitions. In any phase, a disk failure or a lost vote disables the guard (`DISABLED`)."""
 
 
 class GuardStatus(Struct, frozen=True):

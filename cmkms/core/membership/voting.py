@@ -149,9 +149,9 @@ class VotingGuard(Guard):
             raise RosterError("it does not include this guard")
         # Do this before the first write, so that no liveness marker vouches for an interrupted installation.
         if any(proof.roster.lowered for proof in missed):
-            self.doubts.forget_chain()
+            self.verifier.forget_chain()
         if _is_new(record) or any(_shrinks_majority(proof) for proof in missed):
-            self.doubts.assume_lost_votes()
+            self.verifier.assume_lost_votes()
         # `keep_rosters` retains the highest numbers and the last entry for each, so the verified proofs go last.
         kept = (*(proof for proof in proofs if proof.roster.number < roster.number), *missed)
         keep_rosters(self._files, self._disk, tuple(proof.counted() for proof in kept))

@@ -62,10 +62,10 @@ class DeferredKey:
         self.type_name: Final = type_of(pub_key).name
         self.pub_key: Final = pub_key
         self.address: Final = address_of(pub_key)
-        self.trouble: Problem | None = None if sign is not None else KeyNotRead()
+        self.problem: Problem | None = None if sign is not None else KeyNotRead()
         """The problem that currently prevents the key from signing, if known."""
-        self.trouble_since = time.time()
-        """When `trouble` last started or ended (Unix time)."""
+        self.problem_since = time.time()
+        """When `problem` last started or ended (Unix time)."""
         self._connect = connect
         self._connected = sign
         self._log = log
@@ -137,16 +137,16 @@ class DeferredKey:
         try:
             if job is None:
                 self._connected = self._connect()
-                self._in_loop(self._set_trouble, None)
+                self._in_loop(self._set_problem, None)
             else:
                 self._in_loop(self._deliver, job, self._sign_or_reject(job))
         except CredentialError as error:
-            self._in_loop(self._set_trouble, KeyStoreFails(f"{error}. Restart this replica once that is fixed"))
+            self._in_loop(self._set_problem, KeyStoreFails(f"{error}. Restart this replica once that is fixed"))
             threading.Event().wait()
         except Exception as error:  # noqa: BLE001 - if this thread died, nothing would be signed or reported
             is_offline = isinstance(error, UnavailableError) and not isinstance(error, RefusedError)
             hint = "" if is_offline else ". cmkms retries at increasing intervals, and when this replica restarts"
-            self._in_loop(self._set_trouble, KeyStoreFails(f"{_describe(error)}{hint}"))
+            self._in_loop(self._set_problem, KeyStoreFails(f"{_describe(error)}{hint}"))
             return _OFFLINE_PAUSE_SECONDS if is_offline else _REFUSED_SECONDS
         return 0
 
@@ -185,7 +185,7 @@ class DeferredKey:
         asyncio.get_running_loop().call_later(PROBE_SECONDS, self._probe, jobs)
 
     def _deliver(self, sign_bytes: bytes, signature: bytes | Unsignable) -> None:
-        self._set_trouble(None)
+        self._set_problem(None)
         self._has_signed = True
         if isinstance(signature, Unsignable):
             self._record_rejection(signature)
@@ -201,17 +201,17 @@ class DeferredKey:
         return unsignable
 
     def _check_timeout(self, sign_bytes: bytes) -> None:
-        if sign_bytes in self._pending and not self.trouble:
-            self._set_trouble(KeyTimesOut(SIGN_SECONDS))
+        if sign_bytes in self._pending and not self.problem:
+            self._set_problem(KeyTimesOut(SIGN_SECONDS))
 
-    def _set_trouble(self, trouble: Problem | None) -> None:
-        if trouble and trouble != self.trouble:
-            self._log.warning("nothing is signed here for now", address=self.address, reason=str(trouble))
-        elif self.trouble and not trouble:
+    def _set_problem(self, problem: Problem | None) -> None:
+        if problem and problem != self.problem:
+            self._log.warning("nothing is signed here for now", address=self.address, reason=str(problem))
+        elif self.problem and not problem:
             self._log.info("the consensus key is available again", address=self.address)
-        if bool(trouble) != bool(self.trouble):
-            self.trouble_since = time.time()
-        self.trouble = trouble
+        if bool(problem) != bool(self.problem):
+            self.problem_since = time.time()
+        self.problem = problem
 
 
 def _unsignable(message: bytes, why: str) -> Unsignable:

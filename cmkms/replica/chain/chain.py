@@ -33,7 +33,7 @@ from cmkms.core.membership.files import roster_of
 from cmkms.core.membership.signed_statements import Sign
 from cmkms.core.votes.hrs import HRS, NEVER
 from cmkms.core.votes.names import KeyId
-from cmkms.keys.consensus import is_async, trouble_of
+from cmkms.keys.consensus import is_async, key_problem
 from cmkms.keys.guard_files import home_state, roster_to_join
 from cmkms.keys.state_file import SignState, initial_watermark
 from cmkms.monitoring.health import ChainView, evaluate
@@ -124,7 +124,7 @@ def open_chain(loaded: LoadedKey, context: ChainContext, sharing: Sharing | None
     opened = open_for_replica(loaded, host, ports, context.guard_index, never_signed=never_signed)
     try:
         chain = Chain(loaded, context, host, opened, rpc, sharing, never_signed=never_signed)
-        rpc.start(RpcListener(chain.on_chain.observe_node, chain.guard.doubts.observe, lambda: chain.is_active))
+        rpc.start(RpcListener(chain.on_chain.observe_node, chain.guard.verifier.observe, lambda: chain.is_active))
     except BaseException:
         rpc.close()
         opened.guard.close()
@@ -241,19 +241,19 @@ class Chain:
 
     @property
     def rpc_problems(self) -> tuple[Problem, ...]:
-        doubts = self.guard.doubts
-        return tuple(dict.fromkeys(self.rpc.problems(is_awaited=bool(doubts.waits_at or doubts.refused_at))))
+        verifier = self.guard.verifier
+        return tuple(dict.fromkeys(self.rpc.problems(is_awaited=bool(verifier.waits_at or verifier.refused_at))))
 
     @property
     def key_notice(self) -> Problem | None:
         """Any problem with the consensus key. It does not necessarily prevent signing."""
         rejection = self.key.rejection if is_async(self.key) else None
-        return trouble_of(self.key) or rejection or (Verbatim(self.loaded.notice) if self.loaded.notice else None)
+        return key_problem(self.key) or rejection or (Verbatim(self.loaded.notice) if self.loaded.notice else None)
 
     @property
     def key_silent_since(self) -> float | None:
         """The Unix time at which the consensus key stopped working on this replica, or None if it works."""
-        return self.key.trouble_since if is_async(self.key) and self.key.trouble else None
+        return self.key.problem_since if is_async(self.key) and self.key.problem else None
 
     @property
     def activation_progress(self) -> ActivationProgress | None:
@@ -287,7 +287,7 @@ class Chain:
         match self.guards.others.route():
             case LocalLeader():
                 able = self.is_able and self.signer.majority is not None
-                return replace(now, is_able=able, key=trouble_of(self.key))
+                return replace(now, is_able=able, key=key_problem(self.key))
             case ViaPeer(member=member, leader=leader):
                 # What matters is which replicas the leader can reach. If the leader has not reported that, fall back on
                 # our own view or that of the peer that forwards our requests.
@@ -335,7 +335,7 @@ class Chain:
     @property
     def is_able(self) -> bool:
         """Whether this replica has a working key or key share and can reach a quorum of guards."""
-        if trouble_of(self.key) or (self.sharing is not None and self.sharing.current is None):
+        if key_problem(self.key) or (self.sharing is not None and self.sharing.current is None):
             return False
         return self.is_active and self.availability.suffices and not self.key_export.is_exported
 
@@ -347,7 +347,7 @@ class Chain:
     @property
     def healthy(self) -> bool:
         """Whether the local guard is usable, which makes this replica eligible to lead."""
-        return self.guard.phase is not GuardPhase.REFUSED and self.guard.phase is not GuardPhase.FUSED
+        return self.guard.phase is not GuardPhase.REFUSED and self.guard.phase is not GuardPhase.DISABLED
 
     @property
     def is_left_out(self) -> bool:
@@ -359,7 +359,7 @@ class Chain:
         """Whether the local guard is permanently unusable: missing, disabled or superseded."""
         if self.guard.refused:
             return not self.files.path.exists()
-        if self.guard.phase is GuardPhase.FUSED:
+        if self.guard.phase is GuardPhase.DISABLED:
             return True
         # The guard is superseded if a membership change gave this replica a different guard file.
         roster = self.roster
@@ -425,7 +425,7 @@ class Chain:
             self.has_changed
             or not self.is_active
             or (self.guard.record, self.signatures.last) != self._checked
-            or self.guard.doubts.waits_at > 0
+            or self.guard.verifier.waits_at > 0
             or os.access(self.files.state_file, os.F_OK)  # Cheaper than `Path.exists`, which raises internally.
             or self.guard.closed is not None
             or bool(self.roster_change.why)
@@ -463,7 +463,9 @@ class Chain:
         record = self.guard.record
         if self.roster is None or self.signatures.is_past(hrs):
             return True
-        is_refused_here = hrs.height == self.guard.doubts.refused_at or self.guards.claim.would_reject(hrs, sign_bytes)
+        is_refused_here = hrs.height == self.guard.verifier.refused_at or self.guards.claim.would_reject(
+            hrs, sign_bytes
+        )
         if self.healthy and record is not None and is_refused_here:
             return True
         others = {member: guard.claim for member, guard in self.guards.peers.items()}
@@ -533,7 +535,7 @@ class Chain:
     def claim_changed(self, member: str) -> None:
         """Handle a change in a peer's guard status, retrying the guard at once if it was failing."""
         self.has_changed = True
-        if self.transport.quorum is not None and member in self.transport.quorum.troubles:
+        if self.transport.quorum is not None and member in self.transport.quorum.problems:
             self.transport.quorum.peer_up(member)
 
     def peer_up(self, member: str) -> None:

@@ -65,7 +65,7 @@ class GuardTransport:
 
     def unanswered(self) -> Mapping[str, str]:
         """Return the reason why each failing guard is not responding. Empty unless this replica is the leader."""
-        return {} if self.quorum is None or self.quorum.term is None else self.quorum.troubles
+        return {} if self.quorum is None or self.quorum.term is None else self.quorum.problems
 
     def ask(self, member: str, question: Accept | Peek) -> bool:
         """Send a request to a member's guard, which may be the local one. The response is never synchronous."""

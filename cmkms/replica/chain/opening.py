@@ -103,7 +103,7 @@ def open_for_replica(
         return OpenedGuard(refused_guard(files, disk, host, error), marker, released)
     try:
         guard.load_liveness(ports.liveness)
-        if guard.phase in {GuardPhase.ARMED, GuardPhase.FUSED}:
+        if guard.phase in {GuardPhase.ARMED, GuardPhase.DISABLED}:
             if never_signed:
                 log.warning(
                     "--never-signed has no effect, because this guard is activated. Remove it from the start command: "

@@ -9,7 +9,7 @@ from msgspec.structs import replace
 from cmkms.cluster.peer_state import OtherReplica
 from cmkms.core.guard.roster_id import majority
 from cmkms.core.guard.status import GuardPhase, GuardStatus
-from cmkms.keys.consensus import ConsensusKey, trouble_of
+from cmkms.keys.consensus import ConsensusKey, key_problem
 from cmkms.monitoring.health import ELSEWHERE_SECONDS, Participant
 from cmkms.monitoring.logs import Log
 from cmkms.monitoring.rate_limit import RepeatFilter
@@ -59,7 +59,7 @@ class Availability:
         roster, reported = self._guards.roster, self._unanswered()
         if roster is None:
             return False
-        ids = [member.id for member in roster.members if not (self._trouble(member.id) or reported.get(member.id))]
+        ids = [member.id for member in roster.members if not (self._problem(member.id) or reported.get(member.id))]
         there = (
             ids if self._sharing is None else [member_id for member_id in ids if not self._why_unavailable(member_id)]
         )
@@ -81,7 +81,7 @@ class Availability:
         return tuple(
             Participant(
                 member_id,
-                self._trouble(member_id) or _verbatim(reported.get(member_id)),
+                self._problem(member_id) or _verbatim(reported.get(member_id)),
                 self._why_unavailable(member_id),
                 left=self._left_recently(member_id),
                 away=member_id != self._others.me and self._others.get(member_id) is None,
@@ -101,7 +101,7 @@ class Availability:
         if self._guards.roster is None or claim is None:
             return  # Activation and configuration mismatches are reported elsewhere.
         changes = claim.phase in {GuardPhase.BOUND, GuardPhase.ARMED} and not claim.reason
-        member, why = other.member, None if changes else self._trouble(other.member)
+        member, why = other.member, None if changes else self._problem(other.member)
         if why == self._logged.get(member):
             return
         self._logged[member] = why
@@ -122,12 +122,12 @@ class Availability:
         if self._sharing is not None:
             return NoShare() if self._sharing.lacks(member) else None
         if member == self._others.me:
-            return trouble_of(self._key)
+            return key_problem(self._key)
         other = self._others.get(member)
         failing = () if other is None or other.node_info is None else other.node_info.silent
         return _verbatim(next((key.why for key in failing if key.chain_id == self._guards.key_id), None))
 
-    def _trouble(self, member: str) -> Problem | None:
+    def _problem(self, member: str) -> Problem | None:
         """Return the reason, if any, why a replica's guard does not count toward the quorum."""
         others, key_id = self._others, self._guards.key_id
         if member == others.me:
@@ -155,7 +155,7 @@ class Availability:
             return None
         if claim.phase is GuardPhase.UNBOUND:
             return Inactive() if roster is None else GuardIsNew(member)
-        if claim.phase is GuardPhase.FUSED:
+        if claim.phase is GuardPhase.DISABLED:
             return PeerGuardDisabled(member, claim.reason)
         # The cluster may have moved on to a roster that lists a different guard file for this replica.
         left = roster is not None and all(member.nonce != claim.nonce for member in roster.members)

@@ -26,7 +26,7 @@ class SkippedHeights:
         self._guards = guards
         self._others = guards.others
         self._send_to = send
-        self._doubts = guards.local.doubts
+        self._verifier = guards.local.verifier
         self._standing: tuple[int, float] = (0, 0.0)
         self._reported: dict[str, UnsignedHeight] = {}
 
@@ -67,22 +67,22 @@ class SkippedHeights:
 
     def _accept(self, unsigned: UnsignedHeight) -> None:
         if unsigned.by_operator:
-            self._doubts.confirm_unsigned(unsigned.height)
+            self._verifier.confirm_unsigned(unsigned.height)
         elif unsigned.round == MAX_ROUND:
-            self._doubts.repeated(unsigned.height - 1)
+            self._verifier.repeated(unsigned.height - 1)
 
     @property
     def waiting(self) -> Problem | None:
         """The problem that names the unresponsive sentries for which a vote is being held, if any."""
         record = self._guards.local.record
-        silent = [] if record is None else self._doubts.silent(record)
-        return SentriesSilent(tuple(silent), self._doubts.waits_at) if silent else None
+        silent = [] if record is None else self._verifier.silent(record)
+        return SentriesSilent(tuple(silent), self._verifier.waits_at) if silent else None
 
     @property
     def last(self) -> int:
         """The highest height that a member's guard is skipping or holding but could still sign, or 0."""
         skipped = (0 if guard.claim.is_exported else guard.claim.skipped for guard in self._guards.all.values())
-        return max(self._doubts.waits_at, *skipped)
+        return max(self._verifier.waits_at, *skipped)
 
     @property
     def blocking_height(self) -> int:

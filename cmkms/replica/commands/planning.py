@@ -158,7 +158,7 @@ def _role(machine: Machine, chain: Chain, roster: Roster, *, is_connected: bool)
             "listed in its `peer` setting"
         )
     claim = guard.claim
-    if claim.phase in {GuardPhase.REFUSED, GuardPhase.FUSED} or claim.nonce == NO_NONCE:
+    if claim.phase in {GuardPhase.REFUSED, GuardPhase.DISABLED} or claim.nonce == NO_NONCE:
         if former:
             return _Role.AWAY
         raise OperatorError(f"{machine.id} has an unusable guard: {claim.reason or claim.phase.name.lower()}")

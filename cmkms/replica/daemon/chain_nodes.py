@@ -90,7 +90,7 @@ class ChainNodes:
 
     def _signing_context(self, chain: Chain) -> SigningContext:
         def observe(node: str, shown: ChainObservation) -> None:
-            chain.guard.doubts.observe(node, replace(shown, is_own=True))  # A relay runs on its node's host.
+            chain.guard.verifier.observe(node, replace(shown, is_own=True))  # A relay runs on its node's host.
 
         standing = partial(self._rotation.retirement.standing, chain)
         return SigningContext(
@@ -165,7 +165,7 @@ class ChainNodes:
         return FormerNodesServed(self._chain_id, tuple(map(str, listed)), tuple(map(str, former)))
 
     @property
-    def troubles(self) -> list[str]:
+    def problems(self) -> list[str]:
         """The current errors on the node connections."""
         links = (link.status() for link in self.links)
         return [

@@ -13,7 +13,7 @@ from typing import Final
 from cmkms.config.model import ChainConfig, NodeConfig
 from cmkms.core.errors import OperatorError, UnavailableError
 from cmkms.core.votes.names import ChainId, KeyId, number_of
-from cmkms.keys.consensus import ConsensusKey, KeyInShares, is_async, trouble_of
+from cmkms.keys.consensus import ConsensusKey, KeyInShares, is_async, key_problem
 from cmkms.monitoring.on_chain_polling import TICK_SECONDS
 from cmkms.monitoring.unhandled import end_jobs
 from cmkms.replica.assembly import Assembly, build_sharing
@@ -144,7 +144,7 @@ class ServedChains:
             {key_id: chain.config for key_id, chain in chains.items()},
             frozenset(removed),
             ended={key_id for key_id, entry in self._ports.keys.stored.items() if entry.has_ended},
-            failing={key_id for key_id, chain in chains.items() if trouble_of(chain.key)},
+            failing={key_id for key_id, chain in chains.items() if key_problem(chain.key)},
         )
 
     async def apply(self, plan: ReloadPlan, *, retry_all: bool) -> bool:
@@ -200,10 +200,10 @@ class ServedChains:
         if chain.id not in self._replica.sharings:
             open_shares(config, chain.id)  # Serving shares reopens all chains, so check first that they load.
         served = self._replica.chains.get(chain.id)
-        signs = served is not None and not trouble_of(served.key)
+        signs = served is not None and not key_problem(served.key)
         loaded = load_key(config, chain, self._services.log, waits=False, former=served.loaded if served else None)
-        if signs and (trouble := trouble_of(loaded.key)):
-            raise UnavailableError(trouble)
+        if signs and (problem := key_problem(loaded.key)):
+            raise UnavailableError(problem)
         return loaded
 
     async def _generate_in_shares(self, config: NodeConfig, key_id: KeyId) -> None:

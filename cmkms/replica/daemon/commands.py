@@ -75,7 +75,7 @@ class Commands:
     def node_problems(self, chain_id: ChainId) -> NodeProblems:
         if (nodes := self._nodes.get(chain_id)) is None:
             return NodeProblems()
-        return NodeProblems(tuple(map(str, nodes.troubles)), tuple(map(str, nodes.rpc_problems)))
+        return NodeProblems(tuple(map(str, nodes.problems)), tuple(map(str, nodes.rpc_problems)))
 
     def reload(self, removed: str | None) -> None:
         if removed is not None:

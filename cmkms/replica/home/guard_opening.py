@@ -97,7 +97,7 @@ def open_guard(
             cannot be opened.
         DiskError: If a new file cannot be written.
     """
-    disabled_state = DisabledState(disk, files.home.fuse_file(files.key_id))
+    disabled_state = DisabledState(disk, files.home.disabled_file(files.key_id))
     if disabled_state.disabled is not None:
         return VotingGuard(files, None, disabled_state, clocks, host)
     marker, proofs = read_expected_guard(files.marker_file), _read_proofs(files)
@@ -126,7 +126,7 @@ def open_guard(
 
 def refused_guard(files: GuardFiles, disk: Disk, host: GuardHost, why: GuardRefusedError) -> VotingGuard:
     """Return a placeholder for a refused guard, so that its replica can keep running. It opens no guard file."""
-    disabled_state = DisabledState(disk, files.home.fuse_file(files.key_id))
+    disabled_state = DisabledState(disk, files.home.disabled_file(files.key_id))
     return VotingGuard(files, None, disabled_state, SYSTEM_CLOCKS, host, refused=why)
 
 
@@ -450,7 +450,7 @@ def inspect_guard(files: GuardFiles) -> GuardReport:
     record, marker = None, None
     damage: tuple[str, ...] = ()
     successors: tuple[str, ...] = ()
-    disabled = read_disabled(files.home.fuse_file(files.key_id))
+    disabled = read_disabled(files.home.disabled_file(files.key_id))
     if disabled is not None:
         problems.append(GuardDisabled(disabled.reason))
     try:

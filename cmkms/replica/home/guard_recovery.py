@@ -247,8 +247,8 @@ def set_guard_aside(files: GuardFiles, disk: Disk, roster: Roster | None = None)
         write_joins_note(files, disk, roster)
     # Rename the rosters last. If the marker describes a standalone replica, they are the only evidence that others may
     # be signing.
-    fuse = files.home.fuse_file(files.key_id)
-    old = (files.path, fuse, files.marker_file, files.change_file, files.rosters_file)
+    disabled_file = files.home.disabled_file(files.key_id)
+    old = (files.path, disabled_file, files.marker_file, files.change_file, files.rosters_file)
     return tuple(_set_aside(disk, path, "given-up") for path in old if path.exists() or path.is_symlink())
 
 
@@ -375,7 +375,7 @@ def replace_guard(files: GuardFiles, disk: Disk, plan: Replacement, sign: Sign) 
             record, roster_id=roster.id, armed=True, hrs=plan.seal, custody=custody, accepted_at=lowered_at
         )
         write_expected_guard(files, disk, record, roster.link, roster.members)
-        released, fuse = files.home.released_file(files.key_id), files.home.fuse_file(files.key_id)
+        released, disabled_file = files.home.released_file(files.key_id), files.home.disabled_file(files.key_id)
         if plan.lowers and released.exists():
             # Left in place, this file would rule out every lower height, both now and at the next replacement.
             _set_aside(disk, released, "replaced")
@@ -384,8 +384,8 @@ def replace_guard(files: GuardFiles, disk: Disk, plan: Replacement, sign: Sign) 
         disk.make_dir(files.path.parent)
         _keep_a_copy(files.path, disk)
         GuardFile.create(disk, files.path, record, lowers=plan.lowers)
-        if fuse.exists():
-            _set_aside(disk, fuse, "replaced")
+        if disabled_file.exists():
+            _set_aside(disk, disabled_file, "replaced")
         return record
 
 

@@ -7,7 +7,7 @@ from typing import Final
 from cmkms.core.guard.guard import Guard
 from cmkms.core.guard.roster_id import FIRST_ROSTER, NO_ROSTER, RosterId
 from cmkms.core.guard.status import GuardPhase
-from cmkms.monitoring.status import FuseStatus, OwnGuardStatus
+from cmkms.monitoring.status import DisabledStatus, OwnGuardStatus
 from cmkms.monitoring.times import rfc3339
 
 _STATES: Final = {
@@ -15,7 +15,7 @@ _STATES: Final = {
     GuardPhase.UNBOUND: "unborn",
     GuardPhase.BOUND: "bound",
     GuardPhase.ARMED: "armed",
-    GuardPhase.FUSED: "fused",
+    GuardPhase.DISABLED: "fused",
 }
 
 
@@ -29,7 +29,7 @@ def guard_state_name(phase: GuardPhase, roster_id: RosterId) -> str:
 def guard_status(guard: Guard) -> OwnGuardStatus:
     """Return a local guard's state for display."""
     record, disabled = guard.record, guard.disabled_state.disabled
-    fuse = None if disabled is None else FuseStatus(disabled.reason, rfc3339(disabled.since))
+    fuse = None if disabled is None else DisabledStatus(disabled.reason, rfc3339(disabled.since))
     state = guard_state_name(guard.phase, NO_ROSTER if record is None else record.roster_id)
     if record is None:
         return OwnGuardStatus(state, str(guard.path), fuse=fuse)

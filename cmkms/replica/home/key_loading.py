@@ -23,7 +23,7 @@ from cmkms.core.errors import OperatorError, SecretFileError, UnavailableError
 from cmkms.core.files import make_private_dir
 from cmkms.core.sandbox_hints import hint_if_hidden, is_service
 from cmkms.core.votes.names import KeyId
-from cmkms.keys.consensus import ConsensusKey, KeyInShares, trouble_of
+from cmkms.keys.consensus import ConsensusKey, KeyInShares, key_problem
 from cmkms.keys.derived_identities import identity_for_nodes
 from cmkms.keys.guard_files import GuardFiles
 from cmkms.keys.identity import Identity, load_identity, write_identity
@@ -185,7 +185,7 @@ def _load_key(
                 "connected. If they have already generated it, run `cmkms shares show`"
             )
         return KeyInShares(marker.key), ""
-    if former is not None and former.config.key == chain.key and not trouble_of(former.key):
+    if former is not None and former.config.key == chain.key and not key_problem(former.key):
         return former.key, former.notice
     if chain.key.path is not None and is_missing(chain.key.path):
         markers = {*config.home.shares_marker(chain.id).parent.glob("*.shares")}

@@ -124,7 +124,7 @@ def next_step(
     match claim.phase:
         case GuardPhase.ARMED:
             return Activated()
-        case GuardPhase.REFUSED | GuardPhase.FUSED:
+        case GuardPhase.REFUSED | GuardPhase.DISABLED:
             return Blocked(claims.explain_unusable(claim))
         case GuardPhase.BOUND if claim.roster_id in {other.roster_id for other in claims.at(GuardPhase.ARMED).values()}:
             return claims.arm(known)
@@ -261,16 +261,16 @@ class _Claims:
 
     def explain_unusable(self, claim: GuardStatus) -> Problem:
         """Return what is wrong with a refused or disabled guard."""
-        if claim.phase is not GuardPhase.FUSED:
+        if claim.phase is not GuardPhase.DISABLED:
             return Verbatim(claim.reason)
         disabled = DisabledBeforeActivation(claim.reason, self._key_id)
-        return disabled if _phase_reached(claim) is GuardPhase.FUSED else JoinsAfterwards(disabled)
+        return disabled if _phase_reached(claim) is GuardPhase.DISABLED else JoinsAfterwards(disabled)
 
     # ----------------------------------------------------------------------------------------------------- availability
 
     def waits(self) -> Problem | None:
         """Describe the members that we are waiting for, or return None if all are connected and usable."""
-        unusable_guards = {**self.at(GuardPhase.REFUSED), **self.at(GuardPhase.FUSED)}
+        unusable_guards = {**self.at(GuardPhase.REFUSED), **self.at(GuardPhase.DISABLED)}
         parts: list[Problem] = [AwaitingMembers(self._absent())] if self._missing else []
         parts += [
             MemberGuardUnusable(member, self.explain_unusable(claim)) for member, claim in unusable_guards.items()
@@ -294,6 +294,6 @@ def _phase_reached(claim: GuardStatus) -> GuardPhase:
     Binding and activation are permanent. A disabled guard that was only bound still announces its activation digest,
     whereas a guard that was active does not.
     """
-    if claim.phase is not GuardPhase.FUSED or claim.roster_id == NO_ROSTER:
+    if claim.phase is not GuardPhase.DISABLED or claim.roster_id == NO_ROSTER:
         return claim.phase
     return GuardPhase.BOUND if claim.agrees else GuardPhase.ARMED

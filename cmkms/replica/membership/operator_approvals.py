@@ -49,7 +49,7 @@ from cmkms.signing.shares.resharing import Sharing
 from cmkms.signing.shares.shamir import usual_threshold
 
 _Kind = TypeVar("_Kind", Approval, JoinStatement, Promise, Agreement, MembershipVote)
-UNUSABLE: Final = {GuardPhase.REFUSED, GuardPhase.FUSED}
+UNUSABLE: Final = {GuardPhase.REFUSED, GuardPhase.DISABLED}
 
 
 class Approvals:

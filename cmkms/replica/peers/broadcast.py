@@ -9,7 +9,7 @@ from msgspec.structs import replace
 from cmkms.cluster.peer_state import OtherReplicas
 from cmkms.cluster.peers.messages import FailingKey, LatencyWarning, Status, WatermarkUpdate
 from cmkms.core.votes.names import KeyId
-from cmkms.keys.consensus import trouble_of
+from cmkms.keys.consensus import key_problem
 from cmkms.replica.chain.chain import Chain
 from cmkms.replica.peers.leader_placement import LeaderPlacement
 from cmkms.replica.peers.own_rollback import SignedSequences
@@ -92,7 +92,7 @@ class StatusBroadcast:
             self._send(other.member, update if update is not None and other.accepts_watermark_updates else status)
 
     def send_node_info(self) -> None:
-        silent = [(key_id, trouble_of(chain.key)) for key_id, chain in self._chains.items()]
+        silent = [(key_id, key_problem(chain.key)) for key_id, chain in self._chains.items()]
         reported = replace(
             self._node_view.node_info(),
             silent=tuple(FailingKey(key_id, str(why)) for key_id, why in silent if why),

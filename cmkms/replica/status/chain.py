@@ -89,7 +89,7 @@ class ChainStatuses:
     def _awaits_block(self, chain: Chain) -> bool:
         """Return True if the guard was just opened, and would have to wait for a sentry before accepting a vote."""
         is_new = self._clock() < chain.opened_at + _FIRST_BLOCK_SECONDS and chain.guard.phase is GuardPhase.ARMED
-        return is_new and bool(chain.config.rpc) and not chain.guard.doubts.is_over and chain.key_export.is_served
+        return is_new and bool(chain.config.rpc) and not chain.guard.verifier.is_over and chain.key_export.is_served
 
 
 def _awaits_cut_over(chain: Chain) -> bool:

@@ -65,7 +65,7 @@ class GuardState(Enum):
 class Outcome(Enum):
     ARMED = "armed"
     UNBORN = "unborn"
-    FUSED = "fused"
+    DISABLED = "fused"
     REFUSED = "refused"
 
 
@@ -127,7 +127,7 @@ def expected(state, *, marker, guard):
     if marker is MarkerFile.ROTTEN:
         return Outcome.REFUSED  # cannot tell which guard was activated
     if guard is GuardState.ROTTEN:
-        return Outcome.FUSED
+        return Outcome.DISABLED
     if guard is GuardState.ABSENT and marker is not MarkerFile.ABSENT:
         return Outcome.REFUSED  # the guard was lost
     if marker is MarkerFile.ANOTHERS:
@@ -152,7 +152,7 @@ def start(files):
             return Outcome.UNBORN, None
         assert kind_of(opened) == ACTIVATED
         answer = ask(opened, OTHER)
-        return Outcome.FUSED if opened.disabled_state.disabled else Outcome.ARMED, answer
+        return Outcome.DISABLED if opened.disabled_state.disabled else Outcome.ARMED, answer
 
 
 @pytest.mark.parametrize(("state", "marker", "guard"), [*product(State, MarkerFile, GuardState)])
@@ -165,7 +165,7 @@ def test_startup_outcome_for_every_home_state(tmp_path, state, marker, guard):
         assert answer == Conflict(STORED)
     if outcome is Outcome.ARMED and guard is not GuardState.ABSENT and state in KNOW_MORE:
         assert isinstance(answer, Regression if state is State.ABOVE else Blocked)
-    if outcome is Outcome.FUSED:
+    if outcome is Outcome.DISABLED:
         assert isinstance(answer, Refused)
     if outcome in {Outcome.ARMED, Outcome.REFUSED}:
         assert start(files)[0] is outcome

@@ -93,7 +93,7 @@ def test_startup_with_damaged_file_keeps_watermark_or_disables_guard(home, sound
     if seed % 5 == 0:
         del data[generator.randrange(FILE_BYTES) :]
     home.path.write_bytes(data)
-    home.home.fuse_file(home.chain_id).unlink(missing_ok=True)
+    home.home.disabled_file(home.chain_id).unlink(missing_ok=True)
     healthy = not survey(bytes(data)).rot
     for _ in range(2):
         with closing(open_offline(home, DISK, clocks=CLOCKS)) as opened:

@@ -90,7 +90,7 @@ class TestLocking:
             assert holder.stdout.readline() == b"held\n"
             with pytest.raises(GuardBusyError, match=f"in use by process {holder.pid}; stop it first"):
                 open_offline(files, DISK, clocks=CLOCKS)
-            assert not files.home.fuse_file(files.key_id).exists()
+            assert not files.home.disabled_file(files.key_id).exists()
         finally:
             holder.communicate(b"")
         assert accept(files, OTHER) == [Conflict(STORED)]
@@ -135,7 +135,7 @@ class TestFileReplacedWhileOpen:
                 files.path.write_bytes(before)
         verdict = ask(opened, precommit(52))
         assert isinstance(verdict, Refused)
-        assert verdict.because is RefusedBecause.FUSE
+        assert verdict.because is RefusedBecause.DISABLED
         assert "replaced or removed" in verdict.detail
         opened.close()
         assert isinstance(accept(files, precommit(51, number=2))[0], Refused)

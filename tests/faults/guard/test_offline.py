@@ -130,7 +130,7 @@ class TestExport:
             export_state(files, KEY)
 
     def test_disabled_guard_cannot_be_exported(self, files):
-        files.home.fuse_file(CHAIN).write_text(json.dumps({"reason": "EIO", "since": 1}))
+        files.home.disabled_file(CHAIN).write_text(json.dumps({"reason": "EIO", "since": 1}))
         with pytest.raises(GuardRefusedError, match=r"the guard is disabled: EIO.*guard replace .* --above HEIGHT"):
             exported(files)
 
@@ -153,7 +153,7 @@ class TestInspect:
             case "lost":
                 files.path.unlink()
             case "fuse":
-                files.home.fuse_file(CHAIN).write_text("{}")
+                files.home.disabled_file(CHAIN).write_text("{}")
             case "born":
                 files.home.activation_marker(CHAIN).write_text("{}")
             case _:

@@ -19,7 +19,7 @@ IMAGE_SECONDS = 2.0
 """How long a guard runs between a snapshot and its rollback, if no earlier snapshot exists."""
 FOUND_SECONDS = 3.0
 """Deadline for detecting a rollback: the replica starts, connects and is shown its own signed statement."""
-FOUND = frozenset({GuardPhase.FUSED, GuardPhase.REFUSED})
+FOUND = frozenset({GuardPhase.DISABLED, GuardPhase.REFUSED})
 """The final phases of a rolled-back guard.
 
 It is either disabled after its peers report it, or refused at startup if the snapshot is from an earlier roster.
@@ -86,7 +86,7 @@ def rot_a_slot(world, random):
         for copy, offset in enumerate(offsets):
             _rot(world, name, slot * _SLOT + copy * _BLOCK + offset)
         world.tell(name, f"is killed, and both copies of slot {slot} of its guard rot")
-        world.call_soon(random, partial(_start_with, world, name, GuardPhase.FUSED))
+        world.call_soon(random, partial(_start_with, world, name, GuardPhase.DISABLED))
 
 
 def lose_a_guard(world, random):
@@ -97,7 +97,7 @@ def lose_a_guard(world, random):
         if host.disk.exists(host.files.path):
             host.disk.mark_lost(host.files.path)
         world.tell(name, "is killed, and its guard is deleted")
-        world.call_soon(random, partial(_start_with, world, name, GuardPhase.REFUSED, GuardPhase.FUSED))
+        world.call_soon(random, partial(_start_with, world, name, GuardPhase.REFUSED, GuardPhase.DISABLED))
 
 
 def lose_a_home(world, random):
@@ -176,7 +176,7 @@ def _start_with(world, name, *phases):
 
 
 def _fused(world):
-    return {name for name in world.names if world.cluster.hosts[name].home.fuse_file(CHAIN).exists()}
+    return {name for name in world.names if world.cluster.hosts[name].home.disabled_file(CHAIN).exists()}
 
 
 def _rot(world, name, offset):

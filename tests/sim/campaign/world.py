@@ -140,7 +140,7 @@ class World:
         host = self.cluster.hosts[name]
         if host.process is None:
             self.tell(name, "starts")
-            is_disabled = host.home.fuse_file(CHAIN).exists()
+            is_disabled = host.home.disabled_file(CHAIN).exists()
             self.cluster.start(name)
             if is_disabled and self.armed(name):
                 self.cluster.judge.condemn(f"the guard of {name} was disabled, and answers after a restart")

@@ -95,7 +95,7 @@ def _raise(chain, height):
     """Raise the guard to just below `height`, and confirm as an operator that nothing was signed at `height`."""
     with suppress(DiskError):
         chain.guard.raise_to(end_of(height - 1), None)
-    chain.guard.doubts.confirm_unsigned(height)
+    chain.guard.verifier.confirm_unsigned(height)
 
 
 @dataclass(eq=False)

@@ -64,7 +64,7 @@ def give_up_guard(host):
     host.files.joins_file.parent.mkdir(mode=0o700, exist_ok=True)
     host.files.joins_file.write_bytes(b"{}")
     home, files = host.home, host.files
-    for path in (home.fuse_file(CHAIN), home.activation_marker(CHAIN), files.rosters_file):
+    for path in (home.disabled_file(CHAIN), home.activation_marker(CHAIN), files.rosters_file):
         path.unlink(missing_ok=True)
 
 
@@ -78,7 +78,7 @@ def empty_home(host):
         files.founders_file,
         files.rosters_file,
         home.released_file(CHAIN),
-        home.fuse_file(CHAIN),
+        home.disabled_file(CHAIN),
     )
     for path in kept:
         path.unlink(missing_ok=True)

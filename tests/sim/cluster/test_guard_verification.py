@@ -85,7 +85,7 @@ class TestChainAdvanced:
         cluster = signed_up_to(tmp_path, 10)
         restart(cluster)
         for process in cluster.running:
-            process.chain.guard.doubts.observe("sentry", ChainObservation(CHAIN, 11, newest=15))
+            process.chain.guard.verifier.observe("sentry", ChainObservation(CHAIN, 11, newest=15))
         answers, follower = [], cluster.process(cluster.others[0])
         follower.run(lambda: follower.chain.signer.submit(PendingRequest(prevote(11), answers.append, lambda: None)))
         cluster.run(0.3)

@@ -141,7 +141,7 @@ def test_home_from_before_last_change_is_reported_with_remedy(tmp_path):
 def test_replicas_with_unreachable_key_store_add_no_fault_tolerance(tmp_path):
     cluster = Cluster(tmp_path).up()
     for name in cluster.others:
-        cluster.process(name).chain.key.trouble = KeyStoreFails("the HSM does not answer")
+        cluster.process(name).chain.key.problem = KeyStoreFails("the HSM does not answer")
     cluster.run(1.5)
     assert common_status(cluster) == (True, 0)
     assert cluster.ask(prevote(20), within=SOON).signed

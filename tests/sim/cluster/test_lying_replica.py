@@ -77,7 +77,7 @@ class TestRepliesBeforeRollback:
         holder.replica.received(second, DisableGuard(CHAIN, record.nonce, record.sequence + 1))
         assert holder.chain.guard.phase is GuardPhase.ARMED
         holder.replica.received(second, signed_sequence(holder.host, record.nonce, record.sequence + 1))
-        assert holder.chain.guard.phase is GuardPhase.FUSED
+        assert holder.chain.guard.phase is GuardPhase.DISABLED
         assert not any(holder.host.name in names for names in accepted_by(holder))
         cluster.links.unblock([(second, holder.host.name)])
         cluster.run(0.005)

@@ -83,5 +83,5 @@ class TestGuardDataLoss:
         asked = cluster.sentries[1].ask(TWO)
         cluster.run(20)
         assert not asked.signed
-        assert cluster.process(forgets).chain.guard.phase is GuardPhase.FUSED
+        assert cluster.process(forgets).chain.guard.phase is GuardPhase.DISABLED
         assert len(cluster.judge.signed) == 1

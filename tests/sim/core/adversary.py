@@ -321,7 +321,7 @@ class Adversary:
         """Feed a guard arbitrary reports about its peers and the chain."""
         reported = zip(self.some(self.machines.values()), self.some(self.claims[-20:]), strict=False)
         heard = {one.name: ObservedGuard(one.name, one.files.identity, claim) for one, claim in reported}
-        doubts = machine.guard.doubts
+        doubts = machine.guard.verifier
         doubts.others = SimpleNamespace(
             peer_guards=heard, roster=self.random.choice((None, *self.rosters[-3:])), released=None
         )

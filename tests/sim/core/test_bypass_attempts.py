@@ -209,13 +209,13 @@ def test_restored_guard_ignores_misleading_observations(start, tmp_path, wrong):
     shutil.copytree(tmp_path / "snapshot", home)
     a.clocks = GuardClocks(wall=lambda: NOW - 60 * (wrong == "clock"), monotonic=lambda: 1000.0)
     a.start()
-    a.guard.doubts._nodes["silent"] = None
-    a.guard.doubts.observe("own", ChainObservation(CHAIN, 2, 1, made=NOW - 10, is_own=True))
+    a.guard.verifier._nodes["silent"] = None
+    a.guard.verifier.observe("own", ChainObservation(CHAIN, 2, 1, made=NOW - 10, is_own=True))
     if wrong == "chain":
-        a.guard.doubts.observe("silent", ChainObservation("another-1", 2, 1, made=NOW - 10, round=0))
+        a.guard.verifier.observe("silent", ChainObservation("another-1", 2, 1, made=NOW - 10, round=0))
     if wrong == "question":
         # The request is for a later height on another chain, so the guard refuses it.
-        a.guard.doubts.observe("node", ChainObservation(CHAIN, 9, 8, made=NOW + 5, round=0))
+        a.guard.verifier.observe("node", ChainObservation(CHAIN, 9, 8, made=NOW + 5, round=0))
         asked = Accept(1, 0, CHAIN, KEY_HASH, roster.id, prevote(9, chain="another-1"))
         assert isinstance(a.service.accept(asked).verdict, Refused)
     with pytest.raises(BrokenInvariantError, match="majority of guards has not accepted"):

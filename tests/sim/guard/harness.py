@@ -18,7 +18,7 @@ from tests.support.guard_records import CLOCKS, guard_files_at, record, request
 
 FILES = guard_files_at(Path("/simulated"), members=("node-0", "node-1", "node-2"))
 GUARD = FILES.path
-FUSE = Path("/simulated/fuse.json")
+DISABLED_FILE = Path("/simulated/fuse.json")
 
 
 def disk_error(number=errno.EIO):
@@ -58,8 +58,8 @@ class GuardHarness:
             self.disk.kill()
 
     def _open(self):
-        fuse = DisabledState(self.disk, FUSE)
-        if self.disk.exists(FUSE):
+        fuse = DisabledState(self.disk, DISABLED_FILE)
+        if self.disk.exists(DISABLED_FILE):
             fuse.disabled = DisabledReason("found at start", 0.0)
             return Guard(FILES, None, fuse, CLOCKS, self.host)
         try:
@@ -69,7 +69,7 @@ class GuardHarness:
             return Guard(FILES, None, fuse, CLOCKS, self.host)
         assert file.record.hrs >= self.highest, "the watermark went back over a restart"
         guard = Guard(FILES, file, fuse, CLOCKS, self.host)
-        guard.doubts.check_vote = lambda *_: None  # verification has its own tests
+        guard.verifier.check_vote = lambda *_: None  # verification has its own tests
         return guard
 
     def ask(self, sign_bytes):

@@ -19,7 +19,7 @@ from cmkms.core.guard.record_format import GuardRecord
 from cmkms.core.guard.roster_id import NO_ROSTER, Member, first_roster
 from cmkms.core.votes.hrs import NEVER
 from tests.sim.guard.disk import Killed, SimulatedDisk
-from tests.sim.guard.harness import FILES, FUSE, GUARD, ends
+from tests.sim.guard.harness import DISABLED_FILE, FILES, GUARD, ends
 from tests.support.guard_homes import all_bound
 from tests.support.guard_records import CHAIN, CLOCKS, IDENTITY, KEY_HASH, NONCE, NOW, hrs, precommit, request
 
@@ -43,7 +43,7 @@ def activated_disk():
 
 
 def start(disk):
-    fuse = DisabledState(disk, FUSE)
+    fuse = DisabledState(disk, DISABLED_FILE)
     return Guard(FILES, GuardFile.open(disk, GUARD), fuse, CLOCKS, OFFLINE)
 
 

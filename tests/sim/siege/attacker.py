@@ -257,7 +257,7 @@ class Attacker:
         return Status(term, holder, hears, self._random.randrange(3), (record.chain_id,), (claim,))
 
     def _status(self, record):
-        phases = (GuardPhase.ARMED, GuardPhase.BOUND, GuardPhase.UNBOUND, GuardPhase.FUSED)
+        phases = (GuardPhase.ARMED, GuardPhase.BOUND, GuardPhase.UNBOUND, GuardPhase.DISABLED)
         return self._claims(record, phase=self._random.choice(phases))
 
     def _accept(self, record):

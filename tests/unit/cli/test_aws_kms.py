@@ -247,11 +247,11 @@ async def test_throttled_extension_is_held_although_short_messages_are_signed(si
         "ThrottlingException" if arguments["Message"] == b64encode(extension).decode() else None
     )
     signature = signature_of(extension)
-    await eventually(lambda: kms.calls["Sign"] > 20 and "throttling" in str(key.trouble))
+    await eventually(lambda: kms.calls["Sign"] > 20 and "throttling" in str(key.problem))
     assert not signature.done()
     kms.recover()
     assert signed_by(key.pub_key, extension, await signature)
-    assert (key.trouble, key.rejection) == (None, None)
+    assert (key.problem, key.rejection) == (None, None)
 
 
 @pytest.mark.slow
@@ -264,7 +264,7 @@ async def test_replica_starts_with_a_disabled_key_and_signs_once_it_is_enabled(u
     key.sign_soon(b"vote", answers.put_nowait)
     key.sign_soon(bytes(4097), answers.put_nowait)
     assert isinstance(answers.get_nowait(), Unsignable)
-    await eventually(lambda: "the key is disabled" in str(key.trouble))
+    await eventually(lambda: "the key is disabled" in str(key.problem))
     kms.do("EnableKey", KeyId=ALIAS)
     assert signed_by(key.pub_key, b"vote", await asyncio.wait_for(answers.get(), within(5)))
     key.end()

@@ -10,7 +10,7 @@ from msgspec.structs import replace
 from cmkms.config.home import Home
 from cmkms.core.guard.disk_operations import Disk
 from cmkms.monitoring.health import ReplicaHealth
-from cmkms.monitoring.status import ConnectionStatus, FuseStatus
+from cmkms.monitoring.status import ConnectionStatus, DisabledStatus
 from tests.support.guard_homes import open_alone
 from tests.support.node_rpc import node as rpc_of_a_node
 from tests.support.operator import CHAIN
@@ -89,7 +89,7 @@ def test_disabled_guard_of_standalone_replica_suggests_guard_replace(ready):
     guard = open_alone(ready.loaded().files, Disk(), never_signed=True)
     guard.disable("EIO")
     guard.close()
-    fused = replace(STATUS.chains[0].guard, state="fused", fuse=FuseStatus("EIO", ""))
+    fused = replace(STATUS.chains[0].guard, state="fused", fuse=DisabledStatus("EIO", ""))
     chain = replace(STATUS.chains[0], guard=fused, can_sign=False, waiting_for="this guard is disabled: EIO")
     found = findings_while_running(ready, replace(STATUS, peers=(), chains=(chain,)))
     assert found[CHAIN][0] == "bad"

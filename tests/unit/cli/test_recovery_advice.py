@@ -140,7 +140,7 @@ def replaced(operator):
 
 
 def disabled(operator):
-    operator.loaded().files.home.fuse_file(CHAIN).write_text('{"reason": "EIO", "since": 1}')
+    operator.loaded().files.home.disabled_file(CHAIN).write_text('{"reason": "EIO", "since": 1}')
 
 
 def exchanged(operator):

@@ -11,7 +11,7 @@ from msgspec.structs import replace
 from cmkms.cli.replica_client import read_status
 from cmkms.monitoring.headline import Headline, headline, table
 from cmkms.monitoring.health import ChainHealth, Code, ReplicaHealth
-from cmkms.monitoring.status import ConnectionStatus, FuseStatus, status_json
+from cmkms.monitoring.status import ConnectionStatus, DisabledStatus, status_json
 from tests.support.statuses import CHAIN, STATUS, peer
 from tests.unit.cli.displays import terminal
 from tests.unit.cli.fake_replica import FakeReplica
@@ -74,7 +74,7 @@ SHOWN = {
         "CANNOT SIGN\n- testnet-1: c (never seen)\n",
     ),
     "a disabled guard": (
-        with_guard(state="fused", fuse=FuseStatus("fdatasync failed", "2023-11-14T22:13:20.000Z")),
+        with_guard(state="fused", fuse=DisabledStatus("fdatasync failed", "2023-11-14T22:13:20.000Z")),
         "disabled     since 2023-11-14T22:13:20.000Z: fdatasync failed",
     ),
     "a guard that must be lowered": (

@@ -34,10 +34,10 @@ async def test_signing_is_retried_until_the_store_responds():
 
     key = DeferredKey(KEY.pub_key, connect, SILENT)
     signed = signature_of(key, b"vote")
-    await eventually(lambda: key.trouble == KeyStoreFails("sealed"))
+    await eventually(lambda: key.problem == KeyStoreFails("sealed"))
     online.set()
     assert await signed == KEY.sign(b"vote")
-    assert key.trouble is None
+    assert key.problem is None
 
 
 async def test_error_in_device_library_is_reported_and_retried(monkeypatch):
@@ -51,7 +51,7 @@ async def test_error_in_device_library_is_reported_and_retried(monkeypatch):
 
     key = DeferredKey(KEY.pub_key, lambda: sign, SILENT)
     signed = signature_of(key, b"vote")
-    await eventually(lambda: "the key store failed: RuntimeError" in str(key.trouble))
+    await eventually(lambda: "the key store failed: RuntimeError" in str(key.problem))
     fixed.set()
     assert await signed == KEY.sign(b"vote")
 
@@ -68,7 +68,7 @@ async def test_message_that_a_healthy_store_fails_on_is_rejected_and_next_is_sig
     large, vote = signature_of(key, bytes(2500)), signature_of(key, b"vote")
     assert isinstance(await large, Unsignable)
     assert await vote == KEY.sign(b"vote")
-    assert (key.trouble, "2,500 bytes" in str(key.rejection), "a secret" in str(key.rejection)) == (None, True, False)
+    assert (key.problem, "2,500 bytes" in str(key.rejection), "a secret" in str(key.rejection)) == (None, True, False)
     assert "the longest that it has signed had 2,000 bytes" in str(key.rejection)
 
 
@@ -103,10 +103,10 @@ async def test_hanging_device_is_reported_and_its_late_signature_is_used():
 
     key = DeferredKey(KEY.pub_key, lambda: slow, SILENT, slow)
     signed = signature_of(key, b"vote")
-    await eventually(lambda: isinstance(key.trouble, KeyTimesOut))
+    await eventually(lambda: isinstance(key.problem, KeyTimesOut))
     free.set()
     assert await signed == KEY.sign(b"vote")
-    assert key.trouble is None
+    assert key.problem is None
 
 
 async def test_invalid_signature_is_never_returned():
@@ -127,13 +127,13 @@ async def test_dead_device_is_detected_without_a_request(monkeypatch):
         return KEY.sign(sign_bytes)
 
     key = DeferredKey(KEY.pub_key, lambda: sign, SILENT, sign)
-    began = key.trouble_since
+    began = key.problem_since
     key.begin()
     unplugged.set()
-    await eventually(lambda: key.trouble == KeyStoreFails("unplugged"))
-    assert key.trouble_since > began
+    await eventually(lambda: key.problem == KeyStoreFails("unplugged"))
+    assert key.problem_since > began
     unplugged.clear()
-    await eventually(lambda: not key.trouble)
+    await eventually(lambda: not key.problem)
 
 
 def test_signs_again_after_chain_or_event_loop_restart():

@@ -88,7 +88,7 @@ class MemoryGuard:
 
     def accept(self, asked):
         if self.disabled:
-            return Refused(RefusedBecause.FUSE, self.disabled)
+            return Refused(RefusedBecause.DISABLED, self.disabled)
         verdict = decide(self.record, asked)
         if isinstance(verdict, Accepted) and verdict.advances:
             self.accepted.append(asked.sign_bytes)

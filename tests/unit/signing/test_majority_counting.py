@@ -146,8 +146,8 @@ def test_guard_that_accepts_after_the_vote_was_granted_is_no_longer_reported_as_
     board.propose(ASKED)
     board.say("node-2", Refused(RefusedBecause.NOT_READY, "verifying"))
     board.run()
-    assert "node-2" in board.quorum.troubles
+    assert "node-2" in board.quorum.problems
     board.propose(precommit(6))
     board.run(ME, "node-1")
     board.run()
-    assert board.quorum.troubles == {}
+    assert board.quorum.problems == {}

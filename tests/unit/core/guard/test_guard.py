@@ -20,10 +20,10 @@ class TestDisabling:
         lives.ask(precommit(6))
         lives.guard.disable("another reason")
         assert isinstance(verdict, Refused)
-        assert verdict.because is RefusedBecause.FUSE
+        assert verdict.because is RefusedBecause.DISABLED
         assert len(reasons) == 1
         assert "Input/output error" in reasons[0]
-        assert lives.guard.phase is GuardPhase.FUSED
+        assert lives.guard.phase is GuardPhase.DISABLED
 
 
 class TestRecordFile:
