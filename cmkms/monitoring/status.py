@@ -96,6 +96,22 @@ class DisabledStatus(Struct, frozen=True):
     since: str
 
 
+class VerificationStatus(Struct, frozen=True):
+    """How far a guard trusts its watermark, and how it decided the last vote that needed evidence.
+
+    Attributes:
+        trust: One of "verified", "intact", "inherited", "maybe-restored" or "unproven".
+        outcome: One of "verify", "accept", "wait" or "skip". It is None if there was no such vote, as are the rest.
+        rule: The name of the row of the decision table that applied.
+    """
+
+    trust: str
+    height: int | None = None
+    outcome: str | None = None
+    rule: str | None = None
+    reason: str | None = None
+
+
 class OwnGuardStatus(Struct, frozen=True):
     """A local guard and its watermark.
 
@@ -118,6 +134,7 @@ class OwnGuardStatus(Struct, frozen=True):
     fuse: DisabledStatus | None = None
     members: tuple[str, ...] = ()
     reason: str = ""
+    verification: VerificationStatus | None = None
 
 
 class ConnectionStatus(Struct, frozen=True):

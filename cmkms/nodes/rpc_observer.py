@@ -11,14 +11,14 @@ import time
 from collections.abc import Collection, Iterator
 from contextlib import suppress
 from statistics import median
-from typing import Final
+from typing import Annotated, Final
 
-from msgspec import Raw
+from msgspec import Meta, Raw, Struct
 from msgspec.msgpack import Decoder, encode
 from msgspec.structs import asdict, replace
 
 from cmkms.core import json_text
-from cmkms.core.guard.verification_rules import ChainObservation
+from cmkms.core.guard.observation import ChainObservation
 from cmkms.core.votes.hrs import HRS, NEVER, Step
 from cmkms.core.votes.names import KeyId, signs_for
 from cmkms.monitoring.times import unix
@@ -43,10 +43,26 @@ CometBFT prints `Vote{3:` and the first 12 digits of the address, and Sei prints
 `String` in `types/vote.go`).
 """
 _ADDRESS: Final = re.compile(rb'"([0-9A-F]{40})"')
+_HEX_ADDRESS: Final = re.compile("[0-9A-F]{40}")
 _SHORT_ADDRESS: Final = 12
 _HANGING: Final = {"0.34.28", "0.37.1"}
 """CometBFT releases that stop sending to a peer after a consensus state dump (see `PeerState.MarshalJSON`)."""
-_REPORT: Final = Decoder(ChainObservation)
+
+
+class _RelayReport(Struct, frozen=True):
+    """The blocks of a relay's node, as they are sent to the replicas. `made` is 0 if it is unknown."""
+
+    chain_id: str
+    height: int
+    newest: int = 0
+    made: Annotated[float, Meta(ge=0)] = 0.0
+    needs_key: bool = False
+    newest_at: float | None = None
+
+
+_REPORT: Final = Decoder(_RelayReport)
+_EARLIER_FIELDS: Final = {"is_own": True, "round": -1, "voted": NEVER, "sight": 1, "waits": True}
+"""Fields that earlier releases expect. They say that the node shows no votes, and that the chain may need the key."""
 
 
 class RpcObserver:
@@ -64,7 +80,7 @@ class RpcObserver:
         self._powers: dict[str, int] = {}
         self._position: tuple[int, int] = (0, 0)
         self._since = 0.0
-        self._voted = NEVER
+        self._voted: HRS | None = None
         """The latest vote seen on any backend. A response from another backend must not retract it."""
         self.problem: Problem | None = None
         """The reason the last `show` could not fetch the votes, or None if it succeeded or did not need them."""
@@ -72,8 +88,8 @@ class RpcObserver:
     def show(self, height: int) -> Iterator[ChainObservation]:
         """Yield observations about a vote at `height`, each superseding the previous one.
 
-        The first covers only the blocks. It is followed by the votes if the endpoint is a sentry, or by a correction if
-        it turns out to be the validator's own node.
+        The first covers only the blocks. For a sentry, it is followed by the votes, or by the commit if there is one.
+        If the endpoint turns out to be the validator's own node, it is followed by a correction.
         """
         try:
             yield from self._show(height)
@@ -92,6 +108,15 @@ class RpcObserver:
             yield replace(observed, is_own=True)
         elif observed.newest < height:
             yield from self._show_votes(observed)
+        else:
+            yield replace(observed, is_in_commit=self._is_in_commit(height))
+
+    def _is_in_commit(self, height: int) -> bool | None:
+        """Return whether this key's precommit is in a commit, or None if its signers cannot all be identified."""
+        commit = self._node.commit(height).signed_header.commit
+        signers = {(entry.validator_address or "").upper() for entry in commit.signatures if not entry.is_absent}
+        is_understood = commit.height == height and signers and all(map(_HEX_ADDRESS.fullmatch, signers))
+        return self._address.upper() in signers if is_understood else None
 
     def _show_votes(self, observed: ChainObservation) -> Iterator[ChainObservation]:
         """Request the votes once per backend, since each request may reach a different one. Raise if all fail."""
@@ -124,11 +149,11 @@ class RpcObserver:
 
     def _observe_blocks(self, height: int) -> ChainObservation:
         status = self.backends.sample()
-        network, newest, made = status.node_info.network, status.sync_info.latest_block_height, 0.0
+        network, newest, made = status.node_info.network, status.sync_info.latest_block_height, None
         if 0 < height - 1 <= newest:
             made = _commit_time(self._node.commit(height - 1).signed_header.commit)
-        if self._voted.height != height:
-            self._voted = NEVER
+        if self._voted is not None and self._voted.height != height:
+            self._voted = None
         is_own = self.backends.is_own_node
         newest_at = unix(status.sync_info.latest_block_time)
         return ChainObservation(
@@ -149,7 +174,8 @@ class RpcObserver:
         """Add this key's votes at the observed height, if the node has reached it and has its peers' votes."""
         dump = self._node.consensus_state(_BALANCED_SECONDS if self.backends.has_own_node else TIMEOUT_SECONDS)
         state = dump.round_state
-        self._voted = max([self._voted, *(vote for vote in self._own_votes(state) if vote.height == observed.height)])
+        votes = [vote for vote in self._own_votes(state) if vote.height == observed.height]
+        self._voted = max(votes if self._voted is None else [*votes, self._voted], default=None)
         if not _is_understood(state):
             raise RpcError(
                 f"{self._node.name}: it reports votes in an unknown format, so it cannot be used as a sentry; report "
@@ -163,7 +189,7 @@ class RpcObserver:
             self._position, self._since = position, now
         is_settled = position[0] == observed.height and now >= self._since + _SETTLED_SECONDS
         newest = max(observed.newest, position[0] - 1)
-        return replace(observed, newest=newest, round=position[1] if is_settled else -1, voted=self._voted)
+        return replace(observed, newest=newest, round=position[1] if is_settled else None, voted=self._voted)
 
     def _own_votes(self, state: RoundState) -> Iterator[HRS]:
         """Yield the HRS of each vote or proposal by this key at the node's height."""
@@ -196,24 +222,22 @@ def _is_understood(state: RoundState) -> bool:
     return has_proposer and all(_KNOWN_VOTES.fullmatch(memoryview(texts)) for texts in arrays)
 
 
-def _commit_time(commit: Commit) -> float:
-    """Return the median time of a commit's signatures, which is when the next height began, or 0 if unknown."""
+def _commit_time(commit: Commit) -> float | None:
+    """Return the median time of a commit's signatures, which is when the next height began, or None if unknown."""
     times = [unix(signature.timestamp) or 0.0 for signature in commit.signatures if not signature.is_absent]
-    return max(median(times or [0.0]), 0.0)
+    return middle if times and (middle := median(times)) > 0 else None
 
 
 def pack(observed: ChainObservation) -> bytes:
-    """Encode an observation of a relay's node for the replicas.
-
-    Earlier releases expect two more fields, meaning that this node shows no votes and that the chain may be waiting for
-    the key.
-    """
-    return encode(asdict(observed) | {"sight": 1, "waits": True})
+    """Encode an observation of a relay's node for the replicas."""
+    fields = {name: getattr(observed, name) for name in _RelayReport.__struct_fields__}
+    return encode(fields | {"made": observed.made or 0.0} | _EARLIER_FIELDS)
 
 
 def unpack(data: bytes) -> ChainObservation | None:
     """Decode an observation from a relay, or return None if it is invalid."""
     try:
-        return json_text.unpack(_REPORT, data)
+        report = json_text.unpack(_REPORT, data)
     except ValueError:
         return None
+    return ChainObservation(**asdict(report) | {"made": report.made or None}, is_own=True)

@@ -11,7 +11,7 @@ from msgspec import Struct
 from cmkms.common.reports import SignEvent
 from cmkms.config.model import ValidatorAddress
 from cmkms.core.errors import BrokenInvariantError
-from cmkms.core.guard.verification_rules import ChainObservation
+from cmkms.core.guard.observation import ChainObservation
 from cmkms.core.key import Unsignable
 from cmkms.core.votes.names import ChainId
 from cmkms.keys.consensus import ConsensusKey

@@ -19,8 +19,8 @@ from cmkms.common.timer import Timer
 from cmkms.config.rotation import RotatedKey
 from cmkms.core.guard.disk_operations import Disk
 from cmkms.core.guard.liveness import LivenessMarker
+from cmkms.core.guard.observation import ChainObservation
 from cmkms.core.guard.roster import Roster
-from cmkms.core.guard.verification_rules import ChainObservation
 from cmkms.core.votes.names import ChainId, KeyId
 from cmkms.keys.consensus import KeyInShares, KeyInStore
 from cmkms.keys.identity import Identity

@@ -51,12 +51,12 @@ from cmkms.core.guard.activation_marker import (
 )
 from cmkms.core.guard.disabled import read_disabled
 from cmkms.core.guard.initial_watermark import UNKNOWN
+from cmkms.core.guard.observation import ChainObservation
 from cmkms.core.guard.record_file import BLOCK_BYTES, survey
 from cmkms.core.guard.record_format import RECORD_BYTES, encode_record
 from cmkms.core.guard.roster import Roster, Watermark
 from cmkms.core.guard.roster_id import NO_ROSTER, Member, next_roster
 from cmkms.core.guard.status import GuardPhase, GuardStatus, short_reason
-from cmkms.core.guard.verification_rules import ChainObservation
 from cmkms.core.json_text import unpack
 from cmkms.core.membership.files import parse_change, read_rosters
 from cmkms.core.membership.rules import Choice, RosterError

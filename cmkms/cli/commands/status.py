@@ -310,6 +310,9 @@ def _own_lines(body: NodeStatus, chain: ChainStatus) -> Iterator[_Line]:
     yield _Line(at, None if guard.state == "armed" else _BAD, label="guard")
     if guard.fuse:
         yield _Line(f"since {guard.fuse.since}: {guard.fuse.reason}", _BAD, label="disabled")
+    if (last := guard.verification) and last.outcome in {"wait", "skip"}:
+        action = "holding" if last.outcome == "wait" else "skipping"
+        yield _Line(f"{action} height {last.height}: {last.reason} ({last.rule})", _DOUBTFUL, label="unverified")
     if guard.reason:
         yield _Line(guard.reason, _DOUBTFUL, label="to do")
     if chain.refusals:

@@ -48,6 +48,7 @@ from cmkms.core.guard.roster_id import (
 )
 from cmkms.core.guard.rpc import digest_of
 from cmkms.core.guard.status import PHASE_TRANSITIONS, GuardPhase, GuardStatus, short_reason
+from cmkms.core.guard.trust_transitions import Activated, Bound
 from cmkms.core.guard.verification import GuardClocks, GuardVerifier
 from cmkms.core.votes.hrs import HRS, NEVER, Step, chain_and_hrs_of, just_below
 from cmkms.core.votes.names import KeyId, chain_of
@@ -83,7 +84,7 @@ class Guard:
         self._claim: tuple[object, GuardStatus] | None = None
         self._is_stopping = False
         self.verifier: Final = GuardVerifier(clocks, host)
-        """Tracks whether this guard may have lost votes."""
+        """Tracks how far this guard can trust its watermark."""
         self.disabled_state = disabled_state
         self.refused: Final = refused
         """The reason the replica refuses to use this guard until it restarts. If set, no file is read."""
@@ -175,17 +176,17 @@ class Guard:
     def load_liveness(self, open_note: Callable[[bytes, int], LivenessMarker] = LivenessMarker) -> None:
         """Load the liveness marker that the previous process left for this guard file."""
         if (record := self.record) is not None:
-            self.verifier.load_liveness(open_note(record.nonce, self.opened_at))
+            self.verifier.start(record, open_note(record.nonce, self.opened_at))
 
-    def check_for_doubt(self, *, is_served: bool) -> None:
-        """Check whether this guard may have lost votes, and recover them from its peers. Called every second.
+    def tick(self, *, is_served: bool) -> None:
+        """Notice a lost node, and recover lost votes from the other guards. Called at least once a second.
 
         `is_served` is True if a node is connected to any replica.
         """
         record = self.record
         if record is None or not record.armed:
             return
-        if (reported := self.verifier.check_for_doubt(record, is_served=is_served)) is not None:
+        if (reported := self.verifier.tick(record, is_served=is_served)) is not None:
             with suppress(DiskError):  # a failed write disables the guard, which reports the error
                 self.raise_to(reported.hrs, reported.sign_bytes)
 
@@ -263,9 +264,7 @@ class Guard:
         write_founders(self._files, self._disk, bound, members)
         self._write(bound)
         self._members = members
-        # No member is active yet, so there are no votes to have lost. That cannot be said at any later step, because a
-        # guard that is restored from a snapshot repeats those steps.
-        self.verifier.start_new()
+        self.verifier.apply(Bound())
 
     def activate(self, members: tuple[Member, ...] = (), reported: Iterable[GuardStatus] = ()) -> None:
         """Start accepting votes once all members are bound to the activation or one of them is already active.
@@ -325,7 +324,7 @@ class Guard:
             raised = raised.in_custody(Custody.UNPROVEN)
         self._write(replace(raised, sequence=record.sequence + 1))
         self._members, self.joins = members, False
-        self.verifier.restart()
+        self.verifier.apply(Activated())
 
     def _stop_answering(self, after: RosterId) -> None:
         """Stop accepting votes under the current roster. `after` is a placeholder until the next roster is known."""
@@ -438,7 +437,7 @@ class Guard:
             raise
         if file.record != record:
             raise BrokenInvariantError(f"guard {self.path} wrote {record.hrs} but holds {file.record.hrs}")
-        self.verifier.written(record.sequence)
+        self.verifier.written(record)
         self._host.synced(self._clocks.monotonic() - started)
 
     def _usable_record(self) -> GuardRecord:

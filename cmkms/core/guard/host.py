@@ -7,6 +7,7 @@ from typing import Final, Protocol
 
 from cmkms.core.guard.roster import Roster
 from cmkms.core.guard.status import ObservedGuard
+from cmkms.core.guard.verification_rules import Verdict
 from cmkms.core.guard.watermark_reset import WatermarkReset
 
 
@@ -39,6 +40,9 @@ class GuardHost(Protocol):
     def status_changed(self) -> None:
         """Send the guard's new status to the other replicas immediately."""
 
+    def decided(self, verdict: Verdict, /) -> None:
+        """Report that an unverified guard has accepted or skipped a height."""
+
     def synced(self, seconds: float, /) -> None:
         """Record the duration of a durable write."""
 
@@ -60,6 +64,9 @@ class OfflineHost:
 
     def status_changed(self) -> None:
         """Do nothing; the peers receive the status when the replica starts."""
+
+    def decided(self, verdict: Verdict, /) -> None:
+        """Do nothing; commands request no votes."""
 
     def synced(self, seconds: float, /) -> None:
         """Do nothing; commands do not record metrics."""

@@ -15,7 +15,7 @@ from __future__ import annotations
 
 from msgspec import Struct
 
-from cmkms.core.guard.verification_rules import ChainObservation
+from cmkms.core.guard.observation import ChainObservation
 
 
 class WatermarkReset(Struct, frozen=True):

@@ -14,6 +14,7 @@ from cmkms.core.guard.guard import Guard
 from cmkms.core.guard.record_format import GuardRecord
 from cmkms.core.guard.roster import Roster, Watermark
 from cmkms.core.guard.roster_id import FIRST_ROSTER, NO_ROSTER, RosterId, majority
+from cmkms.core.guard.trust_transitions import RosterInstalled, WatermarkLowered
 from cmkms.core.membership.files import check_room, forget_closed, keep_closed, keep_rosters, read_closed, read_rosters
 from cmkms.core.membership.rules import (
     Choice,
@@ -138,7 +139,6 @@ class VotingGuard(Guard):
         """Install the newest of these rosters and start accepting votes under it, above all earlier signatures.
 
         The roster's starting point is too low if it came from restored guards, so installing it never verifies a guard.
-        A guard that depends on that starting point is treated as if it had been restored itself.
 
         `known` is the roster that the replica has used so far. The call can be repeated after a crash.
         """
@@ -149,9 +149,8 @@ class VotingGuard(Guard):
             raise RosterError("it does not include this guard")
         # Do this before the first write, so that no liveness marker vouches for an interrupted installation.
         if any(proof.roster.lowered for proof in missed):
-            self.verifier.forget_chain()
-        if _is_new(record) or any(_shrinks_majority(proof) for proof in missed):
-            self.verifier.assume_lost_votes()
+            self.verifier.apply(WatermarkLowered())
+        self.verifier.apply(RosterInstalled(_is_new(record), any(map(_shrinks_majority, missed))))
         # `keep_rosters` retains the highest numbers and the last entry for each, so the verified proofs go last.
         kept = (*(proof for proof in proofs if proof.roster.number < roster.number), *missed)
         keep_rosters(self._files, self._disk, tuple(proof.counted() for proof in kept))
@@ -217,5 +216,4 @@ def _is_new(record: GuardRecord) -> bool:
 
 
 def _shrinks_majority(proof: MembershipProof) -> bool:
-    """Return True if guards that all missed a vote, as a minority may, could form a majority of the new roster."""
     return majority(len(proof.roster.members)) < majority(len(proof.before.members))

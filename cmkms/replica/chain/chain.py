@@ -29,6 +29,7 @@ from cmkms.core.guard.roster import IN_SHARES, Roster
 from cmkms.core.guard.roster_id import NO_ROSTER, majority
 from cmkms.core.guard.service import GuardService
 from cmkms.core.guard.status import GuardPhase
+from cmkms.core.guard.verification_rules import Outcome
 from cmkms.core.membership.files import roster_of
 from cmkms.core.membership.signed_statements import Sign
 from cmkms.core.votes.hrs import HRS, NEVER
@@ -120,6 +121,7 @@ def open_chain(loaded: LoadedKey, context: ChainContext, sharing: Sharing | None
         context.announce,
         partial(ports.synced, loaded.config.chain_id),
         context.on_disabled,
+        ports.environment.log,
     )
     opened = open_for_replica(loaded, host, ports, context.guard_index, never_signed=never_signed)
     try:
@@ -241,8 +243,9 @@ class Chain:
 
     @property
     def rpc_problems(self) -> tuple[Problem, ...]:
-        verifier = self.guard.verifier
-        return tuple(dict.fromkeys(self.rpc.problems(is_awaited=bool(verifier.waits_at or verifier.refused_at))))
+        verdict = self.guard.verifier.verdict
+        is_awaited = verdict is not None and verdict.rule.outcome in {Outcome.WAIT, Outcome.SKIP}
+        return tuple(dict.fromkeys(self.rpc.problems(is_awaited=is_awaited)))
 
     @property
     def key_notice(self) -> Problem | None:
@@ -425,7 +428,7 @@ class Chain:
             self.has_changed
             or not self.is_active
             or (self.guard.record, self.signatures.last) != self._checked
-            or self.guard.verifier.waits_at > 0
+            or self.guard.verifier.height_of(Outcome.WAIT) is not None
             or os.access(self.files.state_file, os.F_OK)  # Cheaper than `Path.exists`, which raises internally.
             or self.guard.closed is not None
             or bool(self.roster_change.why)
@@ -450,7 +453,7 @@ class Chain:
         if self.is_active and not self.guard.refused and not self.guards.is_closed:
             self._catch_up.raise_guard()
             self.on_chain.recheck()
-            self.guard.check_for_doubt(is_served=self.key_export.is_served)
+            self.guard.tick(is_served=self.key_export.is_served)
             self.key_export.follow()
             self.rivals.check_for_rivals()
 
@@ -463,7 +466,7 @@ class Chain:
         record = self.guard.record
         if self.roster is None or self.signatures.is_past(hrs):
             return True
-        is_refused_here = hrs.height == self.guard.verifier.refused_at or self.guards.claim.would_reject(
+        is_refused_here = hrs.height == self.guard.verifier.height_of(Outcome.SKIP) or self.guards.claim.would_reject(
             hrs, sign_bytes
         )
         if self.healthy and record is not None and is_refused_here:

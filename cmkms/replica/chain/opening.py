@@ -14,6 +14,7 @@ from cmkms.core.guard.host import GuardHost
 from cmkms.core.guard.roster import Roster
 from cmkms.core.guard.status import GuardPhase, ObservedGuard
 from cmkms.core.guard.verification import GuardClocks
+from cmkms.core.guard.verification_rules import Outcome, Verdict
 from cmkms.core.guard.watermark_reset import WatermarkReset
 from cmkms.core.membership.voting import VotingGuard
 from cmkms.core.votes.names import KeyId
@@ -42,6 +43,7 @@ class ReplicaHost(Struct, frozen=True):
     status_changed: Callable[[], None]
     synced: Callable[[float], None]
     on_disabled: Callable[[KeyId, str, bool], None]
+    log: Log
 
     @property
     def peer_guards(self) -> Mapping[str, ObservedGuard]:
@@ -58,6 +60,16 @@ class ReplicaHost(Struct, frozen=True):
     @property
     def released(self) -> bytes | None:
         return None if self.signatures.last is None else self.signatures.last.sign_bytes
+
+    def decided(self, verdict: Verdict, /) -> None:
+        rule = verdict.rule
+        fields = {"chain": self.key_id, "height": verdict.hrs.height, "rule": rule.name, "why": rule.reason}
+        if rule.outcome is Outcome.VERIFY:
+            self.log.info("the guard is verified", **fields)
+        elif rule.outcome is Outcome.ACCEPT:
+            self.log.info("the unverified guard accepts a height", **fields)
+        else:
+            self.log.info("the unverified guard skips a height", **fields)
 
     def disabled(self, reason: str, /, *, disk_failed: bool) -> None:
         self.on_disabled(self.key_id, reason, disk_failed)

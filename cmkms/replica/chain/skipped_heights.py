@@ -1,6 +1,6 @@
 """Track heights that unverified guards skip or hold, and confirmations that nothing was signed there.
 
-`core/guard/verification.py` defines when a guard becomes unverified and how it is verified.
+`core/guard/trust_transitions.py` defines when a guard becomes unverified and how it is verified.
 """
 
 from __future__ import annotations
@@ -9,6 +9,8 @@ from typing import Final
 
 from cmkms.cluster.peers.messages import UnsignedHeight
 from cmkms.core.errors import OperatorError
+from cmkms.core.guard.trust_transitions import Confirmed, Repeated
+from cmkms.core.guard.verification_rules import Outcome
 from cmkms.core.votes.hrs import MAX_ROUND
 from cmkms.problems import Problem
 from cmkms.problems.guards import SentriesSilent
@@ -67,22 +69,23 @@ class SkippedHeights:
 
     def _accept(self, unsigned: UnsignedHeight) -> None:
         if unsigned.by_operator:
-            self._verifier.confirm_unsigned(unsigned.height)
+            self._verifier.apply(Confirmed(unsigned.height))
         elif unsigned.round == MAX_ROUND:
-            self._verifier.repeated(unsigned.height - 1)
+            self._verifier.apply(Repeated(unsigned.height - 1))
 
     @property
     def waiting(self) -> Problem | None:
         """The problem that names the unresponsive sentries for which a vote is being held, if any."""
-        record = self._guards.local.record
-        silent = [] if record is None else self._verifier.silent(record)
-        return SentriesSilent(tuple(silent), self._verifier.waits_at) if silent else None
+        record, height = self._guards.local.record, self._verifier.height_of(Outcome.WAIT)
+        if record is None or height is None or not (silent := self._verifier.silent(record)):
+            return None
+        return SentriesSilent(tuple(silent), height)
 
     @property
     def last(self) -> int:
         """The highest height that a member's guard is skipping or holding but could still sign, or 0."""
         skipped = (0 if guard.claim.is_exported else guard.claim.skipped for guard in self._guards.all.values())
-        return max(self._verifier.waits_at, *skipped)
+        return max(self._verifier.height_of(Outcome.WAIT) or 0, *skipped)
 
     @property
     def blocking_height(self) -> int:

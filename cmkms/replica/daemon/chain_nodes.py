@@ -15,7 +15,7 @@ from msgspec import Struct
 from msgspec.structs import replace
 
 from cmkms.common.reports import SignEvent
-from cmkms.core.guard.verification_rules import ChainObservation
+from cmkms.core.guard.observation import ChainObservation
 from cmkms.core.votes.names import ChainId
 from cmkms.keys.identity import Identity
 from cmkms.monitoring.events import ConnectionEvent
@@ -154,7 +154,7 @@ class ChainNodes:
         # requests would reach this guard.
         is_served_here = any(link.is_served for link in self.links)
         for served in self.served:
-            served.guard.check_for_doubt(is_served=is_served_here or served.key_export.is_served_elsewhere)
+            served.guard.tick(is_served=is_served_here or served.key_export.is_served_elsewhere)
 
     @property
     def why_former(self) -> Problem | None:

@@ -7,7 +7,8 @@ from typing import Final
 from cmkms.core.guard.guard import Guard
 from cmkms.core.guard.roster_id import FIRST_ROSTER, NO_ROSTER, RosterId
 from cmkms.core.guard.status import GuardPhase
-from cmkms.monitoring.status import DisabledStatus, OwnGuardStatus
+from cmkms.core.guard.trust import Inherited, Intact, MaybeRestored, Trust, Unproven, Verified
+from cmkms.monitoring.status import DisabledStatus, OwnGuardStatus, VerificationStatus
 from cmkms.monitoring.times import rfc3339
 
 _STATES: Final = {
@@ -16,6 +17,13 @@ _STATES: Final = {
     GuardPhase.BOUND: "bound",
     GuardPhase.ARMED: "armed",
     GuardPhase.DISABLED: "fused",
+}
+_TRUST: Final = {
+    Verified: "verified",
+    Intact: "intact",
+    Inherited: "inherited",
+    MaybeRestored: "maybe-restored",
+    Unproven: "unproven",
 }
 
 
@@ -45,4 +53,12 @@ def guard_status(guard: Guard) -> OwnGuardStatus:
         sealed=record.sign_bytes is None,
         fuse=fuse,
         members=tuple(member.id for member in guard.members),
+        verification=_verification(guard.verifier.trust) if guard.phase is GuardPhase.ARMED else None,
     )
+
+
+def _verification(trust: Trust) -> VerificationStatus:
+    if (verdict := trust.verdict) is None:
+        return VerificationStatus(_TRUST[type(trust)])
+    rule = verdict.rule
+    return VerificationStatus(_TRUST[type(trust)], verdict.hrs.height, rule.outcome.value, rule.name, rule.reason)

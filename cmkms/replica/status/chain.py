@@ -9,6 +9,7 @@ from weakref import WeakKeyDictionary
 from msgspec.structs import asdict, replace
 
 from cmkms.core.guard.status import GuardPhase
+from cmkms.core.guard.trust import Unverified
 from cmkms.monitoring.health import ChainHealth, RefusedRequest, evaluate_chain
 from cmkms.monitoring.on_chain import OnChain
 from cmkms.monitoring.recent_requests import RecentRequests
@@ -89,7 +90,8 @@ class ChainStatuses:
     def _awaits_block(self, chain: Chain) -> bool:
         """Return True if the guard was just opened, and would have to wait for a sentry before accepting a vote."""
         is_new = self._clock() < chain.opened_at + _FIRST_BLOCK_SECONDS and chain.guard.phase is GuardPhase.ARMED
-        return is_new and bool(chain.config.rpc) and not chain.guard.verifier.is_over and chain.key_export.is_served
+        is_unverified = isinstance(chain.guard.verifier.trust, Unverified)
+        return is_new and bool(chain.config.rpc) and is_unverified and chain.key_export.is_served
 
 
 def _awaits_cut_over(chain: Chain) -> bool:

@@ -15,6 +15,7 @@ from random import Random
 
 from cmkms.core.errors import DiskError
 from cmkms.core.guard.status import GuardPhase
+from cmkms.core.guard.trust_transitions import Confirmed
 from cmkms.core.votes.hrs import HRS, Step, end_of
 from cmkms.signing.answers import Answer, Rejected
 from cmkms.signing.keys import SignRequest
@@ -95,7 +96,7 @@ def _raise(chain, height):
     """Raise the guard to just below `height`, and confirm as an operator that nothing was signed at `height`."""
     with suppress(DiskError):
         chain.guard.raise_to(end_of(height - 1), None)
-    chain.guard.verifier.confirm_unsigned(height)
+    chain.guard.verifier.apply(Confirmed(height))
 
 
 @dataclass(eq=False)

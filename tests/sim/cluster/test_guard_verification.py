@@ -2,7 +2,7 @@
 
 import pytest
 
-from cmkms.core.guard.verification_rules import ChainObservation
+from cmkms.core.guard.observation import ChainObservation
 from cmkms.monitoring.on_chain import OnChain
 from cmkms.problems.guards import KeyExported
 from cmkms.problems.signing import NotReady

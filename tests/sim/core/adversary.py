@@ -9,18 +9,17 @@ from collections import Counter, defaultdict
 from contextlib import suppress
 from itertools import count
 from random import Random
-from types import SimpleNamespace
 
 from msgspec.structs import replace
 
 from cmkms.core.errors import CmkmsError
 from cmkms.core.guard.decide import Accepted
 from cmkms.core.guard.initial_watermark import NEVER_SIGNED
+from cmkms.core.guard.observation import ChainObservation
 from cmkms.core.guard.roster import Plan, Roster, Watermark
 from cmkms.core.guard.roster_id import NO_ROSTER, majority
 from cmkms.core.guard.rpc import Accept, Peek
 from cmkms.core.guard.status import ObservedGuard
-from cmkms.core.guard.verification_rules import ChainObservation
 from cmkms.core.key import Granted, granted_by
 from cmkms.core.membership.files import read_rosters
 from cmkms.core.membership.rules import Choice, RosterError, may_follow
@@ -321,12 +320,8 @@ class Adversary:
         """Feed a guard arbitrary reports about its peers and the chain."""
         reported = zip(self.some(self.machines.values()), self.some(self.claims[-20:]), strict=False)
         heard = {one.name: ObservedGuard(one.name, one.files.identity, claim) for one, claim in reported}
-        doubts = machine.guard.verifier
-        doubts.others = SimpleNamespace(
-            peer_guards=heard, roster=self.random.choice((None, *self.rosters[-3:])), released=None
-        )
-        doubts.observe(
-            "node", ChainObservation(CHAIN, self.height, self.height - 1, self.now, self.lie(), int(self.lie()) - 1)
-        )
+        machine.host.peer_guards, machine.host.roster = heard, self.random.choice((None, *self.rosters[-3:]))
+        shown = ChainObservation(CHAIN, self.height, self.height - 1, self.now, self.lie(), 0 if self.lie() else None)
+        machine.guard.verifier.observe("node", shown)
         self.call(machine, machine.service.peek, Peek(1, 9 * self.lie(), CHAIN))
-        self.ask(machine, "check_for_doubt", is_served=not self.lie())
+        self.ask(machine, "tick", is_served=not self.lie())

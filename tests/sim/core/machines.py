@@ -11,7 +11,7 @@ from pathlib import Path
 from cmkms.common.binary import MAX_NUMBER
 from cmkms.core.guard.disabled import DisabledState
 from cmkms.core.guard.disk_operations import Disk
-from cmkms.core.guard.host import OFFLINE
+from cmkms.core.guard.host import OfflineHost
 from cmkms.core.guard.record_file import GuardFile
 from cmkms.core.guard.record_format import GuardRecord
 from cmkms.core.guard.roster_id import NO_ROSTER, Member
@@ -109,6 +109,7 @@ class Machine:
             Path(folder), member=name, identity=identity_of(name), members=listed, typed=others
         )
         self.disk = DyingDisk()
+        self.host = OfflineHost()
         self.made = 0
         self.guard = None
 
@@ -124,7 +125,7 @@ class Machine:
             GuardFile.open(disk, files.path),
             DisabledState(disk, files.path.with_name("f")),
             self.clocks,
-            OFFLINE,
+            self.host,
         )
         service = GuardService(CHAIN, self.guard, lambda: MAX_NUMBER, lambda: None)
         self.key = GuardedKey(KEY_HASH, lambda sign_bytes, _take: self.judge.see(sign_bytes))

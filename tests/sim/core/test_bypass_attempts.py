@@ -9,11 +9,11 @@ from cmkms.core.errors import BrokenInvariantError
 from cmkms.core.guard.activation_marker import write_expected_guard
 from cmkms.core.guard.decide import Refused
 from cmkms.core.guard.initial_watermark import NEVER_SIGNED, InitialWatermark, WatermarkKind
+from cmkms.core.guard.observation import ChainObservation
 from cmkms.core.guard.roster import Plan, Roster, Watermark
 from cmkms.core.guard.roster_id import NO_ROSTER, Member, majority
 from cmkms.core.guard.rpc import Accept
 from cmkms.core.guard.verification import GuardClocks
-from cmkms.core.guard.verification_rules import ChainObservation
 from cmkms.core.key import Granted, granted_by
 from cmkms.core.membership.rules import Choice, RosterError, may_follow
 from cmkms.core.membership.signed_statements import (
@@ -209,7 +209,7 @@ def test_restored_guard_ignores_misleading_observations(start, tmp_path, wrong):
     shutil.copytree(tmp_path / "snapshot", home)
     a.clocks = GuardClocks(wall=lambda: NOW - 60 * (wrong == "clock"), monotonic=lambda: 1000.0)
     a.start()
-    a.guard.verifier._nodes["silent"] = None
+    a.host.node_names = ("silent",)
     a.guard.verifier.observe("own", ChainObservation(CHAIN, 2, 1, made=NOW - 10, is_own=True))
     if wrong == "chain":
         a.guard.verifier.observe("silent", ChainObservation("another-1", 2, 1, made=NOW - 10, round=0))

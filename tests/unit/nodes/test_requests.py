@@ -5,7 +5,7 @@ from contextlib import asynccontextmanager
 
 import pytest
 
-from cmkms.core.guard.verification_rules import ChainObservation
+from cmkms.core.guard.observation import ChainObservation
 from cmkms.nodes.connection import MAX_QUEUED_EVENTS
 from cmkms.nodes.connection_errors import ConnectionProblemKind
 from cmkms.nodes.rpc_observer import pack

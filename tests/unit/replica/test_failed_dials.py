@@ -24,7 +24,7 @@ def test_every_repeated_failure_tells_the_guard_whether_a_node_is_served(tmp_pat
     services = NodeServices(identity, Journal(log, Metrics([CHAIN])), lone.ports.recent, log, faults)
     nodes = ChainNodes(CHAIN, lone.replica.key_rotation, services)
     nodes.use([chain])
-    monkeypatch.setattr(chain.guard, "check_for_doubt", lambda *, is_served: checks.append(is_served))
+    monkeypatch.setattr(chain.guard, "tick", lambda *, is_served: checks.append(is_served))
     for _ in range(3):
         nodes.connection(REFUSED)
     lone.meet("node-1")
