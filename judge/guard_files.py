@@ -25,12 +25,12 @@ _FILE_BYTES: Final = 4 * _BLOCK_BYTES
 """Two slots of two blocks each. Every block starts with a copy of its slot's record."""
 
 _MAGIC: Final = b"CMKMSGRD"
-_VERSION: Final = 1
+_VERSIONS: Final = (1, 2)
 
 _WHO: Final = struct.Struct(">8sHH51s33s32s16sQ32s")
 """Magic, version, flags, chain ID, replica ID, key hash, guard file ID, roster number and roster hash."""
 _WHERE: Final = struct.Struct(">QQIBQQQ")
-"""Sequence number, height, round, step, maximum height, operator-allowed height and acceptance time."""
+"""Sequence number, height, round, step, custody, operator-allowed height and acceptance time."""
 _WHAT: Final = struct.Struct(">H232s")
 """The length of the sign-bytes, followed by the sign-bytes."""
 _CRC: Final = struct.Struct(">I")
@@ -65,7 +65,6 @@ class Watermark:
     sign_bytes: bytes | None
     armed: bool
     paused: bool
-    max_height: int
 
     @property
     def hrs(self) -> HRS:
@@ -98,10 +97,10 @@ def _read_record(record: bytes) -> Watermark | None:
     if zlib.crc32(record[:_CRC_AT]) != checksum or any(record[_PADDING_AT:_CRC_AT]):
         return None
     magic, version, flags, chain, member, key_hash, nonce, generation, generation_hash = _WHO.unpack_from(record)
-    sequence, height, round_, step, max_height, _allowed, _accepted = _WHERE.unpack_from(record, _WHERE_AT)
+    sequence, height, round_, step, _custody, _allowed, _accepted = _WHERE.unpack_from(record, _WHERE_AT)
     length, held = _WHAT.unpack_from(record, _WHAT_AT)
     chain_id, member_id, sign_bytes = _short_text(chain), _short_text(member), _prefix(held, length)
-    if magic != _MAGIC or version != _VERSION or chain_id is None or member_id is None or sign_bytes is None:
+    if magic != _MAGIC or version not in _VERSIONS or chain_id is None or member_id is None or sign_bytes is None:
         return None
     sealed = bool(flags & _SEALED)
     if sealed and sign_bytes:
@@ -120,7 +119,6 @@ def _read_record(record: bytes) -> Watermark | None:
         sign_bytes=None if sealed else sign_bytes,
         armed=bool(flags & _ARMED),
         paused=bool(flags & _PAUSED),
-        max_height=max_height,
     )
 
 

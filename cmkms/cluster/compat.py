@@ -5,11 +5,13 @@ A release never sends messages that were introduced after it, so their absence s
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Iterable, Mapping
 from typing import Protocol
 
 from cmkms.cluster.peers.messages import KeyTable, NodeInfo, Status
 from cmkms.common.reports import NodeSeen
+from cmkms.core.guard.custody import Custody, Holder
+from cmkms.core.guard.status import GuardStatus
 from cmkms.core.votes.names import ChainId, KeyId, chain_of
 
 
@@ -36,3 +38,43 @@ def serves_unknown_nodes(peer: PeerReports) -> bool:
 def exchanges_keys(peer: PeerReports) -> bool:
     """Return True if a peer supports key tables for key rotation, which it announces right after connecting."""
     return bool(peer.key_tables)
+
+
+class UncountedCustody:
+    """Exchanges one key's custody with peers whose release has no custody counter.
+
+    Such a peer reports only that it has stopped or, for a short while, that the key was reclaimed. Its stop could be a
+    new export or one that was since reclaimed. It counts as new, which is the safe choice, unless this process has seen
+    a reclaim that the peer has yet to follow.
+    """
+
+    def __init__(self) -> None:
+        self._unaware: set[str] = set()
+        """The members that have not been seen to follow the last reclaim."""
+
+    def interpret(self, own: Custody, claims: Mapping[str, GuardStatus]) -> list[Custody]:
+        """Return the custodies that the members report, placing those without a counter relative to `own`."""
+        reported = []
+        for member, claim in claims.items():
+            if (custody := claim.custody) is not None:
+                reported.append(custody)
+            elif not claim.is_ours:
+                if member not in self._unaware and not any(other.announces_reclaim for other in claims.values()):
+                    reported.append(Custody(own.counter, Holder.EXPORTED))
+            elif not own.is_ours and claim.announces_reclaim:
+                reported.append(Custody(own.counter + 1))
+        return reported
+
+    def reclaimed(self, members: Iterable[str]) -> None:
+        """Record that the local guard has resumed signing, which `members` may not know yet."""
+        self._unaware = set(members)
+
+    def update(self, own: Custody, claims: Mapping[str, GuardStatus]) -> bool:
+        """Forget the members that have followed the reclaim, and return True if it must be announced to the rest."""
+        if not own.is_ours:
+            self._unaware.clear()
+        if not self._unaware:
+            return False
+        self._unaware -= {member for member, claim in claims.items() if claim.is_ours or claim.custody is not None}
+        is_superseded = any(not custody.is_ours and custody > own for custody in self.interpret(own, claims))
+        return not is_superseded and not self._unaware.isdisjoint(claims)

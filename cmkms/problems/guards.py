@@ -365,12 +365,44 @@ class PeerHasOtherRoster(Problem, frozen=True):
 
 class KeyExported(Problem, frozen=True):
     code = "key-exported"
-    message = (
-        "this key was exported to another signer, or another cluster has been signing with it. Once that signer "
-        "is permanently stopped, run {run}"
-    )
+    message = "this key was exported to another signer. Once that signer is permanently stopped, run {run}"
     command = "cmkms cluster activate"
     first = "make sure that the other signer is permanently stopped"
+
+
+class KeyTaken(Problem, frozen=True):
+    code = "key-taken"
+    message = (
+        "another signer was detected using this key, so signing has stopped. Find and permanently stop that "
+        "signer, then run {run}"
+    )
+    command = "cmkms cluster activate"
+    first = "find and permanently stop the other signer"
+
+
+class GuardExported(KeyExported, frozen=True):
+    message = "its key was exported to another signer; once that signer is permanently stopped, run {run}"
+
+
+class GuardTaken(KeyTaken, frozen=True):
+    message = "it stopped because another signer was using the key; permanently stop that signer, then run {run}"
+
+
+class ReclaimExportedKey(KeyExported, frozen=True):
+    message = (
+        "the key has been exported to another signer; once that signer is permanently stopped, reclaim the key with "
+        "{run}"
+    )
+    command = "cmkms cluster activate {chain}"
+
+    chain: str
+
+
+class ReclaimTakenKey(KeyTaken, frozen=True):
+    message = "another signer was detected using this key; permanently stop it, then reclaim the key with {run}"
+    command = "cmkms cluster activate {chain}"
+
+    chain: str
 
 
 class RivalSigns(Problem, frozen=True):

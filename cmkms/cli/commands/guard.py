@@ -35,6 +35,7 @@ from cmkms.cli.waiting import NotYetError, wait_for
 from cmkms.config.home import HomeLockedError
 from cmkms.core.errors import OperatorError, UnavailableError
 from cmkms.core.files import create_durably
+from cmkms.core.guard.custody import Holder
 from cmkms.core.guard.decide import MAX_HEIGHT_JUMP
 from cmkms.core.guard.disk_operations import Disk
 from cmkms.core.guard.record_format import GuardRecord, stored_allowed_height
@@ -59,6 +60,11 @@ from cmkms.replica.home.guard_opening import GuardReport, inspect_guard, member_
 from cmkms.replica.home.key_loading import LoadedKey
 
 _BLOCKED: Final = ", blocked: nothing at or below it can be signed"
+_HOLDERS: Final = {
+    Holder.OURS: "",
+    Holder.EXPORTED: "exported to another signer",
+    Holder.TAKEN: "taken by another signer, which was detected using it",
+}
 _LEAVING_SECONDS: Final = 10.0
 """Timeout for an export. Peers normally stop signing within 0.2 s."""
 _TYPO_SIMILARITY: Final = 0.8
@@ -90,6 +96,7 @@ def _fields(report: GuardReport) -> dict[str, Any]:
         "accepted_at": record.accepted_at if record else None,
         "max_height": None,
         "allowed_height": (stored_allowed_height(record) or None) if record else None,
+        "custody": record.custody.holder.name.lower() if record else None,
         "fuse": {"reason": disabled.reason, "since": rfc3339(disabled.since)} if disabled else None,
         "damage": list(report.damage),
         "problems": list(map(str, report.problems)),
@@ -113,7 +120,7 @@ def _text_fields(report: GuardReport) -> Iterator[tuple[str, object]]:
         yield "at", rfc3339(record.accepted_at) if record.accepted_at else ""
         yield "members", f"{', '.join(report.members)} (membership version {record.roster_id.number})"
         yield "allowed", record.allowed_height or ""
-        yield "key", "exported to another signer" if record.is_exported else ""
+        yield "key", _HOLDERS[record.custody.holder]
     yield "disabled", f"since {rfc3339(disabled.since)}: {disabled.reason}" if disabled else ""
     yield from (("damage", damage) for damage in report.damage)
     yield from (("problem", problem) for problem in report.problems)
@@ -492,17 +499,19 @@ def _stop_signing_everywhere(home: str | None, chain_id: str) -> SignState:
 
     Raises UnavailableError if a node is still connected or if no majority responds.
     """
-    replica = open_chain(home, chain_id)
+    replica, request = open_chain(home, chain_id), ExportKey()
 
     def export() -> ExportReply:
         """Request the export, succeeding once no node is connected and too few guards remain to form a quorum."""
-        reply = replica.call(ExportKey())
+        nonlocal request
+        reply = replica.call(request)
         if reply.serving:
             raise NotYetError(f"a node is connected to {reply.serving} and may request more signatures; stop the node")
         if reply.is_returning:
             raise NotYetError(
                 "some replicas may not know yet that the key was reclaimed; start them, or let the node connect once"
             )
+        request = ExportKey(is_retry=True)
         progress = replica.call(GetProgress())
         if len(progress.members) - reply.stopped >= progress.quorum_size:
             raise NotYetError(f"only {reply.stopped} of {len(progress.members)} replicas have stopped signing")

@@ -4,7 +4,7 @@ A guard may have lost votes, so `verification_rules.py` is consulted first. The 
 request's height/round/step (HRS):
 
 1. Wrong chain, key or roster, an inactive guard, or an implausibly large jump in height: REFUSED.
-2. An HRS above the watermark while the key is exported to another signer: SEALED (blocked).
+2. An HRS above the watermark while another signer has the key: SEALED (blocked).
 3. Any other HRS above the watermark: ACCEPTED, once the new record is durable.
 4. The watermark's own HRS:
    - no sign-bytes are stored, which means that the HRS is blocked: SEALED;
@@ -23,7 +23,8 @@ from typing import Final
 
 from msgspec import Struct
 
-from cmkms.core.guard.record_format import Custody, GuardRecord
+from cmkms.core.guard.custody import Holder
+from cmkms.core.guard.record_format import GuardRecord
 from cmkms.core.guard.roster_id import RosterId
 from cmkms.core.votes.hrs import HRS, chain_and_hrs_of, end_of
 from cmkms.core.votes.names import number_of, signs_for
@@ -126,7 +127,7 @@ def decide(state: GuardRecord, request: AcceptRequest) -> Decision:
     if (refused := refusal(state, request)) is not None:
         return refused
     if request.hrs > state.hrs:
-        return Blocked(end_of(request.hrs.height)) if state.custody is Custody.EXPORTED else _ADVANCES
+        return _ADVANCES if state.custody.holder is Holder.OURS else Blocked(end_of(request.hrs.height))
     if request.hrs < state.hrs:
         return Regression(state.hrs)
     if state.sign_bytes is None:

@@ -5,7 +5,7 @@ It handles one request at a time. It never acts on a record that is not on disk 
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Iterable, Sequence
 from contextlib import suppress
 from typing import Final
 
@@ -20,6 +20,7 @@ from cmkms.core.guard.activation_marker import (
     write_expected_guard,
     write_founders,
 )
+from cmkms.core.guard.custody import Custody, Holder
 from cmkms.core.guard.decide import (
     Accepted,
     AcceptRequest,
@@ -34,7 +35,7 @@ from cmkms.core.guard.host import GuardHost
 from cmkms.core.guard.initial_watermark import UNKNOWN, InitialWatermark, WatermarkKind, joined, possible, unusable
 from cmkms.core.guard.liveness import LivenessMarker
 from cmkms.core.guard.record_file import GuardCorruptError, GuardFile, LowersWatermarkError, readable_record
-from cmkms.core.guard.record_format import MAX_ALLOWED_HEIGHT, Custody, GuardRecord
+from cmkms.core.guard.record_format import MAX_ALLOWED_HEIGHT, GuardRecord
 from cmkms.core.guard.roster import Roster, Watermark, can_sign
 from cmkms.core.guard.roster_id import (
     FIRST_ROSTER,
@@ -47,7 +48,7 @@ from cmkms.core.guard.roster_id import (
     roster_hash,
 )
 from cmkms.core.guard.rpc import digest_of
-from cmkms.core.guard.status import PHASE_TRANSITIONS, GuardPhase, GuardStatus, short_reason
+from cmkms.core.guard.status import PHASE_TRANSITIONS, GuardPhase, GuardStatus, short_reason, with_custody
 from cmkms.core.guard.trust_transitions import Activated, Bound
 from cmkms.core.guard.verification import GuardClocks, GuardVerifier
 from cmkms.core.votes.hrs import HRS, NEVER, Step, chain_and_hrs_of, just_below
@@ -142,8 +143,8 @@ class Guard:
         if not (isinstance(verdict, Accepted) and verdict.advances):
             return verdict
         after = record.advanced(request.hrs, request.sign_bytes, int(self._clocks.wall()))
-        if record.custody is Custody.UNPROVEN:
-            after = after.in_custody(Custody.HELD)
+        if record.is_unproven:
+            after = replace(after, is_unproven=False)
         try:
             self._write(after)
         except DiskError as error:
@@ -154,7 +155,7 @@ class Guard:
         """Raise the watermark to a signature that was issued without this guard, and return True if it changed.
 
         The new watermark blocks `hrs` instead of storing `sign_bytes` if they belong to another HRS, if different bytes
-        may have been signed there, or if the key is exported. Set `elsewhere` if another signer issued the signature
+        may have been signed there, or if the key is not ours. Set `elsewhere` if another signer issued the signature
         and may have issued more.
 
         Raises:
@@ -164,12 +165,12 @@ class Guard:
         record = self._usable_record()
         if hrs < record.hrs:
             raise LowersWatermarkError(f"the guard's watermark is at {record.hrs} and cannot be lowered to {hrs}")
-        signed = possible(Watermark(hrs, None if record.is_exported else sign_bytes), record.chain_id)
+        signed = possible(Watermark(hrs, sign_bytes if record.custody.is_ours else None), record.chain_id)
         raised = record.raised(hrs, signed.sign_bytes, int(self._clocks.wall()))
         if raised is record:
             return False
-        if elsewhere and not record.is_exported:
-            raised = raised.in_custody(Custody.UNPROVEN)
+        if elsewhere:
+            raised = raised.unproven()
         self._write(replace(raised, sequence=record.sequence + 1))
         return True
 
@@ -190,15 +191,24 @@ class Guard:
             with suppress(DiskError):  # a failed write disables the guard, which reports the error
                 self.raise_to(reported.hrs, reported.sign_bytes)
 
-    def mark_exported(self) -> None:
-        """Mark the key as exported to another signer and stop accepting new votes. Raises `DiskError` on failure."""
-        record = self._usable_record()
-        self._write(replace(record.in_custody(Custody.EXPORTED), sequence=record.sequence + 1))
+    def transfer_custody(self, holder: Holder, reported: Sequence[Custody] = ()) -> None:
+        """Record an export, takeover or reclaim, superseding those `reported` by peers. Raises `DiskError` on failure.
 
-    def take_back(self) -> None:
-        """Reclaim an exported key, leaving the guard unverified. Raises `DiskError` on failure."""
+        A reclaim leaves the record unproven, even if so far only the peers had stopped signing.
+        """
         record = self._usable_record()
-        self._write(replace(record.in_custody(Custody.UNPROVEN), sequence=record.sequence + 1))
+        transferred = record.in_custody(record.custody.transferred(holder, reported)).unproven()
+        self._write(replace(transferred, sequence=record.sequence + 1))
+
+    def mark_exported(self) -> None:
+        """Export the key without consulting any peer. Raises `DiskError` on failure."""
+        self.transfer_custody(Holder.EXPORTED)
+
+    def adopt_custody(self, custody: Custody) -> None:
+        """Store the result of `next_custody`, unless the record is as recent. Raises `DiskError` on failure."""
+        record = self._usable_record()
+        if custody > record.custody:
+            self._write(replace(record.in_custody(custody), sequence=record.sequence + 1))
 
     def allow_height(self, height: int) -> int | None:
         """Permit a height beyond `MAX_HEIGHT_JUMP` on an operator's confirmation, and return the new limit.
@@ -206,7 +216,7 @@ class Guard:
         The watermark is unchanged. Raises `DiskError` on failure.
         """
         record = self._usable_record()
-        if record.custody is Custody.HELD:
+        if record.custody.is_ours and not record.is_unproven:
             height = max(height, record.allowed_height or 0)
             record = replace(record, sequence=record.sequence + 1, allowed_height=min(height, MAX_ALLOWED_HEIGHT))
             self._write(record)
@@ -222,7 +232,7 @@ class Guard:
     def founders(self) -> frozenset[tuple[str, bytes]]:
         """The IDs and identities that must activate this key's successor: its members, as long as this guard signs."""
         record = self.record
-        signs = record is not None and record.armed and not record.is_exported and not self.disabled
+        signs = record is not None and record.armed and record.custody.is_ours and not self.disabled
         return frozenset((member.id, member.identity) for member in self.members if signs)
 
     def bind(self, members: tuple[Member, ...], initial: InitialWatermark, predecessor: Guard | None = None) -> None:
@@ -321,7 +331,7 @@ class Guard:
         raised = record.raised(above.hrs, above.sign_bytes, above.accepted_at)
         if link == NO_ROSTER.hash and raised.hrs.step is not Step.NONE:
             # The starting height came from a state file or an operator, so more may have been signed since.
-            raised = raised.in_custody(Custody.UNPROVEN)
+            raised = raised.unproven()
         self._write(replace(raised, sequence=record.sequence + 1))
         self._members, self.joins = members, False
         self.verifier.apply(Activated())
@@ -348,7 +358,7 @@ class Guard:
             accepted_at=int(self._clocks.wall()) if roster.lowered else record.accepted_at or _signed_at(stand),
         )
         if stand.hrs < record.hrs:
-            entered = entered.in_custody(Custody.HELD)
+            entered = replace(entered, is_unproven=False, allowed_height=None)
         holds = (record.hrs, record.sign_bytes)
         if stand.sign_bytes is not None and stand.hrs <= record.hrs and holds != (stand.hrs, stand.sign_bytes):
             # The file rejects a record with sign-bytes at a lower HRS, or with different ones at the same HRS, so step
@@ -378,19 +388,19 @@ class Guard:
         *,
         initial: InitialWatermark = UNKNOWN,
         agrees: bytes = b"",
-        returned: bool = False,
+        announces_reclaim: bool = False,
         note: str = "",
     ) -> GuardStatus:
         """Return the status that this replica reports to its peers.
 
         It is needed several times a second, so it is cached.
 
-        `initial` and `agrees` apply only while the guard is unbound. `returned` is passed to `GuardVerifier.report`.
+        `initial` and `agrees` apply only while the guard is unbound. For `announces_reclaim`, see `with_custody`.
         `note` is a message for the operator; a disabled guard reports the reason it was disabled instead.
         """
         record = self.record
         if record is not None and record.armed:
-            initial = self.verifier.report(record, returned=returned)
+            initial = with_custody(self.verifier.report(), record.custody, announces_reclaim=announces_reclaim)
         disabled = self.disabled_state.disabled
         reported = (record, disabled.reason if disabled else note, initial, agrees)
         if self._claim is None or self._claim[0] != reported:

@@ -3,22 +3,25 @@
 A sector is written atomically, so a record is never torn. A record is valid only if re-encoding it reproduces exactly
 the same bytes.
 
-Version 1 layout (big-endian, sizes in bytes): magic 8, version 2, flags 2, chain ID 1+50, member ID 1+32, key hash 32,
-nonce 16, roster 8+32, sequence 8, height 8, round 4, step 1, zeros 8, allowed height 8, accepted at 8 (Unix time),
-sign-bytes 2+232, zero padding, CRC-32 4.
+Layout (big-endian, sizes in bytes): magic 8, version 2, flags 2, chain ID 1+50, member ID 1+32, key hash 32, nonce 16,
+roster 8+32, sequence 8, height 8, round 4, step 1, custody 8, allowed height 8, accepted at 8 (Unix time), sign-bytes
+2+232, zero padding, CRC-32 4.
+
+The custody field is twice the custody counter, plus one if another signer has taken the key. A record has version 1 as
+long as that field is zero, so that earlier releases can still read it, and version 2 otherwise.
 """
 
 from __future__ import annotations
 
 import struct
 import zlib
-from enum import Enum
 from typing import Final
 
 from msgspec import Struct
 from msgspec.structs import replace
 
 from cmkms.core.errors import OperatorError
+from cmkms.core.guard.custody import NEVER_TRANSFERRED, Custody, Holder
 from cmkms.core.guard.roster_id import NONCE_BYTES, RosterId
 from cmkms.core.votes.hrs import HRS, Step
 from cmkms.core.votes.names import KeyId
@@ -32,7 +35,7 @@ MAX_SIGN_BYTES: Final = 232
 """Room for the longest possible sign-bytes: 199 bytes, for a proposal with a 50-byte chain ID."""
 
 _MAGIC: Final = b"CMKMSGRD"
-_VERSION: Final = 1
+_VERSIONS: Final = (1, 2)
 _LAYOUT: Final = struct.Struct(f">8sHHB50sB32s32s{NONCE_BYTES}sQ32sQQIBQQQH{MAX_SIGN_BYTES}s")
 _CRC: Final = struct.Struct(">I")
 _BODY_BYTES: Final = RECORD_BYTES - _CRC.size
@@ -47,22 +50,11 @@ class RecordTooLargeError(OperatorError):
     """A chain ID, member ID or sign-bytes value is too long for the record."""
 
 
-class Custody(Enum):
-    """Whether another signer has, or recently had, the key."""
-
-    HELD = "held"
-    """Only this cluster signs with the key."""
-    UNPROVEN = "unproven"
-    """Another signer may have signed past the watermark, so the next vote is verified (`verification_rules.py`)."""
-    EXPORTED = "exported"
-    """Another signer has the key, so nothing is signed here."""
-
-
 MAX_ALLOWED_HEIGHT: Final = (1 << 62) - 1
-"""Maximum actual allowed height. Version 1 has no custody field, so larger values encode the custody."""
+"""Maximum actual allowed height. Larger values mark a record that is unproven or whose key is not ours."""
 _STORED_UNPROVEN: Final = 1 << 62
-"""Any larger value except `_STORED_EXPORTED` is equivalent, because some releases added a height to this value."""
-_STORED_EXPORTED: Final = (1 << 62) + (1 << 61)
+"""Any larger value except `_STORED_NOT_OURS` is equivalent, because some releases added a height to this value."""
+_STORED_NOT_OURS: Final = (1 << 62) + (1 << 61)
 
 # Plain integers, because `IntFlag` would add 10 us to the hot path.
 _ARMED: Final = 1
@@ -73,7 +65,8 @@ class GuardRecord(Struct, frozen=True):
     """The durable state of one guard.
 
     If `sign_bytes` is None, `hrs` is blocked. `sequence` counts the writes to this file. `allowed_height` is a height
-    that the operator has explicitly permitted, and is None unless `custody` is `HELD`.
+    that the operator has explicitly permitted. `is_unproven` means that another signer may have signed past the
+    watermark, so that the next vote is verified. At most one of the two is set, and neither unless the key is ours.
     """
 
     chain_id: KeyId
@@ -87,20 +80,23 @@ class GuardRecord(Struct, frozen=True):
     sign_bytes: bytes | None
     accepted_at: int
     allowed_height: int | None = None
-    custody: Custody = Custody.HELD
+    custody: Custody = NEVER_TRANSFERRED
+    is_unproven: bool = False
 
     @property
     def is_exported(self) -> bool:
-        return self.custody is Custody.EXPORTED
-
-    @property
-    def is_unproven(self) -> bool:
-        """Whether another signer may have signed past the watermark."""
-        return self.custody is Custody.UNPROVEN
+        """Whether an operator exported the key. `custody.is_ours` also covers a key that another signer has taken."""
+        return self.custody.holder is Holder.EXPORTED
 
     def in_custody(self, custody: Custody) -> GuardRecord:
-        """Return a copy with the given custody and no allowed height."""
-        return replace(self, custody=custody, allowed_height=None)
+        """Return a copy with the given custody. A key that returns from another signer is unproven."""
+        if custody.is_ours and self.custody.is_ours:
+            return replace(self, custody=custody)
+        return replace(self, custody=custody, is_unproven=custody.is_ours, allowed_height=None)
+
+    def unproven(self) -> GuardRecord:
+        """Return a copy that is unproven. A key that is not ours becomes so when it is reclaimed."""
+        return replace(self, is_unproven=self.custody.is_ours, allowed_height=None)
 
     def advanced(self, hrs: HRS, sign_bytes: bytes | None, accepted_at: int) -> GuardRecord:
         """Return the next record, with the watermark advanced to `hrs`."""
@@ -118,6 +114,7 @@ class GuardRecord(Struct, frozen=True):
             accepted_at,
             self.allowed_height,
             self.custody,
+            self.is_unproven,
         )
 
     def raised(self, hrs: HRS, sign_bytes: bytes | None, accepted_at: int) -> GuardRecord:
@@ -131,16 +128,10 @@ class GuardRecord(Struct, frozen=True):
 
 
 def stored_allowed_height(record: GuardRecord) -> int:
-    """Return the on-disk value of the allowed height field, which also encodes the custody."""
-    if record.custody is Custody.HELD:
-        return record.allowed_height or 0
-    return _STORED_EXPORTED if record.custody is Custody.EXPORTED else _STORED_UNPROVEN
-
-
-def _custody_of(stored: int) -> Custody:
-    if stored <= MAX_ALLOWED_HEIGHT:
-        return Custody.HELD
-    return Custody.EXPORTED if stored == _STORED_EXPORTED else Custody.UNPROVEN
+    """Return the on-disk value of the allowed height field (see `MAX_ALLOWED_HEIGHT`)."""
+    if record.custody.holder is not Holder.OURS:
+        return _STORED_NOT_OURS
+    return _STORED_UNPROVEN if record.is_unproven else record.allowed_height or 0
 
 
 def encode_record(record: GuardRecord) -> bytes:
@@ -156,9 +147,10 @@ def _pack(record: GuardRecord, allowed_height: int) -> bytes:
         raise _too_large("replica ID", member_id_size, MAX_MEMBER_ID_BYTES)
     if (sign_bytes_size := len(sign_bytes)) > MAX_SIGN_BYTES:
         raise _too_large("sign-bytes", sign_bytes_size, MAX_SIGN_BYTES)
+    custody = 2 * record.custody.counter + (record.custody.holder is Holder.TAKEN)
     body = _LAYOUT.pack(
         _MAGIC,
-        _VERSION,
+        2 if custody else 1,
         (_ARMED if record.armed else 0) | (_SEALED if record.sign_bytes is None else 0),
         chain_id_size,
         chain_id,
@@ -172,7 +164,7 @@ def _pack(record: GuardRecord, allowed_height: int) -> bytes:
         record.hrs.height,
         record.hrs.round,
         record.hrs.step,
-        0,
+        custody,
         allowed_height,
         record.accepted_at,
         sign_bytes_size,
@@ -212,7 +204,7 @@ def _unpack(data: bytes) -> tuple[GuardRecord, int]:
         height,
         round_,
         step,
-        _,
+        custody,
         allowed_height,
         accepted_at,
         bytes_length,
@@ -220,9 +212,10 @@ def _unpack(data: bytes) -> tuple[GuardRecord, int]:
     ) = _LAYOUT.unpack_from(data)
     if magic != _MAGIC:
         raise RecordDamagedError("not a guard record (wrong magic)")
-    if version != _VERSION:
-        raise RecordDamagedError(f"record version {version}; this release reads version {_VERSION}")
-    custody = _custody_of(allowed_height)
+    if version not in _VERSIONS:
+        raise RecordDamagedError(f"record version {version}; this release reads up to version {_VERSIONS[-1]}")
+    counter, is_taken = divmod(custody, 2)
+    holder = Holder.OURS if allowed_height != _STORED_NOT_OURS else Holder.TAKEN if is_taken else Holder.EXPORTED
     try:
         record = GuardRecord(
             chain_id=KeyId(chain_id[:chain_length].decode()),
@@ -235,8 +228,9 @@ def _unpack(data: bytes) -> tuple[GuardRecord, int]:
             hrs=HRS(height, round_, Step(step)),
             sign_bytes=None if flags & _SEALED else sign_bytes[:bytes_length],
             accepted_at=accepted_at,
-            allowed_height=(allowed_height or None) if custody is Custody.HELD else None,
-            custody=custody,
+            allowed_height=(allowed_height or None) if allowed_height <= MAX_ALLOWED_HEIGHT else None,
+            custody=Custody(counter, holder),
+            is_unproven=allowed_height > MAX_ALLOWED_HEIGHT and holder is Holder.OURS,
         )
     except ValueError as error:
         raise RecordDamagedError(f"a field is out of range ({error})") from error

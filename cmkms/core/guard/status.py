@@ -6,11 +6,14 @@ counts toward a vote's quorum.
 
 from __future__ import annotations
 
+import struct
 from enum import IntEnum
 from typing import Final
 
 from msgspec import Struct
+from msgspec.structs import replace
 
+from cmkms.core.guard.custody import NEVER_TRANSFERRED, Custody, Holder
 from cmkms.core.guard.decide import MAX_HEIGHT_JUMP
 from cmkms.core.guard.initial_watermark import UNKNOWN, InitialWatermark, WatermarkKind
 from cmkms.core.guard.roster_id import NO_ROSTER, NONCE_BYTES, Member, RosterId
@@ -20,10 +23,12 @@ from cmkms.core.votes.names import KeyId
 
 MAX_REASON_BYTES: Final = 500
 """Upper bound on `GuardStatus.reason`, which is a short message sent up to five times a second."""
-EXPORTED_HEIGHT: Final = (1 << 61) - 1
-"""The skipped height that signals an exported key, for which the peer protocol has no dedicated field."""
-RETURNED: Final = 1
 NO_NONCE: Final = bytes(NONCE_BYTES)
+_NOT_OURS_HEIGHT: Final = (1 << 61) - 1
+"""The skipped height that signals a key that is not ours, for which the peer protocol has no dedicated field."""
+_RECLAIMED: Final = 1
+_CUSTODY: Final = struct.Struct(">Q?")
+"""The custody counter, and whether another signer has taken the key."""
 
 
 class GuardPhase(IntEnum):
@@ -55,7 +60,7 @@ class GuardStatus(Struct, frozen=True):
 
     Attributes:
         initial: The initial watermark, either as given by an operator or as fixed when the guard was bound. For an
-            active guard, see `reported_when_armed`.
+            active guard, see `reported_when_armed` and `with_custody`.
         agrees: The digest of the activation that the guard is bound to or would bind to; later, the hash of the roster
             that it is ready to start. Empty if there is neither.
         reason: Advice for the operator if the guard is refused or disabled, missed a membership change or has an
@@ -95,14 +100,28 @@ class GuardStatus(Struct, frozen=True):
         return self.initial.hrs.height if skips else 0
 
     @property
-    def is_exported(self) -> bool:
-        """Whether the key has been exported to another signer, so that nothing is signed here."""
-        return self.skipped == EXPORTED_HEIGHT
+    def is_ours(self) -> bool:
+        """False if the guard has stopped signing because another signer has the key."""
+        return self.initial.hrs.height != _NOT_OURS_HEIGHT or not self.skipped
 
     @property
-    def has_returned(self) -> bool:
-        """Whether an operator has reclaimed the key."""
-        return self.phase is GuardPhase.ARMED and self.initial.accepted_at == RETURNED
+    def reports_transfer(self) -> bool:
+        """Whether the report of an active guard shows that the key has ever changed hands."""
+        return self.initial.sign_bytes is not None or self.initial.hrs.height == _NOT_OURS_HEIGHT
+
+    @property
+    def custody(self) -> Custody | None:
+        """The guard's custody, or None if its key was never transferred or its release has no custody counter."""
+        data = self.initial.sign_bytes
+        if self.phase is not GuardPhase.ARMED or data is None or len(data) != _CUSTODY.size:
+            return None
+        counter, is_taken = _CUSTODY.unpack(data)
+        return Custody(counter, Holder.OURS if self.is_ours else Holder.TAKEN if is_taken else Holder.EXPORTED)
+
+    @property
+    def announces_reclaim(self) -> bool:
+        """Whether the replica is telling releases without a custody counter that the key was reclaimed."""
+        return self.phase is GuardPhase.ARMED and self.initial.accepted_at == _RECLAIMED
 
     def knows(self, hrs: HRS, sign_bytes: bytes | None) -> bool:
         """Return True if the guard rejects everything below `hrs` and everything but `sign_bytes` at `hrs`."""
@@ -121,16 +140,30 @@ class GuardStatus(Struct, frozen=True):
         return self.phase is GuardPhase.ARMED and self.roster_id == roster_id
 
 
-def reported_when_armed(*, sure_since: int = 0, skipped: int = 0, returned: bool) -> InitialWatermark:
+def reported_when_armed(*, sure_since: int | None = None, skipped: int | None = None) -> InitialWatermark:
     """Encode an active guard's verification status as `GuardStatus.initial`, in a form that older releases can read.
 
     Args:
-        sure_since: The height from which the guard has missed nothing, or 0 if it is unverified.
-        skipped: The last height that an unverified guard skipped, or `EXPORTED_HEIGHT`.
-        returned: Whether an operator has reclaimed the key.
+        sure_since: The height from which the guard has missed nothing, or None if it may have lost votes.
+        skipped: The last height that an unverified guard skipped, or None.
     """
     kind = WatermarkKind.STATE if sure_since else WatermarkKind.NEVER_SIGNED if skipped else WatermarkKind.UNKNOWN
-    return InitialWatermark(kind, end_of(sure_since or skipped), accepted_at=RETURNED if returned else 0)
+    return InitialWatermark(kind, end_of(sure_since or skipped or 0))
+
+
+def with_custody(status: InitialWatermark, custody: Custody, *, announces_reclaim: bool) -> InitialWatermark:
+    """Add a guard's custody to the result of `reported_when_armed`.
+
+    The counter takes the place of the sign-bytes, which older releases ignore in an active guard's report. They see
+    only whether the key is ours and, if `announces_reclaim` is set, that it was reclaimed.
+    """
+    if custody == NEVER_TRANSFERRED:
+        return status
+    return replace(
+        status if custody.is_ours else reported_when_armed(skipped=_NOT_OURS_HEIGHT),
+        sign_bytes=_CUSTODY.pack(custody.counter, custody.holder is Holder.TAKEN),
+        accepted_at=_RECLAIMED if announces_reclaim and custody.is_ours else 0,
+    )
 
 
 class ObservedGuard(Struct, frozen=True):

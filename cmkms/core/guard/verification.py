@@ -13,14 +13,14 @@ from msgspec import Struct
 from cmkms.core.errors import BrokenInvariantError
 from cmkms.core.guard.decide import AcceptRequest, Blocked, Decision, Refused, RefusedBecause, refusal
 from cmkms.core.guard.host import GuardHost
-from cmkms.core.guard.initial_watermark import UNKNOWN, InitialWatermark
+from cmkms.core.guard.initial_watermark import InitialWatermark
 from cmkms.core.guard.liveness import LivenessMarker
 from cmkms.core.guard.observation import ChainObservation
 from cmkms.core.guard.record_format import GuardRecord
 from cmkms.core.guard.roster import Roster, Watermark
 from cmkms.core.guard.roster_id import majority
 from cmkms.core.guard.rpc import digest_of
-from cmkms.core.guard.status import EXPORTED_HEIGHT, GuardStatus, reported_when_armed
+from cmkms.core.guard.status import GuardStatus, reported_when_armed
 from cmkms.core.guard.trust import (
     Inherited,
     Intact,
@@ -128,7 +128,7 @@ class GuardVerifier:
             self.apply(SignedElsewhere())
         if asked.hrs.height == record.hrs.height:
             self.apply(Repeated(record.hrs.height))
-        if record.is_exported or asked.hrs <= record.hrs:
+        if not record.custody.is_ours or asked.hrs <= record.hrs:
             return None
         self._host.ask_nodes(asked.hrs.height)
         return self._learn_from_guards(record, asked) or self._judge(record, asked.hrs)
@@ -196,21 +196,14 @@ class GuardVerifier:
             return []
         return sorted(Case(trust, self._known(record), verdict.hrs, self._clocks.monotonic()).silent)
 
-    def report(self, record: GuardRecord, *, returned: bool) -> InitialWatermark:
-        """Return the verification status to report to peers: verified, or the height being skipped.
-
-        `returned` is True if an operator has reclaimed the key. The encoding is compatible with older releases.
-        """
-        if not record.armed:
-            return UNKNOWN
-        if record.is_exported:
-            return reported_when_armed(skipped=EXPORTED_HEIGHT, returned=returned)
+    def report(self) -> InitialWatermark:
+        """Return what the peers need to know: that the guard has lost nothing, or the height that it is skipping."""
         trust = self._trust
         if isinstance(trust, Verified):
-            return reported_when_armed(sure_since=trust.verdict.hrs.height, returned=returned)
+            return reported_when_armed(sure_since=trust.verdict.hrs.height)
         if isinstance(trust, Intact) and trust.inquiry.skipped is None:
-            return reported_when_armed(sure_since=trust.from_height, returned=returned)
-        return reported_when_armed(skipped=trust.inquiry.skipped or 0, returned=returned)
+            return reported_when_armed(sure_since=trust.from_height)
+        return reported_when_armed(skipped=trust.inquiry.skipped)
 
     def _known(self, record: GuardRecord) -> LocalKnowledge:
         host, reached = self._host, None

@@ -82,11 +82,11 @@ class VotingGuard(Guard):
             record = self._usable_record()
             if not self._speaks_for(record, roster) or not roster.is_sound:
                 raise RosterError(f"this guard belongs to membership version {record.roster_id}")
-            if record.is_exported:
+            if not record.custody.is_ours:
                 # The new members would not know what the other signer has signed.
                 raise RosterError(
-                    "the key was exported to another signer; once that signer is permanently stopped, reclaim the key "
-                    "with `cmkms cluster activate`"
+                    f"the key was {'exported to' if record.is_exported else 'taken by'} another signer; once that "
+                    "signer is permanently stopped, reclaim the key with `cmkms cluster activate`"
                 )
             if approved is None:
                 raise RosterError("no membership change has been approved")

@@ -2,12 +2,15 @@
 
 The signer queries the guards of only one roster at a time: either the active local guard's roster, or one whose proof
 is stored in the home directory.
+
+Apart from votes, activation and membership changes, the guard changes only through `Chain`: in `step`, or in a method
+that handles one event. The components report their findings to it. Properties never write or change any state.
 """
 
 from __future__ import annotations
 
 import os
-from collections.abc import Callable
+from collections.abc import Callable, Iterable, Mapping
 from contextlib import suppress
 from functools import partial
 from typing import Final
@@ -19,16 +22,18 @@ from cmkms.cluster.peer_state import OtherReplicas
 from cmkms.cluster.peers.messages import ActivationProgress
 from cmkms.common.reports import NodeSeen
 from cmkms.config.model import OnOutage
-from cmkms.core.errors import BrokenInvariantError, OperatorError
+from cmkms.core.errors import BrokenInvariantError, DiskError, OperatorError
 from cmkms.core.guard.activation_marker import ExpectedGuard
+from cmkms.core.guard.custody import Holder
 from cmkms.core.guard.decide import Refused, RefusedBecause
 from cmkms.core.guard.guard import Guard
 from cmkms.core.guard.initial_watermark import UNKNOWN
+from cmkms.core.guard.observation import ChainObservation
 from cmkms.core.guard.record_format import GuardRecord
 from cmkms.core.guard.roster import IN_SHARES, Roster
 from cmkms.core.guard.roster_id import NO_ROSTER, majority
 from cmkms.core.guard.service import GuardService
-from cmkms.core.guard.status import GuardPhase
+from cmkms.core.guard.status import GuardPhase, ObservedGuard
 from cmkms.core.guard.verification_rules import Outcome
 from cmkms.core.membership.files import roster_of
 from cmkms.core.membership.signed_statements import Sign
@@ -38,13 +43,14 @@ from cmkms.keys.consensus import is_async, key_problem
 from cmkms.keys.guard_files import home_state, roster_to_join
 from cmkms.keys.state_file import SignState, initial_watermark
 from cmkms.monitoring.health import ChainView, evaluate
+from cmkms.monitoring.on_chain import OnChain
 from cmkms.problems import Problem, Verbatim
-from cmkms.problems.guards import KeyExported, LocalGuardIsNew, OnlyGuardDisabled
+from cmkms.problems.guards import LocalGuardIsNew, OnlyGuardDisabled
 from cmkms.problems.membership import ChangeWaits, Changing, Inactive
 from cmkms.replica.chain.catch_up import CatchUp
 from cmkms.replica.chain.conflicting_cluster import RivalSigners
 from cmkms.replica.chain.guard_transport import GuardTransport
-from cmkms.replica.chain.key_export import KeyExport
+from cmkms.replica.chain.key_custody import KeyCustody
 from cmkms.replica.chain.on_chain_signatures import OnChainSignatures
 from cmkms.replica.chain.opening import OpenedGuard, ReplicaHost, open_for_replica
 from cmkms.replica.chain.participation import Availability
@@ -65,7 +71,8 @@ from cmkms.signing.signer import REFUSE_AFTER_SECONDS, Signer
 
 _RPC_RANGE: Final = 1 << 40
 """Request IDs reserved per roster. No quorum can exhaust them, so responses for two rosters never collide."""
-
+_IDLE_HEARTBEATS: Final = 5
+"""Heartbeats between the steps of an idle chain. Some conditions, such as an unresponsive peer, depend only on time."""
 
 _CONFIRMING: Final = Refused(
     RefusedBecause.NOT_READY, "another signer may be using this key; waiting for the next blocks to confirm"
@@ -126,7 +133,7 @@ def open_chain(loaded: LoadedKey, context: ChainContext, sharing: Sharing | None
     opened = open_for_replica(loaded, host, ports, context.guard_index, never_signed=never_signed)
     try:
         chain = Chain(loaded, context, host, opened, rpc, sharing, never_signed=never_signed)
-        rpc.start(RpcListener(chain.on_chain.observe_node, chain.guard.verifier.observe, lambda: chain.is_active))
+        rpc.start(RpcListener(chain.observe_report, chain.observe_votes, lambda: chain.is_active))
     except BaseException:
         rpc.close()
         opened.guard.close()
@@ -167,19 +174,15 @@ class Chain:
         if opened.released is not None:
             self.signatures.keep(opened.released)
         self._rosters = 0
-        self.has_changed = True
-        """Whether a peer or its nodes have reported an update for this chain since the last `check`."""
-        self.next_check = 0
-        """The heartbeat at which the next `check` is due."""
-        self._checked: tuple[GuardRecord | None, SignState | None] = None, None
+        self._idle_heartbeats = 0
+        """The heartbeats that may pass without a step. An event that needs a step sets this to 0."""
+        self._stepped_at: tuple[GuardRecord | None, SignState | None] = None, None
 
         guards, signatures, in_shares = self.guards, self.signatures, sharing is not None
         self.saved_signature: Final = SavedSignature(guards, signatures, ports.disk, environment)
         self._catch_up = CatchUp(guards, ports.disk, signatures, log)
-        self.key_export: Final = KeyExport(guards, ports.nodes.seen, log)
-        self.on_chain: Final = OnChainSignatures(
-            guards, signatures, self.key_export, rpc.ask, environment, send, in_shares=in_shares
-        )
+        self.custody: Final = KeyCustody(guards, log)
+        self.on_chain: Final = OnChainSignatures(guards, signatures, rpc.ask, environment, send, in_shares=in_shares)
         self.skipped_heights: Final = SkippedHeights(guards, send)
         self.asked: Final = HighestRequest(environment.clock)
         self.roster_change: Final = RosterChange(
@@ -194,7 +197,7 @@ class Chain:
             on_closed=lambda: self.signer.pause(_CHANGING),
             on_roster=self._follow,
         )
-        self.rivals: Final = RivalSigners(guards, self.roster_change, self.key_export)
+        self.rivals: Final = RivalSigners(guards, self.roster_change)
         self.service: Final = GuardService(self.key_id, self.guard, lambda: others.leadership.term, self._objection)
         self.transport: Final = GuardTransport(loaded, guards, self.service, sharing, environment, send)
         self.availability: Final = Availability(guards, self.key, sharing, self.transport.unanswered, log)
@@ -314,12 +317,25 @@ class Chain:
             return self.activation.waiting
         if self.files.alone and self.guard.disabled:
             return OnlyGuardDisabled(self.guard.disabled.reason)
-        return KeyExported() if self.key_export.is_exported else self.skipped_heights.waiting
+        return self.custody.problem or self.skipped_heights.waiting
 
     @property
     def nodes(self) -> dict[str, tuple[NodeSeen, ...]]:
         """Each replica's view of this chain's nodes. Empty if an earlier release does not report them."""
         return self.guards.others.nodes(self.chain_id, self._context.ports.nodes.seen(self.chain_id))
+
+    @property
+    def serving(self) -> list[str]:
+        """The replicas that are connected to one of this chain's nodes."""
+        others, seen = self.guards.others, self._context.ports.nodes.seen(self.chain_id)
+        here = [others.me] if any(node.state == "served" for node in seen) else []
+        return [*here, *others.serving(self.chain_id)]
+
+    @property
+    def is_served(self) -> bool:
+        """Whether any replica is connected to one of this chain's nodes."""
+        is_served_here = any(node.state == "served" for node in self._context.ports.nodes.seen(self.chain_id))
+        return is_served_here or bool(self.guards.others.serving(self.chain_id))
 
     @property
     def _passed(self) -> HRS:
@@ -340,7 +356,7 @@ class Chain:
         """Whether this replica has a working key or key share and can reach a quorum of guards."""
         if key_problem(self.key) or (self.sharing is not None and self.sharing.current is None):
             return False
-        return self.is_active and self.availability.suffices and not self.key_export.is_exported
+        return self.availability.suffices and self.custody.own.is_ours
 
     @property
     def can_sign(self) -> bool:
@@ -421,41 +437,107 @@ class Chain:
             # Do this before sending any report, because the next guard to be activated depends on it.
             self.activation.read_home(guard)
 
-    @property
-    def has_news(self) -> bool:
-        """Whether this chain has changed since the last `check` or has work in progress."""
-        return (
-            self.has_changed
-            or not self.is_active
-            or (self.guard.record, self.signatures.last) != self._checked
-            or self.guard.verifier.height_of(Outcome.WAIT) is not None
-            or os.access(self.files.state_file, os.F_OK)  # Cheaper than `Path.exists`, which raises internally.
-            or self.guard.closed is not None
-            or bool(self.roster_change.why)
-        )
+    # --------------------------------------------------------------------------------------------------------- stepping
 
-    def check(self) -> None:
-        """Advance any work in progress, and update `reported` and `was_able`."""
-        self.has_changed = False
-        self.catch_up()
+    def start(self) -> None:
+        """Let a guard that was restored from a backup catch up, so that the peers never see it lagging."""
+        self._advance_guard(self.guards.peers)
+        self.report()
+
+    def tick(self) -> bool:
+        """Handle a heartbeat. Step the chain unless it is idle and was stepped recently, and return True if so."""
+        self._idle_heartbeats -= 1
+        guard = self.guard
+        is_idle = (
+            self._idle_heartbeats > 0
+            and self.guards.membership.roster is not None
+            and (guard.record, self.signatures.last) == self._stepped_at
+            and guard.verifier.height_of(Outcome.WAIT) is None
+            and not os.access(self.files.state_file, os.F_OK)  # Cheaper than `Path.exists`, which raises internally.
+            and guard.closed is None
+            and not self.roster_change.why
+        )
+        if not is_idle:
+            self.step()
+        return not is_idle
+
+    def step(self) -> None:
+        """Advance everything that depends on time or on the peers' reports, and update `reported` and `was_able`."""
+        self._idle_heartbeats = _IDLE_HEARTBEATS
+        if not self.is_active:
+            self.asked.note(self.asked_now.height)
+        peers = self.guards.peers
+        self._advance_guard(peers)
         self.roster_change.step()
         self.report()
-        self._checked = self.guard.record, self.signatures.last
+        self.skipped_heights.recheck(self.reported, peers)
+        self._stepped_at = self.guard.record, self.signatures.last
 
     def report(self) -> None:
         """Snapshot the guard's status and this replica's ability to sign, for the next report to the peers."""
         self.reported, self.was_able = self.guards.claim, self.is_able
 
-    def catch_up(self) -> None:
-        """Raise the local guard to signatures issued without it, and run the time-dependent checks."""
-        if not self.is_active:
-            self.asked.note(self.asked_now.height)
-        if self.is_active and not self.guard.refused and not self.guards.is_closed:
-            self._catch_up.raise_guard()
-            self.on_chain.recheck()
-            self.guard.tick(is_served=self.key_export.is_served)
-            self.key_export.follow()
-            self.rivals.check_for_rivals()
+    def _advance_guard(self, peers: Mapping[str, ObservedGuard]) -> None:
+        """Update the guard's watermark, then its custody, then its verification. Each depends on those before it."""
+        guard, roster = self.guard, self.guards.membership.roster
+        if roster is None or guard.refused or self.guards.is_closed:
+            return
+        is_served = self.is_served
+        self._catch_up.raise_guard()
+        vote, is_taken = self.on_chain.recheck()
+        has_rival = self.rivals.recheck(peers)
+        with suppress(DiskError, OperatorError):  # A failed write disables the guard, which reports the error.
+            if vote is not None and (record := guard.record) is not None and record.armed and vote.hrs > record.hrs:
+                guard.raise_to(vote.hrs, vote.sign_bytes, elsewhere=True)
+            if (is_taken or has_rival) and self.custody.own.is_ours:
+                self.custody.transfer(Holder.TAKEN)
+            self.custody.follow(roster, peers, is_served=is_served)
+        guard.tick(is_served=is_served)
+
+    # ---------------------------------------------------------------------------------------------- nodes and operators
+
+    def node_disconnected(self, *, is_served_here: bool) -> None:
+        """Handle a lost or failed node connection. That node may use another signer until it reconnects.
+
+        This cannot wait for the next step, because the node may first connect to another replica, whose requests would
+        reach this guard.
+        """
+        self.guard.tick(is_served=is_served_here or bool(self.guards.others.serving(self.chain_id)))
+
+    def observe_votes(self, node: str, shown: ChainObservation) -> None:
+        """Handle a node's view of the votes at one height."""
+        self.guard.verifier.observe(node, shown)
+
+    def observe_report(self, node: str, reported: OnChain, precommits: Iterable[tuple[bytes, bytes]]) -> None:
+        """Handle the result of polling a node (see `OnChainSignatures.observe_node`)."""
+        self.on_chain.observe_node(node, reported, precommits)
+        if self.on_chain.is_confirming:
+            self._idle_heartbeats = 0
+
+    def observe_precommit(self, sign_bytes: bytes, signature: bytes) -> None:
+        """Handle an on-chain precommit that a peer reports."""
+        self.on_chain.observe(sign_bytes, signature)
+        if self.on_chain.is_confirming:
+            self._idle_heartbeats = 0
+
+    def export_key(self) -> None:
+        """Stop signing, so that another signer can take over. No replica may be `serving` a node.
+
+        Raises:
+            OperatorError: If this replica has no guard or the write fails.
+        """
+        self.custody.transfer(Holder.EXPORTED)
+
+    def reclaim_key(self) -> None:
+        """Resume signing, even if so far only other members have stopped. Does nothing if none has.
+
+        Raises:
+            OperatorError: If this replica has no guard or the write fails.
+        """
+        if self.custody.stopped:
+            self.custody.transfer(Holder.OURS)
+
+    # ---------------------------------------------------------------------------------------------------------- signing
 
     def _others_would_reject(self, hrs: HRS, sign_bytes: bytes, leader: str) -> bool:
         """Return True if a leader's rejection of this vote is corroborated by another source.
@@ -535,19 +617,23 @@ class Chain:
 
     # ------------------------------------------------------------------------------------------------------------ peers
 
+    def peer_nodes_changed(self) -> None:
+        """Handle a peer that has started or stopped serving one of this chain's nodes."""
+        self._idle_heartbeats = 0
+
     def claim_changed(self, member: str) -> None:
         """Handle a change in a peer's guard status, retrying the guard at once if it was failing."""
-        self.has_changed = True
+        self._idle_heartbeats = 0
         if self.transport.quorum is not None and member in self.transport.quorum.problems:
             self.transport.quorum.peer_up(member)
 
     def peer_up(self, member: str) -> None:
-        self.has_changed = True
+        self._idle_heartbeats = 0
         self.transport.peer_up(member)
         self.roster_change.peer_up(member)
 
     def peer_down(self, member: str) -> None:
-        self.has_changed = True
+        self._idle_heartbeats = 0
         self.transport.peer_down(member)
         self.signer.peer_down(member)
         self.roster_change.peer_down(member)

@@ -7,12 +7,12 @@ guard to prevent a double-sign.
 
 from __future__ import annotations
 
+from collections.abc import Mapping
 from typing import Final
 
-from cmkms.core.guard.status import GuardPhase, GuardStatus
+from cmkms.core.guard.status import GuardPhase, GuardStatus, ObservedGuard
 from cmkms.problems import Problem
 from cmkms.problems.guards import RivalSigns
-from cmkms.replica.chain.key_export import KeyExport
 from cmkms.replica.membership.change import RosterChange
 from cmkms.replica.membership.guard_set import GuardSet
 
@@ -23,11 +23,10 @@ PATIENCE_SECONDS: Final = 3.0
 class RivalSigners:
     """Tracks connected peers that belong to a different cluster."""
 
-    def __init__(self, guards: GuardSet, change: RosterChange, key_export: KeyExport) -> None:
+    def __init__(self, guards: GuardSet, change: RosterChange) -> None:
         self._guards = guards
         self._others = guards.others
         self._change = change
-        self._key_handover = key_export
         self._since: float | None = None
         self.names: tuple[str, ...] = ()
 
@@ -36,30 +35,29 @@ class RivalSigners:
         """The conflict, if any, that currently keeps this replica from signing."""
         roster = self._guards.membership.roster
         is_alone = roster is not None and roster.needed == 1 and roster.member(self._others.me) is not None
-        return RivalSigns(tuple(heard)) if is_alone and (heard := self._heard) else None
+        return RivalSigns(tuple(heard)) if is_alone and (heard := self._foreign_among(self._guards.peers)) else None
 
-    def check_for_rivals(self) -> None:
-        """Update `names`, and stop a standalone replica that has a conflicting signer.
+    def recheck(self, peers: Mapping[str, ObservedGuard]) -> bool:
+        """Update `names`, and return True if this is a standalone replica that must stop for a conflicting signer.
 
-        The stop is persistent, because the replica may not reach that signer again after a restart.
+        That stop must be durable, because the replica may not reach that signer again after a restart.
         """
-        heard, now = self._heard, self._others.clock()
+        heard = self._foreign_among(peers)
         if not heard:
             self._since, self.names = None, ()
-            return
+            return False
+        now = self._others.clock()
         self._since = now if self._since is None else self._since
         if now < self._since + PATIENCE_SECONDS:
-            return
+            return False
         self.names = tuple(heard)
-        if self.why_stopped:
-            self._key_handover.try_give_away()
+        return self.why_stopped is not None
 
-    @property
-    def _heard(self) -> list[str]:
-        return sorted(member for member, guard in self._guards.peers.items() if self._is_foreign(member, guard.claim))
+    def _foreign_among(self, peers: Mapping[str, ObservedGuard]) -> list[str]:
+        return sorted(member for member, guard in peers.items() if self._is_foreign(member, guard.claim))
 
     def _is_foreign(self, member: str, claim: GuardStatus) -> bool:
-        roster, change = self._guards.roster, self._change
+        roster, change = self._guards.membership.roster, self._change
         if roster is None or claim.roster_id == roster.id or claim.key_hash != self._guards.files.key_hash:
             return False
         if self._guards.is_closed or change.under_way:
@@ -70,4 +68,4 @@ class RivalSigners:
         known = {*before, *((proof.roster.number, proof.roster.id.hash) for proof in change.proofs)}
         known |= {(roster.number, roster.id.hash), (roster.number - 1, roster.previous)}
         reported = claim.roster_id.number, claim.roster_id.hash
-        return claim.phase is GuardPhase.ARMED and not claim.is_exported and reported not in known
+        return claim.phase is GuardPhase.ARMED and claim.is_ours and reported not in known

@@ -1,30 +1,29 @@
 """Detect a conflicting signer by comparing this key's on-chain signatures with those the cluster issued.
 
 Every signature is verified, no matter which replica reports it. If the cluster did not issue it, the guard's watermark
-is raised. We conclude that another signer is using the key if the cluster signed something different at that HRS, or if
-a majority of guards are verified but still below it. After two such heights, this replica stops signing until an
-operator intervenes.
+must be raised. We conclude that another signer is using the key if the cluster signed something different at that HRS,
+or if a majority of guards are verified but still below it. After two such heights, the key counts as taken.
+
+This module only reports its findings. `Chain` applies them to the guard.
 """
 
 from __future__ import annotations
 
+import math
 from collections import deque
 from collections.abc import Callable, Iterable
-from contextlib import suppress
 from typing import Final, NamedTuple
 
 from msgspec.structs import replace
 
 from cmkms.cluster.peers.messages import ObservedPrecommit
-from cmkms.core.errors import DiskError
-from cmkms.core.guard.roster import Roster
+from cmkms.core.guard.roster import Roster, Watermark
 from cmkms.core.guard.roster_id import majority
 from cmkms.core.votes.errors import SignBytesError
 from cmkms.core.votes.hrs import HRS, chain_and_hrs_of
 from cmkms.core.votes.names import signs_for
 from cmkms.core.votes.signbytes import parse_sign_bytes
 from cmkms.monitoring.on_chain import OnChain
-from cmkms.replica.chain.key_export import KeyExport
 from cmkms.replica.membership.guard_set import GuardSet
 from cmkms.replica.ports import Environment, Send
 from cmkms.signing.last_signature import Signatures
@@ -52,6 +51,21 @@ class _Sighting(NamedTuple):
     roster: Roster | None
 
 
+class Findings(NamedTuple):
+    """What the chain has shown since the last `OnChainSignatures.recheck`.
+
+    Attributes:
+        unknown_vote: A precommit by this key that the cluster is not known to have issued.
+        is_taken: Whether another signer has conflicted with the cluster often enough for signing to stop.
+    """
+
+    unknown_vote: Watermark | None = None
+    is_taken: bool = False
+
+
+_NOTHING: Final = Findings()
+
+
 class OnChainSignatures:
     """One replica's view of this key's on-chain signatures."""
 
@@ -59,7 +73,6 @@ class OnChainSignatures:
         self,
         guards: GuardSet,
         signatures: Signatures,
-        key_export: KeyExport,
         ask_nodes: Callable[[int], None],
         environment: Environment,
         send: Send,
@@ -69,7 +82,6 @@ class OnChainSignatures:
         """Initialize the tracker. See `RpcNodes.ask` for the meaning of `ask_nodes`."""
         self._guards = guards
         self._signatures = signatures
-        self._key_handover = key_export
         self._ask_nodes = ask_nodes
         self._others = guards.others
         self._environment = environment
@@ -157,12 +169,22 @@ class OnChainSignatures:
         reset = self._guards.membership.reset
         return reset is not None and reset.is_after(parse_sign_bytes(sign_bytes).timestamp.seconds)
 
-    def recheck(self) -> None:
-        """Compare the guards' watermarks with the newest precommit that is old enough for their reports to cover it."""
+    def recheck(self) -> Findings:
+        """Evaluate the precommits that have been observed. Each finding is returned only once."""
+        if not self._unchecked and not self._elsewhere:
+            return _NOTHING
+        unknown_vote = self._compare_with_guards()
+        is_taken = self._is_conclusive
+        if is_taken:
+            self._stopped_at, self._confirming_until = max(self._elsewhere), 0.0
+        return Findings(unknown_vote, is_taken)
+
+    def _compare_with_guards(self) -> Watermark | None:
+        """Return the newest precommit that is old enough for the guards' reports to cover it, if they do not."""
         guards, roster, now = self._guards, self._guards.roster, self._others.clock()
         settled = [sighting for sighting in self._unchecked if now >= sighting.seen_at + SETTLED_SECONDS]
         if not settled or roster is None:
-            return
+            return None
         hrs, sign_bytes, _, seen_under = settled[-1]
         claims = [guard.claim for guard in guards.all.values() if guard.claim.answers_for(roster.id)]
         sure, needed = [claim for claim in claims if claim.is_sure], majority(len(roster.members))
@@ -170,18 +192,15 @@ class OnChainSignatures:
         # that lies.
         denying = len(roster.members) - roster.needed + (2 if self._in_shares else 1)
         if len(claims) < needed:
-            return
+            return None
         for _ in settled:
             self._unchecked.popleft()
         was_reset_since = roster.lowered and roster != seen_under
         if was_reset_since or sum(claim.hrs >= hrs for claim in sure) >= needed or self._is_from_before(hrs):
-            return
+            return None
         if sum(claim.hrs < hrs for claim in sure) >= denying:
             self._found_elsewhere(hrs)
-        record = guards.local.record
-        if record is not None and record.armed and hrs > record.hrs:
-            with suppress(DiskError):  # The guard disables itself and reports the failure.
-                guards.local.raise_to(hrs, sign_bytes, elsewhere=True)
+        return Watermark(hrs, sign_bytes)
 
     def _found_elsewhere(self, hrs: HRS) -> None:
         now = self._others.clock()
@@ -195,9 +214,12 @@ class OnChainSignatures:
                 self._environment.timer(seconds, lambda: self._ask_nodes(0))
         self._elsewhere.add(hrs.height)
         self._seen_at = now
-        if sum(height > self._stopped_at for height in self._elsewhere) >= CONFLICTING_HEIGHTS_TO_STOP:
-            self._stopped_at, self._confirming_until = max(self._elsewhere), 0.0
-            self._key_handover.try_give_away()
+        if self._is_conclusive:
+            self._confirming_until = math.inf  # Hold every vote until the finding has been applied.
+
+    @property
+    def _is_conclusive(self) -> bool:
+        return sum(height > self._stopped_at for height in self._elsewhere) >= CONFLICTING_HEIGHTS_TO_STOP
 
     @property
     def is_confirming(self) -> bool:

@@ -7,6 +7,7 @@ from collections.abc import Callable, Mapping
 from msgspec.structs import replace
 
 from cmkms.cluster.peer_state import OtherReplica
+from cmkms.core.guard.custody import Holder
 from cmkms.core.guard.roster_id import majority
 from cmkms.core.guard.status import GuardPhase, GuardStatus
 from cmkms.keys.consensus import ConsensusKey, key_problem
@@ -16,7 +17,9 @@ from cmkms.monitoring.rate_limit import RepeatFilter
 from cmkms.problems import Problem, Verbatim
 from cmkms.problems.guards import (
     ChainNotServed,
+    GuardExported,
     GuardIsNew,
+    GuardTaken,
     NoShare,
     Offline,
     PeerGuardDisabled,
@@ -151,8 +154,10 @@ class Availability:
 
     def _objection(self, member: str, claim: GuardStatus) -> Problem | None:
         roster = self._guards.roster
-        if claim.phase is GuardPhase.ARMED and (roster is None or claim.answers_for(roster.id)):
-            return None
+        if claim.phase is GuardPhase.ARMED and (roster is None or claim.roster_id == roster.id):
+            if claim.is_ours:
+                return None
+            return GuardTaken() if claim.custody and claim.custody.holder is Holder.TAKEN else GuardExported()
         if claim.phase is GuardPhase.UNBOUND:
             return Inactive() if roster is None else GuardIsNew(member)
         if claim.phase is GuardPhase.DISABLED:

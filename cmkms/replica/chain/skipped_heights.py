@@ -5,10 +5,12 @@
 
 from __future__ import annotations
 
+from collections.abc import Mapping
 from typing import Final
 
 from cmkms.cluster.peers.messages import UnsignedHeight
 from cmkms.core.errors import OperatorError
+from cmkms.core.guard.status import GuardStatus, ObservedGuard
 from cmkms.core.guard.trust_transitions import Confirmed, Repeated
 from cmkms.core.guard.verification_rules import Outcome
 from cmkms.core.votes.hrs import MAX_ROUND
@@ -84,13 +86,20 @@ class SkippedHeights:
     @property
     def last(self) -> int:
         """The highest height that a member's guard is skipping or holding but could still sign, or 0."""
-        skipped = (0 if guard.claim.is_exported else guard.claim.skipped for guard in self._guards.all.values())
-        return max(self._verifier.height_of(Outcome.WAIT) or 0, *skipped)
+        return self._last_of(self._guards.claim, self._guards.peers)
+
+    def _last_of(self, own: GuardStatus, peers: Mapping[str, ObservedGuard]) -> int:
+        claims = [own, *[guard.claim for guard in peers.values()]]
+        held = self._verifier.height_of(Outcome.WAIT) or 0
+        return max([held, *[claim.skipped for claim in claims if claim.skipped and claim.is_ours]])
+
+    def recheck(self, own: GuardStatus, peers: Mapping[str, ObservedGuard]) -> None:
+        """Record when the guards started to skip their current height."""
+        if (last := self._last_of(own, peers)) != self._standing[0]:
+            self._standing = last, self._others.clock()
 
     @property
     def blocking_height(self) -> int:
         """The skipped height if the chain appears to be halted there, otherwise 0."""
-        last, now = self.last, self._others.clock()
-        if last != self._standing[0]:
-            self._standing = last, now
-        return last if now >= self._standing[1] + STANDING_SECONDS else 0
+        height, since = self._standing
+        return height if height and height == self.last and self._others.clock() >= since + STANDING_SECONDS else 0

@@ -58,7 +58,6 @@ def _key_history(context: Context, chain: Chain) -> KeyHistory:
         chain.on_chain.newest_report or OnChain(trouble=("no RPC endpoint has been queried")),
     )
     guards, current = chain.guards.all, current_keys(replica, chain)
-    chain.asked.note(chain.asked_now.height)
     requested = (chain.asked_now.height, *(other.asked.get(chain.key_id, NEVER).height for other in others))
     outdated = [] if chain.is_active else outdated_lists(replica)
     problems = context.process.node_problems(chain.chain_id)
@@ -75,19 +74,20 @@ def _key_history(context: Context, chain: Chain) -> KeyHistory:
         chain_node_count=sum(node.state == "served" for nodes in chain.nodes.values() for node in nodes),
         foreign_node=node_served_elsewhere(chain.nodes, 0) or "",
         # An on-chain signature implies that the node has moved on to the next height.
-        requested_height=max(chain.asked.height, on_chain.signed + 1 if on_chain.signed else 0),
+        requested_height=max(chain.asked.height, chain.asked_now.height, on_chain.signed + 1 if on_chain.signed else 0),
         is_requesting=any(requested),
         latest_block=on_chain.height,
         rpc_responds=not on_chain.trouble or on_chain.is_behind,
         has_rpc=bool(chain.config.rpc),
         rpc_lag=on_chain.trouble if on_chain.is_behind else "",
-        request_age=chain.asked.seconds,
+        request_age=0.0 if chain.asked_now.height > chain.asked.height else chain.asked.seconds,
         initial_watermarks={member: guard.claim.beyond for member, guard in guards.items()},
         guard_errors={member: guard.claim.reason for member, guard in guards.items() if guard.claim.reason},
         highest_vote=chain.guards.highest_vote,
         state_file=str(chain.files.state_file),
         skipped_height=max(key.skipped_heights.last for key in current),
-        is_exported=any(key.key_export.gone for key in current),
+        is_exported=any(key.custody.stopped for key in current),
+        is_taken=any(key.custody.is_taken for key in current),
         node_problems=problems.connections,
         rpc_problems=problems.rpc,
     )

@@ -24,13 +24,13 @@ from cmkms.replica.replica import Replica
 
 def export_key(context: Context, request: ExportKey) -> ExportReply:
     keys = _ChainKeys(context.replica, context.key(request))
-    if serving := keys.in_use.key_export.served:
-        return ExportReply(stopped=keys.in_use.key_export.gone, serving=serving)
-    if any(key.key_export.is_return_announced for key in keys.usable):
+    if serving := keys.in_use.serving:
+        return ExportReply(stopped=keys.in_use.custody.stopped, serving=", ".join(serving))
+    if any(key.custody.would_export_be_undone for key in keys.usable):
         return ExportReply(stopped=0, is_returning=True)
     if not all(key.healthy for key in keys.current[1:]):
         raise OperatorError("the guard of a new key is unusable on this replica; run this command on another replica")
-    keys.apply(keys.usable, lambda key: key.key_export.mark_exported())
+    keys.apply([key for key in keys.usable if key.custody.own.is_ours or not request.is_retry], Chain.export_key)
     return ExportReply(**asdict(keys.state()))
 
 
@@ -39,8 +39,8 @@ def reclaim_key(context: Context, request: ReclaimKey) -> SigningState:
     for key in keys.usable:
         if conflict := key.rivals.why_stopped:
             raise OperatorError(f"{conflict}; stop that signer first")
-    keys.apply(keys.usable, lambda key: key.key_export.take_back())
-    return keys.state(needs_second_replica=any(key.key_export.needs_second_return for key in keys.current))
+    keys.apply(keys.usable, Chain.reclaim_key)
+    return keys.state(needs_second_replica=any(key.custody.needs_second_reclaim for key in keys.current))
 
 
 def open_height(context: Context, request: OpenHeight) -> SigningState:
@@ -80,8 +80,8 @@ class _ChainKeys:
 
     def state(self, *, needs_second_replica: bool = False) -> SigningState:
         return SigningState(
-            stopped=self.in_use.key_export.gone,
+            stopped=self.in_use.custody.stopped,
             needs_second_replica=needs_second_replica,
-            can_sign=any(key.key_export.may_still_sign for key in self.current),
+            can_sign=any(key.custody.may_still_sign for key in self.current),
             highest_vote=max(key.guards.highest_vote for key in self.usable),
         )

@@ -16,6 +16,7 @@ from cmkms.core.guard.roster_id import majority
 from cmkms.core.guard.status import NO_NONCE, GuardPhase
 from cmkms.core.membership.signed_statements import Machine
 from cmkms.core.votes.hrs import HRS, MAX_HEIGHT, end_of
+from cmkms.problems.guards import ReclaimExportedKey, ReclaimTakenKey
 from cmkms.replica.chain.chain import Chain
 from cmkms.replica.control.replies import (
     PlanReply,
@@ -101,10 +102,9 @@ def _current_roster(chain: Chain) -> Roster:
         if armed:
             raise OperatorError(f"this replica is not a member yet; run this command on {' or '.join(armed)}")
         raise OperatorError(f"chain {chain.chain_id} is not active yet: {chain.waiting_for}")
-    if chain.key_export.gone:
+    if chain.custody.stopped:
         raise OperatorError(
-            "the key has been exported to another signer; once that signer is permanently stopped, reclaim the key "
-            "with `cmkms cluster activate`"
+            ReclaimTakenKey(chain.chain_id) if chain.custody.is_taken else ReclaimExportedKey(chain.chain_id)
         )
     return chain.roster
 

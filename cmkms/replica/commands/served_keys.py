@@ -23,7 +23,8 @@ def served_keys(replica: Replica, in_use: Chain) -> list[ServedKey]:
             is_outgoing=key is not in_use and (key.key_id in signing or _is_abandoned(key)),
             is_active=key.is_active,
             in_shares=key.sharing is not None,
-            is_exported=key.key_export.gone > 0,
+            is_exported=key.custody.stopped > 0,
+            is_taken=key.custody.is_taken,
             height=key.guards.highest_vote.height,
         )
         for key in (in_use, *others)

@@ -70,7 +70,8 @@ class ServedKey(Struct, frozen=True):
         is_outgoing: Whether the key is being phased out, in which case commands do not wait for it.
         is_active: Whether the key has been activated.
         in_shares: Whether the key is split into shares.
-        is_exported: Whether any member has stopped signing because the key was exported.
+        is_exported: Whether any member has stopped signing because another signer has the key.
+        is_taken: Whether that signer was detected, as opposed to given the key by an operator.
         height: The highest height reported by any of the key's guards.
     """
 
@@ -79,6 +80,7 @@ class ServedKey(Struct, frozen=True):
     is_active: bool = True
     in_shares: bool = False
     is_exported: bool = False
+    is_taken: bool = False
     height: int = 0
 
     @property
@@ -125,7 +127,8 @@ class KeyHistory(Struct, frozen=True, kw_only=True):
         highest_vote: The highest vote that any guard has accepted.
         state_file: The path at which this replica looks for another signer's state file.
         skipped_height: The last height that the guards skip because another signer may have signed it, or 0.
-        is_exported: Whether the key has been exported to another signer, so that the cluster does not sign.
+        is_exported: Whether any member has stopped signing because another signer has the key.
+        is_taken: Whether that signer was detected, as opposed to given the key by an operator.
         node_problems: Why this replica is not connected, for each of this chain's disconnected nodes.
         rpc_problems: The cause and remedy for each failing RPC endpoint.
     """
@@ -154,6 +157,7 @@ class KeyHistory(Struct, frozen=True, kw_only=True):
     state_file: str
     skipped_height: int = field(name="skipped")
     is_exported: bool = field(name="left")
+    is_taken: bool = False
     node_problems: tuple[str, ...] = field(name="node_troubles")
     rpc_problems: tuple[str, ...]
 
@@ -189,7 +193,7 @@ class ExportReply(Struct, frozen=True, kw_only=True, omit_defaults=True):
 
     Attributes:
         serving: The replicas that are still connected to a node, for display.
-        is_returning: Whether a member is still announcing the last reclaim, which would undo the export.
+        is_returning: Whether a member with an earlier release still announces a reclaim, which would undo the export.
     """
 
     stopped: int = field(name="left")

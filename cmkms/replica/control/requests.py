@@ -121,11 +121,17 @@ class OpenHeight(Request[SigningState], tag="open", frozen=True, kw_only=True):
 
 
 class ExportKey(Request[ExportReply], tag="leave", frozen=True, kw_only=True):
-    """Stop signing with all of a chain's keys, so that another signer can take over."""
+    """Stop signing with all of a chain's keys, so that another signer can take over.
+
+    Attributes:
+        is_retry: Whether the export has been recorded, and the request only waits for the other replicas to follow.
+    """
+
+    is_retry: bool = False
 
 
 class ReclaimKey(Request[SigningState], tag="come back", frozen=True, kw_only=True):
-    """Resume signing after an export."""
+    """Resume signing after an export, or after another signer was detected."""
 
 
 # ----------------------------------------------------------------------------------------------------------- membership

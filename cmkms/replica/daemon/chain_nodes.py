@@ -90,7 +90,7 @@ class ChainNodes:
 
     def _signing_context(self, chain: Chain) -> SigningContext:
         def observe(node: str, shown: ChainObservation) -> None:
-            chain.guard.verifier.observe(node, replace(shown, is_own=True))  # A relay runs on its node's host.
+            chain.observe_votes(node, replace(shown, is_own=True))  # A relay runs on its node's host.
 
         standing = partial(self._rotation.retirement.standing, chain)
         return SigningContext(
@@ -146,15 +146,13 @@ class ChainNodes:
         return jobs
 
     def connection(self, event: ConnectionEvent) -> None:
-        """Implement `ConnectionObserver.connection`. A briefly disconnected node may have used another signer."""
+        """Implement `ConnectionObserver.connection`."""
         self._services.journal.connection(event)
         if event.state != "dialling":
             return
-        # We cannot defer this check until a dial succeeds, because the node may first connect to another replica, whose
-        # requests would reach this guard.
         is_served_here = any(link.is_served for link in self.links)
         for served in self.served:
-            served.guard.tick(is_served=is_served_here or served.key_export.is_served_elsewhere)
+            served.node_disconnected(is_served_here=is_served_here)
 
     @property
     def why_former(self) -> Problem | None:

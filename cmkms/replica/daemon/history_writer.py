@@ -57,7 +57,7 @@ class HistoryKeeper:
         for other in replica.others:
             if other.node_info is not None:
                 history.maintain(other.node_info.maintenance)
-        chains = [(chain.on_chain.penalties, chain.key_export.is_served) for chain in replica.chains.values()]
+        chains = [(chain.on_chain.penalties, chain.is_served) for chain in replica.chains.values()]
         changes = replica.changes, chains
         if changes != self._recorded or not history.is_written or now >= self._steady_until:
             status, self._recorded = self._status(), changes

@@ -36,7 +36,7 @@ class ChainWatch:
             return  # Nothing changes on most ticks, and there may be a hundred chains.
         self._seen = report, height
         self._votes.observe_chain(report, height)
-        is_served = in_use.key_export.is_served
+        is_served = in_use.is_served
         activity = Activity(in_use.key.address, in_use.is_active, is_served, height, self._votes.missed)
         if self._schedule.take_turn(now, activity, report):
             for key in keys:

@@ -28,7 +28,7 @@ from cmkms.core.guard.disk_operations import Disk, LockHeldError
 from cmkms.core.guard.guard import Guard
 from cmkms.core.guard.host import OFFLINE
 from cmkms.core.guard.record_file import GuardBusyError, GuardFile, readable_record
-from cmkms.core.guard.record_format import Custody, GuardRecord
+from cmkms.core.guard.record_format import GuardRecord
 from cmkms.core.guard.roster import Roster, Watermark
 from cmkms.core.guard.roster_id import FIRST_ROSTER, NO_ROSTER, Member, key_hash, majority
 from cmkms.core.guard.status import GuardPhase
@@ -367,13 +367,13 @@ def replace_guard(files: GuardFiles, disk: Disk, plan: Replacement, sign: Sign) 
         proof = _successor(files, marker, plan, files.member(record), sign)
         keep_rosters(files, disk, (proof,))
         roster = proof.roster
-        # The key may have signed past the file or the given height, so start unverified. A reset testnet can sign
-        # immediately.
-        custody = Custody.HELD if plan.lowers else Custody.UNPROVEN
         lowered_at = int(time.time()) if plan.lowers else 0
-        record = replace(
-            record, roster_id=roster.id, armed=True, hrs=plan.seal, custody=custody, accepted_at=lowered_at
-        )
+        record = replace(record, roster_id=roster.id, armed=True, hrs=plan.seal, accepted_at=lowered_at)
+        if (former := readable_record(files.path)) is not None and former.key_hash == record.key_hash:
+            record = record.in_custody(former.custody)  # Replacing a guard does not reclaim its key.
+        if not plan.lowers:
+            # The key may have signed past the file or the given height. A reset testnet can sign immediately.
+            record = record.unproven()
         write_expected_guard(files, disk, record, roster.link, roster.members)
         released, disabled_file = files.home.released_file(files.key_id), files.home.disabled_file(files.key_id)
         if plan.lowers and released.exists():

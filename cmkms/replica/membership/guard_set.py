@@ -36,7 +36,7 @@ class Announcement:
         beyond: A later signature found in the home directory that the guard does not have.
         refused: Why the state file keeps the guard out of the activation.
         unapplied_state: Why the active guard has not applied the state file in its home.
-        has_returned: Whether an operator has reclaimed the key, which the peers may not have learned yet.
+        announces_reclaim: Whether a peer that runs an earlier release has yet to learn that the key was reclaimed.
     """
 
     initial: InitialWatermark = UNKNOWN
@@ -44,7 +44,7 @@ class Announcement:
     beyond: InitialWatermark = UNKNOWN
     refused: Problem | None = None
     unapplied_state: Problem | None = None
-    has_returned: bool = False
+    announces_reclaim: bool = False
 
 
 class GuardSet:
@@ -82,7 +82,12 @@ class GuardSet:
             return GuardStatus(self.key_id, key_hash, GuardPhase.REFUSED, reason=short_reason(str(self.refusal)))
         note = "" if said.unapplied_state is None else text_of(self.note)
         status = self.local.claim(
-            self.key_id, key_hash, initial=said.initial, agrees=said.agrees, returned=said.has_returned, note=note
+            self.key_id,
+            key_hash,
+            initial=said.initial,
+            agrees=said.agrees,
+            announces_reclaim=said.announces_reclaim,
+            note=note,
         )
         return status if said.beyond == UNKNOWN else replace(status, beyond=said.beyond)
 

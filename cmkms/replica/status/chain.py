@@ -91,7 +91,7 @@ class ChainStatuses:
         """Return True if the guard was just opened, and would have to wait for a sentry before accepting a vote."""
         is_new = self._clock() < chain.opened_at + _FIRST_BLOCK_SECONDS and chain.guard.phase is GuardPhase.ARMED
         is_unverified = isinstance(chain.guard.verifier.trust, Unverified)
-        return is_new and bool(chain.config.rpc) and is_unverified and chain.key_export.is_served
+        return is_new and bool(chain.config.rpc) and is_unverified and chain.is_served
 
 
 def _awaits_cut_over(chain: Chain) -> bool:

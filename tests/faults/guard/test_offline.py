@@ -11,7 +11,6 @@ from cmkms.core.guard.activation_marker import GuardRefusedError
 from cmkms.core.guard.decide import Accepted, Blocked, Conflict, Refused, RefusedBecause, Regression
 from cmkms.core.guard.guard import LowersWatermarkError
 from cmkms.core.guard.record_file import FILE_BYTES
-from cmkms.core.guard.record_format import Custody
 from cmkms.core.membership.signed_statements import signs
 from cmkms.core.votes.hrs import MAX_ROUND, end_of
 from cmkms.keys.guard_files import store_released
@@ -173,7 +172,7 @@ class TestReplace:
     def test_new_guard_is_unverified(self, files):
         self.replaced(files, 60)
         with closing(started(files)) as guard:
-            assert guard.record.custody is Custody.UNPROVEN
+            assert guard.record.is_unproven
 
     def test_new_guard_has_new_roster_and_refuses_the_old_one(self, files):
         before = started(files)

@@ -298,7 +298,7 @@ class ValidatorNode:
     def _show_in_block(self, answer):
         """Show every replica the precommit in a block, as a node's RPC would."""
         for process in [host.process for host in self.hosts.values() if host.process is not None]:
-            process.run(partial(process.chain.on_chain.observe, answer.sign_bytes, answer.signature))
+            process.run(partial(process.chain.observe_precommit, answer.sign_bytes, answer.signature))
 
     def _told_to_go(self, pending):
         self.events.later(WIRE_SECONDS, lambda: self._hang_up(pending))

@@ -1,6 +1,7 @@
 """Test two standalone replicas that were activated separately with the same key and later connect to each other."""
 
 from cmkms.core.guard.status import GuardPhase
+from cmkms.problems.guards import KeyTaken
 from cmkms.replica.chain.conflicting_cluster import PATIENCE_SECONDS
 from tests.sim.cluster.machines import Machines
 from tests.support.votes import prevote
@@ -22,7 +23,7 @@ def test_one_of_two_standalone_replicas_with_same_key_stops_permanently(tmp_path
     machines.list_at((ONE, OTHER), (ONE, OTHER))
     machines.cluster.start(ONE, OTHER)
     cluster.run(PATIENCE_SECONDS + 2)
-    [stopped] = [process for process in cluster.running if process.chain.key_export.is_exported]
+    [stopped] = [process for process in cluster.running if process.chain.custody.problem == KeyTaken()]
     [rival] = [process.host.name for process in cluster.running if process is not stopped]
     assert stopped.chain.rivals.names == (rival,)
     machines.cluster.kill(rival)

@@ -1,11 +1,9 @@
-"""Tests for unverified guards without RPC, for key export and reclaim, and for conflicting signer detection."""
+"""Tests for unverified guards without RPC, and for conflicting signer detection."""
 
 import pytest
 
 from cmkms.core.guard.observation import ChainObservation
 from cmkms.monitoring.on_chain import OnChain
-from cmkms.problems.guards import KeyExported
-from cmkms.problems.signing import NotReady
 from cmkms.replica.chain.on_chain_signatures import CONFIRMING_SECONDS
 from cmkms.signing.answers import RejectedBecause
 from cmkms.signing.pending_votes import PendingRequest, hrs_and_sign_bytes
@@ -147,85 +145,6 @@ class TestOldStateFile:
         assert are_signed(cluster, asked, asked + 1) == [False, True]
 
 
-class TestKeyExport:
-    @pytest.fixture
-    def cluster(self, tmp_path):
-        cluster = signed_up_to(tmp_path, 10)
-        cluster.run(1)
-        assert do(cluster, "leave")["served"]
-        cluster.sentries[0]._leave()
-        cluster.run(1)
-        assert do(cluster, "leave")["ok"]
-        cluster.run(1)
-        assert do(cluster, "leave")["left"] == 3
-        return cluster
-
-    def test_nothing_is_signed_after_export(self, cluster):
-        assert are_signed(cluster, 11, 12, 50, 51) == [False] * 4
-        restart(cluster)
-        assert are_signed(cluster, 52, 53) == [False] * 2
-        assert cluster.running[0].chain.waiting_for == NotReady(KeyExported())
-
-    def test_signing_resumes_after_reclaim(self, cluster):
-        """The first height is skipped, because the other signer may have signed it."""
-        assert do(cluster, "come back")["ok"]
-        cluster.run(1)
-        assert do(cluster, "known")["left"] is False
-        assert are_signed(cluster, 11, 12) == [False, True]
-
-
-@pytest.mark.parametrize("size", [2, 3])
-class TestAlternatingExportAndReclaim:
-    """Exports and reclaims alternate while the node is stopped, and the latest command wins."""
-
-    @pytest.fixture
-    def cluster(self, tmp_path, size):
-        cluster = signed_up_to(tmp_path, 10, size)
-        cluster.sentries[0]._leave()
-        cluster.run(1)
-        return cluster
-
-    def test_reclaim_on_replica_that_has_not_finished_export(self, cluster):
-        first, last = cluster.running[0], cluster.running[-1]
-        assert do(cluster, "leave")["ok"]
-        assert cluster.run(1, until=lambda: last.chain.key_export.gone)
-        assert (first.chain.key_export.is_exported, last.chain.key_export.is_exported) == (True, False)
-
-        assert operate(last.replica, {"do": "come back", "chain": CHAIN})["ok"]
-        cluster.run(1)
-
-        assert are_signed(cluster, 11, 12) == [False, True]
-
-    def test_export_after_reclaim(self, cluster, size):
-        for order in ("leave", "come back", "leave"):
-            assert do(cluster, order)["ok"]
-            cluster.run(2)
-
-        assert sum(process.chain.key_export.is_exported for process in cluster.running) == size
-        assert are_signed(cluster, 11, 12) == [False, False]
-        assert do(cluster, "come back")["ok"]
-        cluster.run(1)
-        assert are_signed(cluster, 13, 14) == [False, True]
-
-
-def test_export_waits_until_all_members_know_of_last_reclaim(tmp_path):
-    cluster = signed_up_to(tmp_path, 10)
-    cluster.sentries[0]._leave()
-    cluster.run(1)
-    assert do(cluster, "leave")["ok"]
-    cluster.run(1)
-    cluster.kill("node-2")
-    assert do(cluster, "come back")["ok"]
-    cluster.run(5)
-
-    assert do(cluster, "leave") == {"ok": True, "left": 0, "is_returning": True}
-    cluster.start("node-2")
-    cluster.run(3)
-    assert do(cluster, "leave")["left"] == 1
-    cluster.run(1)
-    assert do(cluster, "leave")["left"] == 3
-
-
 class TestHighThreshold:
     @pytest.fixture
     def cluster(self, tmp_path):
@@ -240,25 +159,6 @@ class TestHighThreshold:
         reply = operate(cluster.running[index].replica, {"do": what, "chain": CHAIN, **more})
         cluster.run(1)
         return reply["needs_second_replica"]
-
-    def test_reclaim_needs_two_confirmations(self, cluster):
-        cluster.sentries[0]._leave()
-        cluster.run(1)
-        assert not self.confirm(cluster, 0, "leave")
-        assert self.confirm(cluster, 0, "come back")
-        assert do(cluster, "known")["left"]
-        assert not self.confirm(cluster, 1, "come back")
-        assert are_signed(cluster, 11, 12) == [False, True]
-
-    def test_each_reclaim_needs_two_new_confirmations(self, cluster):
-        cluster.sentries[0]._leave()
-        cluster.run(1)
-        for _ in range(2):
-            cluster.run(1)
-            self.confirm(cluster, 0, "leave")
-            assert do(cluster, "leave")["left"] == 3
-            assert [self.confirm(cluster, index, "come back") for index in (1, 2)] == [True, False]
-        assert are_signed(cluster, 11, 12) == [False, True]
 
     def test_signing_skipped_height_needs_two_confirmations(self, cluster):
         restart(cluster)
@@ -275,7 +175,7 @@ class TestConflictingSigner:
     def in_block(self, cluster, height):
         sign_bytes = hrs_and_sign_bytes(precommit(height, seconds=7))[1]
         process = cluster.running[0]
-        process.run(lambda: process.chain.on_chain.observe(sign_bytes, KEY.sign(sign_bytes)))
+        process.run(lambda: process.chain.observe_precommit(sign_bytes, KEY.sign(sign_bytes)))
 
     def test_one_foreign_signature_delays_votes_and_two_stop_signing(self, tmp_path):
         cluster = signed_up_to(tmp_path, 10, 1)
@@ -306,7 +206,7 @@ class TestConflictingSigner:
         cluster.run(1)
         for height in (11, 12):
             sign_bytes = hrs_and_sign_bytes(precommit(height))[1]
-            cluster.running[0].chain.on_chain.observe(sign_bytes, KEY.sign(sign_bytes))
+            cluster.running[0].chain.observe_precommit(sign_bytes, KEY.sign(sign_bytes))
             cluster.run(2)
         assert not cluster.running[0].chain.on_chain.signed_elsewhere
         assert not cluster.ask(precommit(12, block=BLOCK_B)).signed
@@ -317,7 +217,7 @@ class TestFrequentPolls:
 
     def observe(self, process, height):
         sign_bytes = hrs_and_sign_bytes(precommit(height))[1]
-        process.run(lambda: process.chain.on_chain.observe(sign_bytes, KEY.sign(sign_bytes)))
+        process.run(lambda: process.chain.observe_precommit(sign_bytes, KEY.sign(sign_bytes)))
 
     def test_conflicting_signer_is_detected_when_each_block_supersedes_the_last(self, tmp_path):
         cluster = signed_up_to(tmp_path, 10, 1)

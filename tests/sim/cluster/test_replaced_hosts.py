@@ -105,10 +105,10 @@ class TestGuardRenewalRequest:
 
 def test_membership_cannot_change_while_key_is_exported(machines):
     """A new member would not know the last signature, and could double-sign."""
-    moves, pair = machines.cluster.process("node-0").chain.key_export, ("node-0", "node-1")
-    moves.mark_exported()
+    chain, pair = machines.cluster.process("node-0").chain, ("node-0", "node-1")
+    chain.export_key()
     machines.cluster.run(1)
     assert "exported to another signer" in machines.change("node-1", pair)["why"]
-    moves.take_back()
+    chain.reclaim_key()
     machines.cluster.run(1)
     assert machines.change("node-1", pair)["ok"]

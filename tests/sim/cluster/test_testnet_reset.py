@@ -60,7 +60,7 @@ def test_block_seen_just_before_reset_is_not_blamed_on_another_signer(tmp_path):
     assert cluster.ask(precommit(101)).signed
     cluster.run(1)
     process = cluster.process(ONE)
-    process.run(lambda: process.chain.on_chain.observe(sign_bytes, KEY.sign(sign_bytes)))
+    process.run(lambda: process.chain.observe_precommit(sign_bytes, KEY.sign(sign_bytes)))
     lower(cluster)
     assert cluster.run(0.9, until=lambda: all(process.chain.roster.lowered for process in cluster.running))
     assert cluster.ask(prevote(1)).signed
@@ -82,7 +82,7 @@ def test_conflicting_signer_is_still_detected_after_reset(tmp_path):
     process.host.besieged = True
     _, sign_bytes = hrs_and_sign_bytes(precommit(5, seconds=_AFTER_THE_RESET))
 
-    process.run(lambda: process.chain.on_chain.observe(sign_bytes, KEY.sign(sign_bytes)))
+    process.run(lambda: process.chain.observe_precommit(sign_bytes, KEY.sign(sign_bytes)))
     cluster.run(2)
 
     assert process.chain.on_chain.signed_elsewhere == 5

@@ -13,6 +13,7 @@ from random import Random
 from msgspec.structs import replace
 
 from cmkms.core.errors import CmkmsError
+from cmkms.core.guard.custody import Holder
 from cmkms.core.guard.decide import Accepted
 from cmkms.core.guard.initial_watermark import NEVER_SIGNED
 from cmkms.core.guard.observation import ChainObservation
@@ -312,8 +313,8 @@ class Adversary:
 
     def move(self, machine):
         """Export and reclaim the key, and allow a higher height."""
-        self.ask(machine, self.random.choice(("mark_exported", "take_back")))
-        self.ask(machine, "take_back")
+        self.ask(machine, "transfer_custody", self.random.choice(tuple(Holder)))
+        self.ask(machine, "transfer_custody", Holder.OURS)
         self.ask(machine, "allow_height", self.height + 100)
 
     def mislead(self, machine):

@@ -7,6 +7,7 @@ from msgspec.structs import replace
 
 from cmkms.core.errors import BrokenInvariantError
 from cmkms.core.guard.activation_marker import write_expected_guard
+from cmkms.core.guard.custody import Holder
 from cmkms.core.guard.decide import Refused
 from cmkms.core.guard.initial_watermark import NEVER_SIGNED, InitialWatermark, WatermarkKind
 from cmkms.core.guard.observation import ChainObservation
@@ -179,7 +180,7 @@ def test_rotated_key_activates_only_with_all_members_of_active_predecessor(start
     predecessor.mark_exported()
     with pytest.raises(BrokenInvariantError, match="its predecessor's members"):
         new.guard.bind(members, NEVER_SIGNED, predecessor)
-    predecessor.take_back()
+    predecessor.transfer_custody(Holder.OURS)
     new.guard.bind(members, NEVER_SIGNED, predecessor)
     assert new.guard.members == members
     new.stop()

@@ -114,7 +114,7 @@ def show_precommit(validator, height, unix_time):
     _, sign_bytes = hrs_and_sign_bytes(replace(request, vote=replace(request.vote, timestamp=Timestamp(unix_time, 0))))
     for process in validator.cluster.running:
         process.host.besieged = True
-        process.run(lambda process=process: process.chain.on_chain.observe(sign_bytes, KEY.sign(sign_bytes)))
+        process.run(lambda process=process: process.chain.observe_precommit(sign_bytes, KEY.sign(sign_bytes)))
     validator.cluster.run(2)
 
 

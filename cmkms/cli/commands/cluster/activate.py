@@ -546,7 +546,8 @@ def _read_state(replica: ReplicaClient, in_use: KeyHistory, source: list[str]) -
 
 def _reclaim_key(replica: ReplicaClient, history: KeyHistory, seconds: float, confirm: str | None) -> KeyHistory:
     """Resume signing after the state was exported or a conflicting signer was detected."""
-    typer.echo("this key was exported to another signer, or another cluster has been signing with it", err=True)
+    detected, exported = "another signer was detected using this key", "this key was exported to another signer"
+    typer.echo(detected if history.is_taken else exported, err=True)
     confirm_by_chain_id(
         history.key_id, confirm, "resume signing here, confirming that every other signer is permanently stopped"
     )

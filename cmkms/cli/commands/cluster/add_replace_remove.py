@@ -27,6 +27,7 @@ from cmkms.config.syntax import parse_peer, parse_replica_id
 from cmkms.config.value_sources import SERVICE_HOME
 from cmkms.core.errors import OperatorError, UnavailableError
 from cmkms.core.votes.names import KeyId, chain_of
+from cmkms.problems.guards import ReclaimExportedKey, ReclaimTakenKey
 from cmkms.replica.control.replies import (
     MachinesReply,
     ServedKey,
@@ -235,11 +236,8 @@ def _find_members(
         )
     chains = [ReplicaClient(home, chain) for chain in dict.fromkeys(map(chain_of, cluster.members))]
     keys = _current_keys(chains)
-    if exported := next((key.chain_id for key in keys if key.is_exported), None):
-        raise OperatorError(
-            "the key has been exported to another signer; once that signer is permanently stopped, reclaim the key "
-            f"with `cmkms cluster activate {quote(exported)}`"
-        )
+    if stopped := next((key for key in keys if key.is_exported), None):
+        raise OperatorError((ReclaimTakenKey if stopped.is_taken else ReclaimExportedKey)(stopped.chain_id))
     if shared := next((key for key in keys if key.in_shares), None):
         replica.require_approved(shared, changing)
     return _with_current_keys(cluster, keys), chains

@@ -5,6 +5,7 @@ from itertools import product
 import pytest
 from msgspec.structs import replace
 
+from cmkms.core.guard.custody import Custody, Holder
 from cmkms.core.guard.decide import (
     MAX_HEIGHT_JUMP,
     Accepted,
@@ -17,7 +18,6 @@ from cmkms.core.guard.decide import (
     Regression,
     decide,
 )
-from cmkms.core.guard.record_format import Custody
 from cmkms.core.guard.roster_id import RosterId
 from cmkms.core.votes.errors import SignBytesError
 from cmkms.core.votes.hrs import MAX_HEIGHT, NEVER, end_of
@@ -113,7 +113,7 @@ class TestRefusals:
 
 
 class TestExportedKey:
-    EXPORTED = STORED.in_custody(Custody.EXPORTED)
+    EXPORTED = STORED.in_custody(Custody(1, Holder.EXPORTED))
 
     @pytest.mark.parametrize("asked", [prevote(5, 2), prevote(6), precommit(9, number=0)])
     def test_signs_nothing_above_its_watermark(self, asked):

@@ -6,13 +6,13 @@ from hashlib import sha256
 import pytest
 from msgspec.structs import replace
 
+from cmkms.core.guard.custody import MAX_COUNTER, Custody, Holder
 from cmkms.core.guard.record_format import (
     MAX_ALLOWED_HEIGHT,
     MAX_CHAIN_ID_BYTES,
     MAX_MEMBER_ID_BYTES,
     MAX_SIGN_BYTES,
     RECORD_BYTES,
-    Custody,
     RecordDamagedError,
     RecordTooLargeError,
     decode_record,
@@ -53,7 +53,10 @@ ENCODED = encode_record(PLAIN)
         replace(PLAIN, accepted_at=2**64 - 1),
         replace(PLAIN, allowed_height=1),
         replace(PLAIN, allowed_height=MAX_ALLOWED_HEIGHT),
-        *(PLAIN.in_custody(custody) for custody in Custody),
+        *(PLAIN.in_custody(Custody(counter, holder)) for counter in (0, 1, MAX_COUNTER) for holder in Holder),
+        PLAIN.unproven(),
+        PLAIN.in_custody(Custody(2)).unproven(),
+        replace(PLAIN, custody=Custody(2), allowed_height=MAX_ALLOWED_HEIGHT),
     ],
 )
 def test_every_field_round_trips_at_its_limits(one):
@@ -91,12 +94,16 @@ def test_on_disk_format_is_stable():
 
 
 @pytest.mark.parametrize(
-    ("stored", "custody"),
-    [(1 << 62, Custody.UNPROVEN), ((1 << 62) + 31, Custody.UNPROVEN), ((1 << 62) + (1 << 61), Custody.EXPORTED)],
+    ("stored", "expected"),
+    [
+        (1 << 62, PLAIN.unproven()),
+        ((1 << 62) + 31, PLAIN.unproven()),
+        ((1 << 62) + (1 << 61), PLAIN.in_custody(Custody(0, Holder.EXPORTED))),
+    ],
 )
-def test_custody_is_decoded_from_the_heights_that_every_release_stores(stored, custody):
+def test_custody_is_decoded_from_the_heights_that_every_release_stores(stored, expected):
     marker = 0x0123456789ABCDEF
     body = encode_record(replace(PLAIN, allowed_height=marker))[:-4].replace(marker.to_bytes(8), stored.to_bytes(8))
     record = decode_record(body + zlib.crc32(body).to_bytes(4))
-    assert record == PLAIN.in_custody(custody)
+    assert record == expected
     assert stored_allowed_height(record) == stored & ~31

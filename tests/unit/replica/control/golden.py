@@ -137,7 +137,7 @@ EXCHANGES = (
     (GetKeyHistory(chain="net#2", is_exact=True), _HISTORY),
     (Activate(chain="net", initial=_WATERMARK, members=["a", "b"]), _HISTORY),
     (OpenHeight(height=29), SigningState(**_SIGNING)),
-    (ExportKey(), ExportReply(**_SIGNING, serving="a, b", is_returning=True)),
+    (ExportKey(is_retry=True), ExportReply(**_SIGNING, serving="a, b", is_returning=True)),
     (ReclaimKey(), SigningState(**_SIGNING)),
     (
         GetMachines(),

@@ -1,0 +1,78 @@
+"""Custody: whether this cluster may sign with a key, and how the replicas agree on it.
+
+Every export, takeover and reclaim raises a counter, so a replica that was offline can tell which came last. A guard
+follows its peers under these rules:
+
+1. It adopts only a later custody: one with a higher counter or, at the same counter, one that stops signing.
+2. It does not stop on a report while a node is being served, so a lying replica cannot stop a validator that is
+   signing.
+3. It adopts a reclaim only if `Roster.believes` peers report that reclaim or a later one.
+4. It ignores a counter that a single peer reports far ahead of all others, so a lying replica cannot exhaust them.
+
+This module performs no I/O and reads no clock.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from enum import IntEnum
+from typing import Final
+
+from msgspec import Struct
+
+MAX_COUNTER: Final = (1 << 62) - 1
+MAX_COUNTER_LEAD: Final = 1 << 16
+"""How far one report may be ahead. Each step costs a disk write, and it takes 2^46 of them to reach `MAX_COUNTER`."""
+
+
+class Holder(IntEnum):
+    """Who signs with the key. The values break ties between equal counters, and are part of the peer protocol."""
+
+    OURS = 0
+    EXPORTED = 1
+    """An operator handed the key to another signer."""
+    TAKEN = 2
+    """Another signer was detected using the key."""
+
+
+class Custody(Struct, frozen=True, order=True):
+    """A key's holder after `counter` transfers. A later custody compares greater."""
+
+    counter: int = 0
+    holder: Holder = Holder.OURS
+
+    @property
+    def is_ours(self) -> bool:
+        return self.holder is Holder.OURS
+
+    def transferred(self, holder: Holder, reported: Sequence[Custody] = ()) -> Custody:
+        """Return the custody after a transfer on this replica, which supersedes those that its peers have `reported`.
+
+        Reports of the same holder are left out, so that replicas which record the same transfer agree on its counter.
+        """
+        superseded = [other for other in _credible(self, reported) if other.holder is not holder]
+        return Custody(min(max([self, *superseded]).counter + 1, MAX_COUNTER), holder)
+
+
+NEVER_TRANSFERRED: Final = Custody()
+
+
+def next_custody(own: Custody, reported: Sequence[Custody], *, believes: int, is_served: bool) -> Custody:
+    """Return the custody that a guard should adopt, which is `own` if nothing changes.
+
+    Args:
+        own: The custody in the guard's record.
+        reported: One custody for each of the other members that is connected.
+        believes: The number of reports that must confirm a reclaim.
+        is_served: Whether any replica is connected to one of the chain's nodes.
+    """
+    credible = _credible(own, reported)
+    reclaims = sorted((other for other in credible if other.is_ours), reverse=True)
+    stops = [] if is_served and own.is_ours else [other for other in credible if not other.is_ours]
+    return max([own, *stops, *reclaims[believes - 1 :]])
+
+
+def _credible(own: Custody, reported: Sequence[Custody]) -> list[Custody]:
+    """Drop a report that is too far ahead. An honest replica has reached the second highest of the counters."""
+    reached = max([own.counter, *sorted(other.counter for other in reported)[:-1]])
+    return [other for other in reported if other.counter <= min(reached + MAX_COUNTER_LEAD, MAX_COUNTER)]

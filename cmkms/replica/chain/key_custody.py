@@ -1,0 +1,139 @@
+"""Apply the custody rules of `core/guard/custody.py` to one key's local guard and to the members' reports.
+
+An operator exports or reclaims a key on one replica, or a replica detects another signer. The others follow.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+
+from cmkms.cluster.compat import UncountedCustody
+from cmkms.core.errors import DiskError, OperatorError
+from cmkms.core.guard.custody import NEVER_TRANSFERRED, Custody, Holder, next_custody
+from cmkms.core.guard.roster import Roster
+from cmkms.core.guard.status import GuardPhase, GuardStatus, ObservedGuard
+from cmkms.monitoring.logs import Log
+from cmkms.problems import Problem
+from cmkms.problems.guards import KeyExported, KeyTaken
+from cmkms.replica.membership.guard_set import GuardSet
+
+
+class KeyCustody:
+    """One replica's view of who holds a key. Only `Chain` calls `transfer` and `follow`."""
+
+    def __init__(self, guards: GuardSet, log: Log) -> None:
+        self._guards = guards
+        self._log = log
+        self._uncounted = UncountedCustody()
+
+    @property
+    def own(self) -> Custody:
+        """The custody in the local guard's record."""
+        record = self._guards.local.record
+        return record.custody if record is not None and record.armed else NEVER_TRANSFERRED
+
+    @property
+    def problem(self) -> Problem | None:
+        """Why the local guard has stopped signing, or None if the key is ours."""
+        own = self.own
+        if own.is_ours:
+            return None
+        return KeyTaken() if own.holder is Holder.TAKEN else KeyExported()
+
+    @property
+    def stopped(self) -> int:
+        """The number of members whose guards have stopped signing because another signer has the key."""
+        return (not self.own.is_ours) + sum(not claim.is_ours for claim in self._claims.values())
+
+    @property
+    def is_taken(self) -> bool:
+        """Whether any member has stopped signing because another signer was detected."""
+        known = (self.own, *(claim.custody for claim in self._claims.values()))
+        return any(custody is not None and custody.holder is Holder.TAKEN for custody in known)
+
+    @property
+    def may_still_sign(self) -> bool:
+        """Whether the members that have not stopped, or are about to resume, could still form a quorum."""
+        roster = self._guards.roster
+        if roster is None:
+            return False
+        known = [self.own, *self._uncounted.interpret(self.own, self._claims)]
+        reclaims = [custody for custody in known if custody.is_ours]
+        settled = (next_custody(custody, reclaims, believes=roster.believes, is_served=False) for custody in known)
+        return len(roster.members) - sum(not custody.is_ours for custody in settled) >= roster.needed
+
+    @property
+    def needs_second_reclaim(self) -> bool:
+        """Whether an operator must reclaim the key on a second replica before the peers resume signing."""
+        roster, own = self._guards.roster, self.own
+        confirmed = own.is_ours + sum(
+            claim.is_ours and (claim.announces_reclaim or (claim.custody or NEVER_TRANSFERRED) >= own)
+            for claim in self._claims.values()
+        )
+        return roster is not None and self.stopped > 0 and confirmed < roster.believes
+
+    @property
+    def would_export_be_undone(self) -> bool:
+        """Whether a peer that runs an earlier release is still announcing the last reclaim."""
+        claims = self._claims.values()
+        return self.own.is_ours and any(claim.announces_reclaim and claim.custody is None for claim in claims)
+
+    @property
+    def _claims(self) -> dict[str, GuardStatus]:
+        roster = self._guards.roster
+        return {} if roster is None else _claims_of_members(roster, self._guards.peers)
+
+    def transfer(self, holder: Holder) -> None:
+        """Record an export, takeover or reclaim that happened on this replica.
+
+        Raises:
+            OperatorError: If this replica has no guard or the write fails.
+        """
+        guard, before, claims = self._guards.local, self.own, self._claims
+        if guard.refused:
+            raise OperatorError("this replica has no guard")
+        try:
+            guard.transfer_custody(holder, self._uncounted.interpret(before, claims))
+        except DiskError as error:
+            raise OperatorError(str(error)) from error
+        if holder is Holder.OURS or holder is not before.holder:
+            self._changed_hands()
+        self._announce(claims)
+
+    def follow(self, roster: Roster, peers: Mapping[str, ObservedGuard], *, is_served: bool) -> None:
+        """Adopt a later custody that the peers report. Raises `DiskError` if the write fails."""
+        guard, before = self._guards.local, self.own
+        if before == NEVER_TRANSFERRED and not [peer for peer in peers.values() if peer.claim.reports_transfer]:
+            return  # Most keys never change hands, and this runs every second for each of them.
+        claims = _claims_of_members(roster, peers)
+        reported = self._uncounted.interpret(before, claims)
+        custody = next_custody(before, reported, believes=roster.believes, is_served=is_served)
+        if custody != before and guard.phase is GuardPhase.ARMED:
+            guard.adopt_custody(custody)
+            if custody.holder is not before.holder:
+                self._changed_hands()
+        self._announce(claims)
+
+    def _changed_hands(self) -> None:
+        key_id, roster, me = self._guards.key_id, self._guards.roster, self._guards.files.member_id
+        match self.own.holder:
+            case Holder.OURS:
+                self._uncounted.reclaimed(member.id for member in (roster.members if roster else ()) if member.id != me)
+                self._log.warning("the key was reclaimed", chain=key_id)
+            case Holder.EXPORTED:
+                self._log.warning("the key was exported to another signer; signing has stopped", chain=key_id)
+            case Holder.TAKEN:
+                self._log.critical("the key was taken by another signer; signing has stopped", chain=key_id)
+
+    def _announce(self, claims: Mapping[str, GuardStatus]) -> None:
+        self._guards.announcement.announces_reclaim = self._uncounted.update(self.own, claims)
+
+
+def _claims_of_members(roster: Roster, peers: Mapping[str, ObservedGuard]) -> dict[str, GuardStatus]:
+    """Return the reports of the peers whose guards are active members of `roster`."""
+    roster_id = roster.id
+    return {
+        member: guard.claim
+        for member, guard in peers.items()
+        if guard.claim.answers_for(roster_id) and roster.has(guard.member)
+    }
