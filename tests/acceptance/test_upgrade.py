@@ -3,20 +3,26 @@
 import asyncio
 import json
 import subprocess
+from contextlib import suppress
 
 import pytest
 
+from cmkms.core.guard.custody import Holder
+from cmkms.core.guard.record_file import readable_record
 from judge.chain import block_id
+from judge.errors import RemoteSignerError
 from judge.node import SimulatedNode
 from judge.oracle import Oracle
 from judge.signer_process import SignerProcessError, free_port, run_cmkms
 from judge.values import MessageType, Time, Vote
 from tests.support.relay_process import Relay
 from tests.support.releases import NOW, command_of
+from tests.support.replica_processes import eventually
 from tests.support.sentry_rpc import sentry
 from tests.support.timeouts import within
 
 RELEASED = "6bf9bd4"
+BEFORE_CUSTODY_COUNTER = "dc1fc9ad"
 CHAIN = "testnet-1"
 STOP_SECONDS = within(5.0)
 READY_SECONDS = str(within(15.0))
@@ -163,3 +169,107 @@ async def test_key_rotation_requires_all_replicas_to_be_upgraded(released, node,
         await signs(node, 10)
         with pytest.raises(SignerProcessError, match="upgrade node-2 from an earlier release of cmkms"):
             await asyncio.to_thread(run_cmkms, "key", "rotate", "--timeout", "2", "--home", str(homes[0]))
+
+
+class MixedCluster:
+    """Three replicas, each of which runs either this checkout or the last release without a custody counter."""
+
+    def __init__(self, homes, node, start):
+        self._homes, self._node, self._start = homes, node, start
+        self._programs, self._processes = {}, {}
+        self._height = 10
+
+    def start(self, number, program, *words):
+        self._programs[number] = program
+        self._processes[number] = self._start(program, self._homes[number], *words)
+
+    async def stop(self, number):
+        self._processes[number].terminate()
+        await asyncio.to_thread(self._processes.pop(number).wait, STOP_SECONDS)
+
+    async def run(self, number, *words):
+        command = [*self._programs[number], *words, "--home", str(self._homes[number])]
+        ran = await asyncio.to_thread(subprocess.run, command, capture_output=True, text=True, check=False)
+        assert ran.returncode == 0, ran.stderr
+
+    async def become(self, holder):
+        """Wait until the guard of every running replica records this holder."""
+
+        def stored():
+            files = (self._homes[number] / "data" / CHAIN / "guard" for number in self._processes)
+            return {readable_record(file).custody.holder for file in files}
+
+        await eventually(lambda: stored() == {holder}, stored)
+
+    async def export(self, number):
+        await self._node.stop()
+        await self.run(number, "state", "export")
+        await self.become(Holder.EXPORTED)
+
+    async def reclaim(self, number):
+        await self.run(number, "cluster", "activate", "--confirm", CHAIN)
+        await self.become(Holder.OURS)
+
+    async def resume(self):
+        """Start the node, and check that at most one height is skipped."""
+        await self._node.start()
+        await self._node.endpoint.wait_served(within(10.0))
+        with suppress(RemoteSignerError):
+            await signs(self._node, self._height + 1)
+        self._height += 2
+        await signs(self._node, self._height)
+        await self.run(0, "cluster", "wait", "--all", "--timeout", READY_SECONDS)
+
+
+@pytest.fixture(scope="module")
+def uncounted(tmp_path_factory):
+    return command_of(BEFORE_CUSTODY_COUNTER, tmp_path_factory.mktemp("uncounted"))
+
+
+@pytest.fixture
+async def mixed(uncounted, node, oracle, start, tmp_path):
+    """A cluster that has signed with the earlier release, and whose first replica has been upgraded."""
+    cluster = MixedCluster(await asyncio.to_thread(make_homes, uncounted, tmp_path, node.address, 3), node, start)
+    for number in range(3):
+        cluster.start(number, uncounted, "--never-signed", CHAIN)
+    await node.endpoint.wait_served(within(10.0))
+    node.knows(await node.boot())
+    await signs(node, 10)
+    await cluster.stop(0)
+    cluster.start(0, NOW)
+    await cluster.run(0, "cluster", "wait", "--all", "--timeout", READY_SECONDS)
+    yield cluster
+    assert oracle.violations == []
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("upgraded", [1, 2])
+async def test_either_release_exports_and_reclaims_in_a_mixed_cluster(mixed, upgraded):
+    if upgraded == 2:
+        await mixed.stop(1)
+        mixed.start(1, NOW)
+        await mixed.run(1, "cluster", "wait", "--all", "--timeout", READY_SECONDS)
+    for exporting, reclaiming in ((2, 0), (0, 2), (2, 2), (0, 0)):
+        await mixed.export(exporting)
+        await mixed.reclaim(reclaiming)
+        await mixed.resume()
+
+
+async def test_replica_that_missed_a_reclaim_follows_it_with_either_release(mixed, uncounted):
+    await mixed.stop(1)
+    mixed.start(1, NOW)
+    await mixed.run(1, "cluster", "wait", "--all", "--timeout", READY_SECONDS)
+    for program in (uncounted, NOW):
+        await mixed.export(0)
+        await mixed.stop(2)
+        await mixed.reclaim(0)
+        mixed.start(2, program)
+        await mixed.become(Holder.OURS)
+        await mixed.resume()
+
+
+@pytest.mark.slow
+async def test_replica_can_be_downgraded_while_its_key_has_never_changed_hands(mixed, uncounted):
+    await mixed.stop(0)
+    mixed.start(0, uncounted)
+    await mixed.run(0, "cluster", "wait", "--all", "--timeout", READY_SECONDS)

@@ -15,6 +15,8 @@ from cmkms.cli import app
 from cmkms.cli.open_chains import require_active
 from cmkms.core.errors import OperatorError
 from cmkms.core.files import make_private_dir
+from cmkms.core.guard.custody import Custody, Holder
+from cmkms.core.guard.record_file import readable_record
 from cmkms.keys.ed25519 import Ed25519Key
 from cmkms.keys.file import write_key_file
 from judge.node import SimulatedNode
@@ -113,6 +115,26 @@ async def test_lost_guard_of_one_chain_does_not_affect_another(pair):
         await pair.sign(chain)
         await pair.restart(member)
         await pair.sign()
+
+
+async def test_export_and_missed_reclaim_of_one_chain_do_not_affect_another(pair):
+    await pair.sign()
+    (kept, moved), (first, _, last) = CHAINS, pair.cluster.members
+    home = ("--home", str(pair.cluster.replica(first).home))
+
+    def custodies():
+        guards = (member / "data" / moved / "guard" for member in pair.cluster.homes.values())
+        return {readable_record(guard).custody for guard in guards}
+
+    await pair.nodes[moved].stop()
+    await asyncio.to_thread(run_cmkms, "state", "export", moved, *home)
+    await eventually(lambda: custodies() == {Custody(1, Holder.EXPORTED)}, custodies)
+    await pair.sign(kept)
+    pair.cluster.kill(last)
+    await asyncio.to_thread(run_cmkms, "cluster", "activate", moved, "--confirm", moved, *home)
+    await pair.restart(last)
+    await eventually(lambda: custodies() == {Custody(2)}, custodies)
+    await pair.sign(kept)
 
 
 async def test_member_is_removed_only_from_a_replica_that_can_change_both_chains(pair):

@@ -8,6 +8,7 @@ from msgspec.structs import replace
 
 from cmkms.config.home import HomeLock, HomeLockedError
 from cmkms.core.guard.activation_marker import GuardRefusedError
+from cmkms.core.guard.custody import Custody, Holder
 from cmkms.core.guard.decide import Accepted, Blocked, Conflict, Refused, RefusedBecause, Regression
 from cmkms.core.guard.guard import LowersWatermarkError
 from cmkms.core.guard.record_file import FILE_BYTES
@@ -17,7 +18,14 @@ from cmkms.keys.guard_files import store_released
 from cmkms.keys.state_file import SignState
 from cmkms.problems import all_of
 from cmkms.replica.home.guard_opening import inspect_guard
-from cmkms.replica.home.guard_recovery import allow_height, export_state, import_state, plan_replacement, replace_guard
+from cmkms.replica.home.guard_recovery import (
+    allow_height,
+    export_state,
+    import_state,
+    mark_exported,
+    plan_replacement,
+    replace_guard,
+)
 from tests.faults.guard.homes import DISK, OTHER, STORED, accept, exported, started, state_file
 from tests.support.guard_homes import roster_in
 from tests.support.guard_records import (
@@ -173,6 +181,12 @@ class TestReplace:
         self.replaced(files, 60)
         with closing(started(files)) as guard:
             assert guard.record.is_unproven
+
+    def test_replacing_a_guard_does_not_reclaim_its_key(self, files):
+        mark_exported(files, DISK)
+        self.replaced(files, 60)
+        with closing(started(files)) as guard:
+            assert guard.record.custody == Custody(1, Holder.EXPORTED)
 
     def test_new_guard_has_new_roster_and_refuses_the_old_one(self, files):
         before = started(files)

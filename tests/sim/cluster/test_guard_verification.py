@@ -10,38 +10,14 @@ from cmkms.signing.pending_votes import PendingRequest, hrs_and_sign_bytes
 from tests.sim.cluster.cluster import Cluster
 from tests.sim.cluster.control import operate
 from tests.sim.cluster.operators import begin, copy_state
+from tests.sim.cluster.shorthands import are_signed, restart, signed_up_to
 from tests.support.votes import BLOCK_B, CHAIN, KEY, NIL, precommit, prevote
 
 SIZES = pytest.mark.parametrize("size", [1, 3])
 
 
-def signed_up_to(folder, height, size=3):
-    cluster = Cluster(folder, size).up()
-    assert cluster.ask(precommit(height)).signed
-    cluster.run(0.5)
-    cluster.chain.jumps = True
-    return cluster
-
-
-def are_signed(cluster, *heights, block=BLOCK_B):
-    """Request a prevote at each height in turn, and return whether each was signed."""
-    signed = []
-    for height in heights:
-        signed.append(cluster.ask(prevote(height, block=block)).signed)
-        cluster.run(0.5)
-    return signed
-
-
 def do(cluster, what, **more):
     return operate(cluster.running[0].replica, {"do": what, "chain": CHAIN, **more})
-
-
-def restart(cluster, *, power=True):
-    """Restart all replicas at once. A power failure also clears their liveness markers."""
-    names = [process.host.name for process in cluster.running]
-    cluster.cut_power(*names) if power else cluster.kill(*names)
-    cluster.start()
-    cluster.run(3)
 
 
 class TestChainAdvanced:

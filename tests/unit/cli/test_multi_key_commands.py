@@ -1,11 +1,13 @@
 """Offline commands during key rotation: given a chain ID, they act on all of that chain's live keys."""
 
 import json
+from contextlib import closing
 
 import pytest
 
 from cmkms.config.home import Home
 from cmkms.config.rotation import RotatedKey, write_rotated_key
+from cmkms.core.guard.custody import Holder
 from cmkms.core.guard.disk_operations import Disk
 from cmkms.core.guard.record_file import readable_record
 from cmkms.core.votes.hrs import chain_and_hrs_of
@@ -76,6 +78,15 @@ def test_export_writes_the_highest_state_and_stops_every_key(home, name):
     home.import_vote(NEXT, 43)
     assert json.loads(home.operator.at_home("state", "export", *name).out)["height"] == "43"
     assert [record.is_exported for record in home.records] == [True, True]
+
+
+def test_guard_show_tells_a_takeover_from_an_export(home):
+    for key, holder in zip(home.keys.values(), (Holder.EXPORTED, Holder.TAKEN), strict=True):
+        with closing(open_alone(key.files, Disk())) as guard:
+            guard.transfer_custody(holder)
+    shown = json.loads(home.operator.at_home("guard", "show", "-o", "json").out)
+    assert [row["custody"] for row in shown] == ["exported", "taken"]
+    assert "taken by another signer" in home.operator.at_home("guard", "show", NEXT).out
 
 
 def test_export_refuses_if_the_guard_of_any_key_is_lost(home):

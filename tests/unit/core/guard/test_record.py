@@ -93,6 +93,11 @@ def test_on_disk_format_is_stable():
     assert sha256(ENCODED).hexdigest() == "8b7dd2556d74c75775d274dacc10e2b47e23aa1f2e4c5504439d27272a7a3054"
 
 
+@pytest.mark.parametrize(("custody", "version"), [(Custody(0, Holder.EXPORTED), 1), (Custody(1), 2)])
+def test_version_is_raised_only_when_the_custody_field_is_used(custody, version):
+    assert encode_record(PLAIN.in_custody(custody))[8:10] == version.to_bytes(2)
+
+
 @pytest.mark.parametrize(
     ("stored", "expected"),
     [

@@ -1,0 +1,364 @@
+"""Exports, takeovers and reclaims reach every replica in order, whichever of them a replica has missed."""
+
+import pytest
+from msgspec.structs import replace
+
+from cmkms.core.guard.custody import MAX_COUNTER, MAX_COUNTER_LEAD, Custody, Holder
+from cmkms.core.guard.disk_operations import Disk
+from cmkms.core.guard.initial_watermark import InitialWatermark, WatermarkKind
+from cmkms.core.guard.status import with_custody
+from cmkms.core.votes.hrs import end_of
+from cmkms.problems.guards import GuardExported, GuardTaken, KeyExported, KeyTaken
+from cmkms.problems.signing import NotReady
+from cmkms.replica.control.requests import ExportKey, GetKeyHistory, ReclaimKey
+from cmkms.replica.home.guard_recovery import mark_exported
+from cmkms.replica.status.chain import ChainStatuses
+from cmkms.signing.pending_votes import hrs_and_sign_bytes
+from tests.sim.cluster.control import handle
+from tests.sim.cluster.machines import Machines
+from tests.sim.cluster.operators import change, home_alone, lower, plan, renew_guard
+from tests.sim.cluster.shorthands import are_signed, restart, signed_up_to, stop_node
+from tests.sim.cluster.test_key_rotation import NEXT, RotationCluster
+from tests.support.votes import CHAIN, KEY, precommit
+
+FIRST, SECOND, THIRD = "node-0", "node-1", "node-2"
+LAYOUTS = pytest.mark.parametrize(
+    ("size", "threshold"), [(3, 0), (5, 0), (3, 2), (5, 3)], ids=["three", "five", "2 of 3", "3 of 5"]
+)
+
+
+@pytest.fixture
+def cluster(tmp_path):
+    return signed_up_to(tmp_path, 10)
+
+
+def send(cluster, name, request):
+    return handle(cluster.process(name).replica, request)
+
+
+def export(cluster, name=FIRST):
+    """Stop the node and run `cmkms state export`."""
+    stop_node(cluster)
+    send(cluster, name, ExportKey(chain=CHAIN))
+    cluster.run(1)
+    return send(cluster, name, ExportKey(chain=CHAIN, is_retry=True))
+
+
+def reclaim(cluster, name=FIRST):
+    reply = send(cluster, name, ReclaimKey(chain=CHAIN))
+    cluster.run(1)
+    return reply
+
+
+def start(cluster, *names):
+    cluster.start(*names)
+    cluster.run(3)
+
+
+def custodies(cluster, key_id=CHAIN):
+    return {process.replica.chains[key_id].guard.record.custody for process in cluster.running}
+
+
+def signs_after_node_restart(cluster, height):
+    """Return True if the cluster signs again, allowing for one skipped height."""
+    stop_node(cluster)
+    return are_signed(cluster, height, height + 1)[1]
+
+
+class TestExport:
+    def test_export_is_postponed_while_a_node_is_connected(self, cluster):
+        assert send(cluster, FIRST, ExportKey(chain=CHAIN)).serving
+        assert custodies(cluster) == {Custody(0)}
+
+    def test_nothing_is_signed_after_export(self, cluster):
+        reply = export(cluster)
+        assert (reply.stopped, reply.can_sign) == (3, False)
+        assert are_signed(cluster, 11, 12, 50, 51) == [False] * 4
+        restart(cluster)
+        assert are_signed(cluster, 52, 53) == [False] * 2
+        assert cluster.running[0].chain.waiting_for == NotReady(KeyExported())
+
+    def test_each_export_and_reclaim_raises_the_counter_once(self, cluster):
+        for counter in (1, 3):
+            export(cluster)
+            assert custodies(cluster) == {Custody(counter, Holder.EXPORTED)}
+            reclaim(cluster, SECOND)
+            assert custodies(cluster) == {Custody(counter + 1)}
+
+    def test_first_height_after_reclaim_is_skipped(self, cluster):
+        export(cluster)
+        reclaim(cluster)
+        assert not send(cluster, FIRST, GetKeyHistory(chain=CHAIN)).is_exported
+        assert all(process.chain.guard.record.is_unproven for process in cluster.running)
+        assert are_signed(cluster, 11, 12) == [False, True]
+        assert not any(process.chain.guard.record.is_unproven for process in cluster.running)
+
+    @pytest.mark.parametrize("size", [2, 3])
+    def test_reclaim_on_replica_that_has_not_followed_the_export(self, tmp_path, size):
+        cluster = signed_up_to(tmp_path, 10, size)
+        stop_node(cluster)
+        last = cluster.running[-1]
+        send(cluster, FIRST, ExportKey(chain=CHAIN))
+        assert cluster.run(1, until=lambda: last.chain.custody.stopped)
+        assert last.chain.custody.own.is_ours
+
+        reclaim(cluster, last.host.name)
+
+        assert custodies(cluster) == {Custody(2)}
+        assert are_signed(cluster, 11, 12) == [False, True]
+
+    def test_repeated_export_overrides_reclaim_on_isolated_replica(self, cluster):
+        export(cluster)
+        cluster.isolate(THIRD)
+        cluster.run(3)
+        reclaim(cluster, THIRD)
+        export(cluster)
+        cluster.heal()
+        cluster.run(5)
+        assert custodies(cluster) == {Custody(2, Holder.EXPORTED)}
+
+    def test_guard_that_is_not_ours_does_not_count_as_available(self, cluster):
+        cluster.sentries[0].connect(FIRST)
+        cluster.kill(THIRD)
+        with home_alone(cluster.hosts[THIRD]) as files:
+            mark_exported(replace(files, members=cluster.hosts[THIRD].names), Disk())
+        start(cluster, THIRD)
+        assert are_signed(cluster, 11) == [True]
+        for process in cluster.running:
+            assert [part.guard for part in process.chain.availability.parts] == [None, None, GuardExported()]
+            health = ChainStatuses(process.ports.recent, process.ports.environment).evaluate(process.chain, None)
+            assert (health.can_sign, health.spare) == (True, 0)
+
+
+@LAYOUTS
+class TestOfflineReplica:
+    @pytest.fixture
+    def cluster(self, tmp_path, size, threshold):
+        return signed_up_to(tmp_path, 10, size, threshold)
+
+    @pytest.mark.parametrize("is_served", [False, True])
+    def test_missed_reclaim_is_followed(self, cluster, is_served):
+        export(cluster)
+        cluster.kill(THIRD)
+        reclaim(cluster)
+        if is_served:
+            assert are_signed(cluster, 11, 12) == [False, True]
+        start(cluster, THIRD)
+        assert custodies(cluster) == {Custody(2)}
+        assert signs_after_node_restart(cluster, 13)
+
+    def test_missed_reclaim_is_followed_after_all_replicas_restart(self, cluster):
+        export(cluster)
+        cluster.kill(THIRD)
+        reclaim(cluster)
+        restart(cluster)
+        cluster.run(3)
+        assert custodies(cluster) == {Custody(2)}
+
+    def test_missed_export_is_followed(self, cluster):
+        cluster.kill(THIRD)
+        assert not export(cluster).can_sign
+        start(cluster, THIRD)
+        assert custodies(cluster) == {Custody(1, Holder.EXPORTED)}
+
+    def test_missed_export_and_reclaim_leave_the_key_ours(self, cluster):
+        cluster.kill(THIRD)
+        export(cluster)
+        reclaim(cluster)
+        start(cluster, THIRD)
+        assert custodies(cluster) == {Custody(2)}
+        assert are_signed(cluster, 11, 12) == [False, True]
+
+    @pytest.mark.parametrize("seen", [0, 1, 2])
+    def test_last_of_export_reclaim_and_export_wins(self, cluster, seen):
+        for number, command in enumerate((export, reclaim, export)):
+            if number == seen:
+                cluster.kill(THIRD)
+            command(cluster)
+        start(cluster, THIRD)
+        assert custodies(cluster) == {Custody(3, Holder.EXPORTED)}
+        assert are_signed(cluster, 11, 12) == [False, False]
+
+
+class TestRestore:
+    def restore(self, cluster, image):
+        """Restore one guard while the others restart too, so that none of them remembers its later state."""
+        cluster.cut_power(*cluster.hosts)
+        cluster.roll_back(THIRD, image)
+        start(cluster)
+
+    def test_snapshot_taken_while_exported_does_not_export_the_key_again(self, cluster):
+        export(cluster)
+        image = cluster.image(THIRD)
+        reclaim(cluster)
+        self.restore(cluster, image)
+        assert custodies(cluster) == {Custody(2)}
+        assert signs_after_node_restart(cluster, 11)
+
+    def test_snapshot_taken_before_export_does_not_reclaim_the_key(self, cluster):
+        export(cluster)
+        reclaim(cluster)
+        image = cluster.image(THIRD)
+        export(cluster)
+        self.restore(cluster, image)
+        assert custodies(cluster) == {Custody(3, Holder.EXPORTED)}
+        assert are_signed(cluster, 11, 12) == [False, False]
+
+
+class TestMembership:
+    @pytest.fixture
+    def reclaimed(self, cluster):
+        export(cluster)
+        reclaim(cluster)
+        assert are_signed(cluster, 11, 12) == [False, True]
+        return cluster
+
+    def test_replaced_guard_adopts_the_counter_without_costing_a_height(self, reclaimed):
+        renew_guard(reclaimed, THIRD)
+        change(reclaimed, FIRST)
+        assert custodies(reclaimed) == {Custody(2)}
+        assert not reclaimed.process(THIRD).chain.guard.record.is_unproven
+        assert are_signed(reclaimed, 13) == [True]
+        export(reclaimed, THIRD)
+        assert custodies(reclaimed) == {Custody(3, Holder.EXPORTED)}
+
+    def test_watermark_reset_keeps_the_counter(self, reclaimed):
+        lower(reclaimed)
+        reclaimed.run(3)
+        assert {process.chain.guard.record.hrs.height for process in reclaimed.running} == {0}
+        assert custodies(reclaimed) == {Custody(2)}
+
+    def test_new_members_do_not_follow_replica_that_missed_reclaim_and_change(self, tmp_path, monkeypatch):
+        machines = Machines(tmp_path, 1, monkeypatch)
+        cluster, names = machines.cluster, machines.names
+        machines.found((FIRST, SECOND, THIRD))
+        cluster.chain.jumps = True
+        export(cluster)
+        cluster.kill(THIRD)
+        reclaim(cluster)
+        machines.list_at(names, names)
+        cluster.kill(FIRST, SECOND)
+        start(cluster, *cluster.others_than(THIRD))
+        assert machines.change(FIRST, names)["ok"]
+        cluster.run(3)
+        cluster.kill(FIRST, SECOND)
+        start(cluster, THIRD)
+        assert {process.chain.guard.record.roster_id.number for process in cluster.running} == {2}
+        assert custodies(cluster) == {Custody(2)}
+
+
+def test_both_keys_of_a_rotation_follow_a_missed_reclaim(tmp_path):
+    site = RotationCluster(tmp_path)
+    cluster = site.cluster
+    export(cluster)
+    reclaim(cluster)
+    assert site.rotate(FIRST) == (NEXT, None)
+    export(cluster)
+    assert custodies(cluster, NEXT) == {Custody(1, Holder.EXPORTED)}
+    cluster.kill(THIRD)
+    reclaim(cluster)
+    start(cluster, THIRD)
+    assert (custodies(cluster), custodies(cluster, NEXT)) == ({Custody(4)}, {Custody(2)})
+    assert site.sign(NEXT, 20, 21)
+
+
+@pytest.mark.parametrize(("size", "threshold"), [(3, 3), (5, 4)])
+class TestHighThreshold:
+    @pytest.fixture
+    def cluster(self, tmp_path, size, threshold):
+        return signed_up_to(tmp_path, 10, size, threshold)
+
+    def test_each_reclaim_needs_two_replicas(self, cluster, size):
+        for _ in range(2):
+            assert export(cluster).stopped == size
+            assert reclaim(cluster, SECOND).needs_second_replica
+            assert cluster.process(FIRST).chain.custody.stopped == size - 1
+            assert not reclaim(cluster, THIRD).needs_second_replica
+        assert custodies(cluster) == {Custody(4)}
+        assert are_signed(cluster, 11, 12) == [False, True]
+
+    def test_first_confirmation_survives_a_restart(self, cluster):
+        export(cluster)
+        reclaim(cluster, SECOND)
+        restart(cluster)
+        cluster.run(3)
+        assert not reclaim(cluster, THIRD).needs_second_replica
+        assert custodies(cluster) == {Custody(2)}
+
+
+def misreport(cluster, name, initial):
+    """Make a replica report `initial` about its guard from now on."""
+    guard = cluster.process(name).chain.guard
+    claim = guard.claim
+    guard.claim = lambda *args, **options: replace(claim(*args, **options), initial=initial)
+    cluster.run(2)
+
+
+def lie(cluster, custody):
+    sure = InitialWatermark(WatermarkKind.STATE, end_of(1))
+    misreport(cluster, THIRD, with_custody(sure, custody, announces_reclaim=False))
+
+
+def honest(cluster):
+    return {cluster.process(name).chain.custody.own.holder for name in cluster.others_than(THIRD)}
+
+
+@pytest.mark.parametrize("counter", [1, MAX_COUNTER_LEAD, MAX_COUNTER, 2**64 - 1])
+class TestLyingReplica:
+    @pytest.mark.parametrize("holder", Holder)
+    def test_signing_validator_misses_no_height(self, cluster, counter, holder):
+        lie(cluster, Custody(counter, holder))
+        assert are_signed(cluster, 11, 12) == [True, True]
+
+    @pytest.mark.parametrize("holder", Holder)
+    def test_later_export_and_reclaim_take_effect(self, cluster, counter, holder):
+        stop_node(cluster)
+        lie(cluster, Custody(counter, holder))
+        export(cluster)
+        assert honest(cluster) == {Holder.EXPORTED}
+        reclaim(cluster)
+        assert honest(cluster) == {Holder.OURS}
+
+    def test_key_is_not_reclaimed_if_two_replicas_must_confirm(self, tmp_path, counter):
+        cluster = signed_up_to(tmp_path, 10, 3, 3)
+        export(cluster)
+        lie(cluster, Custody(counter))
+        assert honest(cluster) == {Holder.EXPORTED}
+
+
+class TestTakeover:
+    @pytest.fixture
+    def cluster(self, cluster):
+        """The chain includes two precommits whose timestamps differ from those that the cluster signed."""
+        assert cluster.ask(precommit(11)).signed
+        cluster.run(1)
+        for process in cluster.running:
+            process.host.besieged = True
+            for height in (10, 11):
+                sign_bytes = hrs_and_sign_bytes(precommit(height, seconds=7))[1]
+                process.chain.observe_precommit(sign_bytes, KEY.sign(sign_bytes))
+        cluster.run(3)
+        stop_node(cluster)
+        return cluster
+
+    def test_takeover_is_not_logged_as_an_export(self, cluster):
+        events = [event for _, _, event in cluster.lines if "signing has stopped" in event]
+        assert events == ["the key was taken by another signer; signing has stopped"] * 3
+
+    def test_takeover_and_its_remedy_survive_a_restart(self, cluster):
+        restart(cluster)
+        cluster.run(3)
+        assert custodies(cluster) == {Custody(1, Holder.TAKEN)}
+        chain = cluster.process(FIRST).chain
+        assert chain.waiting_for == NotReady(KeyTaken())
+        assert {part.guard for part in chain.availability.parts} == {GuardTaken()}
+        assert send(cluster, FIRST, GetKeyHistory(chain=CHAIN)).is_taken
+        assert "another signer was detected" in plan(cluster, FIRST)["why"]
+        assert are_signed(cluster, 12, 13) == [False, False]
+
+    def test_replica_that_missed_the_reclaim_does_not_stop_the_others(self, cluster):
+        cluster.kill(THIRD)
+        reclaim(cluster)
+        start(cluster, THIRD)
+        assert custodies(cluster) == {Custody(2)}
+        assert signs_after_node_restart(cluster, 12)
