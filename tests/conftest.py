@@ -41,7 +41,7 @@ signer_process.launch = fork_server.launch
 
 TURNS = 20
 """The number of CI runs that it takes to run every long test once."""
-_SPREAD_OVER_TURNS = {"test_key_rotation.py", "test_guard_verification.py"}
+_SPREAD_OVER_TURNS = {"test_key_rotation.py", "test_guard_verification.py", "test_routine_work.py"}
 """Files that are too slow for a single CI run and need only the default node."""
 
 

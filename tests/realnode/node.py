@@ -117,6 +117,11 @@ class Node:
         """The node's home directory, which may be copied while the node is stopped."""
         return self._home
 
+    @property
+    def log(self):
+        """The file that receives the node's output."""
+        return self._child.log
+
     def admit(self, signer_id):
         """Allow only the signer with this peer ID to connect over noise://."""
         self._set("", "priv_validator_laddr", f"noise://{signer_id}@{self._host}:{self._privval_port}")

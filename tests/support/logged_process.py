@@ -37,6 +37,9 @@ class Child:
         """Send SIGTERM, followed by SIGKILL if the process does not exit in time."""
         self._end(signal.SIGTERM)
 
+    def send_signal(self, number):
+        self._process.send_signal(number)
+
     def wait_after(self, number, seconds):
         """Send a signal, wait for the process to exit, and return its exit status."""
         self._process.send_signal(number)

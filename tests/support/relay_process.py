@@ -5,6 +5,7 @@ import json
 import re
 import signal
 import sys
+import time
 
 import httpx
 
@@ -17,12 +18,13 @@ from tests.support.timeouts import wait_until
 class Relay:
     """A relay for the node that listens at `node`. Replicas reach it on `host`."""
 
-    def __init__(self, directory, node, *, host="127.0.0.1"):
+    def __init__(self, directory, node, *, host="127.0.0.1", node_rpc=None):
         self._node = node
         self._home = str(directory / "home")
         self._listen = f"{host}:{free_port()}"
         self._http = f"127.0.0.1:{free_port()}"
         command = [sys.executable, "-m", "cmkms", "relay", "--home", self._home]
+        command += ["--node-rpc", node_rpc] if node_rpc else []
         self._child, self._standby = (
             Child(command, directory / f"{name}.log", environment()) for name in ("relay", "standby")
         )
@@ -33,26 +35,41 @@ class Relay:
 
     def initialise(self, homes):
         """Create the relay's home. `homes` maps each replica ID to that replica's home."""
-        replicas = [part for name, home in homes.items() for part in ("--replica", f"{name}#{_pin(home)}")]
         key = json.loads((next(iter(homes.values())) / "priv" / "priv_validator_key.json").read_text())
         said = run_cmkms(
             *("relay", "--save", "--home", self._home, "--node", self._node, "--listen", self._listen),
-            *("--pub-key", key["pub_key"]["value"], "--http-addr", self._http, *replicas),
+            *("--pub-key", key["pub_key"]["value"], "--http-addr", self._http, *_replica_options(homes)),
         )
         self.address = re.search(r'^validator_addr = "(.+)"$', said, re.MULTILINE)[1]
         if at_noise := re.search(r'^priv_validator_laddr = "noise://(\w+)@', said, re.MULTILINE):
             self.noise_id = at_noise[1]
+
+    def admit(self, homes):
+        """Replace the list of replicas. It takes effect in the next relay process."""
+        run_cmkms("relay", "--save", "--home", self._home, *_replica_options(homes))
 
     def start(self):
         self._child.start()
 
     def hand_over(self, seconds):
         """Replace the relay with a new process, as install.sh does."""
+        self._start_standby(seconds)
+        assert self._child.wait_after(signal.SIGUSR1, seconds) == 0, self.logs()
+        self._child, self._standby = self._standby, self._child
+
+    def replace_after(self, outage, seconds):
+        """Stop the relay, and let another take over `outage` seconds later, however long a relay takes to start."""
+        self._start_standby(seconds)
+        self._standby.send_signal(signal.SIGSTOP)
+        self._child.stop()
+        time.sleep(outage)
+        self._standby.send_signal(signal.SIGCONT)
+        self._child, self._standby = self._standby, self._child
+
+    def _start_standby(self, seconds):
         self._standby.log.write_text("")
         self._standby.start()
         wait_until(lambda: "relay is up" in self._standby.log.read_text(), seconds, "the standby starts", self.logs)
-        assert self._child.wait_after(signal.SIGUSR1, seconds) == 0, self.logs()
-        self._child, self._standby = self._standby, self._child
 
     def ready(self):
         """Return True if the relay is connected to the node and to a replica."""
@@ -78,6 +95,10 @@ class Relay:
 
     def logs(self):
         return self._child.tail()
+
+
+def _replica_options(homes):
+    return [part for name, home in homes.items() for part in ("--replica", f"{name}#{_pin(home)}")]
 
 
 def _pin(home):
