@@ -127,9 +127,14 @@ def roster_to_join(files: GuardFiles) -> Roster | None:
 
 def load_released(files: GuardFiles) -> SignState | None:
     """Read the last issued signature, or return None if there is no usable file."""
-    path = files.home.released_file(files.key_id)
+    return read_released(files.home, files.key_id, files.verify)
+
+
+def read_released(home: Home, key_id: KeyId, verify: Callable[[bytes, bytes], bool]) -> SignState | None:
+    """Like `load_released`, for a key that has not been loaded."""
+    path = home.released_file(key_id)
     try:
-        state = parse_state(read_bounded(path, MAX_STATE_FILE_BYTES), str(path), files.key_id, files.verify, ours=True)
+        state = parse_state(read_bounded(path, MAX_STATE_FILE_BYTES), str(path), key_id, verify, ours=True)
     except (FileNotFoundError, CmkmsError):
         return None
     return state if state.signature is not None else None

@@ -425,7 +425,7 @@ def combine(
 def _keys_to_combine(configs: Sequence[NodeConfig], chain: str | None) -> list[KeyId]:
     """Return the key to rebuild, followed by the chain's other threshold keys.
 
-    The home with the highest watermark determines which key is in use.
+    The home with the latest vote determines which key is in use.
     """
     candidates: list[tuple[int, list[KeyId]]] = []
     for config in configs:

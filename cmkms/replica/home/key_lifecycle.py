@@ -10,6 +10,9 @@
 | discarded | deleted   | An operator deletes it from this host.                                        |
 
 Pending, signing and discarded keys are *live*: the replica serves them, and `NodeConfig.chains` lists them.
+
+A watermark is only an upper bound on a key's last vote, because an operator or a state file can raise it to any height.
+The states therefore depend on `voted_height`, which counts only what the key is known to have voted for.
 """
 
 from __future__ import annotations
@@ -21,7 +24,25 @@ from cmkms.config.home import Home
 from cmkms.config.model import ChainConfig, NodeConfig
 from cmkms.config.rotation import RotatedKey, read_rotated_keys
 from cmkms.core.guard.record_file import readable_record
+from cmkms.core.guard.record_format import GuardRecord
 from cmkms.core.votes.names import ChainId, KeyId, keys_of
+from cmkms.keys.guard_files import read_released
+from cmkms.keys.state_file import SignState
+
+
+def voted_height(record: GuardRecord | None, last_signed: SignState | None) -> int:
+    """Return the height of the last vote that a guard's replica knows of, or 0 if it knows of none.
+
+    A watermark without sign-bytes is not a vote. The last issued signature stands in for it, unless that is above the
+    watermark and so predates a reset.
+    """
+    if record is None:
+        return 0
+    if record.sign_bytes is not None:
+        return record.hrs.height
+    if last_signed is None or last_signed.signature is None or last_signed.hrs > record.hrs:
+        return 0
+    return last_signed.hrs.height
 
 
 def key_states(
@@ -31,12 +52,11 @@ def key_states(
 
     Args:
         chain: The chain ID.
-        heights: The height of each live key's guard.
+        heights: The `voted_height` of each live key.
         stored: The contents of `keys.json`.
     """
     entries = {key_id: stored.get(key_id, RotatedKey()) for key_id in keys_of(chain, {*heights, *stored})}
     incumbent = next((key_id for key_id, entry in entries.items() if not (entry.has_ended or entry.is_discarded)), None)
-    # Commands raise all of a chain's guards equally, so only a strictly greater height shows that a key has voted.
     last_vote = 0 if incumbent is None else heights.get(incumbent, 0)
     states: dict[KeyId, KeyState] = {}
     for key_id, entry in entries.items():
@@ -55,9 +75,16 @@ def key_in_use(heights: Mapping[KeyId, int], states: Mapping[KeyId, KeyState]) -
 
 
 def stored_heights(home: Home, key_ids: Iterable[KeyId]) -> dict[KeyId, int]:
-    """Return the height of each key's local guard. Safe to call while the replica is running."""
-    records = {key_id: readable_record(home.guard_file(key_id)) for key_id in key_ids}
-    return {key_id: 0 if record is None else record.hrs.height for key_id, record in records.items()}
+    """Return each key's `voted_height` according to the files in the home. Safe to call while the replica runs."""
+    return {
+        key_id: voted_height(readable_record(home.guard_file(key_id)), _stored_signature(home, key_id))
+        for key_id in key_ids
+    }
+
+
+def _stored_signature(home: Home, key_id: KeyId) -> SignState | None:
+    # The key may be in an unreachable store, so we cannot verify the signature. The replica did before it saved it.
+    return read_released(home, key_id, lambda _sign_bytes, _signature: True)
 
 
 def stored_key_in_use(config: NodeConfig, chain: ChainId) -> ChainConfig:

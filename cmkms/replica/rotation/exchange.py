@@ -263,8 +263,9 @@ class KeyExchange:
             return
         # If the current key is split into shares, no replica can produce a proof, so hand out a whole key as long as it
         # has never signed.
-        is_unused = keys.in_use.sharing is not None and not key.guards.voted_height
-        if is_unused or _is_proven(keys, _request_text(other.identity, request.chain_id), request.proof):
+        is_unused = keys.states[key.key_id] is not KeyState.SIGNING and not keys.heights[key.key_id]
+        needs_proof = keys.in_use.sharing is None or not is_unused
+        if not needs_proof or _is_proven(keys, _request_text(other.identity, request.chain_id), request.proof):
             self._send(other.member, NewKey(request.chain_id, key=encode_key(key.key)))
 
 

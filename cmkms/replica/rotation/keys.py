@@ -3,15 +3,16 @@
 from __future__ import annotations
 
 import hashlib
-from collections.abc import Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from typing import Final
 
 from cmkms.common.reports import KeyState
 from cmkms.config.rotation import IN_SHARES, RotatedKey
 from cmkms.core.guard.roster import Roster
+from cmkms.core.guard.status import GuardStatus
 from cmkms.core.votes.names import KeyId
 from cmkms.replica.chain.chain import Chain
-from cmkms.replica.home.key_lifecycle import key_in_use, key_states
+from cmkms.replica.home.key_lifecycle import key_in_use, key_states, voted_height
 
 MAX_LIVE_KEYS: Final = 8
 """Upper bound on live keys per chain.
@@ -25,7 +26,7 @@ class ValidatorKeys:
 
     Attributes:
         served: The keys that this replica has loaded, oldest first.
-        heights: The height of each served key's last vote, or 0.
+        heights: The `last_vote` of each served key.
         states: The state of every key that this replica has had for the chain, oldest first.
         in_use: The current signing key.
         stale: Pending keys that a membership change has invalidated, but that are not yet stored as discarded.
@@ -35,7 +36,7 @@ class ValidatorKeys:
         self._stored = stored
         self.chain: Final = served[0].chain_id
         self.served: Final = {key.key_id: key for key in served}
-        self.heights: Final = {key_id: key.guards.voted_height for key_id, key in self.served.items()}
+        self.heights: Final = {key_id: last_vote(key) for key_id, key in self.served.items()}
         self.states: Final = key_states(self.chain, self.heights, stored)
         self.in_use: Final = self.served[key_in_use(self.heights, self.states)]
         self.stale: Final = [key_id for key_id in self.having(KeyState.PENDING) if self._has_other_members(key_id)]
@@ -60,6 +61,10 @@ class ValidatorKeys:
     def has_room(self) -> bool:
         return len(self.having(KeyState.PENDING, KeyState.SIGNING, KeyState.DISCARDED)) < MAX_LIVE_KEYS
 
+    def last_height(self, key_id: KeyId) -> int:
+        """Return the last height that a key may have signed before the current key replaced it."""
+        return min(watermark_height(self.served[key_id]), self.heights[self.in_use.key_id] - 1)
+
     def is_in_shares(self, key_id: KeyId) -> bool:
         key = self.served.get(key_id)
         return self.entry(key_id).key == IN_SHARES if key is None else key.sharing is not None
@@ -76,6 +81,25 @@ class ValidatorKeys:
             proofs = key.roster_change.proofs
             made_for = members_digest(proofs[0].before if proofs else key.roster)
         return made_for != members_digest(self.in_use.roster)
+
+
+def last_vote(key: Chain) -> int:
+    """Return the height of a key's last known vote, according to this replica or a majority of its peers, or 0."""
+    reported = _reported_height(key, lambda claim: 0 if claim.sealed else claim.hrs.height)
+    return max(voted_height(key.guard.record, key.signatures.last), reported)
+
+
+def watermark_height(key: Chain) -> int:
+    """Return a height above which the key has not voted. An operator may have raised it far beyond the last vote."""
+    record = key.guard.record
+    return max(0 if record is None else record.hrs.height, _reported_height(key, lambda claim: claim.hrs.height))
+
+
+def _reported_height(key: Chain, height_of: Callable[[GuardStatus], int]) -> int:
+    """Return the greatest height that a majority of the connected peers have reached with this key."""
+    claims = (guard.claim for guard in key.guards.peers.values())
+    heights = sorted((height_of(claim) for claim in claims if claim.key_hash == key.files.key_hash), reverse=True)
+    return heights[len(heights) // 2] if heights else 0
 
 
 def members_digest(roster: Roster | None) -> str:

@@ -17,7 +17,7 @@ from cmkms.nodes.voting_key import KeyStanding
 from cmkms.problems.keys import ForeignKey
 from cmkms.replica.chain.chain import Chain
 from cmkms.replica.ports import KeyHome
-from cmkms.replica.rotation.keys import ValidatorKeys
+from cmkms.replica.rotation.keys import ValidatorKeys, last_vote, watermark_height
 
 RETIRED_AFTER_HEIGHTS: Final = 10
 """Heights to wait before retiring a key. Another of the validator's nodes may lag and still need the old key."""
@@ -40,7 +40,7 @@ class Retirement:
     def standing(self, key: Chain) -> KeyStanding:
         entry = self._home.stored.get(key.key_id)
         is_foreign = entry is not None and entry.is_foreign
-        height = 0 if is_foreign else key.guards.voted_height
+        height = 0 if is_foreign else last_vote(key)
         return KeyStanding(key.key.address, height, self.is_replaced(key.key_id), is_foreign)
 
     def step(self, keys: ValidatorKeys) -> None:
@@ -64,30 +64,43 @@ class Retirement:
     def _find_foreign(self, keys: ValidatorKeys) -> None:
         """Discard candidate keys that belong to another validator.
 
-        A real successor starts signing only after its predecessor's last vote, so a key that signed earlier is not
-        ours.
+        A real successor starts signing only after its predecessor's last vote, so a key is not ours if one of our own
+        keys appears in the same block or a later one. The finding is permanent, so both signatures must be on chain.
         """
         candidates = [key_id for key_id in keys.served if keys.entry(key_id).is_candidate]
-        last_vote = max((height for key_id, height in keys.heights.items() if key_id not in candidates), default=0)
+        own_keys = [key for key_id, key in keys.served.items() if key_id not in candidates]
+        # A signature above the watermark is from before a reset, and says nothing about the heights after it.
+        own_block = max((block for key in own_keys if (block := _last_block(key)) <= watermark_height(key)), default=0)
         for key_id in candidates:
-            report = keys.served[key_id].on_chain.newest_report
-            if report is not None and 0 < report.signed <= last_vote and not keys.entry(key_id).is_foreign:
-                self._home.discard(key_id, ForeignKey(report.signed), is_foreign=True)
+            block = _last_block(keys.served[key_id])
+            if not block or keys.entry(key_id).is_foreign:
+                continue
+            if block <= own_block:
+                self._home.discard(key_id, ForeignKey(block), is_foreign=True)
+            elif own_block:  # The keys are polled separately, so our own key's report may just be older.
+                for key in own_keys:
+                    key.rpc.ask(0)
+
+
+def _last_block(key: Chain) -> int:
+    """Return the latest of the recent blocks in which RPC shows a signature by this key, or 0."""
+    report = key.on_chain.newest_report
+    return 0 if report is None else report.signed
 
 
 def _last_height(keys: ValidatorKeys, key_id: KeyId) -> int:
     """Return a replaced key's last height, using the peers' reports if this replica missed its last votes."""
-    own, others = keys.heights[key_id], keys.served[key_id].guards.others
+    own, others = keys.last_height(key_id), keys.served[key_id].guards.others
     if any(key_id in other.guards for other in others):
         return own
     reported = (other.key_table(keys.chain).retired_at for other in others)
-    return max([own, *(height for height in reported if height < keys.in_use.guards.voted_height)])
+    return max([own, *(height for height in reported if height < keys.heights[keys.in_use.key_id])])
 
 
 def _chain_shows_change(old: Chain, new: Chain) -> bool:
     """Return True if RPC shows the new key in a block and the old key outside the set. Otherwise, poll again."""
     of_old, of_new = old.on_chain.newest_report, new.on_chain.newest_report
-    if of_old is not None and of_new is not None and of_old.is_outside and of_new.signed > old.guards.voted_height:
+    if of_old is not None and of_new is not None and of_old.is_outside and of_new.signed > last_vote(old):
         return True
     old.rpc.ask(0)
     new.rpc.ask(0)

@@ -8,6 +8,7 @@ from msgspec.structs import replace
 from cmkms.cluster.peers.messages import KeyReport, KeyRequest, KeyTable, NewKey, NodeInfo
 from cmkms.common.reports import KeyState, NodeSeen
 from cmkms.core.errors import OperatorError
+from cmkms.core.votes.hrs import end_of
 from cmkms.keys.ed25519 import Ed25519Key
 from cmkms.keys.file import encode_key
 from cmkms.problems import Verbatim
@@ -93,6 +94,21 @@ class RotationCluster:
             process.run(lambda name=name: process.network.send(name, message))
         self.cluster.run(0.5)
 
+    def raise_watermarks(self, key_id, height):
+        """Block a key up to `height` on every replica, as an operator's command or an unsigned state file does."""
+        for process in self.cluster.running:
+            guard = process.replica.chains[key_id].guard
+            process.run(lambda guard=guard: guard.raise_to(end_of(height), None))
+        self.cluster.run(2)
+
+    def poll(self, *key_ids):
+        for process in self.cluster.running:
+            for key_id in key_ids:
+                process.run(lambda rpc=process.replica.chains[key_id].rpc: rpc.ask(0))
+
+    def is_foreign(self, key_id):
+        return {host.keyring.entries[key_id].is_foreign for host in self.cluster.hosts.values()}
+
     def lose_key(self, name, key_id):
         self.cluster.kill(name)
         keyring = self.cluster.hosts[name].keyring
@@ -152,6 +168,55 @@ def test_planted_key_of_another_validator_is_discarded(site):
     assert site.becomes(NEXT, KeyState.DISCARDED)
     for process in site.cluster.running:
         assert process.replica.key_rotation.retirement.standing(process.replica.chains[NEXT]).is_foreign
+
+
+def test_foreign_key_is_detected_although_it_was_polled_later_than_ours(prepared):
+    new = prepared.address(NEXT)
+    prepared.ledger.validators.add(new)
+    prepared.ledger.committed = {KEY.address: 9}
+    prepared.poll(CHAIN)
+    prepared.ledger.committed = {KEY.address: 10, new: 10}
+    prepared.poll(NEXT)
+    assert prepared.cluster.run(5, until=lambda: prepared.is_foreign(NEXT) == {True})
+
+
+@pytest.mark.parametrize("is_discarded", [False, True], ids=["pending", "discarded"])
+@pytest.mark.parametrize("raised", [(CHAIN,), (CHAIN, NEXT)], ids=["old key", "both keys"])
+def test_successor_in_a_block_below_a_raised_watermark_is_not_foreign(prepared, raised, is_discarded):
+    if is_discarded:
+        prepared.on(prepared.names[0], lambda rotation, keys: rotation.abort(keys, NEXT))
+    for key_id in raised:
+        prepared.raise_watermarks(key_id, 30 if NEXT in raised else 1000)
+    new = prepared.address(NEXT)
+    prepared.ledger.validators, prepared.ledger.committed = {new}, {new: 30}
+    prepared.poll(CHAIN, NEXT)
+    prepared.cluster.run(3)
+    assert prepared.is_foreign(NEXT) == {False}
+    assert prepared.sign(NEXT, 31, 32, 41) >= 2
+    assert prepared.becomes(CHAIN, KeyState.RETIRED)
+    assert all(host.keyring.entries[CHAIN].last_height < 41 for host in prepared.cluster.hosts.values())
+
+
+def test_block_from_before_a_reset_does_not_make_a_key_foreign(prepared):
+    prepared.ledger.committed = {KEY.address: 5000}
+    prepared.poll(CHAIN)
+    prepared.ledger.committed = {prepared.address(NEXT): 9}
+    prepared.poll(NEXT)
+    prepared.cluster.run(3)
+    assert prepared.is_foreign(NEXT) == {False}
+
+
+def test_raised_watermark_does_not_make_pending_key_the_current_one(prepared):
+    prepared.raise_watermarks(NEXT, 1000)
+    assert prepared.states(NEXT) == {KeyState.PENDING}
+    plan = prepared.on(prepared.names[0], lambda rotation, keys: rotation.plan(keys, shares=False))
+    assert (plan.key_id, plan.height) == (NEXT, 10)
+
+
+def test_raised_watermark_is_not_the_height_that_rpc_must_have_reached(prepared):
+    prepared.raise_watermarks(CHAIN, 1000)
+    standing = prepared.on(prepared.names[0], lambda rotation, keys: rotation.retirement.standing(keys.in_use))
+    assert standing.height == 10
 
 
 def test_abort_reaches_offline_replica_and_next_rotation_uses_new_key(prepared):

@@ -15,6 +15,7 @@ from cmkms.core.votes.signbytes import vote_sign_bytes
 from cmkms.keys.file import generate_key, load_key_file, write_key_file
 from cmkms.keys.state_file import SignState, render_state
 from cmkms.keys.types import address_of
+from cmkms.replica.home.key_lifecycle import stored_key_in_use
 from cmkms.replica.home.key_loading import load_key
 from cmkms.signing.shares.epoch import split_key
 from cmkms.signing.shares.group import ED25519
@@ -52,6 +53,21 @@ class TwoKeys:
         self.import_vote(NEXT, 43)
         retired = RotatedKey(pub_key=self.keys[CHAIN].key.pub_key.hex(), last_height=3)
         write_rotated_key(Home(self.operator.home), CHAIN, retired)
+
+    def replace_guard(self, key_id, above):
+        self.keys[key_id].files.path.unlink()
+        assert self.operator.at_home("guard", "replace", CHAIN, "--above", str(above), "--confirm", CHAIN).code == 0
+
+    @property
+    def states(self):
+        states = {
+            row["address"]: row["state"] for row in json.loads(self.operator.at_home("key", "show", "-o", "json").out)
+        }
+        return [states[key.key.address] for key in self.keys.values()]
+
+    @property
+    def in_use(self):
+        return stored_key_in_use(self.operator.config(), CHAIN).id
 
     @property
     def records(self):
@@ -115,6 +131,24 @@ def test_advice_for_a_lost_guard_names_the_chain_and_repairs_that_key(home):
     assert f"{CHAIN} --above HEIGHT" in home.operator.refused("config", "check")
     assert home.operator.at_home("guard", "replace", CHAIN, "--above", "50", "--confirm", CHAIN).code == 0
     assert home.heights == [3, 50]
+
+
+def test_pending_key_stays_pending_when_its_guard_is_replaced(home):
+    home.replace_guard(NEXT, above=50)
+    assert (home.states, home.in_use) == (["signing", "pending"], CHAIN)
+
+
+@pytest.mark.parametrize("replaced", [CHAIN, NEXT])
+def test_successor_stays_in_use_when_either_guard_is_replaced(home, replaced):
+    home.import_vote(NEXT, 43)
+    home.replace_guard(replaced, above=50)
+    assert (home.states, home.in_use) == (["signing", "signing"], NEXT)
+
+
+def test_pending_key_stays_pending_when_a_state_file_without_a_signature_raises_its_guard(home, tmp_path):
+    (file := tmp_path / "unsigned.json").write_text(json.dumps({"height": "90", "round": 0, "step": 3}))
+    assert home.operator.at_home("state", "import", NEXT, str(file)).code == 0
+    assert (home.heights, home.states, home.in_use) == ([3, 90], ["signing", "pending"], CHAIN)
 
 
 def test_testnet_reset_lowers_every_key(home):

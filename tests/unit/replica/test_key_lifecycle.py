@@ -1,4 +1,4 @@
-"""The key lifecycle: deriving each key's state from `keys.json` and the heights of the guards."""
+"""The key lifecycle: deriving each key's state from `keys.json` and the heights of the keys' last votes."""
 
 import pytest
 
@@ -15,7 +15,7 @@ RETIRED, DELETED = RotatedKey(pub_key="00"), RotatedKey(is_deleted=True)
     [
         pytest.param([None, NEW], [9, 0], "signing pending", "a", id="prepared"),
         pytest.param([None, NEW], [9, 10], "signing signing", "a#2", id="just changed"),
-        pytest.param([None, NEW, DISCARDED], [9, 9, 9], "signing pending discarded", "a", id="raised alike"),
+        pytest.param([None, NEW, DISCARDED], [0, 0, 0], "signing pending discarded", "a", id="no known vote"),
         pytest.param([None, DISCARDED, NEW], [9, 10, 0], "signing signing pending", "a#2", id="late transaction"),
         pytest.param([RETIRED, DISCARDED, NEW], [None, 0, 0], "retired discarded signing", "a#3", id="guards lost"),
         pytest.param([DELETED, DISCARDED, NEW], [None, 30, 20], "deleted signing signing", "a#2", id="out of order"),
