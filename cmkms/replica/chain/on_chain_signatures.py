@@ -24,6 +24,7 @@ from cmkms.core.votes.hrs import HRS, chain_and_hrs_of
 from cmkms.core.votes.names import signs_for
 from cmkms.core.votes.signbytes import parse_sign_bytes
 from cmkms.monitoring.on_chain import OnChain
+from cmkms.replica.home.key_lifecycle import voted_height
 from cmkms.replica.membership.guard_set import GuardSet
 from cmkms.replica.ports import Environment, Send
 from cmkms.signing.last_signature import Signatures
@@ -104,7 +105,7 @@ class OnChainSignatures:
         newest = max(self._reports.values(), key=lambda reported: (not reported.trouble, reported.height), default=None)
         if newest is None or not (newest.trouble or newest.is_outside):
             return newest
-        voted, last = self._guards.own.claim.hrs.height, self._last_record
+        voted, last = voted_height(self._guards.local.record, self._signatures.last), self._last_record
         if newest.is_outside and voted > newest.height:
             newest = replace(newest, is_outside=False)  # We have voted since, so the key is in the set.
         # A report without a jail status must not clear the last known one. Only a later vote or a chain reset does.

@@ -120,10 +120,3 @@ class GuardSet:
     def highest_vote(self) -> HRS:
         """The highest vote reported by any guard."""
         return max(guard.claim.hrs for guard in self.all.values())
-
-    @property
-    def voted_height(self) -> int:
-        """The height of the key's last vote according to the local guard or a majority of peers, or 0 if none."""
-        record, claims = self.local.record, (guard.claim for guard in self.peers.values())
-        others = sorted((claim.hrs.height for claim in claims if claim.key_hash == self.files.key_hash), reverse=True)
-        return max(0 if record is None else record.hrs.height, others[len(others) // 2] if others else 0)

@@ -45,7 +45,7 @@ def _notes(rotation: KeyRotation, keys: ValidatorKeys, served: Iterable[Chain]) 
             remedy = "" if obstacle.needs_operator else "; run `cmkms key rotate` to finish the rotation"
             yield f"the pending key is not ready, so do not send its transaction: {obstacle.problem}{remedy}"
     if replaced := [key_id for key_id in keys.having(KeyState.SIGNING) if key_id != keys.in_use.key_id]:
-        since = max(keys.heights.get(key_id, 0) for key_id in replaced) + 1
+        since = max((keys.last_height(key_id) for key_id in replaced if key_id in keys.served), default=0) + 1
         yield (
             f"a new key has been signing since height {since}; the old one will be retired once it leaves the "
             "validator set"
