@@ -71,15 +71,9 @@ class KeyExchange:
 
     # --------------------------------------------------------------------------------------------------- member reports
 
-    def members(self, keys: ValidatorKeys) -> list[OtherReplica]:
-        """Return the connected peers that are members for the current key."""
-        roster = keys.in_use.roster
-        identities = {} if roster is None else {member.id: member.identity for member in roster.members}
-        return [other for other in self._others if identities.get(other.member) == other.identity]
-
     def reports(self, keys: ValidatorKeys) -> Iterator[tuple[str, KeyReport]]:
         """Yield a `(member, report)` pair for each key that a member reports for this chain."""
-        for other in self.members(keys):
+        for other in keys.members:
             reported = other.key_table(keys.chain).keys
             for report in {one.key_id: one for one in reported if _is_valid(one, keys.chain)}.values():
                 yield other.member, report
@@ -89,7 +83,7 @@ class KeyExchange:
         newest = Counter[str]()
         for member, report in self.reports(keys):
             newest[member] = max(newest[member], number_of(report.key_id))
-        numbers = sorted(newest.values(), reverse=True)[self._most(keys) - 1 :]
+        numbers = sorted(newest.values(), reverse=True)[keys.most_members - 1 :]
         return max([number_of(keys.newest), *numbers])
 
     def missing(self, keys: ValidatorKeys) -> list[KeyReport]:
@@ -103,7 +97,7 @@ class KeyExchange:
         confirmed = {
             report.key_id: report
             for report in active
-            if counts[report.key_id, report.pub_key, report.in_shares] >= self._most(keys)
+            if counts[report.key_id, report.pub_key, report.in_shares] >= keys.most_members
             or (is_outside and report.state is KeyState.SIGNING)
         }
         return [report for report in confirmed.values() if _is_missing(keys, report)]
@@ -117,10 +111,6 @@ class KeyExchange:
         discarded = (report for _, report in self.reports(keys) if report.state is KeyState.DISCARDED)
         reports = [*self.missing(keys), *(one for one in discarded if one.is_active and _is_missing(keys, one))]
         return list({one.key_id: one for one in reversed(reports) if one.key_id not in keys.served}.values())
-
-    def _most(self, keys: ValidatorKeys) -> int:
-        members = () if keys.in_use.roster is None else keys.in_use.roster.members
-        return sum(member.id != self._others.me for member in members) // 2 + 1
 
     # ---------------------------------------------------------------------------------------------------- local changes
 
@@ -171,11 +161,11 @@ class KeyExchange:
     def _push(self, keys: ValidatorKeys, key_id: KeyId) -> None:
         key, sharing = keys.served.get(key_id), self._sharings.get(key_id)
         if key is None and sharing is not None and not sharing.key:
-            for other in self.members(keys):
+            for other in keys.members:
                 self._send(other.member, NewKey(key_id))
                 sharing.peer_up(other.member, other.identity)  # It ignored our messages until it had the key ID.
         elif key is not None and not key.is_active and isinstance(key.key, WholeKey):
-            for other in self.members(keys):
+            for other in keys.members:
                 if key_id not in other.guards:
                     self._send(other.member, NewKey(key_id, key=encode_key(key.key)))
 
@@ -190,7 +180,7 @@ class KeyExchange:
 
         def request(proof: bytes | Unsignable) -> None:
             if isinstance(proof, bytes):
-                for other in self.members(keys):
+                for other in keys.members:
                     self._send(other.member, KeyRequest(key_id, proof))
 
         if own.sharing is None:
@@ -242,7 +232,7 @@ class KeyExchange:
     def receive_key(self, keys: ValidatorKeys, other: OtherReplica, message: NewKey) -> None:
         """Store a key that this replica requested, or a member's new key."""
         key_id = message.chain_id
-        if other not in self.members(keys) or key_id in keys.served or not keys.has_room:
+        if other not in keys.members or key_id in keys.served or not keys.has_room:
             return
         try:
             key = parse_key(message.key, _RECEIVED) if message.key else None
@@ -259,7 +249,7 @@ class KeyExchange:
 
     def answer_request(self, keys: ValidatorKeys, other: OtherReplica, request: KeyRequest) -> None:
         key = keys.served.get(request.chain_id)
-        if key is None or not isinstance(key.key, WholeKey) or other not in self.members(keys):
+        if key is None or not isinstance(key.key, WholeKey) or other not in keys.members:
             return
         # If the current key is split into shares, no replica can produce a proof, so hand out a whole key as long as it
         # has never signed.

@@ -6,6 +6,7 @@ import hashlib
 from collections.abc import Callable, Mapping, Sequence
 from typing import Final
 
+from cmkms.cluster.peer_state import OtherReplica
 from cmkms.common.reports import KeyState
 from cmkms.config.rotation import IN_SHARES, RotatedKey
 from cmkms.core.guard.roster import Roster
@@ -56,6 +57,19 @@ class ValidatorKeys:
     @property
     def newest(self) -> KeyId:
         return next(reversed(self.states))
+
+    @property
+    def members(self) -> list[OtherReplica]:
+        """The connected peers that are members for the current key."""
+        roster = self.in_use.roster
+        identities = {} if roster is None else {member.id: member.identity for member in roster.members}
+        return [other for other in self.in_use.guards.others if identities.get(other.member) == other.identity]
+
+    @property
+    def most_members(self) -> int:
+        """The size of a majority of the current key's other members."""
+        members = () if self.in_use.roster is None else self.in_use.roster.members
+        return sum(member.id != self.in_use.files.member_id for member in members) // 2 + 1
 
     @property
     def has_room(self) -> bool:

@@ -3,6 +3,10 @@
 We require two independent sources, because either source alone could be wrong. The guards must show that another key
 has voted at a later height, which a malicious replica could arrange. This replica's own RPC endpoint must also show
 that key in a block and the old key outside the validator set, which a faulty node could misreport.
+
+Blocks and votes stop when the chain halts or the validator is down. A replica that was not watching before then would
+keep the key indefinitely, so it may follow the other members instead, once its own endpoint shows that the key has left
+the set.
 """
 
 from __future__ import annotations
@@ -21,16 +25,15 @@ from cmkms.replica.rotation.keys import ValidatorKeys, last_vote, watermark_heig
 
 RETIRED_AFTER_HEIGHTS: Final = 10
 """Heights to wait before retiring a key. Another of the validator's nodes may lag and still need the old key."""
-_TURN_HEIGHTS: Final = 3
-"""Heights by which replicas stagger a retirement, so that they do not all reload their keys at once."""
+_MIN_MEMBERS_TO_FOLLOW: Final = 2
+"""A jailed validator's key is outside the set too, so following a single member would let it retire the working key."""
 
 
 class Retirement:
     """Tracks and retires the replaced keys of all chains."""
 
-    def __init__(self, home: KeyHome, me: str) -> None:
+    def __init__(self, home: KeyHome) -> None:
         self._home = home
-        self._me = me
         self._replaced: set[KeyId] = set()
 
     def is_replaced(self, key_id: KeyId) -> bool:
@@ -50,11 +53,11 @@ class Retirement:
             old = keys.served.get(key_id)
             if old is None or keys.heights[key_id] >= keys.heights[successor]:
                 continue
-            if key_id not in self._replaced and not _chain_shows_change(old, keys.in_use):
+            is_last = _members_have_retired(keys, key_id)
+            if key_id not in self._replaced and not _chain_shows_change(old, keys.in_use, needs_block=not is_last):
                 continue
             self._replaced.add(key_id)
-            turn = sum(member.id < self._me for member in old.roster.members) if old.roster else 0
-            if keys.heights[successor] >= keys.heights[key_id] + RETIRED_AFTER_HEIGHTS + turn * _TURN_HEIGHTS:
+            if is_last or keys.heights[successor] >= keys.heights[key_id] + RETIRED_AFTER_HEIGHTS:
                 record = old.guard.record
                 if record is not None and record.armed and not record.is_exported and not old.guard.disabled:
                     with suppress(DiskError):  # This disables the guard, which has the same effect.
@@ -97,10 +100,20 @@ def _last_height(keys: ValidatorKeys, key_id: KeyId) -> int:
     return max([own, *(height for height in reported if height < keys.heights[keys.in_use.key_id])])
 
 
-def _chain_shows_change(old: Chain, new: Chain) -> bool:
-    """Return True if RPC shows the new key in a block and the old key outside the set. Otherwise, poll again."""
-    of_old, of_new = old.on_chain.newest_report, new.on_chain.newest_report
-    if of_old is not None and of_new is not None and of_old.is_outside and of_new.signed > last_vote(old):
+def _members_have_retired(keys: ValidatorKeys, key_id: KeyId) -> bool:
+    """Return True if a majority of the other members sign with the current key and no longer have this one."""
+    tables = ({report.key_id: report.state for report in other.key_table(keys.chain).keys} for other in keys.members)
+    count = sum(key_id not in states and states.get(keys.in_use.key_id) is KeyState.SIGNING for states in tables)
+    return count >= max(keys.most_members, _MIN_MEMBERS_TO_FOLLOW)
+
+
+def _chain_shows_change(old: Chain, new: Chain, *, needs_block: bool) -> bool:
+    """Return True if RPC shows the old key outside the set and, with `needs_block`, the new key in a block.
+
+    Otherwise, poll again.
+    """
+    report = old.on_chain.newest_report
+    if report is not None and report.is_outside and (not needs_block or _last_block(new) > last_vote(old)):
         return True
     old.rpc.ask(0)
     new.rpc.ask(0)

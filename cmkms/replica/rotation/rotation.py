@@ -81,7 +81,7 @@ class KeyRotation:
         self._sharings = sharings
         self.home: Final = home
         self._others = others
-        self.retirement: Final = Retirement(home, others.me)
+        self.retirement: Final = Retirement(home)
         self.exchange: Final = KeyExchange(home, self.retirement, sharings, others, send)
         self._unstored: dict[KeyId, WholeKey] = {}
         """New keys that are not stored yet.
@@ -132,7 +132,7 @@ class KeyRotation:
             self.exchange.answer_request(keys, other, message)
         elif not message.makes:
             self.exchange.receive_key(keys, other, message)
-        elif other in self.exchange.members(keys):  # Earlier releases ask the leader to create the key.
+        elif other in keys.members:  # Earlier releases ask the leader to create the key.
             with suppress(OperatorError):
                 self.advance(keys, self.plan(keys, shares=False).key_id, shares=False)
 
@@ -210,11 +210,7 @@ class KeyRotation:
         if members_digest(new.roster) != members_digest(keys.in_use.roster):
             return Obstacle(NewKeyHasOtherMembers())
         reporting = {member for member, report in self.exchange.reports(keys) if report.key_id == key_id}
-        late = [
-            other.member
-            for other in self.exchange.members(keys)
-            if exchanges_keys(other) and other.member not in reporting
-        ]
+        late = [other.member for other in keys.members if exchanges_keys(other) and other.member not in reporting]
         return Obstacle(AwaitingKeyReports(tuple(late)), needs_operator=False) if late else None
 
     # -------------------------------------------------------------------------------------------------------- internals
@@ -227,7 +223,7 @@ class KeyRotation:
         return self._problems(keys) or Obstacle(StoringKey(), needs_operator=False)
 
     def _why_not_create(self, keys: ValidatorKeys) -> Obstacle | None:
-        if older := [other.member for other in self.exchange.members(keys) if not exchanges_keys(other)]:
+        if older := [other.member for other in keys.members if not exchanges_keys(other)]:
             return Obstacle(MembersOutdated(tuple(older)))
         if obstacle := self._absent(keys) or _why_degraded(keys.in_use):
             return obstacle
@@ -238,7 +234,7 @@ class KeyRotation:
 
     def _absent(self, keys: ValidatorKeys) -> Obstacle | None:
         roster = keys.in_use.roster
-        present = {self._others.me, *(other.member for other in self.exchange.members(keys))}
+        present = {self._others.me, *(other.member for other in keys.members)}
         if roster is None or keys.in_use.is_left_out:
             return Obstacle(NotAMember())
         absent = tuple(member.id for member in roster.members if member.id not in present)
@@ -246,7 +242,7 @@ class KeyRotation:
 
     def _problems(self, keys: ValidatorKeys) -> Obstacle | None:
         local = self.exchange.local_problem(keys)
-        reported = ((other.member, other.key_table(keys.chain).problem) for other in self.exchange.members(keys))
+        reported = ((other.member, other.key_table(keys.chain).problem) for other in keys.members)
         problems = [AtReplica(member, Verbatim(text)) for member, text in reported if text]
         problem = all_of([local and AtReplica(self._others.me, local), *problems])
         return None if problem is None else Obstacle(problem)

@@ -160,6 +160,40 @@ def test_old_key_keeps_signing_until_guards_and_rpc_both_show_rotation(prepared,
     assert prepared.cluster.ask(prevote(11)).signed
 
 
+@pytest.mark.parametrize(("height", "retired"), [(19, False), (20, True)])
+def test_all_replicas_retire_the_old_key_at_the_same_height(prepared, height, retired):
+    """The chain may halt, or the validator may stop voting, at any height."""
+    new = prepared.address(NEXT)
+    prepared.ledger.validators = {new}
+    assert prepared.sign(NEXT, 12, height) == 2
+    prepared.ledger.committed[new] = height
+    prepared.cluster.run(5)
+    assert prepared.states(CHAIN) == {KeyState.RETIRED if retired else KeyState.SIGNING}
+
+
+@pytest.mark.parametrize("has_left_set", [True, False])
+def test_replica_that_missed_the_successors_blocks_follows_the_others_if_its_rpc_agrees(prepared, has_left_set):
+    prepared.cluster.kill(late := prepared.names[2])
+    prepared.apply_transaction(NEXT)
+    assert prepared.becomes(CHAIN, KeyState.RETIRED)
+    for process in prepared.cluster.running:
+        process.run(lambda replica=process.replica: replica.remove_chain(CHAIN))  # as the daemon's reload does
+    prepared.ledger.committed = {PLANTED.address: 60}  # The validator has been down for a while.
+    prepared.ledger.validators |= set() if has_left_set else {KEY.address}
+    prepared.cluster.start(late)
+    assert prepared.becomes(CHAIN, KeyState.RETIRED) == has_left_set
+
+
+def test_one_member_cannot_retire_the_key_of_a_jailed_validator(prepared):
+    assert prepared.sign(NEXT, 40)
+    prepared.ledger.validators = set()
+    successor = prepared.cluster.running[0].replica.chains[NEXT].key.pub_key
+    report = KeyReport(NEXT, KeyState.SIGNING, successor, is_active=True)
+    prepared.cluster.run(2)
+    prepared.send(prepared.names[2], KeyTable(CHAIN, (report,), retired_at=10))
+    assert not prepared.cluster.run(5, until=lambda: KeyState.RETIRED in prepared.states(CHAIN))
+
+
 def test_planted_key_of_another_validator_is_discarded(site):
     site.ledger.validators.add(PLANTED.address)
     site.ledger.committed = {PLANTED.address: 9, KEY.address: 9}
