@@ -7,7 +7,7 @@ from typing import Final, Protocol
 
 from cmkms.core.guard.roster import Roster
 from cmkms.core.guard.status import ObservedGuard
-from cmkms.core.guard.verification_rules import Verdict
+from cmkms.core.guard.verdict import Verdict
 from cmkms.core.guard.watermark_reset import WatermarkReset
 
 

@@ -5,15 +5,11 @@ The states are immutable. `trust_transitions.py` has the only function that lead
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING
-
 from msgspec import Struct
 
 from cmkms.core.guard.observation import ChainObservation
+from cmkms.core.guard.verdict import Verdict
 from cmkms.core.votes.hrs import HRS
-
-if TYPE_CHECKING:
-    from cmkms.core.guard.verification_rules import Verdict
 
 Observations = tuple[tuple[str, ChainObservation], ...]
 """The latest response from each node that this replica queries directly, sorted by the node's name."""

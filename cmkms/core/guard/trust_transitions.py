@@ -22,7 +22,8 @@ from cmkms.core.guard.trust import (
     Verified,
     has_lost_nothing,
 )
-from cmkms.core.guard.verification_rules import LAST_RESORT, PATIENCE_SECONDS, Outcome, judge
+from cmkms.core.guard.verdict import Outcome
+from cmkms.core.guard.verification_rules import LAST_RESORT, PATIENCE_SECONDS, judge
 from cmkms.core.guard.vote_case import Case, LocalKnowledge
 from cmkms.core.votes.hrs import HRS
 

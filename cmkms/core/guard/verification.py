@@ -41,7 +41,8 @@ from cmkms.core.guard.trust_transitions import (
     Started,
     advance,
 )
-from cmkms.core.guard.verification_rules import PATIENCE_SECONDS, Outcome, Verdict
+from cmkms.core.guard.verdict import Outcome, Verdict
+from cmkms.core.guard.verification_rules import PATIENCE_SECONDS
 from cmkms.core.guard.vote_case import Case, LocalKnowledge
 from cmkms.core.votes.hrs import HRS, end_of
 

@@ -34,7 +34,7 @@ from cmkms.core.guard.roster import IN_SHARES, Roster
 from cmkms.core.guard.roster_id import NO_ROSTER, majority
 from cmkms.core.guard.service import GuardService
 from cmkms.core.guard.status import GuardPhase, ObservedGuard
-from cmkms.core.guard.verification_rules import Outcome
+from cmkms.core.guard.verdict import Outcome
 from cmkms.core.membership.files import roster_of
 from cmkms.core.membership.signed_statements import Sign
 from cmkms.core.votes.hrs import HRS, NEVER

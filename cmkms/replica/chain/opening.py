@@ -13,8 +13,8 @@ from cmkms.core.guard.guard import Guard
 from cmkms.core.guard.host import GuardHost
 from cmkms.core.guard.roster import Roster
 from cmkms.core.guard.status import GuardPhase, ObservedGuard
+from cmkms.core.guard.verdict import Outcome, Verdict
 from cmkms.core.guard.verification import GuardClocks
-from cmkms.core.guard.verification_rules import Outcome, Verdict
 from cmkms.core.guard.watermark_reset import WatermarkReset
 from cmkms.core.membership.voting import VotingGuard
 from cmkms.core.votes.names import KeyId

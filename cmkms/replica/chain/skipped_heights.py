@@ -12,7 +12,7 @@ from cmkms.cluster.peers.messages import UnsignedHeight
 from cmkms.core.errors import OperatorError
 from cmkms.core.guard.status import GuardStatus, ObservedGuard
 from cmkms.core.guard.trust_transitions import Confirmed, Repeated
-from cmkms.core.guard.verification_rules import Outcome
+from cmkms.core.guard.verdict import Outcome
 from cmkms.core.votes.hrs import MAX_ROUND
 from cmkms.problems import Problem
 from cmkms.problems.guards import SentriesSilent

@@ -3,7 +3,7 @@
 import pytest
 
 from cmkms.core.guard import verification, verification_rules
-from cmkms.core.guard.verification_rules import Outcome, Rule
+from cmkms.core.guard.verdict import Outcome, Rule
 from tests.sim.cluster import process
 from tests.sim.cluster.operators import change, renew_guard
 from tests.sim.honest.scenario import LIVES, STEPS, Life

@@ -27,7 +27,8 @@ from cmkms.core.guard.trust_transitions import (
     WatermarkLowered,
     advance,
 )
-from cmkms.core.guard.verification_rules import PATIENCE_SECONDS, RULES, Verdict
+from cmkms.core.guard.verdict import Verdict
+from cmkms.core.guard.verification_rules import PATIENCE_SECONDS, RULES
 from cmkms.core.guard.vote_case import BRIEF_SECONDS, LocalKnowledge
 from cmkms.core.guard.watermark_reset import WatermarkReset
 from cmkms.core.votes.hrs import NEVER
