@@ -69,6 +69,7 @@ test-install: $(DEV) ## test the packages, also with the newest and oldest allow
 .PHONY: proof
 proof: $(DEV) ## run the slow tests: faults, simulations, injected bugs, real nodes (TURN=N runs one CI slice)
 	$(BIN)/python -m tests.sim.campaign --seeds 1-20 --seconds 8
+	$(if $(TURN),,$(BIN)/python -m tests.sim.verification)
 	$(PYTEST) $(AT_ONCE) -m "(slow or realnode) and not proof" $(if $(TURN),--turn $(TURN))
 
 .PHONY: drills

@@ -49,7 +49,7 @@ from cmkms.core.guard.roster_id import (
 )
 from cmkms.core.guard.rpc import digest_of
 from cmkms.core.guard.status import PHASE_TRANSITIONS, GuardPhase, GuardStatus, short_reason, with_custody
-from cmkms.core.guard.trust_transitions import Activated, Bound
+from cmkms.core.guard.trust_transitions import Activated, Bound, HandedOver
 from cmkms.core.guard.verification import GuardClocks, GuardVerifier
 from cmkms.core.votes.hrs import HRS, NEVER, Step, chain_and_hrs_of, just_below
 from cmkms.core.votes.names import KeyId, chain_of
@@ -197,8 +197,7 @@ class Guard:
         A reclaim leaves the record unproven, even if so far only the peers had stopped signing.
         """
         record = self._usable_record()
-        transferred = record.in_custody(record.custody.transferred(holder, reported)).unproven()
-        self._write(replace(transferred, sequence=record.sequence + 1))
+        self._write_custody(record.in_custody(record.custody.transferred(holder, reported)).unproven())
 
     def mark_exported(self) -> None:
         """Export the key without consulting any peer. Raises `DiskError` on failure."""
@@ -208,7 +207,12 @@ class Guard:
         """Store the result of `next_custody`, unless the record is as recent. Raises `DiskError` on failure."""
         record = self._usable_record()
         if custody > record.custody:
-            self._write(replace(record.in_custody(custody), sequence=record.sequence + 1))
+            self._write_custody(record.in_custody(custody))
+
+    def _write_custody(self, record: GuardRecord) -> None:
+        self._write(replace(record, sequence=record.sequence + 1))
+        if not record.custody.is_ours:
+            self.verifier.apply(HandedOver())
 
     def allow_height(self, height: int) -> int | None:
         """Permit a height beyond `MAX_HEIGHT_JUMP` on an operator's confirmation, and return the new limit.

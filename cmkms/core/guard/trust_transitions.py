@@ -61,6 +61,10 @@ class WatermarkLowered(Struct, frozen=True):
     """A watermark reset made the chain's heights reusable, so nothing that is known about them holds any more."""
 
 
+class HandedOver(Struct, frozen=True):
+    """The key was exported or taken, so the other signer may sign at a height that was confirmed to be unsigned."""
+
+
 class SignedElsewhere(Struct, frozen=True):
     """The guard's record says that another signer has had the key."""
 
@@ -107,6 +111,7 @@ Event = (
     | Activated
     | RosterInstalled
     | WatermarkLowered
+    | HandedOver
     | SignedElsewhere
     | NodeLost
     | CaughtUp
@@ -135,6 +140,9 @@ def advance(trust: Trust, event: Event, now: float) -> Trust:  # noqa: C901, PLR
         case WatermarkLowered():
             after = _interrupted(trust, now)
             return (MaybeRestored if isinstance(after, Unproven) else type(after))((), Inquiry(now, now))
+        case HandedOver():
+            after = _interrupted(trust, now)
+            return _with(after, replace(after.inquiry, confirmed=None))
         case SignedElsewhere():
             if isinstance(trust, Unproven):
                 return trust

@@ -27,8 +27,8 @@ RULES: Final = (
     Row(
         "already-voted",
         Outcome.SKIP,
-        "a node shows a vote by this key at or above the requested one",
-        lambda case: any(node.voted is not None and node.voted >= case.asked for node in case.responses),
+        "a node has shown a vote by this key at or above the requested one",
+        lambda case: case.has_voted,
     ),
     Row(
         "new-block",

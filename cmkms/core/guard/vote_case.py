@@ -94,6 +94,12 @@ class Case:
     # -------------------------------------------------------------------------------------------------------- the chain
 
     @property
+    def has_voted(self) -> bool:
+        """Whether a node has shown a vote by this key at this step or a later one, even if it no longer does."""
+        seen = self.inquiry.seen
+        return seen is not None and seen.height == self.asked.height and seen >= self.asked
+
+    @property
     def has_new_block(self) -> bool:
         """Whether the previous block was committed after `Inquiry.since`, so that nobody has signed this height.
 

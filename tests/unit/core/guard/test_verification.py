@@ -17,6 +17,7 @@ from cmkms.core.guard.trust_transitions import (
     CaughtUp,
     Confirmed,
     Event,
+    HandedOver,
     NodeLost,
     Observed,
     Repeated,
@@ -106,6 +107,10 @@ class TestTable:
     @pytest.mark.parametrize("silent", [None, BEHIND, node(round=0), node(round=1, chain_id="other-1")])
     def test_vote_waits_for_every_sentry(self, silent):
         assert Scene(MaybeRestored, OWN, NO_VOTE, silent).then(Confirmed(8)).ask() == "awaiting-sentry"
+
+    def test_vote_counts_after_the_sentry_has_lost_it(self):
+        scene = Scene(Intact, VOTE)
+        assert scene.ask() == scene.show(NO_VOTE).ask() == scene.show(BEHIND).ask_patiently() == "already-voted"
 
     def test_operator_cannot_override_a_vote_on_the_chain(self):
         assert Scene(MaybeRestored, None, VOTE).then(Confirmed(8)).ask_patiently() == "already-voted"
@@ -247,6 +252,7 @@ TRANSITIONS = {
     Bound(): (Intact,) * 5,
     Activated(): INTERRUPTED,
     NodeLost(): INTERRUPTED,
+    HandedOver(): INTERRUPTED,
     RosterInstalled(is_joining=False, shrinks_majority=False): INTERRUPTED,
     RosterInstalled(is_joining=False, shrinks_majority=True): (*(Inherited,) * 3, MaybeRestored, Unproven),
     RosterInstalled(is_joining=True, shrinks_majority=False): (Inherited,) * 5,
