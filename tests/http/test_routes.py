@@ -49,7 +49,7 @@ async def test_status_describes_replica_and_chains(served):
         "chain_id": "testnet-1",
         "address": "AB" * 20,
         "pub_key": {"type": "ed25519", "value": ""},
-        "guard": guard | empty("reason"),
+        "guard": guard | empty("reason") | {"verification": None},
         "connections": [
             node | empty("since", "detail", "remote_id", "relay") | {"relay_quorum": 0},
             chain["connections"][1],

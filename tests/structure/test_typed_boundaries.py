@@ -67,7 +67,7 @@ OPTIONAL_STRATEGIES = {
 _DIAGNOSIS = re.compile(r"(^|_)(why|troubles?|objections?|problem|refusal|mismatch|unusable|unfit|fault)(_|$)")
 _SENTENCE = re.compile(r"[A-Za-z] [a-z]")
 _TEXT_TESTS = {"startswith", "endswith", "find", "index", "count", "partition", "removeprefix", "removesuffix"}
-_CORE_OBJECTS = {"guard", "local", "doubts", "_doubts", "record", "disabled_state"}
+_CORE_OBJECTS = {"guard", "local", "verifier", "_verifier", "record", "disabled_state"}
 
 
 def find(check, under="cmkms/"):

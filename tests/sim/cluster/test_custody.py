@@ -17,8 +17,8 @@ from cmkms.signing.pending_votes import hrs_and_sign_bytes
 from tests.sim.cluster.control import handle
 from tests.sim.cluster.machines import Machines
 from tests.sim.cluster.operators import change, home_alone, lower, plan, renew_guard
+from tests.sim.cluster.rotation import NEXT, RotationCluster
 from tests.sim.cluster.shorthands import are_signed, restart, signed_up_to, stop_node
-from tests.sim.cluster.test_key_rotation import NEXT, RotationCluster
 from tests.support.votes import CHAIN, KEY, precommit
 
 FIRST, SECOND, THIRD = "node-0", "node-1", "node-2"

@@ -64,7 +64,7 @@ def test_vote_that_one_backend_shows_is_not_retracted_by_another(order):
 
 
 def test_votes_are_not_requested_if_that_would_hang_any_backend():
-    assert {observed.voted.height for observed in observe("sh", polls=4)} == {0}
+    assert {observed.voted for observed in observe("sh", polls=4)} == {None}
 
 
 def test_own_node_becomes_a_sentry_when_one_appears_behind_it():
