@@ -132,12 +132,12 @@ class Guard:
         if self._is_stopping:
             return Refused(RefusedBecause.NOT_READY, "the guard is closed because this process is shutting down")
         try:
-            while isinstance(reported := self.verifier.check_vote(self._file.record, request), Watermark):
+            while (reported := self.verifier.check_vote(self._file.record, request)) is not None:
+                if not isinstance(reported, Watermark):
+                    return reported
                 self.raise_to(reported.hrs, reported.sign_bytes)
         except DiskError as error:
             return Refused(RefusedBecause.DISABLED, str(error))
-        if reported is not None:
-            return reported
         record = self._file.record
         verdict = decide(record, request)
         if not (isinstance(verdict, Accepted) and verdict.advances):
@@ -438,11 +438,10 @@ class Guard:
             raise BrokenInvariantError(
                 f"attempt to store a vote for another chain or height/round/step in guard {self.path} at {record.hrs}"
             )
-        step = _phase_of(file.record), _phase_of(record)
-        if step[0] is not step[1] and step not in PHASE_TRANSITIONS:
-            raise BrokenInvariantError(
-                f"invalid transition from {step[0].name} to {step[1].name} for guard {self.path}"
-            )
+        if not (file.record.armed and record.armed):  # A vote leaves the guard armed, so the hot path skips this.
+            old, new = _phase_of(file.record), _phase_of(record)
+            if old is not new and (old, new) not in PHASE_TRANSITIONS:
+                raise BrokenInvariantError(f"invalid transition from {old.name} to {new.name} for guard {self.path}")
         started = self._clocks.monotonic()
         try:
             file.write(record)
