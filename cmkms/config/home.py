@@ -128,6 +128,10 @@ class Home(Struct, frozen=True):
         """Return the cluster-wide identity key for `noise://` nodes, in the format of CometBFT's `node_key.json`."""
         return self.priv_dir / "born" / f"{_file_name(chain_of(key_id))}.noise"
 
+    def provisional_noise_key_file(self, key_id: KeyId) -> Path:
+        """Return the identity key that this replica derived for `noise://` nodes, which the members' may replace."""
+        return self.priv_dir / "born" / f"{_file_name(chain_of(key_id))}.noise-derived"
+
     def known_peer_file(self, member: str) -> Path:
         """Return the file that pins a peer's fingerprint on first use.
 

@@ -182,6 +182,10 @@ class ChainConfig(Struct, frozen=True):
         return chain_of(self.id)
 
     @property
+    def has_noise_node(self) -> bool:
+        return any(address.scheme is Scheme.NOISE for address in self.validator_addrs)
+
+    @property
     def warning(self) -> Problem | None:
         """A warning if these settings are probably wrong."""
         if not CELESTIA.fullmatch(self.chain_id) or self.raw_bytes:

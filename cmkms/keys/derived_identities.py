@@ -7,6 +7,8 @@ Neither key grants additional privileges, because any process that can derive th
 
 from __future__ import annotations
 
+from contextlib import suppress
+from pathlib import Path
 from typing import Final
 
 from cryptography.hazmat.primitives.hashes import SHA256
@@ -14,11 +16,11 @@ from cryptography.hazmat.primitives.kdf.hkdf import HKDF
 
 from cmkms.config.files import is_missing
 from cmkms.config.home import Home
-from cmkms.core.errors import UnavailableError
+from cmkms.core.files import make_private_dir
 from cmkms.core.votes.names import KeyId
 from cmkms.keys.consensus import ConsensusKey
 from cmkms.keys.ed25519 import SEED_BYTES
-from cmkms.keys.identity import Identity, load_identity
+from cmkms.keys.identity import Identity, load_identity, write_identity
 from cmkms.keys.types import WholeKey
 
 _AUTHORITY: Final = b"cmkms peer authority v1"
@@ -31,21 +33,30 @@ def authority_of(key: ConsensusKey) -> Identity | None:
     return _derive(key, _AUTHORITY)
 
 
-def identity_for_nodes(home: Home, key_id: KeyId, key: ConsensusKey) -> Identity:
-    """Return the identity for `noise://` connections. All replicas share it, because a node accepts only one.
+def identity_for_nodes(home: Home, key_id: KeyId, key: ConsensusKey) -> Identity | None:
+    """Return the identity for `noise://` connections, or None if it is neither stored nor derivable from `key`.
 
-    It is read from a file in the home directory or, failing that, derived from the consensus key. Raises
-    `UnavailableError` if neither is possible.
+    All replicas must share it, because a node accepts only one. Raises `SecretFileError` if a file is unusable.
     """
-    file = home.noise_key_file(key_id)
-    identity = _derive(key, _FOR_NODES) if is_missing(file) else load_identity(file)
-    if identity is None:
-        raise UnavailableError(
-            f"{file}: no such file, and this replica has no whole consensus key to derive it from. Over noise://, all "
-            "replicas must share one identity: copy the file from another replica, or put the same new node_key.json "
-            "at that path on each"
-        )
-    return identity
+    provisional = home.provisional_noise_key_file(key_id)
+    return settled_noise_identity(home, key_id) or _stored(provisional) or _derive(key, _FOR_NODES)
+
+
+def settled_noise_identity(home: Home, key_id: KeyId) -> Identity | None:
+    """Return the identity for `noise://` connections, unless it is still provisional. May raise `SecretFileError`."""
+    return _stored(home.noise_key_file(key_id))
+
+
+def settle_noise_identity(home: Home, key_id: KeyId, identity: Identity) -> None:
+    """Store the identity for `noise://` connections permanently. Raises `AlreadyThereError` if there is one."""
+    make_private_dir(home.noise_key_file(key_id).parent)
+    write_identity(home.noise_key_file(key_id), identity)
+    with suppress(OSError):  # The settled identity takes precedence anyway.
+        home.provisional_noise_key_file(key_id).unlink()
+
+
+def _stored(file: Path) -> Identity | None:
+    return None if is_missing(file) else load_identity(file)
 
 
 def _derive(key: ConsensusKey, purpose: bytes) -> Identity | None:

@@ -119,6 +119,17 @@ class FormerNodesServed(Problem, frozen=True):
     former: tuple[str, ...]
 
 
+class NoiseIdentityMissing(Problem, frozen=True):
+    code = "noise-id-missing"
+    message = (
+        "{chain}: this replica cannot derive a Noise ID, so it serves no noise:// node until a member sends it one. If "
+        "no member has one, put a node_key.json at {file} and restart this replica"
+    )
+
+    chain: str
+    file: PurePath
+
+
 # --------------------------------------------------------------------------------------------------- the home directory
 
 

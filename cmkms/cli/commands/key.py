@@ -10,7 +10,7 @@ import json
 import os
 import re
 from collections.abc import Generator, Sequence
-from contextlib import contextmanager, suppress
+from contextlib import contextmanager
 from functools import partial
 from pathlib import Path
 from shlex import quote
@@ -346,6 +346,6 @@ def _forms(home: Home, key_id: KeyId, place: str, key: ConsensusKey, prefix: str
         "pub_key": genesis_pub_key(key.pub_key),
         "create_validator": sdk_pub_key(key.pub_key),
     }
-    with suppress(UnavailableError):
-        forms["noise_id"] = peer_id(identity_for_nodes(home, key_id, key).public_key)
+    if (identity := identity_for_nodes(home, key_id, key)) is not None:
+        forms["noise_id"] = peer_id(identity.public_key)
     return forms

@@ -424,6 +424,20 @@ class KeyRequest(OwnMessage, frozen=True):
     proof: Annotated[bytes, SIGNATURE]
 
 
+class NoiseKey(OwnMessage, frozen=True):
+    """A request for the identity key that a chain's `noise://` nodes admit, or the response to one. Optional.
+
+    `seed` is empty in a request, and in the response of a member that has not settled on an identity.
+    """
+
+    chain_id: ChainName
+    is_request: Flag = False
+    seed: Annotated[bytes, of_length(0, 32)] = b""
+
+    def __repr__(self) -> str:
+        return f"NoiseKey({self.chain_id!r}, is_request={self.is_request})"
+
+
 class Goodbye(OwnMessage, frozen=True):
     """Announces that the sender is shutting down gracefully."""
 
@@ -662,6 +676,7 @@ MESSAGES: Final = OneOf[Message](
         152: Record(NewKey),
         153: Record(KeyTable),
         154: Record(KeyRequest),
+        160: Record(NoiseKey),
     },
     optional_from=_FIRST_OPTIONAL,
 )

@@ -15,6 +15,7 @@ from msgspec import Struct
 from msgspec.structs import replace
 
 from cmkms.common.reports import SignEvent
+from cmkms.config.model import Scheme, ValidatorAddress
 from cmkms.core.guard.observation import ChainObservation
 from cmkms.core.votes.names import ChainId
 from cmkms.keys.identity import Identity
@@ -26,7 +27,7 @@ from cmkms.monitoring.unhandled import end_jobs
 from cmkms.nodes.reconnect import NodeLink
 from cmkms.nodes.signer_endpoint import ChainKeys, ConnectionContext, SigningContext
 from cmkms.problems import Problem, text_of
-from cmkms.problems.host import FormerNodesServed
+from cmkms.problems.host import FormerNodesServed, NoiseIdentityMissing
 from cmkms.replica.chain.chain import Chain
 from cmkms.replica.daemon.fault_isolation import Faults
 from cmkms.replica.home.key_loading import noise_identity
@@ -79,8 +80,10 @@ class ChainNodes:
         self._job: asyncio.Task[None] | None = None
         self._former: list[asyncio.Task[None]] = []
         self.links: tuple[NodeLink, ...] = ()
+        self.why_no_noise: Problem | None = None
+        """The reason, if any, why the `noise://` nodes are not being dialed."""
         self.roster_changed: Final = asyncio.Event()
-        """Set when the membership changes, or when this replica discovers that it is missing a key."""
+        """Set when the membership changes, or when this replica finds a key missing or gets a Noise identity."""
 
     def use(self, served: Sequence[Chain]) -> None:
         """Replace the keys being served. `served` must be ordered oldest first."""
@@ -118,31 +121,40 @@ class ChainNodes:
     async def _keep(self) -> None:
         """Maintain a connection to each node, except while the cluster signs the chain without this replica."""
         while True:
-            left_out = self._is_left_out
-            jobs = [] if left_out else self._dial()
+            left_out, noise = self._is_left_out, self._noise_identity()
+            jobs = [] if left_out else self._dial(noise)
             if left_out:
                 self._services.log.warning(
                     "the others sign without this replica, and it serves no node",
                     chain=self._chain_id,
                 )
             try:
-                while self._is_left_out == left_out:
+                while self._is_left_out == left_out and self._noise_identity() == noise:
                     await self.roster_changed.wait()
                     self.roster_changed.clear()
             finally:
                 await end_jobs(jobs)
-                self.links = ()
+                self.links, self.why_no_noise = (), None
 
-    def _dial(self) -> list[asyncio.Task[None]]:
+    def _noise_identity(self) -> Identity | None:
         first = self.served[0]
-        config = first.config
-        addresses = (*config.validator_addrs, *first.loaded.former_nodes)
-        noise = noise_identity(replace(config, validator_addrs=addresses), first.files.home, first.key)
+        addresses = (*first.config.validator_addrs, *first.loaded.former_nodes)
+        return noise_identity(replace(first.config, validator_addrs=addresses), first.files.home, first.key)
+
+    def _dial(self, noise: Identity | None) -> list[asyncio.Task[None]]:
+        def dialable(addresses: Sequence[ValidatorAddress]) -> list[ValidatorAddress]:
+            return [address for address in addresses if noise is not None or address.scheme is not Scheme.NOISE]
+
+        first = self.served[0]
+        listed, former = dialable(first.config.validator_addrs), dialable(first.loaded.former_nodes)
+        if noise is None and first.config.has_noise_node:
+            self.why_no_noise = NoiseIdentityMissing(self._chain_id, first.files.home.noise_key_file(first.key_id))
+            self._services.log.warning(str(self.why_no_noise))
         report = self._services.faults.reporter(self._chain_id)
         context = ConnectionContext(self._chain_id, self, self._services.identity.seed, noise, report, self._keys)
-        self.links = tuple(NodeLink(address, context) for address in addresses)
+        self.links = tuple(NodeLink(address, context) for address in (*listed, *former))
         jobs = [self._services.faults.start(self._chain_id, link.run) for link in self.links]
-        self._former = jobs[len(config.validator_addrs) :]
+        self._former = jobs[len(listed) :]
         return jobs
 
     def connection(self, event: ConnectionEvent) -> None:

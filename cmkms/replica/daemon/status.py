@@ -124,6 +124,7 @@ class StatusReporter:
         return [
             *([Unreachable(self._config.started.id, deaf)] if deaf else []),
             *self._machine_problems(),
+            *filter(None, (nodes.why_no_noise for nodes in self._nodes.values())),
             *filter(None, (nodes.why_former for nodes in self._nodes.values())),
             *(ChainUnlisted(key_id) for key_id in self._chains.unlisted if key_id not in self._errors.outdated),
             *(SettingsNotApplied(key_id, problem_of(error)) for key_id, error in self._errors.outdated.items()),

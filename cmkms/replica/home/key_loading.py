@@ -18,7 +18,7 @@ from cmkms.config.files import is_missing
 from cmkms.config.home import Home
 from cmkms.config.key_reference import KeyReference
 from cmkms.config.load import default_state_file
-from cmkms.config.model import ChainConfig, NodeConfig, Scheme, ValidatorAddress
+from cmkms.config.model import ChainConfig, NodeConfig, ValidatorAddress
 from cmkms.core.errors import OperatorError, SecretFileError, UnavailableError
 from cmkms.core.files import make_private_dir
 from cmkms.core.sandbox_hints import hint_if_hidden, is_service
@@ -161,15 +161,15 @@ def check_size_limit(stores: KeyStores, chain: ChainConfig, key: KeyReference) -
 
 
 def noise_identity(chain: ChainConfig, home: Home, key: ConsensusKey) -> Identity | None:
-    """Return this replica's identity for `noise://` nodes, or None if the chain has no such node.
+    """Return this replica's identity for `noise://` nodes, or None if the chain has no such node or it has none yet.
 
-    The identity is saved to disk, because nodes must recognize this replica even if the key is later split or its key
-    store is offline. May raise `OperatorError` or `UnavailableError`.
+    A derived identity is saved to disk, because nodes must recognize this replica even if the key is later rotated or
+    split, or its key store is offline. May raise `OperatorError` or `DiskError`.
     """
-    if all(address.scheme is not Scheme.NOISE for address in chain.validator_addrs):
+    if not chain.has_noise_node or (identity := identity_for_nodes(home, chain.id, key)) is None:
         return None
-    identity, file = identity_for_nodes(home, chain.id, key), home.noise_key_file(chain.id)
-    if is_missing(file):
+    file = home.provisional_noise_key_file(chain.id)
+    if is_missing(file) and is_missing(home.noise_key_file(chain.id)):
         make_private_dir(file.parent)
         write_identity(file, identity)
     return identity

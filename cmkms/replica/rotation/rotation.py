@@ -14,7 +14,7 @@ from msgspec import Struct
 
 from cmkms.cluster.compat import exchanges_keys
 from cmkms.cluster.peer_state import OtherReplica, OtherReplicas
-from cmkms.cluster.peers.messages import MAX_GUARDS, KeyRequest, KeyTable, NewKey
+from cmkms.cluster.peers.messages import MAX_GUARDS, KeyRequest, KeyTable, NewKey, NoiseKey
 from cmkms.common.reports import KeyState
 from cmkms.core.errors import OperatorError
 from cmkms.core.guard.guard import Guard
@@ -42,9 +42,10 @@ from cmkms.problems.keys import (
 from cmkms.problems.signing import AtReplica
 from cmkms.replica.chain.chain import Chain
 from cmkms.replica.control.replies import RotationPlan
-from cmkms.replica.ports import KeyHome, Send
+from cmkms.replica.ports import Ports, Send
 from cmkms.replica.rotation.exchange import KeyExchange
 from cmkms.replica.rotation.keys import ValidatorKeys, members_digest
+from cmkms.replica.rotation.noise_keys import NoiseKeyExchange, needs_noise_key
 from cmkms.replica.rotation.retirement import Retirement
 from cmkms.signing.shares.resharing import Sharing
 
@@ -64,15 +65,17 @@ class KeyRotation:
         chains: Mapping[KeyId, Chain],
         keys_of: Callable[[ChainId], list[Chain]],
         sharings: Mapping[KeyId, Sharing],
-        home: KeyHome,
+        ports: Ports,
         others: OtherReplicas,
         send: Send,
         on_eligibility: Callable[[], None],
     ) -> None:
         """Initialize the coordinator.
 
-        `keys_of` returns a chain's keys, oldest first. `on_eligibility` is called when `ineligible` changes.
+        `keys_of` returns a chain's keys, oldest first. `on_eligibility` is called when the nodes that this replica can
+        serve may have changed, because of `ineligible` or its Noise identity.
         """
+        home = ports.keys
         self._on_eligibility = on_eligibility
         self.ineligible: Final = set[ChainId]()
         """The chains whose nodes this replica must not serve, because it is missing a key or is not a member."""
@@ -83,6 +86,7 @@ class KeyRotation:
         self._others = others
         self.retirement: Final = Retirement(home)
         self.exchange: Final = KeyExchange(home, self.retirement, sharings, others, send)
+        self._noise_keys = NoiseKeyExchange(send, ports.environment.log, on_eligibility)
         self._unstored: dict[KeyId, WholeKey] = {}
         """New keys that are not stored yet.
 
@@ -104,6 +108,9 @@ class KeyRotation:
             if (keys := self.keys(chain)) is not None:
                 self.retirement.step(keys)
             self.synchronise(chain)
+        for chain in sorted({key.chain_id for key in self._chains.values() if needs_noise_key(key)}):
+            if (keys := self.keys(chain)) is not None:
+                self._noise_keys.step(keys)
 
     def synchronise(self, chain: ChainId) -> None:
         """Compare a chain's keys with those of the other members, and act on any differences."""
@@ -121,13 +128,15 @@ class KeyRotation:
         keys = self.keys(key.chain_id) if key.config.is_rotated and not key.is_active else None
         return None if keys is None or keys.in_use is key else keys.in_use.guard
 
-    def received(self, other: OtherReplica, message: NewKey | KeyTable | KeyRequest) -> None:
-        keys = self.keys(message.chain_id if isinstance(message, KeyTable) else chain_of(message.chain_id))
+    def received(self, other: OtherReplica, message: NewKey | KeyTable | KeyRequest | NoiseKey) -> None:
+        keys = self.keys(message.chain_id if isinstance(message, KeyTable | NoiseKey) else chain_of(message.chain_id))
         if isinstance(message, KeyTable):
             self.exchange.store_table(other, message)
             self.synchronise(message.chain_id)
         elif keys is None:
             return
+        elif isinstance(message, NoiseKey):
+            self._noise_keys.received(keys, other, message)
         elif isinstance(message, KeyRequest):
             self.exchange.answer_request(keys, other, message)
         elif not message.makes:

@@ -66,6 +66,7 @@ TABLE = {
     **dict.fromkeys(("DisableGuard", "GiveUpGuard", "Contacts", "Report"), NOTHING),
     **dict.fromkeys(("NodeInfo", "LatencyWarning", "RelayedStatus", "WatermarkUpdate"), NOTHING),
     "NewKey": NOTHING,  # stored as a separate key, with its own guards
+    "NoiseKey": NOTHING,  # stored only if this replica asked for it, because it has a noise:// node and no identity
     **dict.fromkeys(("KeyTable", "KeyRequest"), NOTHING),
     **dict.fromkeys(
         ("Goodbye", "Declined", "RaftMessage", "Shares", "RosterMessage"), NOTHING

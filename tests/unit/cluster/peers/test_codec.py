@@ -25,6 +25,7 @@ from cmkms.cluster.peers.messages import (
     LatencyWarning,
     NewKey,
     NodeInfo,
+    NoiseKey,
     ObservedPrecommit,
     RaftMessage,
     RelayedStatus,
@@ -122,6 +123,7 @@ MESSAGES = (
     NewKey(CHAIN, makes=True, key=b"a key file"),
     KeyTable(CHAIN, tuple(KeyReport(CHAIN, state, b"p" * 32, is_active=True) for state in KeyState), "denied", 7),
     KeyRequest(CHAIN, b"signature"),
+    NoiseKey(CHAIN, seed=b"s" * 32),
 )
 
 
@@ -180,6 +182,10 @@ def test_view_from_first_release_is_decoded():
     reported = View.decode(VIEW)
     assert reported.released(CHAIN) == SignState(PLACE, SIGN_BYTES, b"signature", 3)
     assert reported.lease == LeaseTaken(5, "node-0")
+
+
+def test_repr_of_noise_key_omits_the_seed():
+    assert "sss" not in repr(NoiseKey(CHAIN, seed=b"s" * 32))
 
 
 def test_unknown_optional_message_is_skipped():

@@ -1,0 +1,120 @@
+"""Give every member the identity by which a chain's `noise://` nodes know the signer.
+
+A node admits a single signer ID. It was derived from the key that the cluster had at the time, or an operator chose it,
+so a host that joins later cannot work it out from the current key. The identity that a replica derives is therefore
+only provisional. The replica asks the other members, and then settles on one for good:
+
+1. If any member has a settled identity, it adopts that one.
+2. If every member reports that it has none, it keeps its own, which they have all derived from the same key.
+
+A settled identity is never replaced, so no peer can lock a working replica out of its node. It is sent only to members,
+as authenticated by mTLS.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from typing import Final
+
+from cmkms.cluster.peer_state import OtherReplica
+from cmkms.cluster.peers.messages import NoiseKey
+from cmkms.config.files import is_missing
+from cmkms.core.errors import CmkmsError
+from cmkms.core.votes.names import ChainId
+from cmkms.keys.derived_identities import settle_noise_identity, settled_noise_identity
+from cmkms.keys.identity import Identity
+from cmkms.monitoring.logs import Log
+from cmkms.monitoring.rate_limit import RepeatFilter
+from cmkms.privval.noise import peer_id
+from cmkms.replica.chain.chain import Chain
+from cmkms.replica.home.key_loading import noise_identity
+from cmkms.replica.ports import Send
+from cmkms.replica.rotation.keys import ValidatorKeys
+
+_NONE: Final = b""
+"""The seed in the response of a member that has no settled identity."""
+
+
+def needs_noise_key(key: Chain) -> bool:
+    """Return True if the key's chain has a `noise://` node, and this replica has not settled on an identity for it."""
+    return key.config.has_noise_node and is_missing(key.files.home.noise_key_file(key.key_id))
+
+
+class NoiseKeyExchange:
+    """One replica's side of the exchange. `on_settled` is called when a chain's identity may have changed."""
+
+    def __init__(self, send: Send, log: Log, on_settled: Callable[[], None]) -> None:
+        self._send = send
+        self._log = log
+        self._on_settled = on_settled
+        self._responses: dict[ChainId, dict[bytes, bytes]] = {}
+        """For each chain with an open request, the seeds received so far, by the sender's identity."""
+        self._failures = RepeatFilter()
+
+    def step(self, keys: ValidatorKeys) -> None:
+        """Act on the responses to the last request, and ask again if they settle nothing. Call this once a second."""
+        if keys.in_use.roster is None or keys.in_use.is_left_out or self._settle(keys):
+            return
+        self._responses[keys.chain] = {}
+        for other in keys.members:
+            self._send(other.member, NoiseKey(keys.chain, is_request=True))
+
+    def received(self, keys: ValidatorKeys, other: OtherReplica, message: NoiseKey) -> None:
+        if other not in keys.members:
+            return
+        if message.is_request:
+            self._respond(keys, other)
+        elif (responses := self._responses.get(keys.chain)) is not None:
+            responses[other.identity] = message.seed
+            if self._have_all_responded(keys):
+                self._settle(keys)
+
+    def _respond(self, keys: ValidatorKeys, other: OtherReplica) -> None:
+        try:
+            identity = settled_noise_identity(keys.in_use.files.home, keys.in_use.key_id)
+        except CmkmsError as error:  # An unreadable identity must not be reported as none.
+            self._report(keys, error)
+        else:
+            self._send(other.member, NoiseKey(keys.chain, seed=_NONE if identity is None else identity.seed))
+
+    def _settle(self, keys: ValidatorKeys) -> bool:
+        """Store the identity that follows from the responses so far, and return True if there is one."""
+        oldest = next(iter(keys.served.values()))
+        try:
+            if seed := self._most_common(keys):
+                identity: Identity | None = Identity.from_seed(seed)
+            elif self._have_all_responded(keys):
+                identity = noise_identity(oldest.config, oldest.files.home, oldest.key)
+            else:
+                return False
+            if identity is None:
+                return False
+            self._responses.pop(keys.chain, None)
+            settle_noise_identity(oldest.files.home, oldest.key_id, identity)
+        except CmkmsError as error:
+            self._report(keys, error)
+            return False
+        if seed:
+            self._log.info("adopted the members' Noise ID", chain=keys.chain, noise_id=peer_id(identity.public_key))
+        self._on_settled()
+        return True
+
+    def _most_common(self, keys: ValidatorKeys) -> bytes:
+        """Return the seed that the most members sent, if any. A member that is serving a node breaks a tie.
+
+        Members can disagree, because a host that joined under an earlier release kept the identity that it derived.
+        """
+        responses = self._responses.get(keys.chain, {})
+        senders = [other for other in keys.members if responses.get(other.identity)]
+        seeds = [responses[other.identity] for other in senders]
+        serving = {responses[other.identity] for other in senders if keys.chain in other.served}
+        return max(seeds, key=lambda seed: (seeds.count(seed), seed in serving), default=_NONE)
+
+    def _have_all_responded(self, keys: ValidatorKeys) -> bool:
+        roster, responses = keys.in_use.roster, self._responses.get(keys.chain, {})
+        me = keys.in_use.files.member_id
+        return roster is not None and all(member.id == me or member.identity in responses for member in roster.members)
+
+    def _report(self, keys: ValidatorKeys, error: CmkmsError) -> None:
+        if self._failures.should_log(str(error), keys.in_use.guards.others.clock()):
+            self._log.error("cannot read or store the Noise identity", chain=keys.chain, reason=str(error))
