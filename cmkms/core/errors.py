@@ -6,13 +6,17 @@ A message names the file, key or peer involved, the problem and the next step. M
 from __future__ import annotations
 
 import errno
+from collections.abc import Callable
 from enum import Enum
-from typing import Final
+from functools import wraps
+from typing import Final, ParamSpec, TypeVar
 
 from msgspec import Struct
 
 _LASTING: Final = frozenset({errno.EACCES, errno.EPERM, errno.ELOOP})
 """Errors that retrying cannot fix: the file belongs to another user or is a symlink."""
+_P = ParamSpec("_P")
+_R = TypeVar("_R")
 
 
 class CmkmsError(Exception):
@@ -61,6 +65,35 @@ class DiskError(CmkmsError):
 
 class BrokenInvariantError(CmkmsError):
     """A bug in cmkms. The process exits and its supervisor restarts it."""
+
+
+class GuardBugError(Exception):
+    """A bug interrupted a guard, so its memory may differ from its file. The process must exit.
+
+    This is not a `CmkmsError`, so that no handler of routine failures swallows it.
+    """
+
+
+class GuardInvariantError(GuardBugError, BrokenInvariantError):
+    """A guard found one of its own invariants broken."""
+
+
+def updates_guard(*refusals: type[Exception]) -> Callable[[Callable[_P, _R]], Callable[_P, _R]]:
+    """Decorate a guard's method so that any exception but a `CmkmsError` or `refusals` becomes a `GuardBugError`."""
+
+    def decorate(method: Callable[_P, _R]) -> Callable[_P, _R]:
+        @wraps(method)
+        def update(*args: _P.args, **kwargs: _P.kwargs) -> _R:
+            try:
+                return method(*args, **kwargs)
+            except Exception as error:
+                if isinstance(error, (CmkmsError, GuardBugError, *refusals)):
+                    raise
+                raise GuardBugError(f"{type(error).__name__} in {method.__qualname__}") from error
+
+        return update
+
+    return decorate
 
 
 class Defect(Struct, frozen=True):

@@ -13,7 +13,6 @@ from traceback import walk_tb
 from types import TracebackType
 from typing import Any, Final
 
-from cmkms.core.guard.guard import Guard
 from cmkms.monitoring.logs import Log
 
 MAX_SOURCE_CHARS: Final = 300
@@ -81,11 +80,6 @@ def log_unraisable(logger: Log) -> None:
         logger.error(what, source=repr(unraisable.object)[:MAX_SOURCE_CHARS], exc_info=unraisable.exc_value)
 
     sys.unraisablehook = log
-
-
-def raised_in_guard(error: BaseException) -> bool:
-    """Return True if an error was raised inside a guard, which may have been interrupted mid-update."""
-    return any(isinstance(frame.f_locals.get("self"), Guard) for frame, _ in walk_tb(error.__traceback__))
 
 
 def _is_ours(trace: TracebackType | None) -> bool:

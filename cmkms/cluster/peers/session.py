@@ -31,9 +31,8 @@ from cmkms.cluster.peers.messages import (
 )
 from cmkms.cluster.peers.tls import proven_key
 from cmkms.common.binary import PeerProtocolError
-from cmkms.core.errors import PeerError
+from cmkms.core.errors import GuardBugError, PeerError
 from cmkms.core.guard.status import GuardPhase
-from cmkms.monitoring.unhandled import raised_in_guard
 
 HELLO_SECONDS: Final = 3.0
 """The time allowed from the end of the TLS handshake to a complete hello, which normally takes milliseconds."""
@@ -213,7 +212,7 @@ class Session(asyncio.Protocol):
     def _handle(self, handler: Callable[[_Input], None], argument: _Input) -> None:
         """Call a handler. An error drops the message or, before the hellos are exchanged, ends the session.
 
-        An error inside a guard terminates the process.
+        A bug inside a guard terminates the process.
         """
         was_up = self.up
         try:
@@ -222,9 +221,9 @@ class Session(asyncio.Protocol):
             if not was_up:
                 raise
             self._owner.journal.connection(self.member, LinkState.MISUNDERSTOOD, str(error))
-        except Exception as error:
-            if raised_in_guard(error):
-                raise
+        except GuardBugError:
+            raise
+        except Exception as error:  # noqa: BLE001 - a peer must not be able to crash the process
             self._owner.journal.bug(self.member or self.address, error)
             if not was_up:
                 self.end("internal error in cmkms")

@@ -14,7 +14,7 @@ from typing import Any, Final, Protocol
 
 from msgspec import Struct
 
-from cmkms.core.errors import BrokenInvariantError, Defect, OperatorError
+from cmkms.core.errors import Defect, GuardInvariantError, OperatorError
 from cmkms.core.files import read_bounded
 from cmkms.core.guard.disk_operations import Disk
 from cmkms.core.guard.record_format import GuardRecord
@@ -149,7 +149,7 @@ def write_expected_guard(
     A marker asserts that the guard is signing or about to, so `record` must be active. Raises `DiskError` on failure.
     """
     if not record.armed:
-        raise BrokenInvariantError(f"cannot write a marker for guard {files.path}, which is not active")
+        raise GuardInvariantError(f"cannot write a marker for guard {files.path}, which is not active")
     disk.make_dir(files.marker_file.parent)
     _write(files.marker_file, files, disk, record, ExpectedGuard(record.roster_id, link, members))
 
@@ -167,7 +167,7 @@ def members_in(path: Path, record: GuardRecord | None) -> tuple[Member, ...]:
 
 def _write(path: Path, files: GuardLocation, disk: Disk, record: GuardRecord, marker: ExpectedGuard) -> None:
     if why := marker.mismatch(record):
-        raise BrokenInvariantError(f"{path} would not match its guard: {why}")
+        raise GuardInvariantError(f"{path} would not match its guard: {why}")
     disk.create(path, render_expected_guard(marker, files.key_id))
 
 

@@ -6,12 +6,11 @@ It handles one request at a time. It never acts on a record that is not on disk 
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Sequence
-from contextlib import suppress
 from typing import Final
 
 from msgspec.structs import replace
 
-from cmkms.core.errors import BrokenInvariantError, DiskError
+from cmkms.core.errors import CmkmsError, DiskError, GuardBugError, GuardInvariantError, updates_guard
 from cmkms.core.guard.activation_marker import (
     GuardLocation,
     GuardRefusedError,
@@ -72,9 +71,9 @@ class Guard:
         *,
         refused: GuardRefusedError | None = None,
     ) -> None:
-        """Raise `BrokenInvariantError` unless the guard has a file, is disabled or is `refused`."""
+        """Raise `GuardInvariantError` unless the guard has a file, is disabled or is `refused`."""
         if file is None and disabled_state.disabled is None and not refused:
-            raise BrokenInvariantError(f"guard {files.path} has no file, but is neither disabled nor refused")
+            raise GuardInvariantError(f"guard {files.path} has no file, but is neither disabled nor refused")
         self._files = files
         self._disk = disabled_state.disk
         self.path: Final = files.path
@@ -136,21 +135,23 @@ class Guard:
                 if not isinstance(reported, Watermark):
                     return reported
                 self.raise_to(reported.hrs, reported.sign_bytes)
-        except DiskError as error:
-            return Refused(RefusedBecause.DISABLED, str(error))
-        record = self._file.record
-        verdict = decide(record, request)
-        if not (isinstance(verdict, Accepted) and verdict.advances):
-            return verdict
-        after = record.advanced(request.hrs, request.sign_bytes, int(self._clocks.wall()))
-        if record.is_unproven:
-            after = replace(after, is_unproven=False)
-        try:
+            record = self._file.record
+            verdict = decide(record, request)
+            if not (isinstance(verdict, Accepted) and verdict.advances):
+                return verdict
+            after = record.advanced(request.hrs, request.sign_bytes, int(self._clocks.wall()))
+            if record.is_unproven:
+                after = replace(after, is_unproven=False)
             self._write(after)
         except DiskError as error:
             return Refused(RefusedBecause.DISABLED, str(error))
+        except (CmkmsError, GuardBugError):
+            raise
+        except Exception as error:  # `updates_guard` is inlined here to save a call per signature.
+            raise GuardBugError(f"{type(error).__name__} in Guard.accept") from error
         return verdict
 
+    @updates_guard()
     def raise_to(self, hrs: HRS, sign_bytes: bytes | None, *, elsewhere: bool = False) -> bool:
         """Raise the watermark to a signature that was issued without this guard, and return True if it changed.
 
@@ -174,6 +175,7 @@ class Guard:
         self._write(replace(raised, sequence=record.sequence + 1))
         return True
 
+    @updates_guard()
     def load_liveness(self, open_note: Callable[[bytes, int], LivenessMarker] = LivenessMarker) -> None:
         """Load the liveness marker that the previous process left for this guard file."""
         if (record := self.record) is not None:
@@ -187,10 +189,17 @@ class Guard:
         record = self.record
         if record is None or not record.armed:
             return
-        if (reported := self.verifier.tick(record, is_served=is_served)) is not None:
-            with suppress(DiskError):  # a failed write disables the guard, which reports the error
+        try:
+            if (reported := self.verifier.tick(record, is_served=is_served)) is not None:
                 self.raise_to(reported.hrs, reported.sign_bytes)
+        except DiskError:
+            return  # A failed write disables the guard, which reports the error.
+        except (CmkmsError, GuardBugError):
+            raise
+        except Exception as error:  # As in `accept`.
+            raise GuardBugError(f"{type(error).__name__} in Guard.tick") from error
 
+    @updates_guard()
     def transfer_custody(self, holder: Holder, reported: Sequence[Custody] = ()) -> None:
         """Record an export, takeover or reclaim, superseding those `reported` by peers. Raises `DiskError` on failure.
 
@@ -203,6 +212,7 @@ class Guard:
         """Export the key without consulting any peer. Raises `DiskError` on failure."""
         self.transfer_custody(Holder.EXPORTED)
 
+    @updates_guard()
     def adopt_custody(self, custody: Custody) -> None:
         """Store the result of `next_custody`, unless the record is as recent. Raises `DiskError` on failure."""
         record = self._usable_record()
@@ -214,6 +224,7 @@ class Guard:
         if not record.custody.is_ours:
             self.verifier.apply(HandedOver())
 
+    @updates_guard()
     def allow_height(self, height: int) -> int | None:
         """Permit a height beyond `MAX_HEIGHT_JUMP` on an operator's confirmation, and return the new limit.
 
@@ -239,6 +250,7 @@ class Guard:
         signs = record is not None and record.armed and record.custody.is_ours and not self.disabled
         return frozenset((member.id, member.identity) for member in self.members if signs)
 
+    @updates_guard()
     def bind(self, members: tuple[Member, ...], initial: InitialWatermark, predecessor: Guard | None = None) -> None:
         """Durably bind the guard to an activation by `members` that starts at `initial`. A guard binds only once.
 
@@ -254,16 +266,16 @@ class Guard:
         """
         record, members = self._usable_record(), _in_order(members)
         if record.armed or record.roster_id != NO_ROSTER:
-            raise BrokenInvariantError(f"guard {self.path} already belongs to membership version {record.roster_id}")
+            raise GuardInvariantError(f"guard {self.path} already belongs to membership version {record.roster_id}")
         ids, replicas, files = {member.id for member in members}, self._files.members, self._files
         if files.marker_file.exists() or files.joins_file.exists():
-            raise BrokenInvariantError(f"guard {self.path} is new, but replaces one that may have signed")
+            raise GuardInvariantError(f"guard {self.path} is new, but replaces one that may have signed")
         if predecessor is not None:
             is_same_chain = predecessor.record and chain_of(predecessor.record.chain_id) == chain_of(record.chain_id)
             if not is_same_chain or {(member.id, member.identity) for member in members} != predecessor.founders:
-                raise BrokenInvariantError(f"attempt to activate guard {self.path} without its predecessor's members")
+                raise GuardInvariantError(f"attempt to activate guard {self.path} without its predecessor's members")
         elif not ids <= {*replicas} or len(ids) < majority(len(replicas)):
-            raise BrokenInvariantError(
+            raise GuardInvariantError(
                 f"attempt to activate guard {self.path} without a majority of {', '.join(replicas)}"
             )
         bound = replace(
@@ -280,6 +292,7 @@ class Guard:
         self._members = members
         self.verifier.apply(Bound())
 
+    @updates_guard()
     def activate(self, members: tuple[Member, ...] = (), reported: Iterable[GuardStatus] = ()) -> None:
         """Start accepting votes once all members are bound to the activation or one of them is already active.
 
@@ -301,10 +314,11 @@ class Guard:
             for claim in claims
         )
         if not has_begun and not {member.nonce for member in members} <= bound:
-            raise BrokenInvariantError(f"attempt to activate guard {self.path} before all other members are ready")
+            raise GuardInvariantError(f"attempt to activate guard {self.path} before all other members are ready")
         beyond = (claim.beyond for claim in claims)
         self._arm(members, above=joined(mark for mark in beyond if not unusable(mark, record.chain_id)))
 
+    @updates_guard()
     def resume(self, above: InitialWatermark = UNKNOWN) -> None:
         """Complete an activation that a crash interrupted between writing the marker and writing the record.
 
@@ -312,7 +326,7 @@ class Guard:
         """
         record, marker = self._usable_record(), read_expected_guard(self._files.marker_file)
         if marker is None or (why := marker.mismatch(record)):
-            raise BrokenInvariantError(
+            raise GuardInvariantError(
                 f"guard {self.path} has no activation to resume: {why if marker else 'no marker'}"
             )
         self._arm(marker.members, link=marker.link, above=above)
@@ -374,9 +388,9 @@ class Guard:
     def _check_members(self, record: GuardRecord, link: bytes, members: tuple[Member, ...]) -> None:
         """Recompute the roster hash and check that the roster includes this guard file. A mismatch is a bug."""
         if record.roster_id.hash != roster_hash(record.chain_id, record.key_hash, link, members):
-            raise BrokenInvariantError(f"guard {self.path}: membership {record.roster_id} does not match its members")
+            raise GuardInvariantError(f"guard {self.path}: membership {record.roster_id} does not match its members")
         if self._member(record) not in members or not can_sign(members, majority(len(members))):
-            raise BrokenInvariantError(
+            raise GuardInvariantError(
                 f"guard {self.path}: membership version {record.roster_id} is invalid or does not include this guard"
             )
 
@@ -414,6 +428,7 @@ class Guard:
 
     # ------------------------------------------------------------------------------------------------------------- file
 
+    @updates_guard()
     def disable(self, reason: str, *, disk_failed: bool = False) -> None:
         """Disable the guard permanently and notify the host."""
         if self.disabled_state.disabled is not None or self.refused:
@@ -432,16 +447,16 @@ class Guard:
     def _write(self, record: GuardRecord) -> None:
         file = self._file
         if file is None:
-            raise BrokenInvariantError(f"guard {self.path} has no file to write to")
+            raise GuardInvariantError(f"guard {self.path} has no file to write to")
         places = ((record.chain_id, record.hrs), (chain_of(record.chain_id), record.hrs))  # See `signs_for`.
         if record.sign_bytes is not None and chain_and_hrs_of(record.sign_bytes) not in places:
-            raise BrokenInvariantError(
+            raise GuardInvariantError(
                 f"attempt to store a vote for another chain or height/round/step in guard {self.path} at {record.hrs}"
             )
         if not (file.record.armed and record.armed):  # A vote leaves the guard armed, so the hot path skips this.
             old, new = _phase_of(file.record), _phase_of(record)
             if old is not new and (old, new) not in PHASE_TRANSITIONS:
-                raise BrokenInvariantError(f"invalid transition from {old.name} to {new.name} for guard {self.path}")
+                raise GuardInvariantError(f"invalid transition from {old.name} to {new.name} for guard {self.path}")
         started = self._clocks.monotonic()
         try:
             file.write(record)
@@ -449,7 +464,7 @@ class Guard:
             self.disable(str(error), disk_failed=not isinstance(error, GuardCorruptError))
             raise
         if file.record != record:
-            raise BrokenInvariantError(f"guard {self.path} wrote {record.hrs} but holds {file.record.hrs}")
+            raise GuardInvariantError(f"guard {self.path} wrote {record.hrs} but holds {file.record.hrs}")
         self.verifier.written(record)
         self._host.synced(self._clocks.monotonic() - started)
 

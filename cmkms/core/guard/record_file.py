@@ -25,7 +25,7 @@ from typing import Final
 from msgspec import Struct
 from msgspec.structs import replace
 
-from cmkms.core.errors import BrokenInvariantError, Defect, DiskError, OperatorError, UnavailableError
+from cmkms.core.errors import Defect, DiskError, GuardInvariantError, OperatorError, UnavailableError
 from cmkms.core.files import read_bounded
 from cmkms.core.guard.disk_operations import Disk, LockHeldError, OpenFile
 from cmkms.core.guard.record_format import RECORD_BYTES, GuardRecord, RecordDamagedError, decode_record, encode_record
@@ -208,7 +208,7 @@ class GuardFile:
         if not self._usable:
             raise DiskError(f"the guard file {self._path} is unusable after an earlier failure")
         if (defect := _not_a_successor(self.record, record)) is not None:
-            raise BrokenInvariantError(f"refusing to write the guard {self._path}: {defect}")
+            raise GuardInvariantError(f"refusing to write the guard {self._path}: {defect}")
         data = _slot(record)
         self._usable = False
         try:

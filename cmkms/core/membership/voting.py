@@ -9,7 +9,7 @@ from __future__ import annotations
 
 from collections.abc import Iterable
 
-from cmkms.core.errors import OperatorError
+from cmkms.core.errors import OperatorError, updates_guard
 from cmkms.core.guard.guard import Guard
 from cmkms.core.guard.record_format import GuardRecord
 from cmkms.core.guard.roster import Roster, Watermark
@@ -93,6 +93,7 @@ class VotingGuard(Guard):
             closed = PromiseRecord(roster)
         return closed.promise(ballot, approved)
 
+    @updates_guard(RosterError)
     def promise(self, roster: Roster, ballot: int, approved: ApprovedPlan | None, sign: Sign) -> SignedStatement:
         """Stop accepting votes under `roster`, and return a signed promise that reports the guard's watermark."""
         closed = self.next_promise(roster, ballot, approved)
@@ -101,6 +102,7 @@ class VotingGuard(Guard):
         stand = Watermark(record.hrs, record.sign_bytes)
         return sign(Promise(roster.id.hash, closed.promised, record.nonce, stand, closed.voted))
 
+    @updates_guard(RosterError)
     def agree(
         self,
         choice: Choice,
@@ -129,12 +131,14 @@ class VotingGuard(Guard):
         self._keep(closed.agree(choice))
         return sign(Agreement(roster.id.hash, choice.ballot, choice.roster.id.hash))
 
+    @updates_guard(RosterError)
     def vote(self, choice: Choice, agreements: tuple[SignedStatement, ...], sign: Sign) -> SignedStatement:
         """Vote for a roster that a quorum has agreed to."""
         closed = self._promised.vote(choice, agreements)
         self._keep(closed)
         return sign(MembershipVote(closed.left.id.hash, choice.ballot, choice.roster.id.hash))
 
+    @updates_guard(RosterError)
     def install(self, known: Roster | None, proofs: tuple[MembershipProof, ...]) -> None:
         """Install the newest of these rosters and start accepting votes under it, above all earlier signatures.
 

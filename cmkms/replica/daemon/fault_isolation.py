@@ -13,11 +13,10 @@ from collections.abc import Awaitable, Callable, Iterator
 from contextlib import contextmanager
 from typing import Final
 
-from cmkms.core.errors import BrokenInvariantError, CmkmsError, UnavailableError
+from cmkms.core.errors import BrokenInvariantError, CmkmsError, GuardBugError, UnavailableError
 from cmkms.core.votes.names import KeyId
 from cmkms.monitoring.logs import Log
 from cmkms.monitoring.rate_limit import RepeatFilter
-from cmkms.monitoring.unhandled import raised_in_guard
 from cmkms.problems import Problem, problem_of
 from cmkms.problems.host import JobFailed
 
@@ -73,8 +72,7 @@ class Faults:
         """
         shown = _presentable(error)
         reason, now = problem_of(shown), time.monotonic()
-        # A guard raises its own errors only between writes, but any other exception may have interrupted a write.
-        if isinstance(error, BrokenInvariantError) or (not isinstance(error, CmkmsError) and raised_in_guard(error)):
+        if isinstance(error, BrokenInvariantError | GuardBugError):
             self._fatal(error)
             return shown
         self._recent[subject] = reason, now

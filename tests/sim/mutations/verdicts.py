@@ -4,7 +4,9 @@ import re
 
 from judge.oracle import Rule
 
-_BROKEN = re.compile(r"^(Attribute|Type|Name|Key|Index|Import|NotImplemented|Refused\w*|GuardRefused)Error\b")
+_BROKEN = re.compile(
+    r"^(GuardBugError: )?(Attribute|Type|Name|Key|Index|Import|NotImplemented|Refused\w*|GuardRefused)Error\b"
+)
 """Errors that suggest a bug's target code has changed, and therefore prove nothing."""
 
 _CHECKS = (
@@ -38,7 +40,7 @@ _CHECKS = (
     (" is not signed", "a vote is not signed although a majority is up"),
     ("up and connected for", "a vote is not signed although a majority is up"),
     ("says that it can", "a replica reports an incorrect status"),
-    ("BrokenInvariantError", "an internal invariant check stops the process"),
+    ("InvariantError", "an internal invariant check stops the process"),
 )
 
 

@@ -1,9 +1,12 @@
 """Exceptions in peer message handlers: the message is dropped, unless the error is in a guard, which is fatal."""
 
+from functools import partial
 from types import SimpleNamespace
 
+import pytest
+
 from cmkms.cluster.peers.link_status import PeerJournal
-from cmkms.core.guard.guard import Guard
+from cmkms.core.errors import BrokenInvariantError, DiskError, GuardBugError, GuardInvariantError
 from cmkms.core.guard.rpc import Peek
 from tests.support.peer_replica import cluster, meshed
 from tests.support.timeouts import eventually
@@ -11,27 +14,20 @@ from tests.support.timeouts import eventually
 BAD, GOOD = Peek(1, 1, "testnet-1"), Peek(2, 1, "testnet-1")
 
 
-class _Broken(Guard):
-    def __init__(self):
-        """Skip initialization, since only `peek` is called."""
-
-    def peek(self):
-        raise ZeroDivisionError
-
-
-def fail(_member, message):
+def fail(_member, message, error=ZeroDivisionError):
     if message == BAD:
-        raise ZeroDivisionError
+        raise error
 
 
-async def test_failing_message_is_dropped_and_next_one_is_handled():
+@pytest.mark.parametrize("kind", [ZeroDivisionError, DiskError, BrokenInvariantError])
+async def test_failing_message_is_dropped_and_next_one_is_handled(kind):
     one, two = cluster()
-    one.answers = fail
+    one.answers = partial(fail, error=kind)
     async with meshed(one, two):
         for message in (BAD, GOOD):
             two.net.send(one.me, message)
         await eventually(lambda: (two.me, GOOD) in one.messages)
-        assert [(member, type(error)) for member, error in one.dropped] == [(two.me, ZeroDivisionError)]
+        assert [(member, type(error)) for member, error in one.dropped] == [(two.me, kind)]
         assert one.count("up", two.me) == 1
 
 
@@ -47,9 +43,10 @@ async def test_error_in_hello_starts_no_session():
     assert one.bugs == []
 
 
-async def test_error_inside_guard_is_fatal():
+@pytest.mark.parametrize("kind", [GuardBugError, GuardInvariantError])
+async def test_bug_inside_guard_is_fatal(kind):
     one, two = cluster()
-    one.answers = lambda _member, message: _Broken().peek() if message == BAD else None
+    one.answers = partial(fail, error=kind)
     async with meshed(one, two):
         two.net.send(one.me, BAD)
         await eventually(lambda: one.bugs)
