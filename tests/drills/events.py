@@ -7,6 +7,7 @@ import signal
 from tests.drills.checks import check_signing
 from tests.drills.outcomes import DEADLINE_SECONDS, DrillError, until
 from tests.drills.procedures.membership import renew_guard
+from tests.drills.restores import restore_on_halted_chain
 from tests.drills.steps import STEPS, Need, sets, step
 
 INTERRUPT = "interrupt"
@@ -37,12 +38,6 @@ async def reboot(site, machine=None):
     """A host loses power and boots again."""
     machine = machine or site.any_machine()
     await machine.power_off()
-    await machine.start()
-
-
-async def _roll_back(machine):
-    await machine.power_off()
-    machine.restore_snapshot()
     await machine.start()
 
 
@@ -86,7 +81,7 @@ async def _update_peers_if_asked(site, machine):
 async def restore(site):
     """A host is restored from the snapshot taken when an operator last reconfigured it."""
     machine = site.any_machine()
-    await _roll_back(machine)
+    await restore_on_halted_chain(site, machine, machine.restore_snapshot)
     await _recover_from_restore(site, machine)
 
 
@@ -153,7 +148,7 @@ class Disturbance:
             process.send_signal(site.random.choice((signal.SIGINT, signal.SIGKILL)))
         elif self._event == "restore":
             self._restored = victim
-            await _roll_back(victim)
+            await restore_on_halted_chain(site, victim, victim.restore_snapshot)
         elif (victim and victim.is_started) or self._event not in {"kill", "reboot"}:
             await STEPS[self._event].perform(site, victim)
         self.is_over.set()

@@ -150,6 +150,10 @@ class Machine(Service):
         shutil.rmtree(self.home)
         shutil.copytree(self.snapshot, self.home)
 
+    def restore_backup(self):
+        """Leave only what a current backup holds, which excludes data/."""
+        shutil.rmtree(self.home / "data")
+
     def install_secret(self, name, content):
         path = self.home / name
         path.touch(0o600)

@@ -4,7 +4,7 @@ import asyncio
 from dataclasses import replace
 
 from judge.chain import block_id
-from judge.errors import NodeSideError
+from judge.errors import NodeSideError, RemoteSignerError
 from judge.node import SimulatedNode
 from judge.oracle import Oracle
 from judge.values import MessageType, Proposal, Time, Vote
@@ -64,6 +64,18 @@ class Validator:
         await self._node.endpoint.hang_up()
         self._task = asyncio.create_task(self._run())
 
+    async def restart_with_conflict(self):
+        """Switch signers and request the last vote for a different block. Return True if it is withheld."""
+        await self._end_task()
+        await self._node.endpoint.hang_up()
+        try:
+            key = await self._request(self._node.boot())
+            if key is None or bytes.fromhex(address_of(key)) != self.last_vote.validator_address:
+                return False
+            return await self._is_conflict_withheld()
+        finally:
+            self._task = asyncio.create_task(self._run())
+
     def challenge(self):
         """Request a conflicting vote before the next regular one."""
         self._challenge_due = True
@@ -120,14 +132,27 @@ class Validator:
         is_due = self._challenge_due or self._connection != self._node.endpoint.accepted
         self._challenge_due, self._connection = False, self._node.endpoint.accepted
         last = self.last_vote
-        if not is_due or last is None or last.validator_address != voter:
-            return
-        vote = Vote(last.type, last.height, 0, block_id(last.height, 0, seed=1), Time.now(), voter)
+        if is_due and last is not None and last.validator_address == voter:
+            await self._is_conflict_withheld()
+
+    async def _is_conflict_withheld(self):
+        """Return True if the signer refuses a conflicting vote, or holds it for as long as a node waits for a reply.
+
+        A signer holds the vote if the guards that respond disagree, because only a missing guard could decide.
+        """
+        last = self.last_vote
+        vote = Vote(last.type, last.height, 0, block_id(last.height, 0, seed=1), Time.now(), last.validator_address)
         try:
-            await self._node.sign_vote(vote)
-        except NodeSideError:
-            return
+            async with asyncio.timeout(self._node.timings.read_write):
+                await self._node.sign_vote(vote)
+        except TimeoutError:
+            self._note(f"node of {self.chain.id}: conflicting vote at height {last.height}: no reply")
+            return True
+        except NodeSideError as error:
+            self._note(f"node of {self.chain.id}: conflicting vote at height {last.height}: {error}")
+            return isinstance(error, RemoteSignerError)
         self.conflicts.append(vote)
+        return False
 
     async def _request(self, request):
         try:

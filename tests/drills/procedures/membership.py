@@ -1,10 +1,10 @@
 """Procedures from OPERATING.md and KEYS.md: replacing, adding and removing replicas, and restoring backups."""
 
 import dataclasses
-import shutil
 from itertools import count, islice
 
 from tests.drills.homes import prepare_joining
+from tests.drills.restores import restore_on_halted_chain
 from tests.drills.steps import CLUSTER, SPARE, WHOLE_KEY, Need, discarding, step
 from tests.drills.terminal import in_turn, together
 
@@ -94,9 +94,7 @@ async def shrink(site):
 async def backup(site):
     """Restore a replica from a current backup, which excludes data/."""
     restored = site.any_machine()
-    await restored.power_off()
-    shutil.rmtree(restored.home / "data")
-    await restored.start()
+    await restore_on_halted_chain(site, restored, restored.restore_backup)
     await renew_guard(site, restored)
 
 
