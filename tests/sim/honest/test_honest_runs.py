@@ -3,7 +3,7 @@
 import pytest
 
 from cmkms.core.guard import verification, verification_rules
-from cmkms.core.guard.verdict import Outcome, Rule
+from cmkms.core.guard.verdict import Outcome
 from tests.sim.cluster import process
 from tests.sim.cluster.operators import change, renew_guard
 from tests.sim.honest.scenario import LIVES, STEPS, Life
@@ -20,7 +20,7 @@ def test_honest_run_is_safe_and_live(tmp_path, seed, rpc, forgets, size):
 
 
 def accept_all(product):
-    product.setattr(verification_rules, "RULES", [Rule("always", Outcome.ACCEPT, "", lambda _: True)])
+    product.setattr(verification_rules, "RULES", [verification_rules.Row("always", Outcome.ACCEPT, "", lambda _: True)])
 
 
 def believe_one_guard(product):
