@@ -137,17 +137,23 @@ def keep_busy(stack):
         stack.callback(process.kill)
 
 
-@pytest.mark.parametrize("times", [pytest.param(3, id="thrice"), pytest.param(20, id="20x", marks=pytest.mark.proof)])
+PROCEDURES = {
+    "membership-relay": (Validator.membership_change, True),
+    "membership-direct": (Validator.membership_change, False),
+    "rolling-relay": (Validator.rolling_restart, True),
+    "rolling-direct": (Validator.rolling_restart, False),
+    "relay-handover": (Validator.relay_handover, True),
+    "relay-outage": (Validator.relay_outage, True),
+    "relay-restart": (Validator.relay_restart, True),
+}
+
+
 @pytest.mark.parametrize(
-    ("procedure", "has_relay"),
+    ("procedure", "has_relay", "times"),
     [
-        pytest.param(Validator.membership_change, True, id="membership-relay"),
-        pytest.param(Validator.membership_change, False, id="membership-direct"),
-        pytest.param(Validator.rolling_restart, True, id="rolling-relay"),
-        pytest.param(Validator.rolling_restart, False, id="rolling-direct"),
-        pytest.param(Validator.relay_handover, True, id="relay-handover"),
-        pytest.param(Validator.relay_outage, True, id="relay-outage"),
-        pytest.param(Validator.relay_restart, True, id="relay-restart"),
+        pytest.param(*PROCEDURES["relay-outage"], 3, id="relay-outage-3x"),
+        # These need the host to themselves, because a gap of more than `BRIEF_SECONDS` is not treated as routine.
+        *(pytest.param(*case, 20, id=f"{name}-20x", marks=pytest.mark.proof) for name, case in PROCEDURES.items()),
     ],
 )
 def test_no_height_is_refused(make_node, ended, tmp_path, figure, procedure, has_relay, times):
