@@ -19,6 +19,7 @@ QUOTED = {
     "power": ("cuts", "signatures", "violations"),
     "precommits": ("blocks", "holders_killed", "missed"),
     "roster": ("states", "lives", "failed"),
+    "verification": ("states",),
     "siege": ("lives", "failed"),
     "fuzzing": ("decoders", "inputs", "failures"),
     "core": ("lives", "signatures", "changes", "signed_twice"),

@@ -27,25 +27,25 @@ RULES: Final = (
     Row(
         "already-voted",
         Outcome.SKIP,
-        "a node has shown a vote by this key at or above the requested one",
+        "a node has shown a vote by this key at this height, at or after the requested step",
         lambda case: case.has_voted,
     ),
     Row(
         "new-block",
         Outcome.VERIFY,
-        "the previous block is newer than the interruption, and no unknown vote was seen",
+        "the previous block is newer than the last interruption, and no unknown vote was seen",
         lambda case: case.has_new_block and not case.has_unknown_vote,
     ),
     Row(
         "brief-interruption",
         Outcome.ACCEPT,
-        "the key voted seconds ago, and the next block was committed without it",
+        "the key voted seconds ago, and this height was committed without it",
         lambda case: case.is_brief and case.is_in_commit is False,
     ),
     Row(
         "awaiting-commit",
         Outcome.WAIT,
-        "the key voted seconds ago, and no node has shown yet who signed the next block",
+        "the key voted seconds ago, and no node has shown the commit for this height yet",
         lambda case: case.is_brief and case.is_in_commit is None and case.waited < PATIENCE_SECONDS,
     ),
     Row(
@@ -63,7 +63,7 @@ RULES: Final = (
     Row(
         "no-vote",
         Outcome.VERIFY,
-        "every sentry shows that this key has not voted",
+        "there is a sentry, and every sentry shows that this key has not voted",
         lambda case: bool(case.sentries) and not case.silent,
     ),
     Row(
@@ -75,19 +75,19 @@ RULES: Final = (
     Row(
         "next-height",
         Outcome.VERIFY,
-        "the key has missed no block, so the chain may be waiting for it",
+        "the key has missed no block, and either the guard has lost no votes or no sentry is silent",
         lambda case: case.is_next and not case.is_blind,
     ),
     Row(
         "sentry-needed",
         Outcome.WAIT,
-        "the chain may be waiting for this key, but the guard may have lost votes and a sentry is silent",
+        "the chain may be waiting for this key, the guard may have lost votes, and a silent sentry still has time",
         lambda case: case.is_next and (case.needs_key or case.may_wait),
     ),
     Row(
         "after-skip",
         Outcome.VERIFY,
-        "the chain has advanced past a height that the guard skipped",
+        "the request is above the height that the guard gave up under skip-one-height",
         lambda case: case.inquiry.skipped is not None and case.inquiry.skipped < case.asked.height,
     ),
     Row(
@@ -99,7 +99,7 @@ RULES: Final = (
     LAST_RESORT := Row(
         "skip-one-height",
         Outcome.SKIP,
-        "the chain may have advanced without this key, and no sentry shows what the key has signed",
+        "the chain may have advanced without this key, and no other rule applies",
         lambda _: True,
     ),
 )
