@@ -42,9 +42,9 @@ def name_some(names: Sequence[str]) -> str:
     return ", ".join(few) + (f" and {more} more" if more else "")
 
 
-def group_by_message(troubles: Iterable[tuple[str, str]]) -> dict[str, list[str]]:
+def group_by_message(problems: Iterable[tuple[str, str]]) -> dict[str, list[str]]:
     """Group chains by problem message. The chain ID in each message is replaced with "CHAIN"."""
-    return group_by_text((mask_chain_id(chain, why), chain) for chain, why in troubles)
+    return group_by_text((mask_chain_id(chain, why), chain) for chain, why in problems)
 
 
 def mask_chain_id(chain: str, text: str) -> str:
@@ -56,10 +56,10 @@ def mask_variable_parts(text: str) -> str:
     return _VARIABLE_PARTS.sub("\u2026", text)
 
 
-def summarize_problems(troubles: Iterable[tuple[str, str]], total: int = 0) -> Iterator[str]:
+def summarize_problems(problems: Iterable[tuple[str, str]], total: int = 0) -> Iterator[str]:
     """Yield each problem once, prefixed with its chains. The prefix is omitted if all `total` chains have it."""
     kinds: dict[str, list[tuple[str, list[str]]]] = {}
-    for text, chains in group_by_message(troubles).items():
+    for text, chains in group_by_message(problems).items():
         kinds.setdefault(mask_variable_parts(text), []).append((text, chains))
     for similar in kinds.values():
         if len(similar) < _MAX_NAMED:

@@ -55,11 +55,11 @@ def state(height):
     return InitialWatermark(WatermarkKind.STATE, HRS(height, 0, Step.PRECOMMIT))
 
 
-def doubts(history, *source, above=None, never_signed=False):
-    return set(find(history, [str(path) for path in source], above, never_signed=never_signed).doubts)
+def warnings(history, *source, above=None, never_signed=False):
+    return set(find(history, [str(path) for path in source], above, never_signed=never_signed).warnings)
 
 
-DOUBTS = {
+WARNINGS = {
     "an old state": (history(requested_height=400), (TMKMS,), None, StartWarning.TOO_LOW),
     "an absurd state": (history(initial_watermarks={"a": state(10**9)}), (), None, StartWarning.TOO_HIGH),
     "a height below the chain": (history(requested_height=400), (), "31", StartWarning.TOO_LOW),
@@ -94,16 +94,16 @@ DOUBTS = {
 }
 
 
-@pytest.mark.parametrize(("now", "source", "above", "doubt"), DOUBTS.values(), ids=DOUBTS)
-def test_suspicious_starting_point_produces_a_warning(now, source, above, doubt):
-    assert doubts(now, *source, above=above) == {doubt}
+@pytest.mark.parametrize(("now", "source", "above", "warning"), WARNINGS.values(), ids=WARNINGS)
+def test_suspicious_starting_point_produces_a_warning(now, source, above, warning):
+    assert warnings(now, *source, above=above) == {warning}
 
 
 @pytest.mark.parametrize(("seconds", "height", "is_old"), [(7.0, 52, False), (19.0, 82, False), (21.0, 82, True)])
 def test_unattended_run_skips_more_heights(seconds, height, is_old):
     """The margin assumes 0.4 s per block. An interactive run asks when the old signer was stopped instead."""
     point = find(history(request_age=seconds), (), NOW, unattended=True)
-    assert (point.height, StartWarning.OLD in point.doubts) == (height, is_old)
+    assert (point.height, StartWarning.OLD in point.warnings) == (height, is_old)
     assert find(history(request_age=seconds), (), NOW).height == 32 + MARGIN
 
 
@@ -114,9 +114,9 @@ def test_newest_state_wins():
 def test_unproven_state_warns_until_a_node_sends_a_request(tmp_path):
     alone = tmp_path / "state.json"
     shutil.copy(TMKMS / "tmkms-state.json", alone)
-    assert doubts(history(is_requesting=False), alone) == {StartWarning.UNPROVEN}
-    assert doubts(history(is_requesting=False), TMKMS) == set()
-    assert doubts(history(), alone) == set()
+    assert warnings(history(is_requesting=False), alone) == {StartWarning.UNPROVEN}
+    assert warnings(history(is_requesting=False), TMKMS) == set()
+    assert warnings(history(), alone) == set()
 
 
 def test_state_at_height_0_proves_nothing(tmp_path):
@@ -128,7 +128,7 @@ def test_state_at_height_0_proves_nothing(tmp_path):
 
 def test_never_signed_warns_on_an_established_chain():
     assert find(history(requested_height=1), [], None, never_signed=True).initial == NEVER_SIGNED
-    assert doubts(history(requested_height=400), never_signed=True) == {StartWarning.TOO_LOW}
+    assert warnings(history(requested_height=400), never_signed=True) == {StartWarning.TOO_LOW}
 
 
 def test_latest_block_can_only_raise_above_now():

@@ -168,17 +168,17 @@ def activate(
     if chains.is_single:
         (history,) = chains.histories.values()
         _show(history, points[history.key_id], given.without)
-        _confirm_doubts(history.key_id, points[history.key_id], given)
+        _confirm_warnings(history.key_id, points[history.key_id], given)
     else:
-        _leave_out_doubtful(chains, points, given)
+        _leave_out_with_warnings(chains, points, given)
         _show_all(chains, points)
-    left_out = dict(chains.troubles)
+    left_out = dict(chains.problems)
     if chains.ready:
         _confirm_stopped(chains, points, given)
         _activate(replica, chains, points, given, require_request)
-    for line in summarize_problems((name, why) for name, why in chains.troubles.items() if name not in left_out):
+    for line in summarize_problems((name, why) for name, why in chains.problems.items() if name not in left_out):
         typer.echo(printable(line), err=True)
-    if chains.troubles:
+    if chains.problems:
         raise typer.Exit(EXIT_FAILED)
 
 
@@ -290,8 +290,8 @@ def _starting_point(given: _Options, history: KeyHistory) -> StartingPoint:
             f"{halts}, so signing will start there. If another signer has signed at that height, the validator "
             "will double-sign"
         )
-        others = {doubt: text for doubt, text in point.doubts.items() if doubt is not StartWarning.TOO_LOW}
-        return replace(point, doubts={**others, StartWarning.NEEDED: why})
+        others = {warning: text for warning, text in point.warnings.items() if warning is not StartWarning.TOO_LOW}
+        return replace(point, warnings={**others, StartWarning.NEEDED: why})
     if hrs.round == MAX_ROUND:
         raise OperatorError(
             f"{halts}, so it would halt. If nothing has been signed at that height, use --above {asked - 1}"
@@ -363,13 +363,13 @@ def _show_all(chains: PendingChains, points: Mapping[KeyId, StartingPoint]) -> N
             chain,
             short_address(chains.addresses[chain]),
             _last_known(chains.histories.get(chain), points.get(chain)),
-            "skipped" if chain in chains.troubles else _first_height(points[chain]),
+            "skipped" if chain in chains.problems else _first_height(points[chain]),
         )
-        for chain in [*chains.troubles, *chains.ready]
+        for chain in [*chains.problems, *chains.ready]
     ]
     if rows:
         typer.echo("\n".join(aligned(("chain", "validator", "last known", "starts at"), rows)))
-    for line in summarize_problems(chains.troubles.items()):
+    for line in summarize_problems(chains.problems.items()):
         typer.echo(printable(line), err=True)
 
 
@@ -391,35 +391,35 @@ def _first_height(point: StartingPoint) -> str:
     return str(max(1, hrs.height + (hrs.step is Step.PRECOMMIT)))
 
 
-def _confirm_doubts(key_id: KeyId, point: StartingPoint, given: _Options) -> None:
-    if not (doubts := _open_doubts(point, given)):
+def _confirm_warnings(key_id: KeyId, point: StartingPoint, given: _Options) -> None:
+    if not (warnings := _open_warnings(point, given)):
         return
-    why = ". ".join(point.doubts[doubt] for doubt in doubts)
+    why = ". ".join(point.warnings[warning] for warning in warnings)
     if given.is_unattended:
         raise OperatorError(f"{why}. To activate anyway, add --confirm {quote(chain_of(key_id))}")
     typer.echo(printable(why), err=True)
     confirm_by_chain_id(key_id, given.confirm, "activate anyway")
 
 
-def _leave_out_doubtful(chains: PendingChains, points: Mapping[KeyId, StartingPoint], given: _Options) -> None:
+def _leave_out_with_warnings(chains: PendingChains, points: Mapping[KeyId, StartingPoint], given: _Options) -> None:
     for key_id, point in points.items():
-        if doubts := ", ".join(doubt.value for doubt in _open_doubts(point, given)):
+        if warnings := ", ".join(warning.value for warning in _open_warnings(point, given)):
             command = f"`cmkms cluster activate {quote(chain_of(key_id))}`"
-            chains.troubles[key_id] = f"{doubts}. Run {command} to see the details and activate it"
+            chains.problems[key_id] = f"{warnings}. Run {command} to see the details and activate it"
 
 
-def _open_doubts(point: StartingPoint, given: _Options) -> list[StartWarning]:
+def _open_warnings(point: StartingPoint, given: _Options) -> list[StartWarning]:
     """Return the warnings that the prompt in `_confirm_stopped` does not cover."""
-    return [doubt for doubt in point.doubts if given.yes or doubt is not StartWarning.OLD]
+    return [warning for warning in point.warnings if given.yes or warning is not StartWarning.OLD]
 
 
 def _confirm_stopped(chains: PendingChains, points: Mapping[KeyId, StartingPoint], given: _Options) -> None:
     """Have the operator confirm that no other signer uses any of the keys, and exit otherwise."""
-    old, when = [chain for chain in chains.ready if StartWarning.OLD in points[chain].doubts], ""
+    old, when = [chain for chain in chains.ready if StartWarning.OLD in points[chain].warnings], ""
     if old and not given.yes:
         # Signers that were stopped before the oldest request were also stopped before all the later ones.
         oldest = max(old, key=lambda chain: chains.histories[chain].request_age)
-        typer.echo(f"{oldest}: {points[oldest].doubts[StartWarning.OLD]}", err=True)
+        typer.echo(f"{oldest}: {points[oldest].warnings[StartWarning.OLD]}", err=True)
         when = " before that request"
     keys = "this key" if chains.is_single else "these keys"
     ask_operator(f"Have you permanently stopped every other signer for {keys}{when}?", yes=given.yes)
@@ -440,14 +440,16 @@ def _activate(
         chain, point = history.key_id, _starting_point(given, history)
         before = shown[chain]
         if new := [
-            doubt.value for doubt in point.doubts if doubt not in before.doubts and doubt is not StartWarning.OLD
+            warning.value
+            for warning in point.warnings
+            if warning not in before.warnings and warning is not StartWarning.OLD
         ]:
             raise OperatorError(f"the situation changed after you confirmed: {', '.join(new)}. Run the command again")
         if point.initial != before.initial:
             raised[chain] = (
                 f"more votes were signed after you confirmed; signing starts after {point.initial.hrs.words}"
             )
-        initial = starting_at(history.requested_height) if StartWarning.NEEDED in point.doubts else point.initial
+        initial = starting_at(history.requested_height) if StartWarning.NEEDED in point.warnings else point.initial
         if given.chain_waits:
             initial = _requested_height(history, point, given.confirm)
         members = [member for member in history.members if member not in given.without]
@@ -596,7 +598,7 @@ class PendingChains:
 
     Attributes:
         histories: What the replica knows about each chain.
-        troubles: Why each skipped chain was skipped.
+        problems: Why each skipped chain was skipped.
         active: The number of chains that are already active.
     """
 
@@ -611,7 +613,7 @@ class PendingChains:
         self.addresses: Final[dict[KeyId, str]] = {}
         self.is_single = len(configured) == 1
         self.histories: dict[KeyId, KeyHistory] = {}
-        self.troubles: Final[dict[KeyId, str]] = {}
+        self.problems: Final[dict[KeyId, str]] = {}
         for chain in configured:
             try:
                 history = _ask_history(self._replica, chain.chain_id)
@@ -627,11 +629,11 @@ class PendingChains:
         self.active = sum(history.is_active for history in self.histories.values())
         if not self.is_single:
             self.histories = {chain: history for chain, history in self.histories.items() if not history.is_active}
-            self.is_single = len(self.histories) == 1 and not self.troubles
+            self.is_single = len(self.histories) == 1 and not self.problems
 
     @property
     def ready(self) -> list[KeyId]:
-        return [chain for chain in self.histories if chain not in self.troubles]
+        return [chain for chain in self.histories if chain not in self.problems]
 
     def each(self, do: Callable[[KeyHistory], _Found]) -> dict[KeyId, _Found]:
         """Call `do` for every ready chain, skipping any for which it raises OperatorError."""
@@ -670,9 +672,9 @@ class PendingChains:
         except UnavailableError:
             if self.is_single or not reasons:
                 raise
-        self.troubles.update({chain: reasons.get(chain, "") for chain in waiting})
+        self.problems.update({chain: reasons.get(chain, "") for chain in waiting})
 
     def _leave_out(self, key_id: KeyId, why: OperatorError) -> None:
         if self.is_single:
             raise why
-        self.troubles[key_id] = str(why)
+        self.problems[key_id] = str(why)

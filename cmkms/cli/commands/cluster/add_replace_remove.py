@@ -293,9 +293,9 @@ def _describe_new(peer: Peer, cluster: MachinesReply) -> str:
     return "is already a member" if _is_member(peer, cluster) else "replaces the current member with this ID"
 
 
-def _is_running(peer: Peer, members: Mapping[str, str], troubles: Collection[str]) -> bool:
+def _is_running(peer: Peer, members: Mapping[str, str], problems: Collection[str]) -> bool:
     """Return whether a different host is a healthy member under this peer's ID."""
-    return members.get(peer.id, peer.identity.hex()) != peer.identity.hex() and peer.id not in troubles
+    return members.get(peer.id, peer.identity.hex()) != peer.identity.hex() and peer.id not in problems
 
 
 def _save_peers(

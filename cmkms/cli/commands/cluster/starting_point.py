@@ -58,7 +58,7 @@ class StartingPoint(Struct, frozen=True):
     """An initial watermark, above which the key may sign, and any warnings with their explanations."""
 
     initial: InitialWatermark
-    doubts: dict[StartWarning, str]
+    warnings: dict[StartWarning, str]
 
     @property
     def height(self) -> int:
@@ -102,13 +102,13 @@ def find(
         is_proven = initial.sign_bytes is not None or (last is not None and last.is_proven and initial == given)
         is_proven = is_proven or is_by_chain
         unproven = None if is_proven else f"the unsigned state at {initial.hrs.words}"
-    doubts = dict(_doubts(history, initial.hrs.height, above, unproven))
+    warnings = dict(_warnings(history, initial.hrs.height, above, unproven))
     if is_late and history.request_age <= UNATTENDED_SECONDS:
-        doubts.pop(StartWarning.OLD, None)
+        warnings.pop(StartWarning.OLD, None)
     if never_signed and history.requested_height > 1:
         # By accepting the warning, the operator confirms that the key is new, so no height needs to be skipped.
         initial = starting_at(history.requested_height)
-    return StartingPoint(initial, doubts)
+    return StartingPoint(initial, warnings)
 
 
 def _describe_missing_rpc(history: KeyHistory) -> str:
@@ -133,28 +133,28 @@ def starting_at(height: int) -> InitialWatermark:
     return InitialWatermark(WatermarkKind.STATE, HRS(height, 0, Step.NONE))
 
 
-def _doubts(
+def _warnings(
     history: KeyHistory, height: int, above: str | None, unproven: str | None
 ) -> list[tuple[StartWarning, str]]:
-    doubts: list[tuple[StartWarning, str]] = []
+    warnings: list[tuple[StartWarning, str]] = []
     if history.requested_height > height + 1:
         why = (
             f"The node is {history.requested_height - height - 1} heights ahead. If this key has signed any of them, "
             "starting here could double-sign. --above now is safe"
         )
-        doubts.append((StartWarning.TOO_LOW, why))
+        warnings.append((StartWarning.TOO_LOW, why))
     reached = min(filter(None, (history.requested_height, history.latest_block)), default=0)
     if unproven and reached and (unsigned := height + 1 - reached) > _MANY_HEIGHTS:
         why = f"The chain is at height {reached}, so the validator would miss {unsigned} blocks"
-        doubts.append((StartWarning.TOO_HIGH, f"{why}. --above now misses only {MARGIN}"))
+        warnings.append((StartWarning.TOO_HIGH, f"{why}. --above now misses only {MARGIN}"))
     if unproven and not history.is_requesting:
         why = (
             f"Cannot verify that {unproven} is at or above this key's last signature. Start the node so that its next "
             "request can confirm it"
         )
-        doubts.append((StartWarning.UNPROVEN, why))
+        warnings.append((StartWarning.UNPROVEN, why))
     if above == NOW and history.rpc_lag:
-        doubts.append(
+        warnings.append(
             (
                 StartWarning.BEHIND,
                 (f"{history.rpc_lag}. A node that is behind may request heights that have already been signed"),
@@ -166,10 +166,10 @@ def _doubts(
             "waiting since. If another signer was still running after that, it may have signed later heights for a "
             "different node; in that case, restart the node and try again"
         )
-        doubts.append((StartWarning.OLD, why))
+        warnings.append((StartWarning.OLD, why))
     if problem := other_signer(history):
-        doubts.append((StartWarning.IN_USE, str(problem)))
-    return doubts
+        warnings.append((StartWarning.IN_USE, str(problem)))
+    return warnings
 
 
 def other_signer(history: KeyHistory) -> Problem | None:
