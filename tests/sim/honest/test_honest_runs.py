@@ -2,6 +2,7 @@
 
 import pytest
 
+from cmkms.core.errors import GuardBugError
 from cmkms.core.guard import verification, verification_rules
 from cmkms.core.guard.verdict import Outcome
 from tests.sim.cluster import process
@@ -46,8 +47,9 @@ def test_removing_verification_rule_causes_double_sign(tmp_path, monkeypatch, le
         folder.mkdir()
         try:
             Life(folder, seed, 3, "sentry", forgets=True).run(STEPS)
-        except AssertionError as error:
-            if "two messages" in str(error):
+        except (AssertionError, GuardBugError) as error:
+            # The judge also watches the simulated disk, so it can raise in the middle of a guard's write.
+            if "two messages" in str(error.__cause__ or error):
                 return
     raise AssertionError("nobody signs twice without it")
 

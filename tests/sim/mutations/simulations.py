@@ -11,6 +11,7 @@ from tempfile import TemporaryDirectory
 
 from msgspec.structs import replace
 
+from cmkms.core.errors import GuardBugError
 from cmkms.core.guard.activation_marker import GuardRefusedError
 from cmkms.core.guard.decide import Accepted, AcceptRequest
 from cmkms.core.guard.disk_operations import Disk
@@ -44,7 +45,8 @@ def _judged(live):
             try:
                 reported = live(Random(seed), Path(folder))
             except Exception as error:  # noqa: BLE001 - any exception means that the run has failed
-                return Outcome(seed, [f"{type(error).__name__}: {error}"])
+                cause = error.__cause__ if type(error) is GuardBugError else error
+                return Outcome(seed, [f"{type(cause).__name__}: {cause}"])
         return Outcome(seed, story=[str(reported)])
 
     return run

@@ -223,6 +223,7 @@ def test_only_known_modules_delete_files():
         "cmkms/cluster/peers/trust_on_first_use.py",  # Just a parameter name.
         "cmkms/core/files.py",  # Temporary files.
         "cmkms/core/membership/files.py",  # Ballots.
+        "cmkms/keys/derived_identities.py",  # A Noise identity.
         "cmkms/keys/loading.py",  # A chain's fallback cache, while it is being replaced.
         "cmkms/replica/control/server.py",  # The socket.
         "cmkms/signing/shares/store.py",  # A chain's superseded shares.
