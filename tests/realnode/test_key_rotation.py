@@ -209,6 +209,8 @@ def test_relay_accepts_new_key_that_is_not_in_its_config(make_node, ended, tmp_p
 
     chain.relay.kill_9()
     chain.relay.start()
+    wait_until(chain.relay.ready, READY_SECONDS, "the relay is ready again", chain.relay.logs)
+    chain.other.wait_for_height(chain.other.height() + 2, _BLOCKS_SECONDS)
     wait_until(chain.own.everybody_voted, _BLOCKS_SECONDS, "the restarted relay knows the key", chain.relay.logs)
 
     chain.relay.hand_over(READY_SECONDS)
