@@ -232,6 +232,11 @@ class Node:
         """Return the hashes of the blocks from `first` to `last`."""
         return [self.ask("block", height=height)["block_id"]["hash"] for height in range(first, last + 1)]
 
+    def validator_updates(self, height):
+        """Return a block's validator updates, or None if the node has stored the block but not yet executed it."""
+        answer = self._rpc.get("/block_results", params={"height": height}).json()
+        return (answer["result"].get("validator_updates") or []) if "result" in answer else None
+
     def ask(self, method, **parameters):
         """Return the result of an RPC call."""
         answer = self._rpc.get(f"/{method}", params=parameters).json()

@@ -49,11 +49,8 @@ class Validators:
         return decided
 
     def _updates(self, first):
-        return [
-            height
-            for height in range(first, self.other.height() + 1)
-            if self.other.ask("block_results", height=height).get("validator_updates")
-        ]
+        heights = range(first, self.other.height() + 1)
+        return [height for height in heights if self.other.validator_updates(height)]
 
     def signed(self):
         """Return the addresses of the keys that signed each block since `begun`."""
