@@ -57,6 +57,8 @@ class OtherReplica(Struct):
     """Its peer list when it connected, mapping each ID to an identity (empty if there is no fingerprint)."""
     key_tables: dict[ChainId, KeyTable] = field(default_factory=dict)
     """Its key tables by chain. Empty if its release does not send them."""
+    distrusts: dict[KeyId, bytes] = field(default_factory=dict)
+    """For each key, the ID of the local guard file that the peer claims to have seen roll back."""
 
     def key_table(self, chain_id: ChainId) -> KeyTable:
         """Return the peer's report on a chain's keys, or an empty table."""

@@ -245,9 +245,9 @@ class SignedSequence(OwnMessage, frozen=True):
 class DisableGuard(OwnMessage, frozen=True):
     """Reports that the receiver's guard was rolled back or that the receiver has a duplicate process.
 
-    Only releases that predate `SignedSequence` act on it. `nonce` and `sequence` identify the guard and the highest
-    sequence number that the sender has seen. For a duplicate, `chain_id` is empty and `nonce` is the boot nonce of the
-    replaced process.
+    Only releases that predate `SignedSequence` disable the guard; later ones let an operator renew it. `nonce` and
+    `sequence` identify the guard and the highest sequence number that the sender has seen. For a duplicate, `chain_id`
+    is empty and `nonce` is the boot nonce of the replaced process.
     """
 
     chain_id: KeyName

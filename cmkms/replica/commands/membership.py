@@ -28,6 +28,7 @@ from cmkms.replica.control.requests import (
     RenewGuard,
 )
 from cmkms.replica.home.guard_status import guard_state_name
+from cmkms.replica.replica import Replica
 
 
 def get_machines(context: Context, _request: GetMachines) -> MachinesReply:
@@ -40,10 +41,7 @@ def get_machines(context: Context, _request: GetMachines) -> MachinesReply:
             for key_id, chain in replica.chains.items()
             if chain.roster is not None
         },
-        guard_problems={
-            key_id: {part.replica: str(part.guard) for part in chain.availability.parts if part.guard}
-            for key_id, chain in replica.chains.items()
-        },
+        guard_problems={key_id: guard_problems(replica, chain) for key_id, chain in replica.chains.items()},
         peers=[str(peer) for peer in config.peers],
         lines=network.lines() | {peer.id: str(peer) for peer in config.peers},
         outdated=network.older_releases,
@@ -53,6 +51,14 @@ def get_machines(context: Context, _request: GetMachines) -> MachinesReply:
         unreachable={link.id: link.detail for link in network.statuses() if link.detail},
         load_errors={key_id: str(error) for key_id, error in context.process.load_errors().items()},
     )
+
+
+def guard_problems(replica: Replica, chain: Chain) -> dict[str, str]:
+    """Return the problem with each of a key's unusable guards, by member."""
+    problems = {part.replica: str(part.guard) for part in chain.availability.parts if part.guard}
+    if reporters := replica.rollback_reporters(chain):
+        problems.setdefault(replica.others.me, f"this guard was rolled back, according to {', '.join(reporters)}")
+    return problems
 
 
 def get_progress(context: Context, request: GetProgress) -> Progress:

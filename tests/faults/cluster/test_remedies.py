@@ -5,11 +5,13 @@ Each test causes a problem, checks that it is reported as documented, and fixes 
 
 import asyncio
 import re
+import time
 from pathlib import Path
 
 import pytest
 
 from cmkms.problems.manual import entries, pattern
+from cmkms.replica.replica import HEARTBEAT_SECONDS
 from judge.signer_process import SignerProcessError
 from tests.support.ports import free_port
 from tests.support.replica_processes import CHAIN, READY, eventually
@@ -46,6 +48,7 @@ def put_back(machines):
     before, seen = guard.read_bytes(), set()
     while len(seen) < 5:  # Wait for the chain to advance.
         seen.add(guard.read_bytes())
+    time.sleep(5 * HEARTBEAT_SECONDS)  # The replica signs a statement of its guard's progress at each heartbeat.
     machines.stop("node-2")
     guard.write_bytes(before)
     machines.start("node-2")

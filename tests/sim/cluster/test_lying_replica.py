@@ -12,8 +12,12 @@ from cmkms.core.votes.hrs import HRS, Step
 from cmkms.core.votes.signbytes import vote_sign_bytes
 from cmkms.keys.ed25519 import Ed25519Key
 from cmkms.keys.state_file import SignState
+from cmkms.replica.commands.membership import guard_problems
+from cmkms.replica.control.requests import RenewGuard
 from cmkms.replica.status.chain import ChainStatuses
 from tests.sim.cluster.cluster import Cluster
+from tests.sim.cluster.control import handle
+from tests.sim.cluster.operators import change, renew_guard
 from tests.support.votes import CHAIN, KEY, prevote
 
 OTHER_KEY = Ed25519Key(bytes(range(1, 33)))
@@ -84,6 +88,66 @@ class TestRepliesBeforeRollback:
         assert asked.answer is None
         cluster.heal()
         assert cluster.run(10, until=lambda: asked.signed)
+
+
+class TestRollbackWithoutProof:
+    """A guard cannot prove that it lost the writes since its last signed statement, but the leader has seen them."""
+
+    @staticmethod
+    def lose_last_votes(cluster):
+        name = cluster.others[0]
+        image = cluster.image(name)
+        assert all(cluster.ask(prevote(height)).signed for height in range(6, 9))
+        cluster.kill(name)
+        cluster.roll_back(name, image)
+        cluster.start(name)
+        cluster.run(2)
+        assert cluster.process(name).chain.guard.phase is GuardPhase.ARMED
+        return name
+
+    @staticmethod
+    def problems(cluster, name):
+        process = cluster.process(name)
+        return guard_problems(process.replica, process.chain)
+
+    @staticmethod
+    def renews(cluster, name):
+        process = cluster.process(name)
+        handle(process.replica, RenewGuard(chain=CHAIN, member=name))
+        return process.supervisor.renewed == [CHAIN]
+
+    @pytest.mark.parametrize("restarts", [0, 1])
+    def test_operator_can_renew_the_guard_as_the_leader_advises(self, cluster, restarts):
+        name = self.lose_last_votes(cluster)
+        for _ in range(restarts):
+            cluster.kill(name)
+            cluster.start(name)
+            cluster.run(2)
+        assert "was rolled back" in self.problems(cluster, cluster.holder)[name]
+        assert self.problems(cluster, name) == {name: f"this guard was rolled back, according to {cluster.holder}"}
+        assert self.renews(cluster, name)
+        renew_guard(cluster, name)
+        change(cluster, name)
+        assert not any(self.problems(cluster, member) for member in cluster.hosts)
+        assert cluster.ask(prevote(9)).signed
+
+    def test_claim_alone_changes_nothing(self, cluster):
+        name, liar = cluster.others
+        process = cluster.process(name)
+        process.replica.received(liar, DisableGuard(CHAIN, process.chain.guard.record.nonce, 2**40))
+        cluster.kill(liar)
+        assert cluster.ask(prevote(6)).signed
+        assert process.supervisor.renewed == []
+        assert name not in self.problems(cluster, name)
+
+    @pytest.mark.parametrize("chain_id", [CHAIN, OTHER_CHAIN])
+    def test_claim_about_another_guard_permits_no_renewal(self, cluster, chain_id):
+        name, peer = cluster.others
+        process = cluster.process(name)
+        nonce = bytes(16) if chain_id == CHAIN else process.chain.guard.record.nonce
+        process.replica.received(peer, DisableGuard(chain_id, nonce, 2**40))
+        assert self.problems(cluster, name) == {}
+        assert not self.renews(cluster, name)
 
 
 class TestReportedSignatures:

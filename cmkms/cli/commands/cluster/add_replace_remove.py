@@ -103,7 +103,8 @@ def renew_guard(
 ) -> None:
     """Replace a guard that is lost, disabled or restored from a backup.
 
-    Fix the underlying cause, start the replica, and run this on its host. A healthy guard is never replaced.
+    Fix the underlying cause, start the replica, and run this on its host. A guard is replaced only if this replica or a
+    peer reports a problem with it.
     """
     name = parse_given("ID", member, parse_replica_id)
     cluster, chains = _find_members(home, changing=())
