@@ -235,7 +235,10 @@ class Node:
     def validator_updates(self, height):
         """Return a block's validator updates, or None if the node has stored the block but not yet executed it."""
         answer = self._rpc.get("/block_results", params={"height": height}).json()
-        return (answer["result"].get("validator_updates") or []) if "result" in answer else None
+        if "result" not in answer:
+            assert "could not find results" in answer["error"]["data"], answer
+            return None
+        return answer["result"].get("validator_updates") or []
 
     def ask(self, method, **parameters):
         """Return the result of an RPC call."""
