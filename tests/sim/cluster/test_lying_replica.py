@@ -6,7 +6,7 @@ from msgspec.structs import replace
 from cmkms.cluster.codec import ShareView, encode
 from cmkms.cluster.peers.messages import DisableGuard, RaftMessage, SignedSequence
 from cmkms.cluster.replicated_state import View
-from cmkms.core.guard.status import GuardPhase
+from cmkms.core.guard.status import NO_NONCE, GuardPhase
 from cmkms.core.membership.signed_statements import GuardProgress, signs
 from cmkms.core.votes.hrs import HRS, Step
 from cmkms.core.votes.signbytes import vote_sign_bytes
@@ -135,8 +135,11 @@ class TestRollbackWithoutProof:
         name, liar = cluster.others
         process = cluster.process(name)
         process.replica.received(liar, DisableGuard(CHAIN, process.chain.guard.record.nonce, 2**40))
-        cluster.kill(liar)
+        cluster.disable(liar)  # The quorum now depends on the accused guard.
         assert cluster.ask(prevote(6)).signed
+        assert name in self.problems(cluster, name)
+        cluster.kill(liar)
+        assert cluster.ask(prevote(7)).signed
         assert process.supervisor.renewed == []
         assert name not in self.problems(cluster, name)
 
@@ -148,6 +151,16 @@ class TestRollbackWithoutProof:
         process.replica.received(peer, DisableGuard(chain_id, nonce, 2**40))
         assert self.problems(cluster, name) == {}
         assert not self.renews(cluster, name)
+
+    def test_claim_with_placeholder_id_does_not_match_a_missing_guard(self, cluster):
+        name, peer = cluster.others
+        cluster.kill(name)
+        cluster.hosts[name].disk.mark_lost(cluster.hosts[name].files.path)
+        cluster.start(name)
+        cluster.run(1)
+        process = cluster.process(name)
+        process.replica.received(peer, DisableGuard(CHAIN, NO_NONCE, 2**40))
+        assert process.replica.rollback_reporters(process.chain) == []
 
 
 class TestReportedSignatures:
