@@ -45,6 +45,17 @@ groups:
         annotations:
           summary: "DANGER, double-sign risk: another signer may be using the key for {{ $labels.chain_id }}. Stop it now. `cmkms status` shows where."
           runbook: docs/TROUBLESHOOTING.md#CmkmsAnotherSigner
+      - alert: CmkmsMissingBlocks
+        # The cause is not a label, because the alert would then start over whenever the cause changed.
+        expr: max by (job, chain_id) (cmkms_missing_blocks) unless cmkms:before_cut_over
+        for: 30s
+        labels: {severity: critical}
+        annotations:
+          summary: >-
+            {{ $labels.chain_id }} has committed {{ $value }} blocks without this validator's vote.
+            {{ with printf "topk(1, count by (cause) (cmkms_missing_blocks{job=%q,chain_id=%q}))" $labels.job $labels.chain_id | query -}}
+            The cause is {{ . | first | label "cause" }}.{{ end }} `cmkms status` shows what to do.
+          runbook: docs/INCIDENTS.md#missing-blocks
       - alert: CmkmsSignsNothing
         expr: >-
           (min by (job, chain_id) (delta(cmkms_last_signed_height[3m])) == 0
@@ -187,6 +198,21 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} cannot sign with the key for {{ $labels.chain_id }}, or is using the fallback copy. `cmkms status` shows why."
           runbook: docs/TROUBLESHOOTING.md#CmkmsKeyOut
+      - alert: CmkmsSentryDown
+        # Each replica needs its own view of a sentry after a reboot, so one that has lost it is enough.
+        expr: min by (job, chain_id, endpoint) (cmkms_rpc_up) == 0
+        for: 2m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.endpoint }} of {{ $labels.chain_id }} is down or behind. Do not reboot a replica until it is back."
+          runbook: docs/INCIDENTS.md#sentry-down
+      - alert: CmkmsDiskFull
+        expr: cmkms_disk_ok == 0
+        for: 1m
+        labels: {severity: warning}
+        annotations:
+          summary: The disk on {{ $labels.instance }} is nearly full or cannot be written. Free up space outside the home.
+          runbook: docs/INCIDENTS.md#disk-full
       - alert: CmkmsDiskSlow
         expr: histogram_quantile(0.5, sum by (le, job, instance) (rate(cmkms_guard_fsync_seconds_bucket[5m]))) > 0.05
         for: 2m

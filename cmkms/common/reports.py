@@ -75,6 +75,46 @@ class SignEvent(Struct, frozen=True):
         return "proposal" if self.kind == "proposal" and self.reason == "conflict" else self.reason
 
 
+class MissCause(StrEnum):
+    """Why a block lacks the validator's precommit. The order is part of the protocol."""
+
+    NODE_SILENT = "node-silent"
+    NODE_LATE = "node-late"
+    NO_NODE = "no-node"
+    NO_QUORUM = "no-quorum"
+    VERIFICATION = "verification"
+    KEY_STORE = "key-store"
+    DISK = "disk"
+    CONFLICT = "conflict"
+    NOT_INCLUDED = "not-included"
+    UNKNOWN = "unknown"
+
+
+class StallReport(Struct, frozen=True):
+    """A replica's report that it held a chain's vote for `seconds`, until `age` seconds ago, and why."""
+
+    chain_id: ChainId
+    cause: MissCause
+    detail: str
+    seconds: float
+    age: float
+
+
+class Delays(Struct, frozen=True):
+    """What has delayed a replica's votes since its last report.
+
+    Attributes:
+        ages: How many seconds ago each request in the accompanying report was answered.
+        slow_write: The duration of the slowest guard write in seconds, or 0 if none was slow.
+        has_disk_failed: Whether a guard write has failed since the replica started.
+    """
+
+    ages: tuple[float, ...] = ()
+    stalls: tuple[StallReport, ...] = ()
+    slow_write: float = 0.0
+    has_disk_failed: bool = False
+
+
 class KeyState(StrEnum):
     """A stage in a consensus key's lifecycle (`replica/home/key_lifecycle.py`). The order is part of the protocol."""
 

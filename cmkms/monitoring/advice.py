@@ -18,7 +18,7 @@ from cmkms.problems.host import ConfigUnreadable, RestartNeeded
 from cmkms.problems.manual import remedy_for
 
 _DOCTOR: Final = ("cmkms", "doctor")
-_KEY_CHECK: Final = ("cmkms", "key", "check")
+_KEY_CHECK: Final = Remedy(("cmkms", "key", "check"), first="restore access to the key")
 _START: Final = ("sudo", "systemctl", "start", "cmkms")
 _WAIT: Final = "wait a few seconds"
 _ADD: Final = ("cmkms", "cluster", "add", "LINE")
@@ -46,10 +46,10 @@ def remedies(status: NodeStatus, code: str, chains: Sequence[ChainStatus]) -> li
             return steps or [Remedy(_DOCTOR)]
         case Code.NO_SPARE:
             return steps
-        case Code.NO_ANSWER:
+        case Code.NO_ANSWER if not any(chain.cause not in {"", code} for chain in chains):
             return [*steps, Remedy(("cmkms", "history"), status.leader_id)]
         case Code.KEY_FAILS:
-            return [Remedy(_KEY_CHECK, status.leader_id)]
+            return [replace(_KEY_CHECK, replica=status.leader_id)]
         case Code.LEADER_CUT_OFF:
             return [Remedy(_DOCTOR, status.leader_id, _WAIT)]
         case Code.NO_LEADER if others:
@@ -69,7 +69,7 @@ def _entry_code(status: NodeStatus, code: str, chains: Sequence[ChainStatus]) ->
         codes = [problem.code for problem in status.problems if problem.code != RestartNeeded.code]
         # An unreadable configuration takes priority, because the replica could not restart with it.
         return ConfigUnreadable.code if ConfigUnreadable.code in codes else next(iter(codes), Verbatim.code)
-    if code == Code.NOT_READY:
+    if code in {Code.NOT_READY, Code.NO_ANSWER}:
         return next((chain.cause for chain in chains if chain.cause), Verbatim.code)
     return code
 
@@ -81,5 +81,5 @@ def _known(found: Iterable[Remedy | None]) -> list[Remedy]:
 def _steps_for(part: ReplicaHealth) -> list[Remedy]:
     if part.away:
         return [Remedy(_START, part.replica), Remedy(_DOCTOR, part.replica)]
-    remedy = part.remedy or Remedy(_DOCTOR if part.guard or part.node else _KEY_CHECK)
+    remedy = part.remedy or (Remedy(_DOCTOR) if part.guard or part.node else _KEY_CHECK)
     return [replace(remedy, replica=remedy.replica or part.replica)]

@@ -14,8 +14,11 @@ from typing import Final, Literal
 from msgspec import Struct
 from msgspec.structs import replace
 
+from cmkms.common.reports import MissCause
 from cmkms.core.votes.hrs import NEVER
 from cmkms.monitoring.health import Code
+from cmkms.monitoring.miss_causes import code_of
+from cmkms.monitoring.missed_blocks import Missing
 from cmkms.monitoring.status import (
     ChainStatus,
     NodeStatus,
@@ -29,8 +32,12 @@ from cmkms.monitoring.status import (
 from cmkms.monitoring.times import duration, to_minute, unix
 from cmkms.problems.signing import NotListed, Removed, TurnedAway
 
-_TRANSIENT_STATES: Final = frozenset({"unborn", "bound", "moved", "missing"})
+_TRANSIENT_STATES: Final = frozenset({"unborn", "bound", "moved", "missing", "unverified"})
 """Guard states that need no repair. "missing" means that the replica does not sign for a chain, or not yet."""
+_WITHOUT_REMEDY: Final = frozenset(
+    {"", Code.NO_ANSWER, Code.NO_LEADER, Code.LEADER_CUT_OFF, Code.KEY_FAILS, Code.NODE_HANGS}
+)
+"""Codes whose advice adds nothing to that for the cause of the missed blocks."""
 
 
 class Outcome(StrEnum):
@@ -39,6 +46,7 @@ class Outcome(StrEnum):
     DANGER = "Danger"
     TOMBSTONED = "Tombstoned"
     JAILED = "Jailed"
+    MISSING_BLOCKS = "Missing blocks"
     CANNOT_SIGN = "Cannot sign"
     NO_NODE = "No node is connected"
     CAN_SIGN = "Can sign"
@@ -49,6 +57,7 @@ _COUNTS: Final[Mapping[Outcome, str]] = {
     Outcome.DANGER: "on {} of {} chains",
     Outcome.TOMBSTONED: "on {} of {} chains",
     Outcome.JAILED: "on {} of {} chains",
+    Outcome.MISSING_BLOCKS: "on {} of {} chains",
     Outcome.CANNOT_SIGN: "for any of {1} chains",
     Outcome.NO_NODE: "for any of {1} chains",
     Outcome.CAN_SIGN: "for {} of {} chains",
@@ -88,9 +97,10 @@ def headline(status: NodeStatus) -> Headline:
         if (members := chain.roster.members if chain.roster else chain.guard.members) and status.id not in members
     ]
     if first := status.troubles + ((str(Removed(status.id, name_some(left))),) if left else ()):
-        # Local problems come first, unless there is a danger of double-signing.
-        lines = summary.lines + first if status.dangers else first + summary.lines
-        codes = summary.codes if status.dangers or not status.troubles else {Code.THIS_MACHINE: ""}
+        # Local problems come first, unless there is a danger of double-signing or blocks are being missed.
+        is_urgent = summary.verdict in {Outcome.DANGER, Outcome.MISSING_BLOCKS}
+        lines = summary.lines + first if is_urgent else first + summary.lines
+        codes = summary.codes if is_urgent or not status.troubles else {Code.THIS_MACHINE: ""}
         summary = replace(summary, tone=_at_best_doubtful(summary), lines=lines, codes=codes)
     if status.advice:
         summary = replace(summary, tone=_at_best_doubtful(summary), lines=(*summary.lines, status.advice))
@@ -115,10 +125,12 @@ def _many_chains_headline(status: NodeStatus) -> Headline:
     worst = next(iter(by_chain.values()))
     able = [chain for chain in status.chains if by_chain[chain.chain_id].verdict == Outcome.CAN_SIGN]
     verdict = worst.verdict if worst.verdict == Outcome.DANGER or not able else Outcome.CAN_SIGN
+    if verdict != Outcome.DANGER and any(summary.verdict == Outcome.MISSING_BLOCKS for summary in by_chain.values()):
+        verdict = Outcome.MISSING_BLOCKS
     troubles = [(chain.chain_id, line) for chain, summary in all_headlines for line in _own_lines(chain, summary)]
     total = len(by_chain)
     codes = group_by_text((code, chain_id) for chain_id, summary in by_chain.items() for code in summary.codes)
-    prospects = worst.prospects
+    prospects = "" if verdict == Outcome.MISSING_BLOCKS else worst.prospects
     if verdict == Outcome.CAN_SIGN:
         weakest = min(able, key=lambda chain: chain.spare or 0)
         alike = [chain.chain_id for chain in able if chain.spare == weakest.spare]
@@ -139,6 +151,8 @@ def _many_chains_headline(status: NodeStatus) -> Headline:
 
 def _own_lines(chain: ChainStatus, summary: Headline) -> tuple[str, ...]:
     lines = tuple(line.removeprefix(f"{chain.chain_id}: ") for line in summary.lines)
+    if summary.verdict == Outcome.MISSING_BLOCKS:
+        return (f"missed {summary.prospects}: {lines[0]}", *lines[1:])
     if summary.verdict != Outcome.NO_NODE:
         return lines
     # Keep replica problems on separate lines, so that they merge with the same problems on chains that have a node.
@@ -165,7 +179,10 @@ def _chain_headline(status: NodeStatus, chain: ChainStatus) -> Headline:
         return Headline("bad", Outcome.DANGER, "this validator may double-sign", more, chain.since, codes)
     if chain.jail:
         return _jailed_headline(status, chain, (*notices, *alarms, *(unable or chain.lacking)))
-    if not chain.can_sign and status.peers and all(peer.turns_away for peer in status.peers):
+    is_turned_away = not chain.can_sign and bool(status.peers) and all(peer.turns_away for peer in status.peers)
+    if chain.missing is not None and not is_turned_away:
+        return _missing_headline(chain, chain.missing, (*alarms, *(unable or chain.lacking), *notices))
+    if is_turned_away:
         peers = tuple(peer.id for peer in status.peers)
         rejected = NotListed(peers) if chain.guard.state == "unborn" else TurnedAway(peers)
         return Headline("bad", Outcome.CANNOT_SIGN, "", (str(rejected), *unable), chain.since, {rejected.code: ""})
@@ -192,6 +209,22 @@ def _chain_headline(status: NodeStatus, chain: ChainStatus) -> Headline:
     lines += chain.foreign_nodes
     doubtful = bool(lines) or (len(chain.parts) > 1 and not chain.spare)
     return Headline("doubt" if doubtful else "good", Outcome.CAN_SIGN, chain.prospects, lines, chain.since, codes)
+
+
+def _missing_headline(chain: ChainStatus, missing: Missing, lines: tuple[str, ...]) -> Headline:
+    """Return the headline of a validator that is missing blocks. The cause comes first, and then what else is wrong."""
+    cause = f"{chain.chain_id}: {missing.why}"
+    known = (missing.detail, chain.waiting_for if chain.cause == code_of(missing.cause) else "")
+    others = [line for line in lines if not any(text and line.endswith(text) for text in known)]
+    if missing.cause is MissCause.NO_NODE:
+        others += (f"{link.address}: {link.detail}" for link in chain.connections if link.detail)
+    codes = {code_of(missing.cause): ""}
+    if not chain.can_sign and chain.code not in _WITHOUT_REMEDY:
+        # These have a command that ends the outage, whereas the advice for the cause is general.
+        is_specific = missing.cause in {MissCause.NO_QUORUM, MissCause.CONFLICT, MissCause.UNKNOWN}
+        codes = ({} if is_specific else codes) | {chain.code: ""}
+    shown = tuple(dict.fromkeys((cause, *others)))
+    return Headline("bad", Outcome.MISSING_BLOCKS, missing.extent(chain.on_chain), shown, missing.since, codes)
 
 
 def _jailed_headline(status: NodeStatus, chain: ChainStatus, lines: tuple[str, ...]) -> Headline:
@@ -231,6 +264,8 @@ def _chain_row(chain: ChainStatus, summary: Headline, now: float) -> ChainRow:
         missed = ", ".join(filter(None, (f"{on_chain.missed}/{on_chain.window}", on_chain.describe_age(now))))
     state = {Outcome.CAN_SIGN: "signs", Outcome.NO_NODE: "NO NODE"}.get(summary.verdict, summary.verdict.upper())
     code = "" if summary.code in {Code.NO_NODE, summary.verdict.lower()} else summary.code
+    if summary.verdict == Outcome.MISSING_BLOCKS and chain.missing is not None:
+        code = chain.missing.cause
     return ChainRow(
         chain.chain_id,
         summary.tone,
@@ -278,7 +313,12 @@ def _row(status: NodeStatus, replica: PeerStatus, shown: str, *, reaches_node: b
         seen = replica.last_seen_seconds
         since = "never seen" if seen is None else f"last seen {duration(seen)} ago"
         return Row(replica.id, is_leader, f"NOT CONNECTED, {since}", "bad", "", tuple(filter(None, [replica.detail])))
-    states = [guard.state for guard in replica.guards]
+    # After a reboot, a guard is normally verified by the next vote, so mention that only if the chain is suffering.
+    failing = {chain.chain_id for chain in status.chains if chain.missing or not chain.can_sign}
+    states = [
+        "unverified" if guard.may_have_lost_votes and guard.chain_id in failing else guard.state
+        for guard in replica.guards
+    ]
     states += ["missing"] * (len(status.chains) - len(states)) if states else []
     troubles = {*states} - {"armed"}
     reasons = group_by_text((guard.reason, guard.chain_id) for guard in replica.guards if guard.reason not in shown)

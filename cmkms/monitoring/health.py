@@ -15,9 +15,12 @@ from typing import Final, TypeVar
 from msgspec import Struct
 from msgspec.structs import replace
 
-from cmkms.common.reports import NodeSeen
+from cmkms.common.reports import MissCause, NodeSeen
 from cmkms.core.votes.hrs import HRS, MAX_HEIGHT, MAX_ROUND, NEVER, Step
+from cmkms.monitoring.miss_causes import code_of, describe
+from cmkms.monitoring.missed_blocks import Missing
 from cmkms.monitoring.on_chain import OnChain
+from cmkms.monitoring.stalls import Finding
 from cmkms.monitoring.times import to_second
 from cmkms.problems import Problem, Remedy, text_of
 from cmkms.problems.signing import (
@@ -50,6 +53,7 @@ from cmkms.problems.signing import (
     TooFew,
     Unanswered,
     UnansweredWithoutReplica,
+    VoteHeld,
 )
 
 
@@ -69,6 +73,7 @@ class Code(StrEnum):
     NO_VALIDATOR = "no-validator"
     JAILED = "jailed"
     TOMBSTONED = "tombstoned"
+    MISSING_BLOCKS = "missing-blocks"
     NO_NODE = "no-node"
     OTHER_CHAIN = "other-chain"
     NOT_READY = "not-ready"
@@ -95,12 +100,14 @@ A node normally accepts a signer and sends a request within 4 s, or within 9 s o
 UNANSWERED_SECONDS: Final = 6.0
 """Delay before requests count as unanswered. It exceeds one node attempt; shorter outages show as late votes."""
 SEEN_ON_CHAIN_SECONDS: Final = 150
-"""How long another signer's signatures take to show up through RPC, which is polled once a minute."""
+"""How long another signer's signatures take to show up through RPC, which is polled at least once a minute."""
 NIL_HEIGHTS: Final = 5
 """Consecutive nil votes that indicate a faulty node. An offline proposer causes only one or two."""
 
 QUIET_SECONDS: Final = 600.0
 """Idle time after which a node is reported as quiet. A healthy node requests up to three signatures per block."""
+BLIND_QUIET_SECONDS: Final = 120.0
+"""The same if no RPC endpoint shows whether the chain is advancing in the meantime."""
 
 
 class RefusedRequest(Struct, frozen=True):
@@ -201,6 +208,9 @@ class ChainView(Struct, frozen=True):
     """Whether all replicas are connected but inactive, so that any signatures must come from the old signer."""
     quiet: float = 0.0
     """Seconds since a node last sent a request."""
+    stall: Finding | None = None
+    """Why a vote is currently stalled, according to the replica that knows best."""
+    missing: Missing | None = None
 
 
 class ChainHealth(Struct, frozen=True, kw_only=True):
@@ -236,6 +246,10 @@ class ChainHealth(Struct, frozen=True, kw_only=True):
     """The code of the underlying problem, which may be more specific than `code`."""
     remedy: Remedy | None = None
     """The command that fixes that problem, if there is one."""
+    missing: Missing | None = None
+    """The blocks that the chain is committing without this validator, even if the cluster can sign."""
+    held: MissCause | None = None
+    """Why a vote is on hold while the cluster cannot sign. Unlike `missing`, this needs no view of the chain."""
 
     @property
     def is_danger(self) -> bool:
@@ -286,7 +300,16 @@ def evaluate(view: ChainView) -> Health:
     address = None if view.first or _may_be_served(view) else node_served_elsewhere(view.nodes)
     alarm = _alarm(view, address)
     obstacle = obstacle or (alarm if address and not _served(view) else None) or _why_unanswered(view)
+    if view.stall is not None and _is_explained(obstacle, view.stall.cause):
+        obstacle = VoteHeld(describe(*view.stall))
     return Health(_with_node_troubles(view), obstacle, alarm, _notice(view), address)
+
+
+def _is_explained(obstacle: Problem | None, stall: MissCause) -> bool:
+    """Return True if a stall's cause says more than the obstacle, which may be only a symptom of it."""
+    if isinstance(obstacle, TooFew | UnansweredWithoutReplica):
+        return stall is MissCause.VERIFICATION
+    return isinstance(obstacle, LeaderCutOff | Unanswered) and stall not in {MissCause.UNKNOWN, MissCause.NO_NODE}
 
 
 def evaluate_chain(view: ChainView) -> ChainHealth:
@@ -305,8 +328,14 @@ def evaluate_chain(view: ChainView) -> ChainHealth:
         notice=text_of(health.notice),
         code=Code.NO_SPARE if len(health.parts) > 1 and spare <= 0 else "",
         served=_served(view) if view.nodes else None,
+        missing=view.missing,
+        held=view.stall.cause if view.stall and health.obstacle else None,
     )
-    worst = health.alarm or health.obstacle or health.notice
+    if (worst := health.alarm or health.obstacle) is None and view.missing and not exclusion(view.standing):
+        return replace(verdict, code=Code.MISSING_BLOCKS, cause=code_of(view.missing.cause))
+    if isinstance(worst, VoteHeld) and view.stall is not None:
+        return replace(verdict, code=worst.code, cause=code_of(view.stall.cause))
+    worst = worst or health.notice
     return verdict if worst is None else explained_by(verdict, worst)
 
 
@@ -385,7 +414,9 @@ def _alarm(view: ChainView, address: str | None) -> Problem | None:
         return SignedElsewhere(view.signed_elsewhere)
     if address is None:
         return None
-    if view.on_chain is not None and node_served_elsewhere(view.nodes, SEEN_ON_CHAIN_SECONDS):
+    # If another signer had the node, the chain would show its votes.
+    is_unsigned = view.missing is not None and view.on_chain == 0
+    if is_unsigned or (view.on_chain is not None and node_served_elsewhere(view.nodes, SEEN_ON_CHAIN_SECONDS)):
         return NodeHangs(address)
     offline = tuple(part.replica for part in view.parts if part.away)
     return NodePerhapsTaken(address, offline) if offline else NodeTaken(address)
@@ -400,7 +431,8 @@ def _notice(view: ChainView) -> Problem | None:
     if view.nil_heights >= NIL_HEIGHTS:
         return NodeVotesNil(view.nil_heights)
     connected = [node.seconds for seen in view.nodes.values() for node in seen if node.state == "served"]
-    return None if min(view.quiet, max(connected, default=0)) < QUIET_SECONDS else NodeQuiet(QUIET_SECONDS / 60)
+    limit = BLIND_QUIET_SECONDS if view.on_chain is None else QUIET_SECONDS
+    return None if view.missing or min(view.quiet, max(connected, default=0)) < limit else NodeQuiet(limit / 60)
 
 
 def exclusion(report: OnChain) -> Problem | None:

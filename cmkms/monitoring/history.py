@@ -11,7 +11,7 @@ from collections import defaultdict, deque
 from collections.abc import Callable, Iterator, Mapping
 from contextlib import suppress
 from pathlib import Path
-from typing import Final, Literal
+from typing import Final, Literal, NamedTuple
 
 from msgspec import Struct, json
 from msgspec.structs import replace
@@ -20,8 +20,10 @@ from cmkms.common.reports import Maintenance
 from cmkms.core.errors import OperatorError
 from cmkms.core.files import PRIVATE_FILE_MODE, read_bounded
 from cmkms.core.json_text import read_json_as
+from cmkms.monitoring.miss_causes import CompletedRequest
+from cmkms.monitoring.missed_blocks import STREAK, MissRun
 from cmkms.monitoring.rate_limit import RepeatFilter
-from cmkms.monitoring.recent_requests import SLOW_SYNC_SECONDS, CompletedRequest
+from cmkms.monitoring.recent_requests import SLOW_SYNC_SECONDS
 from cmkms.monitoring.status import (
     ChainStatus,
     NodeStatus,
@@ -66,6 +68,9 @@ _MAX_MERGED: Final = 100
 _MERGE_SECONDS: Final = 10.0
 """Window for merging entries. An event that affects all chains reaches them within this time."""
 
+_MISSES_MERGE_SECONDS: Final = 600.0
+"""Scattered misses with one cause share an entry if they are this close, so that they cannot flood the history."""
+
 _UNABLE_CHECKS: Final = 2
 """Consecutive checks, two seconds apart, before an outage is recorded. An election ends within one interval."""
 _NO_NODE_CHECKS: Final = 5
@@ -98,17 +103,27 @@ class _MergedEntry(Struct):
     after: str
 
 
+class _Misses(NamedTuple):
+    """A chain's latest entry about missed blocks. It covers `blocks` of those in `run`, as of `when`."""
+
+    when: float
+    blocks: int
+    run: MissRun
+    entry: HistoryEntry
+
+
 class History:
     """Detects changes in the status and records them as entries."""
 
     def __init__(self, path: Path, clock: Callable[[], float] = time.time) -> None:
         """Initialize the history. `clock` returns the Unix time."""
-        self._path = path
+        self.path: Final = path
         self._clock = clock
         self._before: NodeStatus | None = None
         self._requests: defaultdict[str, RepeatFilter] = defaultdict(RepeatFilter)
         self._merged: dict[tuple[Kind, str, str], _MergedEntry] = {}
         self._entries: deque[HistoryEntry] = deque(maxlen=_MAX_ENTRIES)
+        self._misses: dict[str, _Misses] = {}
         self._slow: set[str] = set()
         self._jails: dict[str, str] = {}
         self._no_node: dict[str, int] = {}
@@ -294,12 +309,35 @@ class History:
         if self._requests[name].should_log((event.result, event.reason, place), request.when) == 1:
             self._note_chain(name, kind, before, after, what=what)
 
+    def missed(self, chain_id: str, miss: MissRun) -> None:
+        """Add a missed block to the chain's latest entry if that is recent and has the same cause, or start one."""
+        now, before = self._clock(), self._misses.get(chain_id)
+        is_continued = (
+            before is not None
+            and before.run.cause is miss.cause
+            and before.run.last < miss.first
+            and (before.run.last + 1 == miss.first or now - before.when < _MISSES_MERGE_SECONDS)
+        )
+        count, run, index = 1, miss, None
+        if before is not None and is_continued:
+            count, run = before.blocks + 1, replace(before.run, last=miss.last, detail=miss.detail or before.run.detail)
+            with suppress(ValueError):
+                index = self._entries.index(before.entry)
+        heights = run.heights if count == run.count else f"{count} of the blocks from {run.first} to {run.last}"
+        text = f"Missed {heights} on {chain_id}: {run.why}"
+        entry = HistoryEntry(run.since, "bad" if count >= STREAK else "doubt", text[:_MAX_CHARS])
+        if index is None:
+            self._entries.append(entry)
+        else:
+            self._entries[index] = entry
+        self._misses[chain_id], self.is_written = _Misses(now, count, run, entry), False
+
     def load(self) -> None:
         """Load the history file. This call blocks."""
         # Entries recorded since startup go after those from the file.
         kept: list[HistoryEntry] = []
         with suppress(OperatorError):
-            kept = read_history(self._path)
+            kept = read_history(self.path)
         self._entries = deque([*kept, *self._entries], maxlen=_MAX_ENTRIES)
         windows = (Maintenance(int(unix(entry.time) or 0), entry.until) for entry in kept if entry.until)
         self._announced = max([self.maintenance, *(window for window in windows if not self._is_future(window))])
@@ -307,10 +345,14 @@ class History:
     def write(self) -> None:
         """Write the history file. This call blocks, and may raise `OSError`."""
         self.is_written = True
-        temporary = self._path.with_name(f"{self._path.name}.new")
-        temporary.write_bytes(b"".join(json.encode(entry) + b"\n" for entry in tuple(self._entries)))
-        temporary.chmod(PRIVATE_FILE_MODE)
-        temporary.replace(self._path)
+        temporary = self.path.with_name(f"{self.path.name}.new")
+        try:
+            temporary.write_bytes(b"".join(json.encode(entry) + b"\n" for entry in tuple(self._entries)))
+            temporary.chmod(PRIVATE_FILE_MODE)
+            temporary.replace(self.path)
+        except OSError:
+            self.is_written = False
+            raise
 
 
 def read_history(path: Path) -> list[HistoryEntry]:

@@ -22,12 +22,13 @@ from prometheus_client import (
 )
 from prometheus_client.registry import Collector
 
-from cmkms.common.reports import SignEvent, SignKind, SignResult
+from cmkms.common.reports import MissCause, SignEvent, SignKind, SignResult
 from cmkms.core.votes.names import ChainId
 from cmkms.monitoring.events import ConnectionEvent, RawBytesEvent
 from cmkms.monitoring.on_chain import OnChain
-from cmkms.monitoring.status import NodeStatus
+from cmkms.monitoring.status import ChainStatus, NodeStatus
 from cmkms.monitoring.times import unix
+from cmkms.problems.host import DiskFull, DiskUnwritable
 
 DOUBLE_SIGN_REASONS: Final = ("conflict", "regression", "sealed", "held", "proposal")
 """Reasons for refusing a conflicting or older vote. "proposal" means that a second node also proposed a block."""
@@ -81,6 +82,9 @@ class Metrics:
             "Sign requests refused by double-sign protection, by reason.",
             ["chain_id", "reason"],
         )
+        self._missed_blocks = counter(
+            "cmkms_missed_blocks", "Blocks without this validator's precommit, by cause.", ["chain_id", "cause"]
+        )
         self._fsync_seconds = histogram(
             "cmkms_guard_fsync_seconds", "Latency of a guard's durable write.", ["chain_id"], buckets=_FSYNC_BUCKETS
         )
@@ -107,6 +111,7 @@ class Metrics:
         initial: Mapping[Counter | Histogram, Iterable[tuple[str, ...]]] = {
             self._requests: product(chains, kinds, get_args(SignResult)),
             self._prevented: product(chains, DOUBLE_SIGN_REASONS),
+            self._missed_blocks: product(chains, MissCause),
             self._forwarded: product(chains, get_args(ForwardResult)),
             self._sign_seconds: product(kinds),
             self._fsync_seconds: product(chains),
@@ -122,6 +127,9 @@ class Metrics:
             _series(self._sign_seconds, event.kind).observe(event.seconds)
         elif event.result == "refused" and event.label in DOUBLE_SIGN_REASONS:
             _series(self._prevented, event.chain_id, event.label).inc()
+
+    def missed_block(self, chain_id: ChainId, cause: MissCause) -> None:
+        _series(self._missed_blocks, chain_id, cause).inc()
 
     def raw_bytes(self, event: RawBytesEvent) -> None:
         """Count a request to sign raw bytes, and record its latency if it was signed."""
@@ -177,6 +185,7 @@ class _Scrape(Collector):
 _GAUGES: Final = {
     "cmkms_build_info": "Always 1, labeled with the cmkms and Python versions.",
     "cmkms_maintenance_until_seconds": "Unix time at which the maintenance window ends; 0 if there is none.",
+    "cmkms_disk_ok": "0 if the disk that holds the home is nearly full or cannot be written.",
     "cmkms_raft_is_leader": "1 if this replica is the leader.",
     "cmkms_raft_has_leader": "1 if this replica knows of a current leader.",
     "cmkms_raft_term": "Current Raft term, which increases with every election attempt.",
@@ -186,6 +195,11 @@ _GAUGES: Final = {
     "cmkms_last_signed_round": "Round of the last signature.",
     "cmkms_last_signed_step": "Step of the last signature (1 proposal, 2 prevote, 3 precommit); 0 before the first.",
     "cmkms_heights_missed": "Number of the last 100 heights at which this validator's precommit was missing or late.",
+    "cmkms_missing_blocks": (
+        "Blocks missed so far, by the latest cause, while the validator is missing blocks; otherwise absent."
+    ),
+    "cmkms_vote_held": "1 while the cluster cannot sign and a vote is on hold, by cause; otherwise absent.",
+    "cmkms_rpc_up": "1 if the RPC endpoint responds and keeps up with the chain.",
     "cmkms_slashing_missed": "Blocks that this validator missed in the chain's slashing window.",
     "cmkms_slashing_may_miss": (
         "Maximum number of blocks that this validator can miss per slashing window without being jailed."
@@ -233,9 +247,20 @@ def _on_chain_gauges(report: OnChain) -> Iterator[tuple[str, float]]:
         yield "cmkms_on_chain_timestamp_seconds", unix(report.observed_at) or 0
 
 
+def _outcome_gauges(chain: ChainStatus, labels: dict[str, str]) -> Iterator[tuple[str, dict[str, str], float]]:
+    """Yield the gauges that show why votes are not reaching the chain, and whether the replica can see the chain."""
+    if chain.missing is not None:
+        yield "cmkms_missing_blocks", labels | {"cause": chain.missing.cause}, chain.missing.blocks
+    if chain.held is not None:
+        yield "cmkms_vote_held", labels | {"cause": chain.held}, 1
+    for endpoint in chain.rpc:
+        yield "cmkms_rpc_up", labels | {"endpoint": endpoint.name}, endpoint.is_up
+
+
 def _gauges(status: NodeStatus) -> Iterator[tuple[str, dict[str, str], float]]:
     yield "cmkms_build_info", {"version": status.version, "python": platform.python_version()}, 1
     yield "cmkms_maintenance_until_seconds", {}, unix(status.maintenance) or 0
+    yield "cmkms_disk_ok", {}, not any(one.code in {DiskFull.code, DiskUnwritable.code} for one in status.problems)
     yield "cmkms_raft_is_leader", {}, status.is_leader
     yield "cmkms_raft_has_leader", {}, bool(status.leader_id)
     yield "cmkms_raft_term", {}, status.term
@@ -250,6 +275,7 @@ def _gauges(status: NodeStatus) -> Iterator[tuple[str, dict[str, str], float]]:
         yield "cmkms_last_signed_round", labels, last.round if last else 0
         yield "cmkms_last_signed_step", labels, last.step if last else 0
         yield "cmkms_heights_missed", labels, chain.heights_missed
+        yield from _outcome_gauges(chain, labels)
         yield "cmkms_heights_voted_nil", labels, chain.nil_heights
         for name, value in _on_chain_gauges(chain.on_chain) if chain.on_chain else ():
             yield name, labels, value

@@ -2,11 +2,11 @@
 
 from __future__ import annotations
 
-import math
 from typing import Final
 
 from cmkms.common.reports import SignEvent
-from cmkms.monitoring.on_chain import SEARCHED_COMMITS, OnChain
+from cmkms.monitoring.missed_blocks import MissedBlocks
+from cmkms.monitoring.on_chain import OnChain, Presence
 
 HEIGHTS: Final = 100
 """The number of recent heights tracked, which is about ten minutes on most chains."""
@@ -25,64 +25,46 @@ class MissedVotes:
     """
 
     def __init__(self) -> None:
+        self.blocks: Final = MissedBlocks()
         self._reset()
 
     def _reset(self) -> None:
         self._in_time: dict[int, bool] = {}
         """Whether each recent height got its precommit in time. Heights that we did not observe are omitted."""
         self._newest = 0
-        self._absent: set[int] = set()
-        """Heights that the chain committed without our signature while the validator was in the set."""
-        self._last_present = 0
-        self._last_outside = 0
-        self._in_set_from = 1.0
+        self.precommitted = 0
+        """The last height that got its precommit in time."""
         self._has_no_gap = False
         self._nil_height = 0
         self.nil_heights = 0
         """The number of consecutive recent heights at which every precommit was nil."""
 
     @property
-    def heights(self) -> int:
-        return len(self._counted)
+    def suspected(self) -> list[int]:
+        """The heights that the requests alone suggest were missed."""
+        return [height for height, in_time in self._in_time.items() if not in_time and height != self._newest]
 
     @property
-    def missed(self) -> int:
-        """The number of counted heights with a missing or late precommit."""
-        return sum(height in self._absent or not self._in_time[height] for height in self._counted)
-
-    @property
-    def _counted(self) -> list[int]:
-        return sorted((self._in_time.keys() - {self._newest}) | self._absent)[-HEIGHTS:]
+    def _counted(self) -> dict[int, bool]:
+        """Whether each counted height was missed, according to the chain or else to the requests."""
+        shown = self.blocks.shown
+        missed = {height: not in_time for height, in_time in self._in_time.items() if height not in shown}
+        missed.pop(self._newest, None)
+        missed |= {
+            height: block.presence is Presence.MISSED for height, block in shown.items() if block.presence.is_due
+        }
+        return dict(sorted(missed.items())[-HEIGHTS:])
 
     def tally(self, report: OnChain | None) -> tuple[int, int]:
         """Return `(missed, counted)` heights, reconciled with the chain's own count.
 
         The chain resets its count when it jails a validator, and also covers heights from before this process started.
         """
-        if report is None or not report.window:
-            return self.missed, self.heights
-        if report.window <= HEIGHTS:
+        if report is not None and 0 < report.window <= HEIGHTS:
             return report.missed, report.window
-        return min(self.missed, report.missed), self.heights
-
-    def observe_chain(self, report: OnChain, last_signed: int) -> None:
-        """Count the blocks since the validator's last signature, which the cluster issued at `last_signed`."""
-        if report.trouble:
-            return
-        if report.is_outside or report.is_jailed:
-            self._last_outside, self._in_set_from = report.height, math.inf
-            self.skip_unseen()
-        elif report.height != self._last_outside:
-            self._in_set_from = min(self._in_set_from, report.height + 1)
-        self._last_present = max(self._last_present, report.signed)
-        # The latest commit is not final, so the chain does not count it either.
-        searched_from = report.height - SEARCHED_COMMITS + 1
-        since = max(last_signed, self._last_present) or searched_from
-        first = report.signed + 1 if report.signed else min(since + 1, searched_from)
-        most = min(report.missed, HEIGHTS) if report.window else HEIGHTS
-        first = int(min(max(first, self._in_set_from, report.height - most), report.height))
-        self._absent = {height for height in self._absent if abs(height - report.height) <= HEIGHTS}
-        self._absent.update(range(first, report.height))
+        counted = self._counted
+        missed = sum(counted.values())
+        return min(missed, report.missed) if report is not None and report.window else missed, len(counted)
 
     def skip_unseen(self) -> None:
         """Resume counting at the next requested height, because peers may have signed without reporting it."""
@@ -106,11 +88,13 @@ class MissedVotes:
         if event.height < self._newest - HEIGHTS:
             # A testnet was reset with the same chain ID.
             self._reset()
+            self.blocks.reset()
         self.requested(event.height)
         if event.kind != "precommit":
             return
-        if event.height in self._in_time:
-            self._in_time[event.height] |= waited < IN_TIME_SECONDS
+        if waited < IN_TIME_SECONDS and event.height in self._in_time:
+            self._in_time[event.height] = True
+            self.precommitted = max(self.precommitted, event.height)
         if event.height == self._newest:
             if event.block_hash:
                 self.nil_heights = 0

@@ -2,8 +2,9 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
-from typing import Final
+from collections.abc import Iterable, Mapping, Sequence
+from enum import IntEnum
+from typing import Final, NamedTuple
 
 from msgspec import Struct
 from msgspec.structs import replace
@@ -12,6 +13,37 @@ from cmkms.monitoring.times import duration, unix
 
 SEARCHED_COMMITS: Final = 3
 """The number of recent blocks searched for our signature, since any one precommit may have arrived too late."""
+
+
+class Presence(IntEnum):
+    """A key's part in one block's commit. Of a validator's several keys, the one with the highest value counts."""
+
+    UNKNOWN = 0
+    """The key is absent, and the node did not show whether it was in the validator set."""
+    OUTSIDE = 1
+    ABSENT = 2
+    """The key is absent from a commit that is not final, and may yet be added."""
+    MISSED = 3
+    SIGNED = 4
+
+    @property
+    def is_due(self) -> bool:
+        """Whether the key is known to have been in the validator set."""
+        return self >= Presence.MISSED
+
+
+class Block(NamedTuple):
+    """One block's commit. `time` is the median Unix time of the other validators' precommits, or None if unknown."""
+
+    presence: Presence
+    round: int
+    time: float | None
+
+
+def combine_blocks(by_key: Iterable[Mapping[int, Block]]) -> dict[int, Block]:
+    """Merge the blocks that were read for each of one validator's keys."""
+    blocks = sorted((item for blocks in by_key for item in blocks.items()), key=lambda item: item[1].presence)
+    return dict(blocks)
 
 
 class OnChain(Struct, frozen=True):

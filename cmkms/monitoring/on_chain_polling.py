@@ -1,7 +1,7 @@
 """Decide when to poll RPC for a validator's on-chain statistics.
 
-A healthy validator's statistics rarely change, and a replica may serve a hundred chains, so once a minute is enough.
-While they are likely to change, we poll once per block.
+While the statistics are likely to change, we poll once per block. A validator that is voting is polled less often, only
+to see that its votes are being included. Otherwise, once a minute is enough.
 """
 
 from __future__ import annotations
@@ -21,6 +21,10 @@ _MIN_SECONDS: Final = 0.5
 IDLE_SECONDS: Final = 60.0
 INACTIVE_SECONDS: Final = 6.0
 """Maximum interval before activation. It is short because activation depends on the chain's current height."""
+_VOTING_BLOCKS: Final = 2
+_VOTING_SECONDS: Final = 1.0
+_SECONDS_PER_CHAIN: Final = 0.3
+"""Lower bounds on the interval while the validator is voting. The last keeps many chains from delaying the votes."""
 _MAX_RETRY_SECONDS: Final = 15.0
 _DEFAULT_BLOCK_SECONDS: Final = 1.0
 _BLOCK_TIMES: Final = 5
@@ -56,7 +60,7 @@ class RefreshSchedule:
     """The polling schedule for one chain. All times are monotonic seconds."""
 
     def __init__(self) -> None:
-        self._polled_at = self._changed_at = self._voted_at = -math.inf
+        self._polled_at = self._blocks_read_at = self._changed_at = self._voted_at = -math.inf
         self._failing_since = math.inf
         self.quiet_until = -math.inf
         """Callers can skip `take_turn` until this time, unless there is a new signature or report."""
@@ -69,7 +73,7 @@ class RefreshSchedule:
     def take_turn(self, now: float, activity: Activity, report: OnChain) -> bool:
         """Record the current state, and return True if it is time to poll."""
         self._measure(now, max(activity.height, report.height + 1))
-        block_seconds = median(self._block_times or [_DEFAULT_BLOCK_SECONDS])
+        block_seconds = self._block_seconds
         if activity.height != self._voted:
             self._voted, self._voted_at = activity.height, now
         # We may see an on-time vote one tick late.
@@ -90,9 +94,21 @@ class RefreshSchedule:
             intervals.append(block_seconds)
         interval = max(min(intervals), _MIN_SECONDS) - TICK_SECONDS / 2
         if is_due := now >= self._polled_at + interval:
-            self._polled_at = now
+            self._polled_at = self._blocks_read_at = now
         self.quiet_until = min(stalls_at, self._polled_at + interval)
         return is_due
+
+    def take_block_turn(self, now: float, chains: int) -> bool:
+        """Return True if it is time to check that recent votes were included. The replica serves `chains` chains."""
+        interval = max(_VOTING_BLOCKS * self._block_seconds, _VOTING_SECONDS, chains * _SECONDS_PER_CHAIN)
+        is_voting = self._voted_at > self._blocks_read_at and self._failing_since == math.inf
+        if is_due := is_voting and now >= self._blocks_read_at + interval - TICK_SECONDS / 2:
+            self._blocks_read_at = now
+        return is_due
+
+    @property
+    def _block_seconds(self) -> float:
+        return median(self._block_times or [_DEFAULT_BLOCK_SECONDS])
 
     def _measure(self, now: float, height: int) -> None:
         before, seen_at = self._newest

@@ -18,6 +18,7 @@ from cmkms.core.errors import OperatorError
 from cmkms.core.guard.roster_id import majority
 from cmkms.core.votes.names import ChainId
 from cmkms.monitoring.health import ChainHealth
+from cmkms.monitoring.missed_blocks import MissRun
 from cmkms.monitoring.on_chain import OnChain
 from cmkms.monitoring.times import to_second
 from cmkms.problems import Problem, Remedy, text_of
@@ -196,6 +197,13 @@ class KeyStatus(Struct, frozen=True):
     state: KeyState
 
 
+class RpcStatus(Struct, frozen=True):
+    """One endpoint in `rpc`. It is up if it responds and keeps up with the chain."""
+
+    name: str
+    is_up: bool
+
+
 class ChainStatus(ChainHealth, frozen=True):
     """One chain's status: its health, key, guard, connections, last signature and refused requests.
 
@@ -231,6 +239,9 @@ class ChainStatus(ChainHealth, frozen=True):
     """Whether the guard has just started, so that a vote that needs it waits for a sentry until the next block."""
     rpc_problems: tuple[str, ...] = ()
     """The cause and remedy for each failing `rpc` endpoint."""
+    rpc: tuple[RpcStatus, ...] = ()
+    misses: tuple[MissRun, ...] = ()
+    """The most recent runs of missed blocks, oldest first."""
 
     @property
     def foreign_nodes(self) -> tuple[str, ...]:
@@ -283,6 +294,8 @@ class PeerGuardStatus(Struct, frozen=True):
     round: int
     step: int
     reason: str = ""
+    may_have_lost_votes: bool = False
+    """Whether it is active but has yet to verify its watermark, as after a reboot."""
 
 
 class PeerStatus(Struct, frozen=True):
@@ -412,6 +425,8 @@ class NodeStatus(Struct, frozen=True):
                 PeerGuardStatus(
                     *(chain_id, guard.state, guard.generation, guard.sequence, guard.height, guard.round, guard.step),
                     reason=guard.fuse.reason if guard.fuse else guard.reason,
+                    may_have_lost_votes=guard.verification is not None
+                    and guard.verification.trust not in {"verified", "intact"},
                 )
                 for chain_id, guard in guards
             ),
@@ -477,6 +492,11 @@ class NodeStatus(Struct, frozen=True):
         )
         why = "no node is connected, so nothing is being signed"
         return [*summarize_problems((chain.chain_id, "; ".join((why, *chain.foreign_nodes))) for chain in silent)]
+
+    def missed(self) -> list[str]:
+        """Describe the chains that are advancing without their validator's votes."""
+        missing = ((chain, chain.missing) for chain in self.chains if chain.missing and not chain.jail)
+        return [f"{chain.chain_id}: {blocks.extent(chain.on_chain)}: {blocks.why}" for chain, blocks in missing]
 
     def left_to_do(self) -> list[str]:
         """Return the operator's tasks for guards that are ready, such as dealing with a refused state file."""

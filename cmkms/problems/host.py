@@ -172,6 +172,17 @@ class DiskUnwritable(Problem, frozen=True):
     reason: str
 
 
+class DiskFull(Problem, frozen=True):
+    code = "disk-full"
+    message = (
+        "the disk that holds {path} is running out of {resource}, so the history may be incomplete and membership "
+        "changes may fail. Delete something outside the home"
+    )
+
+    path: PurePath
+    resource: str
+
+
 class DiskSlow(Problem, frozen=True):
     code = "disk-fails"
     message = (

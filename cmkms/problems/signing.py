@@ -126,9 +126,16 @@ class LeaderCutOff(Problem, frozen=True):
 
 class Unanswered(Problem, frozen=True):
     code = "no-answer"
-    message = "a node has been waiting {seconds:.0f} s for a signature; check the leader's log"
+    message = "a node has been waiting {seconds:.0f} s for a signature, and no replica has reported why"
 
     seconds: float
+
+
+class VoteHeld(Problem, frozen=True):
+    code = "no-answer"
+    message = "the node's vote is on hold because {why}"
+
+    why: str
 
 
 class UnansweredWithoutReplica(Problem, frozen=True):

@@ -12,7 +12,7 @@ from functools import partial
 from typing import Final, NamedTuple
 
 from cmkms import __version__
-from cmkms.cluster.peers.messages import HelloMember, Message, Report, Shares
+from cmkms.cluster.peers.messages import DelayReport, HelloMember, Message, Report, Shares
 from cmkms.cluster.peers.network import PeerNetwork
 from cmkms.cluster.timing import Timing
 from cmkms.config.model import NodeConfig
@@ -137,6 +137,9 @@ def _has_shares(replica: Replica) -> bool:
 
 def _report_requests(replica: Replica, network: PeerNetwork, ports: Ports) -> None:
     network.write_contacts()
-    report = Report(ports.recent.sync_seconds[replica.others.me], ports.recent.take_unsent())
+    events, delays = ports.recent.take_unsent()
+    report = Report(ports.recent.sync_seconds[replica.others.me], events)
     for member in replica.others.names:
+        if delays is not None:
+            network.send(member, DelayReport(delays))
         network.send(member, report)

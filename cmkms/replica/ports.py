@@ -26,7 +26,7 @@ from cmkms.keys.consensus import KeyInShares, KeyInStore
 from cmkms.keys.identity import Identity
 from cmkms.keys.types import WholeKey
 from cmkms.monitoring.logs import Log
-from cmkms.monitoring.on_chain import OnChain
+from cmkms.monitoring.on_chain import Block, OnChain
 from cmkms.monitoring.recent_requests import RecentRequests
 from cmkms.problems import Problem
 from cmkms.replica.home.key_loading import LoadedKey
@@ -139,6 +139,14 @@ class RpcNodes(Protocol):
 
     def problems(self, *, is_awaited: bool) -> Sequence[Problem]:
         """Return the problems with the endpoints. `is_awaited` is True if a vote is waiting on them."""
+
+    @property
+    def reports(self) -> Mapping[str, OnChain]:
+        """The result of each endpoint's last poll."""
+
+    @property
+    def blocks(self) -> Mapping[int, Block]:
+        """The recent blocks according to the most advanced endpoint."""
 
     def close(self) -> None:
         """Stop polling."""

@@ -93,6 +93,8 @@ class PendingVote:
     """The members that have accepted a variant with a different timestamp."""
     against: dict[str, Decision] = field(default_factory=dict)
     """The members that will never accept any variant, with their verdicts."""
+    deferred: dict[str, Refused] = field(default_factory=dict)
+    """The members that have refused temporarily, whatever they responded afterward. It only explains a delay."""
 
     def __post_init__(self) -> None:
         self.sign_bytes = self.asked

@@ -133,6 +133,9 @@ class MajorityQuorum:
             if vote.begun:
                 self.refresh_watermarks()
 
+    def is_deciding(self, vote: PendingVote) -> bool:
+        return self._votes.get(vote.hrs) is vote
+
     @property
     def order(self) -> tuple[str, ...]:
         """The guards in the order in which they are asked, fastest first."""
@@ -310,6 +313,7 @@ class MajorityQuorum:
                 return
             case Refused(because=because) as refused if because in _TEMPORARY:
                 self._refusals[member] = f"refused: {because.value}{': ' if refused.detail else ''}{refused.detail}"
+                vote.deferred[member] = refused
                 return
             case verdict:
                 # The guard may have accepted this vote or a variant and then a later vote. Either way, it will never

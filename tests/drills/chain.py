@@ -5,6 +5,7 @@ import contextlib
 import hashlib
 from bisect import bisect_left
 from dataclasses import dataclass
+from itertools import takewhile
 
 from judge.values import MessageType, Time
 
@@ -39,6 +40,8 @@ class Chain:
         self.id = chain_id
         self.has_node = False
         """Whether our node is running, so that blocks wait for its votes."""
+        self.loses_votes = False
+        """Whether our validator's messages get lost on their way to the others."""
         self._watchers = 0
         self._woken = asyncio.Event()
         self._committed = asyncio.Event()
@@ -83,9 +86,15 @@ class Chain:
         block = self._blocks[bisect_left(self._blocks, height, key=lambda block: block.height)]
         return block if block.height == height else Block(height, block.time, None)
 
+    @property
+    def missed(self):
+        """The number of consecutive recent blocks that our validator was due to sign, but did not."""
+        recent = takewhile(lambda block: self.validator_at(block.height) and not block.precommit, self._blocks[:0:-1])
+        return sum(1 for _ in recent)
+
     def receive(self, message):
         """Accept a signed vote or proposal from our validator, unless it is too late."""
-        if message.height == self.height:
+        if message.height == self.height and not self.loses_votes:
             self.messages.setdefault(message.type, message)
 
     def node_finished(self, height):

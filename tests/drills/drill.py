@@ -10,7 +10,7 @@ from dataclasses import dataclass, replace
 from enum import Enum
 from pathlib import Path
 
-from tests.drills import checks
+from tests.drills import checks, misses
 from tests.drills.events import Disturbance
 from tests.drills.homes import place_of, set_up
 from tests.drills.keys import custody_of
@@ -105,6 +105,8 @@ class _Drill:
             if site.pending or site.discarded:
                 await self._take(site, "transaction" if site.pending else "late-transaction", "final ")
             await self._check_failures(site, "the last step")
+            self._enter(site, "missed blocks after the last step")
+            await misses.check_cause(site, random.Random(f"{plan.seed} {plan.steps}"))
         except DrillError:
             for machine in (machine for machine in site.machines if machine.is_started):
                 site.note(f"/status of {machine.name}: {(await machine.get('/status'))[1]}")
@@ -130,7 +132,8 @@ class _Drill:
         site.terminal.ran.clear()
         site.terminal.disturbance = Disturbance(site, step.commands[0], during) if during else None
         try:
-            await asyncio.wait_for(step.perform(site), _STEP_SECONDS)
+            async with misses.never_green(site):
+                await asyncio.wait_for(step.perform(site), _STEP_SECONDS)
         except TimeoutError:
             raise DrillError("the step does not finish") from None
         if missing := set(step.commands) - site.terminal.ran:

@@ -1,6 +1,7 @@
 """Our validator's node, which follows the simulated chain and requests signatures as CometBFT does."""
 
 import asyncio
+import contextlib
 from dataclasses import replace
 
 from judge.chain import block_id
@@ -36,6 +37,7 @@ class Validator:
         self._challenge_due = False
         self._connection = 0
         self._raw_requests = []
+        self._between_heights = asyncio.Event()
 
     async def start(self):
         self._node = SimulatedNode(self.address, self.chain.id, name=self.chain.id, witness=self._observe)
@@ -57,6 +59,14 @@ class Validator:
         await asyncio.wait([task])
         if not task.cancelled():
             task.result()
+
+    @contextlib.asynccontextmanager
+    async def hung(self):
+        """Stop requesting votes for a while, but stay connected to the signer."""
+        await self._between_heights.wait()
+        await self._end_task()
+        yield
+        self._task = asyncio.create_task(self._run())
 
     async def next_signer(self):
         """Switch to the replica that has waited longest, which sees this as a node startup."""
@@ -103,7 +113,9 @@ class Validator:
             while self._raw_requests:
                 message, reply = self._raw_requests.pop()
                 reply.set_result(await self._request(self._node.raw(message)))
+            self._between_heights.set()
             await self.chain.reach(height + 1)
+            self._between_heights.clear()
             # The node requests the key after every block, even while catching up. After a jump, it uses block sync.
             height = height + 1 if self.chain.height - height < 100 else self.chain.height
             if answer := await self._request(self._node.pub_key()):

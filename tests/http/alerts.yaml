@@ -260,3 +260,38 @@ tests:
       - expr: count by (alertname) (ALERTS{alertstate="firing"})
         eval_time: 10m
         exp_samples: [{labels: '{alertname="CmkmsReplicaMissing"}', value: 1}]
+
+  - name: the node hangs while the chain advances
+    interval: 1m
+    input_series:
+      - {series: 'cmkms_can_sign{job="cmkms", chain_id="c-1", instance="a"}', values: 1x10}
+      - {series: 'cmkms_missing_blocks{job="cmkms", chain_id="c-1", cause="node-late", instance="a"}', values: _x2 4 stale}
+      - {series: 'cmkms_missing_blocks{job="cmkms", chain_id="c-1", cause="node-silent", instance="a"}', values: _x3 14 24 stale}
+    alert_rule_test:
+      - {alertname: CmkmsMissingBlocks, eval_time: 2m, exp_alerts: []}
+      - alertname: CmkmsMissingBlocks
+        eval_time: 3m
+        exp_alerts:
+          - exp_labels: {job: cmkms, chain_id: c-1, severity: critical}
+            exp_annotations:
+              summary: c-1 has committed 14 blocks without this validator's vote. The cause is node-silent. `cmkms status` shows what to do.
+              runbook: docs/INCIDENTS.md#missing-blocks
+    promql_expr_test:
+      - expr: count by (alertname) (ALERTS{alertstate="firing"})
+        eval_time: 4m
+        exp_samples: [{labels: '{alertname="CmkmsMissingBlocks"}', value: 1}]
+      - {expr: count(ALERTS), eval_time: 6m, exp_samples: []}
+
+  - name: one replica loses the sentry, and another's disk fills up
+    interval: 1m
+    input_series:
+      - {series: 'cmkms_can_sign{job="cmkms", chain_id="c-1", instance="a"}', values: 1x10}
+      - {series: 'cmkms_rpc_up{job="cmkms", chain_id="c-1", endpoint="rpc 1", instance="a"}', values: 1x2 0x8}
+      - {series: 'cmkms_rpc_up{job="cmkms", chain_id="c-1", endpoint="rpc 1", instance="b"}', values: 1x10}
+      - {series: 'cmkms_disk_ok{job="cmkms", instance="b"}', values: 1x2 0x8}
+    promql_expr_test:
+      - expr: count by (alertname) (ALERTS{alertstate="firing"})
+        eval_time: 6m
+        exp_samples:
+          - {labels: '{alertname="CmkmsSentryDown"}', value: 1}
+          - {labels: '{alertname="CmkmsDiskFull"}', value: 1}

@@ -14,8 +14,10 @@ import pytest_asyncio
 import yaml
 from msgspec.structs import replace
 
-from cmkms.common.reports import SignEvent
+from cmkms.common.reports import MissCause, SignEvent
+from cmkms.monitoring.on_chain import OnChain
 from tests.support.ports import free_port
+from tests.support.statuses import CHAIN, MISSING
 from tests.support.timeouts import within
 
 CONFIGS = Path(__file__).parents[2] / "configs"
@@ -57,7 +59,7 @@ async def prometheus(served, tmp_path):
 async def test_every_dashboard_query_returns_data_and_every_rule_evaluates(served, prometheus):
     dashboard = json.loads((CONFIGS / "grafana.json").read_text())
     queries = {target["expr"] for panel in dashboard["panels"] for target in panel["targets"]}
-    served.status = replace(served.status, is_leader=True)
+    served.status = replace(served.status, is_leader=True, chains=(MISSING,))
     missing = {
         query.replace("$job", "cmkms").replace("$chain", ".*").replace("$__rate_interval", "10s") for query in queries
     }
@@ -66,6 +68,7 @@ async def test_every_dashboard_query_returns_data_and_every_rule_evaluates(serve
             served.metrics.sign_request(SignEvent("testnet-1", "prevote", 5, 0, 2, b"", "x", "signed", seconds=0.001))
             served.metrics.guard_fsync("testnet-1", 0.001)
             served.metrics.quorum("testnet-1", 0.001)
+            served.metrics.missed_block("testnet-1", MissCause.NODE_SILENT)
             await asyncio.sleep(0.1)
             with suppress(httpx.TransportError):  # Prometheus is still starting
                 for query in tuple(missing):
@@ -78,3 +81,28 @@ async def test_every_dashboard_query_returns_data_and_every_rule_evaluates(serve
             await asyncio.sleep(0.1)
             rules = (await prometheus.get("rules")).json()["data"]["groups"][0]["rules"]
     assert {rule["name"]: rule.get("lastError") for rule in rules if rule["health"] != "ok"} == {}
+
+
+@pytest.mark.skipif(PROMETHEUS is None, reason="needs `prometheus`")
+async def test_first_panel_shows_the_validators_state_even_if_the_signer_is_ready(served, prometheus):
+    panel = json.loads((CONFIGS / "grafana.json").read_text())["panels"][0]
+    query = panel["targets"][0]["expr"].replace("$job", "cmkms").replace("$chain", ".*")
+    states = panel["fieldConfig"]["defaults"]["mappings"][0]["options"]
+
+    async def shown():
+        await asyncio.sleep(0.1)
+        with suppress(httpx.TransportError, ValueError):  # Prometheus is still starting
+            found = (await prometheus.get("query", params={"query": query})).json()["data"]["result"]
+            return [states[series["value"][1]]["text"] for series in found]
+        return []
+
+    for state, chain in {
+        "Missing blocks": MISSING,
+        "No node is connected": replace(CHAIN, connections=CHAIN.connections[1:]),
+        "Jailed": replace(CHAIN, on_chain=OnChain(height=91, is_jailed=True, is_outside=True)),
+        "Signing": replace(CHAIN, last_signed=replace(CHAIN.last_signed, height=99)),
+    }.items():
+        served.status = replace(served.status, chains=(chain,))
+        async with asyncio.timeout(within(15)):
+            while await shown() != [state]:
+                pass

@@ -69,7 +69,8 @@ async def test_status_describes_replica_and_chains(served):
         **dict.fromkeys(("nil_heights", "heights_missed", "heights_counted"), 0),
         **troubles,
         **empty("since", "signed_at", "rotation"),
-        "keys": [],
+        **{name: [] for name in ("keys", "misses", "rpc")},
+        **dict.fromkeys(("missing", "held")),
         "awaits_block": False,
     }
 
@@ -79,7 +80,7 @@ async def test_status_describes_peers(served):
     peers = peer("b", guards=(guard,)), peer("c", connected=False, last_seen_seconds=None, detail="refused", guards=())
     served.status = replace(served.status, peers=peers)
     fused = {"chain_id": "testnet-1", "state": "fused", "generation": 1, "reason": "fdatasync failed"}
-    fused |= {"sequence": 60, "height": 20, "round": 0, "step": 2}
+    fused |= {"sequence": 60, "height": 20, "round": 0, "step": 2, "may_have_lost_votes": False}
     both = {"release": "0.2.0", "nodes": 0, "turns_away": False} | empty("since", "page", "reported_by")
     b = {"id": "b", "address": "10.0.0.98:9430", "connected": True, "last_seen_seconds": 0.1, "guards": [fused]}
     c = {"id": "c", "address": "10.0.0.99:9430", "connected": False, "last_seen_seconds": None, "guards": []}

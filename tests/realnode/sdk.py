@@ -76,6 +76,9 @@ class SdkNode:
     def close(self):
         self._child.kill_9()
 
+    def send_signal(self, number):
+        self._child.send_signal(number)
+
     def logs(self):
         return self._child.tail()
 

@@ -1,6 +1,11 @@
 """The status of a healthy three-replica cluster as seen by replica `a`, for tests to modify."""
 
+from msgspec.structs import replace
+
+from cmkms.common.reports import MissCause
 from cmkms.monitoring.health import ReplicaHealth
+from cmkms.monitoring.missed_blocks import Missing, MissRun
+from cmkms.monitoring.on_chain import OnChain
 from cmkms.monitoring.status import (
     ChainStatus,
     ConnectionStatus,
@@ -12,6 +17,7 @@ from cmkms.monitoring.status import (
     PeerStatus,
     PubKey,
     RosterStatus,
+    RpcStatus,
 )
 
 CHAIN = ChainStatus(
@@ -31,6 +37,17 @@ CHAIN = ChainStatus(
     parts=(ReplicaHealth("a"), ReplicaHealth("b"), ReplicaHealth("c")),
     roster=RosterStatus(1, ("a", "b", "c"), 2, "2026-12-21T07:00:00.000Z", ("a", "b")),
 )
+
+_SINCE = "2026-12-21T08:00:00.000Z"
+MISSING = replace(
+    CHAIN,
+    code="missing-blocks",
+    missing=Missing(70, None, is_lower_bound=False, cause=MissCause.NODE_SILENT, detail="", since=_SINCE),
+    misses=(MissRun(21, 90, MissCause.NODE_SILENT, "", _SINCE),),
+    on_chain=OnChain(height=91, missed=70, window=100, may_miss=95),
+    rpc=(RpcStatus("rpc 1 (http://10.0.0.30:26657)", is_up=True),),
+)
+"""The same chain after its node has hung for 70 blocks."""
 
 
 def peer(name, **changed):

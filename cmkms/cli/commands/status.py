@@ -60,15 +60,15 @@ def status(
         flag(
             "--check",
             "Run a health check. Exits with 0 if the cluster is signing; 1 if it cannot sign, a chain has lost "
-            "its node, or a validator is jailed or tombstoned; and 3 (DANGER) if another signer is, or may be, "
-            "using the key.",
+            "its node, or a validator is missing blocks, jailed or tombstoned; and 3 (DANGER) if another signer is, "
+            "or may be, using the key.",
         ),
     ] = False,
 ) -> None:
     """Show cluster health and how to fix any problems.
 
-    Reports whether the cluster can sign, the state of each replica, the leader and the last signed height. Queries the
-    local replica, or the one at --http-addr.
+    Reports whether the cluster can sign, any missed blocks and their causes, the state of each replica, the leader and
+    the last signed height. Queries the local replica, or the one at --http-addr.
     """
     if check and watch is not None:
         raise OperatorError(
@@ -94,13 +94,15 @@ def _check(chain: str | None, home: str | None, http_addr: str | None) -> None:
     dangers = body.dangers
     for danger in dangers:
         typer.echo(f"DANGER: {printable(danger)}", err=True)
+    for text in (missed := body.missed()):
+        typer.echo(f"MISSING BLOCKS: {printable(text)}", err=True)
     obstacles = [obstacle for obstacle in body.obstacles() if obstacle not in dangers]
     for obstacle in obstacles:
         typer.echo(f"cannot sign: {printable(obstacle)}", err=True)
     jailed = [chain for chain in body.chains if chain.jail]
     for one in jailed:
         typer.echo(printable(f"{one.jail.upper()}: {one.chain_id}: {one.notice}"), err=True)
-    if dangers or obstacles or jailed:
+    if dangers or missed or obstacles or jailed:
         raise typer.Exit(EXIT_DANGER if dangers else EXIT_FAILED)
     print_can_sign(body)
     if body.unserved():
@@ -143,8 +145,8 @@ def history(
 ) -> None:
     """Show recent cluster events, oldest first.
 
-    Events include leader changes and their causes, missed and refused votes, and guard changes. They are read from the
-    home directory, so the replica does not have to be running.
+    Events include leader changes and their causes, missed blocks and theirs, refused votes, and guard changes. They
+    are read from the home directory, so the replica does not have to be running.
     """
     entries = read_history(home_at(home).history_file)[-last:]
     if output is OutputFormat.JSON:
@@ -281,6 +283,8 @@ def _chain(chain: ChainStatus) -> Iterator[_Line]:
         yield _Line(chain.roster.summary, label="members")
     if chain.heights_missed:
         yield _Line(f"{chain.heights_missed} of the last {chain.heights_counted} heights", _DOUBTFUL, label="missed")
+    for index, run in enumerate(reversed(chain.misses)):
+        yield _Line(f"{to_second(run.since)} UTC, {run.heights}: {run.why}", label=" " if index else "last misses")
     if chain.on_chain is not None:
         yield from _on_chain(chain.on_chain)
 

@@ -39,13 +39,16 @@ from cmkms.common.binary import (
 )
 from cmkms.common.reports import (
     MAX_REPORTED,
+    Delays,
     KeyState,
     Maintenance,
+    MissCause,
     NodeSeen,
     NodeState,
     SignEvent,
     SignKind,
     SignResult,
+    StallReport,
 )
 from cmkms.core.guard.decide import Accepted, Blocked, Conflict, Decision, Held, Refused, RefusedBecause, Regression
 from cmkms.core.guard.initial_watermark import InitialWatermark, WatermarkKind
@@ -147,6 +150,22 @@ EVENT: Final = Record(
 
 NODE: Final = Record(
     NodeSeen, chain_id=CHAIN_ID, address=TEXT, state=numbered(dict(enumerate(get_args(NodeState)))), seconds=U32
+)
+
+STALL: Final = Record(
+    StallReport,
+    chain_id=CHAIN_ID,
+    cause=numbered(dict(enumerate(MissCause))),
+    detail=TEXT,
+    seconds=SECONDS,
+    age=SECONDS,
+)
+DELAYS: Final = Record(
+    Delays,
+    ages=Many("B", MAX_REPORTED, SECONDS),
+    stalls=Many("H", MAX_GUARDS, STALL),
+    slow_write=SECONDS,
+    has_disk_failed=FLAG,
 )
 
 Flag = Annotated[bool, FLAG]
@@ -331,6 +350,12 @@ class Report(OwnMessage, frozen=True):
 
     sync_seconds: Seconds
     events: Annotated[tuple[SignEvent, ...], Many("B", MAX_REPORTED, EVENT)]
+
+
+class DelayReport(OwnMessage, frozen=True):
+    """Precedes a `Report` with the timing that explains missed blocks. Optional, and for display."""
+
+    delays: Annotated[Delays, DELAYS]
 
 
 class LatencyWarning(OwnMessage, frozen=True):
@@ -677,6 +702,7 @@ MESSAGES: Final = OneOf[Message](
         153: Record(KeyTable),
         154: Record(KeyRequest),
         160: Record(NoiseKey),
+        161: Record(DelayReport),
     },
     optional_from=_FIRST_OPTIONAL,
 )

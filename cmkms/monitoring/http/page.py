@@ -18,9 +18,10 @@ from typing import Any, Final
 from jinja2 import Environment, StrictUndefined, Template
 
 from cmkms.monitoring.advice import advice
-from cmkms.monitoring.headline import Row, chain_rows, chain_summaries, headline, table
+from cmkms.monitoring.headline import Outcome, Row, chain_rows, chain_summaries, headline, table
 from cmkms.monitoring.history import History
-from cmkms.monitoring.recent_requests import SLOW_SYNC_SECONDS, CompletedRequest, RecentRequests
+from cmkms.monitoring.miss_causes import CompletedRequest
+from cmkms.monitoring.recent_requests import SLOW_SYNC_SECONDS, RecentRequests
 from cmkms.monitoring.status import ChainStatus, NodeStatus
 from cmkms.monitoring.times import duration, rfc3339, short_duration, unix
 from cmkms.problems.manual import sections
@@ -60,7 +61,7 @@ class Page:
             runs=[(chains, run.split("`")) for chains, run in advice(status, shown)],
             since=shown.since,
             lasts="" if (since := unix(shown.since)) is None else duration(max(0.0, time() - since)),
-            trouble=self._last_lost_vote(shown.since) if status.can_sign else "",
+            trouble=self._last_lost_vote(shown.since) if shown.verdict == Outcome.CAN_SIGN else "",
             parts=[] if worst is None else [not part.trouble for part in worst.parts],
             replicas=[self._replica(row, pages.get(row.id, "")) for row in table(status)],
             # With several chains, show only one row each, because the page is rendered on the event loop that signs.
@@ -91,6 +92,7 @@ class Page:
             "last": f"{last.kind}, round {last.round}{ago}" if last else "nothing signed yet",
             "missed": _missed(chain),
             "has_missed": bool(chain.heights_missed or (chain.on_chain and chain.on_chain.missed)),
+            "misses": chain.misses[::-1],
             "checked": chain.on_chain.describe_age(time()) if chain.on_chain else "",
             "roster": "" if chain.roster is None else f"members: {chain.roster.summary}",
             "latency": f"latency p50 {short_duration(median(times))}, max {short_duration(max(times))}"

@@ -4,21 +4,19 @@ from __future__ import annotations
 
 import math
 import time
-from base64 import b64decode
-from datetime import UTC, datetime
+from collections.abc import Mapping
 from typing import Final, NamedTuple
 
 from msgspec.structs import replace
 
 from cmkms.core.votes.names import KeyId, chain_of, signs_for
-from cmkms.core.votes.signbytes import CanonicalMessage, encode_sign_bytes
-from cmkms.core.votes.values import NIL_BLOCK, BlockID, PartSetHeader, SignedMsgType, Timestamp
-from cmkms.monitoring.on_chain import SEARCHED_COMMITS, OnChain
+from cmkms.monitoring.on_chain import Block, OnChain
 from cmkms.monitoring.times import duration, rfc3339, unix
 from cmkms.nodes.rpc import slashing
+from cmkms.nodes.rpc.blocks import BlockReader, Precommit
 from cmkms.nodes.rpc.client import NodeRpc
 from cmkms.nodes.rpc.endpoint import RpcError
-from cmkms.nodes.rpc.replies import Commit, CommitSignature, SyncInfo
+from cmkms.nodes.rpc.replies import SyncInfo
 from cmkms.problems import Problem
 from cmkms.problems.network import NodeCatchingUp, NodeHasNoRecentBlock
 
@@ -30,26 +28,11 @@ _PARAMS_SECONDS: Final = 60.0
 """How long the slashing parameters are cached. They change only through governance proposals."""
 
 
-class Precommit(NamedTuple):
-    """A precommit taken from a block, not yet verified."""
-
-    sign_bytes: bytes
-    signature: bytes
-
-
 class Reading(NamedTuple):
     """The result of one poll. `precommits` holds the validator's precommits from recent blocks, newest first."""
 
     report: OnChain
     precommits: tuple[Precommit, ...] = ()
-
-
-class _Presence(NamedTuple):
-    """The validator's entry in one commit. `precommit` is None if it is absent or has an unknown format."""
-
-    is_present: bool
-    is_final: bool
-    precommit: Precommit | None = None
 
 
 class ValidatorReader:
@@ -59,9 +42,14 @@ class ValidatorReader:
         self._node = node
         self._key_id = key_id
         self._address = address.upper()
-        self._commits: dict[int, _Presence] = {}
+        self._blocks = BlockReader(node, self._address)
         self._params = slashing.Params(0, 0)
         self._params_expire_at = -math.inf
+
+    @property
+    def blocks(self) -> Mapping[int, Block]:
+        """The recent blocks that the polls have read."""
+        return self._blocks.blocks
 
     def read(self) -> Reading:
         """Poll the node. A failure is reported in `OnChain.trouble` rather than raised."""
@@ -79,9 +67,7 @@ class ValidatorReader:
         height = sync.latest_block_height
         if (height or sync.catching_up) and (reason := lag_of(sync)):
             return Reading(OnChain(height, trouble=f"{node.name} is not up to date: {reason}", is_behind=True))
-        searched = range(height, max(height - SEARCHED_COMMITS, 0), -1)
-        self._commits = {block: self._presence(network, block) for block in searched}
-        signed = next((block for block in searched if self._commits[block].is_present), 0)
+        signed, precommits = self._blocks.read_latest(network, height)
         report = OnChain(height, signed, observed_at=observed_at)
         # A proxy may allow only some calls, and the blocks are worth reporting even if these fail.
         try:
@@ -92,18 +78,8 @@ class ValidatorReader:
             report = self._with_slashing(report, unix(sync.latest_block_time) or time.time())
         except RpcError as error:
             report = replace(report, incomplete=str(error))
-        return Reading(report, tuple(found.precommit for found in self._commits.values() if found.precommit))
-
-    def _presence(self, chain_id: str, height: int) -> _Presence:
-        if (known := self._commits.get(height)) and known.is_final:
-            return known
-        result = self._node.commit(height)
-        commit = result.signed_header.commit
-        for signature in commit.signatures:
-            if signature.validator_address == self._address and not signature.is_absent:
-                precommit = _precommit(chain_id, commit, signature)
-                return _Presence(is_present=True, is_final=result.canonical, precommit=precommit)
-        return _Presence(is_present=False, is_final=result.canonical)
+        self._blocks.find_misses(network, height, is_outside=report.is_outside)
+        return Reading(report, precommits)
 
     def _with_slashing(self, report: OnChain, block_time: float) -> OnChain:
         address = bytes.fromhex(self._address)
@@ -127,28 +103,6 @@ class ValidatorReader:
             jailed_until=rfc3339(info.jailed_until) if can_unjail else "",
             is_tombstoned=info.is_tombstoned,
         )
-
-
-def _precommit(chain_id: str, commit: Commit, signature: CommitSignature) -> Precommit | None:
-    if commit.block_id is None or signature.signature is None:
-        return None
-    block, parts = commit.block_id, commit.block_id.parts
-    try:
-        block_id = BlockID(bytes.fromhex(block.hash), PartSetHeader(parts.total, bytes.fromhex(parts.hash)))
-        second, _, fraction = signature.timestamp.removesuffix("Z").partition(".")
-        seconds = int(datetime.fromisoformat(second).replace(tzinfo=UTC).timestamp())
-        vote = CanonicalMessage(
-            SignedMsgType.PRECOMMIT,
-            commit.height,
-            commit.round,
-            0,
-            block_id if signature.is_for_block else NIL_BLOCK,
-            Timestamp(seconds, int(fraction.ljust(9, "0"))),
-            chain_id,
-        )
-        return Precommit(encode_sign_bytes(vote), b64decode(signature.signature))
-    except ValueError:
-        return None
 
 
 def lag_of(sync: SyncInfo) -> Problem | None:

@@ -26,12 +26,13 @@ from cmkms.monitoring.request_log import Journal
 from cmkms.monitoring.unhandled import end_jobs
 from cmkms.nodes.reconnect import NodeLink
 from cmkms.nodes.signer_endpoint import ChainKeys, ConnectionContext, SigningContext
-from cmkms.problems import Problem, text_of
+from cmkms.problems import Problem, all_of, text_of
 from cmkms.problems.host import FormerNodesServed, NoiseIdentityMissing
 from cmkms.replica.chain.chain import Chain
 from cmkms.replica.daemon.fault_isolation import Faults
 from cmkms.replica.home.key_loading import noise_identity
 from cmkms.replica.rotation.rotation import KeyRotation
+from cmkms.signing.answers import RejectedBecause
 
 REACHED_SECONDS: Final = 5
 """A node that holds a connection open this long without sending a request already has another signer."""
@@ -60,6 +61,8 @@ class _RequestRecorder:
     def signed(self, event: SignEvent) -> None:
         if event.result == "refused":
             self.refusals[event.label] += 1
+            if event.reason == RejectedBecause.SEALED.value and (sentries := all_of(self._chain.rpc_problems)):
+                event = replace(event, detail=f"{event.detail}. Failing sentry: {sentries}")
         elif event.result == "gone":
             event = replace(event, reason="outage", detail=text_of(self._chain.waiting_for))
         self._journal.signed(event)

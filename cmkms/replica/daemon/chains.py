@@ -7,13 +7,14 @@ from __future__ import annotations
 
 import asyncio
 import time
-from collections.abc import Iterable, Sequence
+from collections.abc import Callable, Iterable, Sequence
 from typing import Final
 
 from cmkms.config.model import ChainConfig, NodeConfig
 from cmkms.core.errors import OperatorError, UnavailableError
 from cmkms.core.votes.names import ChainId, KeyId, number_of
 from cmkms.keys.consensus import ConsensusKey, KeyInShares, is_async, key_problem
+from cmkms.monitoring.missed_blocks import MissRun
 from cmkms.monitoring.on_chain_polling import TICK_SECONDS
 from cmkms.monitoring.unhandled import end_jobs
 from cmkms.replica.assembly import Assembly, build_sharing
@@ -46,6 +47,7 @@ class ServedChains:
         nodes: NodeConnections,
         errors: LoadErrors,
         services: NodeServices,
+        on_miss: Callable[[ChainId, MissRun], None],
     ) -> None:
         self._config = config
         self._replica, self._network = assembly
@@ -53,6 +55,7 @@ class ServedChains:
         self._nodes = nodes.by_chain
         self._errors = errors
         self._services = services
+        self._on_miss = on_miss
         self._watches: dict[ChainId, ChainWatch] = {}
         self.unlisted: Sequence[KeyId] = ()
         """Keys that are still being served although they are no longer in `config.toml`."""
@@ -73,7 +76,9 @@ class ServedChains:
             if is_async(chain.key):
                 chain.key.begin()
             if chain_id not in self._nodes:
-                self._watches[chain_id] = ChainWatch(self._services.recent.votes[chain_id], rotation.retirement)
+                self._watches[chain_id] = ChainWatch(
+                    chain_id, self._services.recent, rotation.retirement, self._on_miss
+                )
                 self._nodes[chain_id] = ChainNodes(chain_id, rotation, self._services)
             keys = (*self._nodes[chain_id].served, chain)
             self._nodes[chain_id].use(sorted(keys, key=lambda key: number_of(key.key_id)))
@@ -124,13 +129,13 @@ class ServedChains:
                 await asyncio.to_thread(file.save)
 
     async def keep_watching(self) -> None:
-        """Keep the on-chain statistics up to date, until canceled."""
+        """Keep the on-chain statistics and the missed blocks up to date, until canceled."""
         while True:
             await asyncio.sleep(TICK_SECONDS)
             for chain_id, watch in self._watches.items():
-                if (keys := self._nodes[chain_id].served) and keys[0].config.rpc:
+                if keys := self._nodes[chain_id].served:
                     try:
-                        watch.tick(time.monotonic(), self._key_in_use(keys), keys)
+                        watch.tick(time.monotonic(), self._key_in_use(keys), keys, len(self._watches))
                     except Exception as error:  # noqa: BLE001 - keep watching the other chains
                         self._services.faults.report(chain_id, error)
 

@@ -1,17 +1,21 @@
-"""Record changes in a replica's status, and write them to the history file."""
+"""Record changes in a replica's status, write them to the history file, and notice when the disk cannot take them."""
 
 from __future__ import annotations
 
 import asyncio
 import contextlib
+import os
 import time
 from collections.abc import Callable
+from pathlib import Path
 from typing import Final
 
 from cmkms import __version__
 from cmkms.monitoring.history import History
 from cmkms.monitoring.rate_limit import RepeatFilter
 from cmkms.monitoring.status import NodeStatus
+from cmkms.problems import Problem
+from cmkms.problems.host import DiskFull, DiskUnwritable
 from cmkms.replica.ports import Ports
 from cmkms.replica.replica import Replica
 
@@ -19,6 +23,8 @@ HISTORY_SECONDS: Final = 2.0
 """How often the status is sampled for changes."""
 STEADY_HISTORY_SECONDS: Final = 10.0
 """The sampling interval while nothing is changing. Building the status of 100 chains delays votes by 30 ms."""
+_MIN_FREE_BYTES: Final = 8 * 1024 * 1024
+"""The free space below which a disk counts as full. Rewriting the largest history takes half of this."""
 
 
 class HistoryKeeper:
@@ -33,6 +39,8 @@ class HistoryKeeper:
         self._is_loaded = False
         self._recorded: object = None
         self._steady_until = 0.0
+        self.problems: tuple[Problem, ...] = ()
+        """The problem with the disk, if there is one."""
 
     async def run(self) -> None:
         """Record changes until canceled. Disk I/O runs in a thread, so a hung disk delays nothing else."""
@@ -43,13 +51,23 @@ class HistoryKeeper:
             history.note("note", f"{self._replica.others.me} started (cmkms {__version__})")
         while True:
             self.sample(time.monotonic())
-            try:
-                if not history.is_written:
-                    await asyncio.to_thread(history.write)
-            except OSError as error:
-                if reported.should_log(str(error), time.monotonic()):
-                    self._log.warning("the history could not be written", reason=str(error))
+            full, error = await asyncio.to_thread(self._write)
+            if error is not None and reported.should_log(str(error), time.monotonic()):
+                self._log.warning("the history could not be written", reason=str(error))
+            problem = full or (error and DiskUnwritable(history.path.parent, str(error.strerror)))
+            self.problems = (problem,) if problem else ()
             await asyncio.sleep(HISTORY_SECONDS)
+
+    def _write(self) -> tuple[DiskFull | None, OSError | None]:
+        """Check the free space and write any new entries. This call blocks."""
+        full = None
+        try:
+            full = _check_space(self._history.path.parent)
+            if not self._history.is_written:
+                self._history.write()
+        except OSError as error:
+            return full, error
+        return full, None
 
     def sample(self, now: float) -> None:
         """Pass the status to the history. Building it is expensive, so skip that while nothing is changing."""
@@ -70,3 +88,12 @@ class HistoryKeeper:
         self._history.note("note", f"{self._replica.others.me} stopped")
         with contextlib.suppress(OSError):
             self._history.write()
+
+
+def _check_space(directory: Path) -> DiskFull | None:
+    usage = os.statvfs(directory)
+    if usage.f_files and not usage.f_favail:  # Some file systems do not count inodes.
+        return DiskFull(directory, "inodes")
+    return (
+        DiskFull(directory, "space") if usage.f_blocks and usage.f_bavail * usage.f_frsize < _MIN_FREE_BYTES else None
+    )

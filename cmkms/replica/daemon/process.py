@@ -26,10 +26,11 @@ from cmkms.core.errors import CmkmsError, OperatorError, RefusedError
 from cmkms.core.files import make_private_dir
 from cmkms.core.guard.disk_operations import Disk
 from cmkms.core.guard.roster import Roster
-from cmkms.core.votes.names import KeyId
+from cmkms.core.votes.names import ChainId, KeyId
 from cmkms.monitoring.history import History
 from cmkms.monitoring.logs import ChainsLog, Log, configure_logging
 from cmkms.monitoring.metrics import Metrics
+from cmkms.monitoring.missed_blocks import MissRun
 from cmkms.monitoring.recent_requests import RecentRequests
 from cmkms.monitoring.request_log import Journal
 from cmkms.monitoring.unhandled import end_jobs, log_unraisable, loop_exception_handler
@@ -170,7 +171,7 @@ class _Daemon:
         self._replica, self._network = assembly
         require_a_chain(assembly.replica.chains, errors)
 
-        self._chains = chains = ServedChains(live, assembly, ports, nodes, load_errors, services)
+        self._chains = chains = ServedChains(live, assembly, ports, nodes, load_errors, services, self._missed)
         self._reloader = reloader = Reloader(live, assembly.replica, chains, load_errors, lifecycle, log)
         self._servers = servers = Servers(config, lifecycle, log)
         self._reporter = reporter = StatusReporter(
@@ -182,7 +183,7 @@ class _Daemon:
             errors=load_errors,
             history=history,
             faults=faults,
-            machine_problems=lambda: servers.problems + reloader.problems,
+            machine_problems=lambda: [*servers.problems, *reloader.problems, *self._history_keeper.problems],
         )
         self._history_keeper = HistoryKeeper(history, assembly.replica, reporter.status, ports)
         commands = Commands(
@@ -267,6 +268,10 @@ class _Daemon:
         while True:
             await asyncio.sleep(REMINDER_SECONDS)
             self._reporter.log_reminders()
+
+    def _missed(self, chain_id: ChainId, miss: MissRun) -> None:
+        self._ports.metrics.missed_block(chain_id, miss.cause)
+        self._history.missed(chain_id, miss)
 
     def _can_sign(self) -> bool:
         return all(chain.can_sign for chain in self._replica.chains.values())

@@ -9,10 +9,11 @@ from __future__ import annotations
 import asyncio
 import threading
 import time
-from collections.abc import Callable, Collection, Sequence
+from collections.abc import Callable, Collection, Mapping, Sequence
 from contextlib import suppress
 from typing import Final
 
+from cmkms.monitoring.on_chain import Block, OnChain
 from cmkms.monitoring.on_chain_polling import IDLE_SECONDS, INACTIVE_SECONDS
 from cmkms.nodes.rpc.client import NodeRpc
 from cmkms.nodes.rpc.endpoint import MAX_PAUSE_SECONDS
@@ -82,6 +83,14 @@ class PolledNodes:
     def problems(self, *, is_awaited: bool) -> Sequence[Problem]:
         return [problem for node in self._polled if (problem := node.problem(is_awaited=is_awaited))]
 
+    @property
+    def reports(self) -> Mapping[str, OnChain]:
+        return {node.name: node.report for node in self._polled if node.report is not None}
+
+    @property
+    def blocks(self) -> Mapping[int, Block]:
+        return max((node.blocks for node in self._polled), key=lambda blocks: max(blocks, default=0), default={})
+
     def close(self) -> None:
         for node in self._polled:
             node.end()
@@ -93,14 +102,16 @@ class _PolledNode:
     def __init__(
         self, name: str, node: NodeRpc, key: LoadedKey, addresses: Collection[str], listener: RpcListener
     ) -> None:
-        self._name = name
+        self.name: Final = name
         self._node = node
         self._listener = listener
         self._reader = ValidatorReader(node, key.config.id, key.key.address)
         self._witness = RpcObserver(node, key.config.id, key.key.address, addresses)
         self._loop = asyncio.get_running_loop()
         self._height = 0
-        self._trouble: Problem | None = None
+        self.report: OnChain | None = None
+        self.blocks: Mapping[int, Block] = {}
+        """The blocks from the last poll, or none if it failed."""
         self._backoff = _PAUSE_SECONDS
         self._survey_at = 0.0
         self._is_surveyed = False
@@ -110,7 +121,8 @@ class _PolledNode:
 
     def problem(self, *, is_awaited: bool) -> Problem | None:
         """Return the reason, if any, why the endpoint is currently unusable."""
-        return self._node.endpoint.throttled or self._trouble or (self._witness.problem if is_awaited else None)
+        trouble = Verbatim(report.trouble) if (report := self.report) and report.trouble else None
+        return self._node.endpoint.throttled or trouble or (self._witness.problem if is_awaited else None)
 
     def ask(self, height: int) -> None:
         """Query the endpoint for the votes at `height`, or for its latest blocks if `height` is 0."""
@@ -129,8 +141,8 @@ class _PolledNode:
         if self._poller.is_stopped:
             return
         reading = self._reader.read()
-        self._trouble = Verbatim(reading.report.trouble) if reading.report.trouble else None
-        self._deliver(self._listener.report, self._name, *reading)
+        self.blocks, self.report = {} if reading.report.trouble else self._reader.blocks, reading.report
+        self._deliver(self._listener.report, self.name, *reading)
         time.sleep(_THROTTLED_POLL_SECONDS if self._node.endpoint.was_throttled else _PAUSE_SECONDS)
 
     def _observe(self) -> None:
@@ -139,7 +151,7 @@ class _PolledNode:
         elif not self._observer.is_stopped:
             self._observer.wanted.clear()
             for shown in self._witness.show(self._height):
-                self._deliver(self._listener.observe, self._name, shown)
+                self._deliver(self._listener.observe, self.name, shown)
             self._backoff = min(2 * self._backoff, _MAX_BACKOFF_SECONDS) if self._witness.problem else _PAUSE_SECONDS
             time.sleep(self._backoff)
 

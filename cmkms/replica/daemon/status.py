@@ -38,7 +38,7 @@ from cmkms.replica.daemon.node_connections import NodeConnections
 from cmkms.replica.daemon.on_chain_stats import validator_report
 from cmkms.replica.ports import Ports
 from cmkms.replica.rotation.keys import ValidatorKeys
-from cmkms.replica.status.chain import ChainStatuses
+from cmkms.replica.status.chain import ChainStatuses, rpc_statuses
 from cmkms.replica.status.peers import peer_statuses
 from cmkms.replica.status.rotation import key_statuses, missing_key, rotation_note
 
@@ -168,6 +168,7 @@ class StatusReporter:
         keys = ValidatorKeys(nodes.served, self._ports.keys.stored)
         status = replace(
             self._statuses.status(chain, validator_report(chain, nodes.served, rotation.retirement)),
+            rpc=rpc_statuses(chain),
             refusals=nodes.refusals(chain),
             connections=tuple(link.status() for link in nodes.links),
             rotation=rotation_note(rotation, keys, self._replica.chains.values()),

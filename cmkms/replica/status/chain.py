@@ -13,8 +13,9 @@ from cmkms.core.guard.trust import Unverified
 from cmkms.monitoring.health import ChainHealth, RefusedRequest, evaluate_chain
 from cmkms.monitoring.on_chain import OnChain
 from cmkms.monitoring.recent_requests import RecentRequests
-from cmkms.monitoring.status import ChainStatus, LastSigned, PubKey
+from cmkms.monitoring.status import ChainStatus, LastSigned, PubKey, RpcStatus
 from cmkms.monitoring.times import rfc3339
+from cmkms.nodes.rpc.validator import MAX_LAG_BLOCKS
 from cmkms.problems import text_of
 from cmkms.replica.chain.chain import Chain
 from cmkms.replica.home.guard_status import guard_status
@@ -23,6 +24,7 @@ from cmkms.replica.ports import Environment
 
 _FIRST_BLOCK_SECONDS: Final = 20.0
 """How long `cmkms cluster wait --all` waits for the first block after startup, in case the chain is halted."""
+_SHOWN_RUNS: Final = 5
 
 
 class ChainStatuses:
@@ -38,7 +40,7 @@ class ChainStatuses:
     def evaluate(self, chain: Chain, on_chain: OnChain | None) -> ChainHealth:
         """Evaluate whether the cluster can sign, and whether the nodes are requesting votes that it may sign."""
         recent, name = self._recent, chain.chain_id
-        refused = recent.refused(name)
+        refused, votes = recent.refused(name), recent.votes[name]
         verdict = evaluate_chain(
             replace(
                 chain.situation,
@@ -49,10 +51,12 @@ class ChainStatuses:
                 skipped=chain.skipped_heights.blocking_height,
                 refused=refused and RefusedRequest(refused.chain_id, refused.height, refused.reason, refused.round),
                 unanswered_seconds=recent.unanswered_seconds(name),
-                nil_heights=recent.votes[name].nil_heights,
+                nil_heights=votes.nil_heights,
                 standing=on_chain or OnChain(),
                 awaits_cut_over=_awaits_cut_over(chain),
                 quiet=recent.quiet(name),
+                stall=recent.stall(name),
+                missing=votes.blocks.missing(self._wall(), votes.precommitted),
             )
         )
         now = self._wall()
@@ -77,6 +81,7 @@ class ChainStatuses:
             signed_at="" if signed_at is None else rfc3339(signed_at),
             heights_missed=missed,
             heights_counted=counted,
+            misses=tuple(votes.blocks.runs[-_SHOWN_RUNS:]),
             nil_heights=votes.nil_heights,
             on_chain=on_chain,
             rpc_problems=tuple(map(str, chain.rpc_problems)),
@@ -92,6 +97,15 @@ class ChainStatuses:
         is_new = self._clock() < chain.opened_at + _FIRST_BLOCK_SECONDS and chain.guard.phase is GuardPhase.ARMED
         is_unverified = isinstance(chain.guard.verifier.trust, Unverified)
         return is_new and bool(chain.config.rpc) and is_unverified and chain.is_served
+
+
+def rpc_statuses(chain: Chain) -> tuple[RpcStatus, ...]:
+    """Return the state of each endpoint that has been polled. One that shows a halted chain is not at fault."""
+    voted = chain.signatures.last.hrs.height if chain.signatures.last else 0
+    return tuple(
+        RpcStatus(name, not report.trouble or (report.is_behind and 0 < voted <= report.height + MAX_LAG_BLOCKS))
+        for name, report in chain.rpc.reports.items()
+    )
 
 
 def _awaits_cut_over(chain: Chain) -> bool:

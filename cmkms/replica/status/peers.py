@@ -8,7 +8,7 @@ from contextlib import suppress
 from cmkms.cluster.peer_state import OtherReplica, OtherReplicas
 from cmkms.cluster.peers.link_status import PeerLinkStatus
 from cmkms.config.syntax import parse_listen_addr
-from cmkms.core.guard.status import GuardStatus
+from cmkms.core.guard.status import GuardPhase, GuardStatus
 from cmkms.monitoring.status import PeerGuardStatus, PeerStatus
 from cmkms.monitoring.times import rfc3339
 from cmkms.replica.home.guard_status import guard_state_name
@@ -61,4 +61,5 @@ def _guard(claim: GuardStatus) -> PeerGuardStatus:
         round=hrs.round,
         step=int(hrs.step),
         reason=claim.reason,
+        may_have_lost_votes=claim.phase is GuardPhase.ARMED and not claim.is_sure,
     )

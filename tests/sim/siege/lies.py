@@ -7,6 +7,7 @@ from cmkms.cluster.peers.messages import (
     ActivationProgress,
     Contact,
     Contacts,
+    DelayReport,
     LatencyWarning,
     NodeInfo,
     ObservedPrecommit,
@@ -16,7 +17,7 @@ from cmkms.cluster.peers.messages import (
     WatermarkUpdate,
     encode,
 )
-from cmkms.common.reports import NodeSeen, SignEvent
+from cmkms.common.reports import Delays, MissCause, NodeSeen, SignEvent, StallReport
 from cmkms.core.votes.hrs import HRS, NEVER, Step
 from tests.support.votes import CHAIN
 
@@ -79,6 +80,7 @@ def samples(liar, others):
         *observed,
         ActivationProgress(CHAIN, others, NEVER),
         Contacts((Contact(others[-1], "127.0.0.1", 9, bytes(32)),)),
+        DelayReport(Delays((0.5,), (StallReport(CHAIN, MissCause.DISK, "why", 2.0, 0.25),), 0.75)),
         LatencyWarning(0.24),
         NodeInfo(nodes=(seen,), page="n:80"),
         RelayedStatus(others[-1], "0.1.0", status, NodeInfo(page="n:80")),

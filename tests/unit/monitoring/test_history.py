@@ -3,10 +3,12 @@
 import pytest
 from msgspec.structs import replace
 
-from cmkms.common.reports import Maintenance, SignEvent
+from cmkms.common.reports import Maintenance, MissCause, SignEvent
 from cmkms.monitoring.history import MAX_FILE_BYTES, History, read_history
+from cmkms.monitoring.miss_causes import CompletedRequest
+from cmkms.monitoring.missed_blocks import MissRun
 from cmkms.monitoring.on_chain import OnChain
-from cmkms.monitoring.recent_requests import CompletedRequest, RecentRequests
+from cmkms.monitoring.recent_requests import RecentRequests
 from cmkms.monitoring.status import LeaseStatus
 from tests.support.statuses import CHAIN, STATUS, peer
 
@@ -31,6 +33,19 @@ def test_records_leader_changes_and_lost_votes(tmp_path):
         "c is the leader (term 8) because b is offline: the connection broke",
         "b is offline: the connection broke",
         "No signature: prevote 21/0 on testnet-1 within 5.0 s: 2 of 3 guards are needed",
+    ]
+
+
+def test_missed_blocks_are_grouped_by_cause(tmp_path):
+    history = History(tmp_path / "history")
+    misses = [(height, MissCause.NO_NODE) for height in range(10, 80)] + [(80, MissCause.NODE_LATE)]
+    for height, cause in (*misses, *((height, MissCause.NOT_INCLUDED) for height in range(90, 5000, 2))):
+        history.missed("c-1", MissRun(height, height, cause, "", "2026-12-21T08:00:00.000Z"))
+    history.write()
+    assert kept(tmp_path / "history") == [
+        "Missed 70 blocks (10 to 79) on c-1: no node was connected",
+        "Missed block 80 on c-1: the node asked for the vote too late",
+        "Missed 2455 of the blocks from 90 to 4998 on c-1: the vote was signed in time, but not included",
     ]
 
 

@@ -7,12 +7,12 @@ import pytest
 from msgspec.structs import replace
 from prometheus_client.parser import text_string_to_metric_families
 
-from cmkms.common.reports import SignEvent
+from cmkms.common.reports import MissCause, SignEvent
 from cmkms.monitoring.events import ConnectionEvent, RawBytesEvent
 from cmkms.monitoring.metrics import Metrics
 from cmkms.monitoring.on_chain import OnChain
 from cmkms.monitoring.status import NodeStatus
-from tests.support.statuses import CHAIN, peer
+from tests.support.statuses import CHAIN, MISSING, peer
 from tests.support.statuses import STATUS as HEALTHY
 
 ADDRESS = "tcp://10.0.0.1:26659"
@@ -23,7 +23,7 @@ ON_CHAIN = OnChain(height=100, signed=99, missed=12, window=10_000, may_miss=9_5
 RELAYED = replace(CHAIN.connections[0], relay="b")
 STATUS = replace(
     HEALTHY,
-    chains=(replace(CHAIN, connections=(RELAYED,), on_chain=ON_CHAIN),),
+    chains=(replace(MISSING, connections=(RELAYED,), on_chain=ON_CHAIN, held=MissCause.DISK),),
     peers=(peer("b"), peer("c", connected=False)),
 )
 

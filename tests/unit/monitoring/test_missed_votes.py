@@ -2,7 +2,7 @@
 
 from cmkms.common.reports import SignEvent
 from cmkms.monitoring.missed_votes import MissedVotes
-from cmkms.monitoring.on_chain import OnChain
+from cmkms.monitoring.on_chain import Block, OnChain, Presence
 from cmkms.monitoring.recent_requests import RecentRequests
 
 
@@ -11,7 +11,7 @@ def votes(*signed):
     found = MissedVotes()
     for height, kind, waited in signed:
         found.signed(SignEvent("c-1", kind, height, 0, 3, b"", "node", "signed"), waited)
-    return found.missed, found.heights
+    return found.tally(None)
 
 
 def in_time(*heights):
@@ -35,7 +35,7 @@ def test_nil_heights_are_counted_until_a_vote_for_a_block():
     found = MissedVotes()
     for height, round_, block in ((10, 0, b""), (11, 0, b""), (11, 1, b""), (12, 0, b"")):
         found.signed(SignEvent("c-1", "precommit", height, round_, 3, block, "node", "signed"), 0.01)
-    assert (found.nil_heights, found.missed) == (3, 0)
+    assert (found.nil_heights, found.tally(None)[0]) == (3, 0)
     found.signed(SignEvent("c-1", "precommit", 12, 1, 3, b"a block", "node", "signed"), 0.01)
     assert found.nil_heights == 0
 
@@ -54,7 +54,7 @@ class Observer:
 
     @property
     def missed(self):
-        return self.recent.votes["c-1"].missed
+        return self.recent.votes["c-1"].tally(None)[0]
 
 
 def test_gap_in_peer_reports_is_not_counted_as_missed():
@@ -103,30 +103,24 @@ def sign(found, *heights):
         found.signed(SignEvent("c-1", kind, height, 0, 3, b"block", "node", "signed"), waited)
 
 
+def shown(presence, *heights):
+    return dict.fromkeys(heights, Block(presence, 0, None))
+
+
 def test_outage_without_requests_is_counted_from_the_chain():
     found = MissedVotes()
     sign(found, 10, 11, 12)
-    found.observe_chain(OnChain(height=26), last_signed=12)
-    assert found.missed == 13
+    found.blocks.observe(shown(Presence.MISSED, *range(13, 26)), 0.0)
+    assert found.tally(None)[0] == 13
     sign(found, 20, 21, 27, 28)  # The node replays heights that the chain has passed.
-    assert found.missed == 14
+    assert found.tally(None)[0] == 14
 
 
-def test_heights_outside_the_validator_set_are_not_missed():
+def test_chain_overrides_a_gap_in_the_requests():
     found = MissedVotes()
-    sign(found, 10, 11, 12)
-    found.observe_chain(OnChain(height=15, is_outside=True), last_signed=12)
-    found.observe_chain(OnChain(height=66), last_signed=12)
-    sign(found, 67, 68, 69)
-    found.observe_chain(OnChain(height=68, signed=68), last_signed=69)
-    assert found.missed == 0
-
-
-def test_on_chain_signatures_unknown_to_this_replica_are_not_missed():
-    found = MissedVotes()
-    found.observe_chain(OnChain(height=50, signed=50), last_signed=12)
-    found.observe_chain(OnChain(height=54), last_signed=12)
-    assert found.missed == 3
+    sign(found, 10, 11, 20, 21)
+    found.blocks.observe(shown(Presence.OUTSIDE, *range(12, 16)) | shown(Presence.SIGNED, *range(16, 21)), 0.0)
+    assert found.tally(None) == (0, 6)
 
 
 def test_tally_follows_the_chains_count_which_resets_on_jail():
@@ -139,6 +133,6 @@ def test_tally_follows_the_chains_count_which_resets_on_jail():
 
 def test_absurd_height_from_a_node_is_dropped_at_the_next_report():
     found = MissedVotes()
-    found.observe_chain(OnChain(height=10**15), last_signed=12)
-    found.observe_chain(OnChain(height=12, signed=12), last_signed=12)
-    assert found.missed == 0
+    found.blocks.observe(shown(Presence.MISSED, 10**15), 0.0)
+    found.blocks.observe(shown(Presence.SIGNED, 12), 1.0)
+    assert found.tally(None)[0] == 0

@@ -1,6 +1,7 @@
 """The RPC polling schedule, on a simulated chain with a block every two seconds."""
 
 from itertools import pairwise
+from statistics import median
 
 import pytest
 from msgspec.structs import replace
@@ -17,6 +18,8 @@ class Replica:
     def __init__(self):
         self.now, self.report = 0.0, HEALTHY
         self.activity = Activity("A", is_active=True, is_served=True, height=100, missed=0)
+        self.chains = None
+        """The number of chains on the replica, if the polls for recent blocks count too."""
         self._schedule = RefreshSchedule()
         self.polls(30)
 
@@ -27,13 +30,22 @@ class Replica:
             self.now += TICK_SECONDS
             if votes and self.now % BLOCK_SECONDS == 0:
                 self.activity = self.activity._replace(height=self.activity.height + 1)
-            if self._schedule.take_turn(self.now, self.activity, self.report):
+            if self._schedule.take_turn(self.now, self.activity, self.report) or (
+                self.chains and self._schedule.take_block_turn(self.now, self.chains)
+            ):
                 due.append(self.now - start)
         return due
 
 
 def gaps(polls):
     return [later - earlier for earlier, later in pairwise(polls)]
+
+
+@pytest.mark.parametrize(("chains", "gap"), [(1, 2 * BLOCK_SECONDS), (100, 30)])
+def test_blocks_of_a_voting_validator_are_read_as_often_as_the_number_of_chains_allows(chains, gap):
+    replica = Replica()
+    replica.chains = chains
+    assert median(found := gaps(replica.polls(600))) == max(found) == gap
 
 
 def test_healthy_validator_is_polled_once_a_minute():

@@ -13,6 +13,7 @@ from cmkms.cluster.peers.messages import (
     Contact,
     Contacts,
     Declined,
+    DelayReport,
     DisableGuard,
     FailingKey,
     GiveUpGuard,
@@ -38,7 +39,7 @@ from cmkms.cluster.peers.messages import (
     encode,
 )
 from cmkms.cluster.replicated_state import LeaseTaken, View
-from cmkms.common.reports import KeyState, Maintenance, NodeSeen, SignEvent
+from cmkms.common.reports import Delays, KeyState, Maintenance, MissCause, NodeSeen, SignEvent, StallReport
 from cmkms.core.errors import PeerError
 from cmkms.core.guard.decide import Accepted, Blocked, Conflict, Held, Refused, RefusedBecause, Regression
 from cmkms.core.guard.initial_watermark import UNKNOWN, InitialWatermark, WatermarkKind
@@ -124,6 +125,14 @@ MESSAGES = (
     KeyTable(CHAIN, tuple(KeyReport(CHAIN, state, b"p" * 32, is_active=True) for state in KeyState), "denied", 7),
     KeyRequest(CHAIN, b"signature"),
     NoiseKey(CHAIN, seed=b"s" * 32),
+    DelayReport(
+        Delays(
+            (0.5,),
+            tuple(StallReport(CHAIN, cause, "why", 2.0, 0.25) for cause in MissCause),
+            0.75,
+            has_disk_failed=True,
+        )
+    ),
 )
 
 

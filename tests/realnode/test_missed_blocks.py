@@ -1,0 +1,130 @@
+"""On a real Cosmos SDK chain, every injected fault is reported with the right cause within five blocks."""
+
+import html
+from collections import Counter
+from concurrent.futures import ThreadPoolExecutor
+
+import pytest
+
+from cmkms.common.reports import MissCause
+from cmkms.monitoring.miss_causes import code_of, describe
+from cmkms.problems.manual import remedy_for
+from judge.signer_cluster import HomesBy
+from tests.realnode import sdk_faults as faults
+from tests.realnode.sdk import SdkChain
+from tests.support.binaries import MINID, REFERENCE_SIGNER, Unavailable
+
+pytestmark = [pytest.mark.realnode, pytest.mark.timeout(300)]
+PROGRAMS = (MINID, REFERENCE_SIGNER)
+
+_WITHIN_BLOCKS = 5
+_CASES = [
+    (faults.node_frozen, MissCause.NODE_SILENT, ""),
+    (faults.node_without_peers, MissCause.NODE_SILENT, ""),
+    (faults.node_gets_blocks_late, MissCause.NODE_LATE, ""),
+    (faults.node_killed, MissCause.NO_NODE, ""),
+    (faults.majority_killed, MissCause.NO_QUORUM, ""),
+    (faults.rebooted_without_sentry, MissCause.VERIFICATION, ""),
+    (faults.key_store_down, MissCause.KEY_STORE, "kms"),
+    (faults.key_store_slow, MissCause.KEY_STORE, "kms"),
+    (faults.disks_slow, MissCause.DISK, ""),
+    (faults.disks_fail, MissCause.DISK, ""),
+    (faults.stray_node_votes_ahead, MissCause.CONFLICT, "stray-node"),
+    (faults.votes_leave_late, MissCause.NOT_INCLUDED, "slow-chain"),
+    (faults.relay_killed, MissCause.NO_NODE, "relay"),
+    (faults.node_frozen, MissCause.NODE_SILENT, "relay"),
+    (faults.majority_killed, MissCause.NO_QUORUM, "relay"),
+    (faults.majority_killed, MissCause.NO_QUORUM, "shares"),
+    (faults.rebooted_without_sentry, MissCause.VERIFICATION, "shares"),
+    (faults.node_gets_blocks_late, MissCause.NODE_LATE, "clock-behind"),
+]
+
+
+@pytest.fixture
+def site(request, tmp_path, ended, setup):
+    try:
+        chain = SdkChain(tmp_path, ended)
+    except Unavailable as reason:
+        pytest.skip(str(reason))
+    homes_by = HomesBy.SHARES if setup == "shares" else HomesBy.CLUSTER_INIT
+    site = faults.Site(
+        chain, ended, homes_by=homes_by, has_relay=setup == "relay", has_stray_node=setup == "stray-node"
+    )
+    if setup == "kms":
+        site.move_key_to(request.getfixturevalue("kms"))
+    elif setup == "slow-chain":
+        site.slow_down_other_validator()
+    elif setup == "clock-behind":
+        site.dials["node-0"].turn(clock_seconds=-90.0)
+    site.start()
+    return site
+
+
+def shown_cause(site, member):
+    """Return the cause that a replica gives for the current misses or, if it cannot see the chain, for the outage."""
+    status = site.status(member)
+    return status["missing"]["cause"] if status["missing"] else None if status["on_chain"]["height"] else status["held"]
+
+
+def in_prometheus(site, cause):
+    series = f'{{__name__=~"cmkms_missing_blocks|cmkms_vote_held", cause="{cause}"}}'
+    return site.prometheus is None or bool(site.query(series))
+
+
+@pytest.mark.parametrize(
+    ("fault", "cause", "setup"), _CASES, ids=[f"{fault.__name__}-{setup or 'plain'}" for fault, _, setup in _CASES]
+)
+def test_fault_is_reported_with_its_cause(site, fault, cause, figure):
+    chain, start = site.chain, site.chain.height()
+    with fault(site):
+        injected = chain.height()
+        reported = _height_when_reported(site, cause)
+        _assert_shown_everywhere(site, cause)
+        blocks = reported - max(site.missed(injected)[0] - 1, injected)
+        figure(f"{cause} on every replica after {blocks} blocks")
+        assert blocks <= _WITHIN_BLOCKS
+
+    if fault is not faults.disks_fail:
+        site.wait_until_healthy()
+        _assert_recorded(site, cause, site.missed(start), figure)
+
+
+def _height_when_reported(site, cause):
+    """Return the chain's height once every replica and Prometheus have shown the cause. Each is polled separately."""
+
+    def wait_for(member):
+        is_shown = (lambda: shown_cause(site, member) == cause) if member else lambda: in_prometheus(site, cause)
+        site.wait_for(f"the cause {cause} in {member or 'Prometheus'}", is_shown)
+        return site.chain.height()
+
+    with ThreadPoolExecutor() as pool:
+        return max(pool.map(wait_for, (*site.cluster.alive, None)))
+
+
+def _assert_shown_everywhere(site, cause):
+    page, printed, check = site.get("/").text, site.run("status").stdout, site.run("status", "--check")
+    headline = printed.partition("\n\n")[0]
+    is_blind = site.status()["missing"] is None
+    assert headline.startswith("CANNOT SIGN" if is_blind else "MISSING BLOCKS")
+    assert is_blind or "left until jail" in headline
+    assert f"<h1>{'Cannot sign' if is_blind else 'Missing blocks'}</h1>" in page
+    assert check.returncode == 1
+    for text in (headline, html.unescape(page), check.stderr):
+        assert describe(cause, "") in text
+    assert cause is MissCause.NO_QUORUM or remedy_for(code_of(cause)) in headline
+    assert cause is not MissCause.VERIFICATION or site.sentry.address in headline
+
+
+def _assert_recorded(site, cause, missed, figure):
+    """Check that the misses on record are exactly the chain's, and that the fault gets the blame for most of them."""
+    runs = [run for run in site.status()["misses"] if run["last"] >= missed[0]]
+    causes = {height: run["cause"] for run in runs for height in range(run["first"], run["last"] + 1)}
+    counts = Counter(causes.values())
+    figure(f"{len(missed)} blocks missed: {dict(counts)}")
+    assert sorted(height for height in causes if height >= missed[0]) == missed
+    assert counts.most_common(1)[0][0] == cause
+    assert site.run("status", "--check").returncode == 0
+    site.wait_for("the history", lambda: describe(cause, "") in site.run("history").stdout)
+    if site.prometheus:
+        counter = f'cmkms_missed_blocks_total{{cause="{cause}", instance="{site.cluster.replica("node-0").http_addr}"}}'
+        site.wait_for("the counter", lambda: site.query(counter)[0][1] >= counts[cause])

@@ -1,0 +1,100 @@
+"""How the status, the page and the health checks show a chain that advances without the validator's votes."""
+
+import pytest
+from msgspec.structs import replace
+
+from cmkms.common.reports import MissCause, NodeSeen
+from cmkms.monitoring.advice import advice
+from cmkms.monitoring.headline import headline, table
+from cmkms.monitoring.health import ChainView, Code, Participant, ReplicaHealth, evaluate_chain
+from cmkms.monitoring.on_chain import OnChain
+from cmkms.monitoring.stalls import Finding
+from cmkms.monitoring.status import PeerGuardStatus, ProblemStatus
+from cmkms.problems import Verbatim
+from cmkms.problems.manual import remedy_for
+from tests.support.statuses import CHAIN, MISSING, STATUS, peer
+from tests.unit.cli.displays import page
+
+HEADLINE = "MISSING BLOCKS, 70 in a row, with 25 left until jail"
+
+
+def status_of(operator, served, *words):
+    return operator.run("status", "--http-addr", str(served.address), *words)
+
+
+def test_headline_leads_with_the_count_the_blocks_left_and_the_cause(operator, served):
+    served.status = replace(STATUS, chains=(MISSING,))
+    printed = status_of(operator, served).out
+    assert printed.splitlines()[:3] == [
+        HEADLINE,
+        "- testnet-1: the node never asked for the vote",
+        f"What to do: {remedy_for('missed-node-silent')}",
+    ]
+    assert "70 blocks (21 to 90): the node never asked for the vote" in printed
+    assert "<h1>Missing blocks</h1>" in page(served, "/")[1]
+    assert "70 blocks (21 to 90): the node never asked for the vote" in page(served, "/")[1]
+
+
+def test_check_fails_but_readiness_still_describes_the_signer(operator, served):
+    served.status = replace(STATUS, chains=(MISSING,))
+    ran = status_of(operator, served, "--check")
+    assert (ran.code, ran.out, ran.err.partition(":")[0]) == (1, "", "MISSING BLOCKS")
+    assert (page(served, "/readyz"), served.status.can_sign) == ((200, "ok"), True)
+
+
+def test_one_chain_that_misses_blocks_leads_the_headline_of_many(operator, served):
+    jailed = replace(CHAIN, chain_id="jailed-1", on_chain=OnChain(is_jailed=True))
+    served.status = replace(STATUS, chains=(replace(CHAIN, chain_id="good-1"), jailed, MISSING))
+    printed = status_of(operator, served).out
+    assert printed.startswith("MISSING BLOCKS on 1 of 3 chains\n")
+    assert "- testnet-1: missed 70 in a row, with 25 left until jail: the node never asked for the vote" in printed
+    assert "MISSING BLOCKS, node-silent" in printed
+    assert status_of(operator, served, "good-1", "--check").code == 0
+
+
+def test_local_problem_does_not_displace_the_cause():
+    status = replace(STATUS, chains=(MISSING,), troubles=("the disk is full",), problems=(ProblemStatus("disk-full"),))
+    assert (headline(status).lines[-1], headline(status).code) == ("the disk is full", "missed-node-silent")
+
+
+@pytest.mark.parametrize(
+    ("changed", "verdict"),
+    [({"code": Code.ANOTHER_SIGNER}, "Danger"), ({"on_chain": OnChain(is_jailed=True)}, "Jailed")],
+)
+def test_worse_news_comes_first(changed, verdict):
+    assert headline(replace(STATUS, chains=(replace(MISSING, **changed),))).verdict == verdict
+
+
+def test_lost_quorum_is_remedied_with_the_command_for_the_missing_replica():
+    parts = (ReplicaHealth("a"), *(ReplicaHealth(name, guard="not connected", away=True) for name in "bc"))
+    missing = replace(MISSING.missing, cause=MissCause.NO_QUORUM)
+    status = replace(
+        STATUS, chains=(replace(MISSING, can_sign=False, code=Code.TOO_FEW, parts=parts, missing=missing),)
+    )
+    assert advice(status, headline(status))[0][1].startswith("`sudo systemctl start cmkms` on b")
+
+
+def test_peers_text_stays_text_on_the_page(served):
+    run = replace(MISSING.misses[0], detail="<script>")
+    served.status = replace(STATUS, chains=(replace(MISSING, misses=(run,)),))
+    assert "vote: &lt;script&gt;" in page(served, "/")[1]
+
+
+@pytest.mark.parametrize("guard", [None, Verbatim("refused: guard not ready")], ids=["follower", "leader"])
+def test_vote_that_waits_for_a_sentry_is_not_blamed_on_the_quorum(guard):
+    parts = tuple(Participant(name, guard) for name in "abc")
+    stall = Finding(MissCause.VERIFICATION, "rpc 1 is not responding")
+    health = evaluate_chain(ChainView(parts, 2, holder="b", is_able=False, stall=stall))
+    chain = replace(CHAIN, **{name: getattr(health, name) for name in health.__struct_fields__})
+    unverified = (PeerGuardStatus("testnet-1", "armed", 1, 60, 20, 0, 2, may_have_lost_votes=True),)
+    status = replace(STATUS, chains=(chain,), peers=(peer("b", guards=unverified),))
+    assert headline(status).lines[0].endswith("rpc 1 is not responding")
+    assert advice(status, headline(status)) == [("", remedy_for("missed-verification"))]
+    assert (chain.held, table(status)[1].guard) == (MissCause.VERIFICATION, "unverified at 20")
+
+
+def test_node_that_ignores_every_replica_is_hung_if_the_chain_shows_no_signature():
+    nodes = {"a": (NodeSeen("testnet-1", "tcp://node:26659", "waits", 15),)}
+    view = ChainView((Participant("a"),), 1, nodes=nodes, on_chain=0)
+    assert evaluate_chain(view).code == Code.NODE_TAKEN
+    assert evaluate_chain(replace(view, missing=MISSING.missing)).code == Code.NODE_HANGS

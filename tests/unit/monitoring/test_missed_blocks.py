@@ -1,0 +1,203 @@
+"""Finding the missed blocks and their causes, from a chain's commits and what the replicas saw at the time."""
+
+import pytest
+
+from cmkms.cluster.peers.messages import DelayReport, decode, encode
+from cmkms.common.reports import MissCause, SignEvent
+from cmkms.monitoring.miss_causes import code_of, describe
+from cmkms.monitoring.on_chain import Block, Presence, combine_blocks
+from cmkms.monitoring.recent_requests import RecentRequests
+from cmkms.monitoring.stalls import Finding
+from cmkms.problems.manual import remedy_for, search
+
+CHAIN = "c-1"
+FIRST = 100
+
+
+class World:
+    """A chain with 2 s blocks. Replica b serves the node, and replica a, which we observe, only hears from b."""
+
+    def __init__(self, clock_offset=0.0, *, has_sentry=True):
+        self.now, self.height, self._has_sentry = 1e9, FIRST - 1, has_sentry
+        self.a = RecentRequests("a", [CHAIN], lambda _request: None, lambda: self.now + clock_offset)
+        self.b = RecentRequests("b", [CHAIN], lambda _request: None, lambda: self.now)
+        self.blocks, self.counted = {}, []
+        self.votes = self.a.votes[CHAIN]
+
+    def ask(self, height=None, result="signed", *, kind="precommit", seconds=0.002, reason=""):
+        self.b.signed(SignEvent(CHAIN, kind, height or self.height, 0, 3, b"", "node", result, reason, "", seconds))
+
+    def stall(self, cause):
+        self.b.stalled(CHAIN, Finding(cause, "the specifics"), 1.0, is_shared=True)
+
+    def block(self, presence, at_commit=lambda: None, each_second=lambda: None):
+        """Commit a block, which becomes final with the next one."""
+        self.height += 1
+        self.blocks[self.height] = Block(presence, 0, self.now)
+        at_commit()
+        for _ in range(2):
+            self.now += 0.9
+            each_second()
+            self.now += 0.1
+            self.poll()
+
+    def poll(self):
+        events, delays = self.b.take_unsent()
+        if delays is not None:
+            self.a.delayed("b", decode(encode(DelayReport(delays))).delays)
+        self.a.heard("b", 0.0, events)
+        evidence, tip = self.a.evidence(CHAIN), self.blocks[self.height]
+        if self._has_sentry:
+            unfinished = tip._replace(presence=Presence.ABSENT) if tip.presence is Presence.MISSED else tip
+            self.votes.blocks.observe(self.blocks | {self.height: unfinished}, evidence.now)
+        self.votes.blocks.infer(self.votes.suspected, evidence.now)
+        self.counted += self.votes.blocks.settle(evidence)
+
+    def sign(self, blocks):
+        for _ in range(blocks):
+            self.block(Presence.SIGNED, self.ask)
+        return self
+
+    def miss(self, blocks, **how):
+        for _ in range(blocks):
+            self.block(Presence.MISSED, **how)
+        return self
+
+    @property
+    def missing(self):
+        return self.votes.blocks.missing(self.a.evidence(CHAIN).now, self.votes.precommitted)
+
+    @property
+    def runs(self):
+        return [(run.first - FIRST, run.count, run.cause) for run in self.votes.blocks.runs]
+
+
+def slow_disk(world):
+    world.b.synced(0.9)
+    world.stall(MissCause.NO_QUORUM)
+
+
+FAULTS = {
+    "hung node": (MissCause.NODE_SILENT, lambda _: {}),
+    "node that only prevotes": (MissCause.NODE_SILENT, lambda world: {"at_commit": lambda: world.ask(kind="prevote")}),
+    "slow node": (MissCause.NODE_LATE, lambda world: {"each_second": world.ask}),
+    "node far behind": (
+        MissCause.NODE_LATE,
+        lambda world: {"each_second": lambda: world.ask(world.height - 50, "refused", reason="regression")},
+    ),
+    "late request that is skipped": (
+        MissCause.NODE_LATE,
+        lambda world: {"each_second": lambda: world.ask(result="refused", reason="sealed")},
+    ),
+    "votes that get lost": (MissCause.NOT_INCLUDED, lambda world: {"at_commit": world.ask}),
+    "conflict": (
+        MissCause.CONFLICT,
+        lambda world: {"at_commit": lambda: world.ask(None, "refused", reason="conflict")},
+    ),
+    "skip": (MissCause.VERIFICATION, lambda world: {"at_commit": lambda: world.ask(None, "refused", reason="sealed")}),
+    "slow disk": (MissCause.DISK, lambda world: {"each_second": lambda: slow_disk(world)}),
+    "slow disk without a stall": (MissCause.NODE_SILENT, lambda world: {"each_second": lambda: world.b.synced(0.9)}),
+    "slow signature that nobody explains": (
+        MissCause.UNKNOWN,
+        lambda world: {"each_second": lambda: world.ask(seconds=0.9)},
+    ),
+    **{
+        f"stall for {cause}": (cause, lambda world, cause=cause: {"each_second": lambda: world.stall(cause)})
+        for cause in (MissCause.NO_NODE, MissCause.NO_QUORUM, MissCause.VERIFICATION, MissCause.KEY_STORE)
+    },
+}
+
+
+@pytest.mark.parametrize("clock_offset", [0.0, 180.0, -180.0])
+@pytest.mark.parametrize("fault", FAULTS)
+def test_third_miss_is_reported_with_its_cause_whatever_the_clock(fault, clock_offset):
+    (cause, inject), world = FAULTS[fault], World(clock_offset).sign(5)
+    assert world.miss(2, **inject(world)).missing is None
+    assert (world.miss(1, **inject(world)).missing.cause, world.missing.blocks) == (cause, 2)
+
+    world.miss(4, **inject(world))
+    assert (world.sign(1).missing, world.sign(2).runs) == (None, [(5, 7, cause)])
+    assert [(miss.first - FIRST, miss.cause) for miss in world.counted] == [(height, cause) for height in range(5, 12)]
+
+
+def test_streak_spans_a_change_of_cause_and_names_the_latest():
+    world = World().sign(5)
+    world.miss(4, each_second=lambda: world.stall(MissCause.NO_QUORUM)).miss(6)
+    assert (world.missing.blocks, world.missing.cause) == (9, MissCause.NODE_SILENT)
+    assert [cause for _, _, cause in world.runs] == [MissCause.NO_QUORUM, MissCause.NODE_SILENT]
+
+
+def test_root_cause_wins_over_what_a_follower_sees():
+    world = World().sign(5)
+
+    def stall():
+        world.a.stalled(CHAIN, Finding(MissCause.NO_QUORUM), 1.0, is_shared=True)
+        world.stall(MissCause.VERIFICATION)
+
+    assert world.miss(4, each_second=stall).missing.why == describe(MissCause.VERIFICATION, '"the specifics"')
+
+
+def test_long_streak_is_counted_in_full():
+    assert World().sign(1).miss(301).missing.extent(None) == "300 in a row"
+
+
+def test_scattered_misses_count_as_missing_blocks_until_they_age_out():
+    world = World().sign(5)
+    for _ in range(4):
+        assert world.miss(1).sign(2).missing is None
+    assert world.miss(1).sign(2).missing.extent(None) == "5 of the last 20"
+    assert world.sign(7).missing is None
+
+
+def test_misses_from_before_the_replica_started_have_an_unknown_cause():
+    world = World()
+    world.blocks = {FIRST - back: Block(Presence.MISSED, 0, world.now - 2 * back) for back in range(1, 6)}
+    assert [cause for _, _, cause in world.miss(3).runs] == [MissCause.UNKNOWN, MissCause.NODE_SILENT]
+    assert world.missing.extent(None) == "at least 7 in a row"
+
+
+def test_leaving_the_validator_set_ends_the_streak():
+    world = World().sign(2).miss(5)
+    world.block(Presence.OUTSIDE)
+    assert (world.missing, world.runs) == (None, [(2, 5, MissCause.NODE_SILENT)])
+
+
+def test_streak_on_a_halted_chain_ends_once_the_node_votes_again():
+    world = World().sign(2).miss(5)
+    world.now += 60
+    assert world.missing is not None
+    world.ask(world.height + 1)
+    world.poll()
+    assert world.missing is None
+
+
+def test_reset_testnet_starts_a_new_record():
+    world = World().sign(2).miss(5)
+    world.blocks, world.height = {}, 0
+    assert (world.sign(2).missing, world.runs) == (None, [])
+    assert world.miss(3).missing.blocks == 2
+
+
+def test_sentry_that_falls_behind_does_not_cause_a_recount():
+    world = World().sign(2).miss(5).sign(3)
+    world.votes.blocks.observe({height: world.blocks[height] for height in range(FIRST, FIRST + 5)}, world.now)
+    assert (world.missing, len(world.sign(2).counted)) == (None, 5)
+
+
+@pytest.mark.parametrize("cause", [MissCause.NO_NODE, MissCause.NODE_SILENT])
+def test_without_a_sentry_a_gap_in_the_requests_is_attributed_afterward(cause):
+    world = World(has_sentry=False).sign(3)
+    world.miss(4, each_second=lambda: cause is MissCause.NODE_SILENT or world.stall(cause))
+    assert (world.sign(3).missing, world.runs) == (None, [(3, 4, cause)])
+
+
+def test_block_counts_as_signed_if_any_of_the_validators_keys_signed_it():
+    old = {1: Block(Presence.SIGNED, 0, 1.0), 2: Block(Presence.OUTSIDE, 0, 2.0), 3: Block(Presence.OUTSIDE, 0, 3.0)}
+    new = {1: Block(Presence.OUTSIDE, 0, 1.0), 2: Block(Presence.MISSED, 0, 2.0), 3: Block(Presence.SIGNED, 0, 3.0)}
+    assert combine_blocks([old, new]) == combine_blocks([new, old]) == {1: old[1], 2: new[2], 3: new[3]}
+
+
+@pytest.mark.parametrize("cause", MissCause)
+def test_each_cause_has_its_own_remedy(cause):
+    assert search(describe(cause, ""))[0].code == code_of(cause)
+    assert "doctor" not in remedy_for(code_of(cause))

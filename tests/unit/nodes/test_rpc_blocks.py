@@ -1,0 +1,115 @@
+"""Reading which blocks a validator has missed from a node's commits."""
+
+import json
+from urllib.parse import parse_qs, urlsplit
+
+import pytest
+
+from cmkms.monitoring.on_chain import Presence
+from cmkms.nodes.rpc.blocks import BlockReader
+from cmkms.nodes.rpc.client import NodeRpc
+from tests.support.web_server import web
+
+OURS, OTHER = "AB" * 20, "CD" * 20
+LETTERS = {
+    Presence.SIGNED: "s",
+    Presence.MISSED: "m",
+    Presence.OUTSIDE: "o",
+    Presence.ABSENT: "a",
+    Presence.UNKNOWN: "?",
+}
+
+
+class Node:
+    """Serves `blocks`, one letter per height from 1: signed, nil vote, missed, or outside the validator set.
+
+    A third validator is always absent, so a commit alone never shows whether ours was in the set.
+    """
+
+    def __init__(self):
+        self.blocks, self.calls, self.forbidden, self.pruned = "", [], "", 0
+        self.reader = None
+
+    def answer(self, _method, target, _body):
+        url = urlsplit(target)
+        height = int(parse_qs(url.query)["height"][0])
+        self.calls.append((url.path, height))
+        if url.path == self.forbidden or height <= self.pruned:
+            return 403, b""
+        letter = self.blocks[height - 1]
+        if url.path == "/validators":
+            rows = [{"address": address, "voting_power": "1"} for address in (OTHER, *[OURS] * (letter != "o"))]
+            return 200, json.dumps({"result": {"validators": rows, "total": str(len(rows))}}).encode()
+        present = {"block_id_flag": 2, "validator_address": OTHER, "timestamp": f"2026-01-01T00:00:{height % 60:02}Z"}
+        ours = {"s": 2, "n": 3}.get(letter)
+        signatures = [present, {"block_id_flag": 1}]
+        signatures += [present | {"block_id_flag": ours, "validator_address": OURS}] if ours else []
+        commit = {"signed_header": {"commit": {"height": str(height), "signatures": signatures}}}
+        return 200, json.dumps({"result": commit | {"canonical": height < len(self.blocks)}}).encode()
+
+    def poll(self, more):
+        """Add blocks, and return a letter for each block that the reader knows."""
+        self.blocks += more
+        self.calls.clear()
+        self.reader.read_latest("c-1", len(self.blocks))
+        self.reader.find_misses("c-1", len(self.blocks), is_outside=self.blocks.endswith("o"))
+        return "".join(LETTERS[block.presence] for _, block in sorted(self.reader.blocks.items()))
+
+
+@pytest.fixture
+def node(monkeypatch):
+    monkeypatch.setattr("cmkms.nodes.rpc.blocks._BACKFILL_SECONDS", 60.0)
+    node = Node()
+    with web(node.answer) as url:
+        node.reader = BlockReader(NodeRpc(url), OURS)
+        yield node
+
+
+def test_nil_vote_counts_as_signed_and_the_latest_commit_is_not_final(node):
+    assert node.poll("snmm") == "ssma"
+    assert node.poll("s") == "ssmms"
+
+
+def test_final_commits_are_read_only_once(node):
+    node.poll("ssmss")
+    node.poll("ss")
+    assert node.calls == [("/commit", 7), ("/commit", 6), ("/commit", 5)]
+
+
+def test_blocks_outside_the_validator_set_are_not_missed(node):
+    node.poll("ss")
+    assert node.poll("mmooo") == "ssmmooa"
+    assert node.poll("oomss") == "ssmmooooomss"
+
+
+def test_key_that_stays_outside_the_set_costs_no_further_queries(node):
+    node.poll("ooo")
+    node.poll("oo")
+    assert {path for path, _ in node.calls} == {"/commit"}
+
+
+def test_outage_between_two_polls_is_read_in_full(node):
+    node.poll("ss")
+    assert node.poll("m" * 22 + "sss") == "ss" + "m" * 22 + "sss"
+
+
+def test_healthy_history_is_not_read_back(node):
+    assert node.poll("s" * 500) == "s" * 8
+
+
+def test_pruned_blocks_end_the_search_without_failing_the_poll(node):
+    node.pruned = 5
+    assert node.poll("m" * 10) == "mmmma"
+
+
+def test_without_the_validator_set_only_a_key_that_was_voting_counts_as_missing(node):
+    node.forbidden = "/validators"
+    assert node.poll("mmm") == "??a"
+    node.poll("s")
+    assert node.poll("mmm").endswith("smma")
+
+
+def test_blocks_of_a_reset_chain_are_read_again(node):
+    node.poll("s" * 8)
+    node.blocks = ""
+    assert node.poll("ms") == "ms"
