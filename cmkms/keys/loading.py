@@ -87,7 +87,7 @@ class KeyStores:
             )
         seconds = round(time.monotonic() - began, 3)
         self._log.info(
-            "consensus key read", chain=owner.key_id, source=reference.place, address=key.address, seconds=seconds
+            "loaded the consensus key", chain=owner.key_id, source=reference.place, address=key.address, seconds=seconds
         )
         return key
 
@@ -113,7 +113,9 @@ class KeyStores:
                 try:
                     key = self.load(copy, owner)
                 except CmkmsError as why:
-                    self._log.warning("the fall-back cannot be read", chain=owner.key_id, reason=str(why))
+                    self._log.warning(
+                        "cannot read the fallback copy of the consensus key", chain=owner.key_id, reason=str(why)
+                    )
                 else:
                     self._log.warning(notice, chain=owner.key_id)
                     return key, notice
@@ -149,7 +151,7 @@ class KeyStores:
                 make_private_dir(self._public_keys_file.parent)
                 write_durably(self._public_keys_file, json.dumps(cached | {owner.key_id: written}).encode())
             except CmkmsError as error:
-                self._log.warning("the public key cannot be noted", chain=owner.key_id, reason=str(error))
+                self._log.warning("cannot cache the public key", chain=owner.key_id, reason=str(error))
 
     def _retry_while_unavailable(self, reference: KeyReference, owner: Owner, seconds: float) -> ConsensusKey:
         """Load a key as `load` does, retrying for up to `seconds` while its store is unreachable."""
@@ -198,7 +200,9 @@ class KeyStores:
             if isinstance(key, WholeKey):
                 self.create(copy, owner, key)
         except CmkmsError as error:
-            self._log.warning("the consensus key has no fall-back", chain=owner.key_id, reason=str(error))
+            self._log.warning(
+                "cannot store the fallback copy of the consensus key", chain=owner.key_id, reason=str(error)
+            )
 
     def defer(self, reference: KeyReference, owner: Owner) -> ConsensusKey:
         """Return a key that is read on first use.
@@ -221,7 +225,7 @@ class KeyStores:
         write_error: AlreadyThereError | UnavailableError | None = None
         try:
             self._open(reference.store, owner).create(reference.name, key)
-            self._log.info("consensus key written", chain=owner.key_id, to=reference.place, address=key.address)
+            self._log.info("stored the consensus key", chain=owner.key_id, to=reference.place, address=key.address)
         except (AlreadyThereError, UnavailableError) as error:
             # Another replica may have written the same key concurrently, which can cause various errors.
             write_error = error

@@ -18,7 +18,7 @@ from collections.abc import Mapping
 from functools import lru_cache
 from typing import Any, Final
 
-from cmkms.monitoring.compat import FORMER_EVENTS
+from cmkms.monitoring.compat import event_fields
 
 _STDERR_FD: Final = 2
 
@@ -115,7 +115,7 @@ class _Sink:
             # Omit local variables, which may hold a key.
             redacted["exception"] = "".join(traceback.format_exception(cause)).rstrip()
         if self._json:
-            return _as_json({"ts": self._now(), "level": level, "event": event} | redacted)
+            return _as_json({"ts": self._now(), "level": level, **event_fields(event), **redacted})
         return self._as_text(level, event, redacted)
 
     def _as_text(self, level: str, event: str, fields: dict[str, object]) -> str:
@@ -195,7 +195,7 @@ class Log:
 
     def _log(self, level: str, event: str, fields: dict[str, object]) -> None:
         if _LEVELS[level] >= _sink.level:
-            _sink.write(level, event, fields | {"formerly": FORMER_EVENTS[event]} if event in FORMER_EVENTS else fields)
+            _sink.write(level, event, fields)
 
 
 class ChainsLog(Log):
@@ -226,7 +226,7 @@ class ChainsLog(Log):
 
 def last_line(reason: str) -> str:
     """Return the final log line that explains why the process is exiting. Empty unless the log format is JSON."""
-    return _sink.render("critical", "cmkms ends", {"reason": reason})
+    return _sink.render("critical", "cmkms is exiting", {"reason": reason})
 
 
 def configure_logging(level: str, log_format: str, *, fd: int = _STDERR_FD) -> None:

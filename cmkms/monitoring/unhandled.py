@@ -31,14 +31,14 @@ def loop_exception_handler(
         what = str(context.get("message", "unhandled exception in the event loop"))
         source = next((repr(context[key])[:MAX_SOURCE_CHARS] for key in _SOURCES if key in context), "")
         if error is None:
-            logger.error("the event loop complains", what=what, source=source)
+            logger.error("the event loop reported an error", what=what, source=source)
         elif _is_ours(error.__traceback__):
             fatal(error)
         elif isinstance(error, OSError):
             # This includes TLS errors. The connection's owner logs the reason.
             logger.debug("a connection failed", what=what, reason=str(error) or type(error).__name__)
         else:
-            logger.error("an error in a library", what=what, source=source, exc_info=error)
+            logger.error("unhandled exception in a library", what=what, source=source, exc_info=error)
 
     return handle
 

@@ -17,7 +17,7 @@ from msgspec import Struct, convert, field
 from cmkms.problems.problem import Problem
 
 ANY_TEXT: Final = "\N{HORIZONTAL ELLIPSIS}"
-_RENAMED: Final = {"roster": "member list", "pins": "fingerprints"}
+_RENAMED: Final = {"pins": "fingerprints"}
 """Terms that appear in the logs of earlier releases, mapped to their current equivalents."""
 _MIN_PATTERN_LETTERS: Final = 12
 """Minimum length of a message used as a search pattern. Shorter messages only join others and match anything."""

@@ -50,10 +50,19 @@ def extract(root: Path) -> Interface:
         *_client_api(),
     ):
         interface[subject].update(members)
-    if (root / "cmkms/monitoring/compat.py").exists():
-        for event, former in import_module("cmkms.monitoring.compat").FORMER_EVENTS.items():
-            interface[f"log {former}"] |= interface[f"log {event}"]
+    for event, name in _earlier_event_names(root):
+        if f"log {event}" in interface:
+            interface[f"log {name}"] |= interface[f"log {event}"]
     return dict(interface)
+
+
+def _earlier_event_names(root: Path) -> Iterator[tuple[str, str]]:
+    """Yield each reworded event with every earlier name that its JSON lines still carry."""
+    if (root / "cmkms/monitoring/compat.py").exists():
+        compat = import_module("cmkms.monitoring.compat")
+        yield from getattr(compat, "FORMER_EVENTS", {}).items()  # the table in earlier releases
+        for event, names in getattr(compat, "RELEASED_EVENTS", {}).items():
+            yield from ((event, name) for name in names if name)
 
 
 def log_events(source: str) -> Entries:

@@ -8,7 +8,9 @@ import pytest
 import cmkms.core.errors
 import cmkms.errors
 import cmkms.secrets
+from cmkms.monitoring.compat import RELEASED_EVENTS
 from tests.compat.interface import COMPUTED_EVENTS, extract, load_released, log_events
+from tests.support.sources import texts
 
 RELEASED = load_released()
 
@@ -49,7 +51,7 @@ REWORDED_EVENTS = {
     "Encrypted for the trial on this machine": "Encrypted for the local development servers",
     "who the operators are is not kept yet": "the list of key servers could not be written",
 }
-"""Maps old to new event text, as prefixes. Fields must be kept. Documented events belong in `FORMER_EVENTS`."""
+"""Events that were renamed between releases, as prefixes. Do not add to this: use `RELEASED_EVENTS` instead."""
 
 OBSOLETE_EVENTS = (
     "a change of generation",
@@ -109,10 +111,21 @@ def test_log_events_keep_their_fields(current):
     assert losses(expected, current) == []
 
 
+def test_every_reworded_event_is_still_logged():
+    """An event that is reworded again needs its key updated, or it would lose its released value."""
+    assert set(RELEASED_EVENTS) - set(texts()) == set()
+
+
+def test_no_two_events_share_a_released_value():
+    values = [released.event for released in RELEASED_EVENTS.values()]
+    assert len(set(values)) == len(values)
+
+
 def test_log_events_with_computed_text_keep_their_fields(current):
     calls = [set(fields.split()) for fields in current[COMPUTED_EVENTS]]
     # These have literal text in the current code.
-    calls += [fields for subject, fields in current.items() if subject.startswith("log GUARD DISABLED")]
+    literal = ("log GUARD DISABLED", "log accepted an enclave image")
+    calls += [fields for subject, fields in current.items() if subject.startswith(literal)]
     assert [fields for fields in RELEASED[COMPUTED_EVENTS] if not any(set(fields.split()) <= c for c in calls)] == []
 
 

@@ -62,7 +62,7 @@ pin = "{SECRET}"
             path for home in homes(cluster) for path in home.rglob("*") if path.name == "priv_validator_key.json"
         ]
         reported = "".join((cluster.replica(member).log_file).read_text() for member in cluster.members)
-        assert "consensus key read" in reported
+        assert "loaded the consensus key" in reported
         assert not [secret for secret in (SECRET, *secrets_of(key), *infisical.tokens) if secret in reported]
         figure(str(chain.check()))
 

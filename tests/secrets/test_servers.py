@@ -47,7 +47,7 @@ def test_server_keeps_running_with_invalid_files_until_they_are_fixed(operators)
     operators.config.write_text(f'releases = "copied.toml"\n{operators.config.read_text()}')
     wait_for_log("copied.toml: line 1 is missing the =")
     copied.write_text("")
-    wait_for_log("the file has changed")
+    wait_for_log("the configuration file has changed")
 
 
 @pytest.mark.slow

@@ -10,7 +10,7 @@ from tests.support.markdown import repository
 
 ANY = "\N{HORIZONTAL ELLIPSIS}"
 """The placeholder for an interpolated value in a message."""
-FORMER_EVENTS = Path("cmkms/monitoring/compat.py")
+RELEASED_EVENTS = Path("cmkms/monitoring/compat.py")
 
 
 def text_of(node):
@@ -37,14 +37,14 @@ def sources():
 
 @cache
 def texts():
-    """Return every string in the source."""
-    return [text for _, nodes in sources() for node in nodes if (text := text_of(node))]
+    """Return every string in the source, except the table of released event names."""
+    return [text for path, nodes in sources() if path != RELEASED_EVENTS for node in nodes if (text := text_of(node))]
 
 
 @cache
 def messages():
     """Return all multiword strings, except docstrings and former event names."""
-    nodes = [node for path, found in sources() if path != FORMER_EVENTS for node in found]
+    nodes = [node for path, found in sources() if path != RELEASED_EVENTS for node in found]
     others = {id(node.value) for node in nodes if isinstance(node, ast.Expr)}
     others |= {id(part) for node in nodes if isinstance(node, ast.JoinedStr) for part in node.values}
     found = [text for node in nodes if id(node) not in others and " " in (text := text_of(node) or "").strip()]

@@ -177,7 +177,7 @@ class Replica:
     def events(self, event):
         """Return the parsed log lines for this event."""
         lines = (json.loads(line) for line in self.log.splitlines() if line.startswith("{"))
-        return [line for line in lines if line["event"] == event]
+        return [line for line in lines if line.get("message", line["event"]) == event]
 
     async def status(self):
         (line,) = self.events(UP)

@@ -20,6 +20,7 @@ from cmkms.cli.terminal import EXIT_FAILED, print_json, printable
 from cmkms.common.reports import KeyState
 from cmkms.core.errors import OperatorError, UnavailableError
 from cmkms.monitoring.advice import advice
+from cmkms.monitoring.compat import search_terms
 from cmkms.monitoring.headline import chain_rows, headline, table
 from cmkms.monitoring.history import read_history
 from cmkms.monitoring.on_chain import OnChain
@@ -162,7 +163,7 @@ def explain(
 ) -> None:
     """Look up a problem code, message or alert, and show its cause and remedy."""
     text = " ".join(words)
-    fitting = search(text)
+    fitting = next(filter(None, map(search, search_terms(text))), None)
     if not fitting:
         raise OperatorError(
             f"no entry matches '{printable(text)}'; try a single word from the message, or run `cmkms doctor`"

@@ -206,7 +206,9 @@ class DeferredKey:
 
     def _set_problem(self, problem: Problem | None) -> None:
         if problem and problem != self.problem:
-            self._log.warning("nothing is signed here for now", address=self.address, reason=str(problem))
+            self._log.warning(
+                "the key store is unavailable, so this replica cannot sign", address=self.address, reason=str(problem)
+            )
         elif self.problem and not problem:
             self._log.info("the consensus key is available again", address=self.address)
         if bool(problem) != bool(self.problem):

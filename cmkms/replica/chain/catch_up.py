@@ -67,16 +67,16 @@ class CatchUp:
             if state is None:
                 return
             if record is None:
-                event, why = "a state file was laid where no guard answers", StateAtNonMember()
+                event, why = "cannot apply the state file, because this replica has no active guard", StateAtNonMember()
             elif why := state_objection(self._files, record):
-                event = "a state file was laid here that raises no guard"
+                event = "the state file in this home was not applied to the guard"
             elif not self._take_state(state, guard, record):
                 why = StateUnknownToMost()
             else:
                 self._warn(event, str(set_state_file_aside(self._files, self._disk, guard.record or record) or ""))
         except OperatorError as error:
             # The file may be incomplete because it is still being copied.
-            event, why = "a state file was laid here that cannot be used", problem_of(error)
+            event, why = "the state file in this home cannot be used", problem_of(error)
         if why:
             # Announce this to the peers too, since an operator may check any replica before starting a node.
             self._guards.announcement.unapplied_state = StateUnapplied(why)

@@ -58,7 +58,7 @@ class GuardTransport:
             self._cosigning = CosigningGuard(own, sharing, files.verify, environment.timer, objection, guards.local)
 
     def _blame(self, member: str) -> None:
-        self._environment.log.error("a replica gave a wrong signature share", chain=self._key_id, peer=member)
+        self._environment.log.error("a replica sent an invalid signature share", chain=self._key_id, peer=member)
 
     def _order(self) -> tuple[str, ...]:
         return () if self.quorum is None else self.quorum.order

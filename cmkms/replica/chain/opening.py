@@ -139,12 +139,12 @@ def log_disabled_guard(guard: Guard, files: GuardFiles, reason: str, log: Log) -
     fields = {"chain": files.key_id, "reason": reason, "last_readable": at, "what_to_do": hint}
     if files.alone:
         log.critical(
-            "GUARD DISABLED: this replica signs nothing, and it is the only one",
+            "GUARD DISABLED: this standalone replica cannot sign",
             **fields,
         )
     else:
         log.critical(
-            "GUARD DISABLED: this replica no longer approves signatures; the other replicas sign without it",
+            "GUARD DISABLED: this replica no longer accepts votes; the other replicas sign without it",
             **fields,
         )
 
@@ -172,7 +172,7 @@ def _log_members(guard: Guard, files: GuardFiles, log: Log) -> None:
     members = tuple(member.id for member in guard.members)
     if members and {*files.members} - {*members}:
         log.warning(
-            "the peer list is not who signs",
+            "the peer list does not match the membership",
             chain=files.key_id,
             signing=", ".join(members),
             peer_list=", ".join(files.members),

@@ -111,7 +111,9 @@ class Availability:
         if not self._flaps.setdefault(member, RepeatFilter()).should_log(why, self._others.clock()):
             return
         if why:
-            self._log.warning("a replica's guard does not count", chain=self._guards.key_id, peer=member, why=str(why))
+            self._log.warning(
+                "a replica's guard is excluded from the quorum", chain=self._guards.key_id, peer=member, why=str(why)
+            )
         else:
             self._log.info("a replica's guard has rejoined the quorum", chain=self._guards.key_id, peer=member)
 

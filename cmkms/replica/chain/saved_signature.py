@@ -41,5 +41,5 @@ class SavedSignature:
             store_released(self._guards.files, self._disk, last)
         except DiskError as error:
             if self._failures.should_log(str(error), self.attempted_at):
-                self._environment.log.warning("the last released signature could not be written", reason=str(error))
+                self._environment.log.warning("cannot write the last issued signature to disk", reason=str(error))
         self._on_disk = last

@@ -75,7 +75,7 @@ class Reloader:
             except CmkmsError as error:
                 self._error = error
                 if reported.should_log(str(error), time.monotonic()):
-                    self._log.error("config.toml has a mistake: the replica goes on as before", reason=str(error))
+                    self._log.error("config.toml is invalid; the previous settings remain in effect", reason=str(error))
                 continue
             self._error = None
             await self._reload(config, is_new=is_new)
@@ -85,7 +85,7 @@ class Reloader:
         self._config.removed.clear()
         self._needs_restart = plan.needs_restart and (is_new or self._needs_restart)
         if plan.needs_restart and is_new:
-            self._log.warning("config.toml has changed: restart the replica, one machine after the other")
+            self._log.warning("config.toml has changes that require a restart; restart one replica at a time")
         if await self._chains.apply(plan, retry_all=is_new):
             self._lifecycle.restart()
         elif before != self._open:

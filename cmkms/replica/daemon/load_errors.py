@@ -18,8 +18,8 @@ RETRY_SECONDS: Final = 5.0
 """Retry delay for a chain that failed to load or to apply new settings."""
 REFUSED_RETRY_SECONDS: Final = 600.0
 """Retry delay when a key store refuses the key, since it may lock out a client that retries more often."""
-NOT_SERVED: Final = "nothing is signed for this chain here"
-_FORMER_USED: Final = "the new settings of this chain cannot be used yet: it is signed with the former ones"
+NOT_SERVED: Final = "cannot load this chain, so this replica does not sign for it"
+_FORMER_USED: Final = "cannot apply this chain's new settings; still signing with the previous ones"
 
 
 class LoadErrors:

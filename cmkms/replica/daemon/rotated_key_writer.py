@@ -110,7 +110,7 @@ class KeyKeeper:
             await asyncio.to_thread(write)
         except CmkmsError as error:
             if key_id not in self._failures or self._failures[key_id].reason != problem_of(error):
-                self._log.error("the new key cannot be stored here", chain=key_id, reason=str(error))
+                self._log.error("cannot store the new key on this replica", chain=key_id, reason=str(error))
             pause = _CREDENTIAL_RETRY_SECONDS if isinstance(error, CredentialError) else _RETRY_SECONDS
             self._failures[key_id] = _Failure(problem_of(error), time.monotonic() + pause)
         else:

@@ -72,7 +72,7 @@ class Servers:
             self.http_state, self._http_problem = "not served", NoStatusPage(why)
             if times:
                 self._log.error(
-                    "no status page and no metrics: trying again every few seconds", reason=f"http_addr {why}"
+                    "cannot serve the status page and metrics; retrying every few seconds", reason=f"http_addr {why}"
                 )
             self._lifecycle.started.set()
 
@@ -89,7 +89,7 @@ class Servers:
         def failed(why: str, times: int) -> None:
             self._control_problem, reason = NoControlSocket(path, why), f"{path}: {why}"
             if times:
-                self._log.error("commands do not work here: the control socket cannot be opened", reason=reason)
+                self._log.error("cannot open the control socket, so commands cannot reach this replica", reason=reason)
 
         await retry(server.start, failed, RETRY_SECONDS)
         self._control_problem = None

@@ -50,9 +50,9 @@ class Lifecycle:
     def fatal(self, error: BaseException) -> None:
         """Terminate the process because of a bug. The next process recovers from the state on disk."""
         if why := explain_limit(error):
-            self._log.critical("a limit ends this process", reason=f"{error}{why}")
+            self._log.critical("exiting because of a system limit", reason=f"{error}{why}")
         else:
-            self._log.critical("a bug ends this process; please report it", exc_info=error)
+            self._log.critical("exiting because of a bug; please report it", exc_info=error)
         self.exit_code = 1
         self._end()
 

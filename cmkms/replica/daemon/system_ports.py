@@ -134,7 +134,10 @@ def system_ports(  # noqa: PLR0913 - one argument per collaborator
         every=schedule.add,
         random=random.SystemRandom(),
         disk=Disk(),
-        terms=FileTermStore(config.home.data_dir / "@term", lambda why: log.warning("election file", trouble=why)),
+        terms=FileTermStore(
+            config.home.data_dir / "@term",
+            lambda why: log.warning("cannot read or write the election term file", trouble=why),
+        ),
         liveness=LivenessMarker,
         keys=keys,
         network=network,

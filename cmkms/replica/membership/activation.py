@@ -168,7 +168,7 @@ class Activation:
             # During a rotation the current key keeps signing, and `cmkms key rotate` shows what its successor is
             # waiting for.
             log = self._log.debug if progress or self._is_rotated else self._log.warning
-            log("nothing is signed yet", chain=self._guards.key_id, waiting_for=str(why))
+            log("waiting for activation", chain=self._guards.key_id, waiting_for=str(why))
 
     def read_home(self, guard: Guard) -> bool:
         """Reread the sign state from the home directory. Return True if the local status changed.

@@ -107,7 +107,7 @@ class RosterChange:
             return read_rosters(self._guards.files)
         except OperatorError as error:
             about = {"chain": self._guards.key_id, "why": str(error)}
-            self._log.warning("the member lists of this home are lost", **about)
+            self._log.warning("the membership history in this home is corrupt", **about)
             return ()
 
     @property
@@ -362,7 +362,7 @@ class RosterChange:
             matters = any(it.roster.has(own) if known is None else it.roster.number > known.number for it in rosters)
             if matters and self._rejected_rosters.should_log(str(error), self._environment.clock()):
                 about = {"chain": self._guards.key_id, "why": str(error)}
-                self._log.warning("a member list is not taken", **about)
+                self._log.warning("rejected a membership from another replica", **about)
             return
         guard = self._guards.local
         proofs = tuple(proof.counted() for proof in rosters if proof.roster.number <= newest.number)
@@ -374,11 +374,13 @@ class RosterChange:
                 keep_rosters(self._guards.files, self._disk, self.proofs)
         except (DiskError, RosterError) as error:
             about = {"chain": self._guards.key_id, "why": str(error)}
-            self._log.error("a member list could not be written", **about)
+            self._log.error("cannot write the membership to disk", **about)
         self.approvals.clear()
         self._state = None
         members = ", ".join(member.id for member in newest.members)
-        self._log.warning("who signs has changed", chain=self._guards.key_id, roster=newest.number, members=members)
+        self._log.warning(
+            "the membership has changed", chain=self._guards.key_id, roster=newest.number, members=members
+        )
         self._on_roster(newest)
         for member in self._guards.others.names:
             self._send(member, Install(proofs))

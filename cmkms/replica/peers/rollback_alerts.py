@@ -53,7 +53,7 @@ class RollbackAlerts:
         """Implement `PeerHandlers.twin`. If two live processes share an identity, neither may take part in signing."""
         if not self._watch.should_report_duplicate(member, boot):
             return ()
-        self._log.critical("two live processes use the identity of one replica", peer=member)
+        self._log.critical("two running processes have the same replica identity", peer=member)
         reported: tuple[Message, ...] = (*self._sequences.sequences_of(member), DisableGuard(KeyId(""), boot, 0))
         for message in reported:
             self._send(member, message)
@@ -75,7 +75,7 @@ class RollbackAlerts:
             # Rate-limit the log, because a malicious peer can invent any number of files.
             if self._warnings.setdefault(member, RepeatFilter()).should_log(rollback, self._clock()):
                 self._log.critical(
-                    "A GUARD WENT BACKWARDS: it forgot what it answered for, and is not counted any more",
+                    "GUARD ROLLED BACK: it has lost votes that it accepted, and no longer counts toward the quorum",
                     peer=member,
                     chain=key_id,
                     seen=rollback.seen,

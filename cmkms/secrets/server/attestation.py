@@ -193,7 +193,7 @@ class TokenKeys:
                     raise ProofError(503, why) from None
                 self.trouble = IssuerKeysStale()
                 if self._repeats.should_log(str(error), now):
-                    _log.warning("the last good keys still hold", reason=why)
+                    _log.warning("cannot fetch the token issuer's keys; using the cached ones", reason=why)
                 return cached
             self._cached, self.trouble = (where, keys), None
             return keys
@@ -276,8 +276,8 @@ async def check_token(
     is_supported = claims.get("swname") != _SPACE or _SUPPORTED in _as_set(_claim(claims, _SUPPORT))
     if not is_supported and _SUPPORT not in release.claims and _unsupported.should_log(app_id, time.monotonic()):
         _log.warning(
-            f"let in on an image of Google that is not {_SUPPORTED}; to refuse it, have claims in its release name "
-            f"{_SUPPORT}",
+            "accepted an enclave image that is not STABLE; to reject such images, add "
+            "submods.confidential_space.support_attributes to the release's claims",
             app=app_id,
         )
     for name, value in release.claims.items():

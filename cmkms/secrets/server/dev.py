@@ -62,7 +62,7 @@ class _Release:
                     self.write(client.encrypt(self._app_id, content))
                 except (CmkmsError, OSError) as error:
                     if trouble != (trouble := str(error)):
-                        self._log.warning("the secrets are not taken", file=str(self._env_file), reason=trouble)
+                        self._log.warning("cannot load the secrets file", file=str(self._env_file), reason=trouble)
                 else:
                     served, trouble = version, ""
                     command = "cmkms", "kms-client", "run", "--config", str(self.config), "--app-id", self._app_id

@@ -268,7 +268,9 @@ class Server:
         own = service.operators.get(self.id)
         if own is not None and own.public_key != bytes(self.key.verify_key):
             if self.chain_id == DEV_CHAIN and own.public_key == bytes(_trial_key(self._options).verify_key):
-                self._log.warning("--p2p-private-key is not used: the others know this server by a public test key")
+                self._log.warning(
+                    "--p2p-private-key is ignored, because the other servers identify this one by a public test key"
+                )
                 self.key = _trial_key(self._options)
                 return service
             raise ConfigError(
@@ -288,7 +290,7 @@ class Server:
             accept = "cmkms", "kms-server", "accept-developer", "--config", str(self._options.config)
             where = "--chain-id", str(self.chain_id), "--home", str(self._home.path)
             self._log.error(
-                "the file names another developer, whose releases are not taken",
+                "the configuration file names a different developer; ignoring that developer's releases",
                 app=app,
                 what_to_do=(
                     "sign the new key with the old one, using cmkms kms-client hand-over; or, at the developer's "
@@ -314,7 +316,9 @@ class Server:
             self._next_reload_at = now + _RELOAD_SECONDS
             self._report(FileRejected())
             if self._refusals.should_log(str(error), now):
-                self._log.error("the changed file is not taken; the last good one still applies", reason=str(error))
+                self._log.error(
+                    "the configuration file is invalid; the previous version remains in effect", reason=str(error)
+                )
             return
         self._by_developers = self.published.releases(self.service.developers)
         self._resolve(FileRejected)
@@ -324,7 +328,7 @@ class Server:
             changed = "; ".join(map(str, changes(last, self.service))) or "nothing"
             # `operators` is the name that earlier releases used for `key_servers`, kept for existing log queries.
             names = ", ".join(self.service.operators)
-            self._log.info("the file has changed", key_servers=names, operators=names, changes=changed)
+            self._log.info("the configuration file has changed", key_servers=names, operators=names, changes=changed)
 
     def releases(self, app_id: str) -> Sequence[Release]:
         """Return an application's releases, preferring those published by its developer to those in the file."""
@@ -384,7 +388,7 @@ class Server:
         )
         if self.chain_id == DEV_CHAIN:
             self._log.warning(
-                "chain 31337 is for trials only: attestations are not checked, and the keys of the servers are public"
+                "chain 31337 is for testing only: attestations are not verified, and the servers' keys are public"
             )
         notify("READY=1")
         jobs = [begin_job(job, self._fatal) for job in (self._tick(), self._watch_for_loss(), self._forward_releases())]
@@ -405,12 +409,12 @@ class Server:
             self._log.error("--threshold-override is higher than the number of key servers and has no effect")
         elif 0 < wanted < usual_threshold(count):
             self._log.warning(
-                "--threshold-override is lower than two thirds: so few key servers together can read every secret",
+                "--threshold-override is below two thirds, so fewer key servers can collude to read every secret",
                 threshold=f"{wanted} of {count}",
             )
 
     def _fatal(self, error: BaseException) -> None:
-        self._log.critical("a bug ends this process; please report it", exc_info=error)
+        self._log.critical("exiting because of a bug; please report it", exc_info=error)
         self._exit_code = 1
         self._stop.set()
 
@@ -418,7 +422,11 @@ class Server:
         await self._is_listed.wait()
         if self.id not in self.service.operators:
             key = to_base64(bytes(self.key.verify_key))
-            self._log.warning("this key server is not in the file and gets no share", id=self.id, public_key=key)
+            self._log.warning(
+                "this key server is not in the configuration file, so it will not receive a share",
+                id=self.id,
+                public_key=key,
+            )
         self._check_override()
         while True:
             self._reload_file()
@@ -439,7 +447,7 @@ class Server:
                 listed = await read_registry(self._http, self._options.rpc_url, self._options.registry)
             except UnavailableError as error:
                 if trouble.should_log(str(error), time.monotonic()):
-                    self._log.warning("the registry does not answer", reason=str(error))
+                    self._log.warning("cannot query the registry", reason=str(error))
                 self._report(RegistryUnreachable())
                 listed = self._listed
             else:
@@ -450,7 +458,7 @@ class Server:
                 self._listed, self.service = listed, replace(self.service, operators=listed)
                 self._is_listed.set()
                 if self.id in listed and listed[self.id].public_key != bytes(self.key.verify_key):
-                    self._log.error("the registry has another public key for this key server", id=self.id)
+                    self._log.error("the registry lists a different public key for this key server", id=self.id)
             await asyncio.sleep(_REGISTRY_SECONDS if listed else _RETRY_SECONDS)
 
     async def _watch_for_loss(self) -> None:
@@ -503,9 +511,9 @@ class Server:
             link.receive(answer)
         except PeerError as error:
             if self._peer_errors.setdefault(operator.id, RepeatFilter()).should_log(str(error), time.monotonic()):
-                self._log.warning("another key server refuses", operator=operator.id, reason=str(error))
+                self._log.warning("another key server refused a request", operator=operator.id, reason=str(error))
         except UnavailableError as error:
-            self._log.debug("no answer", operator=operator.id, reason=str(error))
+            self._log.debug("another key server did not respond", operator=operator.id, reason=str(error))
         else:
             return 0.0 if answer.messages or self.master.under_way else _IDLE_SECONDS
         link.reset()

@@ -276,8 +276,8 @@ class MasterKey(Sharing):
         """Log when `--threshold-override` starts or stops applying. The current value is persisted on disk."""
         marker, needed = self._store.marker, f"{current.threshold} of {len(current.holders)}"
         if current.threshold == self._override != marker.threshold:
-            self._log.warning("--threshold-override begins", needed=needed)
+            self._log.warning("--threshold-override is now in effect", needed=needed)
             self._write(lambda: self._store.mark(replace(marker, threshold=self._override, why="--threshold-override")))
         elif marker.threshold not in {0, current.threshold}:
-            self._log.warning("--threshold-override ends", needed=needed)
+            self._log.warning("--threshold-override is no longer in effect", needed=needed)
             self._write(lambda: self._store.mark(replace(marker, threshold=0, why="")))

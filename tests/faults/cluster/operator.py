@@ -80,7 +80,7 @@ class Operator:
         await asyncio.to_thread(machines.write_peer, everybody, on=present)
         await asyncio.to_thread(machines.restart, *present)
         await self.the_chain_goes_on()
-        reported = ("the peer list is not who signs", ", ".join(everybody))
+        reported = ("the peer list does not match the membership", ", ".join(everybody))
         await eventually(lambda: all(warnings(machines[name], *reported) for name in present), machines.logs, READY)
         assert f"are {', '.join(everybody)} (membership version" in await self.change(present[0])
 

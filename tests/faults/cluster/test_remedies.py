@@ -209,7 +209,7 @@ ELSEWHERE = {
     "key shares are dealt only to replicas that an operator has approved": (
         "tests/faults/cluster/test_remedies.py::test_split_names_the_command_that_approves_a_new_member"
     ),
-    "two live processes use the identity of one replica": (
+    "two running processes have the same replica identity": (
         "tests/faults/cluster/test_copied_home.py::test_original_gets_new_guard_after_duplicate_is_removed"
     ),
     "the identity of … has changed": (

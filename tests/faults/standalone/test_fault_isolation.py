@@ -107,7 +107,7 @@ async def test_chain_that_fails_to_load_at_startup_is_reported_and_recovers(repl
     assert await signs(node, vote(1))
     problem = (await replica.chain_status(OTHER))["waiting_for"]
     assert ("internal error (KeyError)" in problem, "a secret" in problem) == (True, False)
-    assert "KeyError" in replica.events("nothing is signed for this chain here")[0]["exception"]
+    assert "KeyError" in replica.events("cannot load this chain, so this replica does not sign for it")[0]["exception"]
     trigger.unlink()
     await reload_until(replica, lambda status: "not been activated" in problem_of(status))
     await activate(replica, other)

@@ -48,7 +48,7 @@ async def test_store_outage_at_startup_only_holds_votes(replica, node, vault, na
     await replica.start()
     assert "temporarily unavailable (status 503)" in (await replica.chain_status())["key_notice"]
     held = asyncio.create_task(signs(node, vote(2)))
-    await replica.logged("nothing is signed here for now")
+    await replica.logged("the key store is unavailable, so this replica cannot sign")
     vault.unseal()
     assert await held
     assert not (await replica.chain_status())["key_notice"]
@@ -88,7 +88,7 @@ async def test_votes_are_held_while_hsm_is_unavailable(replica, node):
     tokens = replica.folder / "tokens"
     tokens.rename(replica.folder / "unplugged")
     held = asyncio.create_task(signs(node, vote(2)))
-    await replica.logged("nothing is signed here for now")
+    await replica.logged("the key store is unavailable, so this replica cannot sign")
     (replica.folder / "unplugged").rename(tokens)
     assert await held
 

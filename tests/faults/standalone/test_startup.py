@@ -38,8 +38,8 @@ class TestBeforeActivation:
 
     async def test_log_and_status_show_the_activation_command(self, replica):
         await replica.start()
-        await replica.logged("nothing is signed yet")
-        (line,) = replica.events("nothing is signed yet")
+        await replica.logged("waiting for activation")
+        (line,) = replica.events("waiting for activation")
         assert f"cmkms cluster activate {CHAIN}" in line["waiting_for"]
         status = await replica.chain_status()
         assert status["guard"]["state"] == "unborn"
@@ -54,7 +54,7 @@ class TestSeveralChains:
         replica.key_file(OTHER).unlink()
         await replica.start(never_signed=True)
         assert await signs(node, vote(1))
-        (line,) = replica.events("nothing is signed for this chain here")
+        (line,) = replica.events("cannot load this chain, so this replica does not sign for it")
         assert line["chain"] == OTHER
         assert str(replica.key_file(OTHER).parent) in line["reason"]
 
@@ -111,7 +111,7 @@ class TestService:
             address = f"127.0.0.1:{taken.getsockname()[1]}"
             await replica.start("--http-addr", address, never_signed=True)
             assert await signs(node, vote(1))
-            (trouble,) = replica.events("no status page and no metrics: trying again every few seconds")
+            (trouble,) = replica.events("cannot serve the status page and metrics; retrying every few seconds")
         assert address in trouble["reason"]
         assert "Traceback" not in replica.log
         assert await replica.stop() == 0

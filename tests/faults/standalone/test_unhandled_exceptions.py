@@ -36,7 +36,7 @@ async def test_exception_in_our_callback_terminates_the_process(replica, node, t
     plant(replica, tmp_path, "with_length, None")
     replica.spawn(never_signed=True)
     assert await replica.ended() == 1
-    [line] = replica.events("a bug ends this process; please report it")
+    [line] = replica.events("exiting because of a bug; please report it")
     assert (line["level"], "TypeError" in line["exception"]) == ("critical", True)
     assert [text for text in replica.log.splitlines() if not text.startswith("{")] == []
     replica.environment.clear()
@@ -48,6 +48,6 @@ async def test_exception_in_our_callback_terminates_the_process(replica, node, t
 async def test_exception_in_library_callback_is_logged_and_signing_continues(replica, node, tmp_path):
     plant(replica, tmp_path, "json.loads, ''")
     await replica.start(never_signed=True)
-    await replica.logged("an error in a library")
+    await replica.logged("unhandled exception in a library")
     assert await signs(node, vote(1))
     assert [text for text in replica.log.splitlines() if not text.startswith("{")] == []

@@ -38,8 +38,8 @@ A replica may spend this long on a forwarded request whose node has already disc
 
 
 _TURNS = {
-    "this replica leads": "leases taken",
-    "A GUARD WENT BACKWARDS": "guards seen to go backwards",
+    "this replica is the leader": "leases taken",
+    "GUARD ROLLED BACK": "guards seen to go backwards",
     "the chain begins anew": "chains that began anew under lowered guards",
     "stays away": "replicas that stayed away amid a change",
     "its new guard answers": "guards replaced by a change of roster",

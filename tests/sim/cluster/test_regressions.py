@@ -105,7 +105,7 @@ def test_leader_stays_if_no_replica_reaches_two_guards(tmp_path, seed, goes):
 
 
 def leases(cluster):
-    return sum(line == "this replica leads" for _, _, line in cluster.lines)
+    return sum(line == "this replica is the leader" for _, _, line in cluster.lines)
 
 
 def test_membership_can_change_again_after_leader_was_removed(tmp_path):

@@ -20,7 +20,7 @@ def _slowed(folder, slow):
 
 
 def _leases(cluster):
-    return sum("this replica leads" in line for _, _, line in cluster.lines)
+    return sum("this replica is the leader" in line for _, _, line in cluster.lines)
 
 
 @pytest.mark.parametrize("slow", SLOW)

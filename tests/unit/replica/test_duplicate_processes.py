@@ -33,4 +33,4 @@ def test_running_duplicate_is_reported_once_a_minute(lone):
         lone.clock.advance(0.1)
     assert disabled_at(lone) == pytest.approx([1.0, 61.0, 121.0], abs=0.25)
     assert {message for _, _, message in lone.of_kind(DisableGuard)} == {DisableGuard("", BOOT, 0)}
-    assert sum("two live processes" in event for event in lone.log) == 3
+    assert sum("two running processes" in event for event in lone.log) == 3
