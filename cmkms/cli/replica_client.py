@@ -92,11 +92,14 @@ class ReplicaClient:
 def open_skipped(replica: ReplicaClient, key_id: KeyId, height: int, confirm: str | None, *, yes: bool = False) -> None:
     """Allow a running cluster to sign a height that its guards are skipping, once the operator confirms."""
     typer.echo(
-        f"height {height} is being skipped because this key may have signed it, before a restore or through "
-        "another signer",
+        f"height {height} is being skipped or held because this key may have signed it, before a restore or through "
+        "another signer. If it has, lifting this hold lets the validator double-sign",
         err=True,
     )
-    what = f"confirm that this key has not signed at height {height} anywhere, and that no other signer is running"
+    what = (
+        f"lift the hold on height {height}, confirming that this key has not signed there anywhere and that no other "
+        "signer is running"
+    )
     confirm_by_chain_id(key_id, confirm, what, yes=yes)
     if replica.call(OpenHeight(height=height)).needs_second_replica:
         typer.echo(f"height {height} is confirmed on this replica, but {ON_A_SECOND_REPLICA}")

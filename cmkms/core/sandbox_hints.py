@@ -19,7 +19,7 @@ _HIDDEN: Final = {
 """Directories that our systemd units hide from the service, mapped to the setting responsible."""
 _ENGINES: Final = (Path("/.dockerenv"), Path("/run/.containerenv"))
 """Files that Docker and Podman create inside a container."""
-_EDIT: Final = "Run `sudo systemctl edit cmkms` and add this under [Service]:"
+_DISK: Final = "disk is read-only, usually after an I/O error: check `sudo dmesg`, then repair or replace it"
 
 
 def is_service() -> bool:
@@ -34,7 +34,8 @@ def is_contained() -> bool:
 def hint_if_hidden(path: str, remedy: str = "Use another directory, such as one under /run or /etc") -> str:
     """Return a hint to append to an error if systemd sandboxing hides `path` from the service, or an empty string."""
     folder = next((folder for folder in _HIDDEN if path.startswith(folder)), None)
-    if folder is None:
+    # A service that can see the next directory down is evidently not locked out of this one.
+    if folder is None or (is_service() and os.access(folder + path.removeprefix(folder).partition("/")[0], os.F_OK)):
         return ""
     return (
         ". If it does exist, the cmkms service cannot see it, because its systemd unit gives it a private "
@@ -43,15 +44,23 @@ def hint_if_hidden(path: str, remedy: str = "Use another directory, such as one 
 
 
 def explain_limit(error: BaseException) -> str:
-    """Return a hint that names the limit behind `error` and how to lift it, or an empty string."""
+    """Return a hint that names the limit or disk fault behind `error` and its remedy, or an empty string."""
+    home = Path(os.environ.get("STATE_DIRECTORY", "/var/lib/cmkms").partition(":")[0])
+    unit = home.name if home.name in {"cmkms-relay", "kms-server"} else "cmkms"
+    edit = f"run `sudo systemctl edit {unit}` and add this under [Service]:"
+    # A sandbox prevents opening a file, so it cannot explain a failed write to one that is already open.
+    path = getattr(error, "filename", None)
+    may_be_sandboxed = path is not None and not Path(os.path.realpath(str(path))).is_relative_to(os.path.realpath(home))
     match getattr(error, "errno", None):
-        case errno.EROFS if is_service():
-            return f". The systemd unit lets the service write only to /var/lib/cmkms. {_EDIT} ReadWritePaths=DIRECTORY"
-        case errno.EROFS if is_contained():
-            return ". The container can write only to its volumes; mount one at that path"
+        case errno.EROFS if is_service() and may_be_sandboxed:
+            return f". Either the systemd unit forbids writing there ({edit} ReadWritePaths=DIRECTORY), or the {_DISK}"
+        case errno.EROFS if is_contained() and path is not None:
+            return f". If the container has no writable volume there, mount one at that path. Otherwise the {_DISK}"
+        case errno.EROFS:
+            return f". The {_DISK}"
         case errno.EMFILE:
             most, _ = resource.getrlimit(resource.RLIMIT_NOFILE)
-            lift = f"{_EDIT} LimitNOFILE=4096" if is_service() else "Run `ulimit -n 4096` first"
-            return f". This process is limited to {most} open files and connections. {lift}"
+            lift = f"{edit} LimitNOFILE=4096" if is_service() else "run `ulimit -n 4096` first"
+            return f". This process is limited to {most} open files and connections; {lift}"
         case _:
             return ""

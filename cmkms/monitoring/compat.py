@@ -74,7 +74,7 @@ RELEASED_EVENTS: Final[Mapping[str, Released]] = {
     "cannot serve the status page and metrics; retrying every few seconds": Released(
         "no status page and no metrics: trying again every few seconds"
     ),
-    "exiting because of a system limit": Released("a limit ends this process"),
+    "exiting because of a limit or disk fault": Released("a limit ends this process"),
     "cannot read or write the election term file": Released("election file"),
     "the event loop reported an error": Released("the event loop complains"),
     "unhandled exception in a library": Released("an error in a library"),

@@ -189,6 +189,7 @@ class ChainView(Struct, frozen=True):
     """Replicas of another cluster that sign with this key."""
     skipped: int = 0
     """The height that the guards skipped if the node has not requested a higher height since, otherwise 0."""
+    chain_id: str = ""
     refused: RefusedRequest | None = None
     """The last refused request, if the nodes have recently sent only requests that were refused."""
     unanswered_seconds: float = 0.0
@@ -464,7 +465,7 @@ def _why_height_refused(view: ChainView) -> Problem | None:
     """Return why the guards would refuse the node's request even with all replicas online, or None."""
     asked, passed = view.refused, view.passed
     if view.skipped:
-        return HeightSkipped(view.skipped)
+        return HeightSkipped(view.chain_id, view.skipped)
     if asked is None:
         return None
     if asked.reason == "ceiling":

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from pathlib import PurePath
+from shlex import quote
 
 from cmkms.core.votes.hrs import HRS
 from cmkms.problems.problem import EVERY_REPLICA, Problem
@@ -313,10 +314,25 @@ class GuardIsNew(Problem, frozen=True):
     replica: str
 
 
+class HomeIsNew(Problem, frozen=True):
+    """A replica that has a member's ID but a new identity. It cannot approve its own admission."""
+
+    code = "home-not-member"
+    message = (
+        "its home was recreated, so it is not yet a member; run {run} on an active member, with the line that "
+        "`cmkms identity show` prints on {replica}"
+    )
+    command = "cmkms cluster add LINE"
+    run_on = "an active member"
+
+    replica: str
+
+
 class LocalGuardIsNew(Problem, frozen=True):
     code = "guard-not-member"
     message = (
-        "this guard is new and not yet a member; run {run} here, or `cmkms cluster add LINE` on an active member. If "
+        "this guard is new and not yet a member; run {run} here or, if the whole home was recreated, "
+        "`cmkms cluster add LINE` on an active member. If "
         "no active member remains, permanently stop every replica, then create a new cluster and activate it above "
         "everything that was signed"
     )
@@ -416,8 +432,14 @@ class SentriesSilent(Problem, frozen=True):
     code = "sentry-silent"
     message = (
         "the vote is on hold until {nodes} can show whether this key has signed height {height}. Repair or replace "
-        "that sentry. Only if no host was restored and no other signer had the key, run `cmkms cluster activate`"
+        "that sentry. Only if no host was restored and no other signer had the key, run "
+        "`cmkms chain allow-height {quoted_chain} {height}`"
     )
 
+    chain: str
     nodes: tuple[str, ...]
     height: int
+
+    @property
+    def quoted_chain(self) -> str:
+        return quote(self.chain)

@@ -219,9 +219,10 @@ class HeightSkipped(Problem, frozen=True):
         "signer, and the chain appears to be waiting there. Only if the key has not signed at that height anywhere, "
         "run {run}, then restart the node"
     )
-    command = "cmkms cluster activate"
+    command = "cmkms chain allow-height {chain} {height}"
     first = "make sure that the key has not signed at that height anywhere"
 
+    chain: str
     height: int
 
 

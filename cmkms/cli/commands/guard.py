@@ -53,6 +53,7 @@ from cmkms.replica.control.replies import (
 )
 from cmkms.replica.control.requests import (
     ExportKey,
+    GetKeyHistory,
     GetProgress,
 )
 from cmkms.replica.home import guard_recovery
@@ -379,13 +380,24 @@ def allow_height(
     cmkms also refuses heights more than ten million above the last signed one, in case a faulty node requests them.
     Only if the chain really is at that height, stop each replica in turn and run this on its host.
     """
+    replica = ReplicaClient(home, chain)
+    try:
+        history = replica.call(GetKeyHistory())
+    except (UnavailableError, OperatorError):
+        pass  # The replica is stopped or does not serve this chain, so work on its files.
+    else:
+        # This needs neither the configuration nor the key, which only the service may be able to read.
+        if height != history.skipped_height:
+            held = f"height {history.skipped_height}" if history.skipped_height else "no height"
+            raise OperatorError(
+                f"cannot open height {height}: the guards are skipping {held}. To allow a jump of more than ten "
+                "million heights, stop the replica first"
+            )
+        open_skipped(replica, history.key_id, height, confirm, yes=yes)
+        return
     files, *others = (key.files for key in load_keys(home, chain))
     reachable = height + MAX_HEIGHT_JUMP  # The chain advances while the operator restarts the replicas.
-    try:
-        ceiling = guard_recovery.allow_height(files, Disk(), reachable)
-    except HomeLockedError:
-        open_skipped(ReplicaClient(home, chain), files.key_id, height, confirm, yes=yes)
-        return
+    ceiling = guard_recovery.allow_height(files, Disk(), reachable)
     for other in others:
         if not inspect_guard(other).problems:
             guard_recovery.allow_height(other, Disk(), reachable)

@@ -8,6 +8,7 @@ from msgspec.structs import replace
 
 from cmkms.cluster.peer_state import OtherReplica
 from cmkms.core.guard.custody import Holder
+from cmkms.core.guard.roster import Roster
 from cmkms.core.guard.roster_id import majority
 from cmkms.core.guard.status import GuardPhase, GuardStatus
 from cmkms.keys.consensus import ConsensusKey, key_problem
@@ -20,6 +21,7 @@ from cmkms.problems.guards import (
     GuardExported,
     GuardIsNew,
     GuardTaken,
+    HomeIsNew,
     NoShare,
     Offline,
     PeerGuardDisabled,
@@ -161,7 +163,7 @@ class Availability:
                 return None
             return GuardTaken() if claim.custody and claim.custody.holder is Holder.TAKEN else GuardExported()
         if claim.phase is GuardPhase.UNBOUND:
-            return Inactive() if roster is None else GuardIsNew(member)
+            return Inactive() if roster is None else self._why_not_admitted(member, roster)
         if claim.phase is GuardPhase.DISABLED:
             return PeerGuardDisabled(member, claim.reason)
         # The cluster may have moved on to a roster that lists a different guard file for this replica.
@@ -169,6 +171,12 @@ class Availability:
         if not claim.reason and (left or claim.phase is GuardPhase.ARMED):
             return PeerHomeOutdated(member)
         return _verbatim(claim.reason) or PeerHasOtherRoster(claim.roster_id.number)
+
+    def _why_not_admitted(self, member: str, roster: Roster) -> Problem:
+        """Describe a new guard. A replica can renew its own only if the roster still lists its identity."""
+        guard = self._guards.all.get(member)
+        is_stranger = guard is not None and all(listed.identity != guard.identity for listed in roster.members)
+        return HomeIsNew(member) if is_stranger else GuardIsNew(member)
 
 
 def _verbatim(reported: str | None) -> Problem | None:

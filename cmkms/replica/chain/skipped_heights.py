@@ -81,7 +81,7 @@ class SkippedHeights:
         record, height = self._guards.local.record, self._verifier.height_of(Outcome.WAIT)
         if record is None or height is None or not (silent := self._verifier.silent(record)):
             return None
-        return SentriesSilent(tuple(silent), height)
+        return SentriesSilent(self._guards.chain_id, tuple(silent), height)
 
     @property
     def last(self) -> int:

@@ -50,7 +50,7 @@ class Lifecycle:
     def fatal(self, error: BaseException) -> None:
         """Terminate the process because of a bug. The next process recovers from the state on disk."""
         if why := explain_limit(error):
-            self._log.critical("exiting because of a system limit", reason=f"{error}{why}")
+            self._log.critical("exiting because of a limit or disk fault", reason=f"{error}{why}")
         else:
             self._log.critical("exiting because of a bug; please report it", exc_info=error)
         self.exit_code = 1

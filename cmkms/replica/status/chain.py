@@ -46,6 +46,7 @@ class ChainStatuses:
                 on_chain=on_chain and on_chain.newest_signed,
                 signed_elsewhere=chain.on_chain.signed_elsewhere,
                 rivals=chain.rivals.names,
+                chain_id=name,
                 skipped=chain.skipped_heights.blocking_height,
                 refused=refused and RefusedRequest(refused.chain_id, refused.height, refused.reason, refused.round),
                 unanswered_seconds=recent.unanswered_seconds(name),

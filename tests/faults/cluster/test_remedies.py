@@ -156,6 +156,30 @@ async def test_command_advised_by_status_fixes_the_problem(operator, trouble):
     await operator.the_chain_goes_on()
 
 
+async def test_recreated_home_is_admitted_by_the_advised_command(operator):
+    machines = operator.machines
+    await operator.found(*THREE)
+    machines["node-2"].kill()
+    await asyncio.to_thread(machines.make, "new", replica_id="node-2")
+    machines["new"].write_peer([machines[name].line for name in ("node-0", "node-1", "new")])
+    for name in THREE[:2]:
+        await asyncio.to_thread(machines.stop, name)
+    await asyncio.to_thread(machines.write_peer, ("node-0", "node-1", "new"), on=THREE[:2])
+    machines.start("node-0", "node-1", "new")
+
+    def advised():
+        try:
+            return "its home was recreated" in machines["node-0"].run("status")
+        except SignerProcessError:
+            return False  # The replica is still starting.
+
+    await eventually(advised, machines.logs, READY)
+    assert "renew-guard" not in machines["node-0"].run("status")
+    await asyncio.to_thread(type_it, machines, "node-0", "cmkms cluster add LINE")
+    await eventually(lambda: not advised(), machines.logs, READY)
+    await operator.the_chain_goes_on()
+
+
 async def test_wrong_port_in_peer_line_of_new_host_is_reported(operator):
     machines = operator.machines
     await operator.found("node-0")
@@ -205,6 +229,9 @@ def test_every_state_changing_remedy_is_covered_by_a_test():
 
 
 ELSEWHERE = {
+    "its home was recreated, so it is not yet a member": (
+        "tests/faults/cluster/test_remedies.py::test_recreated_home_is_admitted_by_the_advised_command"
+    ),
     "CAN SIGN": "tests/faults/cluster/test_remedies.py::test_problem_is_reported_and_fixed_by_its_remedy",
     "key shares are dealt only to replicas that an operator has approved": (
         "tests/faults/cluster/test_remedies.py::test_split_names_the_command_that_approves_a_new_member"

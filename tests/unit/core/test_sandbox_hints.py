@@ -14,7 +14,7 @@ SERVICE, POD = {"INVOCATION_ID": "1"}, {"KUBERNETES_SERVICE_HOST": "10.0.0.1"}
 CAUSES = [
     (errno.EROFS, SERVICE, "ReadWritePaths="),
     (errno.EROFS, POD, "mount one at that path"),
-    (errno.EROFS, {}, ""),
+    (errno.EROFS, {}, "dmesg"),
     (errno.EMFILE, SERVICE, "LimitNOFILE="),
     (errno.EMFILE, {}, "`ulimit -n 4096`"),
     (errno.ENOSPC, SERVICE, ""),
@@ -25,7 +25,7 @@ CAUSES = [
 def _nowhere(monkeypatch):
     """Make the process appear to run outside any service or container."""
     monkeypatch.setattr(sandbox_hints, "_ENGINES", ())
-    for name in (*SERVICE, *POD):
+    for name in (*SERVICE, *POD, "STATE_DIRECTORY"):
         monkeypatch.delenv(name, raising=False)
 
 
@@ -33,7 +33,7 @@ def _nowhere(monkeypatch):
 def test_limit_is_reported_with_its_remedy(monkeypatch, code, environment, lifted_by):
     for name, value in environment.items():
         monkeypatch.setenv(name, value)
-    said = why_denied(OSError(code, os.strerror(code)))
+    said = why_denied(OSError(code, os.strerror(code), "/srv/kms/data"))
     assert lifted_by in said
     assert (said == f": {os.strerror(code)}") is not bool(lifted_by)
 
@@ -46,3 +46,21 @@ def test_refused_loopback_connection_in_a_container_gets_a_hint(monkeypatch, hos
     assert "itself" not in from_os_error(ConnectionRefusedError(), node).detail
     monkeypatch.setenv(*next(iter(POD.items())))
     assert (f"{host} is the container itself" in from_os_error(ConnectionRefusedError(), node).detail) is told
+
+
+@pytest.mark.parametrize(
+    ("path", "unit_is_suspect"),
+    [("/var/lib/kms-server/share", False), (None, False), ("/var/lib/kms-server-2/share", True)],
+)
+def test_read_only_error_blames_the_unit_only_where_it_forbids_writing(monkeypatch, path, unit_is_suspect):
+    monkeypatch.setenv("INVOCATION_ID", "1")
+    monkeypatch.setenv("STATE_DIRECTORY", "/var/lib/kms-server")
+    said = why_denied(OSError(errno.EROFS, "Read-only file system", path))
+    assert "dmesg" in said
+    assert ("`sudo systemctl edit kms-server`" in said) is unit_is_suspect
+
+
+def test_missing_file_in_a_visible_directory_is_not_blamed_on_the_unit(monkeypatch):
+    monkeypatch.setenv("INVOCATION_ID", "1")
+    assert sandbox_hints.hint_if_hidden("/dev/shm/no-such-key") == ""
+    assert "ProtectHome" in sandbox_hints.hint_if_hidden("/home/no-such-user/key")

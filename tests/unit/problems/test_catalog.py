@@ -113,3 +113,13 @@ def test_error_keeps_the_problem_that_it_was_raised_with():
 
 def test_combining_no_problems_yields_none():
     assert (all_of([None]), all_of([None, Offline()])) == (None, Offline())
+
+
+def test_only_activation_and_reclaiming_a_key_advise_cluster_activate():
+    """That command lifts several holds, so a remedy must name a narrower one wherever there is one."""
+    first_activation = {"not-ready", "old-signer-runs", "begin-chain-left-out"}
+    new_cluster = {"guard-not-member", "other-consensus-key"}
+    reclaiming = {"key-exported", "key-taken"}
+    advised = {kind.code for kind in problem_types() if "cluster activate" in f"{kind.message} {kind.command}"}
+    advised |= {entry.code for entry in entries() if "cluster activate" in entry.remedy}
+    assert advised - first_activation - new_cluster == reclaiming

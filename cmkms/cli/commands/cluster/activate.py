@@ -134,8 +134,9 @@ def activate(
     height is signed once you confirm by typing the chain ID; add --chain-waits if the command cannot detect this from
     the node. With `--above now`, the validator misses about 20 blocks.
 
-    On an active cluster, this command resumes signing after an export or after another signer was detected, and offers
-    to sign a skipped height. If --from contains a later signature from another signer, the cluster continues above it.
+    On an active cluster, this command resumes signing after an export or after another signer was detected, and says
+    which hold it is about to lift. If --from contains a later signature from another signer, the cluster continues
+    above it. It also offers to sign a skipped height, but prefer `cmkms chain allow-height`, which lifts only that hold.
 
     Several chains can be activated together with one confirmation. To activate a chain despite a warning, name it
     explicitly.
@@ -497,9 +498,9 @@ def _resume_active_chain(replica: ReplicaClient, history: KeyHistory, given: _Op
     if state is None or state.hrs <= last:
         if history.skipped_height and above is None:
             _warn_about_rpc([history])
-            typer.echo(
-                f"chain {chain} is already active. Continue only if the chain is waiting for this validator", err=True
-            )
+            narrower = f"`cmkms chain allow-height {quote(chain)} {history.skipped_height}`"
+            notice = f"chain {chain} is already active, so this does the same as {narrower}"
+            typer.echo(printable(f"{notice}. Continue only if the chain is waiting for this validator"), err=True)
             open_skipped(replica, history.key_id, history.skipped_height, given.confirm)
         else:
             typer.echo(f"chain {chain} is already active, at {last.words}; nothing was changed")
@@ -550,9 +551,9 @@ def _reclaim_key(replica: ReplicaClient, history: KeyHistory, seconds: float, co
     """Resume signing after the state was exported or a conflicting signer was detected."""
     detected, exported = "another signer was detected using this key", "this key was exported to another signer"
     typer.echo(detected if history.is_taken else exported, err=True)
-    confirm_by_chain_id(
-        history.key_id, confirm, "resume signing here, confirming that every other signer is permanently stopped"
-    )
+    hold = "that another signer triggered" if history.is_taken else "on the exported key"
+    what = f"lift the hold {hold} and resume signing, confirming that every other signer is permanently stopped"
+    confirm_by_chain_id(history.key_id, confirm, what)
     needs_second_replica = replica.call(ReclaimKey()).needs_second_replica
 
     def reclaimed() -> KeyHistory:
