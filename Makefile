@@ -166,7 +166,8 @@ format: $(DEV) ## format the code and apply ruff's automatic fixes
 	$(BIN)/ruff check --fix .
 
 .PHONY: docs
-docs: $(RUNTIME) ## generate the troubleshooting pages from cmkms/problems/manual.toml
+docs: $(RUNTIME) ## generate the troubleshooting pages and the command reference
+	$(BIN)/python docs/commands.py
 	$(BIN)/python docs/troubleshooting.py
 
 # One lock covers every supported Python on Linux. `make lock LOCK_ARGS=--upgrade` updates the versions.

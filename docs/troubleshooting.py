@@ -23,7 +23,8 @@ def _section(section: Section) -> str:
 
 def _row(entry: Entry) -> str:
     anchors = "".join(f'<a id="{name}"></a>' for name in entry.names)
-    return f"| {anchors}{entry.symptoms} | {entry.code} | {entry.explanation} | {entry.remedy} |"
+    incident = f" See [INCIDENTS](INCIDENTS.md#{entry.incident})." if entry.incident else ""
+    return f"| {anchors}{entry.symptoms} | {entry.code} | {entry.explanation} | {entry.remedy}{incident} |"
 
 
 if __name__ == "__main__":

@@ -32,6 +32,8 @@ class Entry(Struct, frozen=True, forbid_unknown_fields=True):
         explanation: The meaning of the symptoms.
         remedy: The general fix. A `Problem` may supply a more specific command.
         aliases: Other names for the entry, such as related alerts.
+        keywords: Everyday words and phrases, in lowercase, for which this entry is the best answer.
+        incident: The anchor of the section in `docs/INCIDENTS.md` that covers the entry, if any.
     """
 
     code: str
@@ -39,6 +41,8 @@ class Entry(Struct, frozen=True, forbid_unknown_fields=True):
     explanation: str
     remedy: str = ""
     aliases: tuple[str, ...] = ()
+    keywords: tuple[str, ...] = ()
+    incident: str = ""
 
     @property
     def names(self) -> tuple[str, ...]:
@@ -109,7 +113,9 @@ def search(text: str) -> list[Entry]:
     """Return the entries that match a code, alert, message or message fragment, best match first."""
     for old, new in _RENAMED.items():
         text = text.replace(old, new)
-    if named := [entry for entry in entries() if text in entry.names]:
+    phrase = " ".join(text.lower().replace("-", " ").split())
+    named = [entry for entry in entries() if text in entry.names]
+    if named := named or [entry for entry in entries() if phrase in entry.keywords]:
         return named
     scores = {entry: _score(entry, text) for entry in entries()}
     return sorted((entry for entry, score in scores.items() if score), key=lambda entry: -scores[entry])

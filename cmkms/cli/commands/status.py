@@ -171,6 +171,8 @@ def explain(
     for entry in fitting[:_MAX_EXPLANATIONS]:
         typer.secho(f"{plain(entry.symptoms)} ({entry.code})", bold=True)
         typer.echo(f"  {plain(entry.explanation)}\n  What to do: {plain(entry.remedy) or 'nothing'}")
+        if entry.incident:
+            typer.echo(f"  See docs/INCIDENTS.md#{entry.incident}")
 
 
 # -------------------------------------------------------------------------------------------------------- status output
