@@ -37,14 +37,14 @@ groups:
         labels: {severity: critical}
         annotations:
           summary: Signing has stopped for {{ $labels.chain_id }}. Run `cmkms status` on any replica. If none responds, none is running.
-          runbook: docs/TROUBLESHOOTING.md#CmkmsCannotSign
+          runbook: docs/INCIDENTS.md#missing-blocks
       - alert: CmkmsAnotherSigner
         expr: max by (job, chain_id) (cmkms_another_signer) == 1
         for: 1m
         labels: {severity: critical}
         annotations:
           summary: "DANGER, double-sign risk: another signer may be using the key for {{ $labels.chain_id }}. Stop it now. `cmkms status` shows where."
-          runbook: docs/TROUBLESHOOTING.md#CmkmsAnotherSigner
+          runbook: docs/INCIDENTS.md#danger-another-signer
       - alert: CmkmsSignsNothing
         expr: >-
           (min by (job, chain_id) (delta(cmkms_last_signed_height[3m])) == 0
@@ -54,14 +54,14 @@ groups:
         labels: {severity: critical}
         annotations:
           summary: Nothing new has been signed for {{ $labels.chain_id }} in 5 minutes. Check that the node is running, in sync and connected.
-          runbook: docs/TROUBLESHOOTING.md#CmkmsSignsNothing
+          runbook: docs/INCIDENTS.md#chain-halted
       - alert: CmkmsNoNode
         expr: sum by (job, chain_id) (cmkms_privval_connected) == 0 unless cmkms:before_cut_over
         for: 2m
         labels: {severity: critical}
         annotations:
           summary: No node is connected for {{ $labels.chain_id }}. `cmkms status` shows why.
-          runbook: docs/TROUBLESHOOTING.md#CmkmsNoNode
+          runbook: docs/INCIDENTS.md#missing-blocks
       - alert: CmkmsNoValidator
         expr: >-
           (min by (job, chain_id) (cmkms_in_validator_set) == 0 and sum by (job, chain_id) (cmkms_in_validator_set) < 2)
@@ -76,13 +76,13 @@ groups:
         labels: {severity: critical}
         annotations:
           summary: The validator is jailed on {{ $labels.chain_id }}. `cmkms status` shows when it can be unjailed.
-          runbook: docs/TROUBLESHOOTING.md#CmkmsJailed
+          runbook: docs/INCIDENTS.md#jailed
       - alert: CmkmsTombstoned
         expr: max by (job, chain_id) (cmkms_tombstoned) == 1
         labels: {severity: critical}
         annotations:
           summary: The validator was tombstoned on {{ $labels.chain_id }} for double-signing. Find and stop the other signer.
-          runbook: docs/TROUBLESHOOTING.md#CmkmsTombstoned
+          runbook: docs/INCIDENTS.md#jailed
       - alert: CmkmsDoubleSignPrevented
         # No double-sign occurred. Conflicting proposals are excluded, because each of a validator's nodes proposes its own block.
         expr: sum by (job, chain_id) (increase(cmkms_double_sign_prevented_total{reason="conflict"}[10m])) > 0
@@ -106,7 +106,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: If one more replica fails, signing stops for {{ $labels.chain_id }}. `cmkms status` shows which one is missing and why.
-          runbook: docs/TROUBLESHOOTING.md#CmkmsNoSpareLeft
+          runbook: docs/INCIDENTS.md#host-lost
       - alert: CmkmsVotesLost
         expr: >-
           sum by (job, chain_id) (increase(cmkms_sign_requests_total{result="gone"}[10m])) > 0
@@ -114,7 +114,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: A node on {{ $labels.chain_id }} timed out waiting for a signature. `cmkms history` shows why.
-          runbook: docs/TROUBLESHOOTING.md#CmkmsVotesLost
+          runbook: docs/INCIDENTS.md#missing-blocks
       - alert: CmkmsHeightsMissed
         # Fire only while the count is rising, because it falls slowly.
         expr: >-
@@ -124,7 +124,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "This validator's precommit is missing from {{ $value }} of the last 100 heights on {{ $labels.chain_id }}. `cmkms history` shows why."
-          runbook: docs/TROUBLESHOOTING.md#CmkmsHeightsMissed
+          runbook: docs/INCIDENTS.md#missing-blocks
       - alert: CmkmsNodeVotesNil
         # Count only replicas that see the node's signatures.
         expr: max by (job, chain_id) (cmkms_heights_voted_nil and delta(cmkms_last_signed_height[5m]) > 0) > 10
@@ -140,7 +140,7 @@ groups:
         labels: {severity: critical}
         annotations:
           summary: This validator has missed half as many blocks as it takes to be jailed on {{ $labels.chain_id }}.
-          runbook: docs/TROUBLESHOOTING.md#CmkmsJailIsNear
+          runbook: docs/INCIDENTS.md#missing-blocks
       - alert: CmkmsVotesLate
         expr: >-
           sum by (job) (increase(cmkms_sign_duration_seconds_count[10m]))
@@ -149,7 +149,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: Signatures took more than a second and may have missed their round. `cmkms history` lists them.
-          runbook: docs/TROUBLESHOOTING.md#CmkmsVotesLate
+          runbook: docs/INCIDENTS.md#missing-blocks
       - alert: CmkmsAskedForThePast
         expr: sum by (job, chain_id) (increase(cmkms_double_sign_prevented_total{reason=~"regression|held"}[10m])) > 10
         labels: {severity: warning}
@@ -162,7 +162,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "{{ $labels.peer }} is offline: no other replica is connected to it. Check the process, its log and its network."
-          runbook: docs/TROUBLESHOOTING.md#CmkmsReplicaMissing
+          runbook: docs/INCIDENTS.md#host-lost
       - alert: CmkmsDoesNotAnswer
         # Treat any target that reported as a replica within the last day as one, whatever its job is called.
         expr: >-

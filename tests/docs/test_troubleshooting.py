@@ -48,6 +48,15 @@ def test_pages_are_generated_from_the_catalog():
     assert [path.name for path, text in pages.items() if path.read_text() != text] == [], "run `make docs`"
 
 
+def test_alerts_and_entries_link_to_sections_that_exist():
+    headings = re.findall(r"^## (.*)", (repository() / "docs/INCIDENTS.md").read_text(), re.MULTILINE)
+    runbooks = [rule["annotations"].get("runbook", "") for rule in ALERTS if "alert" in rule]
+    linked = {link.partition("#")[2] for link in runbooks if "INCIDENTS" in link}
+    linked |= {row.incident for row in ROWS if row.incident}
+    assert len(linked) == 10
+    assert linked <= {heading.lower().replace(":", "").replace(" ", "-") for heading in headings}
+
+
 def test_every_connection_error_has_an_entry():
     troubles = {kind.value for kind in ConnectionProblemKind}
     troubles |= {f"peer {state}" for state in LinkState if state not in {LinkState.CONNECTED, LinkState.LEFT}}

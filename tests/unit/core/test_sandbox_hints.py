@@ -62,5 +62,5 @@ def test_read_only_error_blames_the_unit_only_where_it_forbids_writing(monkeypat
 
 def test_missing_file_in_a_visible_directory_is_not_blamed_on_the_unit(monkeypatch):
     monkeypatch.setenv("INVOCATION_ID", "1")
-    assert sandbox_hints.hint_if_hidden("/dev/shm/no-such-key") == ""
+    assert sandbox_hints.hint_if_hidden("/dev/fd/no-such-key") == ""
     assert "ProtectHome" in sandbox_hints.hint_if_hidden("/home/no-such-user/key")

@@ -136,7 +136,7 @@ def activate(
 
     On an active cluster, this command resumes signing after an export or after another signer was detected, and says
     which hold it is about to lift. If --from contains a later signature from another signer, the cluster continues
-    above it. It also offers to sign a skipped height, but prefer `cmkms chain allow-height`, which lifts only that hold.
+    above it. It also offers to sign a skipped height, but prefer `cmkms chain allow-height`, which lifts nothing else.
 
     Several chains can be activated together with one confirmation. To activate a chain despite a warning, name it
     explicitly.
