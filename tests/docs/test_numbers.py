@@ -85,7 +85,7 @@ def test_downtime_table_matches_result_file():
 
 def test_outage_table_matches_result_file():
     measured = json.loads((PROOF / "outages.json").read_text())
-    page = (PROOF.parent / "OPERATING.md").read_text()
+    page = (PROOF.parents[1] / "benchmarks/README.md").read_text()
     assert runs(measured)[0][0] in page
     _, table = page.split("| Fault | Case |")
     for name, *reported in re.findall(r"^\| .+ \| `(.+)` \| (.*) \| (.*) \|$", table, re.MULTILINE):
