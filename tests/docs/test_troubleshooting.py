@@ -48,6 +48,15 @@ def test_pages_are_generated_from_the_catalog():
     assert [path.name for path, text in pages.items() if path.read_text() != text] == [], "run `make docs`"
 
 
+def test_alerts_and_entries_link_to_sections_that_exist():
+    headings = re.findall(r"^## (.*)", (repository() / "docs/INCIDENTS.md").read_text(), re.MULTILINE)
+    runbooks = [rule["annotations"].get("runbook", "") for rule in ALERTS if "alert" in rule]
+    linked = {link.partition("#")[2] for link in runbooks if "INCIDENTS" in link}
+    linked |= {row.incident for row in ROWS if row.incident}
+    assert len(linked) == 10
+    assert linked <= {heading.lower().replace(":", "").replace(" ", "-") for heading in headings}
+
+
 def test_every_connection_error_has_an_entry():
     troubles = {kind.value for kind in ConnectionProblemKind}
     troubles |= {f"peer {state}" for state in LinkState if state not in {LinkState.CONNECTED, LinkState.LEFT}}
@@ -88,8 +97,7 @@ def test_every_quoted_message_exists_in_the_code():
         ("too-few", "CANNOT SIGN"),
         ("CmkmsSlow", "CmkmsSlow"),
         ("testnet-1: 2 of 3 replicas are needed to sign; b: not connected", "CANNOT SIGN"),
-        ("backwards", "A GUARD WENT BACKWARDS"),
-        ("a roster is not taken", "a member list is not taken"),
+        ("guard rolled back", "GUARD ROLLED BACK"),
         ("jailed", "this validator is jailed"),
         ("error: can't get pubkey: send: endpoint connection timed out", "endpoint connection timed out"),
         ("status=226/NAMESPACE", "226/NAMESPACE"),

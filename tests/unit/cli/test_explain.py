@@ -1,0 +1,46 @@
+"""`cmkms explain`: what an operator finds by typing an event, a code or an everyday word."""
+
+import re
+
+import pytest
+
+
+def first_code(operator, typed):
+    said = operator.run("explain", "--", typed)
+    assert said.code == 0, said.err
+    return re.search(r"\((\S+)\)$", said.out.splitlines()[0])[1]
+
+
+@pytest.mark.parametrize(
+    ("event", "code"),
+    [
+        ("who signs has changed", "members-changed"),
+        ("the peer list is not who signs", "peer-list-outdated"),
+        ("the event loop complains", "bug"),
+        ("a roster is not taken", "members-rejected"),
+        ("--threshold-override begins", "kms-threshold-changed"),
+        ("A GUARD WENT BACKWARDS", "guard-rolled-back"),
+        ("backwards", "guard-rolled-back"),
+        ("FUSE BLOWN: nothing is signed any more", "guard-stopped"),
+        ('{"level":"error","event":"a replica gave a wrong signature share"}', "wrong-share"),
+    ],
+)
+def test_released_event_name_finds_its_entry(operator, event, code):
+    assert first_code(operator, event) == code
+
+
+@pytest.mark.parametrize(
+    ("typed", "section"),
+    [
+        *((word, "host-rebooted") for word in ("reboot", "restart")),
+        *((word, "host-restored") for word in ("rollback", "snapshot", "restore")),
+        *((word, "danger-another-signer") for word in ("split brain", "Split-Brain", "double sign")),
+        *((word, "missing-blocks") for word in ("missed blocks", "slow", "latency")),
+        ("halted", "chain-halted"),
+        ("jailed", "jailed"),
+        ("disk full", "disk-full"),
+        ("leaked key", "key-exposed"),
+    ],
+)
+def test_everyday_word_leads_to_its_incident(operator, typed, section):
+    assert operator.run("explain", *typed.split()).out.splitlines()[3] == f"  See docs/INCIDENTS.md#{section}"
