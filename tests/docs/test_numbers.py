@@ -87,7 +87,7 @@ def test_outage_table_matches_result_file():
     measured = json.loads((PROOF / "outages.json").read_text())
     page = (PROOF.parents[1] / "benchmarks/README.md").read_text()
     assert runs(measured)[0][0] in page
-    _, table = page.split("| Fault | Case |")
+    _, table = page.split("| Fault | Case | Without the relay |")
     for name, *reported in re.findall(r"^\| .+ \| `(.+)` \| (.*) \| (.*) \|$", table, re.MULTILINE):
         costs = [measured["cases"][name].get(how) for how in ("without", "with")]
         assert reported == [f"{max(cost['missed'])} missed, {max(cost['seconds'])} s" if cost else "" for cost in costs]
