@@ -20,6 +20,7 @@ from cmkms.core.votes.hrs import HRS, MAX_HEIGHT, MAX_ROUND, NEVER, Step
 from cmkms.monitoring.on_chain import OnChain
 from cmkms.monitoring.times import to_second
 from cmkms.problems import Problem, Remedy, text_of
+from cmkms.problems.network import JailedAtLastCheck, JailedInSet, PerhapsJailed, UnjailableAfter
 from cmkms.problems.signing import (
     AtReplica,
     ChainReset,
@@ -67,6 +68,7 @@ class Code(StrEnum):
     NODE_VOTES_NIL = "node-votes-nil"
     NODE_QUIET = "node-quiet"
     NO_VALIDATOR = "no-validator"
+    PERHAPS_JAILED = "perhaps-jailed"
     JAILED = "jailed"
     TOMBSTONED = "tombstoned"
     NO_NODE = "no-node"
@@ -404,12 +406,17 @@ def _notice(view: ChainView) -> Problem | None:
 
 
 def exclusion(report: OnChain) -> Problem | None:
-    """Return the reason, if any, why the validator's votes do not count."""
+    """Return the reason, if any, why the validator's votes do not count or are about to stop counting."""
     if report.is_tombstoned:
         return Tombstoned()
-    if report.is_jailed:
+    if report.is_jailed and report.is_outside:
         return JailedUntil(to_second(report.jailed_until)) if report.jailed_until else Jailed()
-    return NoValidator() if report.is_outside else None
+    if report.is_jailed:
+        jailed = JailedInSet() if report.shows_set else JailedAtLastCheck()
+        return UnjailableAfter(jailed, to_second(report.jailed_until)) if report.jailed_until else jailed
+    if report.is_outside:
+        return PerhapsJailed() if report.is_jail_unknown else NoValidator()
+    return None
 
 
 def _old_signer(view: ChainView) -> Problem | None:

@@ -214,7 +214,7 @@ class History:
     def _check_jail(self, chain: ChainStatus) -> None:
         """Add an entry when the validator is jailed, tombstoned or unjailed, including a jailing before startup."""
         name = chain.chain_id
-        if chain.on_chain is None or chain.jail == self._jails.get(name, ""):
+        if chain.on_chain is None or not chain.on_chain.shows_jail or chain.jail == self._jails.get(name, ""):
             return
         self._jails[name] = chain.jail
         if chain.jail:
@@ -259,7 +259,7 @@ class History:
             pass  # `_check_jail` records these.
         elif after.notice and not before.notice:
             self._note_chain(name, "doubt", "", f": {after.notice}")
-        elif before.notice and not after.notice:
+        elif before.notice and not after.notice and not _lost_sight_of_set(before, after):
             self._note_chain(name, "good", "", f": resolved: {before.notice}")
         if after.guard.generation > before.guard.generation:
             signers = f"{', '.join(after.guard.members)} (membership version {after.guard.generation})"
@@ -340,6 +340,11 @@ def _changes(before: NodeStatus, after: NodeStatus) -> Iterator[tuple[Kind, str]
             yield "doubt", f"{replica.id} is offline: {replica.detail or 'the connection was closed'}"
         elif replica.connected and not was_connected:
             yield "good", f"{replica.id} is connected"
+
+
+def _lost_sight_of_set(before: ChainStatus, after: ChainStatus) -> bool:
+    """Return True if the key was outside the validator set, and RPC no longer shows whether it still is."""
+    return bool(before.on_chain and before.on_chain.is_outside and not (after.on_chain and after.on_chain.shows_set))
 
 
 def _leader_change(before: NodeStatus, after: NodeStatus) -> Iterator[tuple[Kind, str]]:

@@ -228,8 +228,9 @@ def _on_chain_gauges(report: OnChain) -> Iterator[tuple[str, float]]:
         yield "cmkms_jailed", report.is_jailed
         yield "cmkms_jailed_until_seconds", unix(report.jailed_until) or 0
         yield "cmkms_tombstoned", report.is_tombstoned
-    if not report.trouble:
+    if report.shows_set:
         yield "cmkms_in_validator_set", not report.is_outside
+    if not report.trouble:
         yield "cmkms_on_chain_timestamp_seconds", unix(report.observed_at) or 0
 
 

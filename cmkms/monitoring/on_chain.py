@@ -30,6 +30,10 @@ class OnChain(Struct, frozen=True):
         jailed_until: The earliest time at which it can unjail, as an RFC 3339 timestamp, or empty.
         is_tombstoned: Whether the chain has permanently removed the validator for double-signing.
         incomplete: Why the validator set or slashing data is missing from an otherwise good report.
+        is_set_unknown: Whether the validator set could not be read, so that a false `is_outside` means nothing.
+        is_jail_unknown: Whether a query failed or the chain does not tell, so that a false `is_jailed` means nothing.
+        clock_ahead: A lower bound, in seconds, on how far this host's clock is ahead of the node's new blocks. It is 0
+            unless the difference would make the node look halted.
     """
 
     height: int = 0
@@ -45,6 +49,9 @@ class OnChain(Struct, frozen=True):
     jailed_until: str = ""
     is_tombstoned: bool = False
     incomplete: str = ""
+    is_set_unknown: bool = False
+    is_jail_unknown: bool = False
+    clock_ahead: int = 0
 
     @property
     def newest_signed(self) -> int | None:
@@ -54,7 +61,17 @@ class OnChain(Struct, frozen=True):
     @property
     def has_record(self) -> bool:
         """Whether the chain's modules have a record of this key, so that the report includes its jail status."""
-        return self.window > 0 or self.is_jailed
+        return self.is_jailed or (self.window > 0 and self.shows_jail)
+
+    @property
+    def shows_jail(self) -> bool:
+        """Whether the report tells if the validator is jailed."""
+        return self.is_jailed or not (self.trouble or self.is_jail_unknown)
+
+    @property
+    def shows_set(self) -> bool:
+        """Whether the report tells if the key is in the validator set."""
+        return not (self.trouble or self.is_set_unknown)
 
     @property
     def misses_left(self) -> int:
@@ -86,7 +103,9 @@ def combine(reports: Sequence[OnChain]) -> OnChain:
     if len(current) < len(reports) or len(current) == 1:
         return reports[0]
     return replace(
-        max(current, key=lambda report: report.has_record),
+        max(current, key=lambda report: (report.has_record, report.is_jail_unknown)),
         signed=max(report.signed for report in current),
         is_outside=all(report.is_outside for report in current),
+        is_set_unknown=any(report.is_set_unknown for report in current)
+        and all(report.is_set_unknown or report.is_outside for report in current),
     )

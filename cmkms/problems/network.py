@@ -44,9 +44,50 @@ class NodeCatchingUp(Problem, frozen=True):
 
 class NodeHasNoRecentBlock(Problem, frozen=True):
     code = "rpc-fails"
-    message = "its latest block is {age} old, so either the chain is halted or the node has no peers"
+    message = (
+        "its latest block is {age} old, so the chain is halted, the node has no peers, or this host's clock is ahead"
+    )
 
     age: str
+
+
+class ClockAheadOfChain(Problem, frozen=True):
+    code = "clock-ahead"
+    message = (
+        "{endpoint} keeps receiving blocks, but they are at least {age} old by this host's clock. Synchronize the "
+        "clock; if it is correct, the node is lagging"
+    )
+
+    endpoint: str
+    age: str
+
+
+class JailedInSet(Problem, frozen=True):
+    code = "jailed"
+    message = (
+        "this validator is jailed, although its votes still count until the chain removes it from the validator set"
+    )
+
+
+class JailedAtLastCheck(Problem, frozen=True):
+    code = "jailed"
+    message = "this validator is jailed, as far as is known; `rpc` does not show whether it is in the validator set"
+
+
+class UnjailableAfter(Problem, frozen=True):
+    code = "jailed"
+    message = "{cause}. It can be unjailed after {time} UTC"
+
+    cause: Problem
+    time: str
+
+
+class PerhapsJailed(Problem, frozen=True):
+    code = "perhaps-jailed"
+    message = (
+        "this key is not in the chain's validator set, so its votes do not count, and `rpc` does not show whether the "
+        "validator is jailed"
+    )
 
 
 class GuardUnavailable(Problem, frozen=True):

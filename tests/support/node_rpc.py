@@ -15,8 +15,9 @@ PARAMS = message_field(1, varint_field(1, 10_000) + message_field(2, b"500000000
 """Slashing parameters: a window of 10,000 blocks, of which 5% must be signed."""
 
 
-def signing_info(missed=12, until=0, *, tombstoned=False):
-    return message_field(4, varint_field(1, until)) + varint_field(5, tombstoned) + varint_field(6, missed)
+def signing_info(missed=12, until=0, *, tombstoned=False, counted=0):
+    jailing = message_field(4, varint_field(1, until)) + varint_field(5, tombstoned)
+    return varint_field(3, counted) + jailing + varint_field(6, missed)
 
 
 @contextmanager

@@ -32,6 +32,11 @@ _PER_PAGE: Final = 100
 _MAX_PAGES: Final = 10
 _NANOSECONDS: Final = 10**9
 
+_UNKNOWN_REQUEST: Final = frozenset({("sdk", 6), ("store", 4), ("", 6)})
+"""The codespaces and codes with which a Cosmos SDK application rejects a store or query path that it does not have."""
+_MISSING_VERSION: Final = "version does not exist"
+"""The log of a store query at a height that is pruned or not yet written. The SDK reports this failure with code 0."""
+
 _Result = TypeVar("_Result")
 
 
@@ -62,6 +67,7 @@ class NodeRpc:
     def __init__(self, url: str, patience: float = TIMEOUT_SECONDS) -> None:
         self.endpoint: Final = Endpoint(url, patience)
         self.name: Final = self.endpoint.name
+        self._known_paths: set[str] = set()
 
     def status(self, seconds: float = TIMEOUT_SECONDS, *, retry: bool = True) -> replies.Status:
         return self._call("/status", replies.Status, Limits(_SMALL_BYTES, seconds), retry=retry)
@@ -111,11 +117,21 @@ class NodeRpc:
         limits = Limits(_SMALL_BYTES, TIMEOUT_SECONDS)
         return self._call("/consensus_params", replies.ConsensusParamsResult, limits).consensus_params.evidence
 
-    def query(self, path: str, data: bytes = b"") -> bytes:
-        """Send an ABCI query to the application. The result is empty if the path or key does not exist."""
+    def query(self, path: str, data: bytes = b"") -> bytes | None:
+        """Send an ABCI query. The result is empty if the key does not exist, and None if the path does not.
+
+        The SDK also uses "unknown request" for errors that have no code of their own, so for a path that has worked
+        before, it counts as a failure.
+        """
         target = f"/abci_query?path=%22{quote(path)}%22" + (f"&data=0x{data.hex()}" if data else "")
         response = self._call(target, replies.QueryResult, Limits(_SMALL_BYTES, TIMEOUT_SECONDS)).response
-        return b"" if response.code else response.value or b""
+        if (response.codespace, response.code) in _UNKNOWN_REQUEST and path not in self._known_paths:
+            return None
+        if response.code or _MISSING_VERSION in response.log:
+            reason = self.endpoint.quote(response.log or f"code {response.code}")
+            raise RpcError(f"{self.name}: /abci_query for {path} failed with {reason}; see the node's log")
+        self._known_paths.add(path)
+        return response.value or b""
 
     def malformed(self, call: str) -> RpcError:
         """Return the error for a response that cmkms cannot interpret."""

@@ -52,8 +52,15 @@ def read_key_usage(node: NodeRpc, key_id: KeyId, pub_key: bytes, last_vote: int)
         return Unknown(str(error))
     if address_of(pub_key) in validators:
         return Needed(node.name, height, "is in the validator set")
-    if finding := _outside_the_set(node, pub_key, sync.latest_block_height):
-        return Needed(node.name, height, finding)
+    # An update takes effect two blocks later, so `/validators` does not show the latest block's updates yet.
+    with suppress(RpcError):  # Many nodes discard their block results.
+        if node.adds_validator(sync.latest_block_height, pub_key):
+            return Needed(node.name, height, "is about to enter the validator set")
+    try:
+        if _is_jailed(node, bytes.fromhex(address_of(pub_key))):
+            return Needed(node.name, height, "belongs to a jailed validator")
+    except RpcError as error:
+        return Unknown(str(error))
     if reason := lag_of(sync):
         return Unknown(f"{node.name} is not up to date: {reason}")
     if height < last_vote - MAX_LAG_BLOCKS:
@@ -61,13 +68,9 @@ def read_key_usage(node: NodeRpc, key_id: KeyId, pub_key: bytes, last_vote: int)
     return Unused(validators)
 
 
-def _outside_the_set(node: NodeRpc, pub_key: bytes, latest_block: int) -> str | None:
-    """Describe why a key that is not in the validator set is still needed. Many nodes do not serve these calls."""
-    with suppress(RpcError):
-        # An update takes effect two blocks later, so `/validators` does not show the latest block's updates yet.
-        if node.adds_validator(latest_block, pub_key):
-            return "is about to enter the validator set"
-    with suppress(RpcError):
-        if slashing.is_jailed(node, bytes.fromhex(address_of(pub_key))):
-            return "belongs to a jailed validator"
-    return None
+def _is_jailed(node: NodeRpc, address: bytes) -> bool:
+    """Return True if a key that is outside the validator set belongs to a jailed validator."""
+    if (flag := slashing.read_jailed_flag(node, address)) is not None:
+        return flag
+    info = slashing.read_signing_info(node, address)
+    return info is not None and info.is_idle_since_jailing

@@ -151,6 +151,8 @@ class QueryResponse(Struct):
     """The application's response. A nonzero `code` indicates an error."""
 
     code: int = 0
+    codespace: str = ""
+    log: str = ""
     value: bytes | None = None
 
 

@@ -17,13 +17,15 @@ from cmkms.nodes.rpc.client import NodeRpc
 from cmkms.privval.framing import read_fields
 
 _SIGNING_INFO_PREFIX: Final = b"\x01"
-_JAILED_UNTIL, _TOMBSTONED, _MISSED = 4, 5, 6
+_INDEX_OFFSET, _JAILED_UNTIL, _TOMBSTONED, _MISSED = 3, 4, 5, 6
 _PARAMS: Final = "/cosmos.slashing.v1beta1.Query/Params"
 _WINDOW, _MIN_SIGNED = 1, 2
 _VALIDATOR_PREFIX, _OPERATOR_PREFIX = b"\x21", b"\x22"
 _JAILED: Final = 3
 _DECIMAL_PLACES: Final = 18
 """The SDK encodes a decimal as the digits of an integer scaled by this many places."""
+_LEAVING_BLOCKS: Final = 3
+"""Blocks that older SDK releases still count after a jailing, while the validator set update takes effect."""
 
 _Fields = Mapping[int, int | bytes]
 
@@ -31,12 +33,20 @@ _Fields = Mapping[int, int | bytes]
 class SigningInfo(NamedTuple):
     """A validator's signing info.
 
-    `jailed_until` is in Unix time; it is 0 if never jailed and persists after an unjail.
+    Attributes:
+        jailed_until: The end of the last jail time, in Unix time. It is 0 if never jailed and persists after an unjail.
+        counted: The number of blocks that the validator was expected to sign since it was last jailed.
     """
 
     missed: int
     jailed_until: int
     is_tombstoned: bool
+    counted: int
+
+    @property
+    def is_idle_since_jailing(self) -> bool:
+        """Whether the validator has been jailed, and has not been expected to sign since."""
+        return self.jailed_until > 0 and self.counted <= _LEAVING_BLOCKS
 
 
 class Params(NamedTuple):
@@ -53,7 +63,12 @@ def read_signing_info(node: NodeRpc, address: bytes) -> SigningInfo | None:
     timestamp = _decode(node, _bytes(info, _JAILED_UNTIL))
     # Round up so that the displayed time is never too early. A negative time decodes as a huge number.
     until = _number(timestamp, 1) + bool(_number(timestamp, 2))
-    return SigningInfo(_number(info, _MISSED), until if until <= MAX_SECONDS else 0, bool(_number(info, _TOMBSTONED)))
+    return SigningInfo(
+        missed=_number(info, _MISSED),
+        jailed_until=until if until <= MAX_SECONDS else 0,
+        is_tombstoned=bool(_number(info, _TOMBSTONED)),
+        counted=_number(info, _INDEX_OFFSET),
+    )
 
 
 def read_params(node: NodeRpc) -> Params:
@@ -66,21 +81,26 @@ def read_params(node: NodeRpc) -> Params:
     return Params(window, max(window - required, 0))
 
 
-def is_jailed(node: NodeRpc, address: bytes) -> bool:
-    """Return the staking module's jailed flag, which stays set until the operator sends `unjail`."""
+def read_jailed_flag(node: NodeRpc, address: bytes) -> bool | None:
+    """Return the staking module's jailed flag, which stays set until the operator sends `unjail`.
+
+    The result is None if the chain has no `staking` store or keeps this validator elsewhere, as Initia and consumer
+    chains do.
+    """
     operator = node.query("/store/staking/key", _key(_OPERATOR_PREFIX, address))
-    if not 0 < len(operator) < 2**8:
-        return False
-    return bool(_number(_decode(node, node.query("/store/staking/key", _key(_VALIDATOR_PREFIX, operator))), _JAILED))
+    if not operator or len(operator) >= 2**8:
+        return None
+    validator = _decode(node, node.query("/store/staking/key", _key(_VALIDATOR_PREFIX, operator)))
+    return bool(_number(validator, _JAILED))
 
 
 def _key(prefix: bytes, address: bytes) -> bytes:
     return prefix + bytes([len(address)]) + address
 
 
-def _decode(node: NodeRpc, message: bytes) -> _Fields:
+def _decode(node: NodeRpc, message: bytes | None) -> _Fields:
     try:
-        return read_fields(message)
+        return read_fields(message or b"")
     except WireFormatError:
         raise node.malformed("/abci_query") from None
 

@@ -26,6 +26,8 @@ MAX_LAG_BLOCKS: Final = 5
 """How far a node may lag behind the validator's last vote before its validator set counts as out of date."""
 _BEHIND_SECONDS: Final = 120.0
 """A node counts as behind if its latest block is older than this. Most chains produce a block every few seconds."""
+_MIN_CLOCK_ERROR_SECONDS: Final = 60.0
+"""A block carries the time of the previous commit, so a smaller difference says nothing about this host's clock."""
 _PARAMS_SECONDS: Final = 60.0
 """How long the slashing parameters are cached. They change only through governance proposals."""
 
@@ -52,6 +54,28 @@ class _Presence(NamedTuple):
     precommit: Precommit | None = None
 
 
+class _ClockCheck:
+    """Tells a clock that is ahead from a halted chain, by how old the blocks already look when they first appear."""
+
+    def __init__(self) -> None:
+        self._height = 0
+        self._asked_at = -math.inf
+        self._error = 0.0
+
+    def measure(self, sync: SyncInfo, asked_at: float) -> int:
+        """Return a lower bound on the clock's lead in seconds if only that makes the node look behind, or else 0.
+
+        `asked_at` is the monotonic time at which `sync` was requested.
+        """
+        age = _age(sync)
+        if sync.latest_block_height > self._height:
+            # The node did not have this block at the previous poll, which bounds its real age.
+            self._error = age - (time.monotonic() - self._asked_at)
+        self._height, self._asked_at = sync.latest_block_height, asked_at
+        is_explained = self._error >= _MIN_CLOCK_ERROR_SECONDS and age - self._error <= _BEHIND_SECONDS < age
+        return int(self._error) if is_explained and not sync.catching_up else 0
+
+
 class ValidatorReader:
     """Polls one node about one key, caching immutable data so that polling on every block stays cheap."""
 
@@ -62,6 +86,9 @@ class ValidatorReader:
         self._commits: dict[int, _Presence] = {}
         self._params = slashing.Params(0, 0)
         self._params_expire_at = -math.inf
+        self._clock_check = _ClockCheck()
+        self._released_from = 0
+        """The end of the last jail time after which the validator was seen in the set."""
 
     def read(self) -> Reading:
         """Poll the node. A failure is reported in `OnChain.trouble` rather than raised."""
@@ -71,27 +98,24 @@ class ValidatorReader:
             return Reading(OnChain(trouble=str(error)))
 
     def _read(self) -> Reading:
-        node, status = self._node, self._node.status()
+        node, asked_at, status = self._node, time.monotonic(), self._node.status()
         network, sync, observed_at = status.node_info.network, status.sync_info, rfc3339(time.time())
         if not signs_for(self._key_id, network):
             other = node.endpoint.quote(network)
             raise RpcError(f"{node.name} is on chain {other}, not {chain_of(self._key_id)}; correct `rpc`")
-        height = sync.latest_block_height
-        if (height or sync.catching_up) and (reason := lag_of(sync)):
+        height, clock_ahead = sync.latest_block_height, self._clock_check.measure(sync, asked_at)
+        if (height or sync.catching_up) and not clock_ahead and (reason := lag_of(sync)):
             return Reading(OnChain(height, trouble=f"{node.name} is not up to date: {reason}", is_behind=True))
         searched = range(height, max(height - SEARCHED_COMMITS, 0), -1)
         self._commits = {block: self._presence(network, block) for block in searched}
         signed = next((block for block in searched if self._commits[block].is_present), 0)
-        report = OnChain(height, signed, observed_at=observed_at)
+        report = OnChain(height, signed, observed_at=observed_at, clock_ahead=clock_ahead)
         # A proxy may allow only some calls, and the blocks are worth reporting even if these fail.
         try:
             report = replace(report, is_outside=not signed and self._address not in node.powers())
         except RpcError as error:
-            report = replace(report, incomplete=str(error))
-        try:
-            report = self._with_slashing(report, unix(sync.latest_block_time) or time.time())
-        except RpcError as error:
-            report = replace(report, incomplete=str(error))
+            report = replace(report, incomplete=str(error), is_set_unknown=True)
+        report = self._with_slashing(report, unix(sync.latest_block_time) or time.time())
         return Reading(report, tuple(found.precommit for found in self._commits.values() if found.precommit))
 
     def _presence(self, chain_id: str, height: int) -> _Presence:
@@ -106,27 +130,55 @@ class ValidatorReader:
         return _Presence(is_present=False, is_final=result.canonical)
 
     def _with_slashing(self, report: OnChain, block_time: float) -> OnChain:
-        address = bytes.fromhex(self._address)
-        info = slashing.read_signing_info(self._node, address)
-        if info is not None and time.monotonic() >= self._params_expire_at:
-            self._params = slashing.read_params(self._node)
-            self._params_expire_at = time.monotonic() + _PARAMS_SECONDS
-        # The validator set changes two blocks after a jailing, so the signing info shows it first.
-        is_serving_time = info is not None and (info.is_tombstoned or info.jailed_until > block_time)
-        may_be_outside = report.is_outside or bool(report.incomplete)
-        is_jailed = is_serving_time or (may_be_outside and slashing.is_jailed(self._node, address))
+        """Add what the application knows. Each query that fails leaves only its own part of the report unknown."""
+        try:
+            info = slashing.read_signing_info(self._node, bytes.fromhex(self._address))
+        except RpcError as error:
+            return replace(report, incomplete=str(error), is_jail_unknown=True)
+        try:
+            is_jailed = self._is_jailed(report, info, block_time)
+        except RpcError as error:
+            is_jailed, report = None, replace(report, incomplete=str(error))
+        report = replace(report, is_jailed=bool(is_jailed), is_jail_unknown=is_jailed is None)
         if info is None:
-            return replace(report, is_jailed=is_jailed)
+            return report
+        try:
+            if time.monotonic() >= self._params_expire_at:
+                self._params = slashing.read_params(self._node)
+                self._params_expire_at = time.monotonic() + _PARAMS_SECONDS
+        except RpcError as error:
+            report = replace(report, incomplete=str(error))
         can_unjail = is_jailed and info.jailed_until and not info.is_tombstoned
         return replace(
             report,
             missed=info.missed,
             window=self._params.window,
             may_miss=self._params.may_miss,
-            is_jailed=is_jailed,
             jailed_until=rfc3339(info.jailed_until) if can_unjail else "",
             is_tombstoned=info.is_tombstoned,
         )
+
+    def _is_jailed(self, report: OnChain, info: slashing.SigningInfo | None, block_time: float) -> bool | None:
+        """Return whether the validator is jailed, or None if the chain does not tell.
+
+        The end of the jail time only permits an unjail transaction. The validator stays jailed until the staking module
+        says otherwise or, on a chain without one, until it is back in the validator set.
+        """
+        # The validator set changes two blocks or even an epoch after a jailing, so the signing info shows it first.
+        if info is not None and (info.is_tombstoned or info.jailed_until > block_time):
+            return True
+        is_in_set = report.shows_set and not report.is_outside
+        if is_in_set and (info is None or not info.jailed_until):
+            return False
+        if (flag := slashing.read_jailed_flag(self._node, bytes.fromhex(self._address))) is not None:
+            return flag
+        if info is None:
+            return False
+        if is_in_set:
+            self._released_from = info.jailed_until
+            return False
+        has_not_returned = report.is_outside and info.is_idle_since_jailing and info.jailed_until != self._released_from
+        return True if has_not_returned else None
 
 
 def _precommit(chain_id: str, commit: Commit, signature: CommitSignature) -> Precommit | None:
@@ -155,6 +207,10 @@ def lag_of(sync: SyncInfo) -> Problem | None:
     """Return the reason a node appears to be behind, judging by this host's clock, or None if it is current."""
     if sync.catching_up:
         return NodeCatchingUp()
-    newest = unix(sync.latest_block_time)
-    age = 0.0 if newest is None else time.time() - newest
+    age = _age(sync)
     return NodeHasNoRecentBlock(duration(age)) if age > _BEHIND_SECONDS else None
+
+
+def _age(sync: SyncInfo) -> float:
+    newest = unix(sync.latest_block_time)
+    return 0.0 if newest is None else time.time() - newest

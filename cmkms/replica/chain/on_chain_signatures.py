@@ -24,6 +24,9 @@ from cmkms.core.votes.hrs import HRS, chain_and_hrs_of
 from cmkms.core.votes.names import signs_for
 from cmkms.core.votes.signbytes import parse_sign_bytes
 from cmkms.monitoring.on_chain import OnChain
+from cmkms.monitoring.times import duration
+from cmkms.nodes.rpc.validator import MAX_LAG_BLOCKS
+from cmkms.problems.network import ClockAheadOfChain
 from cmkms.replica.home.key_lifecycle import voted_height
 from cmkms.replica.membership.guard_set import GuardSet
 from cmkms.replica.ports import Environment, Send
@@ -39,6 +42,8 @@ _AGAIN_SECONDS: Final = 2
 _MAX_UNCHECKED: Final = 64
 _JAIL_DELAY: Final = 2
 """A jailed validator stays in the set for one more block, so only a later vote proves it was unjailed."""
+_RESET_BLOCKS: Final = 10
+"""A node whose height falls by more than this is on a reset testnet. A load balancer's backends differ by less."""
 CONFLICTING_HEIGHTS_TO_STOP: Final = 2
 """Conflicting heights before we stop signing. Two tolerates a false alarm; a real signer soon conflicts again."""
 
@@ -67,6 +72,10 @@ class Findings(NamedTuple):
 _NOTHING: Final = Findings()
 
 
+def _as_behind(node: str, report: OnChain) -> OnChain:
+    return OnChain(report.height, trouble=str(ClockAheadOfChain(node, duration(report.clock_ahead))), is_behind=True)
+
+
 class OnChainSignatures:
     """One replica's view of this key's on-chain signatures."""
 
@@ -89,8 +98,10 @@ class OnChainSignatures:
         self._send_to = send
         self._in_shares = in_shares
         self._reports: dict[str, OnChain] = {}
+        self._heights: dict[str, int] = {}
+        """Each node's height in its last good report."""
         self._last_record = OnChain()
-        """The most recent report that included the validator's jail status."""
+        """The report with the highest block among those that included the validator's jail status."""
         self._unchecked: deque[_Sighting] = deque(maxlen=_MAX_UNCHECKED)
         """This key's on-chain precommits that have yet to be compared with the guards, lowest first."""
         self._elsewhere: set[int] = set()
@@ -101,17 +112,33 @@ class OnChainSignatures:
 
     @property
     def newest_report(self) -> OnChain | None:
+        """Like `monitored_report`, but for decisions: a node with old blocks is behind even if its height rises."""
+        return self._newest(
+            _as_behind(node, report) if report.clock_ahead else report for node, report in self._reports.items()
+        )
+
+    @property
+    def monitored_report(self) -> OnChain | None:
         """The report from the node with the highest block, or None if no node has been polled."""
-        newest = max(self._reports.values(), key=lambda reported: (not reported.trouble, reported.height), default=None)
-        if newest is None or not (newest.trouble or newest.is_outside):
-            return newest
-        voted, last = voted_height(self._guards.local.record, self._signatures.last), self._last_record
-        if newest.is_outside and voted > newest.height:
+        return self._newest(self._reports.values())
+
+    @property
+    def _voted_height(self) -> int:
+        return voted_height(self._guards.local.record, self._signatures.last)
+
+    def _newest(self, reports: Iterable[OnChain]) -> OnChain | None:
+        newest = max(reports, key=lambda reported: (not reported.trouble, reported.height), default=None)
+        if newest is None:
+            return None
+        if newest.is_outside and self._voted_height > newest.height:
             newest = replace(newest, is_outside=False)  # We have voted since, so the key is in the set.
-        # A report without a jail status must not clear the last known one. Only a later vote or a chain reset does.
-        was_reset = not newest.trouble and newest.height < last.height
-        if newest.has_record or was_reset or voted >= last.height + _JAIL_DELAY:
+        last = self._last_record
+        if (newest.has_record and newest.height >= last.height) or not (last.is_jailed or newest.is_jailed):
             return newest
+        # A report that is older or has no jail status must not clear the last known one. Only a return to the set does.
+        is_in_set = newest.shows_set and not newest.is_outside and newest.height > last.height
+        if last.is_outside and (is_in_set or self._voted_height >= last.height + _JAIL_DELAY):
+            last = OnChain()
         return replace(
             newest, is_jailed=last.is_jailed, jailed_until=last.jailed_until, is_tombstoned=last.is_tombstoned
         )
@@ -123,8 +150,14 @@ class OnChainSignatures:
 
     def observe_node(self, node: str, reported: OnChain, precommits: Iterable[tuple[bytes, bytes]]) -> None:
         """Record a node's report and this key's recent precommits, given as `(sign_bytes, signature)` pairs."""
+        if reported.clock_ahead and self._voted_height > reported.height + MAX_LAG_BLOCKS:
+            reported = _as_behind(node, reported)  # Our own votes show that the node is at fault, not the clock.
         self._reports[node] = reported
-        if reported.has_record:
+        if not reported.trouble:
+            if reported.height < self._heights.get(node, 0) - _RESET_BLOCKS:
+                self._last_record = OnChain()
+            self._heights[node] = reported.height
+        if reported.has_record and reported.height >= self._last_record.height:
             self._last_record = reported
         for sign_bytes, signature in precommits:
             if self._guards.files.verify(sign_bytes, signature):

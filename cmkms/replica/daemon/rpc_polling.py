@@ -14,11 +14,13 @@ from contextlib import suppress
 from typing import Final
 
 from cmkms.monitoring.on_chain_polling import IDLE_SECONDS, INACTIVE_SECONDS
+from cmkms.monitoring.times import duration
 from cmkms.nodes.rpc.client import NodeRpc
 from cmkms.nodes.rpc.endpoint import MAX_PAUSE_SECONDS
 from cmkms.nodes.rpc.validator import ValidatorReader
 from cmkms.nodes.rpc_observer import RpcObserver
 from cmkms.problems import Problem, Verbatim
+from cmkms.problems.network import ClockAheadOfChain
 from cmkms.replica.home.key_loading import LoadedKey
 from cmkms.replica.ports import RpcListener
 
@@ -129,7 +131,11 @@ class _PolledNode:
         if self._poller.is_stopped:
             return
         reading = self._reader.read()
-        self._trouble = Verbatim(reading.report.trouble) if reading.report.trouble else None
+        report = reading.report
+        if report.clock_ahead:
+            self._trouble = ClockAheadOfChain(self._node.name, duration(report.clock_ahead))
+        else:
+            self._trouble = Verbatim(report.trouble) if report.trouble else None
         self._deliver(self._listener.report, self._name, *reading)
         time.sleep(_THROTTLED_POLL_SECONDS if self._node.endpoint.was_throttled else _PAUSE_SECONDS)
 
