@@ -80,6 +80,8 @@ class MajorityQuorum:
         self._by_rpc: dict[int, PendingVote] = {}
         self._disconnected: set[str] = {member for member in self._members if member != me}
         self._refusals: dict[str, str] = {}
+        self._not_ready: dict[str, str] = {}
+        """Each guard's last `NOT_READY` refusal. It is current only while `_refusals` has the same entry."""
         self._retry_timer: Handle | None = None
         self._clock = clock
         self._on_granted = on_granted
@@ -146,6 +148,13 @@ class MajorityQuorum:
             return None
         unavailable = tuple(GuardUnavailable(member, reason) for member, reason in sorted(problems.items()))
         return TooFewGuards(self._quorum, len(self._members), unavailable)
+
+    @property
+    def is_held(self) -> bool:
+        """Whether votes wait only for guards that are not ready, which would hold them under any other leader too."""
+        problems = self.problems
+        others = sum(reason != self._not_ready.get(member) for member, reason in problems.items())
+        return others <= self._max_missing < len(problems)
 
     @property
     def problems(self) -> dict[str, str]:
@@ -310,6 +319,8 @@ class MajorityQuorum:
                 return
             case Refused(because=because) as refused if because in _TEMPORARY:
                 self._refusals[member] = f"refused: {because.value}{': ' if refused.detail else ''}{refused.detail}"
+                if because is RefusedBecause.NOT_READY:
+                    self._not_ready[member] = self._refusals[member]
                 return
             case verdict:
                 # The guard may have accepted this vote or a variant and then a later vote. Either way, it will never

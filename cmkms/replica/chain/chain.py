@@ -359,6 +359,13 @@ class Chain:
         return self.availability.suffices and self.custody.own.is_ours
 
     @property
+    def is_held(self) -> bool:
+        """Whether this replica leads with a working key, and lacks a quorum only because guards are holding a vote."""
+        quorum = self.transport.quorum
+        has_key = not key_problem(self.key) and (self.sharing is None or self.sharing.current is not None)
+        return has_key and quorum is not None and quorum.term is not None and quorum.is_held
+
+    @property
     def can_sign(self) -> bool:
         """Whether the cluster can currently sign for this chain, as far as this replica can tell."""
         return self.waiting_for is None
@@ -476,6 +483,7 @@ class Chain:
     def report(self) -> None:
         """Snapshot the guard's status and this replica's ability to sign, for the next report to the peers."""
         self.reported, self.was_able = self.guards.claim, self.is_able
+        self.was_held = not self.was_able and self.is_held
 
     def _advance_guard(self, peers: Mapping[str, ObservedGuard]) -> None:
         """Update the guard's watermark, then its custody, then its verification. Each depends on those before it."""

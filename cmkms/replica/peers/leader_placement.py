@@ -139,11 +139,17 @@ class LeaderPlacement:
         heard = [other for other in self._others if self._clock() - other.heard <= self._others.quiet]
         wanted = self._without_replaced(self._signed_for(heard))
         chains = [chain for name, chain in self._chains.items() if name in wanted]
-        able = sum(chain.was_able for chain in chains)
+        # Only the leader hears the guards' refusals, so a held vote would make every follower look like a better one.
+        able = sum(chain.was_able or (chain.was_held and self._reaches_all()) for chain in chains)
         sound = wanted <= self._chains.keys() and all(chain.healthy for chain in chains)
         ranks = {other.member: (_able(other, wanted), _is_sound(other, wanted)) for other in heard}
         best = max(ranks, key=lambda member: ranks[member], default="")
         return best if best and ranks[best] > (able, sound) else None
+
+    def _reaches_all(self) -> bool:
+        """Return True if no peer can query a guard that this replica cannot."""
+        others = self._others
+        return all(member == others.me or others.reaches(member) for seen in others.hears.values() for member in seen)
 
     def _signed_for(self, heard: Iterable[OtherReplica]) -> set[KeyId]:
         """Return the keys that a leader should serve: local keys, plus any that are active on a majority of replicas.
