@@ -29,7 +29,8 @@ REDIAL_TICK_SECONDS: Final = 0.05
 """Redials are aligned to multiples of this interval, so that one wake-up serves the links of many chains."""
 DIAL_SECONDS: Final = 3.0
 """The connect timeout. A reachable node responds in one round trip, and the kernel resends a lost SYN after 1 s."""
-
+_REJECTED_SECONDS: Final = 2.0
+"""A connection that ends this soon without a request was rejected. One in a node's backlog stays open."""
 
 _SEEN: Final[Mapping[str, NodeState]] = {"dialling": "away", "refused": "away", "connected": "served"}
 
@@ -40,6 +41,12 @@ def redial_delay(now: float, fraction: float) -> float:
     first = shortest + -(now + shortest) % REDIAL_TICK_SECONDS
     delay = first + fraction * (longest - shortest) // REDIAL_TICK_SECONDS * REDIAL_TICK_SECONDS
     return min(delay, longest)
+
+
+def _is_usable(connection: NodeConnection) -> bool:
+    """Return True if the connection has carried requests for our chain, or has settled in the node's backlog."""
+    is_standby = connection.state == "waiting" and time.time() - connection.since >= _REJECTED_SECONDS
+    return not connection.complaint and (connection.requests > 0 or is_standby)
 
 
 class NodeLink:
@@ -59,6 +66,8 @@ class NodeLink:
         A node that cannot get its key exits, and the resulting "nothing is listening" error would hide the cause.
         """
         self._dialling_since = time.time()
+        self._rejected_since: float | None = None
+        """When the node began to reject or drop every connection, or None if the last one was usable."""
         self._requests = 0
         # Used only to add jitter to redials.
         self._random = random.Random()  # noqa: S311
@@ -89,8 +98,11 @@ class NodeLink:
         """The node's state, as reported to other replicas."""
         connection = self._connection
         since = self._dialling_since if connection is None else connection.since
-        seconds = int(max(0.0, time.time() - since))
-        return NodeSeen(self._caller.chain_id, self._name, _SEEN.get(self._state, "waits"), seconds)
+        state = _SEEN.get(self._state, "waits")
+        # Each attempt would otherwise restart the count, and look like a standby connection until it is rejected.
+        if self._rejected_since is not None and (connection is None or not _is_usable(connection)):
+            state, since = "away", self._rejected_since
+        return NodeSeen(self._caller.chain_id, self._name, state, int(max(0.0, time.time() - since)))
 
     def status(self) -> ConnectionStatus:
         connection = self._connection
@@ -132,6 +144,7 @@ class NodeLink:
         if connection.requests:
             self._complaint = connection.complaint
         self._dialling_since = time.time()
+        self._rejected_since = None if _is_usable(connection) else self._rejected_since or self._dialling_since
         return trouble
 
     def _explain(self, error: OSError) -> ConnectionProblem:
