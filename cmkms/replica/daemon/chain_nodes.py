@@ -6,8 +6,9 @@ All of the validator's keys share these connections, so a key rotation does not 
 from __future__ import annotations
 
 import asyncio
+import time
 from collections import Counter
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from functools import partial
 from typing import Final
 
@@ -20,6 +21,7 @@ from cmkms.core.guard.observation import ChainObservation
 from cmkms.core.votes.names import ChainId
 from cmkms.keys.identity import Identity
 from cmkms.monitoring.events import ConnectionEvent
+from cmkms.monitoring.late_copies import REPORT_SECONDS, is_late_copy
 from cmkms.monitoring.logs import Log
 from cmkms.monitoring.recent_requests import RecentRequests
 from cmkms.monitoring.request_log import Journal
@@ -50,14 +52,26 @@ class NodeServices(Struct, frozen=True):
 class _RequestRecorder:
     """The `RequestObserver` implementation for one key."""
 
-    def __init__(self, chain: Chain, services: NodeServices) -> None:
+    def __init__(self, chain: Chain, services: NodeServices, is_relay: Callable[[str], bool]) -> None:
         self._chain = chain
+        self._is_relay = is_relay
         self._journal = services.journal
         self._recent = services.recent
         self.raw_bytes = services.journal.raw_bytes
         self.refusals: Final = Counter[str]()
 
     def signed(self, event: SignEvent) -> None:
+        if event.reason == "regression" and self._is_relay(event.who):
+            # The node has its response already. Only the record waits, until the peers have reported their signatures.
+            asyncio.get_running_loop().call_later(REPORT_SECONDS, self._record_unless_copy, event)
+        else:
+            self._record(event)
+
+    def _record_unless_copy(self, event: SignEvent) -> None:
+        if not is_late_copy(event, self._recent.requests(event.chain_id), time.time()):
+            self._record(event)
+
+    def _record(self, event: SignEvent) -> None:
         if event.result == "refused":
             self.refusals[event.label] += 1
         elif event.result == "gone":
@@ -88,8 +102,13 @@ class ChainNodes:
     def use(self, served: Sequence[Chain]) -> None:
         """Replace the keys being served. `served` must be ordered oldest first."""
         self.served = tuple(served)
-        self._recorders = {key: self._recorders.get(key) or _RequestRecorder(key, self._services) for key in served}
+        self._recorders = {
+            key: self._recorders.get(key) or _RequestRecorder(key, self._services, self._is_relay) for key in served
+        }
         self._keys.use([self._signing_context(key) for key in served], served[0].config.rpc if served else ())
+
+    def _is_relay(self, address: str) -> bool:
+        return any(status.relay and status.address == address for status in (link.status() for link in self.links))
 
     def _signing_context(self, chain: Chain) -> SigningContext:
         def observe(node: str, shown: ChainObservation) -> None:

@@ -1,0 +1,25 @@
+"""A relay's late copy of a signed request is told apart from the request of a lagging or restored node."""
+
+import pytest
+from msgspec.structs import replace
+
+from cmkms.common.reports import SignEvent
+from cmkms.monitoring.late_copies import is_late_copy
+from cmkms.monitoring.recent_requests import CompletedRequest
+
+SIGNED = SignEvent("testnet-1", "prevote", 21, 0, 2, b"a" * 32, "tcp://relay", "signed")
+REFUSED = replace(SIGNED, result="refused", reason="regression")
+
+
+@pytest.mark.parametrize(
+    ("original", "age", "expected"),
+    [
+        pytest.param(SIGNED, 2, True, id="copy"),
+        pytest.param(SIGNED, 60, False, id="restored node"),
+        pytest.param(replace(SIGNED, who="tcp://other"), 2, False, id="second node lags"),
+        pytest.param(replace(SIGNED, block_hash=b""), 2, False, id="different vote"),
+        pytest.param(REFUSED, 2, False, id="refused everywhere"),
+    ],
+)
+def test_only_a_vote_just_signed_for_the_same_node_is_a_copy(original, age, expected):
+    assert is_late_copy(REFUSED, [CompletedRequest(1000.0, "b", original, 0.0)], 1000.0 + age) is expected
