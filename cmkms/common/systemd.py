@@ -1,11 +1,11 @@
-"""systemd integration: readiness notification (`Type=notify`, sd_notify(3)) and the command that starts a replica."""
+"""systemd integration: readiness and watchdog notifications (sd_notify(3)), and the command that starts a replica."""
 
 from __future__ import annotations
 
 import contextlib
 import os
 import socket
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping
 from pathlib import Path
 from shlex import quote
 from typing import Final
@@ -19,6 +19,7 @@ _UNITS: Final = (
 )
 _HOME: Final = Path("/var/lib/cmkms")
 """The home directory that our systemd unit uses."""
+_PINGS_PER_TIMEOUT: Final = 4
 
 
 def start_command(home: Path) -> str:
@@ -26,6 +27,31 @@ def start_command(home: Path) -> str:
     if home == _HOME and any(Path(folder, _UNIT).exists() for folder in _UNITS):
         return "sudo systemctl start cmkms"
     return f"cmkms start --home {quote(str(home))}"
+
+
+def start_watchdog(call_later: Callable[[float, Callable[[], None]], object]) -> None:
+    """Ping systemd's watchdog, if it is enabled, for as long as the event loop behind `call_later` runs."""
+    if not (microseconds := _watchdog_microseconds()):
+        return
+
+    def ping() -> None:
+        notify("WATCHDOG=1")
+        call_later(microseconds / 1e6 / _PINGS_PER_TIMEOUT, ping)
+
+    notify(f"WATCHDOG_USEC={microseconds}")  # Undoes `suspend_watchdog`.
+    ping()
+
+
+def suspend_watchdog() -> None:
+    """Turn the watchdog off until the next `start_watchdog`, for a wait during which no event loop runs."""
+    if _watchdog_microseconds():
+        notify("WATCHDOG_USEC=0")
+
+
+def _watchdog_microseconds() -> int:
+    """Return the watchdog's timeout, or 0 if it is disabled or meant for another process."""
+    timeout, pid = os.environ.get("WATCHDOG_USEC", ""), str(os.getpid())
+    return int(timeout) if timeout.isdecimal() and os.environ.get("WATCHDOG_PID", pid) == pid else 0
 
 
 def notify(state: str, environ: Mapping[str, str] = os.environ) -> bool:

@@ -13,7 +13,7 @@ import uvloop
 
 from cmkms import __version__
 from cmkms.common.hardening import harden_process
-from cmkms.common.systemd import notify
+from cmkms.common.systemd import notify, start_watchdog
 from cmkms.common.tcp import listen
 from cmkms.config.files import is_missing
 from cmkms.config.model import HostPort
@@ -79,6 +79,7 @@ async def _serve(config: RelayConfig, identity: Identity, log: Log) -> int:
     loop.add_signal_handler(signal.SIGUSR1, hand_over)
     log.info("cmkms relay is up", version=__version__, id=identity.node_id)
     notify("READY=1")
+    start_watchdog(loop.call_later)
     await stop.wait()
     notify("STOPPING=1")
     await end_jobs((relaying, http))

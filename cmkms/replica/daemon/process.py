@@ -19,7 +19,7 @@ import uvloop
 
 from cmkms import __version__
 from cmkms.common.hardening import harden_process
-from cmkms.common.systemd import notify
+from cmkms.common.systemd import notify, start_watchdog, suspend_watchdog
 from cmkms.config.home import HomeLock
 from cmkms.config.model import NodeConfig
 from cmkms.core.errors import CmkmsError, OperatorError, RefusedError
@@ -117,6 +117,7 @@ def run(config: NodeConfig, never_signed: frozenset[str], load: Callable[[], Nod
                 signal.signal(number, handler)
             if end.exit_code or not end.is_restarting:
                 return end.exit_code
+            suspend_watchdog()  # Loading the keys may wait for a key store.
             never_signed |= end.generated_keys
             for key_id in end.lost_guards.keys() & served.keys():
                 _give_up_guard(served[key_id], end.lost_guards[key_id], log)
@@ -235,8 +236,10 @@ class _Daemon:
             chains=", ".join(chains),
         )
         notify("READY=1")
+        start_watchdog(loop.call_later)
         await lifecycle.ended.wait()
-        notify("STOPPING=1")
+        if lifecycle.exit_code or not lifecycle.is_restarting:  # systemd kills a process that lingers after this.
+            notify("STOPPING=1")
         await self._shut_down(tasks)
         return _Outcome(lifecycle, self._live.current, {key_id: chain.loaded for key_id, chain in chains.items()})
 
