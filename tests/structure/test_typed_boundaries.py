@@ -44,6 +44,7 @@ FOREIGN_TEXT = {
     "cmkms/cli/migration/sources.py",
     "cmkms/config/toml_mistakes.py",
     "cmkms/keys/stores/aws_client.py",
+    "cmkms/nodes/rpc/client.py",
     "cmkms/replica/control/compat.py",
     "cmkms/secrets/toml_tables.py",
 }
