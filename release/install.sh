@@ -238,9 +238,15 @@ if [ "${1:-}" = --upgrade ]; then
     }
     turn_link "$program-$version" "$program"
     if [ -n "$has_replica" ]; then
+        # A release needs its own unit. For example, the watchdog would keep killing one that does not ping it.
+        own_unit=/usr/local/lib/systemd/system/cmkms.service
+        restore_unit=
+        if cp "$own_unit" "$before/" 2>/dev/null; then
+            restore_unit="cp $before/cmkms.service $own_unit && systemctl daemon-reload && "
+        fi
         make_service
         { systemctl restart cmkms && all_well 120; } ||
-            fail "not all replicas are healthy. To roll back: ln -sfn $before $program && systemctl restart cmkms"
+            fail "not all replicas are healthy. To roll back: ln -sfn $before $program && ${restore_unit}systemctl restart cmkms"
     fi
     if [ -n "$has_server" ]; then
         install_unit kms-server

@@ -129,7 +129,34 @@ RELEASED_EVENTS: Final[Mapping[str, Released]] = {
         "let in on an image of Google that is not STABLE; to refuse it, have claims in its release name "
         "submods.confidential_space.support_attributes"
     ),
-    "the others sign without this replica, and it serves no node": Released(
+    "replacing the lost guard at an operator's request": Released("the lost guard is replaced, as an operator asked"),
+    "rejected an unknown client on the peer port": Released("a stranger at the peer address"),
+    "dropped a message because of a bug in cmkms; please report it": Released(
+        "a message is dropped because of a bug in cmkms; please report it"
+    ),
+    "cannot listen for replicas; retrying": Released(
+        "no replica can connect, because the relay cannot listen. It tries again"
+    ),
+    "cannot serve the relay's status and metrics; retrying": Released(
+        "no status and no metrics, because the relay cannot listen. It tries again"
+    ),
+    "cannot write the history to disk": Released("the history could not be written"),
+    "cannot write the list of key servers to disk": Released(
+        "the list of key servers could not be written to the disk"
+    ),
+    "a replica responded late": Released("late answer"),
+    "no replica signed the node's request": Released("no signature for the node"),
+    "validator connected; responding to its requests again": Released(
+        "validator connected: its requests are answered again"
+    ),
+    "cannot write the key shares to disk": Released("shares of a key could not be written"),
+    "resharing failed": Released("no new shares"),
+    "a key share is lost; the next renewal will replace it": Released(
+        "a share is lost, the next renewal brings a new one"
+    ),
+    "resharing is waiting": Released("the shares of this key wait"),
+    "renewing the key shares": Released("shares are renewed"),
+    "this replica is not a member, so it serves no node": Released(
         "the others sign without this replica, and it serves no node",
         formerly="others sign without this replica, which serves no node",
     ),

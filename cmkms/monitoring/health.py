@@ -28,7 +28,8 @@ from cmkms.problems.signing import (
     ChainReset,
     HeightSkipped,
     Jailed,
-    JailedUntil,
+    JailedAtLastCheck,
+    JailedInSet,
     KeyFails,
     LeaderCutOff,
     LeaderKeyFails,
@@ -43,6 +44,7 @@ from cmkms.problems.signing import (
     NotReady,
     NoValidator,
     OldSignerSigns,
+    PerhapsJailed,
     ReachesNoNode,
     RivalCluster,
     RoundBehind,
@@ -53,6 +55,7 @@ from cmkms.problems.signing import (
     TooFew,
     Unanswered,
     UnansweredWithoutReplica,
+    UnjailableAfter,
     VoteHeld,
 )
 
@@ -71,6 +74,7 @@ class Code(StrEnum):
     NODE_VOTES_NIL = "node-votes-nil"
     NODE_QUIET = "node-quiet"
     NO_VALIDATOR = "no-validator"
+    PERHAPS_JAILED = "perhaps-jailed"
     JAILED = "jailed"
     TOMBSTONED = "tombstoned"
     MISSING_BLOCKS = "missing-blocks"
@@ -437,12 +441,15 @@ def _notice(view: ChainView) -> Problem | None:
 
 
 def exclusion(report: OnChain) -> Problem | None:
-    """Return the reason, if any, why the validator's votes do not count."""
+    """Return the reason, if any, why the validator's votes do not count or are about to stop counting."""
     if report.is_tombstoned:
         return Tombstoned()
     if report.is_jailed:
-        return JailedUntil(to_second(report.jailed_until)) if report.jailed_until else Jailed()
-    return NoValidator() if report.is_outside else None
+        jailed = Jailed() if report.is_outside else JailedInSet() if report.shows_set else JailedAtLastCheck()
+        return UnjailableAfter(jailed, to_second(report.jailed_until)) if report.jailed_until else jailed
+    if report.is_outside:
+        return PerhapsJailed() if report.is_jail_unknown else NoValidator()
+    return None
 
 
 def _old_signer(view: ChainView) -> Problem | None:

@@ -61,7 +61,9 @@ class Journal:
             node.is_unanswered = True
         elif node.is_unanswered:
             node.is_unanswered = False
-            self._log.info("validator connected: its requests are answered again", chain=event.chain_id, addr=event.who)
+            self._log.info(
+                "validator connected; responding to its requests again", chain=event.chain_id, addr=event.who
+            )
         times, held_back = 1, 0
         if event.result != "signed":
             # Rate-limit these, so that a faulty node cannot fill the disk.

@@ -44,8 +44,21 @@ class NodeCatchingUp(Problem, frozen=True):
 
 class NodeHasNoRecentBlock(Problem, frozen=True):
     code = "rpc-fails"
-    message = "its latest block is {age} old, so either the chain is halted or the node has no peers"
+    message = (
+        "its latest block is {age} old, so the chain is halted, the node has no peers, or this host's clock is ahead"
+    )
 
+    age: str
+
+
+class ClockAheadOfChain(Problem, frozen=True):
+    code = "clock-ahead"
+    message = (
+        "{endpoint} keeps receiving blocks, but they are at least {age} old by this host's clock. Synchronize the "
+        "clock; if it is correct, the node is lagging"
+    )
+
+    endpoint: str
     age: str
 
 

@@ -323,11 +323,32 @@ class Jailed(Problem, frozen=True):
     message = "this validator is jailed, so its votes do not count"
 
 
-class JailedUntil(Problem, frozen=True):
+class JailedInSet(Problem, frozen=True):
     code = "jailed"
-    message = "this validator is jailed, so its votes do not count. It can be unjailed after {time} UTC"
+    message = (
+        "this validator is jailed, although its votes still count until the chain removes it from the validator set"
+    )
 
+
+class JailedAtLastCheck(Problem, frozen=True):
+    code = "jailed"
+    message = "this validator is jailed, as far as is known; `rpc` does not show whether it is in the validator set"
+
+
+class UnjailableAfter(Problem, frozen=True):
+    code = "jailed"
+    message = "{cause}. It can be unjailed after {time} UTC"
+
+    cause: Problem
     time: str
+
+
+class PerhapsJailed(Problem, frozen=True):
+    code = "perhaps-jailed"
+    message = (
+        "this key is not in the chain's validator set, so its votes do not count, and `rpc` does not show whether the "
+        "validator is jailed"
+    )
 
 
 class Tombstoned(Problem, frozen=True):

@@ -93,8 +93,6 @@ class PendingVote:
     """The members that have accepted a variant with a different timestamp."""
     against: dict[str, Decision] = field(default_factory=dict)
     """The members that will never accept any variant, with their verdicts."""
-    deferred: dict[str, Refused] = field(default_factory=dict)
-    """The members that have refused temporarily, whatever they responded afterward. It only explains a delay."""
 
     def __post_init__(self) -> None:
         self.sign_bytes = self.asked
@@ -226,5 +224,6 @@ def _why_sealed(hrs: HRS, asked: HRS) -> str:
         return f"the guard is blocked at {hrs}, so nothing more is signed at or below it"
     return (
         f"height {asked.height} is skipped because this key may already have signed it, before a restore or on "
-        "another signer. Only if it has not, and the chain is waiting for this key, run `cmkms cluster activate`"
+        "another signer. Only if it has not, and the chain is waiting for this key, run "
+        f"`cmkms chain allow-height CHAIN {asked.height}`"
     )

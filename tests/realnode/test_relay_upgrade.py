@@ -69,4 +69,4 @@ def test_no_vote_is_refused_during_upgrade(make_node, ended, tmp_path, figure, o
     commits = other.check_commits(first, other.height() - 1)
     missed = [commit.height for commit in commits if commit.flags[own.validator_address()] is not Flag.COMMIT]
     figure(f"{len(commits)} blocks, missed: {missed}")
-    assert "no signature for the node" not in running["relay"].log.read_text()[logged:], logs()
+    assert "no replica signed the node" not in running["relay"].log.read_text()[logged:], logs()

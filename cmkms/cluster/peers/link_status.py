@@ -84,12 +84,14 @@ class PeerJournal:
 
     def stranger(self, address: str, why: str) -> None:
         if times := self._strangers.should_log(why, time.monotonic()):
-            self._log.warning("a stranger at the peer address", addr=address, times=times, why=why[:MAX_DETAIL_CHARS])
+            self._log.warning(
+                "rejected an unknown client on the peer port", addr=address, times=times, why=why[:MAX_DETAIL_CHARS]
+            )
 
     def bug(self, member: str, error: Exception) -> None:
         """Log that a message was dropped because of a bug. Rate limited, because every message may hit the same bug."""
         *_, (frame, line) = walk_tb(error.__traceback__)
         times = self._bugs.should_log((type(error), frame.f_code.co_filename, line), time.monotonic())
         if times:
-            what = "a message is dropped because of a bug in cmkms; please report it"
+            what = "dropped a message because of a bug in cmkms; please report it"
             self._log.error(what, peer=member, times=times, exc_info=error)

@@ -13,7 +13,7 @@ import uvloop
 
 from cmkms import __version__
 from cmkms.common.hardening import harden_process
-from cmkms.common.systemd import notify
+from cmkms.common.systemd import notify, start_watchdog
 from cmkms.common.tcp import listen
 from cmkms.config.files import is_missing
 from cmkms.config.model import HostPort
@@ -59,7 +59,7 @@ async def _serve(config: RelayConfig, identity: Identity, log: Log) -> int:
     loop, stop, bugs = asyncio.get_running_loop(), asyncio.Event(), list[BaseException]()
 
     def fatal(error: BaseException) -> None:
-        log.critical("a bug ends this process; please report it", exc_info=error)
+        log.critical("exiting because of a bug; please report it", exc_info=error)
         bugs.append(error)
         stop.set()
 
@@ -79,6 +79,7 @@ async def _serve(config: RelayConfig, identity: Identity, log: Log) -> int:
     loop.add_signal_handler(signal.SIGUSR1, hand_over)
     log.info("cmkms relay is up", version=__version__, id=identity.node_id)
     notify("READY=1")
+    start_watchdog(loop.call_later)
     await stop.wait()
     notify("STOPPING=1")
     await end_jobs((relaying, http))
@@ -94,7 +95,7 @@ async def _serve_http(address: HostPort, monitor: RelayMonitor, log: Log) -> Non
 
     def failed(why: str, times: int) -> None:
         if times:
-            what = "no status and no metrics, because the relay cannot listen. It tries again"
+            what = "cannot serve the relay's status and metrics; retrying"
             log.warning(what, reason=f"http_addr {why}", times=times)
 
     server = await asyncio.to_thread(_make_http, address, monitor)

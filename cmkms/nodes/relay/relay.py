@@ -141,7 +141,7 @@ class Relay:
         def failed(why: str, times: int) -> None:
             self.monitor.trouble = f"listen {why}"
             if times:
-                what = "no replica can connect, because the relay cannot listen. It tries again"
+                what = "cannot listen for replicas; retrying"
                 self._log.error(what, reason=self.monitor.trouble, times=times)
 
         attempt = partial(listen, self._listen_at)

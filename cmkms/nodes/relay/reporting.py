@@ -74,7 +74,7 @@ class RelayMonitor:
                 self._log.info("switched to another replica", replica=replica, before=self._first)
             self._first = replica
         if seconds >= LATE_SECONDS:
-            self._log.warning("late answer", replica=replica, seconds=round(seconds, 3))
+            self._log.warning("a replica responded late", replica=replica, seconds=round(seconds, 3))
 
     def refused(self, replica: str, why: str) -> None:
         self._refusals.labels(replica).inc()
@@ -83,7 +83,7 @@ class RelayMonitor:
 
     def refusal_sent(self, why: str) -> None:
         self._requests.labels("refused").inc()
-        self._log.warning("no signature for the node", reason=why[:_MAX_SHOWN])
+        self._log.warning("no replica signed the node's request", reason=why[:_MAX_SHOWN])
 
     def connection(self, event: ConnectionEvent) -> None:
         self.node_state = event.state

@@ -53,7 +53,7 @@ class HistoryKeeper:
             self.sample(time.monotonic())
             full, error = await asyncio.to_thread(self._write)
             if error is not None and reported.should_log(str(error), time.monotonic()):
-                self._log.warning("the history could not be written", reason=str(error))
+                self._log.warning("cannot write the history to disk", reason=str(error))
             problem = full or (error and DiskUnwritable(history.path.parent, str(error.strerror)))
             self.problems = (problem,) if problem else ()
             await asyncio.sleep(HISTORY_SECONDS)

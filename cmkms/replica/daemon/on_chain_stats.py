@@ -22,10 +22,10 @@ _UNSERVED_SECONDS: Final = 1.0
 
 def validator_report(in_use: Chain, keys: Sequence[Chain], retirement: Retirement) -> OnChain | None:
     """Return the validator's on-chain status, or None if no node has been polled yet."""
-    if (report := in_use.on_chain.newest_report) is None:
+    if (report := in_use.on_chain.monitored_report) is None:
         return None
     others = _other_keys(in_use, keys, retirement)
-    return combine([report, *filter(None, (key.on_chain.newest_report for key in others))])
+    return combine([report, *filter(None, (key.on_chain.monitored_report for key in others))])
 
 
 def _other_keys(in_use: Chain, keys: Sequence[Chain], retirement: Retirement) -> list[Chain]:

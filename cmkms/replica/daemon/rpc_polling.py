@@ -15,11 +15,13 @@ from typing import Final
 
 from cmkms.monitoring.on_chain import Block, OnChain
 from cmkms.monitoring.on_chain_polling import IDLE_SECONDS, INACTIVE_SECONDS
+from cmkms.monitoring.times import duration
 from cmkms.nodes.rpc.client import NodeRpc
 from cmkms.nodes.rpc.endpoint import MAX_PAUSE_SECONDS
 from cmkms.nodes.rpc.validator import ValidatorReader
 from cmkms.nodes.rpc_observer import RpcObserver
 from cmkms.problems import Problem, Verbatim
+from cmkms.problems.network import ClockAheadOfChain
 from cmkms.replica.home.key_loading import LoadedKey
 from cmkms.replica.ports import RpcListener
 
@@ -121,7 +123,10 @@ class _PolledNode:
 
     def problem(self, *, is_awaited: bool) -> Problem | None:
         """Return the reason, if any, why the endpoint is currently unusable."""
-        trouble = Verbatim(report.trouble) if (report := self.report) and report.trouble else None
+        report = self.report or OnChain()
+        trouble: Problem | None = Verbatim(report.trouble) if report.trouble else None
+        if report.clock_ahead:
+            trouble = ClockAheadOfChain(self._node.name, duration(report.clock_ahead))
         return self._node.endpoint.throttled or trouble or (self._witness.problem if is_awaited else None)
 
     def ask(self, height: int) -> None:

@@ -9,13 +9,12 @@ from __future__ import annotations
 from collections.abc import Container, Mapping
 
 from cmkms.common.reports import MissCause, NodeSeen
-from cmkms.core.guard.decide import RefusedBecause
 from cmkms.monitoring.health import ChainView, Health, evaluate
 from cmkms.monitoring.stalls import Finding
 from cmkms.problems import all_of, text_of
 from cmkms.problems.guards import Silent
 from cmkms.replica.chain.chain import Chain
-from cmkms.signing.pending_votes import PendingRequest, PendingVote
+from cmkms.signing.pending_votes import PendingRequest
 
 
 def why_held(chain: Chain, pending: PendingRequest, failed_disks: Container[str]) -> Finding:
@@ -28,7 +27,7 @@ def why_held(chain: Chain, pending: PendingRequest, failed_disks: Container[str]
         return Finding(MissCause.CONFLICT, "another signer may be using this key")
     if vote is not None and chain.signer.awaits_key(vote) and chain.sharing is None:
         return Finding(MissCause.KEY_STORE, text_of(chain.key_notice))
-    if vote is not None and not chain.guards.is_closed and (held := _held_by_guards(chain, vote, view)):
+    if vote is not None and (held := _held_by_guards(chain)):
         return held
     if (unable := _why_unable(view, health, failed_disks)) is not None:
         return unable
@@ -53,15 +52,15 @@ def _addresses(nodes: Mapping[str, tuple[NodeSeen, ...]]) -> str:
     return ", ".join(dict.fromkeys(node.address for seen in nodes.values() for node in seen)) or "a node"
 
 
-def _held_by_guards(chain: Chain, vote: PendingVote, view: ChainView) -> Finding | None:
-    """Return a finding if the vote would have a quorum but for the guards that are verifying their watermarks."""
-    deferred = ((member, why) for member, why in vote.deferred.items() if member not in vote.accepted)
-    holding = {member: why for member, why in deferred if why.because is RefusedBecause.NOT_READY}
-    if not holding or len(holding) + len(vote.accepted) < view.needed:
+def _held_by_guards(chain: Chain) -> Finding | None:
+    """Return a finding if there would be a quorum but for the guards that are verifying their watermarks."""
+    quorum = chain.transport.quorum
+    if quorum is None or not quorum.is_held or chain.guards.is_closed:
         return None
+    holding = quorum.not_ready
     if (silent := chain.skipped_heights.waiting) is not None:
         return Finding(MissCause.VERIFICATION, str(silent))
-    guards = f"{', '.join(sorted(holding))}: {next(iter(holding.values())).detail}"
+    guards = f"{', '.join(sorted(holding))} {next(iter(holding.values()))}"
     return Finding(MissCause.VERIFICATION, "; ".join(filter(None, (guards, text_of(all_of(chain.rpc_problems))))))
 
 

@@ -110,7 +110,7 @@ class StatusReporter:
         """Log the reasons why chains cannot sign again, because an old log line is easily missed."""
         log = self._ports.environment.log
         for chain in self._chains.in_use:
-            verdict = self._statuses.evaluate(chain, chain.on_chain.newest_report)
+            verdict = self._statuses.evaluate(chain, chain.on_chain.monitored_report)
             if why := verdict.waiting_for:
                 log.warning("still waiting", chain=chain.chain_id, code=verdict.code, waiting_for=why)
         if why := text_of(self._network.trouble):

@@ -372,7 +372,7 @@ class Server:
         except DiskError as error:
             self._report(DiskNotWritable())
             if self._disk_trouble.should_log(str(error), time.monotonic()):
-                self._log.error("the list of key servers could not be written to the disk", reason=str(error))
+                self._log.error("cannot write the list of key servers to disk", reason=str(error))
 
     # ---------------------------------------------------------------------------------------------------------- serving
 

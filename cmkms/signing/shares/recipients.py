@@ -266,6 +266,6 @@ class DealingPolicy:
         try:
             work()
         except DiskError as error:
-            self._log.error("shares of a key could not be written", chain=self.key_id, reason=str(error))
+            self._log.error("cannot write the key shares to disk", chain=self.key_id, reason=str(error))
             return Verbatim(str(error))
         return None

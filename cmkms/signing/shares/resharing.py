@@ -89,7 +89,7 @@ class Sharing(DealingPolicy):
             if epoch.number and not epoch.is_of(self.group, listed.me):
                 store.disown(epoch)
         for damage in store.damage:
-            ports.log.error("a share is lost, the next renewal brings a new one", chain=key_id, reason=damage)
+            ports.log.error("a key share is lost; the next renewal will replace it", chain=key_id, reason=damage)
         super().__init__(key_id, listed, store, ports)
         self.renew_seconds = renew_seconds
         self.recovery_key = b""
@@ -294,7 +294,7 @@ class Sharing(DealingPolicy):
             self._next_try = now + LOOK_SECONDS
             self.why = plan
             if plan and plan != self._warned:
-                self._log.warning("the shares of this key wait", chain=self.key_id, reason=str(plan))
+                self._log.warning("resharing is waiting", chain=self.key_id, reason=str(plan))
                 self._warned = plan
 
     # ------------------------------------------------------------------------------------------------ operator commands
@@ -510,7 +510,7 @@ class Sharing(DealingPolicy):
         # Rate limit this, so that a replica that keeps requesting sessions cannot fill the disk.
         if self._dealings.should_log((who, holders, plan.threshold), now):
             needed = f"{plan.threshold} of {len(plan.members)}"
-            self._log.info("shares are renewed", chain=self.key_id, holders=holders, needed=needed, asked=asked)
+            self._log.info("renewing the key shares", chain=self.key_id, holders=holders, needed=needed, asked=asked)
             self._ports.on_dealt(
                 f"{holders} are receiving new shares of the key for {self.key_id} (threshold {needed}), requested by "
                 f"{asked}"
@@ -553,7 +553,7 @@ class Sharing(DealingPolicy):
         self._session, self.why = None, why
         self._next_try = self._ports.clock() + self._backoff
         self._backoff = min(2 * self._backoff, MAX_BACKOFF_SECONDS)
-        self._log.warning("no new shares", chain=self.key_id, reason=str(why))
+        self._log.warning("resharing failed", chain=self.key_id, reason=str(why))
 
     # ----------------------------------------------------------------------------------------------------------- epochs
 

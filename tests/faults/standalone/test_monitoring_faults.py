@@ -38,7 +38,7 @@ async def test_full_disk_is_reported_and_the_history_catches_up(replica, node, s
         small_disk.write_bytes(bytes(16 << 20))
     await replica.cmkms("maintenance", "on")
     await metric_becomes(replica, "cmkms_disk_ok 0.0")
-    await replica.logged("the history could not be written")
+    await replica.logged("cannot write the history")
     assert [problem["code"] for problem in (await replica.status())["problems"]] == ["disk-full"]
     await node.sign_vote(vote(2))
 

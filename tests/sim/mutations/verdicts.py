@@ -13,7 +13,7 @@ _CHECKS = (
     ("uses a nonce twice", "a nonce is used for two messages"),
     ("over what is not on its disk", "a signature share is released before the guard's sync"),
     ("wrong signature share", "a signature share is invalid"),
-    ("no new shares", "resharing fails among healthy replicas"),
+    ("resharing failed", "resharing fails among healthy replicas"),
     ("it has the key", "one host can reconstruct the key"),
     ("nobody can sign any more", "the honest replicas have lost the key"),
     ("do not sign without it", "the honest replicas cannot sign without the attacker"),
