@@ -18,6 +18,8 @@ pytestmark = [pytest.mark.realnode, pytest.mark.timeout(300)]
 PROGRAMS = (MINID, REFERENCE_SIGNER)
 
 _WITHIN_BLOCKS = 5
+_ELECTIONS = 4
+"""Enough for leadership to follow the node, or to try each replica's connection to the key store once."""
 _CASES = [
     (faults.node_frozen, MissCause.NODE_SILENT, ""),
     (faults.node_without_peers, MissCause.NODE_SILENT, ""),
@@ -78,11 +80,16 @@ def test_fault_is_reported_with_its_cause(site, fault, cause, figure):
     chain, start = site.chain, site.chain.height()
     with fault(site):
         injected = chain.height()
+        term = site.get("/status").json()["term"]
         reported = _height_when_reported(site, cause)
         _assert_shown_everywhere(site, cause)
         blocks = reported - max(site.missed(injected)[0] - 1, injected)
         figure(f"{cause} on every replica after {blocks} blocks")
         assert blocks <= _WITHIN_BLOCKS
+        elections = site.get("/status").json()["term"] - term
+        figure(f"{elections} elections during the fault")
+        # No other leader could do better. A replica that is blocked on its disk, however, loses its lease.
+        assert elections <= _ELECTIONS or cause is MissCause.DISK
 
     if fault is not faults.disks_fail:
         site.wait_until_healthy()

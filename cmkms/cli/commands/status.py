@@ -146,8 +146,8 @@ def history(
 ) -> None:
     """Show recent cluster events, oldest first.
 
-    Events include leader changes and their causes, missed blocks and theirs, refused votes, and guard changes. They
-    are read from the home directory, so the replica does not have to be running.
+    Events include missed blocks and leader changes with their causes, refused votes, and guard changes. They are read
+    from the home directory, so the replica does not have to be running.
     """
     entries = read_history(home_at(home).history_file)[-last:]
     if output is OutputFormat.JSON:

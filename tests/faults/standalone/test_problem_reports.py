@@ -55,3 +55,19 @@ async def test_maintenance_window_is_validated_and_shown_in_status(replica):
     assert (await replica.status())["maintenance"]
     assert (await replica.invoke("maintenance", "off")).exit_code == 0
     assert not (await replica.status())["maintenance"]
+
+
+async def test_skipped_height_is_opened_by_the_command_that_the_refusal_names(replica, node):
+    await replica.start(never_signed=True)
+    await node.sign_vote(vote(1))
+    await replica.stop()
+    await replica.start()
+    with pytest.raises(RemoteSignerError, match="`cmkms chain allow-height CHAIN 5`"):
+        await node.sign_vote(vote(5))
+    other_height = await replica.invoke("chain", "allow-height", CHAIN, "6", "--confirm", CHAIN)
+    assert (other_height.exit_code, "the guards are skipping height 5" in other_height.stderr) == (2, True)
+    unconfirmed = await replica.invoke("chain", "allow-height", CHAIN, "5")
+    assert (unconfirmed.exit_code, "lift the hold on height 5" in unconfirmed.stderr) == (2, True)
+
+    assert (await replica.invoke("chain", "allow-height", CHAIN, "5", "--confirm", CHAIN)).exit_code == 0
+    await node.sign_vote(vote(5))

@@ -7,6 +7,7 @@ import base64
 import json
 import re
 import shutil
+import time
 
 import pytest
 from nacl.signing import SigningKey
@@ -14,6 +15,7 @@ from nacl.signing import SigningKey
 from tests.realnode.ansible.site import REPLICAS
 from tests.support.binaries import TMKMS, binary_or_skip
 from tests.support.machines import on
+from tests.support.timeouts import wait_until
 
 pytestmark = [pytest.mark.realnode, pytest.mark.timeout(800)]
 
@@ -91,6 +93,23 @@ def deploy_and_sign(site, chain):
     chain.cut_over(deployed)
     site.cmkms("kms-0", "cluster", "activate", "--yes")
     return chain.wait_for_vote()
+
+
+@pytest.mark.proof
+def test_watchdog_restarts_only_the_processes_that_hang(site, chain):
+    deploy_and_sign(site, chain)
+    before, hung = site.pids(), {"kms-1", "validator"}
+    for name in hung:
+        site[name].run("kill", "-STOP", str(before[name]))
+
+    def restarted():
+        return {name for name, pid in site.pids().items() if pid not in {0, before[name]}}
+
+    wait_until(lambda: restarted() >= hung, 60, "the watchdog")
+    chain.wait_for_vote()
+    after = site.pids()
+    time.sleep(20)  # Longer than the watchdog's timeout.
+    assert (restarted(), site.pids()) == (hung, after)
 
 
 @pytest.mark.proof
