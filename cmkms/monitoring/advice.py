@@ -38,7 +38,7 @@ def advice(status: NodeStatus, shown: Headline) -> list[tuple[str, str]]:
 
 def remedies(status: NodeStatus, code: str, chains: Sequence[ChainStatus]) -> list[Remedy]:
     """Return the commands that fix the chains with this code. If there are none, the manual's remedy applies."""
-    others = [peer.id for peer in status.peers]
+    others = [peer.id for peer in sorted(status.peers, key=lambda peer: not (peer.connected or peer.turns_away))]
     lacking = {part.replica: part for chain in chains for part in chain.parts if part.trouble or part.node}
     steps = [step for part in lacking.values() for step in _steps_for(part)]
     match code:

@@ -120,7 +120,7 @@ class MissedBlocks:
         self._settled: list[MissRun] = []
         self._provisional: dict[int, _Provisional] = {}
         self._forgotten = 0
-        """The highest height in a run that was dropped to make room."""
+        """The height up to which misses are not recorded again, for example because their run was dropped."""
         self._not_missed = 0
         """The highest block known not to have been missed."""
         self._confirmed = 0
@@ -128,6 +128,10 @@ class MissedBlocks:
         self._missed_at = 0.0
 
     # ------------------------------------------------------------------------------------------------------------ input
+
+    def start_after(self, height: int) -> None:
+        """Ignore the misses up to `height`, which an earlier process has recorded."""
+        self._forgotten = max(self._forgotten, height)
 
     def observe(self, blocks: Mapping[int, Block], now: float) -> None:
         """Take note of the recent blocks that a node has shown."""

@@ -117,9 +117,10 @@ def _assert_shown_everywhere(site, cause):
     assert f"<h1>{'Cannot sign' if is_blind else 'Missing blocks'}</h1>" in page
     assert check.returncode == 1
     for text in (headline, html.unescape(page), check.stderr):
-        assert describe(cause, "") in text
-    assert cause is MissCause.NO_QUORUM or remedy_for(code_of(cause)) in headline
-    assert cause is not MissCause.VERIFICATION or site.sentry.address in headline
+        assert all(
+            words in text for words in (("on hold", site.sentry.address) if is_blind else (describe(cause, ""),))
+        )
+    assert is_blind or cause is MissCause.NO_QUORUM or remedy_for(code_of(cause)) in headline
 
 
 def _assert_recorded(site, cause, missed, figure):

@@ -231,10 +231,9 @@ class Dispatcher:
         for old in [other for other in self._connections if other.name == connection.name]:
             self._hang_up(old, "the replica has reconnected")
         self._connections[connection] = deque()
+        self._ping(connection)  # This tells the replica that it has a relay, whose requests may be late copies.
         if self._call is not None and self._is_open(self._call):
             self._ask(self._call, connection)
-        else:
-            self._ping(connection)
 
     def disconnected(self, connection: ReplicaConnection) -> None:
         if self._connections.pop(connection, None) is not None and self._call is not None:

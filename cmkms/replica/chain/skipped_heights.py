@@ -14,7 +14,6 @@ from cmkms.core.guard.status import GuardStatus, ObservedGuard
 from cmkms.core.guard.trust_transitions import Confirmed, Repeated
 from cmkms.core.guard.verdict import Outcome
 from cmkms.core.votes.hrs import MAX_ROUND
-from cmkms.problems import Problem
 from cmkms.problems.guards import SentriesSilent
 from cmkms.replica.membership.guard_set import GuardSet
 from cmkms.replica.ports import Send
@@ -76,7 +75,7 @@ class SkippedHeights:
             self._verifier.apply(Repeated(unsigned.height - 1))
 
     @property
-    def waiting(self) -> Problem | None:
+    def waiting(self) -> SentriesSilent | None:
         """The problem that names the unresponsive sentries for which a vote is being held, if any."""
         record, height = self._guards.local.record, self._verifier.height_of(Outcome.WAIT)
         if record is None or height is None or not (silent := self._verifier.silent(record)):

@@ -51,11 +51,14 @@ class ChainWatch:
         self._seen: tuple[OnChain | None, int] | None = None
         self._read: list[Mapping[int, Block]] = []
         self._diagnosed_at = -math.inf
+        self._signed_at_start = 0
 
     def tick(self, now: float, in_use: Chain, keys: Sequence[Chain], chains: int) -> None:
         """Do whatever is due at the monotonic time `now`. The replica is watching `chains` chains in all."""
         report = validator_report(in_use, keys, self._retirement) if in_use.config.rpc else None
         height = max((last.hrs.height for key in keys if (last := key.signatures.last)), default=0)
+        if self._seen is None:
+            self._signed_at_start = height
         # Nothing changes on most ticks, and there may be a hundred chains.
         has_changed, self._seen = self._seen != (report, height), (report, height)
         self._note_stall(now, in_use, keys)
@@ -88,8 +91,12 @@ class ChainWatch:
         if report is not None and not report.trouble and report.is_outside:
             votes.skip_unseen()
         if report is not None and (read := [key.rpc.blocks for key in keys]) != self._read:
-            self._read = read
-            votes.blocks.observe(combine_blocks(read), evidence.now)
+            self._read, blocks = read, combine_blocks(read)
+            if blocks and self._signed_at_start:
+                # The key may have signed above the chain's height, and will then miss the blocks in between.
+                votes.blocks.start_after(min(self._signed_at_start, max(blocks)) - 1)
+                self._signed_at_start = 0
+            votes.blocks.observe(blocks, evidence.now)
         votes.blocks.infer(votes.suspected if report is None or report.trouble else (), evidence.now)
         if not votes.blocks.is_settled:
             for miss in votes.blocks.settle(evidence):

@@ -59,7 +59,7 @@ def _held_by_guards(chain: Chain) -> Finding | None:
         return None
     holding = quorum.not_ready
     if (silent := chain.skipped_heights.waiting) is not None:
-        return Finding(MissCause.VERIFICATION, str(silent))
+        return Finding(MissCause.VERIFICATION, f"the guards were waiting for {', '.join(silent.nodes)}")
     guards = f"{', '.join(sorted(holding))} {next(iter(holding.values()))}"
     return Finding(MissCause.VERIFICATION, "; ".join(filter(None, (guards, text_of(all_of(chain.rpc_problems))))))
 

@@ -187,6 +187,10 @@ class LeaderPlacement:
         asked = sum((chain.signer.take_signed_counts() for chain in self._chains.values()), Counter[str]())
         if serves and asked[""]:
             return None
+        if asked and any(chain.is_held for chain in self._chains.values()):
+            return None  # The node tries another replica every five seconds, and none of them would do better.
+        # A slow request is also sent through a third replica, which is no closer to the node.
+        serving = {other.member for other in self._others if other.status is not None and other.status.nodes}
         own = self._without_replaced(self._chains)
         fit = (len(own), True)
         prompt = (
@@ -194,6 +198,7 @@ class LeaderPlacement:
             for other in self._others
             if self._others.leadership.election.is_prompt(other.member)
             if other.node_info is None or not other.node_info.left
+            if other.member in serving or not serving
         )
         sound = (other.member for other in prompt if (_able(other, own), _is_sound(other, own)) == fit)
         most = max(sound, key=lambda member: asked[member], default="")

@@ -67,7 +67,7 @@ async def test_skipped_height_is_opened_by_the_command_that_the_refusal_names(re
     other_height = await replica.invoke("chain", "allow-height", CHAIN, "6", "--confirm", CHAIN)
     assert (other_height.exit_code, "the guards are skipping height 5" in other_height.stderr) == (2, True)
     unconfirmed = await replica.invoke("chain", "allow-height", CHAIN, "5")
-    assert (unconfirmed.exit_code, "lift the hold on height 5" in unconfirmed.stderr) == (2, True)
+    assert (unconfirmed.exit_code, "lift the hold on height 5" in unconfirmed.stderr) == (1, True)
 
     assert (await replica.invoke("chain", "allow-height", CHAIN, "5", "--confirm", CHAIN)).exit_code == 0
     await node.sign_vote(vote(5))

@@ -95,8 +95,8 @@ class Network:
             if machine in self.held:
                 self.held[machine].append((end, data))
                 return
-        # Preserve the order within each stream.
-        at = max(self.loop.time() + 0.0002, self._last.get(end, 0.0))
+        # Preserve the order within each stream. Timers with the same deadline may fire in any order.
+        at = max(self.loop.time() + 0.0002, self._last.get(end, 0.0) + 1e-7)
         self._last[end] = at
         if data is None:
             del self._last[end]
