@@ -96,6 +96,9 @@ class Code(StrEnum):
 DANGERS: Final = frozenset({Code.ANOTHER_SIGNER, Code.NODE_TAKEN})
 """Codes that mean another signer is or may be using the key, so the validator could double-sign."""
 
+_HOLDS: Final = frozenset(MissCause) - {MissCause.NO_NODE, MissCause.UNKNOWN}
+"""The causes of a stall that say why a vote is on hold."""
+
 ELSEWHERE_SECONDS: Final = 10
 """How long a node may ignore us before we suspect that it is using another signer.
 
@@ -314,7 +317,7 @@ def _is_explained(obstacle: Problem | None, stall: MissCause) -> bool:
     """Return True if a stall's cause says more than the obstacle, which may be only a symptom of it."""
     if isinstance(obstacle, TooFew | UnansweredWithoutReplica):
         return stall is MissCause.VERIFICATION
-    return isinstance(obstacle, LeaderCutOff | Unanswered) and stall not in {MissCause.UNKNOWN, MissCause.NO_NODE}
+    return isinstance(obstacle, LeaderCutOff | Unanswered) and stall in _HOLDS
 
 
 def evaluate_chain(view: ChainView) -> ChainHealth:
@@ -334,7 +337,7 @@ def evaluate_chain(view: ChainView) -> ChainHealth:
         code=Code.NO_SPARE if len(health.parts) > 1 and spare <= 0 else "",
         served=_served(view) if view.nodes else None,
         missing=view.missing,
-        held=view.stall.cause if view.stall and health.obstacle else None,
+        held=view.stall.cause if health.obstacle and view.stall and view.stall.cause in _HOLDS else None,
     )
     if (worst := health.alarm or health.obstacle) is None and view.missing and not exclusion(view.standing):
         return replace(verdict, code=Code.MISSING_BLOCKS, cause=code_of(view.missing.cause))

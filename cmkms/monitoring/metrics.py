@@ -198,7 +198,7 @@ _GAUGES: Final = {
     "cmkms_missing_blocks": (
         "Blocks missed so far, by the latest cause, while the validator is missing blocks; otherwise absent."
     ),
-    "cmkms_vote_held": "1 while the cluster cannot sign and a vote is on hold, by cause; otherwise absent.",
+    "cmkms_vote_held": "1 while the cluster cannot sign and a vote is on hold for a known cause; otherwise absent.",
     "cmkms_rpc_up": "1 if the RPC endpoint responds and keeps up with the chain.",
     "cmkms_slashing_missed": "Blocks that this validator missed in the chain's slashing window.",
     "cmkms_slashing_may_miss": (

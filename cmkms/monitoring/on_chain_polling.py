@@ -98,11 +98,15 @@ class RefreshSchedule:
         self.quiet_until = min(stalls_at, self._polled_at + interval)
         return is_due
 
-    def take_block_turn(self, now: float, chains: int) -> bool:
-        """Return True if it is time to check that recent votes were included. The replica serves `chains` chains."""
-        interval = max(_VOTING_BLOCKS * self._block_seconds, _VOTING_SECONDS, chains * _SECONDS_PER_CHAIN)
-        is_voting = self._voted_at > self._blocks_read_at and self._failing_since == math.inf
-        if is_due := is_voting and now >= self._blocks_read_at + interval - TICK_SECONDS / 2:
+    def take_block_turn(self, now: float, chains: int, *, is_urgent: bool = False) -> bool:
+        """Return True if it is time to check that recent votes were included.
+
+        The replica serves `chains` chains. Set `is_urgent` after a miss, when the next block decides whether to alert.
+        """
+        usual = max(_VOTING_BLOCKS * self._block_seconds, _VOTING_SECONDS, chains * _SECONDS_PER_CHAIN)
+        interval = _MIN_SECONDS if is_urgent else usual
+        is_wanted = (is_urgent or self._voted_at > self._blocks_read_at) and self._failing_since == math.inf
+        if is_due := is_wanted and now >= self._blocks_read_at + interval - TICK_SECONDS / 2:
             self._blocks_read_at = now
         return is_due
 

@@ -86,10 +86,14 @@ class Stalls:
 
         One slow disk need not delay any vote, so `slow_writes` count only if a vote stalled for no better reason.
         """
+
+        def rank(stall: _Stall) -> tuple[bool, bool, int]:
+            # A stall that is already over is to blame only if no other with a known cause has begun.
+            cause = stall.finding.cause
+            return cause is MissCause.UNKNOWN, stall.end < start, _PRECEDENCE.index(cause)
+
         found = [stall for stall in self._between(start, end) if stall.finding.cause in _PRECEDENCE]
-        # A stall that is already over is to blame only if no other has begun.
-        ranked = ((stall.end < start, _PRECEDENCE.index(stall.finding.cause), stall.finding) for stall in found)
-        finding = min(ranked, default=(None,))[-1]
+        finding = min(found, key=rank).finding if found else None
         if finding is not None and finding.cause in _DISK_SYMPTOMS and slow_writes is not None:
             return slow_writes.blame(start, end) or finding
         return finding

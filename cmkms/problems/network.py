@@ -51,6 +51,16 @@ class NodeHasNoRecentBlock(Problem, frozen=True):
     age: str
 
 
+class NodeStuck(Problem, frozen=True):
+    code = "rpc-fails"
+    message = (
+        "{endpoint} is stuck at height {height} while this validator keeps voting; check that node's log and peers"
+    )
+
+    endpoint: str
+    height: int
+
+
 class ClockAheadOfChain(Problem, frozen=True):
     code = "clock-ahead"
     message = (

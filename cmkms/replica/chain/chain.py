@@ -248,7 +248,7 @@ class Chain:
     def rpc_problems(self) -> tuple[Problem, ...]:
         verdict = self.guard.verifier.verdict
         is_awaited = verdict is not None and verdict.rule.outcome in {Outcome.WAIT, Outcome.SKIP}
-        return tuple(dict.fromkeys(self.rpc.problems(is_awaited=is_awaited)))
+        return tuple(dict.fromkeys((*self.rpc.problems(is_awaited=is_awaited), *self.on_chain.stuck.values())))
 
     @property
     def key_notice(self) -> Problem | None:

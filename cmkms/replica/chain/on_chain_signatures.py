@@ -26,7 +26,8 @@ from cmkms.core.votes.signbytes import parse_sign_bytes
 from cmkms.monitoring.on_chain import OnChain
 from cmkms.monitoring.times import duration
 from cmkms.nodes.rpc.validator import MAX_LAG_BLOCKS
-from cmkms.problems.network import ClockAheadOfChain
+from cmkms.problems import Problem
+from cmkms.problems.network import ClockAheadOfChain, NodeStuck
 from cmkms.replica.home.key_lifecycle import voted_height
 from cmkms.replica.membership.guard_set import GuardSet
 from cmkms.replica.ports import Environment, Send
@@ -42,6 +43,7 @@ _AGAIN_SECONDS: Final = 2
 _MAX_UNCHECKED: Final = 64
 _JAIL_DELAY: Final = 2
 """A jailed validator stays in the set for one more block, so only a later vote proves it was unjailed."""
+_STUCK_BLOCKS: Final = 10
 _RESET_BLOCKS: Final = 10
 """A node whose height falls by more than this is on a reset testnet. A load balancer's backends differ by less."""
 CONFLICTING_HEIGHTS_TO_STOP: Final = 2
@@ -100,6 +102,10 @@ class OnChainSignatures:
         self._reports: dict[str, OnChain] = {}
         self._heights: dict[str, int] = {}
         """Each node's height in its last good report."""
+        self._voted_then: dict[str, int] = {}
+        """The height of our last vote when each node first reported its current height."""
+        self.stuck: dict[str, Problem] = {}
+        """The nodes whose height stayed the same while we voted on many more blocks. This is only for display."""
         self._last_record = OnChain()
         """The report with the highest block among those that included the validator's jail status."""
         self._unchecked: deque[_Sighting] = deque(maxlen=_MAX_UNCHECKED)
@@ -153,7 +159,12 @@ class OnChainSignatures:
         if reported.clock_ahead and self._voted_height > reported.height + MAX_LAG_BLOCKS:
             reported = _as_behind(node, reported)  # Our own votes show that the node is at fault, not the clock.
         self._reports[node] = reported
+        self.stuck.pop(node, None)
         if not reported.trouble:
+            if reported.height != self._heights.get(node):
+                self._voted_then[node] = self._voted_height
+            elif self._voted_height > max(self._voted_then[node], reported.height) + _STUCK_BLOCKS:
+                self.stuck[node] = NodeStuck(node, reported.height)
             if reported.height < self._heights.get(node, 0) - _RESET_BLOCKS:
                 self._last_record = OnChain()
             self._heights[node] = reported.height

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import math
+import time
 from collections.abc import Callable, Mapping, Sequence
 from typing import Final
 
@@ -62,15 +63,17 @@ class ChainWatch:
         # Nothing changes on most ticks, and there may be a hundred chains.
         has_changed, self._seen = self._seen != (report, height), (report, height)
         self._note_stall(now, in_use, keys)
-        if has_changed or not self._votes.blocks.is_settled or self._recent.stall(self._chain_id):
+        votes = self._votes
+        if has_changed or not votes.blocks.is_settled or self._recent.stall(self._chain_id):
             self._note_misses(report, [in_use, *_other_keys(in_use, keys, self._retirement)])
-        if report is not None and (has_changed or now >= self._schedule.quiet_until):
-            missed, _ = self._votes.tally(None)
+        is_urgent = not votes.blocks.is_settled and votes.blocks.missing(time.time(), votes.precommitted) is None
+        if report is not None and (has_changed or is_urgent or now >= self._schedule.quiet_until):
+            missed, _ = votes.tally(None)
             activity = Activity(in_use.key.address, in_use.is_active, in_use.is_served, height, missed)
             if self._schedule.take_turn(now, activity, report):
                 for key in keys:
                     key.rpc.ask(0)
-            elif self._schedule.take_block_turn(now, chains):
+            elif self._schedule.take_block_turn(now, chains, is_urgent=is_urgent):
                 in_use.rpc.ask(0)
 
     def _note_stall(self, now: float, in_use: Chain, keys: Sequence[Chain]) -> None:

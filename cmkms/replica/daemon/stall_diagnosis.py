@@ -39,6 +39,8 @@ def why_held(chain: Chain, pending: PendingRequest, failed_disks: Container[str]
 
 def why_unserved(chain: Chain, failed_disks: Container[str]) -> Finding | None:
     """Return why no replica is serving a node, or None if the node accepts connections but sends nothing."""
+    if not chain.is_active or not chain.custody.own.is_ours:
+        return Finding(MissCause.UNKNOWN, "this cluster was not the key's signer, so the node may have used another")
     view, nodes = chain.situation, chain.nodes
     if sum(part.away for part in view.parts) >= view.needed:
         return _why_unable(view, evaluate(view), failed_disks)  # The node may be connected to one of the others.

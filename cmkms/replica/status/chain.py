@@ -103,8 +103,12 @@ class ChainStatuses:
 def rpc_statuses(chain: Chain) -> tuple[RpcStatus, ...]:
     """Return the state of each endpoint that has been polled. One that shows a halted chain is not at fault."""
     voted = chain.signatures.last.hrs.height if chain.signatures.last else 0
+
+    def is_halted(report: OnChain) -> bool:
+        return report.is_behind and 0 < voted <= report.height + MAX_LAG_BLOCKS
+
     return tuple(
-        RpcStatus(name, not report.trouble or (report.is_behind and 0 < voted <= report.height + MAX_LAG_BLOCKS))
+        RpcStatus(name, is_halted(report) if report.trouble else name not in chain.on_chain.stuck)
         for name, report in chain.rpc.reports.items()
     )
 

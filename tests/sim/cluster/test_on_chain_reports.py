@@ -3,7 +3,7 @@
 import pytest
 
 from cmkms.monitoring.on_chain import OnChain
-from tests.sim.cluster.shorthands import signed_up_to
+from tests.sim.cluster.shorthands import are_signed, signed_up_to
 
 JAILED = OnChain(height=20, window=100, is_outside=True, is_jailed=True)
 SILENT = OnChain(trouble="no answer")
@@ -48,3 +48,16 @@ def test_clock_that_is_ahead_is_tolerated_in_monitoring_but_not_in_decisions(tmp
 
 def test_node_far_behind_our_votes_is_lagging_whatever_the_clock(tmp_path):
     assert after(tmp_path, 10, ("a", OnChain(2, clock_ahead=180))).monitored_report.is_behind
+
+
+def test_node_that_stands_still_while_we_vote_is_reported_until_it_moves(tmp_path):
+    cluster = signed_up_to(tmp_path, 10, 1)
+    chain = cluster.running[0].chain
+
+    def poll(height):
+        chain.on_chain.observe_node("sentry", OnChain(height), ())
+        return [str(problem).partition(" while")[0] for problem in chain.rpc_problems]
+
+    assert poll(9) == poll(9) == []  # The chain may be halted.
+    assert all(are_signed(cluster, *range(11, 23)))
+    assert (poll(9), poll(10)) == (["sentry is stuck at height 9"], [])
