@@ -165,6 +165,7 @@ async def test_key_rotation_requires_all_replicas_to_be_upgraded(released, node,
         config.write_text(f'rpc = "{url}"\n{config.read_text()}')
         for home, program in zip(homes, (NOW, NOW, released), strict=True):
             start(program, home, "--never-signed", CHAIN)
+        await node.endpoint.wait_served(within(10.0))
         node.knows(await node.boot())
         await signs(node, 10)
         with pytest.raises(SignerProcessError, match="upgrade node-2 from an earlier release of cmkms"):

@@ -24,6 +24,7 @@ def sentry(voters, validator=KEY.address, *, has_time=False):
         results = {
             "/status": {"node_info": {"network": CHAIN}, "sync_info": sync},
             "/validators": {"validators": [{"address": address, "voting_power": "1"}], "total": "1"},
+            "/abci_query": {"response": {"code": 6, "codespace": "sdk", "log": "unknown query path"}},
             "/commit": {"signed_header": {"commit": {"signatures": [signature]}}},
             "/dump_consensus_state": {
                 "round_state": at | {"votes": votes},

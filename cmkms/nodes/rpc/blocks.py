@@ -47,10 +47,7 @@ class BlockReader:
         self._node = node
         self._address = address
         self._entries: dict[int, _Entry] = {}
-
-    @property
-    def blocks(self) -> dict[int, Block]:
-        return {height: entry.block for height, entry in self._entries.items()}
+        self._chain_id = ""
 
     def read_latest(self, chain_id: str, tip: int) -> tuple[int, tuple[Precommit, ...]]:
         """Read the last few commits. Return the latest height with our precommit, or 0, and the precommits found.
@@ -58,31 +55,33 @@ class BlockReader:
         Raises:
             RpcError: If a commit cannot be read.
         """
+        self._chain_id = chain_id
         is_rewound = tip < max(self._entries, default=0) - _REWOUND_BLOCKS
         kept = () if is_rewound else self._entries.items()
         self._entries = {height: entry for height, entry in kept if tip - HEIGHTS <= height <= tip}
-        latest = {height: self._read(chain_id, height) for height in range(tip, max(tip - SEARCHED_COMMITS, 0), -1)}
+        latest = {height: self._read(height) for height in range(tip, max(tip - SEARCHED_COMMITS, 0), -1)}
         signed = next((height for height, entry in latest.items() if entry.block.presence is Presence.SIGNED), 0)
         return signed, tuple(entry.precommit for entry in latest.values() if entry.precommit)
 
-    def find_misses(self, chain_id: str, tip: int, *, is_outside: bool) -> None:
-        """Read back from `tip` through the blocks since the last poll, and decide which absences are misses.
+    def find_misses(self, *, is_outside: bool) -> dict[int, Block]:
+        """Read back through the blocks since the last poll, decide which absences are misses, and return all blocks.
 
         `is_outside` is whether the key is now known to be outside the validator set.
         """
         decided = (entry.block.presence for _, entry in sorted(self._entries.items(), reverse=True))
         was_inside = next((one for one in decided if one is not Presence.ABSENT), Presence.UNKNOWN).is_due
-        deadline, quiet = time.monotonic() + _BACKFILL_SECONDS, 0
+        tip, deadline, quiet = max(self._entries, default=0), time.monotonic() + _BACKFILL_SECONDS, 0
         with suppress(RpcError):  # The node may have pruned older blocks.
             for height in range(tip, max(tip - HEIGHTS, 0), -1):
                 is_older = height <= tip - SEARCHED_COMMITS
                 if is_older and (quiet >= _QUIET_BLOCKS or time.monotonic() > deadline):
                     break
-                entry = self._read(chain_id, height) if is_older else self._entries[height]
+                entry = self._read(height) if is_older else self._entries[height]
                 if entry.is_final and entry.block.presence is Presence.ABSENT:
                     presence = self._absence(height, was_inside=was_inside, is_outside=is_outside)
                     entry = self._entries[height] = entry._replace(block=entry.block._replace(presence=presence))
                 quiet = 0 if entry.block.presence is Presence.MISSED else quiet + 1
+        return {height: entry.block for height, entry in self._entries.items()}
 
     def _absence(self, height: int, *, was_inside: bool, is_outside: bool) -> Presence:
         """Return whether the key was due to vote at `height`. A commit does not name its absent validators."""
@@ -93,7 +92,7 @@ class BlockReader:
         except RpcError:  # A proxy may not allow this call.
             return Presence.MISSED if was_inside and not is_outside else Presence.UNKNOWN
 
-    def _read(self, chain_id: str, height: int) -> _Entry:
+    def _read(self, height: int) -> _Entry:
         if (known := self._entries.get(height)) and known.is_final:
             return known
         result = self._node.commit(height)
@@ -106,7 +105,7 @@ class BlockReader:
         block = Block(
             Presence.SIGNED if ours else presence, commit.round, unix(times[len(times) // 2]) if times else None
         )
-        precommit = None if ours is None else _precommit(chain_id, commit, ours)
+        precommit = None if ours is None else _precommit(self._chain_id, commit, ours)
         entry = self._entries[height] = _Entry(block, result.canonical, precommit)
         return entry
 

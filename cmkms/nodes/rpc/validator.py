@@ -73,17 +73,16 @@ class ValidatorReader:
         self._released_from = 0
         """The end of the last jail time after which the validator was seen in the set."""
 
-    @property
-    def blocks(self) -> Mapping[int, Block]:
-        """The recent blocks that the polls have read."""
-        return self._blocks.blocks
-
     def read(self) -> Reading:
         """Poll the node. A failure is reported in `OnChain.trouble` rather than raised."""
         try:
             return self._read()
         except RpcError as error:
             return Reading(OnChain(trouble=str(error)))
+
+    def read_blocks(self, report: OnChain) -> Mapping[int, Block]:
+        """Return the recent blocks up to the last poll, which produced `report`, or none if it failed."""
+        return {} if report.trouble else self._blocks.find_misses(is_outside=report.is_outside)
 
     def _read(self) -> Reading:
         node, asked_at, status = self._node, time.monotonic(), self._node.status()
@@ -102,7 +101,6 @@ class ValidatorReader:
         except RpcError as error:
             report = replace(report, incomplete=str(error), is_set_unknown=True)
         report = self._with_slashing(report, unix(sync.latest_block_time) or time.time())
-        self._blocks.find_misses(network, height, is_outside=report.is_outside)
         return Reading(report, precommits)
 
     def _with_slashing(self, report: OnChain, block_time: float) -> OnChain:

@@ -146,7 +146,7 @@ class _PolledNode:
         if self._poller.is_stopped:
             return
         reading = self._reader.read()
-        self.blocks, self.report = {} if reading.report.trouble else self._reader.blocks, reading.report
+        self.blocks, self.report = self._reader.read_blocks(reading.report), reading.report
         self._deliver(self._listener.report, self.name, *reading)
         time.sleep(_THROTTLED_POLL_SECONDS if self._node.endpoint.was_throttled else _PAUSE_SECONDS)
 

@@ -74,7 +74,7 @@ def _doubt(config: NodeConfig, chain: ChainId, entry: RotatedKey, usages: list[K
     sets = [usage.validators for usage in usages if isinstance(usage, Unused)]
     if not sets:
         reasons = "; ".join(usage.reason for usage in usages if isinstance(usage, Unknown))
-        return f"no endpoint in `rpc` can report the validator set of {chain}: {reasons}"
+        return f"no endpoint in `rpc` can report whether {chain} needs it: {reasons}"
     if entry.is_discarded:
         # An inactive validator's key is not in the set either, so the set must show which key the validator has.
         own = {address_of(key) for one in config.keys_of(chain) if (key := public_key_of(config, one))}

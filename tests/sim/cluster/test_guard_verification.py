@@ -82,7 +82,7 @@ class TestChainHalted:
     def test_operator_can_confirm_height_after_gap(self, tmp_path, size):
         cluster = signed_up_to(tmp_path, 10, size)
         restart(cluster)
-        assert "cmkms cluster activate" in cluster.ask(prevote(31)).answer.description
+        assert "cmkms chain allow-height CHAIN 31" in cluster.ask(prevote(31)).answer.description
         cluster.run(0.5)
         assert do(cluster, "known")["skipped"] == 31
         for wrong in (9, 32, None, "31"):

@@ -52,8 +52,8 @@ class Node:
         self.blocks += more
         self.calls.clear()
         self.reader.read_latest("c-1", len(self.blocks))
-        self.reader.find_misses("c-1", len(self.blocks), is_outside=self.blocks.endswith("o"))
-        return "".join(LETTERS[block.presence] for _, block in sorted(self.reader.blocks.items()))
+        blocks = self.reader.find_misses(is_outside=self.blocks.endswith("o"))
+        return "".join(LETTERS[block.presence] for _, block in sorted(blocks.items()))
 
 
 @pytest.fixture
