@@ -123,10 +123,11 @@ def attribute(height: int, commit: Commit | None, evidence: Evidence) -> Finding
     if commit.time < evidence.since:
         return Finding(MissCause.UNKNOWN, "this replica has no record of the requests at that time")
     # A node that lags may have yet to ask for this vote, but it has recently asked for earlier ones, and late.
+    # Prevotes do not count, because a node that has lost its peers still prevotes nil after a timeout.
     is_behind = any(
         one.asked_at > late_after - min(height - one.event.height, _LAGGING_BLOCKS) * commit.block_seconds
         for one in evidence.requests
-        if one.event.height <= height
+        if one.event.height <= height and one.event.kind == "precommit"
     )
     return Finding(MissCause.NODE_LATE, "it is behind the chain") if is_behind else Finding(MissCause.NODE_SILENT)
 

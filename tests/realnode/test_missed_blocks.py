@@ -88,12 +88,13 @@ def test_fault_is_reported_with_its_cause(site, fault, cause, figure):
         assert blocks <= _WITHIN_BLOCKS
         elections = site.get("/status").json()["term"] - term
         figure(f"{elections} elections during the fault")
-        # No other leader could do better. A replica that is blocked on its disk, however, loses its lease.
-        assert elections <= _ELECTIONS or cause is MissCause.DISK
+        # No other leader could do better, but a leader whose own disk or key is slow cannot know that.
+        assert elections <= _ELECTIONS or fault in {faults.disks_slow, faults.key_store_slow}
+        during = range(injected + 1, max(chain.height(), injected + 3))
 
     if fault is not faults.disks_fail:
         site.wait_until_healthy()
-        _assert_recorded(site, cause, site.missed(start), injected, figure)
+        _assert_recorded(site, cause, site.missed(start), during, figure)
 
 
 def _height_when_reported(site, cause):
@@ -123,12 +124,12 @@ def _assert_shown_everywhere(site, cause):
     assert is_blind or cause is MissCause.NO_QUORUM or remedy_for(code_of(cause)) in headline
 
 
-def _assert_recorded(site, cause, missed, injected, figure):
-    """Check that the misses on record are exactly the chain's, and that the fault gets the blame for most of them."""
+def _assert_recorded(site, cause, missed, during, figure):
+    """Check that the misses on record are exactly the chain's, and that the fault gets most of the blame."""
     runs = [run for run in site.status()["misses"] if run["last"] >= missed[0]]
     causes = {height: run["cause"] for run in runs for height in range(run["first"], run["last"] + 1)}
-    counts = Counter(cause for height, cause in causes.items() if height > injected)
-    figure(f"missed after the fault: {dict(counts)}")
+    counts = Counter(cause for height, cause in causes.items() if height in during)
+    figure(f"missed during the fault: {dict(counts)}")
     assert sorted(height for height in causes if height >= missed[0]) == missed
     assert counts.most_common(1)[0][0] == cause
     assert site.run("status", "--check").returncode == 0

@@ -80,6 +80,10 @@ def slow_disk(world):
 FAULTS = {
     "hung node": (MissCause.NODE_SILENT, lambda _: {}),
     "node that only prevotes": (MissCause.NODE_SILENT, lambda world: {"at_commit": lambda: world.ask(kind="prevote")}),
+    "node without peers": (
+        MissCause.NODE_SILENT,
+        lambda world: {"each_second": lambda: world.ask(FIRST + 5, kind="prevote")},
+    ),
     "slow node": (MissCause.NODE_LATE, lambda world: {"each_second": world.ask}),
     "node far behind": (
         MissCause.NODE_LATE,
