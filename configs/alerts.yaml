@@ -196,7 +196,7 @@ groups:
         for: 2m
         labels: {severity: warning}
         annotations:
-          summary: "{{ $labels.instance }} cannot sign with the key for {{ $labels.chain_id }}, or is using the fallback copy. `cmkms status` shows why."
+          summary: "{{ $labels.instance }} cannot sign with the key for {{ $labels.chain_id }}, cannot renew its credentials, or is using the fallback copy. `cmkms status` shows why."
           runbook: docs/TROUBLESHOOTING.md#CmkmsKeyOut
       - alert: CmkmsSentryDown
         # Each replica needs its own view of a sentry after a reboot, so one that has lost it is enough.

@@ -44,11 +44,8 @@ class AsyncKey(ConsensusKey, Protocol):
         """When `problem` last started or ended (Unix time)."""
 
     @property
-    def rejection(self) -> Problem | None:
-        """The key store's most recent rejection of a message, unless it is stale.
-
-        The key still signs other messages.
-        """
+    def warning(self) -> Problem | None:
+        """A problem despite which the key still signs: a recently rejected message, or a failed credential renewal."""
 
     def begin(self) -> None:
         """Prepare for calls to `sign_soon` on the current event loop. Calling this again has no effect."""

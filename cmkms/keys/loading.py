@@ -38,7 +38,17 @@ from cmkms.core.votes.names import KeyId
 from cmkms.keys.amino_json import MAX_KEY_FILE_BYTES
 from cmkms.keys.consensus import ConsensusKey
 from cmkms.keys.file import encode_key, parse_key
-from cmkms.keys.stores.store import PROBE, SILENT, KeyLog, SigningStore, StoreTable, TextStore, size_limit
+from cmkms.keys.stores.store import (
+    PROBE,
+    SILENT,
+    KeyLog,
+    LockoutError,
+    MissingKeyError,
+    SigningStore,
+    StoreTable,
+    TextStore,
+    size_limit,
+)
 from cmkms.keys.types import WholeKey, signed_by
 
 if TYPE_CHECKING:
@@ -48,8 +58,10 @@ _RETRY_SECONDS: Final = 0.5
 """The delay between attempts to read a key at startup."""
 _STORE_RESTART_SECONDS: Final = 2.0
 """How long to retry before using the fallback copy. A key store rarely takes longer to restart."""
-_REPLICATION_SECONDS: Final = 3.0
-"""How long a write may take to replicate to a store's standbys. OpenBao needs up to one second."""
+_REPLICATION_SECONDS: Final = 15.0
+"""How long a write may take to become readable. OpenBao's standbys need up to one second, and AWS KMS a few."""
+_CONCURRENT_WRITE_SECONDS: Final = 3.0
+"""How long to wait for another replica's write of the same key after ours has failed."""
 _PASSPHRASE_BYTES: Final = 32
 """The entropy of a generated passphrase, which makes it as strong as the derived key."""
 _START_TIMEOUT_SECONDS: Final = 15.0
@@ -95,14 +107,20 @@ class KeyStores:
         """Read a key for a running replica, and return it with a notice for the operator.
 
         If the store is unreachable, the fallback copy is used if there is one. Otherwise, provided that the public key
-        is known, the replica runs without the key until the store recovers. Unless `waits` is set, the store is tried
-        only once, because the caller retries. Raises `OperatorError` or `UnavailableError`.
+        is known, the replica runs without the key until the store recovers. So it does if the store has lost a key that
+        the replica read from there before. Unless `waits` is set, the store is tried only once, because the caller
+        retries. Raises `OperatorError` or `UnavailableError`.
         """
-        copy, cached = self.fallback(reference, owner), self._with_cached_pub_key(reference, owner)
+        copy, last_read = self.fallback(reference, owner), self._last_read(reference, owner)
+        cached = last_read or reference
         has_copy = copy is not None and copy.path is not None and not is_missing(copy.path)
         timeout = _STORE_RESTART_SECONDS if has_copy else 0.0 if cached.pub_key else _START_TIMEOUT_SECONDS
         try:
             key = self._retry_while_unavailable(reference, owner, timeout if waits else 0.0)
+        except MissingKeyError:
+            if last_read is None:
+                raise
+            return self.defer(last_read, owner), ""
         except UnavailableError as error:
             # Do not fall back if the store denied access, because the key may have been revoked.
             if copy is not None and has_copy and not isinstance(error, RefusedError):
@@ -128,13 +146,13 @@ class KeyStores:
             self._write_fallback(copy, owner, key)
         return key, ""
 
-    def _with_cached_pub_key(self, reference: KeyReference, owner: Owner) -> KeyReference:
-        """Add the cached public key to a reference, if a key was previously read from the same location."""
+    def _last_read(self, reference: KeyReference, owner: Owner) -> KeyReference | None:
+        """Return the reference with its public key if a running replica has read it before, otherwise None."""
         with suppress(ValueError):
             cached = parse_key_reference(self._read_cache().get(owner.key_id, ""), self._home)
-            if not reference.pub_key and replace(cached, pub_key="") == reference:
+            if reference in (cached, replace(cached, pub_key="")):
                 return cached
-        return reference
+        return None
 
     def _read_cache(self) -> dict[str, str]:
         """Return the cached key references by key ID. A missing or corrupt cache is treated as empty."""
@@ -161,8 +179,7 @@ class KeyStores:
                 return self.load(reference, owner)
             except UnavailableError as error:
                 self._log.warning("the consensus key cannot be read yet", chain=owner.key_id, reason=str(error))
-                # Do not retry after a denial, because repeated attempts may lock the account.
-                if isinstance(error, RefusedError) or time.monotonic() >= until:
+                if isinstance(error, LockoutError) or time.monotonic() >= until:
                     raise
                 time.sleep(_RETRY_SECONDS)
 
@@ -211,10 +228,10 @@ class KeyStores:
         """
         if reference.store == FILE or not reference.pub_key:
             return self.load(reference, owner)
-        from cmkms.keys.stores.async_key import DeferredKey  # noqa: PLC0415 - imported only if used
+        from cmkms.keys.stores.async_key import UnloadedKey  # noqa: PLC0415 - imported only if used
 
         pub_key, limit = bytes.fromhex(reference.pub_key), self.size_limit(reference)
-        return DeferredKey(pub_key, lambda: self.load(reference, owner).sign, self._log, limit=limit)
+        return UnloadedKey(pub_key, partial(self.load, reference, owner), self._log, limit=limit)
 
     def size_limit(self, reference: KeyReference) -> int | None:
         """Return the size in bytes above which this key's store signs nothing, if it is known to have such a limit."""
@@ -229,27 +246,31 @@ class KeyStores:
         except (AlreadyThereError, UnavailableError) as error:
             # Another replica may have written the same key concurrently, which can cause various errors.
             write_error = error
-        found = self._read_back(reference, owner, write_error)
-        if write_error is not None and found.pub_key != key.pub_key:
-            raise write_error
-        if not signed_by(key.pub_key, PROBE, found.sign(PROBE)):
-            raise OperatorError(
+        if not signed_by(key.pub_key, PROBE, self._read_back(reference, owner, write_error)):
+            raise write_error or OperatorError(
                 f"{reference.place} contains a different key than the one that was written; nothing else was changed"
             )
 
-    def _read_back(self, reference: KeyReference, owner: Owner, write_error: CmkmsError | None) -> ConsensusKey:
-        """Read back the key at `reference` after a write, allowing time for it to replicate to a standby."""
-        until = time.monotonic() + (0.0 if reference.path else _REPLICATION_SECONDS)
+    def _read_back(self, reference: KeyReference, owner: Owner, write_error: CmkmsError | None) -> bytes:
+        """Sign `PROBE` with the key at `reference`, allowing time for a write to reach all of the store's servers."""
+        patience = _CONCURRENT_WRITE_SECONDS if write_error else _REPLICATION_SECONDS
+        until = time.monotonic() + (0.0 if reference.path else patience)
         while True:
             try:
-                return self._read(reference, owner)
-            except OperatorError as error:
-                if isinstance(error, CredentialError):
+                return self._read(reference, owner).sign(PROBE)
+            except (OperatorError, UnavailableError) as error:
+                if isinstance(error, CredentialError) or (write_error and isinstance(error, UnavailableError)):
                     raise
-                if time.monotonic() >= until:
+                if time.monotonic() < until:
+                    time.sleep(_RETRY_SECONDS)
+                elif write_error is None and isinstance(error, MissingKeyError):
+                    raise UnavailableError(
+                        f"{reference.place} was written, but the store does not show it yet; run the same command "
+                        "again in a minute"
+                    ) from None
+                else:
                     # Prefer the write error: whatever is stored there could be anything, so its error would not help.
                     raise write_error or error from None
-                time.sleep(_RETRY_SECONDS)
 
     def share_sealer(self, owner: Owner, sealed_by: str = "") -> OwnSealer | None:
         """Return the sealer that encrypts this home's key shares, or None if no passphrase is configured.

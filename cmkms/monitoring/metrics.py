@@ -215,7 +215,7 @@ _GAUGES: Final = {
     "cmkms_activated": "1 if this replica's guard has been activated.",
     "cmkms_guard_armed": "1 if the guard is ready; 0 if it is inactive, disabled or unusable.",
     "cmkms_fuse_tripped": "1 if the guard has been disabled after a fault.",
-    "cmkms_key_sound": "1 if this replica's consensus key can sign and is not a fallback copy.",
+    "cmkms_key_sound": "1 if this replica's consensus key can sign and has no warning, such as a failing renewal.",
     "cmkms_can_sign": "1 if the cluster can sign for this chain, as far as this replica can tell.",
     "cmkms_another_signer": "1 if another signer is using the key, or is connected to a node that no replica serves.",
     "cmkms_heights_voted_nil": "Consecutive heights, up to the latest, at which the node voted nil.",

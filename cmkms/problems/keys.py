@@ -24,6 +24,13 @@ class KeyStoreFails(Problem, frozen=True):
     reason: str
 
 
+class CredentialsNotRenewed(Problem, frozen=True):
+    code = "store-renewal"
+    message = "cannot renew the key store's credentials, so this replica will stop signing when they expire: {reason}"
+
+    reason: str
+
+
 # ------------------------------------------------------------------------------------------------------------- rotation
 
 

@@ -1,4 +1,9 @@
 class Config:
     def __init__(
-        self, *, connect_timeout: float, read_timeout: float, retries: dict[str, object], proxies: dict[str, str] | None
+        self,
+        *,
+        connect_timeout: float,
+        read_timeout: float,
+        retries: dict[str, object],
+        proxies: dict[str, str] | None = None,
     ) -> None: ...

@@ -1,6 +1,7 @@
 """An emulated AWS KMS on loopback: ministack's request handler behind a server of our own.
 
-The server adds what ministack lacks: the message size limit, access keys, permissions and injected faults.
+The server adds what ministack lacks: the message size limit, access keys, permissions, injected faults, and AWS's
+refusal to return the public key of a disabled key.
 """
 
 import json
@@ -32,6 +33,14 @@ def isolate(monkeypatch, folder):
     monkeypatch.setenv("AWS_EC2_METADATA_DISABLED", "true")
     for name in ("AWS_CONFIG_FILE", "AWS_SHARED_CREDENTIALS_FILE", "BOTO_CONFIG"):
         monkeypatch.setenv(name, str(folder / name.lower()))
+    forget_aliases()
+
+
+def forget_aliases():
+    """Make the commands that run in this process resolve aliases again, as a new process would."""
+    from cmkms.keys.stores.aws_kms import _RESOLVED  # noqa: PLC0415 - most tests and drills never need botocore
+
+    _RESOLVED.clear()
 
 
 class KmsEmulator:
@@ -117,6 +126,9 @@ class KmsEmulator:
                 return status, answer
         raise AssertionError("the handler waited")
 
+    def _state(self, body, region):
+        return json.loads(self._handle("DescribeKey", body, region)[1]).get("KeyMetadata", {}).get("KeyState")
+
     def _refusal(self, operation, arguments, access_key):
         if access_key != self.access_key_id:
             return "UnrecognizedClientException"
@@ -132,7 +144,9 @@ class KmsEmulator:
         with _LOCK:
             self.calls[operation] += 1
         if (code := self._refusal(operation, json.loads(body), access_key)) is None:
-            return self._handle(operation, body, region)
+            # Signing fails with the same errors, which name the key's ARN.
+            is_unusable = operation == "GetPublicKey" and self._state(body, region) in {"Disabled", "PendingDeletion"}
+            return self._handle("Sign" if is_unusable else operation, body, region)
         # Like AWS when a signature does not match, quote the request's headers.
         error = json.dumps({"__type": code, "message": str(headers)}).encode()
         return {"reset": None, "KMSInternalException": 500}.get(code, 400), error

@@ -144,11 +144,11 @@ class OpenBao:
         while self.ask("POST", "auth/approle/login", {"role_id": role, "secret_id": "wrong"})[0] != 403:
             pass
 
-    def add_role(self, role, secret):
+    def add_role(self, role, secret, **settings):
         """Create an AppRole that can log in with `secret`."""
         if "approle/" not in self.do("GET", "sys/auth"):
             self.do("POST", "sys/auth/approle", {"type": "approle"})
-        self.do("POST", f"auth/approle/role/{role}", {"token_policies": "cmkms"})
+        self.do("POST", f"auth/approle/role/{role}", {"token_policies": "cmkms", **settings})
         self.do("POST", f"auth/approle/role/{role}/role-id", {"role_id": role})
         self.do("POST", f"auth/approle/role/{role}/custom-secret-id", {"secret_id": secret})
 

@@ -1,9 +1,11 @@
 """Asynchronous signing with a key that is slow or temporarily unreachable, such as one in an HSM or a remote store.
 
 A running replica signs with such a key on a worker thread, so the event loop never blocks. The thread retries a message
-with exponential backoff for as long as the store is failing. If the store fails on one message but signs others, that
-message is rejected instead, so that later votes do not queue up behind it. A message above the store's
-known size limit is rejected without asking the store.
+at least every two seconds for as long as the store is failing, whatever the error. That cannot lock an account, because
+each store limits its own logins.
+
+If the store fails on one message but signs others, that message is rejected instead, so that later votes do not queue
+up behind it. A message above the store's known size limit is rejected without asking the store.
 """
 
 from __future__ import annotations
@@ -14,26 +16,27 @@ import queue
 import threading
 import time
 from collections.abc import Callable
-from typing import Final
+from typing import Any, Final
 
-from cmkms.core.errors import CmkmsError, CredentialError, RefusedError, UnavailableError
+from cmkms.core.errors import CredentialError, UnavailableError
 from cmkms.core.key import OnSignature, Unsignable
-from cmkms.keys.stores.store import PROBE, BusyError, InputRejectedError, KeyLog
+from cmkms.keys.consensus import ConsensusKey
+from cmkms.keys.stores.credentials import Credentials
+from cmkms.keys.stores.store import PROBE, BusyError, InputRejectedError, KeyLog, as_store_error
 from cmkms.keys.types import address_of, signed_by, type_of
 from cmkms.problems import Problem, Verbatim
-from cmkms.problems.keys import KeyNotRead, KeyStoreFails, KeyTimesOut
+from cmkms.problems.keys import CredentialsNotRenewed, KeyNotRead, KeyStoreFails, KeyTimesOut
 
 Sign = Callable[[bytes], bytes]
-"""A signing function. It raises `UnavailableError` for a temporary failure and `OperatorError` for a permanent one."""
+"""A signing function. It raises `UnavailableError` or `OperatorError`, and reconnects by itself if it has to."""
 
 SIGN_SECONDS: Final = 1.0
 """The signing latency above which leadership moves to another replica. A YubiHSM takes about 0.1 s."""
-_OFFLINE_PAUSE_SECONDS: Final = 2.0
-"""The maximum backoff while the store or device is unreachable."""
-_REFUSED_SECONDS: Final = 600.0
-"""The maximum backoff after access was denied, because frequent attempts may lock the account."""
-_FIRST_PAUSE: Final = 1 / 20
-"""The initial backoff, as a fraction of the maximum. It doubles after each attempt."""
+_FIRST_PAUSE_SECONDS: Final = 0.025
+"""The initial backoff. It doubles after each attempt."""
+_MAX_PAUSE_SECONDS: Final = 2.0
+_GRACE_SECONDS: Final = 0.1
+"""How long a store may fail before that is reported. Another attempt is cheaper than a change of leader."""
 _END: Final = b""
 """The sentinel job that stops the thread."""
 PROBE_SECONDS: Final = 30.0
@@ -47,27 +50,28 @@ _REJECTION_SECONDS: Final = 3600.0
 
 
 class DeferredKey:
-    """An `AsyncKey` backed by `connect`, which returns a signing function and is called again after every error."""
+    """An `AsyncKey` that signs with a blocking function."""
 
     def __init__(
         self,
         pub_key: bytes,
-        connect: Callable[[], Sign],
+        sign: Sign,
         log: KeyLog,
-        sign: Sign | None = None,
         *,
         limit: int | None = None,
+        credentials: Credentials[Any] | None = None,
     ) -> None:
-        """Pass `sign` if `connect` has already been called, to reuse its result, and the store's `size_limit`."""
+        """Pass the store's `size_limit`, and the `credentials` that `sign` uses if they can expire."""
         self.type_name: Final = type_of(pub_key).name
         self.pub_key: Final = pub_key
         self.address: Final = address_of(pub_key)
-        self.problem: Problem | None = None if sign is not None else KeyNotRead()
+        self.problem: Problem | None = None
         """The problem that currently prevents the key from signing, if known."""
         self.problem_since = time.time()
         """When `problem` last started or ended (Unix time)."""
-        self._connect = connect
-        self._connected = sign
+        self._sign = sign
+        self._credentials = credentials
+        self._logged_renewal: Problem | None = None
         self._log = log
         self._limit = limit
         self._longest_signed = 0
@@ -75,15 +79,16 @@ class DeferredKey:
         self._loop: asyncio.AbstractEventLoop | None = None
         self._pending: dict[bytes, list[OnSignature]] = {}
         """The callbacks waiting for a signature, keyed by sign-bytes."""
-        self._jobs: queue.SimpleQueue[bytes | None] = queue.SimpleQueue()
+        self._jobs: queue.SimpleQueue[bytes] = queue.SimpleQueue()
         self._has_signed = False
-        """Whether the key has signed since the last probe interval."""
+        """Whether the key has signed a request since the last probe interval."""
         self._rejection: Problem | None = None
         self._rejected_at = 0.0
 
     @property
-    def rejection(self) -> Problem | None:
-        return self._rejection if time.monotonic() < self._rejected_at + _REJECTION_SECONDS else None
+    def warning(self) -> Problem | None:
+        is_recent = time.monotonic() < self._rejected_at + _REJECTION_SECONDS
+        return self._renewal_problem() or (self._rejection if is_recent else None)
 
     def begin(self) -> None:
         if self._loop is (loop := asyncio.get_running_loop()):
@@ -91,8 +96,8 @@ class DeferredKey:
         # After an in-process restart, nothing is waiting for the previous loop's requests.
         self.end()
         self._loop, self._pending, self._jobs = loop, {}, queue.SimpleQueue()
-        if self._connected is None:
-            self._jobs.put(None)
+        if self.problem:
+            self.sign_soon(PROBE, lambda _signature: None)
         threading.Thread(target=self._work, args=(self._jobs,), name="consensus key", daemon=True).start()
         loop.call_later(PROBE_SECONDS, self._probe, self._jobs)
 
@@ -114,41 +119,31 @@ class DeferredKey:
 
     def sign(self, sign_bytes: bytes) -> bytes:
         """Sign synchronously, for use by commands and the worker thread. Raises the same errors as `Sign`."""
-        sign = self._connected or self._connect()
-        self._connected = None
-        signature = sign(sign_bytes)
+        signature = self._sign(sign_bytes)
         if not signed_by(self.pub_key, sign_bytes, signature):
             raise UnavailableError("the consensus key's device returned a signature that does not match the key")
-        self._connected = sign
         self._longest_signed = max(self._longest_signed, len(sign_bytes))
         return signature
 
-    def _work(self, jobs: queue.SimpleQueue[bytes | None]) -> None:
-        """Run jobs in order on the worker thread."""
+    def _work(self, jobs: queue.SimpleQueue[bytes]) -> None:
+        """Sign messages in order on the worker thread."""
         with contextlib.suppress(RuntimeError):  # the replica has stopped and closed its loop
-            while (job := jobs.get()) != _END:
-                pause = 0.0
-                while jobs is self._jobs and (longest := self._attempt(job)):
-                    pause = min(max(2 * pause, _FIRST_PAUSE * longest), longest)
+            while (message := jobs.get()) != _END:
+                began, pause = time.monotonic(), _FIRST_PAUSE_SECONDS
+                while jobs is self._jobs and (problem := self._attempt(message)):
+                    if self.problem or time.monotonic() >= began + _GRACE_SECONDS:
+                        self._in_loop(self._set_problem, problem)
                     time.sleep(pause)
+                    pause = min(2 * pause, _MAX_PAUSE_SECONDS)
 
-    def _attempt(self, job: bytes | None) -> float:
-        """Attempt a job. Return 0 on success, or the maximum backoff before the next attempt."""
+    def _attempt(self, message: bytes) -> Problem | None:
+        """Sign a message and deliver the result, or return the problem that prevented it."""
         try:
-            if job is None:
-                self._connected = self._connect()
-                self._in_loop(self._set_problem, None)
-            else:
-                self._in_loop(self._deliver, job, self._sign_or_reject(job))
-        except CredentialError as error:
-            self._in_loop(self._set_problem, KeyStoreFails(f"{error}. Restart this replica once that is fixed"))
-            threading.Event().wait()
+            result = self._sign_or_reject(message)
         except Exception as error:  # noqa: BLE001 - if this thread died, nothing would be signed or reported
-            is_offline = isinstance(error, UnavailableError) and not isinstance(error, RefusedError)
-            hint = "" if is_offline else ". cmkms retries at increasing intervals, and when this replica restarts"
-            self._in_loop(self._set_problem, KeyStoreFails(f"{_describe(error)}{hint}"))
-            return _OFFLINE_PAUSE_SECONDS if is_offline else _REFUSED_SECONDS
-        return 0
+            return KeyStoreFails(_describe(error))
+        self._in_loop(self._deliver, message, result)
+        return None
 
     def _sign_or_reject(self, message: bytes) -> bytes | Unsignable:
         """Sign a message, or establish that the message is at fault. If the store is at fault, raise its error.
@@ -164,19 +159,19 @@ class DeferredKey:
             except Exception as error:
                 is_explicit = isinstance(error, InputRejectedError)
                 is_suspect = is_explicit or len(message) > _ORDINARY_BYTES
-                if isinstance(error, CredentialError | BusyError) or not is_suspect:
+                if isinstance(error, BusyError) or not is_suspect:
                     raise
                 self.sign(PROBE)
                 failures += 1
                 if is_explicit or failures == _UNEXPLAINED_FAILURES:
                     limit = f"the longest that it has signed had {self._longest_signed:,} bytes"
-                    return _unsignable(message, f"{_describe(error)}; {limit}")
+                    return _unsignable(message, f"{as_store_error(error)}; {limit}")
 
     def _in_loop(self, callback: Callable[..., None], *arguments: object) -> None:
         if self._loop is not None:
             self._loop.call_soon_threadsafe(callback, *arguments)
 
-    def _probe(self, jobs: queue.SimpleQueue[bytes | None]) -> None:
+    def _probe(self, jobs: queue.SimpleQueue[bytes]) -> None:
         if jobs is not self._jobs:
             return
         if not self._has_signed and not self._pending:
@@ -186,11 +181,18 @@ class DeferredKey:
 
     def _deliver(self, sign_bytes: bytes, signature: bytes | Unsignable) -> None:
         self._set_problem(None)
-        self._has_signed = True
+        self._has_signed |= sign_bytes != PROBE
         if isinstance(signature, Unsignable):
             self._record_rejection(signature)
         for done in self._pending.pop(sign_bytes, ()):
             done(signature)
+        if (renewal := self._renewal_problem()) and renewal != self._logged_renewal:
+            self._log.warning("cannot renew the key store's credentials", address=self.address, reason=renewal.reason)
+        self._logged_renewal = renewal
+
+    def _renewal_problem(self) -> CredentialsNotRenewed | None:
+        error = self._credentials and self._credentials.error
+        return CredentialsNotRenewed(_describe(error)) if error else None
 
     def _record_rejection(self, unsignable: Unsignable) -> Unsignable:
         self._rejected_at = time.monotonic()
@@ -216,10 +218,26 @@ class DeferredKey:
         self.problem = problem
 
 
+class UnloadedKey(DeferredKey):
+    """A key that is loaded on first use, for example because its store was down at startup. It is loaded only once."""
+
+    def __init__(self, pub_key: bytes, load: Callable[[], ConsensusKey], log: KeyLog, *, limit: int | None) -> None:
+        super().__init__(pub_key, self._load_and_sign, log, limit=limit)
+        self.problem = KeyNotRead()
+        self._load = load
+
+    def _load_and_sign(self, sign_bytes: bytes) -> bytes:
+        key = self._load()
+        self._sign, self._credentials = (
+            (key._sign, key._credentials) if isinstance(key, DeferredKey) else (key.sign, None)  # noqa: SLF001 - our base
+        )
+        return self._sign(sign_bytes)
+
+
 def _unsignable(message: bytes, why: str) -> Unsignable:
     return Unsignable(f"the key store rejected a message of {len(message):,} bytes: {why}")
 
 
 def _describe(error: Exception) -> str:
-    """Describe an error without quoting a library's message, which could contain a secret."""
-    return str(error) if isinstance(error, CmkmsError) else f"the key store failed: {type(error).__name__}"
+    hint = ". Restart this replica once that is fixed" if isinstance(error, CredentialError) else ""
+    return f"{as_store_error(error)}{hint}"

@@ -2,28 +2,30 @@
 
 Requires the `cmkms[aws]` extra. Errors never quote AWS or botocore, whose messages can include a session token.
 
-AWS does not lock out a client that keeps failing. Anything that can be fixed without touching `config.toml`, such as a
-policy or a disabled key, is therefore an `UnavailableError`, from which a replica recovers by itself.
+The client and its connections survive every error. Only the credentials are replaced, and only once there are new ones.
 """
 
 from __future__ import annotations
 
 import logging
 import os
+import re
 import time
-from typing import Final, TypeVar
+from http import HTTPStatus
+from typing import Any, Final, TypeVar
 
 from msgspec import convert
 
 from cmkms.core.errors import CmkmsError, ConfigError, OperatorError, UnavailableError
+from cmkms.keys.stores.credentials import Credentials, Issued
 from cmkms.keys.stores.http_client import check_url
-from cmkms.keys.stores.store import BusyError, StoreTable
+from cmkms.keys.stores.store import REQUEST_SECONDS, BusyError, MissingKeyError, StoreTable
 
 try:
     from botocore import exceptions
     from botocore.config import Config
-    from botocore.loaders import Loader
-    from botocore.session import Session
+
+    from cmkms.keys.stores.aws_credentials import AccessKey, fetch, new_session
 except ImportError:
     raise OperatorError("a key in AWS KMS requires an optional dependency: pip install 'cmkms[aws]'") from None
 
@@ -32,10 +34,6 @@ logging.getLogger("botocore").setLevel(logging.CRITICAL)
 
 _Reply = TypeVar("_Reply")
 
-_LOADER: Final = Loader()
-"""Shared by all sessions, each of which would otherwise parse and keep its own copy of the API models."""
-_CONNECT_SECONDS: Final = 2.0
-"""The timeout for connecting. The default of 60 s would hold a vote long after the network has recovered."""
 _PAUSES: Final = (0.025, 0.05, 0.1, 0.2)
 """The delays between retries of a call. They end before `SIGN_SECONDS`, whereas botocore's may take seconds."""
 _THROTTLED: Final = "ThrottlingException"
@@ -43,18 +41,20 @@ _THROTTLED: Final = "ThrottlingException"
 _TEMPORARY: Final = frozenset(
     {_THROTTLED, "DependencyTimeoutException", "KeyUnavailableException", "KMSInternalException"}
 )
-_UNUSABLE_KEY: Final = frozenset({"DisabledException", "KMSInvalidStateException"})
+_NOT_FOUND: Final = "NotFoundException"
+"""AWS KMS is eventually consistent, so another of its servers may well know the key."""
+_KEY_ARN: Final = re.compile(r"arn:[a-z-]+:kms:[a-z0-9-]+:\d{12}:key/[\w-]+", re.ASCII)
 _UNKNOWN_CREDENTIALS: Final = frozenset(
     {"IncompleteSignature", "InvalidClientTokenId", "InvalidSignatureException", "UnrecognizedClientException"}
 )
 
 
-class NoSuchKeyError(OperatorError):
-    """The account has no key or alias of this name in this region."""
-
-
 class AliasTakenError(OperatorError):
     """An alias could not be created because it already exists."""
+
+
+class _DeniedError(UnavailableError):
+    """AWS did not accept the credentials for a request. Revoked credentials look like a missing permission."""
 
 
 class KmsClient:
@@ -65,34 +65,40 @@ class KmsClient:
         self._name = name
         # Unlike the other AWS SDKs, botocore does not read AWS_REGION.
         self._region = region or table.get("region") or os.environ.get("AWS_REGION", "")
-        self._timeout = timeout
-        self._client: object = None
+        self.credentials = Credentials(f"aws-kms:{name}", self._log_in, _DeniedError)
+        try:
+            self._client, self._access_key = self._connect(timeout)
+        except Exception as error:  # noqa: BLE001 - botocore also raises built-in exceptions
+            raise self._explain(error) from None
 
     def call(self, method: str, reply: type[_Reply], **arguments: object) -> _Reply:
         """Call an API method, briefly retrying temporary errors. Raises `OperatorError` or `UnavailableError`."""
-        pauses = iter(_PAUSES)
-        while True:
-            try:
-                self._client = self._client or self._connect()
-                return convert(getattr(self._client, method)(**arguments), reply)
-            except CmkmsError:
-                raise
-            except Exception as error:  # noqa: BLE001 - credential providers also raise built-in exceptions
-                if _may_retry(method, error) and (pause := next(pauses, None)):
-                    time.sleep(pause)
-                    continue
-                if _code_of(error) not in _TEMPORARY | _UNUSABLE_KEY:
-                    self._client = None  # The next call looks for credentials again.
-                raise self._explain(error, str(arguments.get("KeyId", "KEY_ID"))) from None
 
-    def _connect(self) -> object:
+        def request(key: AccessKey) -> _Reply:
+            self._access_key.access_key, self._access_key.secret_key, self._access_key.token = key
+            pauses = iter(_PAUSES)
+            while True:
+                try:
+                    return convert(getattr(self._client, method)(**arguments), reply)
+                except Exception as error:  # noqa: BLE001 - botocore also raises built-in exceptions
+                    if not (_may_retry(method, error) and (pause := next(pauses, None))):
+                        raise self._explain(error, str(arguments.get("KeyId", ""))) from None
+                    time.sleep(pause)
+
+        return self.credentials.use(request)
+
+    def _log_in(self) -> Issued[AccessKey]:
+        try:
+            return fetch(self._table, self._region)
+        except Exception as error:  # noqa: BLE001 - credential providers also raise built-in exceptions
+            raise self._explain(error) from None
+
+    def _connect(self, timeout: float) -> tuple[Any, Any]:
+        """Return a botocore client, and the credentials object from which it signs each request."""
         table, endpoint = self._table, self._table.get("endpoint")
         is_local = bool(endpoint) and check_url(table, "endpoint", endpoint)
-        session = Session(profile=table.get("profile") or None)
-        session.register_component("data_loader", _LOADER)
-        if table.get("access_key_id") or table.get("secret_access_key"):
-            table.needed("secret_access_key")
-            session.set_credentials(table.needed("access_key_id"), table.secret("secret_access_key"))
+        session = new_session(table)
+        session.set_credentials("", "")  # Keep botocore from looking for credentials itself.
         self._region = self._region or session.get_config_variable("region") or ""
         if not self._region:
             raise ConfigError(
@@ -100,20 +106,20 @@ class KmsClient:
                 "key, under [aws-kms] in config.toml"
             )
         config = Config(
-            connect_timeout=_CONNECT_SECONDS,
-            read_timeout=self._timeout,
+            connect_timeout=REQUEST_SECONDS,
+            read_timeout=timeout,
             retries={"mode": "standard", "total_max_attempts": 1},
             proxies={} if is_local else None,
         )
-        # As the default, the timeouts also apply to the client that assumes a role.
-        session.set_default_client_config(config)
-        client = session.create_client("kms", region_name=self._region, endpoint_url=endpoint or None)
+        client = session.create_client("kms", region_name=self._region, endpoint_url=endpoint or None, config=config)
         check_url(table, "endpoint", client.meta.endpoint_url)  # It may have come from AWS_ENDPOINT_URL.
-        return client
+        return client, session.get_credentials()
 
-    def _explain(self, error: Exception, key_id: str) -> CmkmsError:
+    def _explain(self, error: Exception, key_id: str = "") -> CmkmsError:
+        if isinstance(error, CmkmsError):
+            return error
         if isinstance(error, exceptions.ClientError):
-            kind, why = _explain_response(error, f"--region {self._region}", key_id)
+            kind, why = _explain_response(error, f"--region {self._region}", key_id or self._name)
         else:
             kind, why = _explain_failure(error)
         return kind(f"aws-kms:{self._name}: {why}")
@@ -123,11 +129,24 @@ def _code_of(error: Exception) -> str | None:
     return error.response.get("Error", {}).get("Code") if isinstance(error, exceptions.ClientError) else None
 
 
+def _is_temporary(error: Exception) -> bool:
+    status = error.response["ResponseMetadata"]["HTTPStatusCode"] if isinstance(error, exceptions.ClientError) else 0
+    return _code_of(error) in _TEMPORARY or int(status) >= HTTPStatus.INTERNAL_SERVER_ERROR
+
+
 def _may_retry(method: str, error: Exception) -> bool:
     if method == "create_key":  # After any other error, the key may have been created.
         return _code_of(error) == _THROTTLED
     # AWS closes idle connections, which we may notice only after sending a request.
-    return _code_of(error) in _TEMPORARY or isinstance(error, exceptions.ConnectionClosedError)
+    return _is_temporary(error) or _code_of(error) == _NOT_FOUND or isinstance(error, exceptions.ConnectionClosedError)
+
+
+def _key_option(region: str, key_id: str, message: str) -> str:
+    """Return the options that identify a key to a command that does not accept an alias."""
+    if "alias/" in key_id:
+        lookup = f"aws kms describe-key {region} --key-id {key_id} --query KeyMetadata.Arn --output text"
+        key_id = named[0] if (named := _KEY_ARN.search(message)) else f'"$({lookup})"'
+    return f"{region} --key-id {key_id}"
 
 
 def _explain_response(  # noqa: C901 - one case for each error code
@@ -135,33 +154,40 @@ def _explain_response(  # noqa: C901 - one case for each error code
 ) -> tuple[type[CmkmsError], str]:
     """Classify an error response from AWS, and describe its cause and remedy."""
     code, message = _code_of(error), error.response.get("Error", {}).get("Message", "").lower()
-    kind: type[CmkmsError] = BusyError if code in _TEMPORARY else UnavailableError
+    kind: type[CmkmsError] = BusyError if _is_temporary(error) else UnavailableError
     match code:
+        case "NotFoundException" if error.operation_name == "Sign":
+            kind = MissingKeyError
+            why = f"no such key: {key_id}; if you have replaced it with another copy of the key, restart this replica"
         case "NotFoundException":
-            kind = NoSuchKeyError
+            kind = MissingKeyError
             why = f"no such key; check the name, account and region with: aws kms list-aliases {region}"
         case "AlreadyExistsException":
             kind, why = AliasTakenError, "the alias already exists"
         case "DisabledException":
-            why = f"the key is disabled; enable it with: aws kms enable-key {region} --key-id {key_id}"
+            why = f"the key is disabled; enable it with: aws kms enable-key {_key_option(region, key_id, message)}"
         case "KMSInvalidStateException" if "pending deletion" in message:
-            why = (
-                f"the key is scheduled for deletion; keep it with `aws kms cancel-key-deletion {region} --key-id "
-                f"{key_id}`, and then enable it"
-            )
+            command = f"aws kms cancel-key-deletion {_key_option(region, key_id, message)}"
+            why = f"the key is scheduled for deletion; keep it with `{command}`, and then enable it"
         case "KMSInvalidStateException" if "pending import" in message:
-            kind = OperatorError
-            why = "the key has no key material; point `key` at your copy of the key file, and run `cmkms key move`"
+            kind = MissingKeyError
+            why = (
+                "the key has no key material, which has expired or was never imported; point `key` at your copy of the "
+                "key file, and run `cmkms key move`"
+            )
         case "InvalidKeyUsageException" | "UnsupportedOperationException" if error.operation_name == "GetPublicKey":
             kind, why = OperatorError, "this is a symmetric key, but cmkms needs an Ed25519 key; correct the name"
         case "AccessDenied" | "AccessDeniedException":
+            kind = _DeniedError
             action = f"{'sts' if error.operation_name.startswith('AssumeRole') else 'kms'}:{error.operation_name}"
             why = f"AWS does not allow {action}; grant it to this replica's IAM identity, and check the key policy"
         case "ThrottlingException":
             why = "AWS KMS is throttling requests; if this persists, raise the account's quota for ECC operations"
         case "ExpiredToken" | "ExpiredTokenException":
+            kind = _DeniedError
             why = "the AWS credentials have expired; renew them, or use an IAM role, whose credentials renew themselves"
         case _ if code in _UNKNOWN_CREDENTIALS:
+            kind = _DeniedError
             why = f"AWS rejected the credentials ({code}); check the access key, its secret and this host's clock"
         case _:
             why = f"{error.operation_name} failed ({code}); if this persists, look up the request in AWS CloudTrail"
@@ -177,6 +203,8 @@ def _explain_failure(error: Exception) -> tuple[type[CmkmsError], str]:
                 "no AWS credentials were found; attach an IAM role to this host, or set access_key_id and "
                 "secret_access_key under [aws-kms] in config.toml"
             )
+        case exceptions.CredentialRetrievalError():
+            why = "the source of the AWS credentials failed; run the profile's credential_process as this user, if any"
         case exceptions.ProfileNotFound():
             kind = ConfigError
             why = "the AWS profile does not exist; define it in ~/.aws/config of the user that runs cmkms"

@@ -1,16 +1,17 @@
 """Ed25519 keys in AWS KMS, which signs remotely and never reveals them.
 
-Names are an alias (`alias/NAME`), a key ID, or the ARN of either. An alias is resolved once, when the key is loaded.
-From then on we sign by key ARN, so repointing the alias cannot change the key under a running replica.
+Names are an alias (`alias/NAME`), a key ID, or the ARN of either. An alias is resolved once in the life of a process.
+From then on we sign by key ARN, so repointing or deleting the alias cannot affect a running replica.
 """
 
 from __future__ import annotations
 
 import re
 import time
+from collections.abc import Callable
 from contextlib import suppress
 from functools import partial
-from typing import Final
+from typing import Final, TypeVar
 
 from cryptography.hazmat.primitives.asymmetric.padding import MGF1, OAEP
 from cryptography.hazmat.primitives.asymmetric.rsa import RSAPublicKey
@@ -21,9 +22,20 @@ from msgspec import Struct
 from cmkms.core.errors import AlreadyThereError, CmkmsError, OperatorError, UnavailableError
 from cmkms.keys.ed25519 import SEED_BYTES
 from cmkms.keys.stores.async_key import DeferredKey
-from cmkms.keys.stores.aws_client import AliasTakenError, KmsClient, NoSuchKeyError
-from cmkms.keys.stores.store import PROBE, KeyLog, SigningStore, StoreTable, pkcs8_of, size_limit
+from cmkms.keys.stores.aws_client import AliasTakenError, KmsClient
+from cmkms.keys.stores.store import (
+    PROBE,
+    REQUEST_SECONDS,
+    KeyLog,
+    MissingKeyError,
+    SigningStore,
+    StoreTable,
+    pkcs8_of,
+    size_limit,
+)
 from cmkms.keys.types import WholeKey
+
+_Result = TypeVar("_Result")
 
 _NAME: Final = re.compile(
     r"(?P<arn>arn:[a-z-]+:kms:(?P<region>[a-z0-9-]+):\d{12}:)?"
@@ -31,12 +43,10 @@ _NAME: Final = re.compile(
     re.ASCII,
 )
 _KEY_SPEC: Final = "ECC_NIST_EDWARDS25519"
-_SIGN_SECONDS: Final = 2.0
-"""The timeout for a signature, which leaves time for another attempt before the node gives up after 5 s."""
 _IMPORT_SECONDS: Final = 15.0
 """The timeout for each step of an import, one of which generates an RSA key."""
-_PROPAGATION_PAUSES: Final = (0.5, 1.0, 2.0)
-"""The delays between lookups of a new key. AWS KMS is eventually consistent."""
+_PROPAGATION_PAUSES: Final = (0.5, 1.0, 2.0, 4.0, 4.0)
+"""The delays between attempts to use a new key. AWS KMS is eventually consistent."""
 _EMPTY_KEYS: Final[dict[tuple[str, str], str]] = {}
 """The ARNs of keys that this process created but has not named yet, by name and description.
 
@@ -70,24 +80,39 @@ class _ImportParameters(Struct, rename="pascal"):
     import_token: bytes
 
 
+_RESOLVED: Final[dict[tuple[str, ...], _PublicKey]] = {}
+"""The keys that this process has looked up, by name and location. A reload opens the store again, but keeps these."""
+
+
 class AwsKms(SigningStore):
     """Signs with keys in AWS KMS, configured by the `[aws-kms]` table."""
 
     def __init__(self, table: StoreTable) -> None:
         self._table = table
+        self._clients: dict[str, KmsClient] = {}
 
-    def load(self, name: str, pub_key: str, log: KeyLog) -> DeferredKey:  # noqa: ARG002 - the caller compares pub_key
-        client = KmsClient(self._table, name, _parse(name)["region"] or "", _SIGN_SECONDS)
+    def load(self, name: str, pub_key: str, log: KeyLog) -> DeferredKey:
+        if (client := self._clients.get(name)) is None:
+            client = self._clients[name] = KmsClient(self._table, name, _parse(name)["region"] or "", REQUEST_SECONDS)
+        found = self._resolve(client, name, pub_key)
+        sign, limit = partial(_sign, client, found.key_id), size_limit(self._table)
+        key = DeferredKey(found.public_key[-SEED_BYTES:], sign, log, limit=limit, credentials=client.credentials)
+        key.sign(PROBE)  # Permission to read the public key does not imply permission to sign.
+        return key
+
+    def _resolve(self, client: KmsClient, name: str, pub_key: str) -> _PublicKey:
+        """Look up a key, unless the name has already led to the expected one. The caller reports a wrong key."""
+        place = (name, *map(self._table.get, ("region", "profile", "endpoint")))
+        if (found := _RESOLVED.get(place)) and found.public_key.hex().endswith(pub_key):
+            return found
         found = client.call("get_public_key", _PublicKey, KeyId=name)
         if found.key_spec != _KEY_SPEC:
             raise OperatorError(
                 f"aws-kms:{name} has the key spec {found.key_spec}, but cmkms needs {_KEY_SPEC} (Ed25519); correct "
                 "the name"
             )
-        sign = partial(_sign, client, found.key_id)
-        key = DeferredKey(found.public_key[-SEED_BYTES:], lambda: sign, log, sign, limit=size_limit(self._table))
-        key.sign(PROBE)  # Permission to read the public key does not imply permission to sign.
-        return key
+        _RESOLVED[place] = found
+        return found
 
     def create(self, name: str, key: WholeKey) -> None:
         """Import a key, or finish an interrupted import.
@@ -100,14 +125,14 @@ class AwsKms(SigningStore):
         description = f"cmkms validator {key.address}"
         try:
             found = client.call("describe_key", _Described, KeyId=name).key_metadata
-        except NoSuchKeyError:
+        except MissingKeyError:
             if not parsed["alias"]:
                 raise OperatorError(
                     f"aws-kms:{name}: no such key, and AWS chooses the ID of a new one; use an alias such as "
                     "aws-kms:alias/validator"
                 ) from None
             _create_empty(client, name, parsed["alias"], description)
-            found = _describe_new(client, name)
+            found = _once_visible(name, partial(client.call, "describe_key", _Described, KeyId=name)).key_metadata
         if found.key_state != "PendingImport":
             raise AlreadyThereError(f"aws-kms:{name}")
         if found.description != description:
@@ -115,7 +140,7 @@ class AwsKms(SigningStore):
                 f"aws-kms:{name} is waiting for key material, but was not created for this validator; choose another "
                 f'alias, or claim this key by setting its description to "{description}"'
             )
-        _import(client, found.arn, pkcs8)
+        _once_visible(name, partial(_import, client, found.arn, pkcs8))
 
 
 def _parse(name: str) -> re.Match[str]:
@@ -141,9 +166,8 @@ def _create_empty(client: KmsClient, name: str, alias: str, description: str) ->
     try:
         if name.startswith("arn:") and name.removesuffix(alias) != arn.rpartition("key/")[0]:
             raise OperatorError(f"aws-kms:{name}: the credentials belong to a different AWS account")
-        _describe_new(client, arn)
         with suppress(AliasTakenError):
-            client.call("create_alias", object, AliasName=alias, TargetKeyId=arn)
+            _once_visible(name, partial(client.call, "create_alias", object, AliasName=alias, TargetKeyId=arn))
     except CmkmsError as error:
         raise type(error)(
             f"{error}. The new key {arn} is still empty, and can be deleted unless it has an alias"
@@ -151,12 +175,13 @@ def _create_empty(client: KmsClient, name: str, alias: str, description: str) ->
     del _EMPTY_KEYS[name, description]
 
 
-def _describe_new(client: KmsClient, key_id: str) -> _Metadata:
-    for pause in _PROPAGATION_PAUSES:
-        with suppress(NoSuchKeyError):
-            return client.call("describe_key", _Described, KeyId=key_id).key_metadata
+def _once_visible(name: str, step: Callable[[], _Result]) -> _Result:
+    """Run a step on a key that is known to exist, although some of AWS's servers may not know it yet."""
+    for pause in (0.0, *_PROPAGATION_PAUSES):
         time.sleep(pause)
-    return client.call("describe_key", _Described, KeyId=key_id).key_metadata
+        with suppress(MissingKeyError):
+            return step()
+    raise UnavailableError(f"aws-kms:{name}: AWS does not show the new key yet; run the same command again in a minute")
 
 
 def _import(client: KmsClient, arn: str, pkcs8: bytes) -> None:

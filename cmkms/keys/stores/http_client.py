@@ -27,13 +27,19 @@ from cmkms.common import http
 from cmkms.config.model import HostPort
 from cmkms.core.errors import ConfigError, RefusedError, UnavailableError
 from cmkms.core.json_text import read_json
+from cmkms.keys.stores.credentials import Credentials, Issued
 from cmkms.keys.stores.store import BusyError, StoreTable
 
+Login = Issued[Mapping[str, str]]
+"""The headers that authenticate requests, and their lifetime."""
+
 _TIMEOUT_SECONDS: Final = 5.0
-"""The timeout for connecting and for each read of a response."""
+"""The default timeout for connecting and for each read of a response."""
 _ANSWER_SECONDS: Final = 15.0
 """The timeout for a complete response."""
 _MAX_ANSWER_BYTES: Final = 1024 * 1024
+_POOL: Final[Mapping[str, Any]] = {"retries": False, "maxsize": 2}
+"""The options of a connection pool. It keeps one connection for requests, and one for a concurrent login."""
 _TEMPORARY: Final = frozenset({408, 412, 429, 472, 473})
 """The statuses, besides 5xx, that indicate a temporary failure.
 
@@ -53,18 +59,11 @@ _TLS_REMEDIES: Final = http.TlsRemedies(
 class StoreClient:
     """Sends requests to the addresses in a store's `addr` setting, honoring `ca_file` and `plain_http`."""
 
-    def __init__(
-        self, table: StoreTable, addr: str, root: str, log_in: Callable[[StoreClient], Mapping[str, str]]
-    ) -> None:
-        """Create a client.
-
-        `root` is the prefix of all API paths, which an address may already include. `log_in` returns the authentication
-        headers.
-        """
+    def __init__(self, table: StoreTable, addr: str, root: str, log_in: Callable[[StoreClient], Login]) -> None:
+        """`root` is the prefix of all API paths, which an address may already include."""
         self._table = table
         self._root = root
-        self._log_in = log_in
-        self._auth_headers: Mapping[str, str] = {}
+        self.credentials = Credentials(table.store, lambda: log_in(self), RefusedError)
         self._addr = f"[{table.store}] {addr}"
         urls = [url.strip().rstrip("/").removesuffix(root) for url in table.needed(addr).split(",")]
         self._urls = {url: url.startswith(f"{_SOCKET}/") or check_url(table, addr, url, _OR_SOCKET) for url in urls}
@@ -72,7 +71,6 @@ class StoreClient:
         self._pools: dict[str, urllib3.PoolManager | urllib3.HTTPConnectionPool] = {}
         self.refusal_hint = "the token has expired"
         """The most likely reason for a request to be denied after a login."""
-        self.timeout: float = _TIMEOUT_SECONDS
 
     @property
     def name(self) -> str:
@@ -88,25 +86,18 @@ class StoreClient:
         *,
         query: Mapping[str, str] | None = None,
         body: Any = None,
+        timeout: float | None = None,
     ) -> tuple[int, dict[str, Any]]:
-        """Log in if necessary and `call`.
+        """Make an authenticated `call`. If access to `what` is denied, raise `RefusedError` with the hint `denied`."""
 
-        If access to `what` is denied, raise `RefusedError` with the hint `denied`.
-        """
-        is_new = not self._auth_headers
-        if is_new:
-            self._auth_headers = self._log_in(self)
-        status, answer = self.call(method, path, headers=self._auth_headers, query=query, body=body)
-        if status in _DENIED and not is_new:
-            # The token may have expired or been rotated at its source, so log in again.
-            self._auth_headers = self._log_in(self)
-            status, answer = self.call(method, path, headers=self._auth_headers, query=query, body=body)
-        if status in _DENIED:
-            self._auth_headers = {}
-            raise RefusedError(
-                f"{self.name}: access to {what} was denied (status {status}): either {self.refusal_hint}, or {denied}"
-            )
-        return status, answer
+        def request(headers: Mapping[str, str]) -> tuple[int, dict[str, Any]]:
+            status, answer = self.call(method, path, headers=headers, query=query, body=body, timeout=timeout)
+            if status in _DENIED:
+                reason = f"either {self.refusal_hint}, or {denied}"
+                raise RefusedError(f"{self.name}: access to {what} was denied (status {status}): {reason}")
+            return status, answer
+
+        return self.credentials.use(request)
 
     def call(
         self,
@@ -116,6 +107,7 @@ class StoreClient:
         headers: Mapping[str, str],
         query: Mapping[str, str] | None = None,
         body: Any = None,
+        timeout: float | None = None,
     ) -> tuple[int, dict[str, Any]]:
         """Return the status, which is below 500, and the JSON object from the first address that responds.
 
@@ -131,7 +123,7 @@ class StoreClient:
         while untried:
             url = untried.pop(0)
             try:
-                status, location, content = self._send(url, method, target, headers, data)
+                status, location, content = self._send(url, method, target, headers, data, timeout or _TIMEOUT_SECONDS)
                 # A standby may redirect to the active server. Try that one next, provided that it is configured.
                 untried.sort(key=lambda url: not location.startswith(f"{url}/"))
                 answer = self._parse(status, location, content)
@@ -144,18 +136,18 @@ class StoreClient:
         raise kind("; ".join(errors))
 
     def _send(
-        self, url: str, method: str, target: str, headers: Mapping[str, str], data: bytes | None
+        self, url: str, method: str, target: str, headers: Mapping[str, str], data: bytes | None, timeout: float
     ) -> tuple[int, str, bytes]:
         """Send a request and return the status, the `Location` header and the body."""
         try:
-            if url not in self._pools:
-                self._pools[url] = self._pool(url)
-            response = self._pools[url].request(
+            if (pool := self._pools.get(url)) is None:
+                pool = self._pools[url] = self._pool(url)
+            response = pool.request(
                 method,
                 target if url.startswith(_SOCKET) else f"{url}{target}",
                 body=data,
                 headers={"Content-Type": "application/json", **headers},
-                timeout=self.timeout,
+                timeout=timeout,
                 redirect=False,
                 preload_content=False,
             )
@@ -172,14 +164,14 @@ class StoreClient:
     def _pool(self, url: str) -> urllib3.PoolManager | urllib3.HTTPConnectionPool:
         """Open a connection pool, using the proxy from the environment if there is one."""
         if url.startswith(_SOCKET):
-            return _SocketPool("localhost", retries=False, socket_path=url.removeprefix(_SOCKET))
+            return _SocketPool("localhost", socket_path=url.removeprefix(_SOCKET), **_POOL)
         context = self._tls() if url.startswith("https:") else None
         proxy = None if self._urls[url] else proxy_for(url)
         if proxy is None:
-            return urllib3.PoolManager(ssl_context=context, retries=False)
+            return urllib3.PoolManager(ssl_context=context, **_POOL)
         credentials = urllib3.util.parse_url(proxy).auth
         proxy_headers = urllib3.make_headers(proxy_basic_auth=credentials) if credentials else None
-        return urllib3.ProxyManager(proxy, proxy_headers=proxy_headers, ssl_context=context, retries=False)
+        return urllib3.ProxyManager(proxy, proxy_headers=proxy_headers, ssl_context=context, **_POOL)
 
     def _tls(self) -> ssl.SSLContext:
         """Create a TLS context, reading the certificate files again on every call."""
@@ -215,6 +207,11 @@ class StoreClient:
         if not isinstance(answer, dict):
             raise UnavailableError("the response is truncated, or this is not the address of the API")
         return answer
+
+
+def lifetime_of(seconds: object) -> float | None:
+    """Return the lifetime that a login response states, or None if it is missing or zero, which means unlimited."""
+    return seconds if isinstance(seconds, int | float) and seconds > 0 else None
 
 
 def check_url(table: StoreTable, setting: str, url: str, alternatives: str = "") -> bool:

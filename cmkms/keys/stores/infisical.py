@@ -10,9 +10,10 @@ from http import HTTPStatus
 from typing import Any
 from urllib.parse import quote
 
-from cmkms.core.errors import AlreadyThereError, OperatorError, RefusedError
-from cmkms.keys.stores.http_client import StoreClient
-from cmkms.keys.stores.store import StoreTable, TextStore
+from cmkms.core.errors import AlreadyThereError, OperatorError
+from cmkms.keys.stores.credentials import Issued
+from cmkms.keys.stores.http_client import Login, StoreClient, lifetime_of
+from cmkms.keys.stores.store import LockoutError, MissingKeyError, StoreTable, TextStore
 
 
 class Infisical(TextStore):
@@ -43,7 +44,7 @@ class Infisical(TextStore):
                 where = ", ".join(
                     f"{key} {self._table.get(key)}" for key in ("project_id", "environment", "secret_path")
                 )
-                raise OperatorError(
+                raise MissingKeyError(
                     f"infisical:{name}: no such secret (status {status}) in {where}; check these three settings"
                 )
 
@@ -71,9 +72,9 @@ class Infisical(TextStore):
         path, denied = f"/v3/secrets/raw/{quote(name, safe='')}", "its identity is not a member of the project"
         return self._client.ask(method, path, name, denied, query=query, body=body)
 
-    def _log_in(self, client: StoreClient) -> dict[str, str]:
+    def _log_in(self, client: StoreClient) -> Login:
         if given := self._table.secret("token"):
-            return {"Authorization": f"Bearer {given}"}
+            return Issued({"Authorization": f"Bearer {given}"}, None)
         identity = {"clientId": self._table.needed("client_id"), "clientSecret": self._table.secret("client_secret")}
         status, answer = client.call("POST", "/v1/auth/universal-auth/login", headers={}, body=identity)
         if status == HTTPStatus.NOT_FOUND:
@@ -85,5 +86,5 @@ class Infisical(TextStore):
             # An identity that is locked out after three wrong secrets gets the same status (see `login` in Infisical's
             # `backend/src/services/identity-ua/identity-ua-service.ts`).
             message = f"{client.name}: access denied: the identity was rejected (status {status})"
-            raise RefusedError(f"{message}; check client_id and client_secret, and whether the identity is locked out")
-        return {"Authorization": f"Bearer {token}"}
+            raise LockoutError(f"{message}; check client_id and client_secret, and whether the identity is locked out")
+        return Issued({"Authorization": f"Bearer {token}"}, lifetime_of(answer.get("expiresIn")))

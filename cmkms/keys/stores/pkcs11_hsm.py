@@ -1,6 +1,7 @@
 """Keys in a PKCS#11 device, such as an HSM or SoftHSM, which signs (`CKM_EDDSA`, PKCS#11 3.0) but never reveals them.
 
-Requires the `cmkms[pkcs11]` extra. We never retry a PIN that was rejected.
+Requires the `cmkms[pkcs11]` extra. We never retry a PIN that was rejected. A session survives a single error, because a
+new one needs a login and ends the sessions of all other chains.
 """
 
 from __future__ import annotations
@@ -8,8 +9,8 @@ from __future__ import annotations
 import os
 import threading
 from collections.abc import Generator, Sequence
+from concurrent.futures import Future
 from contextlib import contextmanager, suppress
-from functools import partial
 from pathlib import Path
 from typing import Any, Final
 from urllib.parse import unquote_to_bytes
@@ -17,7 +18,16 @@ from urllib.parse import unquote_to_bytes
 from cmkms.core.errors import AlreadyThereError, ConfigError, CredentialError, OperatorError, UnavailableError
 from cmkms.keys.ed25519 import SEED_BYTES
 from cmkms.keys.stores.async_key import DeferredKey, Sign
-from cmkms.keys.stores.store import PROBE, InputRejectedError, KeyLog, SigningStore, StoreTable, seed_of, size_limit
+from cmkms.keys.stores.store import (
+    PROBE,
+    InputRejectedError,
+    KeyLog,
+    MissingKeyError,
+    SigningStore,
+    StoreTable,
+    seed_of,
+    size_limit,
+)
 from cmkms.keys.types import WholeKey, signed_by
 
 try:
@@ -38,6 +48,8 @@ a DER BIT STRING header (PKCS#11 3.0, section 2.3.5).
 """
 _BY_ID: Final = "id="
 """The prefix that marks a key name as an ID rather than a label."""
+_DEADLINE_SECONDS: Final = 10.0
+"""How long to wait for a key to load, or for another call to return. A PKCS#11 call cannot be canceled."""
 _MODULE_LOCK: Final = threading.Lock()
 """Serializes calls, because modules are initialized without locking (`C_Initialize`) and may serve several chains."""
 _restarts: Final[dict[str, int]] = {}
@@ -64,9 +76,28 @@ class Device(SigningStore):
         self._session: Any = None
         self._restarts = 0
         """The module's count in `_restarts` when the last session was opened."""
-        self._has_failed = False
+        self._failures = 0
+        """The number of consecutive errors."""
+        self._pin_error: type[Exception] | None = None
+        """The device's reason for rejecting the PIN, if it has."""
 
     def load(self, name: str, pub_key: str, log: KeyLog) -> DeferredKey:
+        """Open a key on another thread, so that a hung device cannot keep the replica from starting."""
+        loaded = Future[DeferredKey]()
+
+        def run() -> None:
+            try:
+                loaded.set_result(self._load(name, pub_key, log))
+            except Exception as error:  # noqa: BLE001 - raised again in the calling thread
+                loaded.set_exception(error)
+
+        threading.Thread(target=run, name="PKCS#11 load", daemon=True).start()
+        try:
+            return loaded.result(_DEADLINE_SECONDS)
+        except TimeoutError:
+            raise self._hung(name) from None
+
+    def _load(self, name: str, pub_key: str, log: KeyLog) -> DeferredKey:
         with self._use_session(name) as session:
             privates, publics = _find_key_objects(session, name)
             found = {_public_key(bytes(half[Attribute.EC_POINT])): _id_of(half) for half in publics}
@@ -87,25 +118,33 @@ class Device(SigningStore):
             raise OperatorError(
                 f"pkcs11:{name} is not an Ed25519 key, which is the only type that this release supports in a device"
             )
-        connect = partial(self._connect, name, found[public])
-        key = DeferredKey(public, connect, log, sign := connect(), limit=self._limit)
+        sign = self._signer(name, found[public])
         if not publics and not signed_by(public, PROBE, sign(PROBE)):
             raise OperatorError(
                 f"pkcs11:{name}: the token's private key does not match the public key {public.hex()}; correct one of "
                 "them"
             )
-        return key
+        return DeferredKey(public, sign, log, limit=self._limit)
 
-    def _connect(self, name: str, key_id: bytes) -> Sign:
-        with self._use_session(name) as session:
-            keys, _ = _find_key_objects(session, name)
-            # Both halves of a pair should have the same ID, but if there is only one pair it does not matter.
-            private = next((half for half in keys if _id_of(half) == key_id), keys[0])
+    def _signer(self, name: str, key_id: bytes) -> Sign:
+        """Return a signing function that looks up the private key once for each session."""
+        private: Any = None
+        found_in: Any = None
+
+        def find(session: Any) -> Any:
+            nonlocal private, found_in
+            if session is not found_in:
+                keys, _ = _find_key_objects(session, name)
+                # Both halves of a pair should have the same ID, but if there is only one pair it does not matter.
+                private, found_in = next((half for half in keys if _id_of(half) == key_id), keys[0]), session
+            return private
 
         def sign(sign_bytes: bytes) -> bytes:
-            with self._use_session(name):
-                return bytes(private.sign(sign_bytes, mechanism=Mechanism.EDDSA))
+            with self._use_session(name) as session:
+                return bytes(find(session).sign(sign_bytes, mechanism=Mechanism.EDDSA))
 
+        with self._use_session(name) as session:
+            find(session)
         return sign
 
     def create(self, name: str, key: WholeKey) -> None:
@@ -136,15 +175,18 @@ class Device(SigningStore):
     @contextmanager
     def _use_session(self, name: str, *, writes: bool = False) -> Generator[Any]:
         """Yield a session, translating the device's errors into ours."""
-        where = f"pkcs11:{name}: token {self._token!r} of {self._module}"
+        where = self._where(name)
+        if not _MODULE_LOCK.acquire(timeout=_DEADLINE_SECONDS):
+            raise self._hung(name)
         try:
-            with _MODULE_LOCK:
-                yield self._open(writes=writes)
+            yield self._open(writes=writes)
+            self._failures = 0
         except _PIN_REFUSED as error:
+            self._pin_error = type(error)
             why = f"access denied: the PIN was rejected ({type(error).__name__})"
             raise CredentialError(f"{where}: {why}; a few more failed attempts may lock the device") from None
         except pkcs11.NoSuchKey:
-            raise OperatorError(f"{where}: no such key; list the labels with `pkcs11-tool --list-objects`") from None
+            raise MissingKeyError(f"{where}: no such key; list the labels with `pkcs11-tool --list-objects`") from None
         except pkcs11.MultipleTokensReturned:
             raise ConfigError(
                 f"{where}: several tokens have this label; select one with serial = {self._list_tokens('serial')}"
@@ -153,9 +195,20 @@ class Device(SigningStore):
             # The session is still intact, and reinitializing the module would also close other chains' sessions.
             raise InputRejectedError(f"{where}: {type(error).__name__}") from None
         except pkcs11.PKCS11Error as error:
-            self._session, self._has_failed = None, True
+            self._failures += 1
             why = f"{type(error).__name__} {error}".rstrip()
             raise UnavailableError(f"{where}: currently unavailable: {why}{self._hint(error)}") from None
+        finally:
+            _MODULE_LOCK.release()
+
+    def _where(self, name: str) -> str:
+        return f"pkcs11:{name}: token {self._token!r} of {self._module}"
+
+    def _hung(self, name: str) -> UnavailableError:
+        return UnavailableError(
+            f"{self._where(name)}: currently unavailable: no response within {_DEADLINE_SECONDS:g} s; check the device "
+            "and its connection"
+        )
 
     def _hint(self, error: pkcs11.PKCS11Error) -> str:
         """Return the most likely cause of an error that comes without a message."""
@@ -182,13 +235,18 @@ class Device(SigningStore):
         return " or ".join(shown) or "none"
 
     def _open(self, *, writes: bool) -> Any:
-        if self._session is not None and not writes:
+        """Return the current session, or log in if there is none or it has failed twice in a row."""
+        if self._pin_error is not None:
+            raise self._pin_error
+        is_current = self._restarts == _restarts.get(self._module, 0)
+        is_broken = self._failures > (0 if self._session is None else 1)
+        if self._session is not None and is_current and not is_broken and not writes:
             return self._session
-        module = pkcs11.lib(self._module)
-        if self._has_failed and self._restarts == _restarts.get(self._module, 0):
-            module.reinitialize()
+        module, self._session = pkcs11.lib(self._module), None
+        if is_current and is_broken:
             _restarts[self._module] = self._restarts + 1
-        self._restarts, self._has_failed = _restarts.get(self._module, 0), False
+            module.reinitialize()
+        self._restarts, self._failures = _restarts.get(self._module, 0), 0
         token = module.get_token(token_label=self._token, token_serial=self._serial)
         try:
             self._session = token.open(rw=writes, user_pin=self._pin)
@@ -212,7 +270,7 @@ def _find_key_objects(session: Any, name: str) -> tuple[list[Any], list[Any]]:
     privates = privates or _with_ids_of(publics, session, ObjectClass.PRIVATE_KEY)
     publics = publics or _with_ids_of(privates, session, ObjectClass.PUBLIC_KEY)
     if publics and not privates:
-        raise OperatorError(
+        raise MissingKeyError(
             f"pkcs11:{name}: the token has the public key, but its private key is missing or not visible with this "
             "PIN; write the key to the token again from its copy with: cmkms key move"
         )

@@ -10,7 +10,7 @@ from typing import Final, Protocol
 
 from cmkms.config.secret_sources import read_source
 from cmkms.config.settings import KEY_STORES, Setting
-from cmkms.core.errors import ConfigError, OperatorError, UnavailableError
+from cmkms.core.errors import CmkmsError, ConfigError, OperatorError, RefusedError, UnavailableError
 from cmkms.keys.consensus import ConsensusKey
 from cmkms.keys.ed25519 import SEED_BYTES, Ed25519Key
 from cmkms.keys.file import encode_key
@@ -18,6 +18,10 @@ from cmkms.keys.types import WholeKey
 
 PROBE: Final = b"cmkms: does this key sign?"
 """A test message. It cannot be a vote or proposal, because it is shorter than the length in its first byte."""
+REQUEST_SECONDS: Final = 2.0
+"""The timeout for a remote signature, which leaves time for another attempt before the node gives up after 5 s."""
+LOCKOUT_SECONDS: Final = 600.0
+"""The longest delay between logins at a store that locks accounts."""
 _PKCS8_HEADER: Final = bytes.fromhex("302e020100300506032b657004220420")
 """The DER that precedes the seed in an Ed25519 private key (RFC 8410, section 7)."""
 _AWS_KMS_BYTES: Final = 4096
@@ -32,6 +36,19 @@ class InputRejectedError(UnavailableError):
 
 class BusyError(UnavailableError):
     """A store is throttling requests or is briefly overloaded, which says nothing about the request itself."""
+
+
+class LockoutError(RefusedError):
+    """A store that locks an account after a few failed logins has rejected one. Only this error delays retries."""
+
+
+class MissingKeyError(OperatorError):
+    """A store does not have the key. The name may be wrong, or the key may not have replicated or been restored yet."""
+
+
+def as_store_error(error: Exception) -> CmkmsError:
+    """Return an error that is safe to print. A library's message could contain a secret."""
+    return error if isinstance(error, CmkmsError) else UnavailableError(f"the key store failed: {type(error).__name__}")
 
 
 class KeyLog(Protocol):

@@ -24,8 +24,9 @@ from cmkms.core.errors import (
 )
 from cmkms.core.files import read_bounded
 from cmkms.keys.file import encode_key
-from cmkms.keys.stores.http_client import StoreClient
-from cmkms.keys.stores.store import StoreTable, TextStore
+from cmkms.keys.stores.credentials import Issued
+from cmkms.keys.stores.http_client import Login, StoreClient, lifetime_of
+from cmkms.keys.stores.store import LockoutError, MissingKeyError, StoreTable, TextStore
 from cmkms.keys.types import WholeKey
 
 _REPLICATION_SECONDS: Final = 1.0
@@ -60,7 +61,7 @@ class Vault(TextStore):
                 )
             case _:
                 _refuse_deleted(name, answer)
-                raise OperatorError(
+                raise MissingKeyError(
                     f"vault:{name}: no such secret (status {status}); expected MOUNT/PATH in a KV version 2 engine, "
                     f"as for `vault kv get`{self._hint(name)}"
                 )
@@ -124,39 +125,38 @@ class Vault(TextStore):
 
 
 def _refuse_deleted(name: str, answer: Mapping[str, Any]) -> None:
-    """Raise `OperatorError` for a deleted secret, whose name can be neither read nor reused.
+    """Raise `MissingKeyError` for a deleted secret, whose name can be neither read nor reused.
 
     `undelete` reverses `delete`, but nothing reverses `destroy` (see secret/kv/kv-v2 in Vault's API documentation).
     """
     match answer:
         case {"data": {"metadata": {"version": version, "destroyed": True}}}:
             lost = f"vault:{name}: version {version} was destroyed and cannot be restored"
-            raise OperatorError(f"{lost}; write the key again from your backup with: vault kv put {name} @KEYFILE")
+            raise MissingKeyError(f"{lost}; write the key again from your backup with: vault kv put {name} @KEYFILE")
         case {"data": {"metadata": {"version": version}}}:
             back = f"restore it with: vault kv undelete -versions={version} {name}"
-            raise OperatorError(
+            raise MissingKeyError(
                 f"vault:{name} has been deleted; {back}, or remove it permanently with: vault kv metadata delete {name}"
             )
 
 
-def _log_in(table: StoreTable, client: StoreClient) -> dict[str, str]:
-    """Return the headers that authenticate requests."""
+def _log_in(table: StoreTable, client: StoreClient) -> Login:
     headers = {"X-Vault-Request": "true"}
     if namespace := table.get("namespace"):
         headers["X-Vault-Namespace"] = namespace
     if token := _find_token(table, client, headers):
-        return headers | {"X-Vault-Token": token}
+        return Issued(headers | {"X-Vault-Token": token.secret}, token.lifetime)
     # Vault Agent and Vault Proxy can add their own token to a request that has none. See `use_auto_auth_token` at
     # https://developer.hashicorp.com/vault/docs/agent-and-proxy/proxy/apiproxy.
     client.refusal_hint = "[vault] has no token, role or role_id and no agent at that address provides auto-auth"
-    return headers
+    return Issued(headers, None)
 
 
-def _find_token(table: StoreTable, client: StoreClient, headers: Mapping[str, str]) -> str | None:
+def _find_token(table: StoreTable, client: StoreClient, headers: Mapping[str, str]) -> Issued[str] | None:
     """Return the configured token, or log in with the first configured method. Return None if there is neither."""
     try:
         if token := table.secret("token"):
-            return token
+            return Issued(token, None)
     except SecretFileError as error:
         raise SecretFileError(f"{error}. If an agent writes this file, set mode = 0600 in its sink's config") from None
     if role := table.get("role"):
@@ -166,7 +166,7 @@ def _find_token(table: StoreTable, client: StoreClient, headers: Mapping[str, st
     return _log_in_by_certificate(table, client, headers) if table.get("client_cert") else None
 
 
-def _log_in_by_approle(table: StoreTable, client: StoreClient, headers: Mapping[str, str]) -> str:
+def _log_in_by_approle(table: StoreTable, client: StoreClient, headers: Mapping[str, str]) -> Issued[str]:
     path = f"/auth/{_mount(table, 'approle')}/login"
     body = {"role_id": table.needed("role_id"), "secret_id": table.secret("secret_id")}
     status, answer = client.call("POST", path, headers=headers, body=body)
@@ -178,20 +178,18 @@ def _log_in_by_approle(table: StoreTable, client: StoreClient, headers: Mapping[
     if status == HTTPStatus.BAD_REQUEST:
         why = f"access denied: the AppRole login was rejected (status {status})"
         raise CredentialError(f"{client.name}: {why}; check role_id, and whether secret_id is still valid")
-    return _token(client, path, status, answer, "the role is temporarily locked out")
+    if token := _token(answer):
+        return token
+    raise LockoutError(_denial(client, path, status, "the role is temporarily locked out"))
 
 
-def _log_in_by_certificate(table: StoreTable, client: StoreClient, headers: Mapping[str, str]) -> str | None:
+def _log_in_by_certificate(table: StoreTable, client: StoreClient, headers: Mapping[str, str]) -> Issued[str] | None:
     """Log in with the client certificate. Return None if Vault does not recognize it or has no such auth method."""
     _, answer = client.call("POST", f"/auth/{_mount(table, 'cert')}/login", headers=headers, body={})
-    match answer:
-        case {"auth": {"client_token": str(token)}}:
-            return token
-        case _:
-            return None
+    return _token(answer)
 
 
-def _log_in_by_jwt(table: StoreTable, client: StoreClient, headers: Mapping[str, str], role: str) -> str:
+def _log_in_by_jwt(table: StoreTable, client: StoreClient, headers: Mapping[str, str], role: str) -> Issued[str]:
     """Log in with a JWT that another service, such as Kubernetes, keeps in a file."""
     file, path = table.path("jwt_file"), f"/auth/{_mount(table, 'kubernetes')}/login"
     try:
@@ -201,18 +199,22 @@ def _log_in_by_jwt(table: StoreTable, client: StoreClient, headers: Mapping[str,
             f"[{table.store}] jwt_file: {file}: no such file; set it to the file that contains the token"
         ) from None
     status, answer = client.call("POST", path, headers=headers, body={"role": role, "jwt": jwt})
-    return _token(client, path, status, answer, f"the token in {file} is not accepted for the role {role}")
+    if token := _token(answer):
+        return token
+    raise RefusedError(_denial(client, path, status, f"the token in {file} is not accepted for the role {role}"))
 
 
 def _mount(table: StoreTable, usual: str) -> str:
     return quote(table.get("auth_mount").strip("/") or usual)
 
 
-def _token(client: StoreClient, path: str, status: int, answer: Mapping[str, Any], why: str) -> str:
+def _token(answer: Mapping[str, Any]) -> Issued[str] | None:
     match answer:
-        case {"auth": {"client_token": str(token)}}:
-            return token
+        case {"auth": {"client_token": str(token)} as auth}:
+            return Issued(token, lifetime_of(auth.get("lease_duration")))
         case _:
-            raise RefusedError(
-                f"{client.name}: access denied: either {why}, or {path} does not exist (status {status})"
-            )
+            return None
+
+
+def _denial(client: StoreClient, path: str, status: int, reason: str) -> str:
+    return f"{client.name}: access denied: either {reason}, or {path} does not exist (status {status})"

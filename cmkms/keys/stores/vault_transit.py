@@ -8,7 +8,6 @@ from __future__ import annotations
 
 import os
 from base64 import b64decode, b64encode
-from functools import partial
 from http import HTTPStatus
 from typing import Any, Final
 from urllib.parse import quote
@@ -19,9 +18,17 @@ from cryptography.hazmat.primitives.hashes import SHA256
 from cryptography.hazmat.primitives.keywrap import aes_key_wrap_with_padding
 from cryptography.hazmat.primitives.serialization import load_pem_public_key
 
-from cmkms.core.errors import AlreadyThereError, OperatorError, UnavailableError
+from cmkms.core.errors import AlreadyThereError, OperatorError, RefusedError, UnavailableError
 from cmkms.keys.stores.async_key import DeferredKey, Sign
-from cmkms.keys.stores.store import InputRejectedError, KeyLog, SigningStore, StoreTable, pkcs8_of
+from cmkms.keys.stores.store import (
+    REQUEST_SECONDS,
+    InputRejectedError,
+    KeyLog,
+    MissingKeyError,
+    SigningStore,
+    StoreTable,
+    pkcs8_of,
+)
 from cmkms.keys.stores.vault import vault_client
 from cmkms.keys.types import WholeKey
 
@@ -38,12 +45,13 @@ class Transit(SigningStore):
 
     def load(self, name: str, pub_key: str, log: KeyLog) -> DeferredKey:
         """Open a key. If it has been rotated in Vault, use the version that has this public key."""
-        found, sign = self._find(name, pub_key)
-        return DeferredKey(bytes.fromhex(found), lambda: self._find(name, found)[1], log, sign)
+        found, version = self._find(name, pub_key)
+        sign = self._signer(name, found, version)
+        return DeferredKey(bytes.fromhex(found), sign, log, credentials=self._client.credentials)
 
-    def _find(self, name: str, pub_key: str) -> tuple[str, Sign]:
-        """Return the expected public key (by default the newest) and a function that signs with that key version."""
-        status, answer = self._call("GET", name, "keys/*")
+    def _find(self, name: str, pub_key: str, timeout: float | None = None) -> tuple[str, int]:
+        """Return the expected public key (by default the newest) and its version."""
+        status, answer = self._call("GET", name, "keys/*", timeout=timeout)
         mount, _, key = name.rpartition("/")
         path = f"{mount or 'transit'}/keys/{key}"
         match answer:
@@ -58,7 +66,7 @@ class Transit(SigningStore):
                     f"vault-transit:{name} is a key of type {kind}, but a validator needs a non-derived ed25519 key"
                 )
             case _:
-                raise OperatorError(
+                raise MissingKeyError(
                     f"vault-transit:{name}: no such key (status {status}); list the keys with `vault list transit/keys`"
                 )
         # Versions below the first limit are not listed, and those below the second fail to sign with status 500 (see
@@ -78,21 +86,35 @@ class Transit(SigningStore):
                 f"{mount or 'transit'}/restore/{key} backup=@FILE"
             )
         found = pub_key or max(known, key=lambda key: known[key])
-        return found, partial(self._sign, name, known[found], found)
+        return found, known[found]
 
-    def _sign(self, name: str, version: int, pub_key: str, sign_bytes: bytes) -> bytes:
+    def _signer(self, name: str, pub_key: str, version: int) -> Sign:
+        failures = 0
+
+        def sign(sign_bytes: bytes) -> bytes:
+            nonlocal failures, version
+            try:
+                signature = self._sign(name, version, sign_bytes)
+            except RefusedError:
+                raise
+            except UnavailableError:
+                failures += 1
+                if failures > 1:
+                    # A disabled version looks like a server error, and a deleted key like bad input. Find out which.
+                    _, version = self._find(name, pub_key, REQUEST_SECONDS)
+                raise
+            failures = 0
+            return signature
+
+        return sign
+
+    def _sign(self, name: str, version: int, sign_bytes: bytes) -> bytes:
         body = {"input": b64encode(sign_bytes).decode(), "key_version": version}
-        try:
-            status, answer = self._call("POST", name, "sign/*", body)
-        except UnavailableError:
-            # A version that has since been disabled looks like a server error, so check for that first.
-            self._find(name, pub_key)
-            raise
+        status, answer = self._call("POST", name, "sign/*", body, timeout=REQUEST_SECONDS)
         match answer:
             case {"data": {"signature": str(signature)}}:
                 return b64decode(signature.rpartition(":")[2])
             case _:
-                self._find(name, pub_key)
                 kind = InputRejectedError if status in _BAD_INPUT else UnavailableError
                 raise kind(f"vault-transit:{name}: signing failed (status {status})")
 
@@ -101,8 +123,7 @@ class Transit(SigningStore):
         if self._call("GET", name, "keys/*")[0] == HTTPStatus.OK:
             raise AlreadyThereError(f"vault-transit:{name}")
         # The first call generates a 4096-bit RSA wrapping key.
-        self._client.timeout = _RSA_KEYGEN_SECONDS
-        _, answer = self._call("GET", name, "wrapping_key")
+        _, answer = self._call("GET", name, "wrapping_key", timeout=_RSA_KEYGEN_SECONDS)
         wrapping_key = None
         match answer:
             case {"data": {"public_key": str(pem)}}:
@@ -113,16 +134,19 @@ class Transit(SigningStore):
                 "enable transit"
             )
         body = {"type": "ed25519", "ciphertext": _wrapped(pkcs8, wrapping_key), "hash_function": "SHA256"}
-        status, _ = self._call("POST", name, "keys/*/import", body)
+        status, _ = self._call("POST", name, "keys/*/import", body, timeout=_RSA_KEYGEN_SECONDS)
         if status not in {HTTPStatus.OK, HTTPStatus.NO_CONTENT}:
             raise OperatorError(f"cannot write vault-transit:{name} (status {status})")
 
-    def _call(self, method: str, name: str, what: str, body: Any = None) -> tuple[int, dict[str, Any]]:
+    def _call(
+        self, method: str, name: str, what: str, body: Any = None, *, timeout: float | None = None
+    ) -> tuple[int, dict[str, Any]]:
         """Call the Transit endpoint `what`, in which `*` stands for the key name."""
         mount, _, key = name.rpartition("/")
         path = f"{mount or 'transit'}/{what.replace('*', key)}"
         verb = "read" if method == "GET" else "update"
-        return self._client.ask(method, f"/{quote(path)}", name, f"no policy allows it to {verb} {path}", body=body)
+        denied = f"no policy allows it to {verb} {path}"
+        return self._client.ask(method, f"/{quote(path)}", name, denied, body=body, timeout=timeout)
 
 
 def _wrapped(pkcs8: bytes, wrapping_key: RSAPublicKey) -> str:

@@ -253,8 +253,8 @@ class Chain:
     @property
     def key_notice(self) -> Problem | None:
         """Any problem with the consensus key. It does not necessarily prevent signing."""
-        rejection = self.key.rejection if is_async(self.key) else None
-        return key_problem(self.key) or rejection or (Verbatim(self.loaded.notice) if self.loaded.notice else None)
+        warning = self.key.warning if is_async(self.key) else None
+        return key_problem(self.key) or warning or (Verbatim(self.loaded.notice) if self.loaded.notice else None)
 
     @property
     def key_silent_since(self) -> float | None:

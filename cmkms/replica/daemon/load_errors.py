@@ -7,8 +7,9 @@ import time
 from collections.abc import Container, Mapping
 from typing import Final
 
-from cmkms.core.errors import CmkmsError, CredentialError, RefusedError
+from cmkms.core.errors import CmkmsError, CredentialError
 from cmkms.core.votes.names import ChainId, KeyId, keys_of
+from cmkms.keys.stores.store import LOCKOUT_SECONDS, LockoutError
 from cmkms.monitoring.logs import Log
 from cmkms.problems import Problem, problem_of
 from cmkms.replica.daemon.fault_isolation import InternalError
@@ -16,8 +17,6 @@ from cmkms.replica.home.key_loading import KeyNotGeneratedError
 
 RETRY_SECONDS: Final = 5.0
 """Retry delay for a chain that failed to load or to apply new settings."""
-REFUSED_RETRY_SECONDS: Final = 600.0
-"""Retry delay when a key store refuses the key, since it may lock out a client that retries more often."""
 NOT_SERVED: Final = "cannot load this chain, so this replica does not sign for it"
 _FORMER_USED: Final = "cannot apply this chain's new settings; still signing with the previous ones"
 
@@ -71,7 +70,7 @@ class LoadErrors:
 
 
 def _pause_after(error: CmkmsError) -> float:
-    """Return the retry delay in seconds. Key stores lock out clients that they repeatedly refuse."""
+    """Return the retry delay in seconds. Some key stores lock an account after a few failed logins."""
     if isinstance(error, CredentialError):
         return math.inf
-    return REFUSED_RETRY_SECONDS if isinstance(error, RefusedError) else RETRY_SECONDS
+    return LOCKOUT_SECONDS if isinstance(error, LockoutError) else RETRY_SECONDS

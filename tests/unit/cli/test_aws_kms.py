@@ -5,21 +5,25 @@ import json
 import subprocess
 import sys
 from base64 import b64encode
+from collections import Counter
+from pathlib import Path
 
 import pytest
 
 from cmkms.config.rotation import RotatedKey
 from cmkms.core.errors import OperatorError, UnavailableError
 from cmkms.core.key import Unsignable
+from cmkms.keys import loading
 from cmkms.keys.consensus import KeyInStore
-from cmkms.keys.file import generate_key, load_key_file
+from cmkms.keys.file import encode_key, generate_key, load_key_file
+from cmkms.keys.stores import aws_client, aws_credentials, aws_kms, credentials
 from cmkms.keys.types import signed_by
 from cmkms.monitoring.logs import Log
 from cmkms.replica.home.key_loading import load_key
 from cmkms.replica.rotation.files import store_key
-from tests.support.aws_kms import ACCESS_KEY_ID, REGION, SECRET_ACCESS_KEY, SIGNING_ONLY
+from tests.support.aws_kms import ACCESS_KEY_ID, REGION, SECRET_ACCESS_KEY, SIGNING_ONLY, forget_aliases
 from tests.support.operator import CHAIN, Operator
-from tests.support.timeouts import eventually, within
+from tests.support.timeouts import eventually, wait_until, within
 
 pytestmark = pytest.mark.usefixtures("kms")
 
@@ -45,12 +49,34 @@ def user(operator, kms):
     return operator
 
 
+@pytest.fixture
+def impatient(monkeypatch):
+    """Make `key move` give up at once on a key that it cannot use yet."""
+    monkeypatch.setattr(aws_kms, "_PROPAGATION_PAUSES", ())
+    for name in ("_REPLICATION_SECONDS", "_CONCURRENT_WRITE_SECONDS"):
+        monkeypatch.setattr(loading, name, 0.0)
+
+
 def move(operator, place=PLACE):
     return operator.at_home("key", "move", "--to", place)
 
 
 def check(operator):
     return operator.at_home("key", "check")
+
+
+def signs(key):
+    try:
+        return signed_by(key.pub_key, b"vote", key.sign(b"vote"))
+    except UnavailableError:
+        return False
+
+
+def is_running(pid):
+    try:
+        return ") Z " not in Path(f"/proc/{pid}/stat").read_text()
+    except (FileNotFoundError, ProcessLookupError):
+        return False
 
 
 def without(operator, *settings):
@@ -197,7 +223,7 @@ def test_unsuitable_key_is_refused(user, kms, details, message):
 )
 @pytest.mark.slow
 def test_key_check_finds_out_that_signing_is_denied(user, kms, code, message):
-    kms.fail("Sign", code)
+    kms.fault = lambda operation, _arguments: code if operation == "Sign" else None
     assert message in check(user).failed
 
 
@@ -206,10 +232,13 @@ def test_throttling_and_dropped_connections_are_retried(user, kms):
     assert (check(user).code, kms.calls["Sign"]) == (0, 4)
 
 
-def test_repointed_alias_never_signs_with_the_other_key(user, kms):
+def test_repointed_alias_is_ignored_until_the_process_ends_and_then_refused(user, kms):
     key = user.loaded().key
     kms.do("UpdateAlias", AliasName=ALIAS, TargetKeyId=kms.create_key())
-    assert signed_by(key.pub_key, b"vote", key.sign(b"vote"))
+    for one in (key, user.loaded().key):
+        assert signed_by(key.pub_key, b"vote", one.sign(b"vote"))
+    assert kms.calls["GetPublicKey"] == 1
+    forget_aliases()
     user.edit(ALIAS, f"{ALIAS}#{key.pub_key.hex()}")
     assert "holds the wrong key" in check(user).refused
 
@@ -236,7 +265,7 @@ async def test_message_above_the_limit_is_refused_without_a_request(signature_of
     key, before = signature_of.key, kms.calls.total()
     assert isinstance(signature_of(bytes(4097)).result(), Unsignable)
     assert kms.calls.total() == before
-    assert "a message of 4,097 bytes: it accepts at most 4,096 bytes" in str(key.rejection)
+    assert "a message of 4,097 bytes: it accepts at most 4,096 bytes" in str(key.warning)
     assert signed_by(key.pub_key, bytes(4096), await signature_of(bytes(4096)))
 
 
@@ -251,7 +280,7 @@ async def test_throttled_extension_is_held_although_short_messages_are_signed(si
     assert not signature.done()
     kms.recover()
     assert signed_by(key.pub_key, extension, await signature)
-    assert (key.problem, key.rejection) == (None, None)
+    assert (key.problem, key.warning) == (None, None)
 
 
 @pytest.mark.slow
@@ -279,9 +308,53 @@ def test_renewed_credentials_are_picked_up_without_a_restart(user, kms, tmp_path
     key = user.loaded().key
     kms.access_key_id = "RENEWED"
     credentials.write_text(profile + kms.access_key_id)
-    with pytest.raises(UnavailableError, match="AWS rejected the credentials"):
-        key.sign(b"vote")
-    assert signed_by(key.pub_key, b"vote", key.sign(b"vote"))
+    wait_until(lambda: signs(key))
+
+
+@pytest.mark.slow
+def test_credential_process_runs_in_the_background_and_is_killed_if_it_hangs(user, tmp_path, monkeypatch):
+    """The credentials last 15 minutes, so botocore itself would run the helper for every signature."""
+    without(user, "access_key_id", "secret_access_key")
+    fields = {"Version": 1, "AccessKeyId": ACCESS_KEY_ID, "SecretAccessKey": "dummy", "Expiration": "%s"}
+    hang, pids = tmp_path / "hang", tmp_path / "pids"
+    (tmp_path / "helper.sh").write_text(
+        f"echo $$ >> {pids}\n[ ! -e {hang} ] || exec sleep 60\n"
+        f"printf '{json.dumps(fields)}' $(date -u -d '+15 minutes' +%FT%TZ)\n"
+    )
+    (tmp_path / "aws_config_file").write_text(f"[default]\ncredential_process = sh {tmp_path}/helper.sh\n")
+    key = user.loaded().key
+    pids.unlink()
+    assert ([signs(key) for _ in range(3)], pids.exists()) == ([True] * 3, False)
+
+    monkeypatch.setattr(credentials, "_RENEW_AFTER", 0.0)
+    key = user.loaded().key
+    hang.touch()
+    monkeypatch.setattr(aws_credentials, "LOGIN_SECONDS", 0.5)
+    wait_until(lambda: signs(key) and "the source of the AWS credentials failed" in str(key.warning), within(10))
+    wait_until(lambda: not any(is_running(pid) for pid in pids.read_text().split()))
+
+
+@pytest.mark.slow
+async def test_replica_signs_promptly_once_expired_key_material_is_imported_again(mover, kms):
+    whole = load_key_file(mover.key_file)
+    assert move(mover).code == 0
+    config = mover.config()
+    running = load_key(config, config.chains[0], Log()).key
+    kms.do("DeleteImportedKeyMaterial", KeyId=kms.describe(ALIAS)["Arn"])
+    forget_aliases()
+    keys, answers = (running, load_key(config, config.chains[0], Log()).key), asyncio.Queue()
+    for key in keys:
+        key.begin()
+        key.sign_soon(b"vote", answers.put_nowait)
+    await eventually(lambda: all("has expired or was never imported" in str(key.problem) for key in keys))
+
+    mover.write_secret("backup.json", encode_key(whole).decode())
+    mover.edit(PLACE, "priv/backup.json")
+    assert (await asyncio.to_thread(move, mover)).code == 0
+    for _ in keys:
+        assert await asyncio.wait_for(answers.get(), within(5)) == whole.sign(b"vote")
+    for key in keys:
+        key.end()
 
 
 @pytest.mark.slow
@@ -315,13 +388,37 @@ def test_key_is_imported_once_and_later_replicas_need_only_permission_to_sign(mo
 
 @pytest.mark.slow
 @pytest.mark.parametrize("step", ["CreateKey", "CreateAlias", "GetParametersForImport", "ImportKeyMaterial", "Sign"])
-def test_interrupted_move_keeps_the_key_file_and_resumes(mover, kms, step):
+def test_interrupted_move_keeps_the_key_file_and_resumes(mover, kms, step, impatient):
     before = mover.config_file.read_text()
-    kms.fail(step, "AccessDeniedException")
+    kms.fault = lambda operation, _arguments: "AccessDeniedException" if operation == step else None
     assert f"AWS does not allow kms:{step}" in move(mover).failed
     assert (mover.key_file.exists(), mover.config_file.read_text()) == (True, before)
+    kms.recover()
     assert move(mover).code == 0
     assert kms.key_states() == ["Enabled"]
+
+
+@pytest.mark.slow
+def test_move_waits_until_every_operation_sees_the_new_key(mover, kms, monkeypatch):
+    monkeypatch.setattr(aws_client, "_PAUSES", ())
+    seen = Counter()
+
+    def not_found_at_first(operation, _arguments):
+        is_late = kms.calls["CreateKey"] and operation != "CreateKey"
+        seen[operation] += bool(is_late)
+        return "NotFoundException" if is_late and seen[operation] == 1 else None
+
+    kms.fault = not_found_at_first
+    assert (move(mover).code, kms.key_states(), len(+seen)) == (0, ["Enabled"], 6)
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("step", ["CreateAlias", "ImportKeyMaterial", "GetPublicKey", "Sign"])
+def test_new_key_that_stays_invisible_is_not_blamed_on_its_name(mover, kms, step, impatient):
+    kms.fault = lambda operation, _arguments: "NotFoundException" if operation == step else None
+    assert "run the same command again in a minute" in move(mover).failed
+    kms.recover()
+    assert (mover.key_file.exists(), move(mover).code, kms.key_states()) == (True, 0, ["Enabled"])
 
 
 @pytest.mark.slow

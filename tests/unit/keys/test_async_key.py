@@ -9,7 +9,7 @@ from cmkms.core.errors import UnavailableError
 from cmkms.core.key import Unsignable
 from cmkms.keys.ed25519 import Ed25519Key
 from cmkms.keys.stores import async_key
-from cmkms.keys.stores.async_key import DeferredKey
+from cmkms.keys.stores.async_key import DeferredKey, UnloadedKey
 from cmkms.keys.stores.store import SILENT, InputRejectedError
 from cmkms.problems.keys import KeyStoreFails, KeyTimesOut
 from tests.support.timeouts import eventually
@@ -27,12 +27,12 @@ def signature_of(key, sign_bytes):
 async def test_signing_is_retried_until_the_store_responds():
     online = threading.Event()
 
-    def connect():
+    def load():
         if not online.is_set():
             raise UnavailableError("sealed")
-        return KEY.sign
+        return KEY
 
-    key = DeferredKey(KEY.pub_key, connect, SILENT)
+    key = UnloadedKey(KEY.pub_key, load, SILENT, limit=None)
     signed = signature_of(key, b"vote")
     await eventually(lambda: key.problem == KeyStoreFails("sealed"))
     online.set()
@@ -40,8 +40,7 @@ async def test_signing_is_retried_until_the_store_responds():
     assert key.problem is None
 
 
-async def test_error_in_device_library_is_reported_and_retried(monkeypatch):
-    monkeypatch.setattr(async_key, "_REFUSED_SECONDS", 0.1)
+async def test_error_in_device_library_is_reported_and_retried():
     fixed = threading.Event()
 
     def sign(sign_bytes):
@@ -49,7 +48,7 @@ async def test_error_in_device_library_is_reported_and_retried(monkeypatch):
             raise RuntimeError(KEY.expose_secret())
         return KEY.sign(sign_bytes)
 
-    key = DeferredKey(KEY.pub_key, lambda: sign, SILENT)
+    key = DeferredKey(KEY.pub_key, sign, SILENT)
     signed = signature_of(key, b"vote")
     await eventually(lambda: "the key store failed: RuntimeError" in str(key.problem))
     fixed.set()
@@ -63,13 +62,13 @@ async def test_message_that_a_healthy_store_fails_on_is_rejected_and_next_is_sig
             raise error
         return KEY.sign(sign_bytes)
 
-    key = DeferredKey(KEY.pub_key, lambda: sign, SILENT, sign)
+    key = DeferredKey(KEY.pub_key, sign, SILENT)
     await signature_of(key, bytes(2000))
     large, vote = signature_of(key, bytes(2500)), signature_of(key, b"vote")
     assert isinstance(await large, Unsignable)
     assert await vote == KEY.sign(b"vote")
-    assert (key.problem, "2,500 bytes" in str(key.rejection), "a secret" in str(key.rejection)) == (None, True, False)
-    assert "the longest that it has signed had 2,000 bytes" in str(key.rejection)
+    assert (key.problem, "2,500 bytes" in str(key.warning), "a secret" in str(key.warning)) == (None, True, False)
+    assert "the longest that it has signed had 2,000 bytes" in str(key.warning)
 
 
 @pytest.mark.parametrize(
@@ -81,7 +80,7 @@ async def test_message_that_a_healthy_store_fails_on_is_rejected_and_next_is_sig
     ],
 )
 async def test_message_is_held_rather_than_rejected_while_the_store_is_at_fault(monkeypatch, message, error, failures):
-    monkeypatch.setattr(async_key, "_OFFLINE_PAUSE_SECONDS", 0.01)
+    monkeypatch.setattr(async_key, "_MAX_PAUSE_SECONDS", 0.01)
     outcomes = iter(failures)
 
     def sign(sign_bytes):
@@ -89,9 +88,9 @@ async def test_message_is_held_rather_than_rejected_while_the_store_is_at_fault(
             raise error
         return KEY.sign(sign_bytes)
 
-    key = DeferredKey(KEY.pub_key, lambda: sign, SILENT, sign)
+    key = DeferredKey(KEY.pub_key, sign, SILENT)
     assert await signature_of(key, message) == KEY.sign(message)
-    assert key.rejection is None
+    assert key.warning is None
 
 
 async def test_hanging_device_is_reported_and_its_late_signature_is_used():
@@ -101,7 +100,7 @@ async def test_hanging_device_is_reported_and_its_late_signature_is_used():
         free.wait(60)
         return KEY.sign(sign_bytes)
 
-    key = DeferredKey(KEY.pub_key, lambda: slow, SILENT, slow)
+    key = DeferredKey(KEY.pub_key, slow, SILENT)
     signed = signature_of(key, b"vote")
     await eventually(lambda: isinstance(key.problem, KeyTimesOut))
     free.set()
@@ -110,8 +109,8 @@ async def test_hanging_device_is_reported_and_its_late_signature_is_used():
 
 
 async def test_invalid_signature_is_never_returned():
-    answers = [Ed25519Key(bytes(32)).sign, KEY.sign]
-    key = DeferredKey(KEY.pub_key, lambda: answers.pop(0), SILENT)
+    answers = [Ed25519Key(bytes(32)), KEY]
+    key = DeferredKey(KEY.pub_key, lambda _message: answers.pop(0).sign(b"vote"), SILENT)
     assert await signature_of(key, b"vote") == KEY.sign(b"vote")
     with pytest.raises(IndexError):
         answers.pop()
@@ -126,7 +125,7 @@ async def test_dead_device_is_detected_without_a_request(monkeypatch):
             raise UnavailableError("unplugged")
         return KEY.sign(sign_bytes)
 
-    key = DeferredKey(KEY.pub_key, lambda: sign, SILENT, sign)
+    key = DeferredKey(KEY.pub_key, sign, SILENT)
     began = key.problem_since
     key.begin()
     unplugged.set()
@@ -139,11 +138,11 @@ async def test_dead_device_is_detected_without_a_request(monkeypatch):
 def test_signs_again_after_chain_or_event_loop_restart():
     asked = []
 
-    def connect():
+    def load():
         asked.append("the store")
-        return KEY.sign
+        return KEY
 
-    key = DeferredKey(KEY.pub_key, connect, SILENT)
+    key = UnloadedKey(KEY.pub_key, load, SILENT, limit=None)
 
     async def life():
         assert await signature_of(key, b"vote") == KEY.sign(b"vote")

@@ -73,7 +73,7 @@ async def test_raw_bytes_that_the_key_store_rejects_get_an_error_and_the_next_re
             raise InputRejectedError("too long")
         return KEY.sign(content)
 
-    seat.raw_bytes_ids, seat.raw_bytes_key = CELESTIA, DeferredKey(KEY.pub_key, lambda: sign, SILENT, sign)
+    seat.raw_bytes_ids, seat.raw_bytes_key = CELESTIA, DeferredKey(KEY.pub_key, sign, SILENT)
     seat.raw_bytes_key.begin()
     async with node_of(seat, tmp_path) as node:
         await node.send(message(content=bytes(2500)) + message())

@@ -1,0 +1,75 @@
+"""Obtain AWS credentials from `config.toml` or from any of botocore's sources.
+
+botocore would renew credentials inside each request during their last 15 minutes, and discard valid ones if that failed
+in the last 10. We therefore take a snapshot, and leave the renewal to `Credentials`.
+"""
+
+from __future__ import annotations
+
+import shutil
+from bisect import bisect_left
+from typing import Final, NamedTuple
+
+from botocore.config import Config
+from botocore.credentials import RefreshableCredentials
+from botocore.exceptions import NoCredentialsError
+from botocore.loaders import Loader
+from botocore.session import Session
+
+from cmkms.keys.stores.credentials import LOGIN_SECONDS, Issued
+from cmkms.keys.stores.store import StoreTable
+
+_LOADER: Final = Loader()
+"""Shared by all sessions, each of which would otherwise parse and keep its own copy of the API models."""
+_ISSUER_CONFIG: Final = Config(connect_timeout=2, read_timeout=5, retries={"mode": "standard", "total_max_attempts": 2})
+"""The limits for STS and SSO. With botocore's defaults, one login could take five minutes."""
+_MAX_LIFETIME_SECONDS: Final = 36 * 3600
+"""The longest session that STS grants."""
+
+
+class AccessKey(NamedTuple):
+    """A snapshot of AWS credentials. Only temporary ones have a session token."""
+
+    id: str
+    secret: str
+    token: str | None
+
+    def __repr__(self) -> str:
+        return f"AccessKey({self.id})"
+
+
+def new_session(table: StoreTable) -> Session:
+    """Return a botocore session, which reads the AWS configuration files afresh."""
+    session = Session(profile=table.get("profile") or None)
+    session.register_component("data_loader", _LOADER)
+    return session
+
+
+def fetch(table: StoreTable, region: str) -> Issued[AccessKey]:
+    """Obtain new credentials. Raises `OperatorError`, or whatever botocore's credential providers raise."""
+    if table.get("access_key_id") or table.get("secret_access_key"):
+        table.needed("secret_access_key")
+        return Issued(AccessKey(table.needed("access_key_id"), table.secret("secret_access_key"), None), None)
+    session = new_session(table)
+    session.set_config_variable("region", region)
+    session.set_default_client_config(_ISSUER_CONFIG)
+    _limit_helpers(session)
+    if (found := session.get_credentials()) is None:
+        raise NoCredentialsError
+    frozen = found.get_frozen_credentials()
+    return Issued(AccessKey(frozen.access_key, frozen.secret_key, frozen.token), _lifetime(found))
+
+
+def _limit_helpers(session: Session) -> None:
+    """Have a `credential_process` killed at the deadline. botocore waits forever, so hung helpers would pile up."""
+    if timeout := shutil.which("timeout"):
+        for profile in session.full_config["profiles"].values():
+            if command := profile.get("credential_process"):
+                profile["credential_process"] = f"{timeout} -s KILL {LOGIN_SECONDS:g} {command}"
+
+
+def _lifetime(credentials: object) -> float | None:
+    """Return the seconds until credentials expire. botocore reveals only whether they expire within a given time."""
+    if not isinstance(credentials, RefreshableCredentials):
+        return None
+    return max(1, bisect_left(range(_MAX_LIFETIME_SECONDS), x=True, key=credentials.refresh_needed))

@@ -1,0 +1,139 @@
+"""Keep a key store's credentials current, so that a signature does not wait for a login.
+
+Credentials are renewed on a background thread well before they expire, and only the store decides when they have
+stopped working. An outage of whatever issues them therefore costs nothing for as long as they are valid.
+
+Renewal is triggered by use, so there is nothing to stop. A replica probes an idle signing key often enough for that.
+"""
+
+from __future__ import annotations
+
+import math
+import threading
+import time
+from collections.abc import Callable, Iterator
+from dataclasses import dataclass
+from typing import Final, Generic, TypeVar
+
+from cmkms.core.errors import CmkmsError, CredentialError, UnavailableError
+from cmkms.keys.stores.store import LOCKOUT_SECONDS, LockoutError, as_store_error
+
+_Secret = TypeVar("_Secret")
+_Result = TypeVar("_Result")
+
+LOGIN_SECONDS: Final = 15.0
+"""The deadline for a login, after which another may start. Credentials that arrive later are still used."""
+_RENEW_AFTER: Final = 2 / 3
+"""The fraction of their lifetime after which credentials are renewed."""
+_RETRY_SECONDS: Final = 5.0
+"""The delay before a failed renewal is repeated, and before credentials that have never worked are replaced."""
+_REPLACEMENT_SECONDS: Final = 0.5
+"""How long a rejected request waits for new credentials. It then fails, so that a retry can use the old ones again."""
+_FIRST_LOCKOUT_SECONDS: Final = 30.0
+"""The delay after a login that may count toward a lockout. It doubles up to `LOCKOUT_SECONDS`."""
+
+
+@dataclass(frozen=True, slots=True, repr=False)
+class Issued(Generic[_Secret]):
+    """The result of a login. `lifetime` is in seconds, and None if the issuer does not state it."""
+
+    secret: _Secret
+    lifetime: float | None
+
+
+class Credentials(Generic[_Secret]):
+    """The credentials for one store. Any thread may use them.
+
+    Attributes:
+        error: Why the latest login failed, or None if it succeeded.
+    """
+
+    def __init__(self, store: str, log_in: Callable[[], Issued[_Secret]], rejection: type[CmkmsError]) -> None:
+        """`store` names the store in errors. A request raises `rejection` if the store denies it access."""
+        self.error: CmkmsError | None = None
+        self._store = store
+        self._log_in = log_in
+        self._rejection = rejection
+        self._lock = threading.Lock()
+        self._newest: Issued[_Secret] | None = None
+        self._accepted: Issued[_Secret] | None = None
+        """The credentials that last worked. New ones can take a while to reach every server."""
+        self._login: threading.Thread | None = None
+        self._began = 0.0
+        self._renew_at = math.inf
+        self._blocked_until = 0.0
+        self._lockout_pause = 0.0
+
+    def use(self, request: Callable[[_Secret], _Result]) -> _Result:
+        """Make a request. It waits for a login only if there are no credentials yet, or if the store rejects them."""
+        rejection = None
+        for issued in self._candidates():
+            try:
+                result = request(issued.secret)
+            except self._rejection as error:
+                rejection = error
+            else:
+                self._accepted = issued
+                return result
+        # Clear the traceback, which would otherwise grow each time that the same error is raised.
+        raise (self.error or rejection or self._timeout()).with_traceback(None)
+
+    def _candidates(self) -> Iterator[Issued[_Secret]]:
+        """Yield the credentials to try, in order: the newest, those that last worked, and those from a new login."""
+        newest, accepted = self._newest, self._accepted
+        if newest is None:
+            self._renew(LOGIN_SECONDS)
+        else:
+            if time.monotonic() >= self._renew_at:
+                self._renew(0.0)
+            yield newest
+            if accepted is not None and accepted != newest:
+                yield accepted
+            # If the credentials were rejected from the start, a policy is probably missing. Do not flood the issuer.
+            is_early = newest != accepted and newest.lifetime and time.monotonic() < self._began + _RETRY_SECONDS
+            if self._newest is newest and not is_early:
+                self._renew(_REPLACEMENT_SECONDS)
+        if self._newest is not None and self._newest != newest:
+            yield self._newest
+
+    def _renew(self, wait: float) -> None:
+        """Start a login, unless one is in progress or could cause a lockout, and wait up to `wait` seconds for it."""
+        with self._lock:
+            now = time.monotonic()
+            if self._login is not None and now >= self._began + LOGIN_SECONDS:
+                self._login, self.error = None, self._timeout()
+            if self._login is None and now >= self._blocked_until:
+                self._login, self._began = threading.Thread(target=self._run, name="key store login", daemon=True), now
+                self._login.start()
+            login, remaining = self._login, self._began + LOGIN_SECONDS - now
+        if login is not None:
+            login.join(min(wait, remaining))
+
+    def _run(self) -> None:
+        began = time.monotonic()
+        try:
+            issued = self._log_in()
+        except Exception as error:  # noqa: BLE001 - credential providers raise all kinds of exceptions
+            with self._lock:
+                self._record_failure(as_store_error(error))
+        else:
+            with self._lock:
+                self._newest, self._login, self.error, self._lockout_pause = issued, None, None, 0.0
+                self._renew_at = began + _RENEW_AFTER * issued.lifetime if issued.lifetime else math.inf
+
+    def _record_failure(self, error: CmkmsError) -> None:
+        now = time.monotonic()
+        if isinstance(error, CredentialError):
+            self._blocked_until = math.inf
+        elif isinstance(error, LockoutError):
+            self._lockout_pause = min(max(2 * self._lockout_pause, _FIRST_LOCKOUT_SECONDS), LOCKOUT_SECONDS)
+            self._blocked_until = now + self._lockout_pause
+        elif self._login is not threading.current_thread():
+            return  # This login missed its deadline, and has been superseded.
+        self._login, self.error, self._renew_at = None, error, now + _RETRY_SECONDS
+
+    def _timeout(self) -> CmkmsError:
+        return UnavailableError(
+            f"{self._store}: no credentials were issued within {LOGIN_SECONDS:g} s; check the service or program that "
+            "issues them"
+        )
