@@ -259,6 +259,7 @@ def _move(
     ]
     if target.is_in_signing_store and isinstance(key, WholeKey):
         lines.append("The key cannot be exported from this store, so keep an offline backup of it.")
+        lines.append("Anyone whom the store allows to sign bypasses the guards, so allow only the replicas.")
     is_elsewhere = source.place != target.place if source.path is None else not is_key_file_in_use(config, source.path)
     if is_elsewhere and not (source.path and is_missing(source.path)):
         lines.append(f"{source.place} still holds the key. Delete it once nothing else uses it.")

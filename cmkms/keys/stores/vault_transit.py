@@ -7,6 +7,7 @@ https://developer.hashicorp.com/vault/api-docs/secret/transit.
 from __future__ import annotations
 
 import os
+import time
 from base64 import b64decode, b64encode
 from http import HTTPStatus
 from typing import Any, Final
@@ -49,9 +50,9 @@ class Transit(SigningStore):
         sign = self._signer(name, found, version)
         return DeferredKey(bytes.fromhex(found), sign, log, credentials=self._client.credentials)
 
-    def _find(self, name: str, pub_key: str, timeout: float | None = None) -> tuple[str, int]:
+    def _find(self, name: str, pub_key: str) -> tuple[str, int]:
         """Return the expected public key (by default the newest) and its version."""
-        status, answer = self._call("GET", name, "keys/*", timeout=timeout)
+        status, answer = self._call("GET", name, "keys/*")
         mount, _, key = name.rpartition("/")
         path = f"{mount or 'transit'}/keys/{key}"
         match answer:
@@ -89,28 +90,32 @@ class Transit(SigningStore):
         return found, known[found]
 
     def _signer(self, name: str, pub_key: str, version: int) -> Sign:
-        failures = 0
+        """Return a signing function. It gives up on a request early, unless the previous one was slow too."""
+        failures, is_slow = 0, False
 
         def sign(sign_bytes: bytes) -> bytes:
-            nonlocal failures, version
+            nonlocal failures, is_slow, version
+            began = time.monotonic()
             try:
-                signature = self._sign(name, version, sign_bytes)
+                signature = self._sign(name, version, sign_bytes, None if is_slow else REQUEST_SECONDS)
             except RefusedError:
                 raise
             except UnavailableError:
                 failures += 1
                 if failures > 1:
                     # A disabled version looks like a server error, and a deleted key like bad input. Find out which.
-                    _, version = self._find(name, pub_key, REQUEST_SECONDS)
+                    _, version = self._find(name, pub_key)
                 raise
+            finally:
+                is_slow = time.monotonic() - began >= REQUEST_SECONDS
             failures = 0
             return signature
 
         return sign
 
-    def _sign(self, name: str, version: int, sign_bytes: bytes) -> bytes:
+    def _sign(self, name: str, version: int, sign_bytes: bytes, timeout: float | None) -> bytes:
         body = {"input": b64encode(sign_bytes).decode(), "key_version": version}
-        status, answer = self._call("POST", name, "sign/*", body, timeout=REQUEST_SECONDS)
+        status, answer = self._call("POST", name, "sign/*", body, timeout=timeout)
         match answer:
             case {"data": {"signature": str(signature)}}:
                 return b64decode(signature.rpartition(":")[2])

@@ -247,6 +247,14 @@ async def test_request_that_is_never_answered_is_sent_again(replica, store):
     assert counts(store) == (2, 0)
 
 
+@only("vault-transit")
+async def test_store_that_always_misses_the_first_timeout_still_signs(replica, store, monkeypatch):
+    monkeypatch.setattr(vault_transit, "REQUEST_SECONDS", faulty_stores.SLOW_SECONDS / 2)
+    await running(replica, store)
+    store.requests.fail("slow")
+    assert [await replica.signs() for _ in range(3)] == [True] * 3
+
+
 @every_store
 async def test_expired_credentials_are_replaced(replica, store):
     await running(replica, store)
