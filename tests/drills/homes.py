@@ -20,6 +20,8 @@ async def set_up(site):
     await create_homes(site, key)
     if layout.custody is Custody.VAULT:
         await move_key(site, site.machines, site.vault.unused_place())
+    elif layout.custody is Custody.TRANSIT:
+        await move_key(site, site.machines, "vault-transit:validator")
     elif layout.in_aws_kms:
         await move_key(site, site.machines, site.aws_kms.unused_place())
     can_activate = site.program.options("cluster activate")  # The first release is activated by a flag of `start`.
@@ -97,7 +99,7 @@ async def _initialise(site, machine, sponsor):
     key = site.main.key
     if site.layout.in_shares:
         flags = ["--shares", "--public-key", key.public.hex(), *(f"--peer={member.line}" for member in site.machines)]
-    elif site.layout.in_aws_kms:
+    elif site.layout.in_signing_store:
         # Without the key in memory, a new host trusts only the members whose fingerprints it was given.
         flags = [f"--peer={member.line}" for member in site.machines]
     else:
@@ -106,8 +108,8 @@ async def _initialise(site, machine, sponsor):
     machine.home.parent.mkdir(exist_ok=True)
     await site.terminal.run(machine, "init", "--id", machine.name, f"--peer={machine.peer}", *flags)
     await _read_fingerprint(site, machine)
-    if site.layout.in_aws_kms:
-        site.aws_kms.admit(machine)
+    if site.layout.in_signing_store:
+        (site.aws_kms if site.layout.in_aws_kms else site.vault).admit(machine)
         machine.edit_config(r"\A", f'key = "{await place_of(site, sponsor, key)}"\n')
     elif not site.layout.in_shares:
         machine.install_secret(KEY_FILE, key.offline_copy.read_text())
@@ -140,7 +142,7 @@ async def add_chain_to(site, machines, network):
 
 async def move_key(site, machines, place, chain_option=None):
     for machine in machines:
-        if custody_of(place) is Custody.VAULT:
+        if custody_of(place) in {Custody.VAULT, Custody.TRANSIT}:
             site.vault.admit(machine)
         elif custody_of(place) is Custody.AWS_KMS:
             site.aws_kms.admit(machine)

@@ -16,6 +16,8 @@ from tests.support.aws_kms import SECRET_ACCESS_KEY, KmsEmulator
 
 PASSPHRASE = "the passphrase of a drill"
 _NONCE_BYTES = 12
+_TOKEN_SECONDS = 6
+"""Short enough that a replica renews its Vault token in every step."""
 
 
 @dataclass(frozen=True)
@@ -91,18 +93,19 @@ class Vault:
         except (ImportError, FileNotFoundError) as error:
             raise NotApplicableError(f"OpenBao is not installed: {error}") from None
         self._roles = set()
+        self._transit_rules = self._server.mount_transit()
         self.set_policy(allows_rotation=True)
 
     def set_policy(self, *, allows_rotation):
         paths = ["validator", "kms-*", *(["validator_*"] if allows_rotation else [])]
         capabilities = ["create", "read"] if allows_rotation else ["read"]
-        rules = {f"secret/data/{path}": capabilities for path in paths}
+        rules = {f"secret/data/{path}": capabilities for path in paths} | self._transit_rules
         self._server.allow(rules | ({} if allows_rotation else {"secret/data/validator_*": ["read"]}))
 
     def admit(self, machine):
         role, secret = f"cmkms-{machine.name}", f"secret-of-{machine.name}"
         if role not in self._roles:
-            self._server.add_role(role, secret)
+            self._server.add_role(role, secret, token_ttl=_TOKEN_SECONDS)
             self._roles.add(role)
         machine.install_secret("priv/secret-id", secret)
         for key, value in {"addr": self._server.url, "role_id": role, "secret_id": "file:priv/secret-id"}.items():

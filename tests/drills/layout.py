@@ -14,8 +14,13 @@ class Custody(Enum):
     FILE = "file"
     ENCRYPTED = "encrypted-file"
     VAULT = "vault"
+    TRANSIT = "vault-transit"
     AWS_KMS = "aws-kms"
     SHARES = "shares"
+
+    @property
+    def is_signing_store(self):
+        return self in {Custody.TRANSIT, Custody.AWS_KMS}
 
 
 @dataclass(frozen=True)
@@ -48,6 +53,10 @@ class Layout:
         return self.custody is Custody.AWS_KMS
 
     @property
+    def in_signing_store(self):
+        return self.custody.is_signing_store
+
+    @property
     def majority(self):
         return self.replicas // 2 + 1
 
@@ -65,6 +74,7 @@ STARTS = {
     "whole": Layout(),
     "shares": Layout(custody=Custody.SHARES),
     "openbao": Layout(custody=Custody.VAULT),
+    "transit": Layout(custody=Custody.TRANSIT),
     "aws-kms": Layout(custody=Custody.AWS_KMS),
     "relay": Layout(relay=True),
     "standalone": Layout(replicas=1),

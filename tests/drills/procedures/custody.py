@@ -1,4 +1,4 @@
-"""Procedures from KEYS.md: moving a whole key into an encrypted file, into Vault, and into and out of AWS KMS."""
+"""Procedures from KEYS.md: moving a whole key into an encrypted file or Vault, and into and out of a signing store."""
 
 from dataclasses import replace
 
@@ -7,8 +7,9 @@ from tests.drills.homes import KEY_FILE, move_key, place_of, restart_in_turn
 from tests.drills.keys import custody_of
 from tests.drills.layout import Custody
 from tests.drills.outcomes import require, until
-from tests.drills.steps import IN_KMS, NOT_IN_KMS, SEEDED_KEY, WHOLE_KEY, Need, step
+from tests.drills.steps import IN_KMS, REVEALED, SEEDED_KEY, WHOLE_KEY, Need, step
 
+_IN_SIGNING_STORE = Need(lambda layout: layout.in_signing_store, "the key is not in a signing store")
 _NO_OTHER_KEYS = Need(lambda layout: not (layout.pending or layout.discarded), "a rotation is in progress")
 
 
@@ -36,7 +37,7 @@ async def _move(site, target):
 
 @step(
     "key move",
-    needs=(WHOLE_KEY, NOT_IN_KMS, _elsewhere_than(Custody.ENCRYPTED)),
+    needs=(WHOLE_KEY, REVEALED, _elsewhere_than(Custody.ENCRYPTED)),
     then=_moved_to(Custody.ENCRYPTED),
     reconfigures=True,
 )
@@ -47,7 +48,7 @@ async def encrypt(site):
 
 @step(
     "key move",
-    needs=(WHOLE_KEY, NOT_IN_KMS, _elsewhere_than(Custody.VAULT)),
+    needs=(WHOLE_KEY, REVEALED, _elsewhere_than(Custody.VAULT)),
     then=_moved_to(Custody.VAULT),
     reconfigures=True,
 )
@@ -58,7 +59,7 @@ async def move_to_vault(site):
 
 @step(
     "key move",
-    needs=(WHOLE_KEY, SEEDED_KEY, _elsewhere_than(Custody.AWS_KMS)),
+    needs=(WHOLE_KEY, SEEDED_KEY, REVEALED),
     then=_moved_to(Custody.AWS_KMS),
     reconfigures=True,
 )
@@ -68,9 +69,11 @@ async def move_to_kms(site):
     await restart_in_turn(site)
 
 
-@step("key move", needs=(IN_KMS, _NO_OTHER_KEYS), then=_moved_to(Custody.FILE), is_rare=True, reconfigures=True)
+@step(
+    "key move", needs=(_IN_SIGNING_STORE, _NO_OTHER_KEYS), then=_moved_to(Custody.FILE), is_rare=True, reconfigures=True
+)
 async def leave_kms(site):
-    """Return from AWS KMS to a key file, using the offline copy."""
+    """Return from AWS KMS or Vault Transit to a key file, using the offline copy."""
     for machine in site.machines:
         # The default key file may belong to another chain by now.
         name = f"priv/{site.main.key.address}.json" if (machine.home / KEY_FILE).exists() else KEY_FILE

@@ -11,7 +11,7 @@ from tests.drills.checks import serving_machine
 from tests.drills.homes import restart_in_turn
 from tests.drills.layout import Custody
 from tests.drills.outcomes import until
-from tests.drills.steps import CLUSTER, NOT_IN_KMS, Need, sets, step
+from tests.drills.steps import CLUSTER, Need, sets, step
 from tests.support.releases import LAST_RELEASE
 
 _BUILD_WITHOUT_KEY_STATES = "dfe574fd"
@@ -102,7 +102,7 @@ async def leave_relay(site):
     await _point_at(site, [last], site.signer_address, site.main.node.address)
 
 
-@step(needs=(NOT_IN_KMS,), is_rare=True)
+@step(needs=(Need(lambda layout: not layout.in_aws_kms, "AWS KMS does not sign large messages"),), is_rare=True)
 async def raw_bytes(site):
     """Enable raw bytes signing for Celestia, sign some with the current key, and disable it again."""
     fields = ((0x0A, site.main.id.encode()), (0x12, b"a compact block"), (0x1A, b"compactBlock"))

@@ -9,20 +9,20 @@ from tests.drills.homes import place_of
 from tests.drills.keys import Key, custody_of, keep_offline, read_key
 from tests.drills.layout import Custody
 from tests.drills.outcomes import require, until
-from tests.drills.steps import CLUSTER, KEY_STATES, NOT_IN_KMS, UPGRADED, WHOLE_KEY, Need, discarding, sets, step
+from tests.drills.steps import CLUSTER, KEY_STATES, REVEALED, UPGRADED, WHOLE_KEY, Need, discarding, sets, step
 from tests.drills.terminal import together
 
 _PENDING = Need(lambda layout: layout.pending, "no key is pending")
 _NONE_PENDING = Need(lambda layout: not layout.pending, "a key is pending")
 _DISCARDED = Need(lambda layout: layout.discarded, "no key has been discarded")
 _ROTATABLE = Need(
-    lambda layout: layout.replicas > 1 or layout.pending or not layout.in_aws_kms,
-    "a key in AWS KMS is rotated to shares, which need several replicas",
+    lambda layout: layout.replicas > 1 or layout.pending or not layout.in_signing_store,
+    "a key in a signing store is rotated to shares, which need several replicas",
 )
 
 
 def _next_custody(layout):
-    return layout.pending or (Custody.SHARES if layout.in_aws_kms else layout.custody)
+    return layout.pending or (Custody.SHARES if layout.in_signing_store else layout.custody)
 
 
 def _prepared(layout):
@@ -52,7 +52,7 @@ async def _prepare(site, custody):
         site.used_addresses.add(key.address)
     place = await place_of(site, machine, key)
     require(custody_of(place) is custody, f"the new key is kept at {place}, but belongs in {custody.value}")
-    if custody is Custody.AWS_KMS:
+    if custody.is_signing_store:
         key = site.pending  # It was backed up before it was moved there.
     elif custody is not Custody.SHARES:
         copy = keep_offline(site.directory, read_key(place, site.vault if custody is Custody.VAULT else None))
@@ -165,7 +165,7 @@ async def delete_discarded(site):
     _require_deleted(site, site.discarded)
 
 
-@step("key rotate", needs=(_NONE_PENDING, UPGRADED, NOT_IN_KMS), is_rare=True)
+@step("key rotate", needs=(_NONE_PENDING, UPGRADED, REVEALED), is_rare=True)
 async def refused_rotation(site):
     """Try to rotate without an RPC node, with a read-only Vault policy, behind an outdated relay, and while jailed."""
     main, machine, command = site.main, site.any_machine(), _rotate_command(site)

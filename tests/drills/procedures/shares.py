@@ -9,7 +9,7 @@ from tests.drills.keys import custody_of
 from tests.drills.layout import Custody
 from tests.drills.outcomes import require
 from tests.drills.procedures.rotation import prepare
-from tests.drills.steps import CLUSTER, NOT_IN_KMS, SHARES, WHOLE_KEY, Need, sets, step
+from tests.drills.steps import CLUSTER, REVEALED, SHARES, WHOLE_KEY, Need, sets, step
 
 
 def _shred(place):
@@ -27,9 +27,7 @@ def _all_in_shares(layout):
     return replace(layout, custody=shares, pending=layout.pending and shares, discarded=layout.discarded and shares)
 
 
-@step(
-    "cluster change", needs=(CLUSTER, WHOLE_KEY, NOT_IN_KMS), then=_all_in_shares, reconfigures=True, may_discard=True
-)
+@step("cluster change", needs=(CLUSTER, WHOLE_KEY, REVEALED), then=_all_in_shares, reconfigures=True, may_discard=True)
 async def split(site):
     """Split the whole key into shares, and remove the key files."""
     places = [await place_of(site, machine, site.main.key) for machine in site.machines]
