@@ -3,5 +3,6 @@
   hosts: cmkms_replicas:cmkms_nodes
   become: true
   gather_facts: false
+  strategy: linear  # the hosts must move in step, whatever ansible.cfg says
   roles:
     - cmkms

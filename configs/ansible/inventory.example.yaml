@@ -6,6 +6,8 @@ all:
     cmkms_rpc: http://10.0.0.30:26657  # a sentry, not a load balancer
     cmkms_key_file: priv_validator_key.json  # relative to this file
     cmkms_shares: false  # true splits the key; without a key file, the replicas generate a new one
+    cmkms_init_options: [--http-addr, ":8080"]  # exposes the replicas' metrics, which are otherwise on loopback
+    cmkms_relay_options: [--http-addr, ":8081"]  # and the relay's
   children:
     cmkms_replicas:
       hosts:

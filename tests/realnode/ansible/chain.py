@@ -135,3 +135,11 @@ class Chain:
 
     def missed(self, first, last):
         return [height for height in range(first, last + 1) if not self.has_voted(height)]
+
+
+def deploy_and_sign(site, chain):
+    """Deploy, cut over and activate, and return a height at which the validator is voting."""
+    chain.start()
+    chain.cut_over(site.play())
+    site.cmkms("kms-0", "cluster", "activate", "--yes")
+    return chain.wait_for_vote()

@@ -2,8 +2,10 @@
 
 import os
 import platform
+import shutil
 import subprocess
 import sys
+import tarfile
 
 import pytest
 
@@ -11,12 +13,13 @@ from tests.realnode.ansible.chain import Chain
 from tests.realnode.ansible.servers import why_unavailable
 from tests.realnode.ansible.site import Site
 from tests.support.binaries import COMETBFT_0_38, Unavailable, binary
+from tests.support.guard_records import SIGNERS
 from tests.support.packaging.installation import REPOSITORY, run
 
 _PYTHON_VERSION = "import ensurepip, sys; print('%d.%d' % sys.version_info[:2])"
 
 
-@pytest.fixture(scope="module")
+@pytest.fixture(scope="session")
 def build_archive(tmp_path_factory):
     """Return a function that builds a commit for the servers' platform, or with `newer`, an empty commit after it."""
     if reason := why_unavailable():
@@ -40,12 +43,12 @@ def build_archive(tmp_path_factory):
     return build
 
 
-@pytest.fixture(scope="module")
+@pytest.fixture(scope="session")
 def archive(build_archive):
     return build_archive()
 
 
-@pytest.fixture(scope="module")
+@pytest.fixture(scope="session")
 def newer_archive(build_archive):
     return build_archive(newer=True)
 
@@ -65,3 +68,23 @@ def chain(site):
         pytest.skip(str(reason))
     (site.controller / site.variables["cmkms_key_file"]).write_text(chain.key)
     return chain
+
+
+@pytest.fixture
+def offline(tmp_path):
+    """A controller with a key file, no sentry, and an archive that has a version but nothing to install."""
+    with tarfile.open(archive := tmp_path / "cmkms-1.tar.gz", "w:gz") as packed:
+        packed.add(tmp_path, "cmkms-1", recursive=False)
+    site = Site(tmp_path, archive)
+    del site.variables["cmkms_rpc"]
+    shutil.copy(SIGNERS / "priv_validator_key.json", site.controller)
+    return site
+
+
+@pytest.fixture
+def bare_site(offline):
+    """That controller with running servers, for the checks that precede the installation."""
+    if reason := why_unavailable():
+        pytest.skip(f"no servers to deploy to: {reason}")
+    with offline:
+        yield offline

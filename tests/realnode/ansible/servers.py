@@ -41,6 +41,7 @@ mkdir /etc/systemd/system/sysinit.target.wants
 ln -s /lib/systemd/system/systemd-journald.service /etc/systemd/system/sysinit.target.wants
 tr -d - </proc/sys/kernel/random/uuid >/etc/machine-id
 echo "$1" >/etc/hostname
+rm -f /etc/resolv.conf
 printf '[Manager]\\nDefaultEnvironment={_NO_METADATA}\\n' >/etc/systemd/system.conf
 exec env -i container=test {SYSTEMD} --unit=multi-user.target
 """
@@ -102,6 +103,10 @@ class Server:
     def path(self, inside):
         """Return the path at which the test can access a file on this server."""
         return self.root / inside.lstrip("/")
+
+    def drop_replies(self, port, to):
+        """Make a TCP port look firewalled to another server."""
+        self.run("ip", "rule", "add", "to", to.address, "ipproto", "tcp", "sport", port, "blackhole")
 
     def destroy(self):
         """Cut the power and discard the disk."""

@@ -10,6 +10,7 @@ import shlex
 import shutil
 import subprocess
 import sys
+import tomllib
 from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass
 from pathlib import Path
@@ -55,6 +56,7 @@ class Site(Network):
         super().__init__(directory)
         self.controller = directory / "controller"
         self.controller.mkdir()
+        self.playbook = ANSIBLE / "cmkms.yaml"
         self._ssh = directory / "ssh"
         self._ssh.write_text(_SSH)
         self._ssh.chmod(0o755)
@@ -99,12 +101,31 @@ class Site(Network):
             **variables,
         }
         playbook = shutil.which(os.environ.get("CMKMS_TEST_ANSIBLE", "ansible-playbook"), path=environment["PATH"])
-        command = [playbook, "-i", "inventory.yaml", ANSIBLE / "cmkms.yaml", *options]
+        command = [playbook, "-i", "inventory.yaml", self.playbook, *options]
         streams = {"stdin": subprocess.DEVNULL, "stdout": subprocess.PIPE, "stderr": subprocess.STDOUT}
         how = {"cwd": self.controller, "env": environment, "timeout": _PLAYBOOK_SECONDS, "text": True}
         done = subprocess.run(command, check=False, **how, **streams)
         assert done.returncode == 0 or not check, done.stdout[-6000:]
         return Run(done.returncode, done.stdout)
+
+    def refusal(self, *options, **variables):
+        """Run the playbook, check that it fails without changing anything, and return its output."""
+        run = self.play(*options, check=False, **variables)
+        assert (run.code, run.changed) == (2, set()), run.output[-3000:]
+        return run.output
+
+    def host_variables(self, name):
+        return next(group["hosts"][name] for group in self.groups.values() if name in group["hosts"])
+
+    def pose_as(self, name, **os_release):
+        """Make a server look like another distribution, whose only Python suits Ansible but not cmkms."""
+        script = "cp /usr/bin/python3 /usr/bin/platform-python; rm -f /usr/bin/python3* /usr/local/bin/python3*"
+        lines = "".join(f'{key}="{value}"\n' for key, value in os_release.items())
+        self[name].run("sh", "-ec", f"{script}; cat >/etc/os-release", stdin=lines)
+        self.host_variables(name)["ansible_python_interpreter"] = "/usr/bin/platform-python"
+
+    def config(self, name):
+        return tomllib.loads(self[name].path("/var/lib/cmkms/config.toml").read_text())
 
     def unpack(self, name, archive):
         """Unpack a release on a server by hand, and return the path of its installer."""

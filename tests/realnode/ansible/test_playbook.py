@@ -7,11 +7,14 @@ import base64
 import json
 import re
 import shutil
+import tarfile
 import time
+from unittest.mock import ANY
 
 import pytest
 from nacl.signing import SigningKey
 
+from tests.realnode.ansible.chain import deploy_and_sign
 from tests.realnode.ansible.site import REPLICAS
 from tests.support.binaries import TMKMS, binary_or_skip
 from tests.support.machines import on
@@ -22,6 +25,7 @@ pytestmark = [pytest.mark.realnode, pytest.mark.timeout(800)]
 HOME = "/var/lib/cmkms"
 IN_KMS = "aws-kms:alias/validator"
 RELEASED = "dfe574fd"
+RELEASED_WITH_PLAYBOOK = "dc1fc9ad"
 STANDBY = "cmkms-relay-standby"
 PUBLIC_KEY = bytes(SigningKey(bytes(32)).verify_key)
 
@@ -51,7 +55,11 @@ def leaks(site, run, secret):
 
 def test_deploy_and_cut_over_without_leaking_keys(site, chain):
     chain.start()
+    site.variables["cmkms_rpc"] = site.variables["cmkms_rpc"].replace("//", "//cmkms:rpc-password@")
     deployed = site.play("-vvv")
+    (site.controller / "inventory.yaml").unlink()
+    assert leaks(site, deployed, "rpc-password") == []
+    assert deployed.commands("WARNING") == []
     identities = (json.loads(text) for (_, name), text in read_homes(site).items() if name.startswith("priv"))
     for key in (json.loads(chain.key), *identities):
         assert leaks(site, deployed, key["priv_key"]["value"]) == []
@@ -59,6 +67,7 @@ def test_deploy_and_cut_over_without_leaking_keys(site, chain):
     assert leaks(site, deployed, encoded_tar_header) == []
     assert site.status()["chains"][0]["guard"]["state"] == "unborn"
 
+    assert deployed.commands("sudo systemctl daemon-reload")
     chain.cut_over(deployed)
     [activate] = deployed.commands("sudo -u cmkms cmkms cluster activate")
     site.follow("kms-0", f"{activate} --yes")
@@ -84,15 +93,6 @@ def test_deployment_beside_tmkms_misses_no_block_while_the_node_restarts(site, c
     missed = chain.missed(last, chain.wait_for_vote())
     assert site.status()["chains"][0]["last_signed"]
     figure(f"0 of {last - first + 1} blocks missed before the cutover, and {len(missed)} during it")
-
-
-def deploy_and_sign(site, chain):
-    """Deploy, cut over and activate, and return a height at which the validator is voting."""
-    deployed = site.play()
-    chain.start()
-    chain.cut_over(deployed)
-    site.cmkms("kms-0", "cluster", "activate", "--yes")
-    return chain.wait_for_vote()
 
 
 @pytest.mark.proof
@@ -135,6 +135,26 @@ def test_rerun_changes_nothing_and_upgrade_misses_no_vote(site, chain, archive, 
 
 
 @pytest.mark.proof
+def test_upgrade_from_the_released_playbook_misses_no_vote(site, chain, archive, build_archive, tmp_path, figure):
+    released, playbook = build_archive(RELEASED_WITH_PLAYBOOK), site.playbook
+    with tarfile.open(released) as packed:
+        packed.extractall(tmp_path, filter="data")
+    [site.playbook] = tmp_path.glob("cmkms-*/configs/ansible/cmkms.yaml")
+    site.variables["cmkms_archive"] = str(released)
+    first, homes = deploy_and_sign(site, chain), read_homes(site)
+
+    site.playbook, site.variables["cmkms_archive"] = playbook, str(archive)
+    assert site.play("--check").changed == {*REPLICAS, "validator"}
+    assert_running(site, released)
+    assert site.play().commands("WARNING") == []
+    assert_running(site, archive)
+    last = chain.wait_for_vote()
+    assert chain.missed(first, last) == []
+    assert read_homes(site) == homes
+    figure(f"0 of {last - first + 1} blocks missed")
+
+
+@pytest.mark.proof
 def test_upgrade_of_a_released_cluster_that_was_installed_by_hand(site, chain, archive, build_archive):
     released, first = build_archive(RELEASED), site[REPLICAS[0]]
     installers = {name: site.unpack(name, released) for name in (*REPLICAS, "validator")}
@@ -171,18 +191,24 @@ def test_upgrade_of_a_released_cluster_that_was_installed_by_hand(site, chain, a
 def test_generate_shares_and_replace_a_lost_host(site, chain):
     del site.variables["cmkms_key_file"]
     site.variables["cmkms_shares"] = True
+    site.variables["cmkms_init_options"] += ["--recovery", PUBLIC_KEY.hex()]
     deployed = site.play()
     chain.register(json.loads(site.cmkms("kms-0", "key", "show", "--json")))
     chain.start()
     chain.cut_over(deployed)
     chain.wait_for_vote()
 
+    for name in REPLICAS:
+        site[name].run("sed", "-i", '1i log_format = "plain"\\non_outage = "refuse"', f"{HOME}/config.toml")
+    lost = site.config("kms-2")
     site.add("kms-2", site["kms-2"].address)
+    assert "kms-2 has no home" in site.play("--check", check=False).output
     stopped = site.play(check=False)
     assert (stopped.code, stopped.changed) == (2, {"kms-2"})
     assert list(site["kms-2"].path(HOME).iterdir()) == []
 
     said = "".join(site.follow("kms-2", command) for command in stopped.commands("sudo "))
+    assert site.config("kms-2") == lost | {"peer": ANY}
     add = re.search(r"cmkms cluster add \S+", said)[0].strip("`.")
     site.follow_together(REPLICAS[:2], f"sudo -u cmkms {add} --yes")
     assert site.play().changed == {"validator"}
@@ -194,10 +220,10 @@ def test_generate_shares_and_replace_a_lost_host(site, chain):
 @pytest.mark.proof
 def test_resume_interrupted_deployment_and_upgrade_before_cutover(site, chain, newer_archive):
     site.variables["cmkms_shares"] = True
-    key_file = site.controller / site.variables["cmkms_key_file"]
-    key_file.write_text("{}")
-    assert "priv_validator_key.json" in site.play(check=False).output.rpartition("Report on the homes")[2]
-    key_file.write_text(chain.key)
+    chain.start()
+    site.host_variables("kms-1")["cmkms_init_options"] = ["--log-level", "loud"]
+    assert "log_level" in site.play(check=False).output.rpartition("Report on the homes")[2]
+    del site.host_variables("kms-1")["cmkms_init_options"]
 
     # Make kms-2 fail after the other replicas have unpacked their homes.
     broken_tar = site["kms-2"].path("/usr/local/bin/tar")
@@ -222,7 +248,6 @@ def test_resume_interrupted_deployment_and_upgrade_before_cutover(site, chain, n
     assert site.play("--check").changed == {*REPLICAS, "validator"}
     upgraded = site.play()
     assert upgraded.changed == {*REPLICAS, "validator"}
-    chain.start()
     chain.cut_over(upgraded)
     site.cmkms("kms-0", "cluster", "activate", "--yes")
     chain.wait_for_vote()
@@ -258,7 +283,8 @@ def test_rerun_after_other_procedures(site, chain, kms):
         move_key(site, name, kms)
     for name in REPLICAS:
         site.cmkms(name, "chain", "add", "second-1", "--validator-addr", "tcp://10.0.0.20:26660", "--key", IN_KMS)
-    assert site.play().changed == set()
+    rerun = site.play()
+    assert (rerun.changed, rerun.commands("WARNING")) == (set(), [])
 
     site["validator"].run("sh", "-ec", "systemctl stop cmkms-relay; rm -r /var/lib/cmkms-relay")
     stopped = site.play(check=False)
@@ -272,6 +298,14 @@ def test_rerun_after_other_procedures(site, chain, kms):
     signatures = kms.calls["Sign"]
     chain.wait_for_vote()
     assert kms.calls["Sign"] >= signatures + 3
+
+    site.add("kms-0", site["kms-0"].address)
+    stopped = site.play(check=False)
+    assert "as in config.toml on kms-1: [aws-kms], chain second-1, key." in stopped.output
+    site.follow("kms-0", *stopped.commands("sudo -u cmkms cmkms init"))
+    replaced, peer = site.config("kms-0"), site.config("kms-1")
+    assert replaced["http_addr"] == peer["http_addr"]
+    assert all(replaced[key] == peer["chain"][0][key] for key in ("rpc", "validator_addr"))
 
 
 @pytest.mark.proof

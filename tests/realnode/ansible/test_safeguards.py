@@ -4,13 +4,10 @@ import base64
 import json
 import subprocess
 import sys
-import tarfile
 from pathlib import Path
 
 import pytest
 
-from tests.realnode.ansible.servers import why_unavailable
-from tests.realnode.ansible.site import Site
 from tests.support.guard_records import SIGNERS
 from tests.support.timeouts import wait_until
 
@@ -22,30 +19,6 @@ PROGRAMS = ()
 KEY_FILE = (SIGNERS / "priv_validator_key.json").read_text()
 SECRET = json.loads(KEY_FILE)["priv_key"]["value"]
 ENCODED = base64.b64encode(KEY_FILE.encode()).decode()
-
-
-@pytest.fixture
-def offline(tmp_path):
-    """A controller with a key file, and an archive that has a version but nothing to install."""
-    with tarfile.open(archive := tmp_path / "cmkms-1.tar.gz", "w:gz") as packed:
-        packed.add(tmp_path, "cmkms-1", recursive=False)
-    site = Site(tmp_path, archive)
-    (site.controller / site.variables["cmkms_key_file"]).write_text(KEY_FILE)
-    return site
-
-
-@pytest.fixture
-def site(offline):
-    if reason := why_unavailable():
-        pytest.skip(f"no servers to deploy to: {reason}")
-    with offline:
-        yield offline
-
-
-def refusal(site, *options, **variables):
-    run = site.play(*options, check=False, **variables)
-    assert (run.code, run.changed) == (2, set()), run.output[-3000:]
-    return run.output
 
 
 @pytest.mark.parametrize(
@@ -69,33 +42,33 @@ def test_key_in_a_variable_is_refused_without_being_printed(offline, name, value
     (offline.controller / "group_vars").mkdir()
     (offline.controller / "group_vars/all.yaml").write_text(vaulted.stdout)
     offline.variables[name] = value
-    output = refusal(offline, "--vault-password-file=password", "-vvvv", "--diff")
+    output = offline.refusal("--vault-password-file=password", "-vvvv", "--diff")
     assert f"The value of {name} looks like a private key" in output
     assert SECRET not in output
     assert ENCODED not in output
 
 
-def test_unrecognized_value_of_the_key_file_is_not_printed(site):
-    site.variables["cmkms_key_file"] = {"mnemonic": "abandon ability able"}
-    output = refusal(site, "-vvv")
+def test_unrecognized_value_of_the_key_file_is_not_printed(bare_site):
+    bare_site.variables["cmkms_key_file"] = {"mnemonic": "abandon ability able"}
+    output = bare_site.refusal("-vvv")
     assert "cmkms_key_file does not name a file" in output
     assert "abandon" not in output
 
 
-def test_variable_that_refers_to_facts_is_checked_once_they_are_known(site):
+def test_variable_that_refers_to_facts_is_checked_once_they_are_known(bare_site):
     address = "{{ ansible_facts.eth0.ipv4.address }}"
-    site.variables |= {"cmkms_address": address, "cmkms_relay_options": [f"--http-addr={address}:8081"]}
-    site.play("--check")
-    site.variables["cmkms_relay_options"] += ["--identity", SECRET]
-    output = refusal(site, "-vvv")
+    bare_site.variables |= {"cmkms_address": address, "cmkms_relay_options": [f"--http-addr={address}:8081"]}
+    bare_site.play("--check")
+    bare_site.variables["cmkms_relay_options"] += ["--identity", SECRET]
+    output = bare_site.refusal("-vvv")
     assert "The value of cmkms_relay_options looks like a private key" in output
     assert SECRET not in output
 
 
-def test_su_on_one_replica_is_refused(site):
-    site.variables["ansible_become"] = False
-    site.groups["cmkms_replicas"]["hosts"]["kms-2"] |= {"ansible_become": True, "ansible_become_method": "su"}
-    output = refusal(site, ANSIBLE_BECOME_ALLOW_SAME_USER="true")
+def test_su_on_one_replica_is_refused(bare_site):
+    bare_site.variables["ansible_become"] = False
+    bare_site.groups["cmkms_replicas"]["hosts"]["kms-2"] |= {"ansible_become": True, "ansible_become_method": "su"}
+    output = bare_site.refusal(ANSIBLE_BECOME_ALLOW_SAME_USER="true")
     assert "Pipelining is not in effect on kms-2" in output
     assert "Pipelining is not in effect on kms-1" not in output
 
@@ -108,36 +81,36 @@ def test_su_on_one_replica_is_refused(site):
         ((), {"ANSIBLE_DEBUG": "1"}, "In debug mode, Ansible would print the keys"),
     ],
 )
-def test_setting_that_would_expose_the_key_is_refused(site, options, variables, message):
-    output = refusal(site, *options, **variables)
+def test_setting_that_would_expose_the_key_is_refused(bare_site, options, variables, message):
+    output = bare_site.refusal(*options, **variables)
     assert f'"msg": "{message}' in output or f"files. {message}" in output
     assert SECRET not in output
 
 
-def configure_stopped_node(site):
-    config = site["validator"].path("/var/lib/cometbft/config")
+def configure_stopped_node(bare_site):
+    config = bare_site["validator"].path("/var/lib/cometbft/config")
     config.mkdir(parents=True)
     (config / "genesis.json").write_text("{}")
     (config / "config.toml").write_text('priv_validator_laddr = "tcp://0.0.0.0:26659"\n')
 
 
-def test_addresses_of_a_stopped_node_are_refused(site):
-    configure_stopped_node(site)
-    site.play("--check")
-    site.variables |= {"cmkms_relay_port": 26659, "cmkms_node_laddr": "tcp://127.0.0.1:26659"}
-    output = refusal(site)
+def test_addresses_of_a_stopped_node_are_refused(bare_site):
+    configure_stopped_node(bare_site)
+    bare_site.play("--check")
+    bare_site.variables |= {"cmkms_relay_port": 26659, "cmkms_node_laddr": "tcp://127.0.0.1:26659"}
+    output = bare_site.refusal()
     assert "cannot use port 26659: priv_validator_laddr in /var/lib/cometbft/config/config.toml has" in output
     assert "cannot dial tcp://127.0.0.1:26659" in output
 
 
-def test_port_of_a_listening_program_is_refused(site):
-    host = site["validator"]
+def test_port_of_a_listening_program_is_refused(bare_site):
+    host = bare_site["validator"]
     host.run("systemd-run", "systemd-socket-activate", "--listen=10.0.0.20:9440", "true")
     wait_until(lambda: ":24E0" in host.run("cat", "/proc/net/tcp"), 10, "the program listens")
-    assert "another program is listening on 10.0.0.20:9440" in refusal(site)
+    assert "another program is listening on 10.0.0.20:9440" in bare_site.refusal()
 
 
-def test_replicas_that_would_dial_a_node_directly_get_a_warning(site):
-    site.variables["cmkms_init_options"] = ["--validator-addr", "tcp://10.0.0.21:26659"]
-    output = site.play(check=False).output
+def test_replicas_that_would_dial_a_node_directly_get_a_warning(bare_site):
+    bare_site.variables["cmkms_init_options"] = ["--validator-addr", "tcp://10.0.0.21:26659"]
+    output = bare_site.play(check=False).output
     assert output.index("WARNING: The replicas will dial tcp://10.0.0.21:26659") < output.index("Unpack the archive")

@@ -1,22 +1,20 @@
 # Paths on the controller are relative to the inventory file.
+#
+# Only cmkms_archive and cmkms_node_user change an existing installation. If another variable differs from a host's
+# config.toml, the playbook reports that it was not applied.
+
+# The first four variables must be the same on every host.
 
 # The release to install or upgrade to. The default is the archive that this role was unpacked from or, in a checkout,
 # the one that `make dist` built last.
 cmkms_archive: ""
-
 # Required.
 cmkms_chain_id: ""
-
-# The remaining variables apply when the cluster is created. After that, edit config.toml on the hosts instead.
-
-# The RPC endpoint of a sentry, or a list of them.
-cmkms_rpc: []
 # The path of the validator's priv_validator_key.json, not its content. The file may be encrypted with ansible-vault.
 cmkms_key_file: ""
-# Split the key into shares. Without a key file, the replicas generate a new key that no host ever holds.
-cmkms_shares: "{{ shares | default(false) }}"
-# More options for `cmkms cluster init`, such as [--recovery, PUBKEY] or [--http-addr, ":8080"].
-cmkms_init_options: []
+# Split the key into shares. Without a key file, the replicas generate a new key that no host ever holds. The former
+# spelling, `shares: true`, still works with a warning; any other value of `shares` belongs to another role.
+cmkms_shares: "{{ shares | default(false) | string | lower in ['true', 'yes'] }}"
 
 # Per host: the address at which the replicas reach it, if that differs from the one that Ansible uses.
 cmkms_address: "{{ ansible_host | default(inventory_hostname) }}"
@@ -24,6 +22,11 @@ cmkms_address: "{{ ansible_host | default(inventory_hostname) }}"
 # Per replica: its ID and its port for peer traffic.
 cmkms_id: "{{ inventory_hostname }}"
 cmkms_peer_port: 9430
+# Per replica: the RPC endpoint of a sentry, or a list of them.
+cmkms_rpc: []
+# More options for `cmkms cluster init`, such as [--http-addr, ":8080"] or [--recovery, PUBKEY]. Only --http-addr,
+# --raft-addr, --rpc, --log-level and --log-format may differ between replicas.
+cmkms_init_options: []
 
 # Per node: the account that runs it (required), and the priv_validator_laddr that you will give it at the cutover. The node
 # must not be using that address yet.

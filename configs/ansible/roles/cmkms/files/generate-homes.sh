@@ -1,7 +1,9 @@
 #!/bin/sh
 # Run `cmkms cluster init` in memory, with the key file on standard input, and print each home as a base64 tar archive.
-# usage: generate-homes.sh OPTIONS...
+# usage: generate-homes.sh EDITS OPTIONS..., where each line of EDITS is a replica's ID and a sed command for its config.toml
 set -eu
+edits=$1
+shift
 umask 077
 work=$(mktemp -d /run/cmkms-homes.XXXXXX)
 trap 'rm -rf "$work"' EXIT
@@ -13,7 +15,11 @@ cat >priv_validator_key.json
 # Pass on what it says about the key, but not the steps that the playbook is about to take.
 sed '/^Created /d; /^  /d; /^$/,$d' output >&2
 cd homes
+printf '%s\n' "$edits" | while read -r id edit; do
+    [ -z "$id" ] || sed -i "$edit" "./$id/config.toml"
+done
 for id in *; do
+    /opt/cmkms/bin/cmkms config show --home "./$id" >/dev/null # Fails if a setting is invalid.
     tar -C "$id" -cf ../home.tar .
     printf '"%s": "%s"\n' "$id" "$(base64 -w 0 ../home.tar)"
 done

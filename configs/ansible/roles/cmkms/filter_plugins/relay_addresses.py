@@ -81,9 +81,10 @@ def _with_relay(node: Facts, dialed: Sequence[_Address], is_active: bool) -> Fac
             )
     if not node["saved_listen"]:
         problems += _setting_problems(node, is_active)
+    overrides = [] if node["saved_listen"] else _option_values(node["relay_options"], "--listen")
     return {
         **node,
-        "relay_listen": _join(listen.host, listen.port),
+        "relay_listen": [_join(listen.host, listen.port), *overrides][-1],
         "relay_address": _join(node["address"], listen.port),
         "relay_problems": problems,
     }
@@ -92,7 +93,7 @@ def _with_relay(node: Facts, dialed: Sequence[_Address], is_active: bool) -> Fac
 def _setting_problems(node: Facts, is_active: bool) -> Iterator[str]:
     """Check the other addresses that a new relay would be given. Its options override the playbook's own."""
     options = node["relay_options"]
-    laddr = [node["node_laddr"], *option_values(options, "--node")][-1]
+    laddr = [node["node_laddr"], *_option_values(options, "--node")][-1]
     if not is_active and (why := _suspected_conflict(node, _Address.parse(laddr))):
         yield (
             f"The relay on {node['name']} cannot dial {laddr} before the cutover: {why}. It could displace the node's "
@@ -100,7 +101,7 @@ def _setting_problems(node: Facts, is_active: bool) -> Iterator[str]:
             "it during the cutover."
         )
     for option, defaults in (("--listen", []), ("--http-addr", [_RELAY_HTTP_ADDR])):
-        for text in [*defaults, *option_values(options, option)][-1:]:
+        for text in [*defaults, *_option_values(options, option)][-1:]:
             if why := _conflict(node, _Address.parse(text), configured_only=True):
                 yield f"The relay on {node['name']} cannot use {text}: {why}. Set {option} in cmkms_relay_options."
 
@@ -142,14 +143,14 @@ def _join(host: str, port: int) -> str:
     return f"[{host}]:{port}" if ":" in host else f"{host}:{port}"
 
 
-def option_values(options: Sequence[object], name: str) -> list[str]:
+def _option_values(options: Sequence[object], name: str) -> list[str]:
     """Return the values of a command-line option, which may be written as `NAME VALUE` or `NAME=VALUE`."""
     values = re.findall(rf"(?:^| ){name}[= ](\S+)", " ".join(map(str, options)))
     return [part for value in values for part in value.split(",")]
 
 
 class FilterModule:
-    """The entry point through which Ansible loads the filters."""
+    """The entry point through which Ansible loads the filter."""
 
     def filters(self) -> dict[str, Callable[..., object]]:
-        return {"cmkms_with_relays": with_relays, "cmkms_option_values": option_values}
+        return {"cmkms_with_relays": with_relays}

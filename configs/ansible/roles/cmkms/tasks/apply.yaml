@@ -3,19 +3,15 @@
 
 - name: Stop if a host has lost its home
   ansible.builtin.include_tasks: missing_home.yaml
-  vars:
-    _cmkms_configured_relays: "{{ _cmkms_node_facts | selectattr('relay_home', 'eq', 'complete') | list }}"
-    _cmkms_without_home: >-
-      {{ _cmkms_replica_facts | selectattr('home', 'in', ['empty', 'incomplete']) | list
-         + _cmkms_node_facts | selectattr('relay_home', 'eq', 'empty') | list }}
-  when: (_cmkms_configured_relays if _cmkms_is_new_cluster else _cmkms_without_home) != []
+  when: _cmkms_is_home_missing
 
 - name: Create the homes
   ansible.builtin.include_tasks: create.yaml
   when: _cmkms_is_new_cluster
 
 - name: Start the replicas
-  ansible.builtin.import_tasks: start.yaml
+  ansible.builtin.include_tasks: start.yaml
+  when: _cmkms_is_unfinished
 
 - name: Upgrade one replica at a time
   ansible.builtin.include_tasks: upgrade.yaml
@@ -27,4 +23,10 @@
   ansible.builtin.import_tasks: relay.yaml
 
 - name: Check the cluster
-  ansible.builtin.import_tasks: report.yaml
+  ansible.builtin.import_tasks: health.yaml
+
+- name: Show the remaining steps
+  ansible.builtin.debug:
+    msg: "{{ lookup('ansible.builtin.template', 'next_steps.j2').splitlines() }}"
+  run_once: true
+  when: not _cmkms_has_signed

@@ -8,10 +8,14 @@
 # On a replica's host, `cluster init` can measure the round-trip time to the others and choose the lease duration.
 - name: Generate the homes in memory
   ansible.builtin.command:
-    argv: "{{ ['sh', '-c', lookup('ansible.builtin.file', 'generate-homes.sh'), 'generate-homes'] + _cmkms_options }}"
+    argv: "{{ ['sh', '-c', lookup('ansible.builtin.file', 'generate-homes.sh'), 'generate-homes', _cmkms_edits] + _cmkms_options }}"
     # Without the string filter, older versions of Ansible would parse the JSON.
     stdin: "{{ (lookup('ansible.builtin.file', _cmkms_key_path) if cmkms_key_file else '-') | string }}"
   vars:
+    _cmkms_edits: |
+      {% for replica in _cmkms_replica_facts %}{% for edit in replica.sed_script %}
+      {{ replica.id }} {{ edit }}
+      {% endfor %}{% endfor %}
     _cmkms_options: "{{ lookup('ansible.builtin.template', 'init_options.j2').splitlines() }}"
   delegate_to: "{{ _cmkms_replicas[0] }}"
   run_once: true

@@ -1,30 +1,41 @@
-- name: Wait until every replica is healthy
-  ansible.builtin.command: "{{ _cmkms_command }} cluster wait --home {{ _cmkms_home }} --all --skip-inactive"
-  register: _cmkms_health
-  changed_when: false
-  failed_when: false  # doctor gets to explain the problem first
+- name: Check each replica
   when: _cmkms_is_replica
+  check_mode: false
+  block:
+    - name: Wait until every replica is healthy
+      ansible.builtin.command: "{{ _cmkms_command }} cluster wait --home {{ _cmkms_home }} --all --skip-inactive"
+      register: _cmkms_health
+      changed_when: false
+      failed_when: false  # doctor gets to explain the problem first
 
-# Until the cutover, doctor reports that the cluster cannot sign, so its errors do not fail the run.
-- name: Run cmkms doctor
-  ansible.builtin.command: "{{ _cmkms_command }} doctor --home {{ _cmkms_home }}"
-  register: _cmkms_doctor
-  changed_when: false
-  failed_when: _cmkms_doctor.rc not in [0, 1]
-  when: _cmkms_is_replica
+    # Until the cutover, doctor reports that the cluster cannot sign, so its errors do not fail the run.
+    - name: Run cmkms doctor
+      ansible.builtin.command: "{{ _cmkms_command }} doctor --home {{ _cmkms_home }} --output json"
+      register: _cmkms_doctor
+      changed_when: false
+      failed_when: _cmkms_doctor.rc not in [0, 1] or _cmkms_doctor.stdout == ''
 
-- name: Show what doctor found
-  ansible.builtin.debug:
-    msg: "{{ _cmkms_doctor.stdout_lines | reject('match', 'ok ') | list or 'No problems.' }}"
-  when: _cmkms_is_replica
+    - name: Show what doctor found
+      ansible.builtin.debug:
+        msg: "{{ _cmkms_lines.splitlines() }}"
+      vars:
+        _cmkms_lines: |-
+          {% for finding in _cmkms_findings %}
+          {{ 'error   ' if finding.kind == 'bad' else 'warning ' }}{{ finding.about }}: {{ finding.text }}
+          {% else %}
+          No problems.
+          {% endfor %}
 
-- name: Fail if the cluster is not healthy
-  ansible.builtin.fail:
-    msg: "{{ _cmkms_health.stderr_lines[-1:] | join }}. See what doctor found above."
-  when: _cmkms_is_replica and _cmkms_health.rc != 0
+    - name: Fail if the cluster is not healthy
+      ansible.builtin.fail:
+        msg: "{{ _cmkms_health.stderr_lines[-1:] | join }}. See what doctor found above."
+      # Under --check, the installed release may be too old to know the command's options.
+      when: _cmkms_health.rc != 0 and not (_cmkms_health.rc == 2 and ansible_check_mode)
 
-- name: Show the remaining steps
-  ansible.builtin.debug:
-    msg: "{{ lookup('ansible.builtin.template', 'next_steps.j2').splitlines() }}"
-  run_once: true
-  when: _cmkms_chain.guard.height == 0
+    # The network test asks only for /status, whereas doctor makes the same calls as a guard.
+    - name: Fail if a guard could not use the sentry
+      ansible.builtin.fail:
+        msg: "{{ inventory_hostname }} cannot use the sentry: {{ _cmkms_failures | join('. ') }}."
+      vars:
+        _cmkms_failures: "{{ _cmkms_sentry_findings | selectattr('code', 'eq', 'rpc-fails') | map(attribute='text') | list }}"
+      when: _cmkms_failures != [] and not _cmkms_is_new_key

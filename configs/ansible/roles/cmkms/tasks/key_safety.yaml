@@ -25,3 +25,15 @@
     _cmkms_usual_causes: >-
       The usual causes are become_method su, a connection plugin other than ssh, -t in the SSH arguments, and an extra
       variable that turns ansible_pipelining off. Use the ssh plugin with sudo, or log in as root with ansible_become=false.
+
+- name: Check the key file
+  ansible.builtin.assert:
+    that: _cmkms_key_type == 'ed25519' or _cmkms_key_type == 'secp256k1' and not _cmkms_wants_shares
+    fail_msg: >-
+      {{ 'Only Ed25519 keys can be split into shares. Set cmkms_shares to false.' if _cmkms_key_type
+         else _cmkms_key_path ~ " does not hold a consensus key. Set cmkms_key_file to the validator's priv_validator_key.json." }}
+    quiet: true
+  vars:
+    _cmkms_key_type: "{{ lookup('ansible.builtin.file', _cmkms_key_path) | cmkms_key_type }}"
+  run_once: true
+  when: cmkms_key_file is truthy

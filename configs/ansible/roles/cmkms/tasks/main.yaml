@@ -5,25 +5,31 @@
     - name: Validate the inventory
       ansible.builtin.import_tasks: validate.yaml
 
+    - name: Read the variables
+      ansible.builtin.import_tasks: variables.yaml
+
     - name: Inspect the hosts
       ansible.builtin.import_tasks: inspect.yaml
 
-    - name: Protect the keys
-      ansible.builtin.import_tasks: key_safety.yaml
-      when: _cmkms_is_new_cluster and _cmkms_is_replica
+    - name: Check the variables and the hosts
+      ansible.builtin.import_tasks: host_checks.yaml
 
-    - name: Protect the nodes
-      ansible.builtin.import_tasks: node_safety.yaml
+    # This is the only change that precedes a check, because the remaining checks need a working program.
+    - name: Repair the installations that no longer run
+      ansible.builtin.include_tasks: repair.yaml
+      when: _cmkms_broken != [] and not ansible_check_mode
 
-    - name: Report what a real run would start from
+    - name: Check the services, the key and the network
+      ansible.builtin.include_tasks: cluster_checks.yaml
+      when: _cmkms_broken == [] or not ansible_check_mode
+
+    - name: Apply or preview the changes
+      ansible.builtin.include_tasks: "{{ 'preview.yaml' if ansible_check_mode else 'apply.yaml' }}"
+
+  # The warnings come last, where they are seen, and may explain a failure.
+  always:
+    - name: Show the warnings
       ansible.builtin.debug:
-        msg: >-
-          cmkms {{ _cmkms_host.installed or 'is not' }} {{ 'is ' if _cmkms_host.installed else '' }}installed,
-          and the archive contains {{ _cmkms_version }}.
-          {{ 'A new cluster would be created.' if _cmkms_is_new_cluster else 'The cluster exists.' }}
-      changed_when: _cmkms_is_new_cluster or _cmkms_host.installed != _cmkms_version
-      when: ansible_check_mode
-
-    - name: Apply the changes
-      ansible.builtin.include_tasks: apply.yaml
-      when: not ansible_check_mode
+        msg: "{{ _cmkms_warnings | map('regex_replace', '^', 'WARNING: ') | list }}"
+      run_once: true
+      when: _cmkms_warnings | default([]) != []

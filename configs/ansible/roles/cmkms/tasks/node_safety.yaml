@@ -1,16 +1,3 @@
-# The replicas' release may be older than the archive. If they do not respond, the checks assume an inactive cluster.
-- name: Find out which addresses the replicas dial
-  ansible.builtin.command: "{{ _cmkms_command }} status --home {{ _cmkms_home }} --output json"
-  delegate_to: "{{ _cmkms_responsive | first | default(inventory_hostname) }}"
-  vars:
-    _cmkms_responsive: "{{ _cmkms_replica_facts | selectattr('replica') | selectattr('installed') | map(attribute='name') | list }}"
-  run_once: true
-  register: _cmkms_status
-  changed_when: false
-  failed_when: false
-  check_mode: false
-  when: _cmkms_responsive != []
-
 - name: Check that the relays would not disturb the nodes
   ansible.builtin.assert:
     that: _cmkms_relay.relay_problems == []
@@ -23,14 +10,15 @@
   when: _cmkms_is_new_cluster and _cmkms_direct != []
   run_once: true
   vars:
-    _cmkms_direct: "{{ _cmkms_init_options | cmkms_option_values('--validator-addr') }}"
+    _cmkms_direct: "{{ _cmkms_cluster_settings.validator_addr | default([]) }}"
   block:
     - name: Show the warning about the node's current signer
       ansible.builtin.debug:
         msg: >-
           WARNING: The replicas will dial {{ _cmkms_direct | join(', ') }} as soon as they start. If another signer serves a
           node there, they can displace it when the node restarts, and the validator misses blocks until the cutover. Stop
-          that signer first, or list the node in cmkms_nodes instead of passing --validator-addr.
+          that signer first, or list the node in cmkms_nodes instead of passing --validator-addr. For the same reason, the
+          playbook does not test whether the replicas can reach it.
 
     # Ansible does not wait unless it runs in a terminal.
     - name: Wait for the operator to read the warning

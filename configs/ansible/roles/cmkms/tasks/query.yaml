@@ -3,6 +3,7 @@
   ansible.builtin.command: "{{ _cmkms_command }} identity show --home {{ _cmkms_home }} --output json"
   register: _cmkms_identity
   changed_when: false
+  check_mode: false
   when: inventory_hostname in _cmkms_running
 
 - name: Read the cluster's status
@@ -11,6 +12,7 @@
   run_once: true
   register: _cmkms_status
   changed_when: false
+  check_mode: false
 
 - name: Check that the cluster signs for this chain
   ansible.builtin.assert:
@@ -32,3 +34,19 @@
   retries: 30
   delay: 2
   changed_when: false
+  check_mode: false
+  when: _cmkms_running == _cmkms_replicas or _cmkms_is_home_missing
+
+# The relays accept exactly the replicas in the inventory.
+- name: Check that the inventory lists the cluster's members
+  ansible.builtin.assert:
+    that: _cmkms_members | symmetric_difference(_cmkms_listed) == []
+    fail_msg: >-
+      The cluster's members are {{ _cmkms_members | join(', ') }}, but the inventory lists {{ _cmkms_listed | join(', ') }}.
+      Correct the inventory, or change the membership with `cmkms cluster add` or `cmkms cluster remove`.
+    quiet: true
+  vars:
+    _cmkms_listed: "{{ _cmkms_identities | map(attribute='id') | list }}"
+    _cmkms_members: "{{ _cmkms_chain.guard.members or _cmkms_listed }}"
+  run_once: true
+  when: _cmkms_running == _cmkms_replicas

@@ -15,16 +15,3 @@
   ansible.builtin.import_tasks: query.yaml
   vars:
     _cmkms_running: "{{ _cmkms_replicas }}"
-
-# The relays accept exactly the replicas in the inventory.
-- name: Check that the inventory lists the cluster's members
-  ansible.builtin.assert:
-    that: _cmkms_members | symmetric_difference(_cmkms_listed) == []
-    fail_msg: >-
-      The cluster's members are {{ _cmkms_members | join(', ') }}, but the inventory lists {{ _cmkms_listed | join(', ') }}.
-      Correct the inventory, or change the membership with `cmkms cluster add` or `cmkms cluster remove`.
-    quiet: true
-  vars:
-    _cmkms_listed: "{{ _cmkms_identities | map(attribute='id') | list }}"
-    _cmkms_members: "{{ _cmkms_chain.guard.members or _cmkms_listed }}"
-  run_once: true

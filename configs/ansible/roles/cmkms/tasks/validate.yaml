@@ -12,7 +12,7 @@
     _cmkms_checks:
       - ok: "{{ _cmkms_unknown == [] }}"
         problem: Unknown variable {{ _cmkms_unknown | join(', ') }}; the variables are {{ _cmkms_known | join(', ') }}.
-      - ok: "{{ _cmkms_replicas | length > 1 }}"
+      - ok: "{{ 1 < _cmkms_replicas | length < 10 }}"
         problem: List three or five hosts in the cmkms_replicas group.
       - ok: "{{ (_cmkms_replicas + _cmkms_nodes) | difference(ansible_play_hosts) == [] }}"
         problem: The play must include every replica and node, so do not use --limit or serial.

@@ -10,8 +10,6 @@ _cmkms_is_replica: "{{ inventory_hostname in _cmkms_replicas }}"
 _cmkms_is_node: "{{ inventory_hostname in _cmkms_nodes }}"
 _cmkms_key_path: "{{ [inventory_dir, cmkms_key_file | default('', true) | string | expanduser] | path_join }}"
 _cmkms_archive_path: "{{ [inventory_dir, cmkms_archive | string | expanduser] | path_join }}"
-_cmkms_init_options: "{{ cmkms_init_options.split() if cmkms_init_options is string else cmkms_init_options }}"
-_cmkms_relay_options: "{{ cmkms_relay_options.split() if cmkms_relay_options is string else cmkms_relay_options }}"
 
 _cmkms_program: /opt/cmkms/bin/cmkms
 _cmkms_command: runuser -u cmkms -- {{ _cmkms_program }}
@@ -21,10 +19,22 @@ _cmkms_staged_home: "{{ _cmkms_home }}/.new-home.tar"
 _cmkms_release: /usr/local/src/cmkms-{{ _cmkms_version }}
 
 # Derived from the facts that inspect.yaml collects.
-_cmkms_replica_facts: "{{ _cmkms_replicas | map('extract', hostvars, '_cmkms_host') | list }}"
+_cmkms_hosts: "{{ ansible_play_hosts_all | map('extract', hostvars, '_cmkms_host') | list }}"
+_cmkms_replica_facts: "{{ _cmkms_replicas | map('extract', hostvars, '_cmkms_host') | list | cmkms_with_settings }}"
 _cmkms_node_facts: "{{ _cmkms_nodes | map('extract', hostvars, '_cmkms_host') | list | cmkms_with_relays(_cmkms_chain) }}"
 _cmkms_relay: "{{ _cmkms_node_facts | selectattr('name', 'eq', inventory_hostname) | first }}"
-_cmkms_is_new_cluster: "{{ _cmkms_replica_facts | rejectattr('home', 'in', ['empty', 'staged']) | list == [] }}"
+_cmkms_cluster_settings: "{{ hostvars[_cmkms_replicas[0]]._cmkms_host.cluster_settings }}"
+_cmkms_wants_shares: "{{ cmkms_shares | bool or 'shares' in _cmkms_cluster_settings }}"
+_cmkms_homes_found: "{{ _cmkms_replicas | map('extract', hostvars, ['_cmkms_host', 'home']) | list }}"
+_cmkms_relay_homes_found: "{{ _cmkms_nodes | map('extract', hostvars, ['_cmkms_host', 'relay_home']) | list }}"
+_cmkms_is_new_cluster: "{{ _cmkms_homes_found | difference(['empty', 'staged']) == [] }}"
+_cmkms_is_unfinished: "{{ _cmkms_is_new_cluster or _cmkms_homes_found | intersect(['staged', 'unpacking']) != [] }}"
+_cmkms_is_home_missing: >-
+  {{ 'complete' in _cmkms_relay_homes_found if _cmkms_is_new_cluster
+     else (_cmkms_homes_found + _cmkms_relay_homes_found) | intersect(['empty', 'incomplete']) != [] }}
+_cmkms_broken: "{{ _cmkms_hosts | selectattr('has_home') | rejectattr('runs') | map(attribute='name') | list }}"
+_cmkms_needs_install: "{{ not _cmkms_host.runs or _cmkms_host.installed != _cmkms_version }}"
+_cmkms_prerequisites: "{{ _cmkms_host | cmkms_prerequisites if _cmkms_needs_install else {'packages': [], 'problems': []} }}"
 
 # Derived from the running replicas, which query.yaml queries. _cmkms_chain is empty until one has responded.
 _cmkms_identities: >-
@@ -34,3 +44,14 @@ _cmkms_chain: >-
   {{ (_cmkms_status.stdout | default('{}', true) | from_json).chains | default([])
      | selectattr('chain_id', 'eq', cmkms_chain_id | string) | first | default({}) }}
 _cmkms_key: "{{ [_cmkms_keys.stdout | from_json] | flatten | selectattr('state', 'eq', 'signing') | first }}"
+_cmkms_is_in_shares: "{{ _cmkms_key.file is match('none') }}"
+_cmkms_has_signed: "{{ _cmkms_chain.guard.height | default(0) > 0 }}"
+# A key that the replicas generate needs no cutover, and its chain may not have started yet.
+_cmkms_is_new_key: >-
+  {{ (cmkms_key_file is falsy) if _cmkms_is_unfinished
+     else _cmkms_chain.guard.state | default('unborn') != 'unborn' and not _cmkms_has_signed }}
+
+# Derived from `cmkms doctor`, which health.yaml runs.
+_cmkms_findings: "{{ _cmkms_doctor.stdout | default('[]', true) | from_json | rejectattr('kind', 'eq', 'good') | list }}"
+_cmkms_sentry_findings: >-
+  {{ _cmkms_findings | selectattr('about', 'eq', 'rpc') | selectattr('text', 'contains', ' %s ' % cmkms_chain_id) | list }}
