@@ -11,9 +11,10 @@ import pytest
 from cmkms.config.settings import RELAY_PORT
 from tests.support.guard_records import SIGNERS
 from tests.support.packaging.installation import REPOSITORY
+from tests.support.packaging.playbook import ROLE
 
-ROLE = REPOSITORY / "configs/ansible/roles/cmkms"
 holds_key = runpy.run_path(ROLE / "filter_plugins/key_material.py")["holds_key"]
+key_type = runpy.run_path(ROLE / "filter_plugins/key_material.py")["key_type"]
 with_relays = runpy.run_path(ROLE / "filter_plugins/relay_addresses.py")["with_relays"]
 survey = runpy.run_path(ROLE / "library/cmkms_node_addresses.py")["survey"]
 
@@ -68,6 +69,23 @@ def test_key_is_recognized(value):
 )
 def test_ordinary_value_is_not_taken_for_a_key(value):
     assert not holds_key(value)
+
+
+@pytest.mark.parametrize(
+    ("content", "kind"),
+    [
+        (KEY_FILE, "ed25519"),
+        ("\ufeff" + KEY_FILE.replace("\n", "\r\n"), "ed25519"),
+        (base64.b64encode(SEED).decode() + "\n", "ed25519"),
+        (KEY_FILE.replace("Ed25519", "Secp256k1"), "secp256k1"),
+        (json.dumps({"priv_key": {"value": SECRET}}), ""),
+        ('{"height": "1"}', ""),
+        ("", ""),
+    ],
+    ids=["usual", "windows", "tmkms", "secp256k1", "node-key", "state", "empty"],
+)
+def test_consensus_key_file_is_told_from_other_files(content, kind):
+    assert key_type(content) == kind
 
 
 def test_playbook_and_installer_agree_with_the_cli_on_the_relay_port():

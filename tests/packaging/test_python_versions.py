@@ -30,7 +30,8 @@ def test_all_files_agree_on_newest_supported_python():
         r"^pythons=\$\{PYTHONS:-(.*)\}$", (REPOSITORY / "release" / "build.sh").read_text(), re.MULTILINE
     )
     assert wheels[1].split()[-1] == newest
-    assert f"sys.version_info < ({major}, {minor + 1})" in (REPOSITORY / "release" / "install.sh").read_text()
+    for script in ("release/install.sh", "configs/ansible/roles/cmkms/files/inspect.sh"):
+        assert f"sys.version_info < ({major}, {minor + 1})" in (REPOSITORY / script).read_text()
     assert re.findall(r"Python :: (3\.\d+)", (REPOSITORY / "pyproject.toml").read_text())[-1] == newest
     for page in ("README.md", "CONTRIBUTING.md", "docs/OPERATING.md"):
         assert f"Python 3.11 to {newest}" in (REPOSITORY / page).read_text()

@@ -114,13 +114,14 @@ class Chain:
         self._node.run("systemctl", "daemon-reload")
         self._node.run("systemctl", "start", "cometbft")
 
-    def _ask(self, method, **parameters):
-        with httpx.Client(transport=httpx.HTTPTransport(uds=str(self._sentry.path(_RPC_SOCKET)))) as client:
+    def _ask(self, method, server=None, **parameters):
+        socket = (server or self._sentry).path(_RPC_SOCKET)
+        with httpx.Client(transport=httpx.HTTPTransport(uds=str(socket))) as client:
             return client.get(f"http://sentry/{method}", params=parameters).json()["result"]
 
-    def height(self):
-        """Return the latest height whose commit is final."""
-        return int(self._ask("status")["sync_info"]["latest_block_height"]) - 1
+    def height(self, server=None):
+        """Return the latest height whose commit is final, according to `server` or else the sentry."""
+        return int(self._ask("status", server)["sync_info"]["latest_block_height"]) - 1
 
     def has_voted(self, height):
         """Return True if the commit at `height` has a valid precommit from our validator."""

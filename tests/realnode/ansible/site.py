@@ -142,9 +142,12 @@ class Site(Network):
         command = re.sub(r"sudo -u (\S+) ", r"runuser -u \1 -- ", command).replace("sudo ", "")
         return self[name].run("sh", "-ec", f"cd /root; {command}")
 
-    def follow_together(self, names, command):
-        with ThreadPoolExecutor(len(names)) as pool:
-            return list(pool.map(lambda name: self.follow(name, command), names))
+    def join(self, name, run, approvers):
+        """Set up a new replica with the commands that `run` printed, and add it on each of the `approvers`."""
+        said = "".join(self.follow(name, command) for command in run.commands("sudo "))
+        add = re.search(r"cmkms cluster add \S+", said)[0].strip("`.")
+        with ThreadPoolExecutor(len(approvers)) as pool:
+            list(pool.map(lambda member: self.follow(member, f"sudo -u cmkms {add} --yes"), approvers))
 
     def status(self, name=REPLICAS[0]):
         return json.loads(self.cmkms(name, "status", "--json"))

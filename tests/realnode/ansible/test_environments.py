@@ -5,6 +5,7 @@ import pytest
 from tests.realnode.ansible.chain import deploy_and_sign
 from tests.realnode.ansible.site import REPLICAS
 from tests.support.guard_records import SIGNERS
+from tests.support.timeouts import wait_until
 
 pytestmark = [pytest.mark.realnode, pytest.mark.proof, pytest.mark.timeout(800)]
 
@@ -138,3 +139,31 @@ def test_rerun_repairs_hosts_whose_python_was_replaced(site, chain, newer_archiv
     site.play()
     chain.wait_for_vote()
     assert site.play().changed == set()
+
+
+def test_sentry_that_has_lost_its_peers_is_refused(site, chain):
+    chain.start()
+    for name in ("validator", "other-1", "other-2"):
+        site["other-0"].run("ip", "route", "add", "blackhole", site[name].address)
+    stuck = chain.height()
+    wait_until(lambda: chain.height(site["validator"]) > stuck + 15, 120, "the chain moves on")
+    assert "cannot use the sentry at 10.0.0.30:26657: it is at height" in site.refusal("--check")
+
+
+def test_replacement_in_a_cluster_of_five_gets_its_threshold(site, chain):
+    names = [f"kms-{number}" for number in range(5)]
+    for number in (3, 4):
+        server = site.add(names[number], f"10.0.0.1{number}")
+        site.groups["cmkms_replicas"]["hosts"][server.name] = {"ansible_host": server.address}
+    site.variables |= {"cmkms_shares": True, "cmkms_init_options": ["--threshold", 3]}
+    deploy_and_sign(site, chain)
+
+    site.variables["cmkms_init_options"] = ["--threshold", 4]
+    site.add("kms-0", site["kms-0"].address)
+    stopped = site.play("--forks=2", check=False)
+    assert stopped.commands("WARNING: Not applied: the threshold is 3")
+    site.join("kms-0", stopped, approvers=names[1:])
+    site.play()
+    for name in names[3:]:
+        site[name].destroy()
+    chain.wait_for_vote()

@@ -207,10 +207,8 @@ def test_generate_shares_and_replace_a_lost_host(site, chain):
     assert (stopped.code, stopped.changed) == (2, {"kms-2"})
     assert list(site["kms-2"].path(HOME).iterdir()) == []
 
-    said = "".join(site.follow("kms-2", command) for command in stopped.commands("sudo "))
+    site.join("kms-2", stopped, approvers=REPLICAS[:2])
     assert site.config("kms-2") == lost | {"peer": ANY}
-    add = re.search(r"cmkms cluster add \S+", said)[0].strip("`.")
-    site.follow_together(REPLICAS[:2], f"sudo -u cmkms {add} --yes")
     assert site.play().changed == {"validator"}
     site["kms-0"].destroy()
     chain.wait_for_vote()

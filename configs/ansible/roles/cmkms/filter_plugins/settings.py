@@ -15,8 +15,9 @@ from typing import Any
 
 Facts = Mapping[str, Any]
 
-DEFAULTS = {"http_addr": "127.0.0.1:8080", "default_ttl": "400ms", "log_level": "info", "log_format": "auto"}
-RELAY_DEFAULTS = DEFAULTS | {"http_addr": "127.0.0.1:8081", "node_rpc": "http://127.0.0.1:26657"}
+_LOG_DEFAULTS = {"log_level": "info", "log_format": "auto"}
+DEFAULTS = _LOG_DEFAULTS | {"http_addr": "127.0.0.1:8080", "default_ttl": "400ms"}
+RELAY_DEFAULTS = _LOG_DEFAULTS | {"http_addr": "127.0.0.1:8081", "node_rpc": "http://127.0.0.1:26657"}
 _PER_REPLICA = ("http_addr", "log_level", "log_format", "rpc")
 _INHERITED = (*_PER_REPLICA, "default_ttl", "validator_addr", "allow_unsafe_disk")
 _FILE_ONLY = ("on_outage", "raw_bytes")

@@ -6,8 +6,9 @@ The module runs on the host's default Python, which may be as old as 3.6.
 
 Args:
     ports: The ports to test on this host, whose `address` is given too. See filter_plugins/network_plan.py.
+    node_rpc: With `ports`, the RPC endpoint of this host's node, whose `height` is returned if it is known.
     targets: The ports on other hosts to connect to.
-    sentries: The RPC endpoints to query, which must serve `chain_id`.
+    sentries: The RPC endpoints to query, which must serve `chain_id` and keep up with `node_heights`.
     stop: The name of a stand-in to stop.
 """
 
@@ -39,6 +40,7 @@ _DEADLINE_SECONDS = 15
 """The limit for all of one host's tests, since a socket timeout covers neither DNS nor a response that trickles in."""
 _LIFETIME_SECONDS = 120
 """How long a stand-in lives if the playbook is interrupted before it can stop it."""
+_MAX_LAG_BLOCKS = 10
 _MAX_CALLERS = 64
 _MAX_STATUS_BYTES = 1024 * 1024
 _RPC_ADVICE = (
@@ -193,11 +195,13 @@ def _get_status(url: str) -> bytes:
         return response.read(_MAX_STATUS_BYTES)
 
 
-def _query(url: str, chain_id: str) -> None:
+def _query(url: str, chain_id: str, node_heights: "list[int]") -> int:
+    """Check that an RPC endpoint is in sync with the chain, and return its height."""
     try:
         reply = json.loads(_get_status(url if "://" in url else f"http://{url}"))
         status = reply.get("result", reply)  # Sei sends no JSON-RPC envelope.
         network, is_catching_up = status["node_info"]["network"], status["sync_info"].get("catching_up")
+        height = int(status["sync_info"]["latest_block_height"])
     except (ssl.SSLError, socket.gaierror) as error:
         raise _TestFailedError(f"{_cause(error)}. Check the URL") from None
     except OSError as error:
@@ -208,6 +212,12 @@ def _query(url: str, chain_id: str) -> None:
         raise _TestFailedError(f"it is on chain {str(network)[:50]!a}, but cmkms_chain_id is {chain_id}")
     if is_catching_up:
         raise _TestFailedError("it is still catching up. Wait until it is in sync")
+    # A node that has lost its peers still claims to be in sync.
+    if any(other > height + _MAX_LAG_BLOCKS for other in node_heights):
+        raise _TestFailedError(
+            f"it is at height {height}, but the validator is at {max(node_heights)}. Check its peers"
+        )
+    return height
 
 
 def _origin(url: str) -> str:
@@ -215,11 +225,12 @@ def _origin(url: str) -> str:
     return url.split("://", 1)[-1].rpartition("@")[2].partition("/")[0].partition("?")[0]
 
 
-def probe(targets: "list[dict]", sentries: "list[str]", chain_id: str) -> "dict[str, list[str]]":
+def probe(targets: "list[dict]", sentries: "list[str]", chain_id: str, node_heights: "list[int]") -> dict:
     """Test all targets and sentries at once, and return the `problems` and the `sentry_problems`."""
     tests = [("problems", f"reach {one['name']} at {one['address']}", partial(_dial, one)) for one in targets]
     tests += [
-        ("sentry_problems", f"use the sentry at {_origin(url)}", partial(_query, url, chain_id)) for url in sentries
+        ("sentry_problems", f"use the sentry at {_origin(url)}", partial(_query, url, chain_id, node_heights))
+        for url in sentries
     ]
     failures = dict.fromkeys(range(len(tests)), f"no result within {_DEADLINE_SECONDS} s")
 
@@ -249,6 +260,8 @@ def main() -> None:
         "address": {},
         "targets": {"type": "list", "elements": "dict"},
         "sentries": {"type": "list", "elements": "str"},
+        "node_rpc": {},
+        "node_heights": {"type": "list", "elements": "int"},
         "chain_id": {},
         "stop": {},
     }
@@ -258,9 +271,13 @@ def main() -> None:
         stop(given["stop"])
         module.exit_json()
     elif given["ports"] is not None:
-        module.exit_json(**open_ports(given["ports"], given["address"]))
+        found = open_ports(given["ports"], given["address"])
+        if given["node_rpc"] != "none":
+            with suppress(_TestFailedError):  # The node need not be running.
+                found["height"] = _query(given["node_rpc"], given["chain_id"], [])
+        module.exit_json(**found)
     else:
-        module.exit_json(**probe(given["targets"], given["sentries"], given["chain_id"]))
+        module.exit_json(**probe(given["targets"], given["sentries"], given["chain_id"], given["node_heights"]))
 
 
 if __name__ == "__main__":

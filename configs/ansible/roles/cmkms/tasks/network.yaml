@@ -2,18 +2,24 @@
   cmkms_network:
     ports: "{{ inventory_hostname | cmkms_ports(_cmkms_replica_facts, _cmkms_node_facts, _cmkms_has_signed) }}"
     address: "{{ _cmkms_host.address }}"
+    node_rpc: "{{ _cmkms_relay_settings.node_rpc | default('http://127.0.0.1:26657') if _cmkms_is_node else 'none' }}"
+    chain_id: "{{ cmkms_chain_id | string }}"
+  vars:
+    _cmkms_relay_settings: "{{ _cmkms_host.saved_relay or _cmkms_host.relay_settings }}"
   register: _cmkms_listener
+  no_log: true  # an RPC URL may hold credentials
 
 - name: Connect from every replica to its peers, the relays and the sentries
   cmkms_network:
     targets: "{{ _cmkms_replica | cmkms_targets(_cmkms_replica_facts, _cmkms_node_facts, _cmkms_listeners) }}"
     sentries: "{{ _cmkms_replica.settings.rpc | default([]) }}"
+    node_heights: "{{ _cmkms_listeners.values() | selectattr('height', 'defined') | map(attribute='height') | list }}"
     chain_id: "{{ cmkms_chain_id | string }}"
   vars:
     _cmkms_replica: "{{ _cmkms_replica_facts | selectattr('name', 'eq', inventory_hostname) | first }}"
     _cmkms_listeners: "{{ dict(ansible_play_hosts | zip(ansible_play_hosts | map('extract', hostvars, '_cmkms_listener'))) }}"
   register: _cmkms_probe
-  no_log: true  # an RPC URL may hold credentials
+  no_log: true
   when: _cmkms_is_replica
 
 - name: Stop listening

@@ -45,6 +45,7 @@ _cmkms_chain: >-
      | selectattr('chain_id', 'eq', cmkms_chain_id | string) | first | default({}) }}
 _cmkms_key: "{{ [_cmkms_keys.stdout | from_json] | flatten | selectattr('state', 'eq', 'signing') | first }}"
 _cmkms_is_in_shares: "{{ _cmkms_key.file is match('none') }}"
+_cmkms_share_set: "{{ _cmkms_shares_shown.stdout | default('{}', true) | from_json }}"
 _cmkms_has_signed: "{{ _cmkms_chain.guard.height | default(0) > 0 }}"
 # A key that the replicas generate needs no cutover, and its chain may not have started yet.
 _cmkms_is_new_key: >-

@@ -1,0 +1,206 @@
+"""How the playbook reads an inventory, plans each host's settings and packages, and compares them with the homes."""
+
+import runpy
+import subprocess
+import tomllib
+
+import pytest
+
+from cmkms.config import settings
+from cmkms.config.value_sources import Flags
+from cmkms.config.writing import render_sample
+from tests.support.packaging.playbook import INVENTORY, ROLE, SETTINGS, hosts, with_homes
+
+review, with_settings, not_applied = INVENTORY["review"], SETTINGS["with_settings"], SETTINGS["not_applied"]
+prerequisites = runpy.run_path(ROLE / "filter_plugins/prerequisites.py")["prerequisites"]
+
+
+def test_playbook_knows_every_setting_of_a_replica_and_its_default():
+    flags = {one.key for one in (*settings.NODE_SETTINGS, *settings.CHAIN_SETTINGS) if one.flag}
+    assert flags - {*INVENTORY["PER_REPLICA_OPTIONS"], *INVENTORY["CLUSTER_OPTIONS"]} == {"id", "peer", "chain_id"}
+    assert {one.key for one in settings.RELAY_SETTINGS} - {*INVENTORY["RELAY_OPTIONS"]} == {
+        "pub_key",
+        "replica",
+        "identity",
+    }
+    for name, known in (("DEFAULTS", settings.NODE_SETTINGS), ("RELAY_DEFAULTS", settings.RELAY_SETTINGS)):
+        assert SETTINGS[name].items() <= {(one.key, one.default) for one in known}
+
+
+@pytest.mark.parametrize(
+    "options",
+    [
+        ["--http-addr", ":8080"],
+        ["--http-addr=:8080"],
+        ["--http-addr :8080"],
+        '--http-addr ":8080"\n',
+        [["--http-addr"], ":8080"],
+    ],
+)
+def test_options_are_accepted_as_people_write_them(options):
+    assert hosts({"init_options": options})[0]["replica_settings"] == {"http_addr": ":8080"}
+
+
+@pytest.mark.parametrize(
+    ("name", "variables", "problem"),
+    [
+        ("validator", {"chain_id": "other-1"}, "cmkms_chain_id must be the same"),
+        ("validator", {"key_file": "other.json"}, "cmkms_key_file must be the same"),
+        ("kms1", {"archive": "old.tar.gz"}, "has one value on kms0, kms2 and another on kms1."),
+        ("kms2", {"shares": "yes"}, "cmkms_shares must be the same"),
+        ("kms2", {"init_options": "--default-ttl 1s"}, "--default-ttl in cmkms_init_options must be the same"),
+        ("kms2", {"init_options": "--shares"}, "--shares in cmkms_init_options must be the same"),
+        ("validator", {"rpc": "http://sentry"}, "cmkms_rpc has no effect on validator"),
+        ("kms0", {"relay_port": 9441}, "cmkms_relay_port has no effect on kms0"),
+        ("kms0", {"init_options": "--chain-id other-1"}, "has --chain-id, but takes only"),
+        ("validator", {"relay_options": "--identity other.json"}, "has --identity, but takes only"),
+        ("kms0", {"init_options": "--http-addr 8080"}, "needs HOST:PORT or :PORT"),
+        ("kms0", {"init_options": "--rpc"}, "has no value for --rpc"),
+        ("kms0", {"init_options": {"http_addr": ":8080"}}, "does not start with an option"),
+        ("kms0", {"rpc": "(undefined)"}, "cmkms_rpc on kms0 refers to an undefined variable"),
+        ("kms0", {"id": "kms1"}, "kms0, kms1 have the same cmkms_id"),
+        ("kms0", {"id": "ip-10-0-0-10.eu-central-1.compute.internal"}, "Set cmkms_id on kms0"),
+        ("kms0", {"address": "10.0.0.11"}, "would use the same port at 10.0.0.11"),
+        ("kms0", {"address": "10.0.0.10:9430"}, "without a port"),
+        ("kms0", {"peer_port": 70000}, "Set cmkms_peer_port on kms0"),
+        ("validator", {"node_laddr": "/run/privval.sock"}, "Set cmkms_node_laddr on validator to unix:///PATH"),
+        ("validator", {"node_laddr": "unix:///home/gaia/privval.sock"}, "cannot access home directories"),
+    ],
+)
+def test_variable_that_would_not_be_honored_is_refused(name, variables, problem):
+    assert problem in review(hosts(**{name: variables}))["problems"][0]
+
+
+@pytest.mark.parametrize(
+    "inventory",
+    [
+        hosts({"rpc": "http://sentry", "node_user": "gaia"}, kms1={"rpc": "http://nearer"}),
+        hosts({"shares": True}, kms1={"shares": "yes"}),
+        hosts(kms0={"address": "[fd00::10]"}, kms1={"address": "fd00::10", "peer_port": 9431}),
+        hosts(**{name: {"init_options": f"--http-addr {name}:8080"} for name in ("kms0", "kms1", "kms2", "validator")}),
+    ],
+)
+def test_ordinary_inventory_is_accepted(inventory):
+    assert review(inventory) == {"problems": [], "warnings": []}
+
+
+def test_unused_value_is_only_a_warning_if_it_cannot_affect_the_result():
+    overridden = hosts({"rpc": "http://sentry"}, validator={"rpc": "http://other"})
+    existing = with_homes(hosts(kms0={"init_options": "--key key.json"}), "")
+    for inventory in (overridden, existing):
+        assert [len(review(inventory)[kind]) for kind in ("problems", "warnings")] == [0, 1]
+
+
+def edited(replica):
+    """Return the settings that a replica's sed script leaves in a generated config.toml."""
+    sample = render_sample(Flags(http_addr="127.0.0.1:8080", chain_id="celestia"))
+    return tomllib.loads(subprocess.check_output(["sed", "\n".join(replica["sed_script"])], input=sample, text=True))
+
+
+def test_new_replica_gets_its_own_settings_verbatim():
+    url = "https://user:p\\&\"'$é@sentry/a?b=c"
+    own = {"rpc": url, "address": "nat.example", "peer_port": 9431, "init_options": "--http-addr :9 --log-level debug"}
+    config = edited(with_settings(hosts(kms1=own)[:3])[1])
+    assert config.items() >= {"rpc": [url], "raft_addr": ":9431", "http_addr": ":9", "log_level": "debug"}.items()
+
+
+def replacement(config, *shared, **own):
+    inventory = hosts(*shared, **own)
+    return with_settings([*with_homes(inventory[:2], config), inventory[2]])[2]
+
+
+@pytest.mark.parametrize(
+    ("peers", "new"), [(":8080", ":8080"), ("10.0.0.10:8080", "10.0.0.12:8080"), ("192.0.2.1:8080", "ADDRESS:8080")]
+)
+def test_replacement_gets_the_counterpart_of_its_peers_monitoring_address(peers, new):
+    assert replacement(f'http_addr = "{peers}"')["settings"] == {"http_addr": new}
+
+
+def test_replacement_follows_its_peers_unless_the_inventory_singles_it_out():
+    config, stale = 'rpc = "http://current"', {"rpc": "http://former"}
+    assert replacement(config, stale)["settings"]["rpc"] == ["http://current"]
+    assert replacement(config, stale, kms2={"rpc": "http://own"})["settings"]["rpc"] == ["http://own"]
+
+
+def test_replacement_gets_its_chains_settings_but_no_credentials():
+    config = """
+        vault.token = "secret"
+        shares = {renew = "1h", sealed_by = "vault:secret"}
+        chain = [{id = "other-1", rpc = "other"}, {id = "testnet-1", on_outage = "refuse", raw_bytes = ["none"]}]
+    """
+    new = replacement(config)
+    assert new["settings"] == {}
+    assert edited(new).items() >= {"on_outage": "refuse", "raw_bytes": ["none"], "shares": {"renew": "1h"}}.items()
+    [peer] = with_homes(hosts()[:1], config)
+    assert peer["saved"]["omitted"] == ["[vault]", "sealed_by", "chain other-1"]
+    assert "secret" not in str(peer)
+
+
+@pytest.mark.parametrize(
+    ("config", "variables", "difference"),
+    [
+        ("", {"rpc": "http://a"}, "rpc is not set, but the inventory has http://a."),
+        ('rpc = "https://u:secret@a/secret"', {"rpc": "u:secret@b?secret"}, "rpc is https://...@a/..., but"),
+        ('rpc = "https://a/old-secret"', {"rpc": "https://a/secret"}, "the inventory has other credentials"),
+        ("", {"init_options": "--http-addr :8080"}, "http_addr is 127.0.0.1:8080, but the inventory has :8080."),
+        ("", {"init_options": "--default-ttl 1s"}, "on all replicas at once"),
+        ("", {"peer_port": 9431}, "the replica is kms0=10.0.0.10:9430, but the inventory has kms0=10.0.0.10:9431."),
+        ("", {"id": "first"}, "the inventory has first="),
+    ],
+)
+def test_difference_from_an_existing_home_is_reported(config, variables, difference):
+    [found] = not_applied(with_homes(hosts(kms0=variables), config))
+    assert found.startswith("Not applied on kms0: ")
+    assert difference in found
+    assert "secret" not in found
+
+
+def test_equivalent_and_unmanaged_settings_are_not_reported():
+    config = 'rpc = "tcp://b:1/, a:1"\nhttp_addr = "0.0.0.0:8080"\nlog_format = "json"'
+    variables = {"rpc": ["http://a:1", "http://b:1"], "init_options": "--http-addr :8080 --log-level info"}
+    assert not_applied(with_homes(hosts(variables), config)) == []
+
+
+def system(family="debian", version="12", **changes):
+    usual = {"name": "kms0", "architecture": "x86_64", "glibc": "glibc 2.34", "free_mib": 9000, "missing_tools": ""}
+    return (
+        usual
+        | {"os_name": family, "os_family": family, "os_version": version, "python": "", "has_venv": False}
+        | changes
+    )
+
+
+@pytest.mark.parametrize(
+    ("host", "manager", "packages"),
+    [
+        (system(python="python3"), "apt-get", "python3-venv"),
+        (system("ubuntu debian", "22.04"), "apt-get", "python3.11-venv"),
+        (system("ubuntu debian", "22.04", python="python3.12"), "apt-get", "python3.12-venv"),
+        (system("rhel fedora", "9.2"), "dnf", "python3.11"),
+        (system("rocky rhel centos fedora", "9.10", missing_tools="tar "), "dnf", "tar python3.12"),
+        (system("centos rhel fedora", "9"), "dnf", "python3.12"),
+        (system("amzn fedora", "2023"), "dnf", "python3.11"),
+    ],
+)
+def test_distribution_gets_its_packages(host, manager, packages):
+    plan = prerequisites(host)
+    assert (plan["command"].split()[0], plan["command"].partition(" -y ")[2], plan["problems"]) == (
+        manager,
+        packages,
+        [],
+    )
+
+
+@pytest.mark.parametrize(
+    ("host", "problem"),
+    [
+        (system("ubuntu debian", "20.04"), "needs Python 3.11"),
+        (system("amzn centos rhel fedora", "2"), "needs Python 3.11"),
+        (system("arch", "", has_venv=True, missing_tools="tar"), "Install tar"),
+        (system(has_venv=True, architecture="armv7l"), "only on x86-64 and arm64"),
+        (system(has_venv=True, glibc=""), "needs glibc 2.28"),
+    ],
+)
+def test_unsupported_system_is_refused(host, problem):
+    [found] = prerequisites(host)["problems"]
+    assert problem in found
