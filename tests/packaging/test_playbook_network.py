@@ -67,14 +67,14 @@ def test_stand_in_identifies_itself_until_it_is_stopped():
         def dial(token):
             return "".join(probe([port | {"name": "the relay", "token": token}], [], "", [])["problems"])
 
-        opened = run_module(ports={"relay": port})
+        opened = run_module(ports={"relay": port}, stand_in=port["address"])
         try:
             assert dial(opened["tokens"]["relay"]) == ""
             assert "another host or program accepted the connection" in dial("another token")
             assert "Address already in use" in run_module(ports={"relay": port})["problems"][0]
             assert run_module(ports={"relay": port | {"is_running": True}})["tokens"] == {"relay": ""}
         finally:
-            run_module(stop=opened["stand_in"])
+            run_module(stand_in=port["address"])
         assert "Connection refused. Open port" in dial(opened["tokens"]["relay"])
 
 

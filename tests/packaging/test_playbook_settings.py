@@ -126,7 +126,9 @@ def test_replacement_gets_its_chains_settings_but_no_credentials():
     config = """
         vault.token = "secret"
         shares = {renew = "1h", sealed_by = "vault:secret"}
-        chain = [{id = "other-1", rpc = "other"}, {id = "testnet-1", on_outage = "refuse", raw_bytes = ["none"]}]
+        chain_id = "other-1"
+        rpc = "other"
+        chain = [{id = "testnet-1", on_outage = "refuse", raw_bytes = ["none"]}]
     """
     new = replacement(config)
     assert new["settings"] == {}

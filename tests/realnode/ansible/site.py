@@ -43,6 +43,11 @@ class Run:
         """The hosts on which anything changed."""
         return set(re.findall(r"(?m)^(\S+) +: ok=\d+ +changed=[1-9]", self.output))
 
+    @property
+    def warnings(self):
+        """The playbook's own warnings, each of which it prints twice."""
+        return [line.removeprefix("WARNING: ") for line in dict.fromkeys(self.commands("WARNING"))]
+
     def commands(self, prefix):
         """Return the printed commands that start with `prefix`."""
         lines = (json.loads(line) for line in re.findall(r'(?m)^ +("(?:[^"\\\n]|\\.)*"),?$', self.output))

@@ -43,7 +43,7 @@ def test_each_host_gets_its_own_settings_and_python(site, chain):
 
     site["kms-1"].run("sh", "-ec", PUBLISH_PYTHON)
     deployed = site.play()
-    assert deployed.commands("WARNING") == []
+    assert deployed.warnings == []
     for number, name in enumerate(REPLICAS):
         assert site.config(name)["rpc"] == [f"http://10.0.0.3{number}:26657"]
         site["validator"].run("/opt/cmkms/bin/cmkms", "status", "--http-addr", f"{site[name].address}:8090")
@@ -99,12 +99,14 @@ def test_changed_variables_are_reported_as_not_applied(site, chain):
         "cmkms_key_file": str(SIGNERS / "priv_validator_key.json"),
         "cmkms_shares": True,
     }
+    site.host_variables("validator")["cmkms_node_user"] = "nobody"
     for mode in ((), ("--check",)):
         run = site.play(*mode)
         assert run.changed == set()
-        assert [line.partition(". ")[0].split(": ", 2)[2] for line in run.commands("WARNING: Not applied")] == [
+        assert [line.partition(". ")[0].partition(": ")[2] for line in run.warnings] == [
             "http_addr is :8080, but the inventory has :9090",
             "rpc is http://10.0.0.30:26657, but the inventory has http://10.0.0.31:26657",
+            "the relay runs as cometbft, but the inventory has nobody",
             "the relay's http_addr is :8081, but the inventory has :9091",
             "cmkms_key_file holds a different key",
             "cmkms_shares is true, but every replica has the whole key",

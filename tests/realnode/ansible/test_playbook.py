@@ -59,7 +59,7 @@ def test_deploy_and_cut_over_without_leaking_keys(site, chain):
     deployed = site.play("-vvv")
     (site.controller / "inventory.yaml").unlink()
     assert leaks(site, deployed, "rpc-password") == []
-    assert deployed.commands("WARNING") == []
+    assert deployed.warnings == []
     identities = (json.loads(text) for (_, name), text in read_homes(site).items() if name.startswith("priv"))
     for key in (json.loads(chain.key), *identities):
         assert leaks(site, deployed, key["priv_key"]["value"]) == []
@@ -121,6 +121,9 @@ def test_rerun_changes_nothing_and_upgrade_misses_no_vote(site, chain, archive, 
     assert site.pids() == pids
 
     site.variables["cmkms_archive"] = str(newer_archive)
+    site["other-0"].drop_replies(26657, to=site["kms-2"])
+    assert "kms-2: cannot use the sentry" in site.refusal()
+    site["other-0"].run("ip", "rule", "del", "blackhole")
     site.play()
     assert_running(site, newer_archive)
     assert chain.missed(first, chain.wait_for_vote()) == []
@@ -146,7 +149,7 @@ def test_upgrade_from_the_released_playbook_misses_no_vote(site, chain, archive,
     site.playbook, site.variables["cmkms_archive"] = playbook, str(archive)
     assert site.play("--check").changed == {*REPLICAS, "validator"}
     assert_running(site, released)
-    assert site.play().commands("WARNING") == []
+    assert site.play().warnings == []
     assert_running(site, archive)
     last = chain.wait_for_vote()
     assert chain.missed(first, last) == []
@@ -209,7 +212,13 @@ def test_generate_shares_and_replace_a_lost_host(site, chain):
 
     site.join("kms-2", stopped, approvers=REPLICAS[:2])
     assert site.config("kms-2") == lost | {"peer": ANY}
-    assert site.play().changed == {"validator"}
+    assert site.play("--check").changed == {"validator"}
+
+    # An unreachable sentry fails the run, but not before the relay has been updated.
+    site["other-0"].drop_replies(26657, to=site["kms-0"])
+    updated = site.play(check=False)
+    assert (updated.code, updated.changed) == (2, {"validator"})
+    assert "kms-0: cannot use the sentry" in updated.output
     site["kms-0"].destroy()
     chain.wait_for_vote()
     assert "kms-2" in site["validator"].run("journalctl", "-u", "cmkms-relay", "-g", "replica connected", "-n", "3")
@@ -282,7 +291,7 @@ def test_rerun_after_other_procedures(site, chain, kms):
     for name in REPLICAS:
         site.cmkms(name, "chain", "add", "second-1", "--validator-addr", "tcp://10.0.0.20:26660", "--key", IN_KMS)
     rerun = site.play()
-    assert (rerun.changed, rerun.commands("WARNING")) == (set(), [])
+    assert (rerun.changed, rerun.warnings) == (set(), [])
 
     site["validator"].run("sh", "-ec", "systemctl stop cmkms-relay; rm -r /var/lib/cmkms-relay")
     stopped = site.play(check=False)

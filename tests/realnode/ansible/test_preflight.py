@@ -40,6 +40,17 @@ def test_wrong_address_of_the_node_is_refused(bare_site, address, cause):
         assert f"{name}: cannot reach the relay on validator at {address}:9440: {cause}" in output
 
 
+def test_ports_held_by_an_interrupted_run_are_released(bare_site, tmp_path):
+    # Take the node's host off SSH as soon as it listens on the relay's port.
+    login = tmp_path / "ssh.10.0.0.20"
+    working = login.read_text()
+    login.write_text(f"! grep -q :24E0 /proc/{bare_site['validator'].pid}/net/tcp || exit 255\n{working}")
+    assert bare_site.play("--check", check=False).code != 0
+    assert ":9440" in bare_site["validator"].run("ss", "-Hltn")
+    login.write_text(working)
+    bare_site.play("--check")
+
+
 def test_monitoring_address_of_one_replica_is_refused_for_the_others(bare_site):
     bare_site.variables["cmkms_init_options"] = "--http-addr 10.0.0.10:8080"
     assert set(re.findall(r"(kms-\d): the replica's status page cannot listen", bare_site.refusal())) == {
@@ -85,7 +96,7 @@ def test_second_validator_is_refused(bare_site):
     assert "cmkms_rpc has no effect on validator" in output
 
 
-@pytest.mark.parametrize(("shares", "warnings"), [(3, 0), (True, 1)])
+@pytest.mark.parametrize(("shares", "warnings"), [(3, []), (True, ["`shares: true`"])])
 def test_inventory_and_strategy_meant_for_other_roles_are_accepted(bare_site, shares, warnings):
     del bare_site.variables["cmkms_shares"]
     bare_site.variables |= {"shares": shares, "threshold": 2, "cmkms_init_options": ["--log-level={{ level }}"]}
@@ -93,4 +104,4 @@ def test_inventory_and_strategy_meant_for_other_roles_are_accepted(bare_site, sh
     bare_site.groups["cmkms_replicas"]["vars"] = {"level": "debug", "cmkms_key_file": key_file}
     run = bare_site.play("--check", ANSIBLE_STRATEGY="free")
     assert run.changed == {*REPLICAS, "validator"}
-    assert len(run.commands("WARNING")) == len(run.commands("WARNING: `shares: true`")) == warnings
+    assert [warning.partition(" is read as")[0] for warning in run.warnings] == warnings

@@ -12,6 +12,7 @@ from pathlib import Path
 from typing import Any
 
 _LISTS = ("peer", "validator_addr", "rpc")
+_CHAIN_KEYS = ("validator_addr", "key", "on_outage", "raw_bytes", "rpc")
 
 
 def _load(path: str) -> dict[str, Any]:
@@ -30,7 +31,8 @@ def replica_settings(config: dict[str, Any], chain_id: str) -> dict[str, Any]:
     shares = config.get("shares", {})
     omitted = [f"[{key}]" for key, value in config.items() if isinstance(value, dict) and key != "shares"]
     omitted += ["sealed_by"] if "sealed_by" in shares else []
-    for table in config.get("chain", ()):
+    top_level = {key: settings.pop(key) for key in _CHAIN_KEYS if key in settings}
+    for table in ({"id": config.get("chain_id", chain_id), **top_level}, *config.get("chain", ())):
         if table.get("id") == chain_id:
             settings |= {key: value for key, value in table.items() if key != "id"}
         else:

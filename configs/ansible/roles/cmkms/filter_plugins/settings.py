@@ -108,6 +108,11 @@ def _replica_differences(host: Facts) -> Iterator[str]:
 def _relay_differences(host: Facts) -> Iterator[str]:
     if not host["saved_relay"]:
         return
+    if host["relay_user"] != host["node_user"]:
+        yield (
+            f"the relay runs as {host['relay_user']}, but the inventory has {host['node_user']}. Run the release's "
+            f"`install.sh --relay {host['node_user']}`."
+        )
     saved, wanted = RELAY_DEFAULTS | host["saved_relay"], {}
     if "cmkms_node_laddr" in host["given"]:
         wanted["node"] = host["node_laddr"]

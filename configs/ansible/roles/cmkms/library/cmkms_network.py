@@ -9,7 +9,7 @@ Args:
     node_rpc: With `ports`, the RPC endpoint of this host's node, whose `height` is returned if it is known.
     targets: The ports on other hosts to connect to.
     sentries: The RPC endpoints to query, which must serve `chain_id` and keep up with `node_heights`.
-    stop: The name of a stand-in to stop.
+    stand_in: The name of the stand-in to start for `ports` or, on its own, to stop.
 """
 
 # ruff: noqa: INP001 - Ansible loads this file by path
@@ -74,15 +74,14 @@ def _bind_like_cmkms(address: str, dialed: str) -> socket.socket:
     return _bind(host or "0.0.0.0", port)  # noqa: S104 - the operator asked for all interfaces
 
 
-def open_ports(ports: dict, own_address: str) -> dict:
+def open_ports(ports: dict, own_address: str, stand_in: str) -> dict:
     """Check that the services could listen on their ports, and start a stand-in for those that ask for one.
 
     Returns:
         tokens: By service, what callers can expect on its port. A service that is listening has an empty token.
-        stand_in: The name of the stand-in, or an empty string.
         problems: The ports that are unavailable.
     """
-    name, listeners, tokens, problems = uuid.uuid4().hex, {}, {}, []
+    listeners, tokens, problems = {}, {}, []
     for service, port in ports.items():
         try:
             with _bind_like_cmkms(port["address"], own_address if port["stand_in"] else "") as sock:
@@ -97,8 +96,8 @@ def open_ports(ports: dict, own_address: str) -> dict:
                     f"the {service} cannot listen on {port['address']}: {_cause(error)}. Change {port['setting']}."
                 )
     if listeners:
-        _start_stand_in(name, listeners)
-    return {"tokens": tokens, "stand_in": name if listeners else "", "problems": problems}
+        _start_stand_in(stand_in, listeners)
+    return {"tokens": tokens, "problems": problems}
 
 
 def _start_stand_in(name: str, listeners: "dict[socket.socket, str]") -> None:
@@ -141,7 +140,7 @@ def _serve(control: socket.socket, listeners: "dict[socket.socket, str]") -> Non
 
 
 def stop(name: str) -> None:
-    """Stop a stand-in, and wait until it has exited."""
+    """Stop a stand-in if it is running, and wait until it has exited."""
     with suppress(OSError), socket.socket(socket.AF_UNIX) as control:
         control.settimeout(_TIMEOUT_SECONDS)
         control.connect("\0" + name)
@@ -263,21 +262,21 @@ def main() -> None:
         "node_rpc": {},
         "node_heights": {"type": "list", "elements": "int"},
         "chain_id": {},
-        "stop": {},
+        "stand_in": {},
     }
     module = AnsibleModule(argument_spec=arguments, supports_check_mode=True)
     given = module.params
-    if given["stop"]:
-        stop(given["stop"])
-        module.exit_json()
+    if given["targets"] is not None:
+        module.exit_json(**probe(given["targets"], given["sentries"], given["chain_id"], given["node_heights"]))
     elif given["ports"] is not None:
-        found = open_ports(given["ports"], given["address"])
+        found = open_ports(given["ports"], given["address"], given["stand_in"])
         if given["node_rpc"] != "none":
             with suppress(_TestFailedError):  # The node need not be running.
                 found["height"] = _query(given["node_rpc"], given["chain_id"], [])
         module.exit_json(**found)
     else:
-        module.exit_json(**probe(given["targets"], given["sentries"], given["chain_id"], given["node_heights"]))
+        stop(given["stand_in"])
+        module.exit_json()
 
 
 if __name__ == "__main__":

@@ -15,7 +15,7 @@
 
 - name: Upgrade one replica at a time
   ansible.builtin.include_tasks: upgrade.yaml
-  loop: "{{ _cmkms_replica_facts | rejectattr('replica', 'in', ['', _cmkms_version]) | map(attribute='name') | list }}"
+  loop: "{{ _cmkms_outdated_replicas }}"
   loop_control:
     loop_var: _cmkms_outdated
 

@@ -32,8 +32,12 @@
   ansible.builtin.set_fact:
     _cmkms_warnings: >-
       {{ (_cmkms_hosts | cmkms_review).warnings + _cmkms_hosts | cmkms_not_applied
-         + (lookup('ansible.builtin.template', 'key_differences.j2') or '').splitlines() }}
+         + (lookup('ansible.builtin.template', 'key_differences.j2') or '').splitlines() | select | list
+         + (_cmkms_unused_relays if _cmkms_has_signed else []) }}
   run_once: true
+
+- name: Show the warnings before any failure that they may explain
+  ansible.builtin.import_tasks: warnings.yaml
 
 - name: Protect the nodes
   ansible.builtin.import_tasks: node_safety.yaml

@@ -35,7 +35,9 @@
     # The network test asks only for /status, whereas doctor makes the same calls as a guard.
     - name: Fail if a guard could not use the sentry
       ansible.builtin.fail:
-        msg: "{{ inventory_hostname }} cannot use the sentry: {{ _cmkms_failures | join('. ') }}."
+        msg: "{{ inventory_hostname }}: {{ _cmkms_failures | join(' ') }}"
       vars:
-        _cmkms_failures: "{{ _cmkms_sentry_findings | selectattr('code', 'eq', 'rpc-fails') | map(attribute='text') | list }}"
+        _cmkms_failures: >-
+          {{ _cmkms_probe.sentry_problems
+             or _cmkms_sentry_findings | selectattr('code', 'eq', 'rpc-fails') | map(attribute='text') | list }}
       when: _cmkms_failures != [] and not _cmkms_is_new_key

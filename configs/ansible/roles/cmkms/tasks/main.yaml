@@ -1,5 +1,6 @@
 - name: Deploy cmkms
-  # Every step relies on the previous one having succeeded on all hosts.
+  # Every step relies on the previous one having succeeded on all hosts. Do not add `always` or `rescue`, with which
+  # ansible-core 2.14 lets the other hosts carry on after a failure.
   any_errors_fatal: true
   block:
     - name: Validate the inventory
@@ -7,6 +8,10 @@
 
     - name: Read the variables
       ansible.builtin.import_tasks: variables.yaml
+
+    - name: End a network test that an interrupted run left behind
+      cmkms_network:
+        stand_in: "{{ _cmkms_stand_in }}"
 
     - name: Inspect the hosts
       ansible.builtin.import_tasks: inspect.yaml
@@ -26,10 +31,5 @@
     - name: Apply or preview the changes
       ansible.builtin.include_tasks: "{{ 'preview.yaml' if ansible_check_mode else 'apply.yaml' }}"
 
-  # The warnings come last, where they are seen, and may explain a failure.
-  always:
-    - name: Show the warnings
-      ansible.builtin.debug:
-        msg: "{{ _cmkms_warnings | map('regex_replace', '^', 'WARNING: ') | list }}"
-      run_once: true
-      when: _cmkms_warnings | default([]) != []
+    - name: Repeat the warnings where they will be seen
+      ansible.builtin.import_tasks: warnings.yaml

@@ -1,6 +1,7 @@
 - name: Listen on the ports that the replicas will dial
   cmkms_network:
     ports: "{{ inventory_hostname | cmkms_ports(_cmkms_replica_facts, _cmkms_node_facts, _cmkms_has_signed) }}"
+    stand_in: "{{ _cmkms_stand_in }}"
     address: "{{ _cmkms_host.address }}"
     node_rpc: "{{ _cmkms_relay_settings.node_rpc | default('http://127.0.0.1:26657') if _cmkms_is_node else 'none' }}"
     chain_id: "{{ cmkms_chain_id | string }}"
@@ -24,8 +25,7 @@
 
 - name: Stop listening
   cmkms_network:
-    stop: "{{ _cmkms_listener.stand_in }}"
-  when: _cmkms_listener.stand_in != ''
+    stand_in: "{{ _cmkms_stand_in }}"
 
 - name: Check the connections
   ansible.builtin.assert:
@@ -35,20 +35,13 @@
   vars:
     _cmkms_problems: >-
       {{ _cmkms_listener.problems + _cmkms_probe.problems | default([])
-         + (_cmkms_probe.sentry_problems if _cmkms_is_replica and not _cmkms_is_new_key else []) }}
+         + (_cmkms_probe.sentry_problems if _cmkms_is_replica and _cmkms_needs_sentry else []) }}
+    # A sentry that is down must not hold up the recovery of a validator, so health.yaml reports it afterwards.
+    _cmkms_needs_sentry: "{{ _cmkms_outdated_replicas != [] if _cmkms_has_signed else not _cmkms_is_new_key }}"
 
-# A cluster that is already signing may be partway through its move to a relay.
+# A cluster that is already signing gets only a warning, because it may be partway through its move to a relay.
 - name: Check that every replica dials every relay
+  ansible.builtin.fail:
+    msg: "{{ _cmkms_unused_relays | join(' ') }}"
   run_once: true
-  vars:
-    _cmkms_unused: "{{ _cmkms_replica_facts | cmkms_unused_relays(_cmkms_node_facts) }}"
-  when: _cmkms_unused != []
-  block:
-    - name: Stop if the cutover would fail
-      ansible.builtin.fail:
-        msg: "{{ _cmkms_unused | join(' ') }}"
-      when: not _cmkms_has_signed
-
-    - name: Warn about the unused relays
-      ansible.builtin.set_fact:
-        _cmkms_warnings: "{{ _cmkms_warnings + _cmkms_unused }}"
+  when: not _cmkms_has_signed and _cmkms_unused_relays != []

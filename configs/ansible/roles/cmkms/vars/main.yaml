@@ -16,6 +16,7 @@ _cmkms_command: runuser -u cmkms -- {{ _cmkms_program }}
 _cmkms_home: /var/lib/cmkms
 _cmkms_relay_home: /var/lib/cmkms-relay
 _cmkms_staged_home: "{{ _cmkms_home }}/.new-home.tar"
+_cmkms_stand_in: cmkms-network-test-{{ inventory_hostname | checksum }}
 _cmkms_release: /usr/local/src/cmkms-{{ _cmkms_version }}
 
 # Derived from the facts that inspect.yaml collects.
@@ -23,6 +24,7 @@ _cmkms_hosts: "{{ ansible_play_hosts_all | map('extract', hostvars, '_cmkms_host
 _cmkms_replica_facts: "{{ _cmkms_replicas | map('extract', hostvars, '_cmkms_host') | list | cmkms_with_settings }}"
 _cmkms_node_facts: "{{ _cmkms_nodes | map('extract', hostvars, '_cmkms_host') | list | cmkms_with_relays(_cmkms_chain) }}"
 _cmkms_relay: "{{ _cmkms_node_facts | selectattr('name', 'eq', inventory_hostname) | first }}"
+_cmkms_unused_relays: "{{ _cmkms_replica_facts | cmkms_unused_relays(_cmkms_node_facts) }}"
 _cmkms_cluster_settings: "{{ hostvars[_cmkms_replicas[0]]._cmkms_host.cluster_settings }}"
 _cmkms_wants_shares: "{{ cmkms_shares | bool or 'shares' in _cmkms_cluster_settings }}"
 _cmkms_homes_found: "{{ _cmkms_replicas | map('extract', hostvars, ['_cmkms_host', 'home']) | list }}"
@@ -33,6 +35,7 @@ _cmkms_is_home_missing: >-
   {{ 'complete' in _cmkms_relay_homes_found if _cmkms_is_new_cluster
      else (_cmkms_homes_found + _cmkms_relay_homes_found) | intersect(['empty', 'incomplete']) != [] }}
 _cmkms_broken: "{{ _cmkms_hosts | selectattr('has_home') | rejectattr('runs') | map(attribute='name') | list }}"
+_cmkms_outdated_replicas: "{{ _cmkms_replica_facts | rejectattr('replica', 'in', ['', _cmkms_version]) | map(attribute='name') | list }}"
 _cmkms_needs_install: "{{ not _cmkms_host.runs or _cmkms_host.installed != _cmkms_version }}"
 _cmkms_prerequisites: "{{ _cmkms_host | cmkms_prerequisites if _cmkms_needs_install else {'packages': [], 'problems': []} }}"
 
@@ -40,6 +43,9 @@ _cmkms_prerequisites: "{{ _cmkms_host | cmkms_prerequisites if _cmkms_needs_inst
 _cmkms_identities: >-
   {{ _cmkms_replicas | map('extract', hostvars, '_cmkms_identity') | selectattr('stdout', 'defined')
      | map(attribute='stdout') | map('from_json') | list }}
+_cmkms_is_relay_outdated: >-
+  {{ _cmkms_host.relay != _cmkms_version
+     or _cmkms_host.relay_pins | map('lower') | symmetric_difference(_cmkms_identities | map(attribute='pin')) != [] }}
 _cmkms_chain: >-
   {{ (_cmkms_status.stdout | default('{}', true) | from_json).chains | default([])
      | selectattr('chain_id', 'eq', cmkms_chain_id | string) | first | default({}) }}
