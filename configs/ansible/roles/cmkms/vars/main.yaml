@@ -49,7 +49,9 @@ _cmkms_is_relay_outdated: >-
 _cmkms_chain: >-
   {{ (_cmkms_status.stdout | default('{}', true) | from_json).chains | default([])
      | selectattr('chain_id', 'eq', cmkms_chain_id | string) | first | default({}) }}
-_cmkms_key: "{{ [_cmkms_keys.stdout | from_json] | flatten | selectattr('state', 'eq', 'signing') | first }}"
+# A single key is printed on its own, and older releases do not give its state.
+_cmkms_keys_shown: "{{ _cmkms_keys.stdout | from_json }}"
+_cmkms_key: "{{ _cmkms_keys_shown if _cmkms_keys_shown is mapping else _cmkms_keys_shown | selectattr('state', 'eq', 'signing') | first }}"
 _cmkms_is_in_shares: "{{ _cmkms_key.file is match('none') }}"
 _cmkms_share_set: "{{ _cmkms_shares_shown.stdout | default('{}', true) | from_json }}"
 _cmkms_has_signed: "{{ _cmkms_chain.guard.height | default(0) > 0 }}"
