@@ -85,7 +85,7 @@ realnode: $(DEV) ## test against real CometBFT nodes (requires Go or prebuilt bi
 	$(PYTEST) $(AT_ONCE) -m "realnode and not proof"
 
 .PHONY: test-playbook
-test-playbook: $(DEV) ## drill the Ansible playbook on servers in namespaces (requires root and Go; 30 minutes)
+test-playbook: $(DEV) ## drill the Ansible playbook on servers in namespaces (requires root and Go; about an hour)
 	$(PYTEST) -m "" tests/realnode/ansible
 
 .PHONY: chains
