@@ -163,7 +163,6 @@ def test_upgrade_of_a_released_cluster_that_was_installed_by_hand(site, chain, a
     installers = {name: site.unpack(name, released) for name in (*REPLICAS, "validator")}
     for name in REPLICAS:
         site[name].run(installers[name])
-    chain.start()  # `cluster begin` needs replicas that have already heard from the sentry.
     first.run("sh", "-ec", "umask 077; cat >/root/key.json", stdin=chain.key)
     created = first.run(
         *("cmkms", "cluster", "init", "--chain-id", site.variables["cmkms_chain_id"], "--key", "/root/key.json"),
@@ -178,7 +177,11 @@ def test_upgrade_of_a_released_cluster_that_was_installed_by_hand(site, chain, a
         *("--listen", "10.0.0.20:26659", "--pub-key", json.loads(chain.key)["pub_key"]["value"]),
         *(f"--replica={pin}" for pin in set(re.findall("#([0-9a-f]{64})", created))),
     )
+    chain.start()
     chain.use_signer('priv_validator_laddr = "unix:///run/cometbft/privval.sock"', ["RuntimeDirectory=cometbft"])
+    # That release starts from its last poll of the sentry, and would attribute any later vote to another signer.
+    past_last_vote = chain.height() + 3
+    wait_until(lambda: site.status()["chains"][0]["on_chain"]["height"] >= past_last_vote, 60, "a poll of the sentry")
     site.cmkms("kms-0", "cluster", "begin", "--yes")
     chain.wait_for_vote()
 
