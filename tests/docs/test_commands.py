@@ -18,8 +18,14 @@ UPSTREAM = ("proto/cometbft/", "proto/tendermint/")
 # Historical records, which may mention commands and files that no longer exist.
 RECORDS = re.compile(r"docs/adr/|CHANGELOG\.md")
 
-every_document = pytest.mark.parametrize(
-    "document", documents(), ids=lambda document: str(document.relative_to(repository()))
+
+def name_of(document):
+    return str(document.relative_to(repository()))
+
+
+every_document = pytest.mark.parametrize("document", documents(), ids=name_of)
+every_current_document = pytest.mark.parametrize(
+    "document", [document for document in documents() if not RECORDS.search(name_of(document))], ids=name_of
 )
 
 
@@ -40,10 +46,8 @@ def test_commands_in_code_blocks_are_valid(document):
                 assert complaint(words[1:]) == "", shlex.join(words)
 
 
-@every_document
+@every_current_document
 def test_inline_commands_and_flags_exist(document):
-    if RECORDS.search(str(document.relative_to(repository()))):
-        pytest.skip("a record of its time")
     for code in inline_code(document.read_text()):
         assert_exists(code)
 
@@ -102,10 +106,8 @@ def test_repository_paths_in_code_blocks_exist(document):
             assert not missing, shlex.join(words)
 
 
-@every_document
+@every_current_document
 def test_inline_repository_paths_exist(document):
-    if RECORDS.search(str(document.relative_to(repository()))):
-        pytest.skip("a record of its time")
     own = [code for code in inline_code(document.read_text()) if re.fullmatch(r"[\w./-]+", code)]
     own = [code for code in own if code.startswith(OWN_FOLDERS) and not code.startswith(UPSTREAM)]
     # A README in a subdirectory may also use paths relative to itself.

@@ -4,7 +4,6 @@ Each fault is a context manager that repairs it on exit.
 """
 
 import asyncio
-import shutil
 import signal
 import subprocess
 import sys
@@ -103,8 +102,6 @@ class Site:
         self.wait_until_healthy()
 
     def _start_prometheus(self):
-        if (program := shutil.which("prometheus")) is None:
-            return
         directory, address = self.chain.ours.directory, f"127.0.0.1:{free_port()}"
         targets = [self.cluster.replica(member).http_addr for member in self.cluster.members]
         config = {
@@ -114,7 +111,7 @@ class Site:
         }
         (directory / "prometheus.yml").write_text(yaml.safe_dump(config))
         flags = f"--config.file={directory}/prometheus.yml", f"--storage.tsdb.path={directory}/tsdb"
-        server = Child([program, *flags, f"--web.listen-address={address}"], directory / "prometheus.log")
+        server = Child(["prometheus", *flags, f"--web.listen-address={address}"], directory / "prometheus.log")
         self.ended.callback(server.kill_9)
         server.start()
         self.prometheus = f"http://{address}"

@@ -1,6 +1,7 @@
 """On a real Cosmos SDK chain, every injected fault is reported with the right cause within five blocks."""
 
 import html
+import shutil
 from collections import Counter
 from concurrent.futures import ThreadPoolExecutor
 
@@ -14,7 +15,11 @@ from tests.realnode import sdk_faults as faults
 from tests.realnode.sdk import SdkChain
 from tests.support.binaries import MINID, REFERENCE_SIGNER, Unavailable
 
-pytestmark = [pytest.mark.realnode, pytest.mark.timeout(300)]
+pytestmark = [
+    pytest.mark.realnode,
+    pytest.mark.timeout(300),
+    pytest.mark.skipif(shutil.which("prometheus") is None, reason="needs `prometheus`"),
+]
 PROGRAMS = (MINID, REFERENCE_SIGNER)
 
 _WITHIN_BLOCKS = 5
@@ -70,7 +75,7 @@ def shown_cause(site, member):
 
 def in_prometheus(site, cause):
     series = f'{{__name__=~"cmkms_missing_blocks|cmkms_vote_held", cause="{cause}"}}'
-    return site.prometheus is None or bool(site.query(series))
+    return bool(site.query(series))
 
 
 @pytest.mark.parametrize(
@@ -134,6 +139,5 @@ def _assert_recorded(site, cause, missed, during, figure):
     assert counts.most_common(1)[0][0] == cause
     assert site.run("status", "--check").returncode == 0
     site.wait_for("the history", lambda: describe(cause, "") in site.run("history").stdout)
-    if site.prometheus:
-        counter = f'cmkms_missed_blocks_total{{cause="{cause}", instance="{site.cluster.replica("node-0").http_addr}"}}'
-        site.wait_for("the counter", lambda: site.query(counter)[0][1] >= counts[cause])
+    counter = f'cmkms_missed_blocks_total{{cause="{cause}", instance="{site.cluster.replica("node-0").http_addr}"}}'
+    site.wait_for("the counter", lambda: site.query(counter)[0][1] >= counts[cause])

@@ -465,10 +465,19 @@ def test_missing_or_wrong_pkcs11_settings_are_reported(ready, softhsm):
     assert ready.at_home(*move).code == 0
 
 
-@pytest.mark.skipif(not REAL, reason="CMKMS_TEST_KEY_STORE and CMKMS_TEST_KEY_STORE_TABLE name no store")
-def test_real_store_signs(ready):
+@pytest.fixture
+def real_store(bao):
+    """The settings and key prefix of the store that the environment names, or else of the local OpenBao."""
+    if REAL:
+        return Path(REAL_TABLE).read_text(), REAL
+    bao.allow({"secret/data/test-*": ["create", "read"]})
+    return vault(bao), "vault:secret/test"
+
+
+def test_real_store_signs(ready, real_store):
+    table, prefix = real_store
     key = load_key_file(ready.key_file)
-    moved(ready, Path(REAL_TABLE).read_text(), f"{REAL}-{key.address}")
+    moved(ready, table, f"{prefix}-{key.address}")
     assert ready.loaded().key.sign(b"vote") == key.sign(b"vote")
 
 
