@@ -1,4 +1,4 @@
-# Development tasks; run `make` to list them. Everything is installed into $(VENV), and nothing requires root.
+# Development tasks; run `make` to list them. Only test-all installs system packages; the others use $(VENV).
 # There are two stamp files: the demo needs only the runtime dependencies, and developers get the rest on top.
 
 VENV ?= .venv
@@ -66,6 +66,11 @@ test-faults: $(DEV) ## inject faults into real and simulated clusters, and run e
 test-install: $(DEV) ## test the packages, also with the newest and oldest allowed dependencies (requires the package index)
 	$(PYTEST) $(AT_ONCE) -m "not slow and not realnode and not proof" tests/packaging
 
+# This does not depend on $(DEV), because the script first checks for root and installs python3-venv.
+.PHONY: test-all
+test-all: ## install every tool, run every test, and fail on any skip (requires root, Go and Rust; hours)
+	@tests/all.sh $(BIN)/python $(PARTS)
+
 .PHONY: proof
 proof: $(DEV) ## run the slow tests: faults, simulations, injected bugs, real nodes (TURN=N runs one CI slice)
 	$(BIN)/python -m tests.sim.campaign --seeds 1-20 --seconds 8
@@ -90,7 +95,7 @@ test-playbook: $(DEV) ## drill the Ansible playbook on servers in namespaces (re
 
 .PHONY: chains
 chains: $(DEV) ## build and test against Cosmos SDK and gno.land nodes (requires Go; downloads 1.5 GB)
-	$(BIN)/python -m tests.support.binaries
+	$(BIN)/python -m tests.support.binaries minid gnoland
 	$(PYTEST) -m realnode tests/realnode/test_cosmos_sdk.py tests/realnode/test_gno.py
 
 .PHONY: bench

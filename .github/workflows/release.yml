@@ -18,9 +18,24 @@ jobs:
     permissions: {contents: read}
     uses: ./.github/workflows/ci.yml
 
+  # CI runs a slice of the slow tests, and skips those that need root or a missing tool. This job runs them all.
+  test-all:
+    needs: test
+    runs-on: ubuntu-24.04
+    timeout-minutes: 360
+    permissions: {contents: read}
+    steps:
+      - uses: actions/checkout@v6
+        with: {fetch-depth: 0, persist-credentials: false}
+      - uses: actions/setup-go@v6
+        with: {go-version: "1.26", check-latest: true, cache: false}
+      - name: Free disk space for the Go builds
+        run: sudo rm -rf /usr/local/lib/android /usr/share/dotnet
+      - run: sudo -E env "PATH=$PATH" make test-all
+
   # This job runs third-party build tools, so it cannot sign or publish. It uses no cache, which other runs could have written.
   build:
-    needs: test
+    needs: test-all
     runs-on: ubuntu-24.04
     timeout-minutes: 30
     permissions: {contents: read}

@@ -1,7 +1,12 @@
-"""The Makefile and virtual environment setup on a fresh clone, and failure handling in `.ci/run`."""
+"""The Makefile and virtual environment setup on a fresh clone, and failure handling in `.ci/run` and `test-all`."""
 
 import os
+import re
+import shutil
 import subprocess
+import sys
+import tomllib
+from itertools import combinations
 from pathlib import Path
 
 REPOSITORY = Path(__file__).resolve().parents[2]
@@ -73,3 +78,49 @@ def test_ci_continues_after_failed_step_then_fails_and_cleans_up(tmp_path):
     assert "FAILED: tests" in done.stdout
     assert "ran proof" in done.stdout
     assert list(temporary.iterdir()) == []
+
+
+def test_test_all_asks_for_root_before_doing_any_work(tmp_path):
+    program(tmp_path / "id", "echo 1000")
+    done = run("make", "test-all", f"VENV={tmp_path}/venv", path=tmp_path)
+    assert (done.returncode, done.stdout, (tmp_path / "venv").exists()) == (2, "", False)
+    assert "root is required" in done.stderr
+
+
+def run_all(directory, python, *parts):
+    """Run tests/all.sh in `directory`, where nothing is installed and the shell command `python` replaces Python."""
+    program(directory / "id", "echo 0")
+    for name in ("go", "cargo", "make", "requirements/system.sh"):
+        program(directory / name, "")
+    script = REPOSITORY / "tests" / "all.sh"
+    return run("env", "-C", directory, script, program(directory / "python", python), *parts, path=directory)
+
+
+def test_test_all_continues_after_a_skip_then_fails_and_lists_it(tmp_path):
+    skips = 'case "$*" in *fail_on_skip*) echo "SKIPPED test_a - no tool"; exit 1; esac'
+    done = run_all(tmp_path, skips, "quick", "campaigns")
+    assert done.returncode == 1
+    assert re.search(r"FAILED +quick\n +SKIPPED test_a - no tool\n.* ok +campaigns\n$", done.stdout)
+
+
+def test_test_all_rejects_an_unknown_part(tmp_path):
+    done = run_all(tmp_path, "", "quik")
+    assert (done.returncode, "there is no part named quik" in done.stderr) == (1, True)
+
+
+def test_test_all_runs_every_combination_of_markers_exactly_once(tmp_path):
+    settings = Path(shutil.copy(REPOSITORY / "pyproject.toml", tmp_path)).read_text()
+    markers = [line.partition(":")[0] for line in tomllib.loads(settings)["tool"]["pytest"]["ini_options"]["markers"]]
+    subsets = [subset for size in range(len(markers) + 1) for subset in combinations(markers, size)]
+    source = "import pytest\n"
+    for number, subset in enumerate(subsets):
+        source += "".join(f"@pytest.mark.{name}\n" for name in subset) + f"def test_{number}(): ...\n"
+    suites = ("tests/unit", "tests/realnode", "tests/realnode/ansible", "tests/support")
+    for suite in suites:
+        (tmp_path / suite).mkdir(parents=True)
+        (tmp_path / suite / "test_sample.py").write_text(source)
+    shutil.copy(REPOSITORY / "tests/support/fail_on_skip.py", tmp_path / "tests/support")
+    done = run_all(tmp_path, f'test "$2" != pytest || exec {sys.executable} "$@" --collect-only --quiet')
+    assert done.returncode == 0, done.stdout
+    collected = re.findall(r"(?m)^tests/.*::test_\d+$", done.stdout)
+    assert len(collected) == len(set(collected)) == len(suites) * len(subsets)

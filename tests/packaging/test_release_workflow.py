@@ -6,6 +6,7 @@
 import hashlib
 import os
 import re
+import shutil
 import subprocess
 
 import pytest
@@ -36,6 +37,7 @@ def recorder(path, then):
 
 @pytest.mark.slow
 @pytest.mark.timeout(600)
+@pytest.mark.skipif(shutil.which("shellcheck") is None, reason="actionlint ignores `run` steps without `shellcheck`")
 def test_actionlint_accepts_the_workflows():
     assert run(binary_or_skip(ACTIONLINT), *WORKFLOWS.iterdir(), cwd=REPOSITORY) == ""
 
@@ -51,9 +53,17 @@ def test_nothing_gets_write_access_before_the_tag_tests_and_build_have_passed():
     workflow = yaml.safe_load((WORKFLOWS / "release.yml").read_text())
     jobs = workflow["jobs"]
     assert workflow["permissions"] == {}
-    assert list(jobs) == ["check", "test", "build", "image", "publish"]
+    assert list(jobs) == ["check", "test", "test-all", "build", "image", "publish"]
     assert [job.get("needs") for job in jobs.values()] == [None, *list(jobs)[:-1]]
     assert [name for name, job in jobs.items() if "write" in job["permissions"].values()] == ["image", "publish"]
+
+
+def test_release_runs_every_test_as_root_with_the_full_history():
+    job = yaml.safe_load((WORKFLOWS / "release.yml").read_text())["jobs"]["test-all"]
+    checkout, *_, tests = job["steps"]
+    assert checkout["with"]["fetch-depth"] == 0
+    assert tests == {"run": 'sudo -E env "PATH=$PATH" make test-all'}
+    assert not {"if", "continue-on-error"} & job.keys()
 
 
 @pytest.mark.parametrize("version", ["1.2.3", "1.2.3rc1"])

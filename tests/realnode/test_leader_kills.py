@@ -3,9 +3,6 @@
 The chain would advance without this validator, so the test counts its missing precommits.
 """
 
-import json
-from pathlib import Path
-
 import pytest
 
 from judge.values import HRS
@@ -13,7 +10,7 @@ from tests.realnode.chain import READY_SECONDS, kill_all, replicas_for, watermar
 from tests.realnode.commits import Flag
 from tests.realnode.networks import four_validators
 from tests.support.binaries import COMETBFT_0_38
-from tests.support.provenance import COMMAND, COMMIT
+from tests.support.provenance import record_result
 from tests.support.timeouts import wait_until
 
 pytestmark = pytest.mark.realnode
@@ -34,7 +31,6 @@ _LONG = 300
 # One vote delayed by a busy machine would fail a short run, so such a run is extended up to this height.
 _SHARE_TOLD_AT = 100
 
-RESULT = Path(__file__).parents[2] / "docs" / "proof" / "precommits.json"
 """The file that receives the result of the long run."""
 
 
@@ -93,7 +89,7 @@ def test_leader_kills_cost_under_two_percent_of_precommits(nodes, cluster, block
     assert watermark(cluster) >= HRS(last, commits[-1].round, 3)
     if blocks == _LONG:
         seen = {"blocks": len(commits), "holders_killed": kills, "missed": unsigned, "in_a_later_round": late}
-        RESULT.write_text(json.dumps({"command": COMMAND, "commit": COMMIT, **seen}, indent=2) + "\n")
+        record_result("precommits.json", seen)
     assert not _too_many(unsigned, len(commits))
 
 

@@ -22,7 +22,8 @@ from tests.support.ports import free_port
 from tests.support.relay_process import Relay
 from tests.support.timeouts import wait_until
 
-pytestmark = [pytest.mark.realnode, pytest.mark.timeout(3600)]
+# Other tests would add to the load, and a gap of more than `BRIEF_SECONDS` is not treated as routine.
+pytestmark = [pytest.mark.realnode, pytest.mark.exclusive, pytest.mark.timeout(3600)]
 
 CHAIN = "routine-1"
 FOUNDERS = ("node-0", "node-1", "node-2")
@@ -152,7 +153,6 @@ PROCEDURES = {
     ("procedure", "has_relay", "times"),
     [
         pytest.param(*PROCEDURES["relay-outage"], 3, id="relay-outage-3x"),
-        # These need the host to themselves, because a gap of more than `BRIEF_SECONDS` is not treated as routine.
         *(pytest.param(*case, 20, id=f"{name}-20x", marks=pytest.mark.proof) for name, case in PROCEDURES.items()),
     ],
 )

@@ -1,7 +1,9 @@
 """Build pinned Go programs, such as CometBFT, on demand into a cache, and locate other prebuilt programs there.
 
-The Cosmos SDK and gno.land nodes take minutes to build, so tests never do that; run `make chains` instead. Versions are
-identified by tag only, because v0.40.0 reports itself as 0.39.0. If Go or its module proxy is unavailable,
+The Cosmos SDK and gno.land nodes and tmkms take minutes to build, so tests never do that. Run this module to build the
+programs named on the command line, or all of them.
+
+Versions are identified by tag only, because v0.40.0 reports itself as 0.39.0. If Go or its module proxy is unavailable,
 `Unavailable` is raised with the reason. Any other build failure is an error.
 """
 
@@ -12,6 +14,7 @@ import hashlib
 import os
 import shutil
 import subprocess
+import sys
 import tempfile
 from contextlib import contextmanager
 from dataclasses import dataclass
@@ -64,7 +67,7 @@ class Program:
 
 @dataclass(frozen=True, slots=True)
 class Chain(Program):
-    """A full chain's node, which only `make chains` builds."""
+    """A full chain's node, which the tests never build."""
 
     install = "make chains"
 
@@ -97,8 +100,11 @@ class Crate(Program):
     @property
     def install(self):
         """The command that installs it where the tests expect it, which takes about 15 minutes."""
-        root = _cache() / str(self)
-        return f"cargo install {self.name} --version {self.tag} --features softsign --locked --root {root}"
+        return f".venv/bin/python -m tests.support.binaries {self.name}"
+
+    def build(self, target):
+        options = ("--version", self.tag, "--features", "softsign", "--locked", "--root", target)
+        subprocess.run(["cargo", "install", self.name, *options], check=True)
 
 
 COMETBFT_0_38 = Program("cometbft", "v0.38.27")
@@ -179,7 +185,7 @@ def _build(program):
         (target := Path(scratch) / "built").mkdir()
         program.build(target)
         # The rename is atomic, so a partially built executable is never visible.
-        target.replace(_path(program).parent)
+        target.replace(_cache() / str(program))
 
 
 def _go(program, *arguments, target):
@@ -207,5 +213,7 @@ def _failure(program, stderr):
 
 
 if __name__ == "__main__":
-    for chain in (MINID, GNOLAND):
-        print(build(chain))  # noqa: T201
+    for pinned in [value for value in globals().values() if isinstance(value, Program)]:
+        if (pinned.name in sys.argv[1:] or not sys.argv[1:]) and not built(pinned):
+            print(f"Building {pinned} ...", flush=True)  # noqa: T201
+            build(pinned)

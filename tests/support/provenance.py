@@ -1,5 +1,7 @@
 """The command and commit behind a campaign's results, which each campaign records in its file in docs/proof/."""
 
+import json
+import os
 import shlex
 import subprocess
 import sys
@@ -28,3 +30,9 @@ COMMAND = shlex.join([".venv/bin/python", *sys.orig_argv[1:]])
 """This program's command line, as it would be typed in a fresh clone after `make venv`."""
 COMMIT = _commit()
 """The commit at startup, plus "and changes" if the tree was dirty, or the version if git is unavailable."""
+
+
+def record_result(name, figures):
+    """Write a test's result file to docs/proof/, or to the directory in `CMKMS_TEST_RESULTS`."""
+    directory = Path(os.environ.get("CMKMS_TEST_RESULTS") or _REPOSITORY / "docs" / "proof")
+    (directory / name).write_text(json.dumps({"command": COMMAND, "commit": COMMIT, **figures}, indent=2) + "\n")

@@ -9,16 +9,14 @@ import json
 import shutil
 import subprocess
 import sys
-from pathlib import Path
 
 import pytest
 
 from tests.faults.power.__main__ import NOT_HERE, VIOLATED
-from tests.support.provenance import COMMAND, COMMIT
+from tests.support.provenance import record_result
 
 pytestmark = [pytest.mark.slow, pytest.mark.timeout(900)]
 
-RESULT = Path(__file__).parents[3] / "docs" / "proof" / "power.json"
 WITHOUT_SYNC = "--without-sync"
 LYING = ("--lying", "node-0")
 
@@ -65,8 +63,7 @@ def test_thousand_power_cuts_cause_no_violation():
     found = {what: run(*campaign) for what, campaign in campaigns.items()}
     total = {name: sum(part[name] for part in found.values()) for name in found["one of three"] if name != "violations"}
     violations = [violation for part in found.values() for violation in part["violations"]]
-    result = {"command": COMMAND, "commit": COMMIT, **total, "violations": violations, "parts": found}
-    RESULT.write_text(json.dumps(result, indent=2) + "\n", encoding="utf-8")
+    record_result("power.json", {**total, "violations": violations, "parts": found})
     for what, (_, _, cuts, _) in campaigns.items():
         holds(found[what], cuts)
 

@@ -5,24 +5,21 @@ signatures have to wait, but no invalid response reaches the node and the relay 
 """
 
 import asyncio
-import json
 import random
 from collections import Counter
-from pathlib import Path
 
 import pytest
 
 from cmkms.nodes.relay.dispatch import HEDGE_SECONDS
 from tests.sim.relay.loop import on
 from tests.sim.relay.world import LIES, LISTEN, Replica, hold, run, sign
-from tests.support.provenance import COMMAND, COMMIT
+from tests.support.provenance import record_result
 
 PROMPT = HEDGE_SECONDS + 0.05
 """The signing deadline while one replica is faulty, in seconds."""
 AFTER_A_RESTART = 1.5
 """The deadline while the relay or node is restarting. Reconnects are attempted several times per second."""
 
-RESULT = Path(__file__).parents[3] / "docs" / "proof" / "relay.json"
 """The file that records the results of the 24-hour run."""
 
 
@@ -158,4 +155,4 @@ def test_relay_survives_simulated_day_of_faults():
         "violations": oracle.violations,
         "by_kind": dict(day.troubles.most_common()),
     }
-    RESULT.write_text(json.dumps({"command": COMMAND, "commit": COMMIT, **seen}, indent=2) + "\n")
+    record_result("relay.json", seen)
