@@ -3,6 +3,8 @@
 import asyncio
 import json
 import os
+import subprocess
+import sys
 from functools import partial
 
 import pytest
@@ -12,6 +14,7 @@ from cmkms.nodes.rpc.client import NodeRpc
 from cmkms.signing.pending_votes import hrs_and_sign_bytes
 from judge.signer_process import SignerProcessError
 from tests.support import votes as messages
+from tests.support.machines import why_none
 from tests.support.node_rpc import node as rpc_of_a_node
 from tests.support.ports import free_port
 from tests.support.standalone_replica import CHAIN, KEY, PATIENCE, precommit, signs, vote
@@ -154,6 +157,21 @@ async def test_activation_never_halts_a_chain_that_needs_this_validator(replica,
         assert await asking
 
 
+@pytest.mark.skipif(bool(why_none()), reason=why_none())
+async def test_activation_warns_if_only_the_replica_can_reach_rpc(replica, node, tmp_path):
+    state = write_state(tmp_path / "testnet-1-consensus.json", TMKMS)
+    command = (sys.executable, "-m", "cmkms", "cluster", "activate", "--home", replica.home, "--from", state)
+    run = partial(subprocess.run, stdin=subprocess.DEVNULL, capture_output=True, text=True, check=False)
+    with rpc_of_a_node(chain=CHAIN, validators=(KEY.address,)) as rpc:
+        configure_rpc(replica, rpc)
+        await replica.start()
+        asking = asyncio.create_task(signs(node, precommit(101)))
+        for prefix in ((), ("unshare", "--net")):
+            done = await asyncio.to_thread(run, [*prefix, *command])
+            assert ("skipping a height halts the chain" in done.stderr) is bool(prefix), done.stderr
+        asking.cancel()
+
+
 async def test_activation_is_refused_if_only_old_signer_can_repeat_pending_vote(replica, node, tmp_path, node_rpc):
     state = write_state(tmp_path / "testnet-1-consensus.json", TMKMS)
     with node_rpc(validators=(KEY.address,)):
@@ -214,7 +232,7 @@ async def test_recreated_home_is_not_activated_from_stale_state(replica, node, o
     with pytest.raises(SignerProcessError, match="would miss 2701 blocks"):
         await begin(replica, "--above", "3000")
     # The margin grows with the time the node has been waiting, which can be long on a busy machine.
-    assert "height 320" in await begin(replica, "--above", "now", "--confirm", CHAIN)
+    assert "height 320\nskips      21 blocks" in await begin(replica, "--above", "now", "--confirm", CHAIN)
     assert not await asking
     assert not await signs(node, precommit(320))
     assert await signs(node, precommit(321))

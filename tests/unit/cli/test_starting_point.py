@@ -99,12 +99,22 @@ def test_suspicious_starting_point_produces_a_warning(now, source, above, warnin
     assert warnings(now, *source, above=above) == {warning}
 
 
-@pytest.mark.parametrize(("seconds", "height", "is_old"), [(7.0, 52, False), (19.0, 82, False), (21.0, 82, True)])
+@pytest.mark.parametrize(("seconds", "height", "is_old"), [(7.0, 52, False), (15.0, 72, False), (17.0, 72, True)])
 def test_unattended_run_skips_more_heights(seconds, height, is_old):
     """The margin assumes 0.4 s per block. An interactive run asks when the old signer was stopped instead."""
     point = find(history(request_age=seconds), (), NOW, unattended=True)
     assert (point.height, StartWarning.OLD in point.warnings) == (height, is_old)
     assert find(history(request_age=seconds), (), NOW).height == 32 + MARGIN
+
+
+@pytest.mark.parametrize("unattended", [False, True])
+@pytest.mark.parametrize("seconds", [0.0, 10.0, 19.0, 600.0])
+def test_above_now_skips_what_the_help_says_and_too_few_blocks_to_be_jailed(operator, seconds, unattended):
+    now = history(request_age=seconds)
+    margin = find(now, (), NOW, unattended=unattended).height - now.requested_height
+    assert f"about {margin} " in " ".join(operator.run("cluster", "activate", "--help").out.split())
+    # The requested height is missed too, and so is the one that an unverified guard skips.
+    assert margin + 2 < 50
 
 
 def test_newest_state_wins():

@@ -132,7 +132,8 @@ def activate(
     Without `rpc`, specify the last signed height with --from, --above or --never-signed. The first height is then
     skipped, because the previous signer may have signed it. If the chain is halted waiting for your validator, that
     height is signed once you confirm by typing the chain ID; add --chain-waits if the command cannot detect this from
-    the node. With `--above now`, the validator misses about 20 blocks.
+    the node. With `--above now`, the validator misses about 20 blocks, or about 40 with --yes if the node has been
+    waiting for more than 8 s.
 
     On an active cluster, this command resumes signing after an export or after another signer was detected, and says
     which hold it is about to lift. If --from contains a later signature from another signer, the cluster continues
@@ -166,6 +167,7 @@ def activate(
     chains.wait(require_request)
     points = chains.each(partial(_starting_point, given))
     _warn_about_rpc(chains.histories[chain] for chain in chains.ready)
+    chains.each(partial(_warn_if_isolated, given))
     if chains.is_single:
         (history,) = chains.histories.values()
         _show(history, points[history.key_id], given.without)
@@ -264,7 +266,7 @@ def _may_halt(given: _Options, history: KeyHistory) -> bool:
     In that case, the starting height has to come from the node's request.
     """
     chain = None if given.never_signed else _chain_config(given.home, history.key_id)
-    return chain is not None and _is_needed(chain, history) and not _sentries_are_there(chain, history)
+    return chain is not None and bool(_is_needed(chain, history)) and not _sentries_are_there(chain, history)
 
 
 # ------------------------------------------------------------------------------------------------- starting height
@@ -311,8 +313,8 @@ def _chain_config(home: str | None, key_id: KeyId) -> ChainConfig | None:
     return None
 
 
-def _is_needed(chain: ChainConfig, history: KeyHistory) -> bool:
-    """Query a node's RPC endpoint for whether the chain would halt without this validator's voting power."""
+def _is_needed(chain: ChainConfig, history: KeyHistory) -> bool | None:
+    """Return whether the chain would halt without this validator's voting power, or None if no node responds."""
     hosts = dict.fromkeys(addr.host or "localhost" for addr in chain.validator_addrs)
     usual = [f"http://{f'[{host}]' if ':' in host else host}:{_NODE_RPC_PORT}" for host in hosts]
     for node in map(NodeRpc, chain.rpc or usual):
@@ -320,7 +322,7 @@ def _is_needed(chain: ChainConfig, history: KeyHistory) -> bool:
             if signs_for(history.key_id, node.status(_NODE_RPC_SECONDS).node_info.network):
                 powers = node.powers(_NODE_RPC_SECONDS)
                 return 3 * powers.get(address_of(bytes.fromhex(history.pub_key)), 0) >= sum(powers.values())
-    return False
+    return None
 
 
 def _sentries_are_there(chain: ChainConfig, history: KeyHistory) -> bool:
@@ -345,6 +347,19 @@ def _warn_about_rpc(histories: Iterable[KeyHistory]) -> None:
         typer.echo(printable(f"warning: {line}"), err=True)
 
 
+def _warn_if_isolated(given: _Options, history: KeyHistory) -> None:
+    """Warn if only the replica can reach `rpc`, as happens when this command runs in a container without a network."""
+    if given.chain_waits or given.never_signed or not history.rpc_responds:
+        return
+    chain = _chain_config(given.home, history.key_id)
+    if chain is not None and chain.rpc and _is_needed(chain, history) is None:
+        warning = (
+            f"warning: this command cannot query `rpc` for whether {history.chain_id} needs this validator. If it "
+            "does, skipping a height halts the chain; run the command on the replica's network, or add --chain-waits"
+        )
+        typer.echo(printable(warning), err=True)
+
+
 def _show(history: KeyHistory, point: StartingPoint, without: list[str]) -> None:
     typer.echo(f"chain      {history.key_id}")
     for member in history.members:
@@ -355,6 +370,8 @@ def _show(history: KeyHistory, point: StartingPoint, without: list[str]) -> None
     typer.echo(f"node       {f'requesting height {height}' if height else 'no request yet'}")
     hrs = point.initial.hrs
     typer.echo(f"starts     {f'after {hrs.words}' if hrs.height else 'as a new key that has never signed'}")
+    if 0 < height < hrs.height:
+        typer.echo(f"skips      {hrs.height - height + 1:,} blocks")
 
 
 def _show_all(chains: PendingChains, points: Mapping[KeyId, StartingPoint]) -> None:

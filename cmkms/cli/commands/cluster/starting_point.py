@@ -32,11 +32,12 @@ MARGIN: Final = 20
 """Number of heights that `--above now` skips, in case another signer is ahead of the requesting node."""
 FRESH_SECONDS: Final = 8.0
 """Maximum age of a request that `MARGIN` covers, assuming 0.4 s blocks."""
-UNATTENDED_MARGIN: Final = 50
-UNATTENDED_SECONDS: Final = 20.0
+UNATTENDED_MARGIN: Final = 40
+UNATTENDED_SECONDS: Final = 16.0
 """The equivalent limits for `--yes`, where nobody confirms when the previous signer was stopped.
 
-By default, the Cosmos SDK allows a validator to miss 50 consecutive blocks (x/slashing/types/params.go).
+By default, the Cosmos SDK jails a validator that misses more than 50 of 100 blocks (x/slashing/types/params.go). The
+requested height and the cutover itself also count toward that, so the margin has to stay well below it.
 """
 _MANY_HEIGHTS: Final = 1000
 """If `--above HEIGHT` skips more heights than this, it is probably a typo that would stop signing for months."""
@@ -146,7 +147,7 @@ def _warnings(
     reached = min(filter(None, (history.requested_height, history.latest_block)), default=0)
     if unproven and reached and (unsigned := height + 1 - reached) > _MANY_HEIGHTS:
         why = f"The chain is at height {reached}, so the validator would miss {unsigned} blocks"
-        warnings.append((StartWarning.TOO_HIGH, f"{why}. --above now misses only {MARGIN}"))
+        warnings.append((StartWarning.TOO_HIGH, f"{why}. --above now misses at most about {UNATTENDED_MARGIN}"))
     if unproven and not history.is_requesting:
         why = (
             f"Cannot verify that {unproven} is at or above this key's last signature. Start the node so that its next "
