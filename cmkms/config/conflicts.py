@@ -8,11 +8,14 @@ from collections.abc import Collection
 from dataclasses import replace
 from typing import Final
 
+from msgspec import structs
+
 from cmkms.config.model import MAX_CLUSTER_KEYS, ChainConfig, HostPort, NodeConfig, Scheme, ValidatorAddress
 from cmkms.config.settings import CHAIN_TABLE
 from cmkms.config.value_sources import raise_problems, toml_string
 from cmkms.core.errors import ConfigError
 from cmkms.core.votes.names import ChainId, KeyId
+from cmkms.problems.configuration import OwnValidatorAddress
 
 _KEY_LIMIT: Final = (
     f"a cluster supports at most {MAX_CLUSTER_KEYS} keys, including rotated keys. Run `cmkms chain remove CHAIN`, and "
@@ -20,11 +23,26 @@ _KEY_LIMIT: Final = (
 )
 
 
+def without_own_addresses(config: NodeConfig) -> NodeConfig:
+    """Drop the validator addresses at which this replica itself listens, from each chain that has another one.
+
+    The Go CometKMS tolerates such an address, and its documented command line includes one.
+    """
+
+    def usable(chain: ChainConfig) -> ChainConfig:
+        own = {addr: setting for addr in chain.validator_addrs if (setting := config.own_listener_at(addr))}
+        nodes = tuple(addr for addr in chain.validator_addrs if addr not in own)
+        ignored = tuple(OwnValidatorAddress(str(addr), setting) for addr, setting in own.items())
+        return structs.replace(chain, validator_addrs=nodes, ignored_addrs=ignored) if nodes else chain
+
+    return replace(config, chains=tuple(map(usable, config.chains)))
+
+
 def chain_conflicts(config: NodeConfig) -> list[str]:
     """Return a message for every conflict among the configured chains."""
     counts = Counter(chain.id for chain in config.chains)
     conflicts = [_duplicate(key_id) for key_id in sorted(counts) if counts[key_id] > 1]
-    owners = _Owners(config.http_addr)
+    owners = _Owners(config)
     for chain in {chain.id: chain for chain in config.chains}.values():
         conflicts += owners.conflicts(chain)
         owners.add(chain)
@@ -34,7 +52,7 @@ def chain_conflicts(config: NodeConfig) -> list[str]:
 def without_faulty(config: NodeConfig, faulty: dict[KeyId, str]) -> NodeConfig:
     """Drop each chain that conflicts with an earlier one, recording the reason in `faulty`."""
     kept: dict[KeyId, ChainConfig] = {}
-    owners = _Owners(config.http_addr)
+    owners = _Owners(config)
     for chain in config.chains:
         if conflicts := [_duplicate(chain.id)] if chain.id in kept else owners.conflicts(chain):
             faulty[chain.id] = "; ".join(conflicts)
@@ -73,8 +91,8 @@ def _duplicate(key_id: KeyId) -> str:
 class _Owners:
     """An index of the first user of each chain ID, state file and node, for constant-time conflict checks."""
 
-    def __init__(self, http_addr: HostPort) -> None:
-        self._http_addr = http_addr
+    def __init__(self, config: NodeConfig) -> None:
+        self._config = config
         self._first_keys: dict[ChainId, ChainConfig] = {}
         self._state_files: dict[str, KeyId] = {}
         self._nodes: dict[str, ChainId] = {}
@@ -107,8 +125,8 @@ class _Owners:
             elif node in nodes:
                 # A node accepts only one signer connection, so a second one would wait forever.
                 found.append(f"validator_addr lists {addr} twice; expected each node once")
-            elif addr.scheme is not Scheme.UNIX and self._http_addr.is_certainly_at(HostPort(addr.host, addr.port)):
-                found.append(f"validator_addr {addr} is this replica's own http_addr; expected the node's address")
+            elif setting := self._config.own_listener_at(addr):
+                found.append(f"validator_addr {addr} is this replica's own {setting}; expected the node's address")
             nodes.add(node)
         return found
 

@@ -21,7 +21,13 @@ from msgspec import structs
 
 from cmkms.config import settings, syntax
 from cmkms.config.bounded_toml import parse_toml
-from cmkms.config.conflicts import chain_conflicts, check_key_limit, within_key_limit, without_faulty
+from cmkms.config.conflicts import (
+    chain_conflicts,
+    check_key_limit,
+    within_key_limit,
+    without_faulty,
+    without_own_addresses,
+)
 from cmkms.config.home import Home, is_private
 from cmkms.config.key_reference import KeyReference, parse_key_reference
 from cmkms.config.model import ChainConfig, HostPort, LogFormat, NodeConfig, OnOutage, Peer
@@ -84,6 +90,7 @@ def resolve_config(
         message = f"raft_addr {config.raft_addr}: port 0 selects a random port, which the other replicas cannot find"
         faults.append(f"{message}. Use the port from this replica's entry in peer")
     raise_problems(faults)
+    config = without_own_addresses(config)
     if reader.faulty is None:
         raise_problems(chain_conflicts(config))
     else:

@@ -26,6 +26,7 @@ from cmkms.problems.configuration import (
     CelestiaWithoutRawBytes,
     EvenReplicaCount,
     ListenAddressDiffers,
+    OwnValidatorAddress,
     TwoReplicas,
     WildcardValidatorAddress,
     WrongValidatorPort,
@@ -95,6 +96,8 @@ class HostPort(Struct, frozen=True):
         """Return whether a local connection to `other` is certain to reach a listener at this address."""
         if self.port != other.port:
             return False
+        if all(address.is_numeric and address.is_loopback for address in (self, other)):
+            return self.host == other.host  # 127.0.0.1 and 127.0.0.2 can have different listeners.
         of_this_machine = other.is_loopback or other.is_every_interface
         return self.host == other.host or (of_this_machine and (self.is_loopback or self.is_every_interface))
 
@@ -176,6 +179,8 @@ class ChainConfig(Struct, frozen=True):
     """The nodes' RPC endpoints."""
     is_rotated: bool = False
     """Whether a rotation created this key, in which case the suffix of `id` is not part of the chain ID."""
+    ignored_addrs: tuple[OwnValidatorAddress, ...] = ()
+    """A warning for each configured address that was left out of `validator_addrs`."""
 
     @property
     def chain_id(self) -> ChainId:
@@ -251,6 +256,14 @@ class NodeConfig:
     def _node_addresses(self) -> frozenset[tuple[str, int, str]]:
         return frozenset((addr.host, addr.port, addr.path) for key in self.chains for addr in key.validator_addrs)
 
+    def own_listener_at(self, addr: ValidatorAddress) -> str | None:
+        """Return the name of the setting that makes this replica itself listen at a node's address, if any."""
+        if addr.scheme is Scheme.UNIX:
+            return None
+        listeners = {"http_addr": self.http_addr} | ({"raft_addr": self.raft_addr} if len(self.peers) > 1 else {})
+        target = HostPort(addr.host, addr.port)
+        return next((name for name, listener in listeners.items() if listener.is_certainly_at(target)), None)
+
     @property
     def own_peer(self) -> Peer:
         return next(peer for peer in self.peers if peer.id == self.id)
@@ -264,6 +277,7 @@ class NodeConfig:
         """Return warnings about settings that are valid but probably wrong for a cluster of `count` members."""
         found = [warning for chain in self.chains if (warning := chain.warning)]
         found += [warning for chain in self.chains for addr in chain.validator_addrs if (warning := addr.warning)]
+        found += [warning for chain in self.chains for warning in chain.ignored_addrs]
         if count > 1 and (count - 1) // 2 == 0:
             found.append(TwoReplicas())
         elif count % 2 == 0:

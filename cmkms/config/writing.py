@@ -15,7 +15,7 @@ from msgspec.structs import replace
 
 from cmkms.config import settings
 from cmkms.config.bounded_toml import parse_toml
-from cmkms.config.conflicts import chain_conflicts
+from cmkms.config.conflicts import chain_conflicts, without_own_addresses
 from cmkms.config.home import Home
 from cmkms.config.load import list_faults, read_values, sole_entry
 from cmkms.config.model import CELESTIA, Peer
@@ -103,8 +103,22 @@ def check_flags(given: Flags) -> tuple[Peer, ...]:
     faults = list_faults(config.peers, config.id) if given.peer else []
     raise_problems([f"{settings.PEER.flag}: {fault}" for fault in faults])
     # Fail now rather than at startup, after the homes and keys have been created.
-    raise_problems(chain_conflicts(config))
+    raise_problems(chain_conflicts(without_own_addresses(config)))
+    check_new_ids(config.id, *(peer.id for peer in config.peers), *config.chain_ids)
     return config.peers
+
+
+def check_new_ids(*ids: str) -> None:
+    """Raise ConfigError for a new chain or replica ID that commands would parse as an option.
+
+    Such an ID remains valid in an existing config.toml, so that an upgrade cannot stop a replica.
+    """
+    for name in ids:
+        if name.startswith("-"):
+            raise ConfigError(
+                f"the ID {name} starts with a hyphen, so commands would mistake it for an option; check for a missing "
+                "value. If the ID is correct, set it in config.toml yourself, and pass it to commands last, after --"
+            )
 
 
 def listed_alone(given: Flags) -> Flags:

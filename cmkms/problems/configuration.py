@@ -28,6 +28,15 @@ class WrongValidatorPort(_ConfigWarning, frozen=True):
     service: str
 
 
+class OwnValidatorAddress(_ConfigWarning, frozen=True):
+    message = (
+        "validator_addr {address} is this replica's own {setting}, so only the other addresses are used; remove it"
+    )
+
+    address: str
+    setting: str
+
+
 class CelestiaWithoutRawBytes(_ConfigWarning, frozen=True):
     message = '{chain}: without raw_bytes = "celestia", this validator can vote but cannot propose blocks'
 

@@ -26,7 +26,7 @@ from cmkms.config.rotation import RotatedKey, read_rotated_keys
 from cmkms.config.settings import CHAIN_ID
 from cmkms.config.syntax import parse_chain_id, parse_rpc, parse_validator_addr
 from cmkms.config.value_sources import Flags, given_outside_file, read_config_text
-from cmkms.config.writing import with_chain, without_chain, write_config
+from cmkms.config.writing import check_new_ids, with_chain, without_chain, write_config
 from cmkms.core.errors import CmkmsError, OperatorError, UnavailableError
 from cmkms.core.files import make_private_dir
 from cmkms.core.votes.names import ChainId, KeyId, chain_of, keys_of
@@ -71,6 +71,7 @@ def add(
     """
     at = home_at(home)
     key_id = key_named(parse_given("CHAIN", chain, parse_chain_id))
+    check_new_ids(key_id)
     nodes = [str(parse_given("--validator-addr", addr, parse_validator_addr)) for addr in validator_addr]
     reference, whole = _choose_key(at, key_id, key, new_key=new_key)
     values: dict[str, str | list[str]] = {"id": chain, "validator_addr": nodes, "key": reference}

@@ -33,7 +33,7 @@ from cmkms.config.rotation import RotatedKey, read_rotated_keys, write_rotated_k
 from cmkms.config.settings import RECOVERY, SEALED_BY, SHARES_TABLE
 from cmkms.config.syntax import parse_chain_id, parse_secret_source
 from cmkms.config.value_sources import Flags, read_config_text
-from cmkms.config.writing import with_table_value, write_setting
+from cmkms.config.writing import check_new_ids, with_table_value, write_setting
 from cmkms.core.errors import OperatorError
 from cmkms.core.files import create_durably
 from cmkms.core.votes.names import ChainId, KeyId, chain_of, key_id_of, keys_of, number_of
@@ -223,6 +223,7 @@ def rename(
 
     Stop all replicas and run this on each of them. Then activate the new chain with `cmkms cluster activate`.
     """
+    check_new_ids(new)
     if parse_given("NEW", new, parse_chain_id) == old:
         raise OperatorError(f"the old and new chain IDs are both {old}. Nothing was changed")
     config = load_unfinished(Flags(home=home), os.environ)

@@ -19,6 +19,21 @@ class TestNodeAddress:
         with pytest.raises(ConfigError, match="tcp://localhost:8080 is this replica's own http_addr"):
             load(http_addr=http_addr, validator_addr=("tcp://localhost:8080",))
 
+    @pytest.mark.parametrize(("setting", "port"), [("http_addr", 8080), ("raft_addr", 1)])
+    def test_replicas_own_port_is_ignored_with_a_warning_if_there_is_another_node(self, setting, port):
+        peers = ("a=127.0.0.1:1", "b=127.0.0.1:2", "c=127.0.0.1:3")
+        config = load(peer=peers, http_addr=":8080", validator_addr=(f"tcp://127.0.0.1:{port}", "unix:///n"))
+        assert [*map(str, config.chains[0].validator_addrs)] == ["unix:///n"]
+        (warning,) = config.warnings
+        assert f"tcp://127.0.0.1:{port} is this replica's own {setting}" in str(warning)
+
+    def test_two_spellings_of_the_replicas_own_port_are_refused(self):
+        with pytest.raises(ConfigError, match="own http_addr"):
+            load(http_addr=":8080", validator_addr=("tcp://localhost:8080", "tcp://127.0.0.1:8080"))
+
+    def test_same_port_on_another_loopback_address_is_allowed(self):
+        assert load(http_addr="127.0.0.1:8080", validator_addr=("tcp://127.0.0.2:8080",)).warnings == ()
+
     def test_same_port_on_another_host_is_allowed(self):
         assert load(http_addr=":8080", validator_addr=("tcp://10.0.0.20:8080",)).warnings == ()
 
