@@ -160,12 +160,12 @@ def _translate_os_error(error: OSError) -> CmkmsError | None:
 
     Returns None for errors that indicate a bug or a closed pipe.
     """
-    if isinstance(error, PermissionError):
-        from cmkms.core.files import why_denied  # noqa: PLC0415 - only needed on this error path
+    from cmkms.core.files import why_denied  # noqa: PLC0415 - only needed on this error path
 
+    if isinstance(error, PermissionError):
         return CmkmsError(f"cannot read {error.filename}{why_denied(error)}")
     if error.filename is not None:
-        return CmkmsError(f"{error.filename}: {error.strerror}")
+        return CmkmsError(f"{error.filename}{why_denied(error)}")
     if error.errno in _TRANSIENT_ERRORS:
         # Discard buffered output, because flushing it at exit would fail again.
         os.dup2(os.open(os.devnull, os.O_WRONLY), sys.stdout.fileno())

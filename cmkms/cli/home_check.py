@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import errno
 import os
 import shlex
 import shutil
@@ -14,10 +15,10 @@ from cmkms.config.home import as_user
 from cmkms.config.home_detection import NEW, DirectoryKind, Folder, classify_folder
 from cmkms.config.load import find_log_format
 from cmkms.config.settings import HOME, RELAY_HOME
-from cmkms.config.value_sources import SERVICE_HOME, Flags, adopt_settings, find_home
+from cmkms.config.value_sources import Flags, adopt_settings, find_home
 from cmkms.core.errors import CmkmsError, OperatorError
 from cmkms.core.files import user_name
-from cmkms.core.sandbox_hints import hint_if_hidden, is_service
+from cmkms.core.sandbox_hints import explain_limit
 from cmkms.replica.control.client import call
 from cmkms.replica.control.requests import GetSettings
 
@@ -40,6 +41,8 @@ def check_home_kind(command: str, options: Mapping[str, Any]) -> None:
     home, _ = find_home(Flags(home=options["home"]), os.environ, setting)
     found, asks_elsewhere = classify_folder(home.path), options.get("http_addr") or os.environ.get("CMKMS_HTTP_ADDR")
     if found.kind not in _ACCEPTED_KINDS.get(command, _REPLICA) and not (command in _BY_ADDRESS and asks_elsewhere):
+        if hidden := explain_limit(OSError(errno.ENOENT, "", home.path)):
+            raise OperatorError(f"cannot find the home {home.path}{hidden}")
         raise OperatorError(f"{found.description}{_remedy(found)}")
     if command not in {*_ACCEPTED_KINDS, "start"} and found.kind in _REPLICA:
         with suppress(CmkmsError):  # The replica is not running, or runs an older release.
@@ -64,10 +67,6 @@ def _remedy(found: Folder) -> str:
     where = shlex.quote(str(found.path))
     match found.kind:
         case DirectoryKind.MISSING | DirectoryKind.EMPTY | DirectoryKind.OTHER:
-            # The default hint applies to read-only files, but a home must be writable.
-            move = f"Move it to {SERVICE_HOME}, the service's home directory"
-            if is_service() and (hint := hint_if_hidden(f"{found.path}/", move)):
-                return hint
             return f". Check --home, or create a home with `cmkms init --home {where}`"
         case DirectoryKind.CLOSED:
             if found.closed is not None and found.closed != found.path and found.path.stat().st_uid == os.geteuid():

@@ -10,6 +10,8 @@ import ssl
 import time
 from collections.abc import Iterable, Iterator
 from enum import Enum
+from http import HTTPStatus
+from http.client import BadStatusLine
 from typing import Final, NamedTuple
 
 import urllib3
@@ -60,8 +62,10 @@ def collect(chunks: Iterable[bytes], max_bytes: int) -> bytearray:
 
 
 def cause_of(error: Exception) -> Exception:
-    """Return the socket or TLS error that urllib3 wrapped, or `error` itself if there is none."""
-    return next((cause for cause in (error.__cause__, *error.args) if isinstance(cause, OSError)), error)
+    """Return the socket, TLS or protocol error that urllib3 wrapped, or `error` itself if there is none."""
+    return next(
+        (cause for cause in (error.__cause__, *error.args) if isinstance(cause, OSError | BadStatusLine)), error
+    )
 
 
 class TlsFailure(Enum):
@@ -82,6 +86,15 @@ def explain_tls(cause: Exception, remedies: TlsRemedies) -> Defect | None:
     if any(name in reason for name in _PLAINTEXT_ERRORS):
         return Defect(TlsFailure.PLAINTEXT)
     return None
+
+
+def suggest_https(url: str, outcome: Exception | int) -> str:
+    """Return a message suffix if an error or status is how a TLS server reacts to plain HTTP, or an empty string.
+
+    Such a server closes the connection, sends a TLS alert or, like nginx and Go, responds with status 400.
+    """
+    is_typical = isinstance(outcome, ConnectionResetError | BadStatusLine) or outcome == HTTPStatus.BAD_REQUEST
+    return ". If the server uses TLS, start the URL with https://" if is_typical and url.startswith("http:") else ""
 
 
 def describe(cause: Exception) -> str:

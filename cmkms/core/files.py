@@ -174,8 +174,8 @@ def user_name(number: int) -> str:
 
 def why_denied(error: OSError) -> str:
     """Return a message suffix for `error`. For a permission error, it names the current user and the fix."""
-    if not isinstance(error, PermissionError):
-        return f": {error.strerror}{explain_limit(error)}"
+    if (hint := explain_limit(error)) or not isinstance(error, PermissionError):
+        return f": {error.strerror}{hint}"
     return (
         f" by user {user_name(os.geteuid())}: {error.strerror}. Everything in the home directory must be owned by the "
         "user that cmkms runs as: run the command as that user, or run `sudo chown -R USER HOME`"

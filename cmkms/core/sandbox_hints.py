@@ -44,7 +44,7 @@ def hint_if_hidden(path: str, remedy: str = "Use another directory, such as one 
 
 
 def explain_limit(error: BaseException) -> str:
-    """Return a hint that names the limit or disk fault behind `error` and its remedy, or an empty string."""
+    """Return a hint that names the sandbox, limit or disk fault behind `error` and its remedy, if any."""
     home = Path(os.environ.get("STATE_DIRECTORY", "/var/lib/cmkms").partition(":")[0])
     unit = home.name if home.name in {"cmkms-relay", "kms-server"} else "cmkms"
     edit = f"run `sudo systemctl edit {unit}` and add this under [Service]:"
@@ -52,6 +52,8 @@ def explain_limit(error: BaseException) -> str:
     path = getattr(error, "filename", None)
     may_be_sandboxed = path is not None and not Path(os.path.realpath(str(path))).is_relative_to(os.path.realpath(home))
     match getattr(error, "errno", None):
+        case errno.EACCES | errno.ENOENT if is_service() and path is not None:
+            return hint_if_hidden(f"{os.path.realpath(str(path))}/", f"Move it to {home}, the service's home directory")
         case errno.EROFS if is_service() and may_be_sandboxed:
             return f". Either the systemd unit forbids writing there ({edit} ReadWritePaths=DIRECTORY), or the {_DISK}"
         case errno.EROFS if is_contained() and path is not None:

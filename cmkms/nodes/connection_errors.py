@@ -80,8 +80,9 @@ def from_os_error(error: OSError, address: ValidatorAddress) -> ConnectionProble
             ConnectionProblemKind.ABSENT, f"no such socket. {check}{hint_if_hidden(address.path or '')}"
         )
     if isinstance(error, PermissionError):
-        if not unix:
-            return ConnectionProblem(ConnectionProblemKind.PERMISSION, f"permission denied: {error.strerror}")
+        hidden = hint_if_hidden(address.path) if is_service() else ""
+        if hidden or not unix:
+            return ConnectionProblem(ConnectionProblemKind.PERMISSION, f"permission denied: {error.strerror}{hidden}")
         group = (
             (", or add it to a group that has that permission (SupplementaryGroups= in the unit)")
             if is_service()

@@ -17,6 +17,7 @@ FORMATTERS = {
     "cmkms/config/home.py: _remedy_for_mount",
     "cmkms/config/toml_mistakes.py: _hint_for_line",
     "cmkms/config/toml_mistakes.py: lookalike_character",
+    "cmkms/common/http.py: suggest_https",
     "cmkms/core/sandbox_hints.py: explain_limit",
     "cmkms/core/sandbox_hints.py: hint_if_hidden",
     "cmkms/keys/stores/pkcs11_hsm.py: _hint",

@@ -31,6 +31,14 @@ _EXPECTED: Final = (
     "expected a tmkms.toml, a key file, or the home of Horcrux, cosmos/kms, the Go CometKMS or a CometBFT node"
 )
 
+_YAML_SETTINGS: Final = "`chainNodes` (Horcrux) or `chains` (cosmos/kms)"
+_IDENTIFYING_SETTINGS: Final = {
+    ".toml": "[providers] section (tmkms), `priv_validator_laddr` (CometBFT) or `validator_addr` (the Go CometKMS)",
+    ".yaml": _YAML_SETTINGS,
+    ".yml": _YAML_SETTINGS,
+}
+"""The settings by which `READERS` recognizes a configuration, by file name suffix."""
+
 _MAX_YAML_NODES: Final = 100_000
 """Limit on a YAML document's size after alias expansion, which prevents a "billion laughs" attack."""
 
@@ -59,9 +67,26 @@ def find_chains(paths: Iterable[Path]) -> list[ForeignChain]:
             _refuse_own(path)
         chains = _in_folder(path) if path.is_dir() else _from_config(path) or _single_file(path)
         if not chains:
-            raise OperatorError(f"{path} does not contain a complete signer file; {_EXPECTED}")
+            raise _unrecognized(path)
         found |= {(chain.home.resolve(), chain.id): chain for chain in chains}
     return list(found.values())
+
+
+def _unrecognized(path: Path) -> OperatorError:
+    """Return an error that says what a path lacks, for one in which no chain was found."""
+    homes = [path, *sorted(path.iterdir())] if path.is_dir() else []
+    files = [file for home in homes for pattern in CONFIG_FILES for file in sorted(home.glob(pattern))] or [path]
+    documents = {file: parse_document(read_text(file)) or {} for file in files if file.is_file()}
+    instead = "the key and state files instead; `cmkms import` then also needs --chain-id and --validator-addr"
+    for file, document in documents.items():
+        if "state_file_path" in document:
+            return OperatorError(f"{file} is a tmkms-light configuration, which cmkms does not read. Pass {instead}")
+        if not READERS.keys().isdisjoint(document):
+            return OperatorError(f"{file} lists no chains. Pass {instead}")
+    for file in documents:
+        if settings := _IDENTIFYING_SETTINGS.get(file.suffix):
+            return OperatorError(f"{file} has no {settings}. Pass the signer's complete configuration, or {instead}")
+    return OperatorError(f"{path} does not contain a complete signer file; {_EXPECTED}")
 
 
 def _refuse_own(path: Path) -> None:

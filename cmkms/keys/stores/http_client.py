@@ -27,6 +27,7 @@ from cmkms.common import http
 from cmkms.config.model import HostPort
 from cmkms.core.errors import ConfigError, RefusedError, UnavailableError
 from cmkms.core.json_text import read_json
+from cmkms.core.sandbox_hints import hint_if_hidden, is_service
 from cmkms.keys.stores.credentials import Credentials, Issued
 from cmkms.keys.stores.store import BusyError, StoreTable
 
@@ -126,7 +127,7 @@ class StoreClient:
                 status, location, content = self._send(url, method, target, headers, data, timeout or _TIMEOUT_SECONDS)
                 # A standby may redirect to the active server. Try that one next, provided that it is configured.
                 untried.sort(key=lambda url: not location.startswith(f"{url}/"))
-                answer = self._parse(status, location, content)
+                answer = self._parse(url, status, location, content)
             except UnavailableError as error:
                 errors.append(f"{self._table.store} at {url}: {error}")
                 kind = BusyError if isinstance(error, BusyError) else kind
@@ -159,7 +160,7 @@ class StoreClient:
         except (HTTPError, OSError) as error:
             # Drop the pool so that the next attempt reloads the certificate files.
             self._pools.pop(url, None)
-            raise UnavailableError(_explain(error)) from None
+            raise UnavailableError(_explain(error, url)) from None
 
     def _pool(self, url: str) -> urllib3.PoolManager | urllib3.HTTPConnectionPool:
         """Open a connection pool, using the proxy from the environment if there is one."""
@@ -183,14 +184,16 @@ class StoreClient:
                 # Pass an empty password, or OpenSSL would prompt for one on the terminal.
                 context.load_cert_chain(certificate, self._table.path("client_key"), password="")
         except (OSError, ssl.SSLError) as error:
-            why = error.strerror or error
+            files = ("ca_file",) if name == "ca_file" else ("client_cert", "client_key")
+            hints = (hint_if_hidden(str(self._table.path(file))) for file in files if is_service())
+            why = f"{error.strerror or error}{next(filter(None, hints), '')}"
             both = ", with an unencrypted key in client_key or in the same file" if name == "client_cert" else ""
             raise ConfigError(
                 f"[{self._table.store}] {name}: cannot load the file: {why}. Expected a PEM file{both}"
             ) from None
         return context
 
-    def _parse(self, status: int, location: str, content: bytes) -> dict[str, Any]:
+    def _parse(self, url: str, status: int, location: str, content: bytes) -> dict[str, Any]:
         if status >= HTTPStatus.INTERNAL_SERVER_ERROR or status in _TEMPORARY:
             kind = BusyError if status == HTTPStatus.TOO_MANY_REQUESTS else UnavailableError
             raise kind(f"temporarily unavailable (status {status})")
@@ -205,7 +208,8 @@ class StoreClient:
         except ValueError:
             answer = None
         if not isinstance(answer, dict):
-            raise UnavailableError("the response is truncated, or this is not the address of the API")
+            hint = http.suggest_https(url, status)
+            raise UnavailableError(f"the response is truncated, or this is not the address of the API{hint}")
         return answer
 
 
@@ -232,9 +236,11 @@ def check_url(table: StoreTable, setting: str, url: str, alternatives: str = "")
     return is_local
 
 
-def _explain(error: Exception) -> str:
+def _explain(error: Exception, url: str) -> str:
     cause = http.cause_of(error)
-    unreachable = f"cannot connect: {http.describe(cause)}; check the address and the network"
+    unreachable = (
+        f"cannot connect: {http.describe(cause)}; check the address and the network{http.suggest_https(url, cause)}"
+    )
     return str(http.explain_tls(cause, _TLS_REMEDIES) or unreachable)
 
 

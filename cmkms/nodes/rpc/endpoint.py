@@ -212,8 +212,11 @@ class Endpoint:
         if isinstance(cause, TimeoutError) or time.monotonic() >= deadline:
             remedy = "check the node's load, and that no firewall blocks this host"
             return RpcError(f"{self.name}: {call} timed out; {remedy}")
+        if isinstance(cause, socket.gaierror):
+            return RpcError(f"{self.name}: cannot resolve the host name: {cause.strerror}; check its spelling and DNS")
         kind = _TransientError if isinstance(cause, ConnectionResetError) else RpcError
-        return kind(f"{self.name}: no response: {http.describe(cause)}; {CHECK_ADDRESS}")
+        remedy = CHECK_ADDRESS + http.suggest_https(self.name, cause)
+        return kind(f"{self.name}: no response: {http.describe(cause)}; {remedy}")
 
     def _check_status(self, call: str, response: urllib3.BaseHTTPResponse) -> None:
         """Raise `RpcError` unless the response, whether a result or an error, came from the node itself."""
@@ -241,7 +244,8 @@ class Endpoint:
                 return "access was denied; allow this host and this path in the proxy, or check the provider's API key"
             case HTTPStatus.EXPECTATION_FAILED:  # sent by Sei
                 return "the node is lagging; wait until it has caught up"
-        return f"check the URL's scheme and path, check that any proxy allows this call, and {CHECK_ADDRESS}"
+        hint = http.suggest_https(self.name, status)
+        return f"check the URL's scheme and path, check that any proxy allows this call, and {CHECK_ADDRESS}{hint}"
 
 
 def _seconds_in(retry_after: str | None) -> float:

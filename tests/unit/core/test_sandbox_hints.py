@@ -64,3 +64,18 @@ def test_missing_file_in_a_visible_directory_is_not_blamed_on_the_unit(monkeypat
     monkeypatch.setenv("INVOCATION_ID", "1")
     assert sandbox_hints.hint_if_hidden("/dev/fd/no-such-key") == ""
     assert "ProtectHome" in sandbox_hints.hint_if_hidden("/home/no-such-user/key")
+
+
+def test_denied_socket_in_a_hidden_directory_names_the_unit(monkeypatch):
+    node = ValidatorAddress(Scheme.UNIX, path="/home/no-such-user/privval.sock")
+    assert "write permission" in from_os_error(PermissionError(), node).detail
+    monkeypatch.setenv("INVOCATION_ID", "1")
+    assert "ProtectHome" in from_os_error(PermissionError(), node).detail
+
+
+@pytest.mark.parametrize(("path", "advice"), [("/home/no-such-user/key", "ProtectHome"), ("/srv/key", "chown")])
+def test_denied_file_blames_the_unit_only_in_a_hidden_directory(monkeypatch, path, advice):
+    error = OSError(errno.EACCES, "Permission denied", path)
+    assert "chown" in why_denied(error)
+    monkeypatch.setenv("INVOCATION_ID", "1")
+    assert advice in why_denied(error)

@@ -23,6 +23,8 @@ from cmkms.nodes.rpc.endpoint import RpcError
 from cmkms.nodes.rpc.replies import without_transactions
 from cmkms.nodes.rpc_observer import RpcObserver
 from tests.support.certificates import certify
+from tests.support.operator import Operator
+from tests.support.ports import free_port
 from tests.support.web_server import web
 
 STATUS = {"node_info": {"network": "c-1"}, "sync_info": {"latest_block_height": "7"}}
@@ -246,3 +248,33 @@ def test_ipv6_address_is_reached():
         except OSError:
             pytest.skip("needs IPv6 on loopback")
         assert "Connection refused" in failure(f"http://[::1]:{bound.getsockname()[1]}")
+
+
+REACTIONS_TO_PLAINTEXT = {
+    "disconnect": b"",
+    "TLS alert": bytes.fromhex("15030100020246"),
+    "status 400": b"HTTP/1.0 400 Bad Request\r\n\r\nClient sent an HTTP request to an HTTPS server.\n",
+}
+
+
+@pytest.mark.parametrize("reaction", REACTIONS_TO_PLAINTEXT)
+def test_plain_http_to_a_tls_port_suggests_https_for_nodes_and_key_stores(reaction, tmp_path):
+    operator = Operator(tmp_path / "home")
+    operator.init("--standalone")
+    with raw([REACTIONS_TO_PLAINTEXT[reaction]]) as url:
+        assert "start the URL with https://" in failure(url)
+        store = f'chain_id = "c"\nkey = "vault:secret/key"\n[vault]\naddr = "{url}"\ntoken = "dummy"'
+        (operator.home / "config.toml").write_text(store)
+        assert "start the URL with https://" in operator.at_home("key", "show").err
+
+
+def test_closed_port_does_not_suggest_https():
+    assert "https://" not in failure(f"http://127.0.0.1:{free_port()}")
+
+
+def test_unknown_host_is_reported_as_a_dns_problem(monkeypatch):
+    def fail(*_):
+        raise socket.gaierror(socket.EAI_NONAME, "Name or service not known")
+
+    monkeypatch.setattr(socket, "getaddrinfo", fail)
+    assert "cannot resolve the host name" in failure("http://localhost:26657")

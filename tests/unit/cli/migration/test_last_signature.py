@@ -106,3 +106,21 @@ def test_unrecognized_or_missing_path_is_refused(tmp_path):
         last(tmp_path)
     with pytest.raises(OperatorError, match="no such file"):
         last(tmp_path / "state.json")
+
+
+@pytest.mark.parametrize(
+    ("name", "content", "cause"),
+    [
+        ("tmkms.toml", 'consensus_key_path = "secret.key"\nstate_file_path = "state.json"', "is a tmkms-light"),
+        ("tmkms.toml", '[[chain]]\nid = "c"', r"has no \[providers\]"),
+        ("tmkms.toml", "", r"has no \[providers\]"),
+        ("config.yaml", "signMode: threshold", "has no `chainNodes`"),
+        ("kms.yaml", "chains: []", "lists no chains"),
+    ],
+)
+def test_unusable_configuration_is_refused_with_its_cause(tmp_path, name, content, cause):
+    (home := tmp_path / "signer").mkdir()
+    (home / name).write_text(content)
+    for path in (home / name, home, tmp_path):
+        with pytest.raises(OperatorError, match=f"{name} {cause}"):
+            last(path)
