@@ -107,6 +107,10 @@ class DeveloperKeyChanged(KeyServerProblem, frozen=True):
     message = "a developer's key has changed in the configuration file (see the log)"
 
 
+class PublicationsMissing(KeyServerProblem, frozen=True):
+    message = "it lacks published releases that other key servers have (see the log)"
+
+
 class DiskNotWritable(KeyServerProblem, frozen=True):
     message = "its disk is not writable"
 

@@ -105,7 +105,7 @@ class ShareState(StrEnum):
 
 
 class ServerStatus(Struct, frozen=True):
-    """The response to `GET /status`. Earlier releases omit `file` and `time`.
+    """The response to `GET /status`. Earlier releases omit `file`, `published` and `time`.
 
     Attributes:
         epoch: The epoch of the server's share, or 0 if it has none.
@@ -113,6 +113,7 @@ class ServerStatus(Struct, frozen=True):
         why: The condition that the server is waiting for.
         loss: Set if too few shares of the master key remain.
         file: A digest of the configuration file.
+        published: A digest of the published releases that the server gives to applications.
         trouble: Any problem that does not keep the server from serving applications.
         time: The server's clock, as a Unix time.
         apart: The clock skew between the server and the client, in seconds.
@@ -130,6 +131,7 @@ class ServerStatus(Struct, frozen=True):
     trouble: str = ""
     time: int = 0
     apart: int = 0
+    published: str = ""
 
 
 @dataclass(frozen=True, slots=True)

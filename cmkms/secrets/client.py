@@ -8,14 +8,13 @@ import json
 import logging
 import time
 from collections import Counter
-from collections.abc import Callable, Coroutine, Iterable, Mapping
+from collections.abc import Callable, Coroutine, Iterable, Mapping, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass, field
 from functools import partial
 from operator import attrgetter
 from pathlib import Path
 from typing import Any, Final, TypeVar
-from urllib.parse import quote
 
 import httpx
 import msgspec
@@ -24,6 +23,7 @@ from cryptography.hazmat.primitives.serialization import Encoding, PublicFormat
 from msgspec.structs import replace
 from nacl.signing import SigningKey
 
+from cmkms.config.files import normalize_utf8
 from cmkms.core.errors import CmkmsError, OperatorError, PeerError, UnavailableError
 from cmkms.core.json_text import read_json_as
 from cmkms.keys.ed25519 import verify
@@ -37,25 +37,37 @@ from cmkms.secrets.answers import (
     needed_answers,
     servers,
 )
-from cmkms.secrets.config import DEV_CHAIN, Operator, http_address, is_local, read_service
+from cmkms.secrets.config import Operator, http_address, is_local, read_operators
 from cmkms.secrets.curve import G2, MASTER_KEY_BYTES
 from cmkms.secrets.encoding import SIGNATURE_HEADER, decoded, from_base64, from_hex, signed_reply, statement, to_base64
 from cmkms.secrets.encoding import image_digest as as_digest
 from cmkms.secrets.encryption import RSA_PADDING, decrypt, encrypt
 from cmkms.secrets.http_client import HttpAnswer, fetch, new_http
+from cmkms.secrets.inventory import Inventory, InventoryAnswer, InventoryRequest, SealedInventory
 from cmkms.secrets.polling import Polling
-from cmkms.secrets.publications import PublicationAccepted, ReleaseChange, ReleaseHistory, publish
+from cmkms.secrets.publications import (
+    MAX_PUBLICATION_BYTES,
+    PublicationAccepted,
+    ReleaseChange,
+    ReleaseHistory,
+    history_path,
+    publish,
+    read_releases,
+)
 from cmkms.secrets.registry import read_registry
-from cmkms.secrets.releases import MAX_NAME
+from cmkms.secrets.releases import MAX_NAME, with_values
+from cmkms.secrets.review import names_comment, review
 from cmkms.signing.shares.shamir import usual_threshold
 
 _ATTEST_SECONDS: Final = 10.0
 _MAX_ANSWER_BYTES: Final = 8 * 1024 * 1024
 """Upper bound on a response. A key server's configuration is at most 4 MiB, and may be one large environment."""
+_CLOCK_SECONDS: Final = 60
+"""How far one key server's word can move a publication's number ahead of the developer's clock."""
 _RSA_BITS: Final = 2048
 _LAUNCHER: Final = "/run/container_launcher/teeserver.sock"
 
-_T = TypeVar("_T", KeyAnswer, Part, ServerStatus, PublicationAccepted, ReleaseHistory)
+_T = TypeVar("_T", KeyAnswer, Part, ServerStatus, PublicationAccepted, ReleaseHistory, SealedInventory)
 _Same = TypeVar("_Same", KeyAnswer, ReleaseHistory, PublicationAccepted)
 _R = TypeVar("_R")
 
@@ -82,8 +94,17 @@ class _NoShareError(UnavailableError):
         self.operator = operator
 
 
+class _NotFoundError(OperatorError):
+    """A key server does not know the application, or runs an earlier release that lacks the route."""
+
+
 class _UnknownServers:
     """Signals that the shares are held by key servers that the client does not know yet."""
+
+
+def _log_warnings(warnings: Sequence[str]) -> None:
+    for warning in warnings:
+        _log.warning(warning)
 
 
 class KMSClient:
@@ -128,9 +149,9 @@ class KMSClient:
         if registry is not None:
             operators = _run(self._read_registry(*registry))
         elif config is not None:
-            operators = read_service(Path(config), DEV_CHAIN).operators
+            operators = read_operators(Path(config))
         elif all(is_local(url) for url in urls):
-            operators, self._is_trial = read_service(None, DEV_CHAIN).operators, not pubkey
+            operators, self._is_trial = read_operators(None), not pubkey
         else:
             operators = {}
         if operators:
@@ -204,37 +225,6 @@ class KMSClient:
         env = self.open(app_id, found.key, found.encrypted_env) if found.encrypted_env else b""
         return Secrets(found.key, found.encrypted_env, found.public_env, env)
 
-    def publish(self, releases: str, key: bytes) -> int:
-        """Replace all of an application's releases, signing them with the developer's `key`.
-
-        `releases` is the text of a TOML file with `[[release]]` tables. The servers forward it to each other. May raise
-        `CmkmsError`.
-
-        Returns:
-            The number of key servers that accepted the releases.
-        """
-        new = publish(releases, int(time.time()), key)
-        earlier = self.get_history(new.app_id)
-        if earlier and earlier[-1].number >= new.number:  # Published in the same second, or with a bad clock.
-            new = publish(releases, earlier[-1].number + 1, key)
-        # Every acceptance counts, so treat all responses as one group.
-        same, polling = _run(
-            self._agreed("POST", "/releases", PublicationAccepted, lambda _: None, msgspec.json.encode(new))
-        )
-        if not same:
-            few = f"only {servers(polling.answers)} key servers accepted the releases; {self._needed} are needed"
-            raise _refusal(few, polling)
-        return len({answer.operator for answer in same})
-
-    def get_history(self, app_id: str) -> tuple[ReleaseChange, ...]:
-        """Return the change history of an application's releases, as agreed by a threshold of key servers."""
-        _check_name(app_id)
-        path = f"/history/{quote(app_id, safe='')}"
-        found, polling = _run(self._agreed("GET", path, ReleaseHistory, lambda answer: answer.changes))
-        if found is None:
-            raise _refusal("too few key servers agree on the history", polling)
-        return found[0].changes
-
     def get_app_key(self, app_id: str) -> bytes:
         caller = self._key
         if caller is None:
@@ -254,6 +244,97 @@ class KMSClient:
         except ValueError:
             raise OperatorError("the encrypted data is not valid base64; check that it is complete") from None
         return decrypt(app_id, app_key, ciphertext)
+
+    # --------------------------------------------------------------------------------------------------- for developers
+
+    def publish(
+        self,
+        releases: str,
+        key: bytes,
+        *,
+        env: bytes | None = None,
+        warn: Callable[[Sequence[str]], None] = _log_warnings,
+    ) -> int:
+        """Replace all of an application's releases. May raise `CmkmsError`.
+
+        Args:
+            releases: The text of a TOML file with `[[release]]` tables.
+            key: The developer's private key.
+            env: Plaintext secrets to encrypt for all of these releases.
+            warn: Called before publishing if anything will be removed or may stop working. It can raise to cancel.
+
+        Returns:
+            The number of key servers that accepted the releases. The others fetch them from these.
+        """
+        listed = read_releases(releases)
+        app_id = listed[0].app_id
+        if env is not None:
+            # Clients in other languages do not expect a byte order mark.
+            comment, encrypted = names_comment(env, key), self.encrypt(app_id, normalize_utf8(env))
+            releases = comment + with_values(releases, "encrypted_env", [encrypted] * len(listed))
+        if (size := len(msgspec.json.encode(releases))) > MAX_PUBLICATION_BYTES:
+            raise OperatorError(
+                f"the releases and their secrets take {size} bytes, but the limit is {MAX_PUBLICATION_BYTES}; list "
+                "fewer images, since each has its own copy of the secrets"
+            )
+        if warnings := [*review(releases, _run(self._find_inventory(app_id, SigningKey(key))), key)]:
+            warn(warnings)
+        body = msgspec.json.encode(publish(releases, self._next_number(app_id), key))
+        # Every acceptance counts, so treat all responses as one group.
+        same, polling = _run(self._agreed("POST", "/releases", PublicationAccepted, lambda _: None, body))
+        if not same:
+            few = f"only {servers(polling.answers)} key servers accepted the releases; {self._needed} are needed"
+            raise _refusal(f"{few}, and the releases will take effect if the others can fetch them", polling)
+        return len({answer.operator for answer in same})
+
+    def get_history(self, app_id: str) -> tuple[ReleaseChange, ...]:
+        """Return the changes to an application's releases that a threshold of key servers report."""
+        _check_name(app_id)
+        found, polling = _run(self._agreed("GET", history_path(app_id), ReleaseHistory, attrgetter("changes")))
+        if found is not None:
+            return found[0].changes
+        histories = {answer.operator: answer.changes for answer in polling.answers.values()}.values()
+        if len(histories) < self._needed:
+            raise self._too_few(polling)
+        _log.warning("the key servers' histories differ; entries that too few of them have are left out")
+        counts = Counter(change for history in histories for change in {*history})
+        return tuple(sorted((one for one, count in counts.items() if count >= self._needed), key=attrgetter("number")))
+
+    def _next_number(self, app_id: str) -> int:
+        """Return the current time, unless the last publication was in the same second or had a faster clock.
+
+        The servers need not agree on the history, because publishing is also how a developer repairs a disagreement.
+        """
+        found, polling = _run(self._agreed("GET", history_path(app_id), ReleaseHistory, lambda _: None))
+        if found is None:
+            raise self._too_few(polling)
+        now, latest = int(time.time()), [answer.changes[-1].number if answer.changes else 0 for answer in found]
+        return max(now, min(latest) + 1, *(number + 1 for number in latest if number < now + _CLOCK_SECONDS))
+
+    async def _find_inventory(self, app_id: str, key: SigningKey) -> Inventory | None:
+        """Return what most key servers have for an application, or None if they are too old to say."""
+        request = InventoryRequest.create(app_id, key)
+        body, common = msgspec.json.encode(request), attrgetter("common")
+
+        async def ask(url: str) -> InventoryAnswer:
+            answer = await self._ask(http, "POST", f"{url}/publications", SealedInventory, request.nonce, content=body)
+            return InventoryAnswer(answer.operator, answer.open(key))
+
+        def is_enough(answers: Mapping[str, InventoryAnswer]) -> bool:
+            return servers(most_common_answer(answers, common)) + count_outdated() >= self._needed
+
+        def count_outdated() -> int:
+            return sum(isinstance(error, _NotFoundError) for error in polling.errors.values())
+
+        async with new_http(self._ca_file, proxies=True) as http:
+            polling = Polling(self._urls, ask, self.patience)
+            await polling.until(is_enough)
+        if servers(polling.answers) + count_outdated() < self._needed:
+            raise self._too_few(polling)
+        return next((answer.inventory for answer in most_common_answer(polling.answers, common).values()), None)
+
+    def _too_few(self, polling: Polling[Any]) -> CmkmsError:
+        return _refusal(f"only {servers(polling.answers)} key servers responded; {self._needed} are needed", polling)
 
     # -------------------------------------------------------------------------------------------------------- internals
 
@@ -357,6 +438,8 @@ class KMSClient:
                 why, operator = refusal["error"], refusal.get("operator", "")
                 if digest and self._has_signed(operator, answer, digest):
                     raise _NoShareError(f"{url}: {why}", operator)
+                if answer.status == httpx.codes.NOT_FOUND:
+                    raise _NotFoundError(why)
                 raise answer.retry_error(f"{url}: {why}") if answer.is_temporary else OperatorError(why)
             parsed = read_json_as(answer.body, answer_type)
         except (ValueError, KeyError):

@@ -162,12 +162,12 @@ _TRIAL: Final = _File(
 )
 
 
-def read_service(path: Path | None, chain_id: int) -> Service:
-    """Read the configuration file, or raise `ConfigError`.
+def read_operators(path: Path | None) -> Mapping[str, Operator]:
+    """Read only the key servers, or raise `ConfigError`. Clients do not have the files that `path` refers to."""
+    return _operators(read_table(path, _File) if path else _TRIAL, path, DEV_CHAIN)
 
-    Without a file, the development chain defaults to three key servers and two applications.
-    """
-    content = read_table(path, _File) if path else _TRIAL if chain_id == DEV_CHAIN else _File()
+
+def _operators(content: _File, path: Path | None, chain_id: int) -> Mapping[str, Operator]:
     operators = {}
     for server in content.operator:
         name = str(server.id)
@@ -179,6 +179,16 @@ def read_service(path: Path | None, chain_id: int) -> Service:
         operators[name] = Operator(name, server.url, key)
     if len(operators) < len(content.operator):
         raise ConfigError(f"{path}: two operators have the same id")
+    return operators
+
+
+def read_service(path: Path | None, chain_id: int) -> Service:
+    """Read the configuration file, or raise `ConfigError`.
+
+    Without a file, the development chain defaults to three key servers and two applications.
+    """
+    content = read_table(path, _File) if path else _TRIAL if chain_id == DEV_CHAIN else _File()
+    operators = _operators(content, path, chain_id)
     tokens = content.jwt
     if tokens is not None and path is not None and "://" not in tokens.jwks:
         tokens = tokens.model_copy(update={"jwks": str(path.parent / tokens.jwks)})
@@ -200,11 +210,11 @@ def read_service(path: Path | None, chain_id: int) -> Service:
         content.developers,
         content.handed_over,
         tuple(files),
-        tuple(_warn_without_claims(releases)) if tokens else (),
+        tuple(warn_without_claims(releases)) if tokens else (),
     )
 
 
-def _warn_without_claims(releases: Iterable[Release]) -> Iterator[str]:
+def warn_without_claims(releases: Iterable[Release]) -> Iterator[str]:
     """Warn about releases that are open to anyone who runs the image. `claims = {}` silences the warning."""
     for release in releases:
         if "claims" not in release.model_fields_set:

@@ -46,9 +46,14 @@ def image_digest(text: str) -> str:
 SIGNATURE_HEADER: Final = "kms-signature"
 
 
+def signed_fields(purpose: str, *fields: object) -> bytes:
+    """Return the bytes to sign. `purpose` keeps a signature from being valid for any other kind of message."""
+    return json.dumps([purpose, *fields]).encode()
+
+
 def statement(app_id: str, image_digest: str, at: int, rsa_digest: str) -> bytes:
     """Return the bytes that an application signs. `at` is a Unix time; `image_digest` is empty for `/app/sign`."""
-    return json.dumps(["cmkms application", app_id, image_digest, at, rsa_digest]).encode()
+    return signed_fields("cmkms application", app_id, image_digest, at, rsa_digest)
 
 
 def signed_reply(body: bytes, rsa_digest: str) -> bytes:

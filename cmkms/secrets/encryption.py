@@ -26,6 +26,7 @@ RSA_PADDING: Final = OAEP(MGF1(SHA256()), SHA256(), None)
 _MAGIC: Final = b"IBE\x01"
 _POINT_END: Final = len(_MAGIC) + MASTER_KEY_BYTES
 _NONCE_BYTES: Final = 12
+_TAG_BYTES: Final = 16
 _KEY_BYTES: Final = 32
 _SALT: Final = b"cmkms application secrets"
 
@@ -36,6 +37,11 @@ def encrypt(app_id: str, master_key: bytes, data: bytes) -> bytes:
     nonce = os.urandom(_NONCE_BYTES)
     sealed = AESGCM(_key(secret, app_id)).encrypt(nonce, data, app_id.encode() + _MAGIC + point)
     return _MAGIC + point + nonce + sealed
+
+
+def is_ciphertext(data: bytes) -> bool:
+    """Return True if `data` has the form of a ciphertext. Only the application can tell whether it decrypts."""
+    return data.startswith(_MAGIC) and len(data) >= _POINT_END + _NONCE_BYTES + _TAG_BYTES
 
 
 def decrypt(app_id: str, app_key: bytes, ciphertext: bytes) -> bytes:

@@ -50,6 +50,10 @@ class ReleaseFile(Table):
     release: tuple[Release, ...] = ()
 
 
+def by_image(releases: Iterable[Release]) -> dict[str, Release]:
+    return {release.image_digest: release for release in releases}
+
+
 def by_application(
     releases: Iterable[Release], path: Path | None, *, unambiguous: bool
 ) -> dict[str, tuple[Release, ...]]:

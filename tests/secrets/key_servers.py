@@ -16,10 +16,11 @@ from cmkms.monitoring.logs import Log
 from cmkms.secrets.config import DEV_CHAIN, read_service, trial_seed
 from cmkms.secrets.curve import G2
 from cmkms.secrets.http_client import new_http
-from cmkms.secrets.publications import PublishedReleases
 from cmkms.secrets.server.app import create_app
 from cmkms.secrets.server.attestation import TokenKeys
+from cmkms.secrets.server.catch_up import CatchUp
 from cmkms.secrets.server.master_key import KEY_NAME, MasterKey
+from cmkms.secrets.server.published import PublishedReleases
 from cmkms.signing.shares.epoch import split_key
 from cmkms.signing.shares.resharing import SharingPorts
 from cmkms.signing.shares.store import KeyMarker, ShareStore
@@ -51,11 +52,10 @@ class FakeKeyServer:
         )
         self.master = MasterKey(self.id, self.service.operators, store, ports, 60)
         self.trouble = None
-        self.token_keys = TokenKeys(new_http())
+        self.http = new_http()
+        self.token_keys = TokenKeys(self.http)
         self.published = PublishedReleases(home.releases_file)
-
-    def releases(self, app_id):
-        return self.service.releases.get(app_id, ())
+        self.catch_up = CatchUp(self.id, self.key, self.published, self.master.can_vouch, self.http, Log())
 
 
 def holders(folder, config=None, chain_id=DEV_CHAIN, master=MASTER):

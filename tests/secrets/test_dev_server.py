@@ -18,17 +18,20 @@ CMKMS = [sys.executable, "-m", "cmkms"]
 
 @pytest.fixture
 def service(tmp_path):
-    """Yield a function that starts a program with the secrets from `.env`."""
+    """Yield a function that starts a program with the secrets from `.env`, in a new account."""
     (tmp_path / ".env").write_text("PASSWORD=swordfish\n")
-    served = [*CMKMS, "kms-server", "dev", "--home", tmp_path / "home", "--port", str(free_port())]
-    process = subprocess.Popen(served, cwd=tmp_path, stderr=subprocess.DEVNULL)
+    served = [*CMKMS, "kms-server", "dev", "--port", str(free_port())]
+    process = subprocess.Popen(
+        served, cwd=tmp_path, env=os.environ | {"HOME": str(tmp_path)}, stderr=subprocess.DEVNULL
+    )
+    config = tmp_path / ".cmkms-kms" / "dev" / "kms.toml"
 
     def run(*program, command=("run",), **more):
-        client = [*CMKMS, "kms-client", *command, "--config", tmp_path / "home" / "kms.toml", "--app-id", "app"]
+        client = [*CMKMS, "kms-client", *command, "--config", config, "--app-id", "app"]
         return subprocess.Popen([*client, *program], text=True, stdout=subprocess.PIPE, **more)
 
     try:
-        wait_until((tmp_path / "home" / "kms.toml").exists)
+        wait_until(config.exists)
         yield run
     finally:
         process.terminate()
@@ -48,6 +51,15 @@ def test_run_passes_secrets_signals_and_exit_code(service, tmp_path):
         return service("printenv", "PASSWORD").communicate(timeout=within(60))[0] == "changed\n"
 
     wait_until(is_changed)
+
+
+def test_second_server_leaves_the_running_one_alone(service, tmp_path):
+    assert service("printenv", "PASSWORD").communicate(timeout=within(60))[0] == "swordfish\n"
+    home = tmp_path / ".cmkms-kms" / "dev"
+    before = (home / "kms.toml").read_text()
+    second = [*CMKMS, "kms-server", "dev", "--home", home]
+    assert b"in use" in subprocess.run(second, cwd=tmp_path, capture_output=True, check=False).stderr
+    assert (home / "kms.toml").read_text() == before
 
 
 @pytest.mark.slow

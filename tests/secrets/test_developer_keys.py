@@ -3,9 +3,11 @@
 import pytest
 from nacl.signing import SigningKey
 
+from cmkms.secrets import KMSClient, OperatorError
 from cmkms.secrets.config import read_service
+from cmkms.secrets.developers import Developers, hand_over
+from cmkms.secrets.differences import changes
 from cmkms.secrets.encoding import to_base64
-from cmkms.secrets.publications import Developers, changes, hand_over
 from cmkms.secrets.releases import sign_releases
 
 DEVELOPER, SUCCESSOR, THIEF = (SigningKey(bytes([number]) * 32) for number in range(3))
@@ -69,6 +71,19 @@ def test_operator_can_accept_a_new_developer_key(read, server):
     server.accept("bank", bytes(SUCCESSOR.verify_key))
     assert served(server.judge(read("b", SUCCESSOR), before)[0]) == ["sha256:b"]
     assert server.judge(read("c", DEVELOPER), before)[1] == ["bank"]
+
+
+def test_accepting_a_misspelled_application_is_refused(server):
+    with pytest.raises(OperatorError, match="check the name"):
+        server.accept("bnak", b"")
+
+
+def test_client_does_not_need_the_releases_file(read, tmp_path):
+    read("a", DEVELOPER)
+    (tmp_path / "signed.toml").unlink()
+    with (tmp_path / "kms.toml").open("a") as config:
+        config.write('[[operator]]\nid = 1\nurl = "http://127.0.0.1:1"\n')
+    assert [*KMSClient(config=tmp_path / "kms.toml").get_status()] == ["http://127.0.0.1:1"]
 
 
 def test_config_changes_are_described_without_values(read):

@@ -104,7 +104,9 @@ def test_developer_changes_a_secret_without_the_operators(operators, tmp_path):
     assert (done.returncode, done.stderr) == (0, "")
     operators.start(3)
     log = operators.folder / "node-3.log"
-    wait_until(lambda: '"number"' in log.read_text().rpartition("is up")[2], within(30), "it has the release")
+    wait_until(
+        lambda: "fetched newer releases" in log.read_text().rpartition("is up")[2], within(30), "it has the release"
+    )
     operators.kill(1)
     assert cmkms(operators, *run).stdout == "second\n"
     reported = cmkms(operators, "history", "--app-id", "bank").stdout.splitlines()

@@ -35,6 +35,7 @@ from cmkms.problems import text_of
 from cmkms.secrets.answers import ShareState
 from cmkms.secrets.config import DEV_CHAIN
 from cmkms.secrets.encoding import SIGNATURE_HEADER, from_base64, signed_reply, to_base64
+from cmkms.secrets.inventory import Inventory, InventoryRequest, ReleaseOutline
 from cmkms.secrets.publications import MAX_PUBLICATION_BYTES, Publication
 from cmkms.secrets.releases import MAX_NAME, Release
 from cmkms.secrets.server import eigenx
@@ -166,6 +167,7 @@ class _Routes:
             Route("/secrets", self._limited(applications, self._in_turn(self.secrets)), methods=["POST"]),
             Route("/app/sign", self._limited(applications, self._in_turn(self.app_sign)), methods=["POST"]),
             Route("/releases", self._limited(everybody, self.publish), methods=["POST"]),
+            Route("/publications", self._limited(key_servers, self.inventory), methods=["POST"]),
             Route("/history/{app_id:path}", self._limited(everybody, self.history)),
             Route("/", self._limited(everybody, self.page)),
             Route("/pubkey", self._limited(everybody, self.pubkey)),
@@ -243,7 +245,7 @@ class _Routes:
         return self._reply(part, sealing.digest)
 
     def _releases(self, app_id: str) -> Sequence[Release]:
-        releases = self._server.releases(app_id)
+        releases = self._server.published.releases(app_id, self._server.service)
         if not releases:
             # In development mode, the application should keep retrying until its secrets have been encrypted.
             is_pending = self._server.chain_id == DEV_CHAIN and not self._server.service.releases
@@ -273,12 +275,33 @@ class _Routes:
     async def publish(self, request: Request) -> Response:
         new = _read(Publication, await _body(request, MAX_PUBLICATION_BYTES))
         try:
-            self._server.publish(new)
+            if self._server.published.accept(new, self._server.service):
+                _log.info("a developer has changed the releases", app=new.app_id, number=new.number)
         except OperatorError as error:
             raise ProofError(403, str(error)) from None
         except CmkmsError as error:
             raise ProofError(503, str(error)) from None
         return self._reply({"operator": self._server.id, "number": new.number})
+
+    async def inventory(self, request: Request) -> Response:
+        query = _read(InventoryRequest, await _body(request, _MAX_BODY_BYTES))
+        service, published, app_id = self._server.service, self._server.published, query.app_id
+        allowed = {service.developers.get(app_id), *(server.public_key for server in service.operators.values())}
+        if query.public_key not in allowed or not query.is_authentic():
+            raise ProofError(
+                403,
+                f"this is not the developer key that the key servers accept for {app_id}; check --key-file, and ask "
+                "the operators to check [developers]",
+            )
+        logs = published.logs(service)
+        methods = {"challenge": True, "jwt": service.tokens is not None, "none": self._server.chain_id == DEV_CHAIN}
+        inventory = Inventory(
+            {} if app_id else {app: log.digest for app, log in logs.items()},
+            logs.get(app_id),
+            tuple(map(ReleaseOutline.of, published.releases(app_id, service))),
+            frozenset(method for method, is_accepted in methods.items() if is_accepted),
+        )
+        return self._reply({"operator": self._server.id, "sealed": inventory.seal(query.public_key)}, query.nonce)
 
     async def history(self, request: Request) -> Response:
         changes = self._server.published.changes(request.path_params["app_id"])
@@ -308,6 +331,7 @@ class _Routes:
         status |= {
             "loss": text_of(server.master.loss),
             "file": server.service.digest,
+            "published": server.published.digest(server.service),
             "trouble": text_of(server.trouble),
         }
         return status | {"time": int(time.time())}
@@ -317,8 +341,12 @@ class _Routes:
 
     async def page(self, _request: Request) -> Response:
         counts = {f"requests {result}": count for result, count in self._metrics.counts().items()}
-        counts = {"releases": sum(map(len, self._server.service.releases.values()))} | counts
-        return HTMLResponse(self._template.render(_page(self._status()), counts=counts), headers=self._headers)
+        service, published = self._server.service, self._server.published
+        releases = sum(len(published.releases(app, service)) for app in {*service.releases, *service.developers})
+        context = _page(self._status(), self._server.catch_up.differing(service))
+        return HTMLResponse(
+            self._template.render(context, counts={"releases": releases} | counts), headers=self._headers
+        )
 
     async def metrics(self, _request: Request) -> Response:
         return Response(self._metrics.expose(), media_type=CONTENT_TYPE_PLAIN_0_0_4)
@@ -370,13 +398,19 @@ def _address(request: Request) -> str:
     return request.client.host if request.client else ""
 
 
-def _page(status: Mapping[str, Any]) -> dict[str, Any]:
+def _page(status: Mapping[str, Any], differing: set[str]) -> dict[str, Any]:
     """Build the status page's template context from `/status`. The page is public, so it names no application."""
     having = [*status["holders"].values()].count(ShareState.PRESENT)
     spare = having - status["needed"]
     is_good = bool(status["epoch"]) and spare >= 0 and not status["loss"]
     title = "Applications can retrieve their secrets" if is_good else "Applications cannot retrieve their secrets"
     lines = [status["loss"], status["trouble"], status["why"]]
+    if differing:
+        title, is_good = "The key servers have different releases" if is_good else title, False
+        lines.append(
+            f"The published releases on key server {', '.join(sorted(differing))} differ from the ones here. If this "
+            "lasts more than a few seconds, run `cmkms kms-server doctor`."
+        )
     if is_good:
         more = f"{spare} more can fail" if spare else "no more can fail"
         lines.insert(0, f"{having} key servers have a share and an application needs {status['needed']}, so {more}.")

@@ -10,12 +10,13 @@ from pathlib import Path
 from typing import Final
 
 from cmkms.core.errors import CmkmsError, OperatorError
-from cmkms.core.files import make_private_dir, read_bounded, write_durably
+from cmkms.core.files import read_bounded, write_durably
 from cmkms.monitoring.logs import Log
 from cmkms.secrets.client import KMSClient
 from cmkms.secrets.config import DEV_CHAIN
 from cmkms.secrets.environment import read_environment
 from cmkms.secrets.server.app import create_app
+from cmkms.secrets.server.home import lock_home, open_home, open_private_dir
 from cmkms.secrets.server.key_server import Options, run
 from cmkms.secrets.toml_tables import file_version
 
@@ -27,17 +28,18 @@ def serve_here(folder: Path, app_id: str, env_file: Path, port: int) -> int:
     """Serve from the home directory `folder` until a signal, and return the exit code. May raise `OperatorError`."""
     if not env_file.is_file():
         raise OperatorError(f"{env_file}: no such file; create it with one NAME=VALUE secret per line")
-    release = _Release(folder, app_id, env_file, port)
-    release.write()
+    open_private_dir(folder)
+    home, release = open_home(folder / "node-1"), _Release(folder, app_id, env_file, port)
+    with lock_home(home, 1):  # A server that is already running must keep its configuration.
+        release.write()
     threading.Thread(target=release.follow, daemon=True).start()
-    return run(Options(1, DEV_CHAIN, folder / "node-1", config=release.config, make_at=0), create_app)
+    return run(Options(1, DEV_CHAIN, home.path, config=release.config, make_at=0), create_app)
 
 
 class _Release:
     """Maintains the application's release in the key server's configuration file."""
 
     def __init__(self, folder: Path, app_id: str, env_file: Path, port: int) -> None:
-        make_private_dir(folder)
         self._log = Log()
         self.config = folder / "kms.toml"
         self._app_id, self._env_file, self._port = app_id, env_file, port

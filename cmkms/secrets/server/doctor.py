@@ -5,6 +5,7 @@ from __future__ import annotations
 import time
 from collections import Counter
 from collections.abc import Iterator, Mapping
+from itertools import chain
 from pathlib import Path
 from typing import Final
 
@@ -12,9 +13,11 @@ from cmkms.core.errors import CmkmsError
 from cmkms.monitoring.times import duration
 from cmkms.replica.doctor import Finding
 from cmkms.secrets.answers import ServerStatus, needed_answers
+from cmkms.secrets.client import KMSClient
 from cmkms.secrets.config import Service
+from cmkms.secrets.differences import Edit, changes
 from cmkms.secrets.http_client import new_http
-from cmkms.secrets.publications import Edit, changes
+from cmkms.secrets.review import find_defects
 from cmkms.secrets.server.attestation import TokenKeys
 from cmkms.signing.shares.shamir import usual_threshold
 
@@ -22,6 +25,8 @@ _CLOCK_SECONDS: Final = 30
 """Clock skew at which we report a problem. Tokens tolerate one minute, and signed requests five."""
 _RENEWALS: Final = 3
 """The number of missed resharings that triggers a warning. A server restart can cause a single miss."""
+_SETTLE_SECONDS: Final = 4.0
+"""How long healthy servers can differ, while they switch to new shares or fetch a publication."""
 
 
 def diagnose_file(service: Service, path: Path) -> Iterator[Finding]:
@@ -29,7 +34,7 @@ def diagnose_file(service: Service, path: Path) -> Iterator[Finding]:
     releases = sum(map(len, service.releases.values()))
     summary = f"key servers: {len(service.operators)}, applications: {len(service.releases)}, releases: {releases}"
     yield Finding("good", str(path), summary)
-    for warning in service.warnings:
+    for warning in (*service.warnings, *find_defects(chain.from_iterable(service.releases.values()))):
         yield Finding("doubt", str(path), warning)
     if len(service.operators) == usual_threshold(len(service.operators)):
         yield Finding("doubt", str(path), "no fault tolerance; list at least three key servers")
@@ -53,10 +58,39 @@ async def diagnose_issuer(service: Service, ca_file: Path | None) -> Finding | N
     return Finding("good", "tokens", f"the keys for {service.tokens.issuer} are readable")
 
 
+def survey(client: KMSClient) -> Mapping[str, ServerStatus | str]:
+    """Return each key server's status, after giving servers that differ a moment to converge."""
+    deadline = time.monotonic() + _SETTLE_SECONDS
+    while find_outliers(reported := client.get_status()) and time.monotonic() < deadline:
+        time.sleep(0.5)
+    return reported
+
+
+def find_outliers(reported: Mapping[str, ServerStatus | str]) -> dict[str, str]:
+    """Describe the key servers that have a share but cannot serve applications together with most others, by URL."""
+    holders = {url: status for url, status in reported.items() if isinstance(status, ServerStatus) and status.epoch}
+    epochs = Counter(status.epoch for status in holders.values())
+    digests = Counter(status.published for status in holders.values() if status.published)
+    outliers = dict[str, str]()
+    for url, status in holders.items():
+        if status.epoch != max(epochs, key=lambda epoch: (epochs[epoch], epoch)):
+            outliers[url] = "its share is from a different renewal than the others'; check that all servers are online"
+        elif status.published and status.published != digests.most_common(1)[0][0]:
+            outliers[url] = (
+                "its published releases differ from the others'; check its log, its connection to the others and "
+                "[developers] in its file, then have the developer publish again"
+            )
+    return outliers
+
+
 def diagnose_servers(reported: Mapping[str, ServerStatus | str], service: Service) -> Iterator[Finding]:
     statuses = {url: status for url, status in reported.items() if isinstance(status, ServerStatus)}
+    outliers = find_outliers(reported)
     for url, status in reported.items():
-        yield _server(url, status, service)
+        yield _server(url, status, service, outliers.get(url))
+    if silent := [status.operator for status in statuses.values() if service.developers and not status.published]:
+        text = f"key server {', '.join(silent)} does not report which published releases it has; upgrade cmkms there"
+        yield Finding("doubt", "releases", text)
     if others := [status.operator for status in statuses.values() if status.file not in {"", service.digest}]:
         text = (
             f"the configuration file on key server {', '.join(others)} differs from this one; copy the same file "
@@ -66,12 +100,14 @@ def diagnose_servers(reported: Mapping[str, ServerStatus | str], service: Servic
             "bad", "files", f"{text}. While the files differ, applications may be unable to retrieve their secrets"
         )
     having, needed = count_shares(reported)
-    count = f"{having} of {len(reported)} key servers have a share"
+    count = f"{having} of {len(reported)} key servers have a share" + " and agree" * bool(outliers)
     if having < needed:
         what_to_do = "start the ones that are offline, or remove the lost ones from the configuration file"
-        yield Finding(
-            "bad", "applications", f"cannot retrieve their secrets: {count}, but {needed} are needed; {what_to_do}"
-        )
+        text = f"{count}, but {needed} are needed; {'fix the errors above' if outliers else what_to_do}"
+        yield Finding("bad", "applications", f"cannot retrieve their secrets: {text}")
+    elif others or silent:
+        text = f"{count}, and {needed} are needed"
+        yield Finding("doubt", "applications", f"can retrieve their secrets if the servers' releases agree: {text}")
     elif having == needed:
         yield Finding("doubt", "applications", f"can retrieve their secrets, but no more key servers can fail: {count}")
     else:
@@ -79,15 +115,16 @@ def diagnose_servers(reported: Mapping[str, ServerStatus | str], service: Servic
 
 
 def count_shares(reported: Mapping[str, ServerStatus | str]) -> tuple[int, int]:
-    """Return the number of key servers that have a share, and the number that an application needs."""
-    statuses = [status for status in reported.values() if isinstance(status, ServerStatus)]
+    """Return the number of key servers that can serve an application together, and the number that it needs."""
+    outliers = find_outliers(reported)
+    statuses = [status for url, status in reported.items() if isinstance(status, ServerStatus) and url not in outliers]
     thresholds = Counter(status.threshold for status in statuses if status.epoch)
     having = thresholds.total()
     needed = needed_answers(len(reported), len(statuses) - having)
     return having, max(needed, *(threshold for threshold, _ in thresholds.most_common(1)), 1)
 
 
-def _server(url: str, status: ServerStatus | str, service: Service) -> Finding:
+def _server(url: str, status: ServerStatus | str, service: Service, difference: str | None) -> Finding:
     if isinstance(status, str):
         return Finding(
             "bad", url, f"{status}; check that `cmkms kms-server` is running there and that its port is reachable"
@@ -97,6 +134,8 @@ def _server(url: str, status: ServerStatus | str, service: Service) -> Finding:
         return Finding(
             "bad", url, f"{name} has no share: {status.loss or status.why or 'it should receive one shortly'}"
         )
+    if difference:
+        return Finding("bad", url, f"{name}: {'; '.join(filter(None, [status.trouble, difference]))}")
     if status.trouble:
         return Finding("doubt", url, f"{name}: {status.trouble}")
     if status.apart > _CLOCK_SECONDS:

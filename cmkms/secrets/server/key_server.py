@@ -9,7 +9,7 @@ import os
 import resource
 import signal
 import time
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Mapping
 from contextlib import suppress
 from dataclasses import dataclass, field
 from datetime import UTC, datetime
@@ -20,7 +20,6 @@ from shlex import join
 from typing import Final
 from urllib.parse import urlsplit
 
-import msgspec
 import uvloop
 from msgspec.structs import replace
 from nacl.signing import SigningKey
@@ -30,11 +29,10 @@ from cmkms.common.hardening import harden_process
 from cmkms.common.systemd import notify
 from cmkms.common.tcp import listen
 from cmkms.config.files import is_missing
-from cmkms.config.home import Home, HomeLock, HomeLockedError, check_private_dir
-from cmkms.config.home_detection import NEW, DirectoryKind, classify_folder
+from cmkms.config.home import Home
 from cmkms.config.model import HostPort
-from cmkms.core.errors import CmkmsError, ConfigError, DiskError, OperatorError, PeerError, UnavailableError
-from cmkms.core.files import make_private_dir, read_bounded, write_durably
+from cmkms.core.errors import CmkmsError, ConfigError, DiskError, PeerError, UnavailableError
+from cmkms.core.files import read_bounded, user_name, write_durably
 from cmkms.core.json_text import read_json, read_json_as
 from cmkms.keys.identity import create_identity, load_identity
 from cmkms.monitoring.http.server import HttpServer
@@ -52,14 +50,17 @@ from cmkms.problems.key_server import (
 )
 from cmkms.secrets.answers import ServerStatus
 from cmkms.secrets.config import DEV_CHAIN, Operator, Service, read_service, trial_port, trial_seed
+from cmkms.secrets.developers import Developers
+from cmkms.secrets.differences import changes
 from cmkms.secrets.encoding import from_base64, to_base64
 from cmkms.secrets.http_client import fetch, new_http
-from cmkms.secrets.publications import Developers, Publication, PublishedReleases, changes
 from cmkms.secrets.registry import read_registry
-from cmkms.secrets.releases import Release
 from cmkms.secrets.server.attestation import TokenKeys
+from cmkms.secrets.server.catch_up import CatchUp
+from cmkms.secrets.server.home import lock_home, open_home
 from cmkms.secrets.server.link import MAX_ANSWER_BYTES, Answer, Link, Question
 from cmkms.secrets.server.master_key import MasterKey
+from cmkms.secrets.server.published import PublishedReleases
 from cmkms.secrets.server.shares import open_shares
 from cmkms.secrets.toml_tables import file_version
 from cmkms.signing.shares.recipients import SharingPorts
@@ -74,7 +75,6 @@ _IDLE_SECONDS: Final = 1.0
 """Polling delay after an empty response, while no DKG or resharing is in progress."""
 _RELOAD_SECONDS: Final = 5.0
 """Retry delay after an invalid configuration file."""
-_FORWARD_SECONDS: Final = 2.0
 EXCHANGE_SECONDS: Final = 30.0
 """Maximum lifetime of a connection. Clients wait just as long, since earlier retries would overload a slow server."""
 _REGISTRY_SECONDS: Final = 10.0
@@ -123,35 +123,16 @@ def run(options: Options, create_app: Callable[[Server], ASGIApp]) -> int:
     configure_logging("debug" if options.verbose else "info", "auto")
     log = Log()
     log_unraisable(log)
-    home = _open_home(options)
-    try:
-        lock = HomeLock(home, f"cmkms kms-server --node-id {options.node_id}")
-    except HomeLockedError:
-        raise UnavailableError(
-            f"{home.path} is in use by another kms-server; stop it or choose another --home"
-        ) from None
-    with lock:
+    home = open_home(options.home)
+    with lock_home(home, options.node_id):
         server = Server(options, home, log)
         with asyncio.Runner(loop_factory=uvloop.new_event_loop) as runner:
             return runner.run(server.serve(create_app(server)))
 
 
-def _open_home(options: Options) -> Home:
-    home, found = Home(options.home), classify_folder(options.home)
-    if found.kind not in {*NEW, DirectoryKind.KEY_SERVER} and not is_missing(home.config_file):
-        raise OperatorError(f"{found.description}; a key server needs its own directory, so choose another --home")
-    options.home.parent.mkdir(parents=True, exist_ok=True, mode=0o700)
-    for folder in (home.path, home.data_dir, home.priv_dir):
-        make_private_dir(folder)
-        check_private_dir(folder)
-    if is_missing(home.key_servers_file):
-        write_durably(home.key_servers_file, b"{}")
-    return home
-
-
 def entry(options: Options, url: str) -> str:
     """Return this server's entry for the shared configuration file, creating its identity key if necessary."""
-    return _entry(options, _read_key(options, _open_home(options)), url)
+    return _entry(options, _read_key(options, open_home(options.home)), url)
 
 
 def _entry(options: Options, key: SigningKey, url: str) -> str:
@@ -199,8 +180,6 @@ class Server:
         self._troubles: dict[type[Problem], Problem] = {}
         self._developers = Developers(home.developers_file)
         self.published = PublishedReleases(home.releases_file)
-        self._forwarded: dict[str, set[tuple[str, int]]] = {}
-        """The publications that we have forwarded to each key server, as `(app_id, number)` pairs."""
         self._listed: Mapping[str, Operator] = {}
         """The key servers listed in the registry. Empty until its first response."""
         try:
@@ -208,7 +187,6 @@ class Server:
         except ConfigError as error:
             own = _entry(options, self.key, f"http://HOST:{options.address(None).port}")
             raise ConfigError(f"{error}\nThis server's entry is:\n{own}") from None
-        self._by_developers = self.published.releases(self.service.developers)
         self._saved: Mapping[str, Operator] = self._read_known()
         self.known_operators: Mapping[str, Operator] = {**self._saved, **self.service.operators}
         # The holders come from a file or registry, and every request rereads the key, so we can ignore these events.
@@ -234,6 +212,7 @@ class Server:
         )
         self._http = new_http(options.ca_file)
         self.token_keys = TokenKeys(self._http)
+        self.catch_up = CatchUp(self.id, self.key, self.published, self.master.can_vouch, self._http, log)
         self._links: dict[str, Link] = {}
         self._polls: dict[str, asyncio.Task[None]] = {}
         self._peer_errors: dict[str, RepeatFilter] = {}
@@ -244,7 +223,7 @@ class Server:
     @property
     def trouble(self) -> Problem | None:
         """Any problem that does not keep us from serving applications. It is public, so it names no application."""
-        problems = (*self._troubles.values(), *filter(None, [self.token_keys.trouble]))
+        problems = (*self._troubles.values(), *filter(None, [self.token_keys.trouble, self.catch_up.trouble]))
         return Degraded(problems) if problems else None
 
     def _report(self, problem: Problem) -> None:
@@ -287,8 +266,15 @@ class Server:
         else:
             self._resolve(DeveloperKeyChanged)
         for app in refused:
-            accept = "cmkms", "kms-server", "accept-developer", "--config", str(self._options.config)
-            where = "--chain-id", str(self.chain_id), "--home", str(self._home.path)
+            accept = "sudo", "-u", user_name(os.geteuid()), "cmkms", "kms-server", "accept-developer"
+            where = (
+                "--config",
+                str(self._options.config),
+                "--chain-id",
+                str(self.chain_id),
+                "--home",
+                str(self._home.path),
+            )
             self._log.error(
                 "the configuration file names a different developer; ignoring that developer's releases",
                 app=app,
@@ -320,7 +306,6 @@ class Server:
                     "the configuration file is invalid; the previous version remains in effect", reason=str(error)
                 )
             return
-        self._by_developers = self.published.releases(self.service.developers)
         self._resolve(FileRejected)
         for warning in self.service.warnings:
             self._log.warning(warning)
@@ -329,28 +314,6 @@ class Server:
             # `operators` is the name that earlier releases used for `key_servers`, kept for existing log queries.
             names = ", ".join(self.service.operators)
             self._log.info("the configuration file has changed", key_servers=names, operators=names, changes=changed)
-
-    def releases(self, app_id: str) -> Sequence[Release]:
-        """Return an application's releases, preferring those published by its developer to those in the file."""
-        return self._by_developers.get(app_id) or self.service.releases.get(app_id, ())
-
-    def publish(self, new: Publication) -> None:
-        """Accept a developer's publication, or raise `CmkmsError`."""
-        if self.published.accept(new, self.service):
-            self._by_developers = self.published.releases(self.service.developers)
-            self._log.info("a developer has changed the releases", app=new.app_id, number=new.number)
-
-    async def _forward_releases(self) -> None:
-        while True:
-            for other in [server for server in self.service.operators.values() if server.id != self.id]:
-                sent = self._forwarded.setdefault(other.id, set())
-                for release in self.published.newest:
-                    if (release.app_id, release.number) not in sent:
-                        # A server may refuse until its configuration includes the developer's key.
-                        with suppress(UnavailableError, PeerError):
-                            await self._fetch("POST", f"{other.url}/releases", msgspec.json.encode(release))
-                            sent.add((release.app_id, release.number))
-            await asyncio.sleep(_FORWARD_SECONDS)
 
     def _read_known(self) -> dict[str, Operator]:
         """Return every key server that has ever been listed. A resharing may still need a removed server."""
@@ -391,7 +354,8 @@ class Server:
                 "chain 31337 is for testing only: attestations are not verified, and the servers' keys are public"
             )
         notify("READY=1")
-        jobs = [begin_job(job, self._fatal) for job in (self._tick(), self._watch_for_loss(), self._forward_releases())]
+        loops = self._tick(), self._watch_for_loss(), self.catch_up.run(lambda: self.service)
+        jobs = [begin_job(job, self._fatal) for job in loops]
         if self._options.registry:
             jobs.append(begin_job(self._follow_registry(), self._fatal))
         else:
@@ -411,6 +375,7 @@ class Server:
             self._log.warning(
                 "--threshold-override is below two thirds, so fewer key servers can collude to read every secret",
                 threshold=f"{wanted} of {count}",
+                applications_need=usual_threshold(count),
             )
 
     def _fatal(self, error: BaseException) -> None:
@@ -431,7 +396,7 @@ class Server:
         while True:
             self._reload_file()
             self._save_known()
-            self.master.recovery_key = self.service.recovery_key
+            self.master.back_up_to(self.service.recovery_key)
             self.master.tick(self.service.operators, self.service.interval)
             callers = {caller for caller, link in self._links.items() if link.is_unknown}
             for server in (self.master.others | callers) & {*self.known_operators}:

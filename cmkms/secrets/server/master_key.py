@@ -6,6 +6,7 @@ This reuses the protocol for a validator's key shares (`cmkms.signing.shares.res
 from __future__ import annotations
 
 from collections.abc import Iterable, Mapping
+from collections.abc import Set as AbstractSet
 from contextlib import suppress
 from typing import Any, Final
 
@@ -31,7 +32,7 @@ from cmkms.problems.shares import KeyExistsElsewhere
 from cmkms.secrets.answers import ShareState, needed_answers
 from cmkms.secrets.config import Operator
 from cmkms.secrets.curve import G2, key_part
-from cmkms.signing.shares.dkg import DealingPlan
+from cmkms.signing.shares.dkg import DealingPlan, Failed, Made
 from cmkms.signing.shares.epoch import Epoch
 from cmkms.signing.shares.recipients import SharingPorts
 from cmkms.signing.shares.resharing import Sharing
@@ -42,6 +43,8 @@ from cmkms.signing.shares.store import ShareStore
 
 KEY_NAME: Final = KeyId("kms")
 """The name under which the shares are stored. A signer uses its chain ID here."""
+_JOINING_SECONDS: Final = 600.0
+"""How long a new key server trusts the servers that dealt its first share. Catching up takes a few seconds."""
 
 
 class Answers:
@@ -145,6 +148,31 @@ class MasterKey(Sharing):
         # The operators may not know each other, so a removed server must not keep a usable share for another day.
         self._held.keeps_a_spare = False
         self._override = threshold_override
+        self._first_dealers, self._joining_until = frozenset[str](), 0.0
+
+    def can_vouch(self, servers: AbstractSet[str]) -> bool:
+        """Return True if these servers together hold the master key, so that lying to us would gain them nothing.
+
+        Adding servers can raise the threshold beyond the number of the old ones, so those count too while we join.
+        """
+        if self._ports.clock() < self._joining_until and frozenset() < self._first_dealers <= servers:
+            return True
+        epoch = self.current
+        if epoch is None:
+            return False
+        return len(servers & epoch.holders.keys()) >= max(epoch.threshold, usual_threshold(len(epoch.holders)))
+
+    def _finish(self, outcome: Made | Failed) -> None:
+        if isinstance(outcome, Made) and self.current is None and self._session is not None:
+            self._first_dealers = frozenset(dealer.id for dealer in self._session.plan.dealers)
+            self._joining_until = self._ports.clock() + _JOINING_SECONDS
+        super()._finish(outcome)
+
+    def back_up_to(self, recovery_key: bytes) -> None:
+        """Set the recovery key. A new one protects the current share at once, not only after the next resharing."""
+        if recovery_key != self.recovery_key:
+            self.recovery_key = recovery_key
+            self._send_sealed(self._connected)
 
     @property
     def how_to_join(self) -> Problem:

@@ -6,13 +6,14 @@ from operator import attrgetter
 from pathlib import Path
 
 from cmkms.config.files import is_missing
-from cmkms.config.home import Home
+from cmkms.config.home import Home, check_private_dir
 from cmkms.config.secret_sources import FORMS, is_source, read_source
 from cmkms.core.errors import ConfigError, OperatorError
-from cmkms.core.files import make_private_dir
+from cmkms.core.files import make_private_dir, write_durably
 from cmkms.keys.encrypted_file import OwnSealer
 from cmkms.keys.identity import create_identity
 from cmkms.secrets.curve import G2
+from cmkms.secrets.server.home import open_home
 from cmkms.secrets.server.master_key import KEY_NAME
 from cmkms.signing.shares.epoch import Epoch
 from cmkms.signing.shares.group import Group
@@ -46,11 +47,14 @@ def recover_shares(
 ) -> dict[str, Path]:
     """Create new home directories from the backup shares that one key server holds for the others.
 
-    Each new home gets a new identity. `key_file` is the private recovery key. May raise `OperatorError`.
+    Each new home gets a new identity, and the survivor's publications and developer keys. `key_file` is the private
+    recovery key. May raise `OperatorError`.
 
     Returns:
         The new home directories, by key server ID.
     """
+    if left.is_dir():
+        check_private_dir(left)
     store = open_shares(Home(left), operator, passphrase)
     if not store.epochs:
         raise OperatorError(f"{left} contains no share; expected the --home of key server {operator}")
@@ -63,13 +67,16 @@ def recover_shares(
             f"{left} contains no share for the recovery key {key_file}; check that `recovery` was set in the "
             "configuration file"
         )
-    return {owner: _write(out / f"node-{owner}", epoch) for owner, epoch in found.items()}
+    make_private_dir(out, parents=True)
+    return {owner: _write(out / f"node-{owner}", epoch, Home(left)) for owner, epoch in found.items()}
 
 
-def _write(path: Path, epoch: Epoch) -> Path:
-    home = Home(path)
-    for folder in (path.parent, path, home.data_dir, home.priv_dir):
-        make_private_dir(folder)
+def _write(path: Path, epoch: Epoch, survivor: Home) -> Path:
+    home = open_home(path)
+    # The new servers would not take one peer's word for these.
+    for file in (survivor.developers_file, survivor.releases_file):
+        if not is_missing(file):
+            write_durably(home.data_dir / file.name, file.read_bytes())
     store = ShareStore(home, KEY_NAME, KeyMarker())
     store.stage(epoch)
     store.use(epoch.id)

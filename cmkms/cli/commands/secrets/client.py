@@ -10,6 +10,7 @@ import os
 import subprocess
 import sys
 import time
+from collections.abc import Iterable, Sequence
 from pathlib import Path
 from typing import Annotated, Final
 
@@ -20,20 +21,21 @@ from nacl.exceptions import CryptoError
 from nacl.signing import VerifyKey
 
 from cmkms.cli.commands.secrets.options import KeyServers, setting
-from cmkms.cli.options import argument, flag, takes
-from cmkms.cli.terminal import printable
+from cmkms.cli.options import Yes, argument, flag, takes
+from cmkms.cli.terminal import confirm, printable
 from cmkms.config.files import read_text_file
 from cmkms.config.home import read_secret
 from cmkms.core.errors import CmkmsError, OperatorError, SecretFileError
 from cmkms.core.files import read_bounded, write_durably
 from cmkms.monitoring.times import rfc3339
 from cmkms.secrets.client import KMSClient, confidential_space
+from cmkms.secrets.developers import hand_over as signed_hand_over
 from cmkms.secrets.encoding import from_base64, to_base64
-from cmkms.secrets.environment import read_environment
+from cmkms.secrets.environment import check_variables, read_environment
 from cmkms.secrets.publications import MAX_PUBLICATION_BYTES
-from cmkms.secrets.publications import hand_over as signed_hand_over
-from cmkms.secrets.releases import ReleaseFile, with_values
+from cmkms.secrets.releases import ReleaseFile
 from cmkms.secrets.releases import sign_releases as signed_releases
+from cmkms.secrets.review import find_defects
 from cmkms.secrets.toml_tables import read_table
 
 kms_client = typer.Typer()
@@ -77,6 +79,7 @@ class _Application(KeyServers, kw_only=True):
     def environment(self, client: KMSClient) -> dict[str, str]:
         """Fetch the application's secrets and return the environment to run it with."""
         secrets = client.retrieve_secrets(self.app_id, self.image_digest)
+        check_variables(secrets.public_env)
         own = {name: value for name, value in os.environ.items() if not name.startswith("KMS_")}
         return own | {**secrets.public_env} | read_environment(secrets.env)
 
@@ -164,6 +167,7 @@ def sign_releases(
 
     The matching public key must be listed under [developers].
     """
+    _warn(find_defects(read_table(releases, ReleaseFile).release))
     _write(output, signed_releases(releases, _read_key(key_file)).encode())
 
 
@@ -174,19 +178,23 @@ def release(
     releases: Annotated[Path, argument("FILE", "TOML file with a [[release]] table for each image.")],
     key_file: _DeveloperKey,
     env: Annotated[Path | None, flag("--env FILE", "Plaintext secrets to encrypt for all of these releases.")] = None,
+    yes: Yes = False,
 ) -> None:
     """Publish an application's releases, replacing the previous ones.
 
-    The developer runs this; the key server operators do not need to do anything.
+    Warns about everything that will be removed, and asks for confirmation if run in a terminal. The developer runs
+    this; the key server operators do not need to do anything.
     """
-    client = servers.client()
+
+    def warn(warnings: Sequence[str]) -> None:
+        _warn(warnings)
+        confirm("Publish these releases?", yes=yes or not (os.isatty(0) and os.isatty(2)))
+
+    read_table(releases, ReleaseFile)  # Reports any mistake under the file's name.
     text = read_text_file(releases, MAX_PUBLICATION_BYTES)
-    if env is not None:
-        content, apps = read_bounded(env, MAX_PUBLICATION_BYTES), read_table(releases, ReleaseFile).release
-        text = with_values(text, "encrypted_env", [client.encrypt(release.app_id, content) for release in apps])
-    typer.echo(
-        f"{client.publish(text, _read_key(key_file))} key servers have accepted these releases and will forward them"
-    )
+    content = None if env is None else read_bounded(env, MAX_PUBLICATION_BYTES)
+    count = servers.client().publish(text, _read_key(key_file), env=content, warn=warn)
+    typer.echo(f"Published to {count} of the key servers; any others will fetch the releases from them.")
 
 
 @kms_client.command()
@@ -240,6 +248,11 @@ def decrypt_(
     app_key = client.get_app_key(app_id) if key else client.retrieve_secrets(app_id).app_private_key
     text = sys.stdin.buffer.read().decode("ascii", "replace") if encrypted_data is None else encrypted_data
     _write(output, client.open(app_id, app_key, text))
+
+
+def _warn(warnings: Iterable[str]) -> None:
+    for warning in warnings:
+        typer.echo(f"warning: {printable(warning)}", err=True)
 
 
 def _read_key(path: Path) -> bytes:

@@ -8,7 +8,7 @@ from __future__ import annotations
 import asyncio
 import re
 import time
-from collections.abc import Iterator
+from collections.abc import Iterator, Mapping
 from pathlib import Path
 from typing import Annotated, Any, Final
 
@@ -20,20 +20,28 @@ from typer.core import TyperGroup
 from cmkms.cli.commands.secrets.options import CaFile, KeyServers, setting
 from cmkms.cli.options import Output, OutputFormat, argument, flag, takes
 from cmkms.cli.terminal import EXIT_FAILED, print_findings, print_json, printable
-from cmkms.config.files import is_missing
 from cmkms.config.home import Home
-from cmkms.core.errors import ConfigError, OperatorError
+from cmkms.core.errors import ConfigError
 from cmkms.keys.identity import load_identity
 from cmkms.monitoring.times import duration
 from cmkms.replica.doctor import Finding
 from cmkms.secrets import KMSClient
 from cmkms.secrets.answers import ServerStatus, ShareState
 from cmkms.secrets.config import http_address, read_service
+from cmkms.secrets.developers import Developers
 from cmkms.secrets.encoding import to_base64
-from cmkms.secrets.publications import Developers
 from cmkms.secrets.server.app import create_app
 from cmkms.secrets.server.dev import serve_here
-from cmkms.secrets.server.doctor import count_shares, diagnose_changes, diagnose_file, diagnose_issuer, diagnose_servers
+from cmkms.secrets.server.doctor import (
+    count_shares,
+    diagnose_changes,
+    diagnose_file,
+    diagnose_issuer,
+    diagnose_servers,
+    find_outliers,
+    survey,
+)
+from cmkms.secrets.server.home import open_home
 from cmkms.secrets.server.key_server import Options, run
 from cmkms.secrets.server.key_server import entry as entry_of
 from cmkms.secrets.server.shares import recover_shares
@@ -124,7 +132,8 @@ class _ServeOptions(KeyServers, kw_only=True):
         int,
         setting(
             "--threshold-override N",
-            "Number of key servers needed to derive a key, effective from the next resharing. Default: two thirds.",
+            "Number of key servers needed to derive a key, effective from the next resharing. Default: two thirds. "
+            "Applications always need at least two thirds.",
             min=0,
         ),
     ] = 0
@@ -171,22 +180,25 @@ def dev(
 def status(servers: KeyServers, output: Output = OutputFormat.TEXT) -> None:
     """Show the state of each key server's share.
 
-    Exits with 1 if fewer than a threshold of servers have a share.
+    Exits with 1 if too few servers have a share and the same releases to serve applications.
     """
-    statuses = servers.client().get_status()
+    statuses = survey(servers.client())
+    having, needed = count_shares(statuses)
     if output is OutputFormat.JSON:
         print_json(to_builtins(statuses))
     else:
-        typer.echo("\n".join(printable(f"{url}  {_summary(state)}") for url, state in statuses.items()))
-    having, needed = count_shares(statuses)
+        outliers = find_outliers(statuses)
+        for url, state in statuses.items():
+            typer.echo(printable(f"{url}  {_summary(state, outliers.get(url))}"))
+        typer.echo(f"Key servers ready: {having}; applications need {needed}.")
     if having < needed:
         raise typer.Exit(EXIT_FAILED)
 
 
-def _summary(server: ServerStatus | str) -> str:
+def _summary(server: ServerStatus | str, difference: str | None) -> str:
     if isinstance(server, str):
         return server
-    why = "".join(f"; {text}" for text in (server.loss or server.why, server.trouble) if text)
+    why = "".join(f"; {text}" for text in (server.loss or server.why, server.trouble, difference) if text)
     if not server.epoch:
         return f"key server {server.operator}: no share{why}"
     age = duration(max(0, time.time() - server.since))
@@ -222,19 +234,26 @@ def wait(
     servers: KeyServers,
     timeout: Annotated[int, flag("--timeout SECONDS", "Timeout in seconds.", min=0)] = 900,
 ) -> None:
-    """Wait until every key server has a share.
+    """Wait until every key server has a current share and the same published releases.
 
-    Use this before restarting a server. Exits with 1 on timeout.
+    Use this before restarting or removing a server. Exits with 1 on timeout.
     """
     client, end = servers.client(), time.monotonic() + timeout
-    while missing := [
-        state for state in client.get_status().values() if not isinstance(state, ServerStatus) or not state.epoch
-    ]:
+    while missing := _describe_unready(client.get_status()):
         if time.monotonic() > end:
-            typer.echo("\n".join(printable(_summary(state)) for state in missing), err=True)
+            typer.echo("\n".join(map(printable, missing)), err=True)
             raise typer.Exit(EXIT_FAILED)
         time.sleep(1)
     typer.echo("All key servers have a share.")
+
+
+def _describe_unready(statuses: Mapping[str, ServerStatus | str]) -> list[str]:
+    outliers = find_outliers(statuses)
+    return [
+        _summary(state, outliers.get(url))
+        for url, state in statuses.items()
+        if isinstance(state, str) or not state.epoch or url in outliers
+    ]
 
 
 _File = Annotated[Path, setting("--config FILE", "The shared configuration file.")]
@@ -273,14 +292,13 @@ def accept_developer(
 ) -> None:
     """Accept a new developer key that the old key has not signed.
 
-    The approval applies to this host only, so a threshold of operators must each run this command.
+    The approval applies to this host only, so each operator must run this command, as the key server's user.
     """
     options = _options(given)
-    key, home = read_service(config, options.chain_id).developers.get(app_id, b""), Home(options.home)
-    if is_missing(home.key_servers_file):
-        raise OperatorError(f"{home.path} is not a key server's home directory; specify it with --home")
+    home = open_home(options.home, create=False)
+    key = read_service(config, options.chain_id).developers.get(app_id, b"")
     Developers(home.developers_file).accept(app_id, key)
-    typer.echo(f"{app_id}: releases are now signed by {to_base64(key) or 'nobody'}")
+    typer.echo(printable(f"{app_id}: releases are now signed by {to_base64(key) or 'nobody'}"))
 
 
 @kms_server.command()
@@ -295,7 +313,7 @@ def doctor(config: _File, chain_id: _ChainId = 1, ca_file: CaFile = None, output
         yield from diagnose_file(service, config)
         if found := asyncio.run(diagnose_issuer(service, ca_file)):
             yield found
-        yield from diagnose_servers(KMSClient(config=config, ca_file=ca_file).get_status(), service)
+        yield from diagnose_servers(survey(KMSClient(config=config, ca_file=ca_file)), service)
 
     print_findings(diagnose(), output)
 
@@ -311,5 +329,5 @@ def recover(
     """Rebuild lost key servers from a surviving one and the recovery key."""
     for operator, home in recover_shares(left, str(node_id), passphrase, recovery, out).items():
         public = to_base64(load_identity(Home(home).identity_file).public_key)
-        typer.echo(f"{home}: copy this to key server {operator} as its --home, then delete it here")
+        typer.echo(f"{home}: copy this to key server {operator} as its --home, owned by its user, then delete it here")
         typer.echo(f'In the shared configuration file, set this in its entry: public_key = "{public}"')

@@ -1,0 +1,156 @@
+"""Keep the publications the same on all key servers, however long one was offline and whenever it joined.
+
+Each server regularly compares digests with every other, and fetches the logs that differ (anti-entropy). Nothing
+depends on what was sent before. `published.py` decides which parts of a fetched log count.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import time
+from collections.abc import Callable, Mapping
+from collections.abc import Set as AbstractSet
+from http import HTTPStatus
+from typing import Final
+
+import httpx
+import msgspec
+from nacl.signing import SigningKey
+
+from cmkms.core.errors import CmkmsError, DiskError, PeerError
+from cmkms.core.json_text import read_json_as
+from cmkms.keys.ed25519 import verify
+from cmkms.monitoring.logs import Log
+from cmkms.monitoring.rate_limit import RepeatFilter
+from cmkms.problems import Problem
+from cmkms.problems.key_server import PublicationsMissing
+from cmkms.secrets.config import Operator, Service
+from cmkms.secrets.encoding import SIGNATURE_HEADER, decoded, from_base64, signed_reply
+from cmkms.secrets.http_client import HttpAnswer, fetch
+from cmkms.secrets.inventory import MAX_INVENTORY_BYTES, Inventory, InventoryRequest, SealedInventory
+from cmkms.secrets.publications import PublicationLog, ReleaseHistory, history_path
+from cmkms.secrets.server.published import PublishedReleases
+
+_ROUND_SECONDS: Final = 1.0
+_REQUEST_SECONDS: Final = 10.0
+_GRACE_SECONDS: Final = 5.0
+"""How long this server may be behind before that is a problem. It covers a few rounds."""
+
+
+class _EarlierReleaseError(PeerError):
+    """The key server runs an earlier release, which does not fetch publications."""
+
+
+class CatchUp:
+    """Fetches the publications that this key server lacks."""
+
+    def __init__(
+        self,
+        me: str,
+        key: SigningKey,
+        published: PublishedReleases,
+        can_vouch: Callable[[AbstractSet[str]], bool],
+        http: httpx.AsyncClient,
+        log: Log,
+    ) -> None:
+        self._me, self._key, self._published, self._can_vouch = me, key, published, can_vouch
+        self._http, self._log = http, log
+        self._peers: dict[Operator, Mapping[str, PublicationLog]] = {}
+        """The logs of each key server that responded to its last request, by application."""
+        self._current_at = time.monotonic()
+        self._repeats = RepeatFilter()
+        self.trouble: Problem | None = None
+
+    async def run(self, current_service: Callable[[], Service]) -> None:
+        """Compare and fetch until cancelled. A key server that hangs does not delay the others."""
+        running = dict[Operator, asyncio.Task[None]]()
+        async with asyncio.TaskGroup() as tasks:
+            while True:
+                service = current_service()
+                peers = {peer for peer in service.operators.values() if peer.id != self._me and service.developers}
+                self._peers = {peer: logs for peer, logs in self._peers.items() if peer in peers}
+                self._merge(service)
+                running = {peer: task for peer, task in running.items() if not task.done()}
+                running |= {peer: tasks.create_task(self._compare(peer, service)) for peer in peers - {*running}}
+                await asyncio.sleep(_ROUND_SECONDS)
+
+    def differing(self, service: Service) -> set[str]:
+        """Return the key servers that give applications other published releases than this one does."""
+        local = _versions(self._published.logs(service))
+        return {peer.id for peer, logs in self._peers.items() if _versions(logs) != local}
+
+    def _merge(self, service: Service) -> None:
+        missing, now, stored = dict[str, str](), time.monotonic(), self._published.logs(service)
+        for app in service.developers:
+            peers = {peer.id: logs[app] for peer, logs in self._peers.items() if app in logs}
+            if all(log is stored.get(app) for log in peers.values()):
+                continue
+            reason = (
+                "they are not signed by the developer key that this server accepts, or conflict with other releases"
+            )
+            try:
+                if self._published.merge(app, peers, service, self._can_vouch):
+                    self._log.info("fetched newer releases from the other key servers", app=app)
+            except DiskError as error:
+                reason = str(error)
+            latest = max((change.number for change in self._published.changes(app)), default=0)
+            # One faulty server must not raise the alarm on all the others.
+            if sum(log.newest.number > latest for log in peers.values()) >= min(2, len(self._peers)):
+                missing[app] = reason
+        if not missing:
+            self._current_at, self.trouble = now, None
+        elif now > self._current_at + _GRACE_SECONDS:
+            self.trouble = PublicationsMissing()
+            if self._repeats.should_log(tuple(missing), now):
+                for app, reason in missing.items():
+                    self._log.error("cannot store the releases that other key servers have", app=app, reason=reason)
+
+    async def _compare(self, peer: Operator, service: Service) -> None:
+        try:
+            try:
+                self._peers[peer] = await self._fetch_logs(peer, service)
+            except _EarlierReleaseError:
+                self._peers.pop(peer, None)
+                await self._deliver(peer, service)
+        except (CmkmsError, ValueError) as error:
+            self._peers.pop(peer, None)
+            self._log.debug("cannot compare publications", operator=peer.id, reason=str(error))
+
+    async def _fetch_logs(self, peer: Operator, service: Service) -> dict[str, PublicationLog]:
+        digests, logs = (await self._ask(peer, "")).digests, dict[str, PublicationLog]()
+        known = {
+            log.digest: log for log in (*self._peers.get(peer, {}).values(), *self._published.logs(service).values())
+        }
+        for app in digests.keys() & service.developers.keys():
+            if log := known.get(digests[app]) or (await self._ask(peer, app)).log:
+                logs[app] = log
+        return logs
+
+    async def _ask(self, peer: Operator, app_id: str) -> Inventory:
+        request = InventoryRequest.create(app_id, self._key)
+        answer = await self._request("POST", f"{peer.url}/publications", request)
+        if answer.status == HTTPStatus.NOT_FOUND:
+            raise _EarlierReleaseError
+        signature = decoded(from_base64, answer.headers.get(SIGNATURE_HEADER))
+        if not verify(peer.public_key, signed_reply(answer.body, request.nonce), signature):
+            raise PeerError(f"the response is not signed with the configured key (HTTP status {answer.status})")
+        return read_json_as(answer.body, SealedInventory).open(self._key)
+
+    async def _deliver(self, peer: Operator, service: Service) -> None:
+        """Send a key server of an earlier release what its history lacks, as the developer would have."""
+        for app, log in self._published.logs(service).items():
+            history = read_json_as((await self._request("GET", peer.url + history_path(app))).body, ReleaseHistory)
+            latest = max((change.number for change in history.changes), default=0)
+            for publication in log.signers:
+                if publication.number > latest and publication.is_signed_by(service.developers[app]):
+                    await self._request("POST", f"{peer.url}/releases", publication)
+
+    async def _request(self, method: str, url: str, body: object = None) -> HttpAnswer:
+        content = None if body is None else msgspec.json.encode(body)
+        return await fetch(
+            self._http, method, url, max_bytes=MAX_INVENTORY_BYTES, seconds=_REQUEST_SECONDS, content=content
+        )
+
+
+def _versions(logs: Mapping[str, PublicationLog]) -> dict[str, str]:
+    return {app: log.version for app, log in logs.items()}

@@ -1,0 +1,146 @@
+"""A publication that would break an application is refused, and one that removes something says so first."""
+
+import os
+import pty
+import subprocess
+import sys
+
+import pytest
+from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
+from cryptography.hazmat.primitives.serialization import Encoding, NoEncryption, PrivateFormat
+from msgspec.structs import replace
+from nacl.signing import SigningKey
+
+from cmkms.secrets import KMSClient, OperatorError
+from cmkms.secrets.config import TokenRules
+from cmkms.secrets.encoding import to_base64
+from cmkms.secrets.releases import Release
+from tests.secrets.key_servers import holders, served
+
+DEVELOPER, SUCCESSOR, APP = (bytes([number]) * 32 for number in range(3))
+APP_KEY = to_base64(bytes(SigningKey(APP).verify_key))
+KEYS, PUBLIC = f'keys = ["{APP_KEY}"]\n', 'public_env = { REGION = "north" }\n'
+RELEASE = f'[[release]]\napp_id = "bank"\nimage_digest = "one"\n{KEYS}{PUBLIC}'
+ENV = b"PASSWORD=swordfish\nAPI_TOKEN=swordfish\n"
+
+
+def configure(servers, **changes):
+    for server in servers:
+        server.service = replace(server.service, **changes)
+
+
+@pytest.fixture
+def servers(tmp_path):
+    """Two key servers of three, so that both have a publication once it has succeeded."""
+    servers = holders(tmp_path)[:2]
+    configure(servers, developers=dict.fromkeys(("bank", "shop"), bytes(SigningKey(DEVELOPER).verify_key)))
+    for server in servers:
+        server.chain_id = 1
+    return servers
+
+
+@pytest.fixture
+def urls(servers):
+    with served(servers) as urls:
+        yield urls
+
+
+@pytest.fixture
+def client(urls):
+    client = KMSClient(urls, key=APP)
+    assert warnings_for(client, RELEASE, ENV) == []
+    return client
+
+
+def warnings_for(client, releases, env, key=DEVELOPER):
+    warnings = []
+    client.publish(releases, key, env=env, warn=warnings.extend)
+    return warnings
+
+
+REFUSED = {
+    "no-env": (RELEASE, None, "would start without them"),
+    "new-image-without-env": (RELEASE.replace("one", "two"), None, "would start without them"),
+    "empty-env": (RELEASE, b"# nothing\n", "defines no variables"),
+    "malformed-line": (RELEASE, b"A=1\nswordfish\n", "line 2"),
+    "binary": (RELEASE, b"A=swordfish\xff", "not UTF-8"),
+    "invalid-name": (RELEASE, b'{"A=swordfish": ""}', "contains ="),
+    "lone-surrogate": (RELEASE, b'{"A": "swordfish\\ud800"}', "not valid Unicode"),
+    "long-variable": (RELEASE, b"A=" + b"swordfish" * 15_000, "128 KiB"),
+    "plaintext": (f'{RELEASE}encrypted_env = "A=swordfish"', None, "complete output"),
+    "invalid-public-env": (RELEASE.replace("north", "\\u0000"), ENV, "public_env.*NUL"),
+    "too-large": (RELEASE * 40, b"A=" + b"x" * 100_000, "list fewer images"),
+}
+
+
+@pytest.mark.parametrize(("releases", "env", "why"), REFUSED.values(), ids=REFUSED)
+def test_publication_that_would_break_the_application_is_refused(client, releases, env, why):
+    with pytest.raises(OperatorError, match=why) as refused:
+        client.publish(releases, DEVELOPER, env=env)
+    assert "swordfish" not in str(refused.value)
+    assert len(client.get_history("bank")) == 1
+
+
+ANNOUNCED = {
+    "only-additions": (RELEASE + RELEASE.replace("one", "two"), ENV + b"NEW=1", []),
+    "now-a-secret": (RELEASE.replace(PUBLIC, ""), ENV + b"REGION=north", []),
+    "secret": (RELEASE, b"PASSWORD=new", ["these secrets will be removed: API_TOKEN"]),
+    "all-secrets": (f'{RELEASE}encrypted_env = ""', None, ["image one will get no secrets"]),
+    "image": (RELEASE.replace("one", "two"), ENV, ["image one will no longer get its secrets"]),
+    "public-variable": (RELEASE.replace(PUBLIC, ""), ENV, ["public variables: REGION"]),
+    "key": (RELEASE.replace(KEYS, ""), ENV, ["cannot authenticate", f"will not accept these keys: {APP_KEY}"]),
+    "claim": (RELEASE + 'claims = { project = "other" }', ENV, ["different claims: project"]),
+}
+
+
+@pytest.mark.parametrize(("releases", "env", "expected"), ANNOUNCED.values(), ids=ANNOUNCED)
+def test_removal_is_announced(client, releases, env, expected):
+    for phrase, warning in zip(expected, warnings_for(client, releases, env), strict=True):
+        assert phrase in warning
+    assert len(client.get_history("bank")) == 2
+
+
+def test_first_publication_is_compared_with_the_releases_in_the_file(client, servers):
+    configure(servers, releases={"shop": (Release(app_id="shop", image_digest="one", encrypted_env="secrets"),)})
+    with pytest.raises(OperatorError, match="would start without them"):
+        client.publish(RELEASE.replace("bank", "shop"), DEVELOPER)
+
+
+def test_new_developer_is_told_that_removed_secrets_cannot_be_named(client, servers):
+    configure(servers, developers={"bank": bytes(SigningKey(SUCCESSOR).verify_key)})
+    [warning] = warnings_for(client, RELEASE, b"PASSWORD=new", SUCCESSOR)
+    assert warning.startswith("all secrets will be replaced by PASSWORD;")
+
+
+def test_release_that_anyone_can_use_is_announced(client, servers):
+    configure(servers, tokens=TokenRules(jwks="jwks.json", issuer="issuer", audience="kms"))
+    [warning] = warnings_for(client, RELEASE, ENV)
+    assert "anyone who runs this image" in warning
+
+
+@pytest.mark.usefixtures("client")
+def test_key_servers_do_not_learn_the_names_of_secrets(tmp_path):
+    assert "API_TOKEN" not in (tmp_path / "node-1" / "data" / "releases.json").read_text()
+
+
+def test_file_saved_by_powershell_is_published_as_utf8(client):
+    assert warnings_for(client, RELEASE, ENV.decode().encode("utf-16")) == []
+    assert client.retrieve_secrets("bank").env == ENV
+
+
+@pytest.mark.parametrize(("typed", "options", "status"), [(b"n\n", [], 1), (b"y\n", [], 0), (b"n\n", ["--yes"], 0)])
+def test_developer_in_a_terminal_confirms_a_removal(client, urls, tmp_path, typed, options, status):
+    key = Ed25519PrivateKey.from_private_bytes(DEVELOPER).private_bytes(
+        Encoding.PEM, PrivateFormat.PKCS8, NoEncryption()
+    )
+    for name, content in {"key.pem": key, "releases.toml": RELEASE.encode(), ".env": b"PASSWORD=new"}.items():
+        (tmp_path / name).touch(0o600)
+        (tmp_path / name).write_bytes(content)
+    command = [sys.executable, "-m", "cmkms", "kms-client", "release", "releases.toml", "--env", ".env", *options]
+    command += ["--key-file", "key.pem", *(f"--url={url}" for url in urls)]
+    near, far = pty.openpty()
+    with os.fdopen(near, "r+b", 0) as keyboard, os.fdopen(far, "r+b", 0) as terminal:
+        keyboard.write(typed)
+        assert subprocess.run(command, cwd=tmp_path, stdin=terminal, stderr=terminal, check=False).returncode == status
+        assert b"will be removed: API_TOKEN" in keyboard.read(4096)
+    assert client.retrieve_secrets("bank").env == (ENV if status else b"PASSWORD=new")
