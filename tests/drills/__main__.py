@@ -24,12 +24,16 @@ from tests.drills.drill import Report, Setting, Verdict
 from tests.drills.events import DURING
 from tests.drills.layout import STARTS
 from tests.drills.program import program_at
+from tests.drills.secrets.drill import RELEASES, SecretsPlan
+from tests.drills.secrets.drill import START as SECRETS
+from tests.drills.secrets.procedures import PROCEDURES
 from tests.drills.steps import STEPS
 from tests.support import child_processes, releases
 
 _REPOSITORY = Path(__file__).resolve().parents[2]
 _SLICE_SIZE = 8
 """Drills per CI run, which take about 90 seconds on two cores."""
+_SECRETS_SLICE_SIZE = 3
 
 
 def _parse_arguments():
@@ -37,7 +41,7 @@ def _parse_arguments():
     add = parser.add_argument
     add("steps", nargs="*", metavar="STEP", help="run this sequence; PROCEDURE+EVENT strikes during the procedure")
     add("--list", action="store_true", help="list the steps")
-    add("--start", action="append", choices=[*STARTS, "all"], help="starting point; repeat for several")
+    add("--start", action="append", choices=[*STARTS, "all", SECRETS], help="starting point; repeat for several")
     add("--seed", type=int, default=0, help="seed of a sequence, or the first seed of --random")
     add("--thorough", action="store_true", help="kill and reboot replicas after every step, not only after the last")
     add("--events", action="store_true", help="include the events in the pairs")
@@ -54,9 +58,15 @@ def _parse_arguments():
     add("--jobs", "-j", type=int, default=2 * len(os.sched_getaffinity(0)), help="default: %(default)s")
     add("--keep", action="store_true", help="also keep the homes and logs of drills that pass")
     arguments = parser.parse_intermixed_args()
+    is_secrets = SECRETS in (arguments.start or ())
+    if is_secrets and (len(arguments.start) > 1 or arguments.random):
+        parser.error(f"--start {SECRETS} cannot be combined with other starting points or with --random")
     try:
         for text in (*arguments.steps, *_split(arguments.only), *_split(arguments.including)):
-            plans.parse_step(text)
+            if not is_secrets:
+                plans.parse_step(text)
+            elif text not in PROCEDURES:
+                parser.error(f"{text}: no such step for the secrets service; see --list")
     except ValueError as error:
         parser.error(str(error))
     return parser, arguments
@@ -76,11 +86,15 @@ def _list_steps():
         kind = "event" if step.is_event else "rare" if step.is_rare else ""
         _say(f"{step.name:18} {kind:6} {step.perform.__doc__}")
     _say(f"\nDuring a procedure, as in rotate+kill: {', '.join(DURING)}")
+    _say(f"\nFor the application secrets service, with --start {SECRETS}:")
+    for step in PROCEDURES.values():
+        _say(f"{step.name:25} {step.perform.__doc__}")
 
 
 def _copy_sources(directory, release):
     """Give each version its own copy, so that edits to the working tree do not affect a run in progress."""
     commits = {"": release} | {step.upgrades_from: step.upgrades_from for step in STEPS.values() if step.upgrades_from}
+    commits |= {commit: commit for commit in RELEASES}
     sources = {}
     for name, commit in commits.items():
         source = directory / "source" / (name or "tested")
@@ -104,9 +118,11 @@ def _choose_plans(parser, arguments, has_key_states):
     starts = list(STARTS) if "all" in starts else starts
     if arguments.failed:
         parsed = [parser.parse_intermixed_args(line.split()) for line in arguments.failed.read_text().splitlines()]
-        return [plans.Plan(one.start[0], tuple(one.steps), one.seed, one.thorough) for one in parsed]
+        return [_sequence(one.start[0], one) for one in parsed]
     if arguments.steps:
-        return [plans.Plan(start, tuple(arguments.steps), arguments.seed, arguments.thorough) for start in starts]
+        return [_sequence(start, arguments) for start in starts]
+    if starts == [SECRETS]:
+        return _secrets_pairs(arguments)
     names = _split(arguments.only) or [
         step.name
         for step in STEPS.values()
@@ -116,16 +132,31 @@ def _choose_plans(parser, arguments, has_key_states):
         deadline = time.monotonic() + 60 * arguments.random
         seeds = takewhile(lambda _: time.monotonic() < deadline, count(arguments.seed))
         return (plans.random_plan(n, starts, names, arguments.length, has_key_states=has_key_states) for n in seeds)
+    chosen = _pairs(arguments, starts, names, plans.Plan)
+    if arguments.turn is not None:
+        possible = [plan for plan in chosen if not plan.obstacle(has_key_states=has_key_states)]
+        chosen = plans.slice_of(possible, arguments.turn, _SLICE_SIZE)
+    is_narrowed = arguments.start or arguments.only or arguments.including
+    return chosen if is_narrowed else [*_secrets_pairs(arguments), *chosen]
+
+
+def _sequence(start, arguments):
+    kind = SecretsPlan if start == SECRETS else plans.Plan
+    return kind(start, tuple(arguments.steps), arguments.seed, arguments.thorough)
+
+
+def _pairs(arguments, starts, names, kind):
     wanted = set(_split(arguments.including) or names)
-    chosen = [
+    return [
         replace(plan, thorough=arguments.thorough)
-        for plan in plans.pairs(starts, names)
+        for plan in plans.pairs(starts, names, kind)
         if wanted & set(plan.steps) and not (arguments.singles and len(plan.steps) > 1)
     ]
-    if arguments.turn is None:
-        return chosen
-    possible = [plan for plan in chosen if not plan.obstacle(has_key_states=has_key_states)]
-    return plans.slice_of(possible, arguments.turn, _SLICE_SIZE)
+
+
+def _secrets_pairs(arguments):
+    chosen = _pairs(arguments, [SECRETS], _split(arguments.only) or [*PROCEDURES], SecretsPlan)
+    return chosen if arguments.turn is None else plans.slice_of(chosen, arguments.turn, _SECRETS_SLICE_SIZE)
 
 
 def _prepare_worker():

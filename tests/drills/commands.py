@@ -14,6 +14,15 @@ READ_ONLY = {
     "identity show": "prints the fingerprint",
     "key check": "reads each key",
     "key show": "prints public keys",
+    "kms-client decrypt": "decrypts an application's data",
+    "kms-client get-pubkey": "prints the master public key",
+    "kms-client history": "prints past publications",
+    "kms-client run": "starts a program with its secrets",
+    "kms-client watch": "polls the secrets",
+    "kms-server check": "validates kms.toml",
+    "kms-server doctor": "diagnoses the key servers",
+    "kms-server status": "prints the key servers' status",
+    "kms-server wait": "polls the key servers' status",
     "shares show": "prints who holds a share",
     "state show": "prints the last signed height",
     "status": "prints the status",
@@ -26,7 +35,6 @@ OUT_OF_SCOPE = {
     "relay": "runs the relay of the `relay` procedure and starting point",
     "cluster retry-activation": "repairs a failed activation, before any starting point; see tests/faults/cluster",
     "identity forget": "only matters before activation, since `cluster add` pins fingerprints afterwards",
-    "kms-server": "serves application secrets and never touches a consensus key; see tests/secrets",
-    "kms-client": "fetches application secrets and never touches a consensus key; see tests/secrets",
+    "kms-server dev": "serves one developer's own machine; see tests/secrets",
 }
-"""Commands that drills do not cover. The name of a command group includes all of its subcommands."""
+"""Commands that drills do not cover."""

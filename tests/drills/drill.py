@@ -18,6 +18,7 @@ from tests.drills.layout import STARTS
 from tests.drills.outcomes import DEADLINE_SECONDS, DrillError, NotApplicableError, require
 from tests.drills.plans import Plan, layout_after, parse_step
 from tests.drills.program import program_at
+from tests.drills.secrets.drill import SecretsDrill, SecretsPlan
 from tests.drills.site import Site
 from tests.drills.steps import discarding
 
@@ -61,7 +62,7 @@ def run(plan, setting):
     began = time.monotonic()
     name = "_".join((plan.start, *plan.steps))[:30]
     directory = Path(tempfile.mkdtemp(prefix=f"{name}.", dir=setting.directory))
-    drill = _Drill(plan, setting, directory)
+    drill = (SecretsDrill if isinstance(plan, SecretsPlan) else _Drill)(plan, setting, directory)
     try:
         asyncio.run(drill.run())
         verdict, detail = Verdict.PASSED, ""

@@ -11,7 +11,7 @@ from judge.guard_files import read_watermark
 from tests.drills.outcomes import DEADLINE_SECONDS, DrillError, require, until
 from tests.drills.program import exit_status
 
-_RAFT_PORT, _HTTP_PORT, _RELAY_PORT = 19430, 18080, 26661
+_RAFT_PORT, HTTP_PORT, _RELAY_PORT = 19430, 18080, 26661
 _SHARED_MEMORY = Path("/dev/shm")  # noqa: S108 - holds the liveness markers, which a reboot clears
 
 
@@ -32,9 +32,12 @@ class Service:
         return self._process is not None
 
     async def _start(self, *words):
+        flags = ("--home", self.home, "--http-addr", f"{self.host}:{HTTP_PORT}", "--log-format", "plain")
+        await self._launch(*words, *flags)
+
+    async def _launch(self, *words):
         with self.log.open("ab") as log:
-            flags = ("--home", self.home, "--http-addr", f"{self.host}:{_HTTP_PORT}", "--log-format", "plain")
-            self._process = self.program.launch([*words, *flags], log, log, self.home.parent)
+            self._process = self.program.launch(words, log, log, self.home.parent)
 
         async def problem():
             return "" if await self.status() else f"{self.name} serves no status after its start"
@@ -68,7 +71,7 @@ class Service:
         """Return the status code and body of an HTTP request. The code is 0 if the request fails."""
         try:
             async with asyncio.timeout(DEADLINE_SECONDS):
-                reader, writer = await asyncio.open_connection(self.host, _HTTP_PORT)
+                reader, writer = await asyncio.open_connection(self.host, HTTP_PORT)
                 try:
                     writer.write(f"GET {path} HTTP/1.1\r\nHost: localhost\r\nConnection: close\r\n\r\n".encode())
                     head, _, body = (await reader.read()).decode().partition("\r\n\r\n")

@@ -72,10 +72,10 @@ def layout_after(text, layout, *, has_key_states):
     return replace(after, awaits_upgrade=False, has_key_states=has_key_states) if step.upgrades_from else after
 
 
-def pairs(starts, names):
+def pairs(starts, names, kind=Plan):
     """Return plans for each single step and each ordered pair, with seeds that vary the replicas affected."""
     sequences = [*product(names), *product(names, repeat=2)]
-    return [Plan(start, steps, zlib.crc32(" ".join(steps).encode()) % 1000) for steps in sequences for start in starts]
+    return [kind(start, steps, zlib.crc32(" ".join(steps).encode()) % 1000) for steps in sequences for start in starts]
 
 
 def slice_of(plans, turn, size):

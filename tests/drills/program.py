@@ -43,7 +43,7 @@ class Program:
 
     def command_in(self, words):
         """Return the leading words of a command line that name its command, such as `cluster add`."""
-        is_group = "COMMAND [ARGS]" in self.help(words[0])
+        is_group = bool(re.search(r"COMMAND\]? \[ARGS\]", self.help(words[0])))
         current_names = {former: current for current, former in _FORMER_NAMES.items()}
         return " ".join(current_names.get(word, word) for word in words[: 1 + is_group])
 

@@ -2,11 +2,8 @@
 
 import asyncio
 import random
-import socket
-import time
 from base64 import b64encode
 from functools import cached_property
-from itertools import count
 
 from tests.drills.chain import Chain
 from tests.drills.keys import AwsKms, Vault
@@ -14,8 +11,7 @@ from tests.drills.machine import Machine, Relay
 from tests.drills.rpc import RpcNode
 from tests.drills.terminal import Terminal, together
 from tests.drills.validator import Validator
-
-_RESERVATION_PORT = 19429
+from tests.drills.workspace import Workspace
 
 
 class Network:
@@ -55,11 +51,11 @@ class Network:
         await self.node.stop()
 
 
-class Site:
+class Site(Workspace):
     """The environment of one drill. New hosts run `program`, and `target` is the version under test."""
 
     def __init__(self, directory, layout, program, target):
-        self.directory = directory
+        super().__init__(directory)
         self.layout = layout
         self.program = program
         self.target = target
@@ -71,29 +67,12 @@ class Site:
         self.discarded = None
         self.used_addresses = set()
         """The address of every key that has signed or that `key rotate` has offered."""
-        self._began = time.monotonic()
         self._services = []
-        self._serial = count(1)
-        self._hosts = count(2)
-        self._reservation = _reserve_subnet()
         self.main = Network(self, "testnet-1")
         self.networks = [self.main]
         self.relay = Relay("relay", directory / "relay", self.new_host(), target)
         self.relay_key = None
         """The key in the relay's configuration. A rotation does not require changing it."""
-
-    def note(self, text):
-        """Append to the drill's transcript."""
-        with (self.directory / "transcript.txt").open("a") as transcript:
-            indented = text.strip().replace("\n", "\n        ")
-            transcript.write(f"{time.monotonic() - self._began:7.2f} {indented}\n")
-
-    def new_host(self):
-        subnet = self._reservation.getsockname()[0].rpartition(".")[0]
-        return f"{subnet}.{next(self._hosts)}"
-
-    def new_path(self, name):
-        return self.directory / f"{next(self._serial)}-{name}"
 
     def new_machine(self, name, parent, host=None):
         """Return a host whose home will be created under `parent`. It is not in service yet."""
@@ -148,18 +127,3 @@ class Site:
             getattr(self, store).close()
         with self._reservation:
             await together(network.close() for network in self.networks)
-
-
-def _reserve_subnet():
-    """Claim a /24 of the loopback network by binding a port in it, so that concurrent drills never share an address."""
-    failure = None
-    for _ in range(100):
-        reservation = socket.socket()
-        try:
-            reservation.bind((f"127.{random.randrange(64, 128)}.{random.randrange(256)}.1", _RESERVATION_PORT))
-        except OSError as error:
-            reservation.close()
-            failure = error
-        else:
-            return reservation
-    raise failure

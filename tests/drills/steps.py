@@ -54,12 +54,12 @@ class Step:
 STEPS = {}
 
 
-def step(*commands, **details):
+def step(*commands, registry=STEPS, **details):
     """Register a coroutine function as the step of the same name."""
 
     def register(perform):
         name = perform.__name__.rstrip("_").replace("_", "-")
-        STEPS[name] = Step(name, perform, commands=commands, **details)
+        registry[name] = Step(name, perform, commands=commands, **details)
         return perform
 
     return register

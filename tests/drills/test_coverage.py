@@ -5,22 +5,23 @@ from pathlib import Path
 
 from tests.drills import procedures  # noqa: F401 - registers the steps
 from tests.drills.commands import OUT_OF_SCOPE, READ_ONLY
+from tests.drills.secrets.procedures import PROCEDURES
 from tests.drills.steps import STEPS
 from tests.support.command_tree import tree
 
 COMMANDS = {name for name, _, is_listed in tree() if is_listed}
-DRILLED = {command for step in STEPS.values() for command in step.commands}
+DRILLED = {command for step in (*STEPS.values(), *PROCEDURES.values()) for command in step.commands}
 EXEMPT = READ_ONLY.keys() | OUT_OF_SCOPE.keys()
 
 
 def test_every_command_is_drilled_or_exempt():
-    uncovered = {name for name in COMMANDS - DRILLED if EXEMPT.isdisjoint({name, name.split()[0]})}
+    uncovered = COMMANDS - DRILLED - EXEMPT
     assert uncovered == set(), "add a procedure that runs these, or list them in tests/drills/commands.py"
 
 
 def test_drilled_and_exempt_commands_exist():
     assert set() == DRILLED - COMMANDS
-    assert EXEMPT - COMMANDS - {name.split()[0] for name in COMMANDS} == set()
+    assert set() == EXEMPT - COMMANDS
 
 
 def test_no_drilled_command_is_exempt():

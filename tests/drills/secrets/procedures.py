@@ -1,0 +1,240 @@
+"""The procedures in docs/secrets. One that needs more key servers adds them first, so any can follow any other."""
+
+import asyncio
+import re
+import shutil
+import tomllib
+from functools import partial
+
+from tests.drills import steps
+from tests.drills.outcomes import require, until
+from tests.drills.secrets.checks import check_applications
+from tests.drills.secrets.site import BUSY_APP, PUBLISHED_APPS, QUIET_APP
+
+PROCEDURES = {}
+step = partial(steps.step, registry=PROCEDURES)
+
+
+async def _ensure_spare(site):
+    while len(site.servers) <= site.needed:
+        await site.add(1)
+
+
+@step("kms-client release")
+async def publish(site):
+    """Upgrade an application: publish a second image, and then withdraw the first."""
+    await site.publish(QUIET_APP, ["sha256:one", "sha256:two"])
+    await site.publish(QUIET_APP, ["sha256:two"])
+
+
+@step("kms-client release")
+async def publish_in_outage(site):
+    """Publish twice while a key server is offline. By the time it returns, another one is offline."""
+    await _ensure_spare(site)
+    first, second = site.random.sample(site.servers, 2)
+    await first.kill()
+    await publish(site)
+    async with second.offline():
+        await first.start()
+        await check_applications(site)
+
+
+@step("kms-client encrypt", "kms-client sign-releases")
+async def sign_releases(site):
+    """Distribute another application's releases in a signed file."""
+    app, key = f"blog-{len(site.passwords)}", site.new_key()
+    encrypted = await site.run("kms-client", "encrypt", "--app-id", app, "--data", site.new_secrets(app))
+    releases = site.releases_file(app, encrypted_env=encrypted.out.strip())
+    site.signed += (await site.terminal.run(None, "kms-client", "sign-releases", releases, "--key-file", key.path)).out
+    site.settings["releases"], site.developers[app] = "signed.toml", key.public
+    await _reload(site)
+
+
+async def _reload(site):
+    """Distribute the configuration, and wait until every key server has read it."""
+
+    def count(server):
+        return server.log.read_text().count("the configuration file has changed")
+
+    async def problem():
+        return any(count(server) == seen for server, seen in before.items()) and "the new file is not loaded"
+
+    before = {server: count(server) for server in site.servers}
+    site.distribute()
+    await until(problem)
+
+
+@step("kms-server entry")
+async def add(site):
+    """Add a key server."""
+    await site.add(1)
+
+
+@step("kms-server entry")
+async def grow(site):
+    """Add two key servers at once."""
+    await site.add(2)
+
+
+@step()
+async def remove(site):
+    """Remove a key server."""
+    if len(site.servers) < 3:
+        await site.add(1)
+    await _retire(site, [site.any_server()])
+
+
+async def _retire(site, leaving):
+    async def problem():
+        waiting = [server.name for server in leaving if "share was wiped" not in server.log.read_text()]
+        return waiting and f"still holding a share: {waiting}"
+
+    site.servers = [server for server in site.servers if server not in leaving]
+    site.distribute()
+    await until(problem)
+    for server in leaving:
+        await server.stop()
+
+
+@step("kms-server entry")
+async def replace(site):
+    """Replace a lost host with one that has the same number."""
+    await _ensure_spare(site)
+    await site.lose(lost := site.any_server())
+    await site.install(site.new_server(lost.number))
+    await site.wait()
+
+
+@step("kms-server entry")
+async def replace_all(site):
+    """Move the service to three new hosts."""
+    if len(site.servers) < 3:
+        await site.add(1)
+    old = [*site.servers]
+    await site.add(3)
+    await _retire(site, old)
+
+
+@step()
+async def raise_threshold(site):
+    """Require all of the current key servers."""
+    await _override(site, len(site.servers))
+
+
+@step()
+async def lower_threshold(site):
+    """Set the threshold to two of at least four key servers."""
+    if len(site.servers) < 4:
+        await site.add(4 - len(site.servers))
+    await _override(site, 2)
+
+
+async def _override(site, threshold):
+    site.override = threshold
+    for server in site.servers:
+        await _restart(site, server)
+    await site.renew()
+    found = {(await server.status())["threshold"] for server in site.servers}
+    require(found == {threshold}, f"the threshold is {found}, not {threshold}")
+
+
+async def _restart(site, server):
+    await site.wait()
+    await server.stop()
+    await server.start()
+
+
+@step("kms-client hand-over")
+async def hand_over(site):
+    """Hand the applications over to a new developer key."""
+    old, site.developer = site.developer, site.new_key()
+    for app in PUBLISHED_APPS:
+        options = "--app-id", app, "--key-file", old.path, "--to", site.developer.public
+        lines = tomllib.loads((await site.terminal.run(None, "kms-client", "hand-over", *options)).out)
+        site.developers |= lines["developers"]
+        site.handed_over |= lines["handed_over"]
+    await _reload(site)
+    await _require_revoked(site, old)
+
+
+@step("kms-server accept-developer")
+async def lose_developer_key(site):
+    """Have the operators approve a new developer key."""
+    old, site.developer = site.developer, site.new_key()
+    site.developers |= dict.fromkeys(PUBLISHED_APPS, site.developer.public)
+    await _reload(site)
+    for server in site.servers:
+        await _accept_developer(site, server)
+    await _require_revoked(site, old)
+
+
+async def _accept_developer(site, server):
+    async def problem():
+        return (await server.status())["trouble"]
+
+    for app in PUBLISHED_APPS:
+        await site.terminal.run(server, "kms-server", "accept-developer", app, "--config", server.config)
+    await until(problem)
+
+
+async def _require_revoked(site, key):
+    release = "kms-client", "release", site.releases_file(BUSY_APP, encrypted_env=""), "--config", site.config
+    await site.terminal.expect_refusal(None, *release, "--key-file", key.path, because="developer")
+
+
+@step()
+async def restore(site):
+    """Restore a key server from its oldest backup, whose share and releases are both outdated."""
+    await _ensure_spare(site)
+    server = site.random.choice([server for server in site.servers if server.backup.exists()])
+    await site.publish(BUSY_APP)
+    await site.renew()
+    async with server.offline():
+        shutil.rmtree(server.home)
+        shutil.copytree(server.backup, server.home)
+    await site.wait()
+    if "a developer's key has changed" in (await server.status())["trouble"]:
+        await _accept_developer(site, server)
+
+
+@step()
+async def upgrade(site):
+    """Upgrade one host at a time. The steps before this one run on the previous release."""
+    old, site.program = site.program, site.upgrades.pop(0)
+    for server in site.random.sample(site.servers, len(site.servers)):
+        server.program = site.program
+        await _restart(site, server)
+        await site.wait()
+        if not site.upgrades:
+            await site.publish(BUSY_APP)
+    if not site.upgrades and not site.signed:
+        # Developers and applications upgrade later, if at all.
+        site.program, new = old, site.program
+        await site.publish(BUSY_APP)
+        await check_applications(site)
+        site.program = new
+
+
+@step("shares recovery-key", "kms-server recover")
+async def recover(site):
+    """Set a recovery key, lose all hosts but one, and rebuild them."""
+    key, homes, survivor = site.new_path("recovery.key"), site.new_path("homes"), site.any_server()
+    printed = (await site.terminal.run(None, "shares", "recovery-key", "--out", key)).out
+    site.settings["recovery"] = re.search("[0-9a-f]{64}", printed)[0]
+    await _reload(site)
+    # The manual allows a few seconds for the copies to arrive. Earlier releases make them at the next renewal.
+    if site.upgrades:
+        await site.renew()
+    await asyncio.sleep(5)
+    lost = [server for server in site.servers if server is not survivor]
+    for server in lost:
+        await site.lose(server)
+    await survivor.stop()
+    options = "--node-id", survivor.number, "--recovery", key, "--out", homes
+    await site.terminal.run(None, "kms-server", "recover", survivor.home, *options)
+    rebuilt = [site.new_server(server.number) for server in lost]
+    for server in rebuilt:
+        (homes / f"node-{server.number}").rename(server.home)
+    await site.install(*rebuilt)
+    await survivor.start()
+    await site.wait()
