@@ -93,8 +93,7 @@ async def fetch(
             async for chunk in reply.aiter_raw():
                 body += chunk
                 if len(body) > max_bytes:
-                    raise PeerError(f"{url}: the response exceeds {max_bytes} bytes")
-            return HttpAnswer(reply.status_code, reply.headers, body)
+                    break
     except TimeoutError:
         raise UnavailableError(f"{url}: no response within {seconds:g} s") from None
     except (httpx.HTTPError, httpx.InvalidURL, UnicodeError) as error:
@@ -104,3 +103,10 @@ async def fetch(
                 f"{url}: the certificate is not trusted; pass its certificate authority with --ca-file"
             ) from None
         raise UnavailableError(f"{url}: {why}") from None
+    except Exception as error:
+        # httpx does not translate every error from the layers below it. On uvloop, for example, a connection that is
+        # reset just after it was established raises AttributeError.
+        raise UnavailableError(f"{url}: the connection failed ({type(error).__name__})") from error
+    if len(body) > max_bytes:
+        raise PeerError(f"{url}: the response exceeds {max_bytes} bytes")
+    return HttpAnswer(reply.status_code, reply.headers, body)

@@ -33,12 +33,14 @@ class Service:
 
     async def _start(self, *words):
         flags = ("--home", self.home, "--http-addr", f"{self.host}:{HTTP_PORT}", "--log-format", "plain")
-        await self._launch(*words, *flags)
+        self._spawn(*words, *flags)
+        await self._wait_for_status()
 
-    async def _launch(self, *words):
+    def _spawn(self, *words):
         with self.log.open("ab") as log:
             self._process = self.program.launch(words, log, log, self.home.parent)
 
+    async def _wait_for_status(self):
         async def problem():
             return "" if await self.status() else f"{self.name} serves no status after its start"
 

@@ -12,7 +12,6 @@ from pathlib import Path
 
 import pytest
 
-from cmkms import __version__
 from tests.support.machines import machines, why_none
 from tests.support.packaging.machine import Machine, why_not_here
 from tests.support.timeouts import wait_until
@@ -29,8 +28,8 @@ pytestmark = [pytest.mark.slow, pytest.mark.timeout(1200), pytest.mark.skipif(bo
 class Guide:
     """A page's code blocks. `unused` has the console blocks that have not been asked for yet."""
 
-    def __init__(self, name):
-        text = (GUIDES / name).read_text().replace("0.1.0", __version__)
+    def __init__(self, name, archive):
+        text = (GUIDES / name).read_text().replace("cmkms-0.1.0", archive.name.removesuffix(".tar.gz"))
         self._blocks = [textwrap.dedent(block) for block in re.findall(r"(?s)```\w+\n(.*?) *```", text)]
         self.unused = {block for block in self._blocks if block.startswith("$ ")}
 
@@ -62,17 +61,22 @@ class Account:
 
 
 @pytest.fixture
-def accounts(tmp_path):
+def archive(tmp_path):
     clone, dist = tmp_path / "clone", tmp_path / "dist"
     subprocess.run(["git", "clone", "--quiet", REPOSITORY, clone], check=True)
     cache = {"CMKMS_TEST_CACHE": str(REPOSITORY / ".cache")} | os.environ
-    subprocess.run(["release/make.sh", sys.executable, dist], cwd=clone, env=cache, check=True)
+    subprocess.run(["release/build.sh", sys.executable, dist], cwd=clone, env=cache, check=True)
+    return next(dist.glob("*.tar.gz"))
+
+
+@pytest.fixture
+def accounts(archive, tmp_path):
     with ExitStack() as stack:
         networks = stack.enter_context(machines(["10.0.0.1", "10.0.0.2", "10.0.0.3"]))
-        hosts = [stack.enter_context(Machine(tmp_path / str(pid), {"/mnt": dist}, pid)) for pid in networks]
+        hosts = [stack.enter_context(Machine(tmp_path / str(pid), {"/mnt": archive.parent}, pid)) for pid in networks]
         for host in hosts:
             stack.callback(host.run, "systemctl", "stop", "kms-server")
-        yield [Account(host, f"/mnt/cmkms-{__version__}.tar.gz") for host in hosts]
+        yield [Account(host, f"/mnt/{archive.name}") for host in hosts]
 
 
 def distribute(accounts, text, name="kms.toml"):
@@ -128,8 +132,8 @@ def recover(accounts, guide, config):
         account.run("sudo systemctl start kms-server")
 
 
-def test_both_guides_work_as_written(accounts):
-    operators, developers, me = Guide("README.md"), Guide("DEVELOPERS.md"), accounts[0]
+def test_both_guides_work_as_written(accounts, archive):
+    operators, developers, me = Guide("README.md", archive), Guide("DEVELOPERS.md", archive), accounts[0]
     develop_locally(me, developers)
     entries, release = start_service(accounts, operators)
     printed = accounts[2].run("cmkms shares recovery-key --out recovery.key")

@@ -31,6 +31,7 @@ _LATE = (
     "cmkms.replica.control.client",
     "cryptography.hazmat.backends.openssl.backend",
     "encodings.idna",
+    "httpcore",
     "rich.table",
 )
 """Modules that replicas or commands import lazily."""

@@ -1,5 +1,6 @@
 """Run a sequence of procedures on the application secrets service."""
 
+import asyncio
 import random
 
 from tests.drills.outcomes import DrillError
@@ -36,6 +37,7 @@ class SecretsDrill:
 
     async def run(self):
         site = self._site
+        supervisor = asyncio.create_task(site.supervise())
         try:
             await site.add(3)
             for app in PUBLISHED_APPS * 2:
@@ -47,6 +49,7 @@ class SecretsDrill:
                 site.note(f"/status of {server.name}: {(await server.get('/status'))[1]}")
             raise
         finally:
+            supervisor.cancel()
             await site.close()
 
     def _enter(self, phase):

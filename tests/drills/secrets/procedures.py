@@ -141,6 +141,7 @@ async def _override(site, threshold):
 async def _restart(site, server):
     await site.wait()
     await server.stop()
+    server.program = site.program
     await server.start()
 
 
@@ -202,7 +203,6 @@ async def upgrade(site):
     """Upgrade one host at a time. The steps before this one run on the previous release."""
     old, site.program = site.program, site.upgrades.pop(0)
     for server in site.random.sample(site.servers, len(site.servers)):
-        server.program = site.program
         await _restart(site, server)
         await site.wait()
         if not site.upgrades:

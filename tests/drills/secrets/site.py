@@ -1,5 +1,6 @@
 """The environment of one secrets drill: the key servers, the developer, and the applications with their files."""
 
+import asyncio
 import random
 import shutil
 import signal
@@ -49,10 +50,20 @@ class KeyServer(Service):
 
     async def start(self):
         self._site.note(f"starting {self.name}")
-        await self._launch(
+        self._spawn_server()
+        await self._wait_for_status()
+
+    def _spawn_server(self):
+        self._spawn(
             *("kms-server", "--config", self.config, "--home", self.home, "--node-id", self.number, "--dkg-at", 0),
             *("--host", self.host, "--port", HTTP_PORT, "--threshold-override", self._site.override),
         )
+
+    def restart_if_crashed(self):
+        """Restart an earlier release, as systemd would. It can crash when a peer resets a connection."""
+        if self.is_started and self._process.poll() == 1 and self.program is not self._site.target:
+            self.log.rename(self.log.with_name("crash.log"))
+            self._spawn_server()
 
     @asynccontextmanager
     async def hung(self):
@@ -79,6 +90,7 @@ class Site(Workspace):
     def __init__(self, directory, programs):
         super().__init__(directory)
         self.program, *self.upgrades = programs
+        self.target = programs[-1]
         self.random, self.terminal = random.Random(0), Terminal(self)
         self.servers, self.hosts = [], []
         """The key servers in service, and all that there have been."""
@@ -169,6 +181,12 @@ class Site(Workspace):
         env.write_text(self.new_secrets(app))
         releases = self.releases_file(app, images)
         await self.run("kms-client", "release", releases, "--env", env, "--key-file", self.developer.path)
+
+    async def supervise(self):
+        while True:
+            for server in self.servers:
+                server.restart_if_crashed()
+            await asyncio.sleep(0.2)
 
     async def close(self):
         with self._reservation:
