@@ -54,6 +54,8 @@ install_program() {
             fail "$1 contains a different build of $version; remove it first, provided that no replica is running from it"
         return
     fi
+    [ "$(realpath -m "$1")" != "$(realpath "$here")" ] ||
+        fail "the program would be installed in $1, where the archive is unpacked; move that directory and try again"
     find_python
     # Keep the directory after a Python upgrade, because a running replica still loads modules from it.
     [ ! -e "$1/lib/python$("$python" -c 'import sys; print("%d.%d" % sys.version_info[:2])')" ] || rm -rf "$1"

@@ -205,6 +205,12 @@ def script(tmp_path):
     return shutil.copy(REPOSITORY / "release" / "install.sh", tmp_path)
 
 
+def test_installer_does_not_install_over_the_unpacked_archive(script, tmp_path):
+    (tmp_path / "program-1").symlink_to(tmp_path)
+    refused = run(script, "program", cwd=tmp_path)
+    assert (refused.returncode, "where the archive is unpacked" in refused.stderr) == (1, True), refused.stderr
+
+
 def install_this(host):
     """Make this checkout appear to be an installed release on the host."""
     host.share(sys.executable, REPOSITORY / "cmkms")

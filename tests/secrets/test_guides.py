@@ -90,7 +90,7 @@ def expect_password(account, password):
 
 
 def develop_locally(account, guide):
-    install = guide["install.sh ~/cmkms"]
+    install = guide["install.sh ~/"]
     account.run(install)
     path, serve = install.splitlines()[-1], guide["kms-server dev"].replace("\ncmkms", "\nexec cmkms")
     with subprocess.Popen(account.words(f"{path}\n{serve}"), stderr=subprocess.PIPE, text=True) as server:
