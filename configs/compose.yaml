@@ -5,19 +5,21 @@
 #   install -d -o 65532 -g 65532 -m 0700 homes
 #   docker run --rm -v "$PWD/homes:/homes" cmkms cluster init --out /homes \
 #       --replica node-0=node-0:9430 --replica node-1=node-1:9430 --replica node-2=node-2:9430 \
-#       --raft-addr :9430 --http-addr :8080 --chain-id testnet-1 --validator-addr tcp://validator:26659
+#       --raft-addr :9430 --http-addr :8080 --chain-id testnet-1 --validator-addr tcp://validator:26659 \
+#       --rpc http://validator:26657
 #   # copy the same priv_validator_key.json into priv/ in every home (owner 65532, mode 0600).
 #   # stop any other signer that serves the node, because the replicas would compete with it, then:
 #   docker compose -f configs/compose.yaml --project-directory . up -d
-#   # once the old signer cannot restart (for a new key, use --never-signed):
-#   docker compose -f configs/compose.yaml --project-directory . exec node-0 cmkms cluster activate --above now
+#   # once the old signer cannot restart and the node is running:
+#   docker compose -f configs/compose.yaml --project-directory . exec node-0 cmkms cluster activate
 #
 # Each replica needs its own home. Never share a home, `--scale` a replica or restore a home from a snapshot, because an old
 # guard does not know what has been signed since. The home must be on a local disk: the guard refuses to run on a container's
 # own file system or on a network volume.
 #
 # Attach the node to the `signing` network as `validator`, with priv_validator_laddr = "tcp://0.0.0.0:26659". Keep everything
-# except the replicas off that network, because CometBFT does not authenticate its signer.
+# except the replicas off that network, because CometBFT does not authenticate its signer. The replicas look up what the key has
+# signed at --rpc, so the node's RPC port must listen on that network too. Outside an evaluation, use a sentry's instead.
 
 name: cmkms
 

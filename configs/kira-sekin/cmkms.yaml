@@ -24,12 +24,11 @@ x-replica: &replica
       syslog-facility: local0
       tag: "tmkms"
 
-# One-off jobs for `docker compose run --rm NAME`. They run without a network, and as root because root owns tmkms's files.
+# One-off jobs for `docker compose run --rm NAME`. They run as root because root owns tmkms's files.
 x-once: &once
   image: cmkms
   profiles: [once]
   user: "0:0"
-  network_mode: none
   volumes: ["./tmkms:/tmkms"]
 
 services:
@@ -62,6 +61,7 @@ services:
   # Creates the three homes and changes nothing else, so tmkms can keep signing.
   import:
     <<: *once
+    network_mode: none
     entrypoint:
       - sh
       - -ec
@@ -75,4 +75,6 @@ services:
   # Reads tmkms's last sign state and activates the replicas above it.
   begin:
     <<: *once
+    # The command asks the node whether the chain is waiting for this validator, in which case it must not skip a block.
+    networks: [kiranet]
     entrypoint: [cmkms, cluster, activate, --home, /tmkms/state/tmkms, --from, /tmkms/tmkms.toml]

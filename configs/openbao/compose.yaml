@@ -7,8 +7,8 @@
 #   docker compose up -d
 #   # generate a new key, or store an existing one at secret/validator in the web UI:
 #   docker compose run --rm --entrypoint cmkms node-0 key generate
-#   # once the old signer is stopped (for a new key, use --never-signed):
-#   docker compose exec node-0 cmkms cluster activate --above now --yes
+#   # once the old signer cannot restart and the node is running:
+#   docker compose exec node-0 cmkms cluster activate
 #
 # The web UI is at http://127.0.0.1:8200. Choose the Username method, log in as `operator` with the PASSWORD from .env, and
 # open the secret/ engine. The store cannot be unsealed without .env.

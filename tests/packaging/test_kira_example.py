@@ -31,7 +31,7 @@ def services(name):
 
 
 def addresses(name):
-    on_kiranet = {key: value for key, value in services(name).items() if "networks" in value}
+    on_kiranet = {key: value for key, value in services(name).items() if "profiles" not in value}
     return {key: value["networks"]["kiranet"]["ipv4_address"] for key, value in on_kiranet.items()}
 
 
@@ -43,6 +43,11 @@ def test_imported_homes_match_the_services():
         [volume] = services("cmkms.yaml")[name]["volumes"]
         assert volume["source"] == f"./tmkms/state/{name}"
         assert f"/tmkms/state/{name}" in script
+
+
+def test_activation_runs_on_the_network_of_the_replicas():
+    begin, replica = (services("cmkms.yaml")[name] for name in ("begin", "tmkms"))
+    assert (begin.get("network_mode"), begin["networks"]) == (None, [*replica["networks"]])
 
 
 def test_cmkms_commands_are_valid():

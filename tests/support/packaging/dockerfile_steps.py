@@ -25,7 +25,27 @@ HOST_DIRECTORIES = ("bin", "etc", "lib", "lib64", "sbin", "usr")
 SEARCH_PATH = f"{sys.base_prefix}/bin:/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin"
 # Pass on the host's package index and proxy settings, as a container engine would provide them in a real build.
 PASSED_ON = re.compile(r"PIP_\w+|SSL_CERT_\w+|REQUESTS_CA_BUNDLE|(?:https?|no)_proxy", re.IGNORECASE)
+# The argument that each instruction may have. Options, variables and shell forms are rejected unless listed here.
+SUPPORTED = {
+    "FROM": r"(\$\{BASE_IMAGE\}|debian:\S+)( AS \w+)?",
+    "ARG": r"BASE_IMAGE=python:\S+|\w+",
+    "RUN": r"(?!--|\[|.*<<).+",
+    "COPY": r"(--from=\w+ )?[\w./]+( [\w./]+)+",
+    "ENV": r"(\w+=[^\s$]+ *)+",
+    "WORKDIR": r"/[\w/]*",
+    "USER": r"\d+:\d+",
+    "VOLUME": r"\[.*\]",
+    "ENTRYPOINT": r"\[.*\]",
+    "CMD": r"\[.*\]",
+    "HEALTHCHECK": r"(--(interval|timeout|start-period|retries)=\w+ )*CMD \[.*\]",
+    "EXPOSE": r"[\d ]+",
+    "STOPSIGNAL": "SIGTERM",
+}
+# In their supported forms, these only choose the base image, document a port or restate a default.
 FOR_THE_ENGINE = frozenset({"ARG", "EXPOSE", "STOPSIGNAL"})
+APT_INSTALL = re.compile(
+    r"apt-get update && apt-get install --yes --no-install-recommends ([\w -]+) && rm -rf /var/lib/apt/lists/\*"
+)
 
 
 class DockerfileError(Exception):
@@ -67,12 +87,14 @@ def why_not_here():
 
 
 def parse(text):
-    """Split a Dockerfile into instructions, dropping comments."""
+    """Split a Dockerfile into instructions, dropping comments. Raises DockerfileError for an unsupported one."""
     lines = [line for line in text.splitlines() if not line.lstrip().startswith("#")]
     joined = re.sub(r"\\\n\s*", "", "\n".join(lines))
     instructions = []
     for line in filter(None, map(str.strip, joined.splitlines())):
         keyword, _, argument = line.partition(" ")
+        if keyword.upper() not in SUPPORTED or not re.fullmatch(SUPPORTED[keyword.upper()], argument.strip()):
+            raise DockerfileError(f"{line}: this runner does not implement that instruction or form")
         instructions.append(Instruction(keyword.upper(), argument.strip()))
     return instructions
 
@@ -127,11 +149,14 @@ def _new_stage(instruction, root):
     return Stage(instruction.argument.rpartition(" AS ")[2], root)
 
 
-def _run(instruction, stages, context):
+def _run(instruction, stages, context):  # noqa: C901 - one case for each instruction
     """Execute one instruction in the last of `stages`."""
     stage = stages[-1]
     argument = instruction.argument
     match instruction.keyword:
+        case "RUN" if packages := APT_INSTALL.fullmatch(argument):
+            # The host's programs stand in for the base image, so the packages must be installed there.
+            subprocess.run(["dpkg", "--status", *packages[1].split()], check=True, stdout=subprocess.DEVNULL)
         case "RUN":
             print(f"[{stage.name}] RUN {argument}", flush=True)
             _finish(_start(stage, ["sh", "-ec", argument], []), argument)
@@ -153,8 +178,6 @@ def _run(instruction, stages, context):
             stage.command = json.loads(argument)
         case "HEALTHCHECK":
             stage.health_check = json.loads(argument.partition("CMD ")[2])
-        case unknown:
-            raise DockerfileError(f"{unknown}: this runner does not know that instruction")
 
 
 def _copy(words, stages, context):
