@@ -45,7 +45,7 @@ spec:
   replicas: 3
   # No pod is ready until all are running, so with OrderedReady the second pod would wait forever for the first.
   podManagementPolicy: Parallel
-  # Do not restart pods automatically; kustomization.yaml has the commands. RollingUpdate would delete an outdated pod even
+  # Do not restart pods automatically; README.md has the commands. RollingUpdate would delete an outdated pod even
   # while another is down (updateStatefulSet in Kubernetes' pkg/controller/statefulset/stateful_set_control.go).
   updateStrategy: {type: OnDelete}
   persistentVolumeClaimRetentionPolicy: {whenDeleted: Retain, whenScaled: Retain}

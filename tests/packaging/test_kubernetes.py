@@ -1,146 +1,137 @@
-"""The Kubernetes manifests in configs/kubernetes: they build, and three pods survive rolling restarts.
+"""The recipe in configs/kubernetes, by running its README's commands against real nodes in an emulated cluster."""
 
-The tests do not use a Kubernetes cluster. They emulate what the kubelet does to a pod's volumes: `SetVolumeOwnership`
-(pkg/volume/volume_linux.go) on every mount, and the symlinks that `AtomicWriter` creates for a Secret.
-"""
-
-import os
 import shutil
-import stat
 import subprocess
-import sys
-from contextlib import ExitStack, contextmanager
+from collections.abc import Iterator
+from contextlib import ExitStack
+from dataclasses import dataclass
 from pathlib import Path
 
 import pytest
-import yaml
 
-from tests.support.machines import machines, why_none
-from tests.support.packaging.dockerfile_steps import parse
-from tests.support.packaging.machine import Machine, why_not_here
+from tests.support.machines import on
+from tests.support.packaging.containers import why_no_containers
+from tests.support.packaging.deployed_node import BLOCK_SECONDS, DeployedNode, wait_for_tolerance
+from tests.support.packaging.kubernetes import Cluster
+from tests.support.packaging.manifests import Metadata, StatefulSet, parse_manifests
+from tests.support.packaging.recipes import Shell, code_blocks
+from tests.support.timeouts import wait_until
 
 REPOSITORY = Path(__file__).resolve().parents[2]
 FILES = REPOSITORY / "configs" / "kubernetes"
 KEY = REPOSITORY / "tests" / "data" / "signers" / "priv_validator_key.json"
-OBJECTS = {document["kind"]: document for document in yaml.safe_load_all((FILES / "cmkms.yaml").read_text())}
-POD = OBJECTS["StatefulSet"]["spec"]["template"]["spec"]
-GROUP = POD["securityContext"]["fsGroup"]
-USER = f"{POD['securityContext']['runAsUser']}:{POD['securityContext']['runAsGroup']}"
-ADDRESSES = ("10.0.0.10", "10.0.0.11", "10.0.0.12")
 
-REASON = why_not_here() or why_none()
+APPLY, ACTIVATE = code_blocks(FILES / "README.md", "Setup")
+(POLICY,) = code_blocks(FILES / "README.md", "Protecting the signer port")
+RESTART_IN_TURN, RESTART_AT_ONCE = code_blocks(FILES / "README.md", "Restarting and upgrading")
+DISCARD_VOLUME, READMIT = code_blocks(FILES / "README.md", "Recovering from a lost volume")
+
+pytestmark = pytest.mark.skipif(shutil.which("kubectl") is None, reason="no kubectl on this machine")
 
 
-@pytest.mark.skipif(shutil.which("kubectl") is None, reason="no kubectl on this machine")
 def test_kustomize_builds_manifests_with_a_key_file(tmp_path):
     shutil.copytree(FILES, tmp_path, dirs_exist_ok=True)
     shutil.copy(KEY, tmp_path)
-    built = subprocess.run(["kubectl", "kustomize", tmp_path], check=True, capture_output=True).stdout
-    [pods] = [document for document in yaml.safe_load_all(built) if document["kind"] == "StatefulSet"]
-    volumes = pods["spec"]["template"]["spec"]["volumes"]
-    # Generated names end in a content hash, so a configuration change restarts the pods.
-    assert all(
-        name.startswith("cmkms-") for name in (volumes[0]["configMap"]["name"], volumes[1]["secret"]["secretName"])
-    )
+    built = parse_manifests(subprocess.check_output(["kubectl", "kustomize", tmp_path], text=True))
+    (pods,) = (manifest for manifest in built if isinstance(manifest, StatefulSet))
+    config, key, _ = pods.spec.template.spec.volumes
+    # Generated names end in a content hash, so running pods keep their configuration until they are restarted.
+    assert all(name.startswith("cmkms-") for name in (config.config_map["name"], key.secret.secret_name))
 
 
-def fs_group(volume):
-    """Apply the pod's `fsGroup` to a volume, as the kubelet does on every mount."""
-    for path in (volume, *volume.rglob("*")):
-        os.chown(path, -1, GROUP, follow_symlinks=False)
-        if not path.is_symlink():
-            path.chmod(stat.S_IMODE(path.stat().st_mode) | (0o2770 if path.is_dir() else 0o660))
+@dataclass
+class Site:
+    """A validator and a sentry in the cluster, and a shell in a copy of the recipe."""
+
+    cluster: Cluster
+    shell: Shell
+    validator: DeployedNode
+    sentry: DeployedNode
+
+    def expect_tolerance(self, tolerance: int, pods: tuple[int, ...] = (0, 1, 2)) -> None:
+        """Check that the status and the disruption budget report this fault tolerance, and that blocks are signed."""
+        for number in pods:
+            wait_for_tolerance(self.shell, f"kubectl -n validators exec cmkms-{number} -- cmkms", tolerance)
+        wait_until(lambda: self.cluster.allowed_disruptions() == tolerance, what="the readiness probes agree")
+        assert self.validator.missed_since(self.validator.height() + 1) == []
 
 
-def secret_volume(folder):
-    version = folder / "..2026_12_20_11_00_00.1"
-    version.mkdir(parents=True)
-    shutil.copy(KEY, version)
-    (version / KEY.name).chmod(0o400)
-    (folder / "..data").symlink_to(version.name)
-    (folder / KEY.name).symlink_to(f"..data/{KEY.name}")
-    fs_group(folder)
-    folder.chmod(0o3777)
-    return folder
+@pytest.fixture
+def site(request, tmp_path, image) -> Iterator[Site]:
+    """A validator that has moved from a local key to the recipe. It is the only one, unless the sentry gets power."""
+    with ExitStack() as cleanup:
+        cluster = Cluster(tmp_path / "cluster", image, cleanup)
+        cleanup.enter_context(on(cluster.network.pid))
+        nodes = {}
+        for name in ("validator", "sentry"):
+            metadata = Metadata(name, "validators", {"app.kubernetes.io/name": name})
+            pod = cluster.add_pod(metadata, is_ready=name == "sentry")
+            nodes[name] = DeployedNode(tmp_path / name, pod.address, keeps_its_key=True)
+            cleanup.callback(nodes[name].close)
+        validator, sentry = nodes.values()
+        genesis = validator.genesis()
+        if power := getattr(request, "param", 0):
+            genesis["validators"].append(sentry.genesis()["validators"][0] | {"power": str(power)})
+        for node in nodes.values():
+            node.join(genesis, [])
+        validator.dial(sentry)
+        for name, node in reversed(nodes.items()):
+            with on(cluster.pods[name].network.pid):
+                node.start()
+        wait_until(sentry.everybody_voted, BLOCK_SECONDS, "the chain starts", validator.logs)
+        sentry.next_block()
+        validator.stop()
+        validator.use_remote_signer()
 
-
-class Pod:
-    """An emulated pod that can be restarted. Only its home volume persists.
-
-    `mode` is the permission bits that the provisioner gives this root-owned volume.
-    """
-
-    def __init__(self, number, folder, network, mode):
-        self.name = f"cmkms-{number}"
-        self._folder, self._network, self._starts = folder / f"{self.name}.roots", network, 0
-        self._home = folder / self.name
-        self._home.mkdir()
-        self._home.chmod(mode)
-        self._volumes = {"home": self._home, "key": secret_volume(folder / f"{self.name}.key"), "config": FILES}
-        image = {
-            instruction.keyword: instruction.argument for instruction in parse((REPOSITORY / "Dockerfile").read_text())
-        }
-        self._environment = dict(word.split("=", 1) for word in image["ENV"].split()) | {"CMKMS_ID": self.name}
-
-    def __enter__(self):
-        fs_group(self._home)
-        # An emptyDir is recreated for each pod and is world-writable.
-        self._volumes["memory"] = self._folder.with_suffix(f".memory-{self._starts}")
-        self._volumes["memory"].mkdir()
-        self._volumes["memory"].chmod(0o777)
-        for container in POD["initContainers"]:
-            with self._container(container) as machine:
-                self._run(machine, *container["args"])
-        self._stays = ExitStack()
-        self._machine = self._stays.enter_context(self._container(POD["containers"][0]))
-        words = self._words(self._machine, "start")
-        self._process = subprocess.Popen(words, stdout=subprocess.DEVNULL, stderr=subprocess.DEVNULL)
-        return self
-
-    def __exit__(self, *_):
-        self._process.terminate()
-        self._process.wait(60)
-        self._stays.close()
-
-    @contextmanager
-    def _container(self, container):
-        """Yield a container with its volumes mounted. The local cmkms stands in for the image's."""
-        self._starts += 1
-        mounts = container["volumeMounts"]
-        disks = {mount["mountPath"]: self._volumes[mount["name"]] / mount.get("subPath", "") for mount in mounts}
-        with Machine(self._folder / str(self._starts), disks, self._network) as machine:
-            # The container's unprivileged user could not otherwise reach these paths.
-            machine.share(sys.executable, REPOSITORY / "cmkms")
-            machine.write("/etc/hosts", "".join(f"{ip} cmkms-{n}.cmkms\n" for n, ip in enumerate(ADDRESSES)))
-            yield machine
-
-    def _words(self, machine, *arguments):
-        return machine.words(sys.executable, "-m", "cmkms", *arguments, user=USER, **self._environment)
-
-    def _run(self, machine, *arguments):
-        done = subprocess.run(self._words(machine, *arguments), capture_output=True, text=True, check=False)
-        assert done.returncode == 0, done.stderr
-        return done.stdout
-
-    def run(self, *arguments):
-        """Run a command in the pod, like `kubectl exec`."""
-        return self._run(self._machine, *arguments)
+        recipe = shutil.copytree(FILES, tmp_path / "recipe")
+        shutil.copy(validator.key_file, recipe)
+        with (recipe / "validator.yaml").open("a") as manifests:
+            manifests.write(f"---\n{POLICY}")
+        shell = Shell(recipe, "kubectl", cluster.kubectl, cleanup)
+        shell.run(APPLY)
+        with on(cluster.pods["validator"].network.pid):
+            validator.start_until_it_has_a_signer()
+        shell.run(ACTIVATE, typed="y\n")
+        yield Site(cluster, shell, validator, sentry)
 
 
 @pytest.mark.slow
 @pytest.mark.timeout(900)
-@pytest.mark.skipif(bool(REASON), reason=f"no pods here: {REASON}")
-def test_three_pods_survive_two_rolling_restarts(tmp_path):
-    with machines(ADDRESSES) as networks, ExitStack() as at_the_end:
-        # The modes used by the static local provisioner and by the local-path provisioner of k3s and kind.
-        modes = (0o755, 0o777, 0o777)
-        pods = [Pod(number, tmp_path, network, modes[number]) for number, network in enumerate(networks)]
-        for pod in pods:
-            pod.__enter__()
-            at_the_end.push(pod)
-        pods[0].run("cluster", "begin", "--never-signed", "--yes")
-        pods[0].run("cluster", "wait", "--all")
-        for pod in (*reversed(pods), *reversed(pods)):
-            pod.__exit__()
-            pod.__enter__()
-            assert "can sign: testnet-1" in pod.run("cluster", "wait", "--all")
+@pytest.mark.skipif(bool(why_no_containers()), reason=why_no_containers())
+class TestRecipe:
+    @pytest.mark.parametrize("site", [100], indirect=True)
+    def test_validator_on_a_moving_chain_votes_right_after_activation(self, site):
+        assert site.validator.missed_since(site.sentry.height() + 5) == []
+        site.expect_tolerance(1)
+
+    def test_policies_close_only_the_signer_and_replica_ports_to_other_pods(self, site):
+        cluster, validator = site.cluster, site.cluster.pods["validator"]
+        stranger = cluster.add_pod(Metadata("stranger", "default", {"app.kubernetes.io/name": "cmkms"}))
+        prometheus = cluster.add_pod(Metadata("prometheus", "monitoring"))
+        for pod in (stranger, prometheus, cluster.pods["sentry"]):
+            assert [port for port in (26656, 26657, 26659) if pod.reaches(validator, port)] == [26656, 26657]
+            replica_ports = [port for port in (8080, 9430) if pod.reaches(cluster.pods["cmkms-0"], port)]
+            assert replica_ports == ([8080] if pod is prometheus else [])
+        site.expect_tolerance(1)
+
+    def test_sole_validator_keeps_signing_through_restarts(self, site):
+        for script in (RESTART_IN_TURN, RESTART_IN_TURN, RESTART_AT_ONCE):
+            before = {pod.address for name, pod in site.cluster.pods.items() if name.startswith("cmkms")}
+            site.shell.run(script)
+            assert before.isdisjoint(pod.address for pod in site.cluster.pods.values())
+            site.expect_tolerance(1)
+        assert site.validator.missed_since(1) == []
+
+    def test_replicas_that_lost_their_volumes_count_toward_the_quorum_again(self, site):
+        for lost, others in ((2, (0, 1)), (0, (1, 2)), (2, (0, 1))):
+            site.shell.run(DISCARD_VOLUME.replace("cmkms-2", f"cmkms-{lost}"))
+            site.expect_tolerance(0, others)
+            readmit = READMIT.replace("cmkms-0", f"cmkms-{others[0]}").replace("cmkms-2", f"cmkms-{lost}")
+            site.shell.run(readmit, typed="y\n")
+            site.expect_tolerance(1)
+        site.shell.run(RESTART_AT_ONCE)
+        site.expect_tolerance(1)
+        # With the only original replica gone, every block needs both of the recovered ones.
+        site.cluster.pods["cmkms-1"].cleanup.close()
+        site.expect_tolerance(0, (0, 2))
+        assert site.validator.missed_since(1) == []

@@ -1,0 +1,267 @@
+"""An emulated Kubernetes cluster with one StatefulSet, which fails on anything that it does not implement.
+
+The real kubectl builds the manifests. Volumes are prepared as the kubelet does it: `SetVolumeOwnership`
+(pkg/volume/volume_linux.go) on every mount, and the symlinks of `AtomicWriter` for a Secret or ConfigMap. A pod gets a
+new address each time that it is created, hosts files stand in for DNS, and nftables enforces the network policies.
+"""
+
+from __future__ import annotations
+
+import os
+import shutil
+import socket
+import stat
+import subprocess
+import tempfile
+from base64 import b64decode
+from collections.abc import Iterator, Mapping
+from contextlib import ExitStack, suppress
+from dataclasses import dataclass
+from itertools import count, cycle
+from pathlib import Path
+from typing import TypeVar
+
+import httpx
+
+from tests.support.machines import on
+from tests.support.packaging import manifests as api
+from tests.support.packaging.containers import (
+    SUCCESS,
+    Container,
+    Mount,
+    Namespace,
+    NotEmulatedError,
+    Result,
+    Spec,
+    write_hosts,
+)
+from tests.support.packaging.dockerfile_steps import Stage
+from tests.support.packaging.recipes import Call
+from tests.support.timeouts import wait_until, within
+
+_KUBELET = "10.0.0.1"
+_VOLUME_MODES = (0o755, 0o777)
+"""The modes used by the static local provisioner and by the local-path provisioner of k3s and kind."""
+_T = TypeVar("_T", bound=api.Manifest)
+
+
+@dataclass
+class Pod:
+    """A pod's network identity. `is_ready` decides whether an ordinary Service publishes it."""
+
+    metadata: api.Metadata
+    address: str
+    network: Namespace
+    is_ready: bool
+    cleanup: ExitStack
+
+    def reaches(self, other: Pod, port: int) -> bool:
+        with on(self.network.pid), socket.socket() as probe:
+            probe.settimeout(within(0.5))
+            return probe.connect_ex((other.address, port)) == 0
+
+
+class Cluster:
+    """A cluster in which every container runs `image`. `network` is the kubelet's, which reaches every pod."""
+
+    def __init__(self, directory: Path, image: Stage, cleanup: ExitStack) -> None:
+        directory.mkdir()
+        self.network = Namespace(cleanup)
+        self.network.add_bridge("pods", f"{_KUBELET}/24")
+        self.pods: dict[str, Pod] = {}
+        self._directory, self._image, self._cleanup = directory, image, cleanup
+        self._objects: dict[tuple[type, str], api.Manifest] = {}
+        self._containers: dict[str, Container] = {}
+        self._deleted_claims: set[Path] = set()
+        self._numbers, self._modes = count(10), cycle(_VOLUME_MODES)
+
+    def add_pod(self, metadata: api.Metadata, *, is_ready: bool = False) -> Pod:
+        """Create a pod without containers, in whose network the caller can start processes."""
+        cleanup = self._cleanup.enter_context(ExitStack())
+        pod = Pod(metadata, f"10.0.0.{next(self._numbers)}", Namespace(cleanup), is_ready, cleanup)
+        pod.network.attach(self.network, "pods", f"{pod.address}/24")
+        self.pods[metadata.name] = pod
+        cleanup.callback(self.pods.pop, metadata.name)
+        self._update_network()
+        return pod
+
+    def kubectl(self, call: Call) -> Result:
+        """Run a `kubectl` command, and wait until any pods that it causes to be created have started."""
+        is_namespaced = call.words[0] == "-n" and call.words[1] == self._stateful_set.metadata.namespace
+        match is_namespaced, call.words[2:] if is_namespaced else call.words:
+            case False, ["apply", "-k", directory]:
+                text = subprocess.check_output(["kubectl", "kustomize", call.directory / directory], text=True)
+                self._objects |= {(type(one), one.metadata.name): one for one in api.parse_manifests(text)}
+            case True, ["exec", "-it", name, "--", *command]:
+                return self._containers[name].execute(command, call.typed)
+            case True, ["exec", name, "--", *command]:
+                return self._containers[name].execute(command)
+            case True, ["delete", "pod", name]:
+                self.pods[name].cleanup.close()
+            case True, ["delete", "pod", "-l", label]:
+                for pod in self._select(dict([label.split("=")]), call.words[1]):
+                    pod.cleanup.close()
+            # Without --wait=false, this would block for as long as the pod uses the claim.
+            case True, ["delete", "pvc", name, "--wait=false"] if (self._directory / name).is_dir():
+                self._deleted_claims.add(self._directory / name)
+            case _:
+                raise NotEmulatedError(f"kubectl {call.words}")
+        self._reconcile()
+        return SUCCESS
+
+    def allowed_disruptions(self) -> int:
+        """Return how many pods a drain may evict, asserting that the kubelet would not restart any of them."""
+        (budget,) = self._all(api.PodDisruptionBudget)
+        pods = self._select(budget.spec.selector.match_labels, budget.metadata.namespace)
+        assert all(self._passes(pod, self._main.liveness_probe) for pod in pods)
+        unavailable = self._stateful_set.spec.replicas - sum(self._passes(p, self._main.readiness_probe) for p in pods)
+        return max(0, budget.spec.max_unavailable - unavailable)
+
+    def _all(self, kind: type[_T]) -> list[_T]:
+        return [one for one in self._objects.values() if isinstance(one, kind)]
+
+    @property
+    def _stateful_set(self) -> api.StatefulSet:
+        (only,) = self._all(api.StatefulSet)
+        return only
+
+    @property
+    def _main(self) -> api.MainContainer:
+        return self._stateful_set.spec.template.spec.containers[0]
+
+    def _select(self, labels: api.Labels, namespace: str) -> list[Pod]:
+        pods = [pod for pod in self.pods.values() if pod.metadata.namespace == namespace]
+        return [pod for pod in pods if api.Selector(labels).matches(pod.metadata.labels)]
+
+    def _reconcile(self) -> None:
+        self._update_network()
+        names = [f"{self._stateful_set.metadata.name}-{n}" for n in range(self._stateful_set.spec.replicas)]
+        new, probe = [self._start(name) for name in names if name not in self.pods], self._main.startup_probe
+        seconds = within(probe.period_seconds * probe.failure_threshold)
+        wait_until(lambda: all(self._passes(pod, probe) for pod in new), seconds, "the startup probes pass")
+
+    def _passes(self, pod: Pod, probe: api.Probe) -> bool:
+        (port,) = (port.container_port for port in self._main.ports if port.name == probe.http_get.port)
+        url = f"http://{pod.address}:{port}{probe.http_get.path}"
+        with on(self.network.pid), suppress(httpx.TransportError):
+            return httpx.get(url, timeout=within(probe.timeout_seconds), trust_env=False).is_success
+        return False
+
+    def _start(self, name: str) -> Pod:
+        owner = self._stateful_set
+        template, claim = owner.spec.template, owner.spec.volume_claim_templates[0].metadata.name
+        pod = self.add_pod(api.Metadata(name, owner.metadata.namespace, template.metadata.labels))
+        volumes = {volume.name: self._ephemeral_volume(volume, pod) for volume in template.spec.volumes}
+        volumes[claim] = self._persistent_volume(f"{claim}-{name}")
+        for volume in volumes.values():
+            _apply_fs_group(volume, template.spec.security_context.fs_group)
+        for container in template.spec.init_containers:
+            done = self._container(pod, container, volumes).run()
+            assert done.returncode == 0, done.stderr
+        self._containers[name] = main = self._container(pod, self._main, volumes)
+        pod.cleanup.callback(main.stop)
+        main.start()
+        return pod
+
+    def _persistent_volume(self, claim: str) -> Path:
+        path = self._directory / claim
+        if path in self._deleted_claims:
+            self._deleted_claims.remove(path)
+            shutil.rmtree(path)
+        if not path.exists():
+            path.mkdir()
+            path.chmod(next(self._modes))
+        return path
+
+    def _ephemeral_volume(self, volume: api.Volume, pod: Pod) -> Path:
+        path = Path(tempfile.mkdtemp(dir=self._directory, prefix=f"{volume.name}-"))
+        path.chmod(0o1777)
+        if volume.secret:
+            data = self._objects[api.Secret, volume.secret.secret_name].data
+            _project(path, {name: b64decode(text) for name, text in data.items()}, volume.secret.default_mode)
+        elif volume.config_map:
+            data = self._objects[api.ConfigMap, volume.config_map["name"]].data
+            _project(path, {name: text.encode() for name, text in data.items()}, 0o644)
+        else:
+            pod.cleanup.callback(_check_size, path, int(volume.empty_dir.size_limit.removesuffix("Mi")))
+        return path
+
+    def _container(self, pod: Pod, container: api.ContainerSpec, volumes: Mapping[str, Path]) -> Container:
+        template, name = self._stateful_set.spec.template.spec, pod.metadata.name
+        identity, memory = template.security_context, container.resources.limits.get("memory")
+        mounts = [Mount(volumes[m.name] / m.sub_path, m.mount_path, m.read_only) for m in container.volume_mounts]
+        spec = Spec(
+            image=self._image,
+            command=[*self._image.entrypoint, *(container.args or self._image.command)],
+            network=pod.network,
+            hostname=name,
+            user=f"{identity.run_as_user}:{identity.run_as_group}",
+            group=identity.fs_group,
+            environment={"KUBERNETES_SERVICE_HOST": _KUBELET} | {variable.name: name for variable in container.env},
+            mounts=[Mount(self._directory / f"{name}.hosts", "/etc/hosts"), *mounts],
+            capabilities=frozenset(),
+            read_only=container.security_context.read_only_root_filesystem,
+            no_new_privileges=not container.security_context.allow_privilege_escalation,
+            memory_mib=int(memory.removesuffix("Mi")) if memory else None,
+            restarts=True,
+            grace_seconds=template.termination_grace_period_seconds,
+        )
+        return Container(spec, self._directory)
+
+    def _update_network(self) -> None:
+        for name, pod in self.pods.items():
+            chain = f"chain input {{ type filter hook input priority 0; {'; '.join(self._firewall(pod))}; }}"
+            pod.network.run(f"nft 'flush ruleset; table ip policies {{ {chain}; }}'")
+            write_hosts(self._directory / f"{name}.hosts", dict(self._records(pod.metadata.namespace)))
+
+    def _records(self, namespace: str) -> Iterator[tuple[str, str]]:
+        """Yield the names that resolve within a namespace, with their addresses."""
+        for service in self._all(api.Service):
+            name, spec = service.metadata.name, service.spec
+            for pod in self._select(spec.selector, namespace) if service.metadata.namespace == namespace else ():
+                if pod.is_ready or spec.publish_not_ready_addresses:
+                    yield name, pod.address
+                    if name == self._stateful_set.spec.service_name:
+                        yield f"{pod.metadata.name}.{name}", pod.address
+
+    def _firewall(self, pod: Pod) -> Iterator[str]:
+        """Yield a pod's nftables rules. Once any policy selects it, whatever none of them allows is dropped."""
+        policies = [
+            policy
+            for policy in self._all(api.NetworkPolicy)
+            if pod in self._select(policy.spec.pod_selector.match_labels, policy.metadata.namespace)
+        ]
+        yield f"ct state established,related accept; iif lo accept; ip saddr {_KUBELET} accept"
+        for rule in (rule for policy in policies for rule in policy.spec.ingress):
+            for source in self.pods.values():
+                if not rule.sources or any(_admits(peer, source, pod) for peer in rule.sources):
+                    yield from (f"ip saddr {source.address} tcp dport {port['port']} accept" for port in rule.ports)
+        if policies:
+            yield "drop"
+
+
+def _admits(peer: api.PolicyPeer, source: Pod, target: Pod) -> bool:
+    label = "kubernetes.io/metadata.name"
+    namespaces = peer.namespace_selector or api.Selector({label: target.metadata.namespace})
+    return namespaces.matches({label: source.metadata.namespace}) and peer.pod_selector.matches(source.metadata.labels)
+
+
+def _project(volume: Path, files: Mapping[str, bytes], mode: int) -> None:
+    (version := volume / "..2026_12_20_11_00_00.1").mkdir()
+    (volume / "..data").symlink_to(version.name)
+    for name, content in files.items():
+        (version / name).write_bytes(content)
+        (version / name).chmod(mode)
+        (volume / name).symlink_to(f"..data/{name}")
+
+
+def _apply_fs_group(volume: Path, group: int) -> None:
+    mask = 0o440 if (volume / "..data").exists() else 0o660
+    for path in (volume, *volume.rglob("*")):
+        os.chown(path, -1, group, follow_symlinks=False)
+        if not path.is_symlink():
+            path.chmod(stat.S_IMODE(path.stat().st_mode) | mask | (0o2110 if path.is_dir() else 0))
+
+
+def _check_size(volume: Path, mebibytes: int) -> None:
+    assert sum(path.stat().st_blocks for path in volume.rglob("*")) * 512 <= mebibytes << 20, f"{volume} is full"
