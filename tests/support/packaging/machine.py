@@ -2,7 +2,7 @@
 
 A host has no network unless it is given one. Its `disks` are real directories, because a guard refuses to run on an
 overlay. There is no systemd: a fake `systemctl` starts, restarts and stops a service using its unit's `ExecStart`,
-`User` and environment.
+`User` and environment. It fails on any command or unit setting that is not listed here.
 """
 
 import os
@@ -11,7 +11,21 @@ import shutil
 import subprocess
 from pathlib import Path
 
-SYSTEMCTL = """#!/bin/sh
+_APPLIED = "Environment EnvironmentFile ExecStart User"
+# Supervision and sandboxing, which the tests in tests/realnode/ansible exercise under a real systemd.
+_LEFT_TO_SYSTEMD = """
+After AmbientCapabilities CapabilityBoundingSet Description Group KeyringMode LimitCORE LimitNOFILE LockPersonality
+MemoryDenyWriteExecute MemorySwapMax NoNewPrivileges NotifyAccess OOMScoreAdjust PrivateDevices PrivateTmp PrivateUsers
+ProtectClock ProtectControlGroups ProtectHome ProtectHostname ProtectKernelLogs ProtectKernelModules
+ProtectKernelTunables ProtectProc ProtectSystem RemoveIPC Restart RestartPreventExitStatus RestartSec
+RestrictAddressFamilies RestrictNamespaces RestrictRealtime RestrictSUIDSGID StartLimitIntervalSec StateDirectory
+StateDirectoryMode SystemCallArchitectures SystemCallErrorNumber SystemCallFilter TimeoutStartSec TimeoutStopSec Type
+UMask WantedBy Wants WatchdogSec WatchdogSignal
+"""
+UNIT_SETTINGS = (*_APPLIED.split(), *_LEFT_TO_SYSTEMD.split())
+
+SYSTEMCTL = f"""#!/bin/sh
+refuse() {{ echo "not emulated: $*" >&2; exit 1; }}
 for name; do :; done
 pid=/run/$name.pid
 grep -qs '^State:.[^Z]' "/proc/$(cat "$pid" 2>/dev/null || echo none)/status" || rm -f "$pid"
@@ -19,6 +33,8 @@ case "$*" in
 *is-active*) exec test -e "$pid" ;;
 show*) cat "$pid" 2>/dev/null || echo 0; exit ;;
 cat*) exec cat /usr/local/lib/systemd/system/$name.service /etc/systemd/system/$name.service.d/*.conf ;;
+start* | stop* | restart* | enable* | disable* | *daemon-reload) ;;
+*) refuse "$@" ;;
 esac
 case $1 in
 stop | restart | disable)
@@ -32,6 +48,7 @@ start | restart | enable)
     for unit in /lib/systemd/system /usr/local/lib/systemd/system /run/systemd/system /etc/systemd/system; do
         for file in $unit/$name.service $unit/$name.service.d/*.conf; do
             [ -e "$file" ] || continue
+            unknown=$(grep '^ *[A-Za-z]' "$file" | grep -Ev '^({"|".join(UNIT_SETTINGS)})=') && refuse "$unknown"
             start=$(sed -n 's/^ExecStart=//p' "$file" | grep . || echo "$start")
             user=$(sed -n 's/^User=//p' "$file" | tail -n 1 | grep . || echo "$user")
             variables="$variables $(sed -n 's/^Environment=//p' "$file")"
