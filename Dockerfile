@@ -8,7 +8,7 @@
 #
 # For a cluster, see configs/compose.yaml or configs/kubernetes. Each replica needs its own volume for its home, because
 # the guard refuses to run on a container's ephemeral overlay file system.
-# Without a container runtime, tests/packaging/dockerfile_steps.py runs the steps below in a chroot.
+# Without a container runtime, tests/support/packaging/dockerfile_steps.py runs the steps below in a chroot.
 
 # Pinned by digest for reproducibility, and updated for each release (see CONTRIBUTING.md).
 ARG BASE_IMAGE=python:3.13-slim-bookworm@sha256:a5a7017efc5969e00ae2b91c8eb0631049a569652aa4ffc4501769049ae45c72

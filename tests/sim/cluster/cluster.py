@@ -119,7 +119,7 @@ class Cluster:
         assert self.run(2.0, until=lambda: self.hosts[name].process is None)
 
     def begin_to_leave(self, name):
-        """Start a graceful shutdown, with the steps and timeouts of `cmkms/replica/daemon/replica_runner.py`."""
+        """Start a graceful shutdown, with the steps and timeouts of `cmkms/replica/daemon/process.py`."""
         process = self.process(name)
         replica = process.replica
 

@@ -1,0 +1,38 @@
+"""Check the repository paths that are mentioned outside Markdown: in deployment files, scripts, code and tests."""
+
+import re
+from pathlib import Path
+
+import pytest
+
+from tests.support.markdown import anchors, repository
+
+DIRECTORIES = ("benchmarks", "cmkms", "configs", "demo", "docs", "judge", "release", "requirements", "tests")
+REFERENCE = re.compile(
+    rf"(?<![\w/.$}}-])((?:{'|'.join(DIRECTORIES)})/[\w./-]*\.(?:py|md|sh|ya?ml|toml|txt|service)|(?:configs|tests)/[\w/-]+)"
+    r"(?:#([\w-]+))?(?![\w/*{$-]|\.\w)"
+)
+
+
+def stale(text: str) -> list[str]:
+    """Return the paths and anchors in a text that do not exist."""
+
+    def exists(target: Path, anchor: str | None) -> bool:
+        return target.exists() and (not anchor or anchor in anchors(target.read_text()))
+
+    return [found[0] for found in REFERENCE.finditer(text) if not exists(repository() / found[1], found[2])]
+
+
+@pytest.mark.parametrize("pattern", ["*", *(f"{name}/**/*" for name in (".ci", ".github", *DIRECTORIES))])
+def test_mentioned_paths_exist(pattern):
+    # Other tests cover Markdown, and JSON files hold recorded data.
+    files = [file for file in repository().glob(pattern) if file.suffix not in {".md", ".json", ".pyc"}]
+    texts = {file: file.read_text(errors="replace") for file in files if file.is_file() and not file.samefile(__file__)}
+    if pattern.startswith("tests/"):  # A path that is a whole string may refer to a scratch or historical checkout.
+        texts = {file: re.sub(r'"[\w./]+"', "", text) for file, text in texts.items()}
+    assert [f"{file}: {name}" for file, text in texts.items() for name in stale(text)] == []
+
+
+def test_checker_detects_missing_file_directory_and_heading():
+    text = "See tests/gone.py, configs/gone and docs/SAFETY.md#gone, or docs/SAFETY.md#the-rule and configs/kubernetes."
+    assert stale(text) == ["tests/gone.py", "configs/gone", "docs/SAFETY.md#gone"]
