@@ -41,6 +41,7 @@ services:
     networks:
       kiranet:
         ipv4_address: 10.1.0.20
+        mac_address: "02:42:0a:01:00:14"
   tmkms-2:
     <<: *replica
     hostname: tmkms-2.local
@@ -49,6 +50,7 @@ services:
     networks:
       kiranet:
         ipv4_address: 10.1.0.22
+        mac_address: "02:42:0a:01:00:16"
   tmkms-3:
     <<: *replica
     hostname: tmkms-3.local
@@ -57,6 +59,7 @@ services:
     networks:
       kiranet:
         ipv4_address: 10.1.0.23
+        mac_address: "02:42:0a:01:00:17"
 
   # Creates the three homes and changes nothing else, so tmkms can keep signing.
   import:

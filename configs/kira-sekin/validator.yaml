@@ -3,6 +3,9 @@
 # Each replica's service is replaced by a WireGuard tunnel to its host under the same name, which also stops the local
 # replica. The tunnel answers for the replica's address on kiranet by proxy ARP. There is no NAT, so sekaid sees the replica
 # as a neighbor and either side can restart independently.
+#
+# Each tunnel keeps its replica's MAC address from cmkms.yaml. Otherwise stale ARP entries would cut the replica off from
+# sekaid for up to a minute, and moving the next one during that time could halt the chain.
 
 x-tunnel: &tunnel
   image: cmkms-wireguard
@@ -21,6 +24,7 @@ services:
     networks:
       kiranet:
         ipv4_address: 10.1.0.30
+        mac_address: "02:42:0a:01:00:14"
   tmkms-2:
     <<: *tunnel
     volumes: ["./tmkms/tunnel/tmkms-2.conf:/etc/wireguard/cmkms.conf:ro"]
@@ -28,6 +32,7 @@ services:
     networks:
       kiranet:
         ipv4_address: 10.1.0.32
+        mac_address: "02:42:0a:01:00:16"
   tmkms-3:
     <<: *tunnel
     volumes: ["./tmkms/tunnel/tmkms-3.conf:/etc/wireguard/cmkms.conf:ro"]
@@ -35,3 +40,4 @@ services:
     networks:
       kiranet:
         ipv4_address: 10.1.0.33
+        mac_address: "02:42:0a:01:00:17"

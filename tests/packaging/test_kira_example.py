@@ -50,6 +50,15 @@ def test_activation_runs_on_the_network_of_the_replicas():
     assert (begin.get("network_mode"), begin["networks"]) == (None, [*replica["networks"]])
 
 
+def test_tunnel_keeps_the_mac_address_of_its_replica():
+    before, after = (
+        [services(file)[name]["networks"]["kiranet"]["mac_address"] for name in addresses("cmkms.yaml")]
+        for file in ("cmkms.yaml", "validator.yaml")
+    )
+    assert before == after
+    assert len({*before}) == 3
+
+
 def test_cmkms_commands_are_valid():
     begin = services("cmkms.yaml")["begin"]["entrypoint"]
     assert complaint(begin[1:]) == ""

@@ -5,6 +5,7 @@ tmkms, the node and WireGuard are real; only Docker and SSH are emulated.
 
 from __future__ import annotations
 
+import re
 import shutil
 import subprocess
 from dataclasses import dataclass
@@ -19,6 +20,7 @@ from tests.support.packaging.containers import Namespace, why_no_containers
 from tests.support.packaging.deployed_node import BLOCK_SECONDS, CHAIN, DeployedNode, wait_for_tolerance
 from tests.support.packaging.dockerfile_steps import Stage, build
 from tests.support.packaging.recipes import Shell, code_blocks
+from tests.support.timeouts import wait_until
 
 REPOSITORY = Path(__file__).resolve().parents[2]
 FILES = REPOSITORY / "configs" / "kira-sekin"
@@ -172,9 +174,22 @@ def test_replicas_on_separate_hosts_sign_through_wireguard(migrated, images, tmp
     shell.run(CREATE_TUNNELS)
     for replica, host in SIGNERS.items():
         assert "can sign" in shell.run(MOVE_REPLICA.replace("tmkms-2", replica).replace(SIGNERS["tmkms-2"], host))
+        moved_at, cmkms = node.height(), f"ssh {host} 'cd cmkms &&' docker compose exec -T tmkms cmkms"
         assert node.missed_since(1) == []
-    cmkms = f"ssh {SIGNERS['tmkms']} 'cd cmkms &&' docker compose exec -T tmkms cmkms"
+        wait_for_guards(shell, cmkms, above=moved_at)
     wait_for_tolerance(shell, cmkms, 1)
     shell.run(f"ssh {SIGNERS['tmkms-2']} 'cd cmkms && docker compose stop tmkms'")
     wait_for_tolerance(shell, cmkms, 0)
     assert node.missed_since(1) == []
+
+
+def wait_for_guards(shell: Shell, cmkms: str, above: int) -> None:
+    """Wait until the status shows that all three guards have accepted a vote above a height."""
+
+    def status() -> str:
+        return shell.run(f"{cmkms} status")
+
+    def have_voted() -> bool:
+        return sum(int(height) > above for height in re.findall(r"ready at (\d+)\n", status())) == len(SIGNERS)
+
+    wait_until(have_voted, BLOCK_SECONDS, f"all guards are above height {above}", status)

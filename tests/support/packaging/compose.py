@@ -76,6 +76,7 @@ class Port(_Strict):
 
 class Attachment(_Strict):
     ipv4_address: str | None = None
+    mac_address: str | None = None
 
 
 class Logging(_Strict):
@@ -300,7 +301,7 @@ class Engine:
         if is_new:
             self.network.add_bridge(network.name, f"{subnet.gateway}/{pool.prefixlen}")
         address = attachment.ipv4_address or str(pool[next(self._numbers)])
-        namespace.attach(self.network, network.name, f"{address}/{pool.prefixlen}")
+        namespace.attach(self.network, network.name, f"{address}/{pool.prefixlen}", attachment.mac_address)
         if not network.internal:
             namespace.run(f"ip route replace default via {subnet.gateway}")
         return address

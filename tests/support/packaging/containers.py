@@ -74,12 +74,12 @@ class Namespace:
         create = f"ip link add {name} address {_mac(address)} up type bridge"
         self.run(create, f"ip address add {address} dev {name}")
 
-    def attach(self, host: Namespace, bridge: str, address: str) -> None:
+    def attach(self, host: Namespace, bridge: str, address: str, mac: str | None = None) -> None:
         """Connect this namespace to a bridge in `host`."""
         port = f"v{IPv4Interface(address).packed.hex()}"
         host.run(f"ip link add {port} master {bridge} up type veth peer {bridge} netns {self.pid}")
         self._cleanup.callback(host.run, f"ip link delete {port}")
-        self.run(f"ip address add {address} dev {bridge}", f"ip link set {bridge} address {_mac(address)} up")
+        self.run(f"ip address add {address} dev {bridge}", f"ip link set {bridge} address {mac or _mac(address)} up")
 
 
 def _mac(address: str) -> str:
