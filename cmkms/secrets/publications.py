@@ -64,7 +64,8 @@ class Publication(Struct, frozen=True, dict=True):
 
     def is_signed_by(self, key: bytes) -> bool:
         signed = signed_fields("cmkms releases", self.app_id, self.number, self.releases)
-        return verify(key, signed, decoded(bytes.fromhex, self.signature))
+        # `fromhex` skips whitespace, with which anyone could inflate a publication.
+        return self.signature.isalnum() and verify(key, signed, decoded(bytes.fromhex, self.signature))
 
 
 class PublicationAccepted(Struct, frozen=True):

@@ -45,7 +45,8 @@ class Account:
     def __init__(self, host, archive):
         self.host = host
         host.run("useradd", "--uid", "4242", "--user-group", "--create-home", "--skel", "/dev/null", "reader")
-        host.write("/etc/sudoers.d/reader", "Defaults !fqdn\nreader ALL=(ALL) NOPASSWD: ALL\n")
+        host.write("/etc/sudoers.d/reader", "reader ALL=(ALL) NOPASSWD: ALL\n")
+        host.write("/etc/hosts", f"127.0.0.1 localhost {os.uname().nodename}\n")  # sudo resolves the host's name
         host.run("install", "-o", "reader", archive, ACCOUNT["HOME"])
 
     def words(self, script):
@@ -53,7 +54,7 @@ class Account:
 
     def run(self, script, given=b""):
         done = subprocess.run(self.words(script), input=given, capture_output=True, check=False)
-        assert done.returncode == 0, (script, done.stdout, done.stderr)
+        assert done.returncode == 0, f"{script}\n{(done.stdout + done.stderr).decode()}"
         return done.stdout.decode()
 
     def write(self, name, text):

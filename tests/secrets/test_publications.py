@@ -101,10 +101,11 @@ def test_new_server_gets_a_history_that_is_longer_than_the_kept_publications(ser
     [
         log_of(publication(9, THIEF)),
         log_of(replace(publication(1), number=9)),
+        log_of(replace(publication(5), signature=f"{publication(5).signature} ")),
         log_of(publication(9, app="shop")),
         log_of(publication(5), changes=[ReleaseChange(3, "00", ("invented",))]),
     ],
-    ids=["other-key", "renumbered", "other-application", "invented-history"],
+    ids=["other-key", "renumbered", "padded", "other-application", "invented-history"],
 )
 def test_one_peer_cannot_forge_anything(servers, forged):
     accept(servers[0], 5)
