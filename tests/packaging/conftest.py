@@ -4,7 +4,6 @@ import sys
 
 import pytest
 
-from tests.support.packaging.dockerfile_steps import Stage, build
 from tests.support.packaging.installation import REPOSITORY, run
 
 
@@ -15,9 +14,3 @@ def wheel(tmp_path_factory):
     run(sys.executable, "-m", "hatchling", "build", "--target", "wheel", "--directory", target, cwd=REPOSITORY)
     [built] = target.iterdir()
     return built
-
-
-@pytest.fixture(scope="session")
-def image(tmp_path_factory) -> Stage:
-    """The emulated result of `docker build -t cmkms .`."""
-    return build(REPOSITORY / "Dockerfile", tmp_path_factory.mktemp("image"))

@@ -2,20 +2,11 @@
 
 import re
 import shlex
-from contextlib import ExitStack
 from pathlib import Path
 
-import httpx
-import pytest
 import yaml
 
 from tests.support.command_tree import complaint
-from tests.support.machines import on
-from tests.support.packaging.compose import Engine, Network
-from tests.support.packaging.containers import why_no_containers
-from tests.support.packaging.deployed_node import BLOCK_SECONDS, CHAIN, DeployedNode, wait_for_tolerance
-from tests.support.packaging.recipes import Shell
-from tests.support.timeouts import within
 
 REPOSITORY = Path(__file__).resolve().parents[2]
 TEXT = (REPOSITORY / "configs" / "compose.yaml").read_text()
@@ -50,33 +41,3 @@ def test_init_command_is_valid_and_matches_the_services():
 def test_wait_command_is_valid():
     [line] = re.findall(r"exec node-0 cmkms (.*)", instructions())
     assert complaint(shlex.split(line)) == ""
-
-
-@pytest.mark.slow
-@pytest.mark.timeout(900)
-@pytest.mark.skipif(bool(why_no_containers()), reason=why_no_containers())
-def test_instructions_take_over_from_the_local_key_of_a_sole_validator(tmp_path, image):
-    *create_homes, start, activate = re.findall(r"(?m)^(?:docker|install) .*", instructions())
-    for name in ("configs", "Dockerfile"):
-        (tmp_path / name).symlink_to(REPOSITORY / name)
-    with ExitStack() as cleanup:
-        engine = Engine(tmp_path / "docker", {"cmkms": image}, {}, cleanup)
-        shell = Shell(tmp_path, "docker", engine.docker, cleanup)
-        network, address = engine.attach("validator", Network("cmkms_signing"))
-        cleanup.enter_context(on(network.pid))
-        node = DeployedNode(tmp_path / "validator", address, keeps_its_key=True)
-        cleanup.callback(node.close)
-        node.start()
-        node.wait_for_height(2, BLOCK_SECONDS)
-        node.stop()
-        node.use_remote_signer()
-        copy_keys = [f"install -o 65532 -m 0600 {node.key_file} homes/{name}/priv/" for name in REPLICAS]
-        shell.run("\n".join([*create_homes, *copy_keys, start]))
-        node.start_until_it_has_a_signer()
-        shell.run(activate, typed=f"{CHAIN}\ny\n")
-
-        assert node.missed_since(1) == []
-        wait_for_tolerance(shell, activate.removesuffix(" cluster activate"), 1)
-        with on(engine.network.pid):
-            for port in (8080, 8081, 8082):
-                assert httpx.get(f"http://127.0.0.1:{port}/readyz", timeout=within(5), trust_env=False).is_success

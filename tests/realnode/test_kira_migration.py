@@ -13,11 +13,11 @@ from pathlib import Path
 
 import pytest
 
+from tests.realnode.deployed_node import BLOCK_SECONDS, CHAIN, DeployedNode, wait_for_tolerance
 from tests.support.binaries import COMETBFT_0_38, TMKMS, binary_or_skip
 from tests.support.machines import on
 from tests.support.packaging.compose import COMPOSE, Engine
 from tests.support.packaging.containers import Namespace, why_no_containers
-from tests.support.packaging.deployed_node import BLOCK_SECONDS, CHAIN, DeployedNode, wait_for_tolerance
 from tests.support.packaging.dockerfile_steps import Stage, build
 from tests.support.packaging.recipes import Shell, code_blocks
 from tests.support.timeouts import wait_until

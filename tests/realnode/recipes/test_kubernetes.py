@@ -9,15 +9,15 @@ from pathlib import Path
 
 import pytest
 
+from tests.realnode.deployed_node import BLOCK_SECONDS, DeployedNode, wait_for_tolerance
 from tests.support.machines import on
 from tests.support.packaging.containers import why_no_containers
-from tests.support.packaging.deployed_node import BLOCK_SECONDS, DeployedNode, wait_for_tolerance
 from tests.support.packaging.kubernetes import Cluster
 from tests.support.packaging.manifests import Metadata, StatefulSet, parse_manifests
 from tests.support.packaging.recipes import Shell, code_blocks
 from tests.support.timeouts import wait_until
 
-REPOSITORY = Path(__file__).resolve().parents[2]
+REPOSITORY = Path(__file__).resolve().parents[3]
 FILES = REPOSITORY / "configs" / "kubernetes"
 KEY = REPOSITORY / "tests" / "data" / "signers" / "priv_validator_key.json"
 
@@ -29,6 +29,7 @@ DISCARD_VOLUME, READMIT = code_blocks(FILES / "README.md", "Recovering from a lo
 pytestmark = pytest.mark.skipif(shutil.which("kubectl") is None, reason="no kubectl on this machine")
 
 
+@pytest.mark.realnode
 def test_kustomize_builds_manifests_with_a_key_file(tmp_path):
     shutil.copytree(FILES, tmp_path, dirs_exist_ok=True)
     shutil.copy(KEY, tmp_path)
@@ -95,7 +96,7 @@ def site(request, tmp_path, image) -> Iterator[Site]:
         yield Site(cluster, shell, validator, sentry)
 
 
-@pytest.mark.slow
+@pytest.mark.realnode
 @pytest.mark.timeout(900)
 @pytest.mark.skipif(bool(why_no_containers()), reason=why_no_containers())
 class TestRecipe:
