@@ -1,5 +1,7 @@
 """What must hold after every procedure on the secrets service."""
 
+from collections import Counter
+
 from tests.drills.outcomes import require, until
 from tests.drills.secrets.site import BUSY_APP, PUBLISHED_APPS
 from tests.drills.terminal import together
@@ -33,12 +35,14 @@ async def check_service(site, failure):
 
 
 async def check_histories(site, *, is_complete):
-    """All servers have the same history. It may lack entries that an earlier release has lost."""
+    """All servers have the whole history. An earlier release may have left its unsigned entries on too few of them."""
     for app in PUBLISHED_APPS:
 
         async def problem(app=app):
-            found = {(await server.get(f"/history/{app}"))[1].partition('"changes"')[2] for server in site.servers}
-            return len(found) > 1 and f"the histories of {app} differ: {found}"
+            bodies = [(await server.get(f"/history/{app}"))[1] for server in site.servers]
+            found = Counter(body.partition('"changes"')[2] for body in bodies)
+            agreeing = len(site.servers) if is_complete else site.needed
+            return max(found.values()) < agreeing and f"the histories of {app} differ: {found}"
 
         await until(problem)
         listed = len((await site.run("kms-client", "history", "--app-id", app)).out.splitlines())
