@@ -5,8 +5,8 @@
 #      kubectl apply -f kms-kubernetes.yaml
 #   2. Each pod logs its entry for the shared configuration file. Collect all three in kms.toml:
 #      for n in 1 2 3; do kubectl -n kms logs kms-server-$n -c entry; done >kms.toml
-#   3. kubectl -n kms create configmap kms-server --from-file=kms.toml
-#      The pods start and generate the master key. Never restore their volumes from a backup.
+#   3. Publish the file. The pods then start and generate the master key. Never restore their volumes from a backup.
+#      kubectl -n kms create configmap kms-server --from-file=kms.toml
 #   4. To change the releases, edit kms.toml and replace the ConfigMap. The servers reload it within a minute or two:
 #      kubectl -n kms create configmap kms-server --from-file=kms.toml --dry-run=client -o yaml | kubectl replace -f -
 #   5. To upgrade the image, run `kubectl apply` again, then restart the pods one at a time:

@@ -28,7 +28,7 @@ def test_compose_file_uses_only_emulated_keys(file):
     "setting",
     [
         {"pid": "host"},
-        {"environment": {"A": "b"}},
+        {"env_file": ["settings"]},
         {"network_mode": "service:other"},
         {"restart": "on-failure"},
         {"security_opt": ["seccomp:profile.json"]},

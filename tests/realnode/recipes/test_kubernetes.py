@@ -37,7 +37,7 @@ def test_kustomize_builds_manifests_with_a_key_file(tmp_path):
     (pods,) = (manifest for manifest in built if isinstance(manifest, StatefulSet))
     config, key, _ = pods.spec.template.spec.volumes
     # Generated names end in a content hash, so running pods keep their configuration until they are restarted.
-    assert all(name.startswith("cmkms-") for name in (config.config_map["name"], key.secret.secret_name))
+    assert all(name.startswith("cmkms-") for name in (config.config_map.name, key.secret.secret_name))
 
 
 @dataclass

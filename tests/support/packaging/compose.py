@@ -91,6 +91,7 @@ class Service(_Strict):
     entrypoint: list[str] | None = None
     command: list[str] | None = None
     user: Annotated[str, Meta(pattern=r"^\d+:\d+$")] | None = None
+    environment: Mapping[str, str] = {}
     init: bool = False
     profiles: tuple[str, ...] = ()
     restart: Literal["no", "always"] = "no"
@@ -223,8 +224,9 @@ class Engine:
             case ["stop", *names] | ["rm", "--stop", "--force", *names] if names and {*names} <= ids.keys():
                 for name in names:
                     self._instances[ids[name]].cleanup.close()
-            case ["run", "--rm", name] if name in ids:
-                return self._run(project, replace(project.services[name], ports=()), typed)
+            case ["run", "--rm", name, *command] if name in ids:
+                service = project.services[name]
+                return self._run(project, replace(service, ports=(), command=command or service.command), typed)
             case ["exec", "-T", name, *command] | ["exec", name, *command] if name in ids:
                 return self._instances[ids[name]].container.execute(command, typed)
             case ["ps", *names] if names and {*names} <= ids.keys():
@@ -272,6 +274,7 @@ class Engine:
             memory_mib=int(service.mem_limit[:-1]) if service.mem_limit else None,
             restarts=service.restart == "always",
             grace_seconds=int(service.stop_grace_period[:-1]),
+            environment=service.environment,
             limits=service.ulimits,
         )
         container = Container(spec, self._directory)
@@ -297,11 +300,11 @@ class Engine:
         is_new, prefix = network.name not in self._bridges, f"172.18.{len(self._bridges)}"
         wanted = network.ipam.config[0] if network.ipam else Subnet(f"{prefix}.0/24", f"{prefix}.1")
         subnet = self._bridges.setdefault(network.name, wanted)
-        pool = IPv4Network(subnet.subnet)
+        pool, bridge = IPv4Network(subnet.subnet), network.name[:15]  # Linux limits the length of an interface name.
         if is_new:
-            self.network.add_bridge(network.name, f"{subnet.gateway}/{pool.prefixlen}")
+            self.network.add_bridge(bridge, f"{subnet.gateway}/{pool.prefixlen}")
         address = attachment.ipv4_address or str(pool[next(self._numbers)])
-        namespace.attach(self.network, network.name, f"{address}/{pool.prefixlen}", attachment.mac_address)
+        namespace.attach(self.network, bridge, f"{address}/{pool.prefixlen}", attachment.mac_address)
         if not network.internal:
             namespace.run(f"ip route replace default via {subnet.gateway}")
         return address

@@ -139,7 +139,11 @@ class Container:
 
     def execute(self, command: Sequence[str], typed: str = "") -> Result:
         """Run another command in the running container."""
-        enter = ["nsenter", f"--target={self._pid_file.read_text()}", "--mount", "--net", "--pid", "--uts"]
+        try:
+            pid = self._pid_file.read_text()
+        except FileNotFoundError:
+            return subprocess.CompletedProcess(command, 1, "", "the container is restarting")
+        enter = ["nsenter", f"--target={pid}", "--mount", "--net", "--pid", "--uts"]
         return _finish([*enter, *self._confined(command)], typed)
 
     def stop(self) -> None:

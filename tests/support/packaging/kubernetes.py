@@ -7,7 +7,9 @@ new address each time that it is created, hosts files stand in for DNS, and nfta
 
 from __future__ import annotations
 
+import json
 import os
+import re
 import shutil
 import socket
 import stat
@@ -72,6 +74,8 @@ class Cluster:
         self._directory, self._image, self._cleanup = directory, image, cleanup
         self._objects: dict[tuple[type, str], api.Manifest] = {}
         self._containers: dict[str, Container] = {}
+        self._init_logs: dict[tuple[str, str], Result] = {}
+        self._config_volumes: dict[Path, str] = {}
         self._deleted_claims: set[Path] = set()
         self._numbers, self._modes = count(10), cycle(_VOLUME_MODES)
 
@@ -89,13 +93,28 @@ class Cluster:
         """Run a `kubectl` command, and wait until any pods that it causes to be created have started."""
         is_namespaced = call.words[0] == "-n" and call.words[1] == self._stateful_set.metadata.namespace
         match is_namespaced, call.words[2:] if is_namespaced else call.words:
-            case False, ["apply", "-k", directory]:
-                text = subprocess.check_output(["kubectl", "kustomize", call.directory / directory], text=True)
-                self._objects |= {(type(one), one.metadata.name): one for one in api.parse_manifests(text)}
             case True, ["exec", "-it", name, "--", *command]:
                 return self._containers[name].execute(command, call.typed)
             case True, ["exec", name, "--", *command]:
                 return self._containers[name].execute(command)
+            case True, ["logs", name, "-c", container]:
+                done = self._init_logs[name, container]
+                return subprocess.CompletedProcess(call.words, 0, done.stdout + done.stderr, "")
+            case True, ["create", "configmap", name, source, "--dry-run=client", "-o", "yaml"]:
+                return subprocess.CompletedProcess(call.words, 0, _config_map(call, name, source), "")
+            case command:
+                self._change(call, command)
+        self._reconcile()
+        return SUCCESS
+
+    def _change(self, call: Call, command: tuple[bool, list[str]]) -> None:
+        match command:
+            case False, ["apply", "-k", directory]:
+                self._apply(subprocess.check_output(["kubectl", "kustomize", call.directory / directory], text=True))
+            case False, ["apply" | "replace", "-f", file]:
+                self._apply(call.typed if file == "-" else (call.directory / file).read_text())
+            case True, ["create", "configmap", name, source]:
+                self._apply(_config_map(call, name, source))
             case True, ["delete", "pod", name]:
                 self.pods[name].cleanup.close()
             case True, ["delete", "pod", "-l", label]:
@@ -106,8 +125,13 @@ class Cluster:
                 self._deleted_claims.add(self._directory / name)
             case _:
                 raise NotEmulatedError(f"kubectl {call.words}")
-        self._reconcile()
-        return SUCCESS
+
+    def _apply(self, text: str) -> None:
+        changed = {(type(one), one.metadata.name): one for one in api.parse_manifests(text)}
+        self._objects |= changed
+        for path, name in self._config_volumes.items():
+            if config_map := changed.get((api.ConfigMap, name)):
+                _project(path, {name: text.encode() for name, text in config_map.data.items()}, 0o644)
 
     def allowed_disruptions(self) -> int:
         """Return how many pods a drain may evict, asserting that the kubelet would not restart any of them."""
@@ -135,10 +159,13 @@ class Cluster:
 
     def _reconcile(self) -> None:
         self._update_network()
-        names = [f"{self._stateful_set.metadata.name}-{n}" for n in range(self._stateful_set.spec.replicas)]
-        new, probe = [self._start(name) for name in names if name not in self.pods], self._main.startup_probe
-        seconds = within(probe.period_seconds * probe.failure_threshold)
-        wait_until(lambda: all(self._passes(pod, probe) for pod in new), seconds, "the startup probes pass")
+        owner = self._stateful_set
+        first = owner.spec.ordinals.get("start", 0)
+        names = [f"{owner.metadata.name}-{n}" for n in range(first, first + owner.spec.replicas)]
+        new = [self._start(name) for name in names if name not in self.pods]
+        if probe := self._main.startup_probe:
+            seconds = within(probe.period_seconds * probe.failure_threshold)
+            wait_until(lambda: all(self._passes(pod, probe) for pod in new), seconds, "the startup probes pass")
 
     def _passes(self, pod: Pod, probe: api.Probe) -> bool:
         (port,) = (port.container_port for port in self._main.ports if port.name == probe.http_get.port)
@@ -156,7 +183,7 @@ class Cluster:
         for volume in volumes.values():
             _apply_fs_group(volume, template.spec.security_context.fs_group)
         for container in template.spec.init_containers:
-            done = self._container(pod, container, volumes).run()
+            done = self._init_logs[name, container.name] = self._container(pod, container, volumes).run()
             assert done.returncode == 0, done.stderr
         self._containers[name] = main = self._container(pod, self._main, volumes)
         pod.cleanup.callback(main.stop)
@@ -180,7 +207,9 @@ class Cluster:
             data = self._objects[api.Secret, volume.secret.secret_name].data
             _project(path, {name: b64decode(text) for name, text in data.items()}, volume.secret.default_mode)
         elif volume.config_map:
-            data = self._objects[api.ConfigMap, volume.config_map["name"]].data
+            self._config_volumes[path] = volume.config_map.name
+            key = api.ConfigMap, volume.config_map.name
+            data = {} if volume.config_map.optional and key not in self._objects else self._objects[key].data
             _project(path, {name: text.encode() for name, text in data.items()}, 0o644)
         else:
             pod.cleanup.callback(_check_size, path, int(volume.empty_dir.size_limit.removesuffix("Mi")))
@@ -190,14 +219,16 @@ class Cluster:
         template, name = self._stateful_set.spec.template.spec, pod.metadata.name
         identity, memory = template.security_context, container.resources.limits.get("memory")
         mounts = [Mount(volumes[m.name] / m.sub_path, m.mount_path, m.read_only) for m in container.volume_mounts]
+        variables = {variable.name: variable.value_in(name) for variable in container.env}
+        args = [re.sub(r"\$\((\w+)\)", lambda found: variables[found[1]], word) for word in container.args]
         spec = Spec(
             image=self._image,
-            command=[*self._image.entrypoint, *(container.args or self._image.command)],
+            command=[*self._image.entrypoint, *(args or self._image.command)],
             network=pod.network,
             hostname=name,
             user=f"{identity.run_as_user}:{identity.run_as_group}",
             group=identity.fs_group,
-            environment={"KUBERNETES_SERVICE_HOST": _KUBELET} | {variable.name: name for variable in container.env},
+            environment={"KUBERNETES_SERVICE_HOST": _KUBELET} | variables,
             mounts=[Mount(self._directory / f"{name}.hosts", "/etc/hosts"), *mounts],
             capabilities=frozenset(),
             read_only=container.security_context.read_only_root_filesystem,
@@ -223,6 +254,7 @@ class Cluster:
                     yield name, pod.address
                     if name == self._stateful_set.spec.service_name:
                         yield f"{pod.metadata.name}.{name}", pod.address
+                        yield f"{pod.metadata.name}.{name}.{namespace}", pod.address
 
     def _firewall(self, pod: Pod) -> Iterator[str]:
         """Yield a pod's nftables rules. Once any policy selects it, whatever none of them allows is dropped."""
@@ -246,13 +278,23 @@ def _admits(peer: api.PolicyPeer, source: Pod, target: Pod) -> bool:
     return namespaces.matches({label: source.metadata.namespace}) and peer.pod_selector.matches(source.metadata.labels)
 
 
+def _config_map(call: Call, name: str, source: str) -> str:
+    file, metadata = call.directory / source.removeprefix("--from-file="), {"name": name, "namespace": call.words[1]}
+    data = {file.name: file.read_text()}
+    return json.dumps({"apiVersion": "v1", "kind": "ConfigMap", "metadata": metadata, "data": data})
+
+
 def _project(volume: Path, files: Mapping[str, bytes], mode: int) -> None:
-    (version := volume / "..2026_12_20_11_00_00.1").mkdir()
-    (volume / "..data").symlink_to(version.name)
+    version = Path(tempfile.mkdtemp(dir=volume, prefix="..2026_12_20_11_00_00."))
+    version.chmod(0o755)
     for name, content in files.items():
         (version / name).write_bytes(content)
         (version / name).chmod(mode)
-        (volume / name).symlink_to(f"..data/{name}")
+    (volume / "..data_tmp").symlink_to(version.name)
+    (volume / "..data_tmp").replace(volume / "..data")
+    for name in files:
+        with suppress(FileExistsError):
+            (volume / name).symlink_to(f"..data/{name}")
 
 
 def _apply_fs_group(volume: Path, group: int) -> None:

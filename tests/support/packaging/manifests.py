@@ -14,6 +14,7 @@ from msgspec import Meta, Struct, field
 from tests.support.packaging.containers import decode
 
 Labels = Mapping[str, str]
+PodField = Literal["metadata.name", "metadata.labels['apps.kubernetes.io/pod-index']"]
 Mebibytes = Annotated[str, Meta(pattern=r"^\d+Mi$")]
 
 
@@ -106,7 +107,13 @@ class NetworkPolicy(_Object):
 
 class Variable(_Strict):
     name: str
-    value_from: dict[Literal["fieldRef"], dict[Literal["fieldPath"], Literal["metadata.name"]]]
+    value: str = ""
+    value_from: dict[Literal["fieldRef"], dict[Literal["fieldPath"], PodField]] | None = None
+
+    def value_in(self, pod: str) -> str:
+        if self.value_from is None:
+            return self.value
+        return pod if self.value_from["fieldRef"]["fieldPath"] == "metadata.name" else pod.rpartition("-")[2]
 
 
 class ContainerSecurity(_Strict):
@@ -158,9 +165,14 @@ class ContainerSpec(_Strict):
 
 class MainContainer(ContainerSpec, kw_only=True):
     ports: list[ContainerPort]
-    startup_probe: Probe
+    startup_probe: Probe | None = None
     liveness_probe: Probe
     readiness_probe: Probe
+
+
+class ConfigMapSource(_Strict):
+    name: str
+    optional: bool = False
 
 
 class SecretSource(_Strict):
@@ -175,7 +187,7 @@ class EmptyDir(_Strict):
 
 class Volume(_Strict):
     name: str
-    config_map: dict[Literal["name"], str] | None = None
+    config_map: ConfigMapSource | None = None
     secret: SecretSource | None = None
     empty_dir: EmptyDir | None = None
 
@@ -213,13 +225,13 @@ class AntiAffinity(_Strict):
 class PodSpec(_Strict):
     automount_service_account_token: bool
     enable_service_links: bool
-    termination_grace_period_seconds: int
     affinity: dict[Literal["podAntiAffinity"], AntiAffinity]
-    topology_spread_constraints: list[PreferredSpread]
     security_context: PodSecurity
     init_containers: list[ContainerSpec]
     containers: tuple[MainContainer]
     volumes: list[Volume]
+    termination_grace_period_seconds: int = 30
+    topology_spread_constraints: tuple[PreferredSpread, ...] = ()
 
     def __post_init__(self) -> None:
         if self.automount_service_account_token or self.enable_service_links:
@@ -250,6 +262,7 @@ class StatefulSetSpec(_Strict):
     selector: Selector
     template: PodTemplate
     volume_claim_templates: tuple[Claim]
+    ordinals: Mapping[Literal["start"], int] = {}
 
     def __post_init__(self) -> None:
         if not self.selector.matches(self.template.metadata.labels):

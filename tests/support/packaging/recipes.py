@@ -23,9 +23,10 @@ from tests.support.packaging.containers import Namespace, Result
 _POLL_SECONDS = 0.02
 _CLIENT = f"""#!{sys.executable} -IS
 import json, os, socket, sys
+piped = sys.stdin.read() if sys.argv[-2:] == ["-f", "-"] else ""
 with socket.socket(socket.AF_UNIX) as server:
     server.connect(os.environ["EMULATOR"])
-    server.sendall(json.dumps([sys.argv[1:], os.getcwd(), os.environ["HOME"]]).encode() + b"\\n")
+    server.sendall(json.dumps([sys.argv[1:], os.getcwd(), os.environ["HOME"], piped]).encode() + b"\\n")
     status, output, errors = json.load(server.makefile())
 sys.stdout.write(output)
 sys.stderr.write(errors)
@@ -40,7 +41,7 @@ HOME=$PWD exec sh -c "$*"
 
 
 class Call(NamedTuple):
-    """One invocation of the emulated program. `typed` holds the operator's answers to any prompts."""
+    """One invocation of the emulated program. `typed` is its input, such as the answers to any prompts."""
 
     words: list[str]
     directory: Path
@@ -93,6 +94,6 @@ class Shell:
 
     def _serve(self, typed: str) -> None:
         with self._server.accept()[0] as client, client.makefile("rw") as stream:
-            words, directory, home = json.loads(stream.readline())
-            result = self._handle(Call(words, Path(directory), Path(home).name, typed))
+            words, directory, home, piped = json.loads(stream.readline())
+            result = self._handle(Call(words, Path(directory), Path(home).name, piped or typed))
             json.dump([result.returncode, result.stdout, result.stderr], stream)

@@ -1,0 +1,83 @@
+"""The Compose and Kubernetes files for the key servers, by running the commands in their comments."""
+
+import re
+import shutil
+import textwrap
+from base64 import b64encode
+from contextlib import ExitStack
+
+import pytest
+from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
+from cryptography.hazmat.primitives.serialization import Encoding, NoEncryption, PrivateFormat
+
+from tests.support.packaging.compose import Engine
+from tests.support.packaging.containers import why_no_containers
+from tests.support.packaging.dockerfile_steps import build
+from tests.support.packaging.installation import REPOSITORY
+from tests.support.packaging.kubernetes import Cluster
+from tests.support.packaging.recipes import Shell
+from tests.support.timeouts import wait_until
+
+CONFIGS = REPOSITORY / "configs"
+KEY = Ed25519PrivateKey.generate()
+PEM = KEY.private_bytes(Encoding.PEM, PrivateFormat.PKCS8, NoEncryption()).decode()
+ENCRYPT = "cmkms kms-client encrypt --app-id shop --data PASSWORD=swordfish"
+RUN = "sh -c 'cd /dev/shm; umask 077; cat >key; cmkms kms-client run --app-id shop --key-file key printenv PASSWORD'"
+
+pytestmark = [
+    pytest.mark.slow,
+    pytest.mark.timeout(900),
+    pytest.mark.skipif(bool(why_no_containers()), reason=why_no_containers()),
+]
+
+
+@pytest.fixture(scope="module")
+def image(tmp_path_factory):
+    return build(REPOSITORY / "Dockerfile", tmp_path_factory.mktemp("image"))
+
+
+def scripts(name, indent):
+    """Return the blocks of commands in a file's comments."""
+    blocks = re.findall(rf"(?m)(?:^# {{{indent},}}[a-z].*\n)+", (CONFIGS / name).read_text())
+    return [textwrap.dedent(re.sub("(?m)^#", "", block)) for block in blocks]
+
+
+def add_release(config, encrypted):
+    public = b64encode(KEY.public_key().public_bytes_raw()).decode()
+    release = f'app_id = "shop"\nimage_digest = "one"\nkeys = ["{public}"]\nencrypted_env = "{encrypted.strip()}"\n'
+    with config.open("a") as file:
+        file.write(f"[[release]]\n{release}")
+
+
+def expect_secret(shell, execute):
+    wait_until(lambda: shell.run(f"{execute} {RUN} || true", typed=PEM) == "swordfish\n", what="the secret is served")
+
+
+def test_compose_file_serves_a_secret_with_one_server_down(tmp_path, image):
+    [script] = scripts("kms-compose.yaml", 3)
+    compose = script.splitlines()[-1].partition(" exec ")[0]
+    for name in ("configs", "Dockerfile"):
+        (tmp_path / name).symlink_to(REPOSITORY / name)
+    with ExitStack() as cleanup:
+        shell = Shell(tmp_path, "docker", Engine(tmp_path / "docker", {"cmkms": image}, {}, cleanup).docker, cleanup)
+        assert shell.run(script) == "All key servers have a share.\n"
+        add_release(tmp_path / "kms" / "kms.toml", shell.run(f"{compose} exec kms-1 {ENCRYPT}"))
+        shell.run(f"{compose} stop kms-2")
+        expect_secret(shell, f"{compose} exec -T kms-1")
+
+
+def test_kubernetes_manifest_serves_a_secret_after_a_rolling_restart(tmp_path, image):
+    *set_up, update, restart = scripts("kms-kubernetes.yaml", 6)
+    shutil.copy(CONFIGS / "kms-kubernetes.yaml", tmp_path)
+    execute = "kubectl -n kms exec -it kms-server-1 --"
+    with ExitStack() as cleanup:
+        cluster = Cluster(tmp_path / "cluster", image, cleanup)
+        shell = Shell(tmp_path, "kubectl", cluster.kubectl, cleanup)
+        shell.run("".join(set_up))
+        wait_until(lambda: "All key servers" in shell.run(f"{execute} cmkms kms-server wait || true"))
+        add_release(tmp_path / "kms.toml", shell.run(f"{execute} {ENCRYPT}"))
+        shell.run(update)
+        expect_secret(shell, execute)
+        assert shell.run(f"{restart}{execute} cmkms kms-server wait") == "All key servers have a share.\n" * 4
+        expect_secret(shell, execute)
+        assert cluster.allowed_disruptions() == 1
