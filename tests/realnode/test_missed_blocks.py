@@ -88,6 +88,8 @@ def test_fault_is_reported_with_its_cause(site, fault, cause, figure):
         term = site.get("/status").json()["term"]
         reported = _height_when_reported(site, cause)
         _assert_shown_everywhere(site, cause)
+        # A held vote can be reported before the next block makes the miss final.
+        site.wait_for("a missed block", lambda: site.missed(injected))
         blocks = reported - max(site.missed(injected)[0] - 1, injected)
         figure(f"{cause} on every replica after {blocks} blocks")
         assert blocks <= _WITHIN_BLOCKS
