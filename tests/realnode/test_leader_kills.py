@@ -31,8 +31,6 @@ _LONG = 300
 # One vote delayed by a busy machine would fail a short run, so such a run is extended up to this height.
 _SHARE_TOLD_AT = 100
 
-"""The file that receives the result of the long run."""
-
 
 @pytest.fixture
 def nodes(make_node):

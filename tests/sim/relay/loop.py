@@ -179,7 +179,8 @@ class VirtualLoop(asyncio.SelectorEventLoop):
 _machine = contextvars.ContextVar("machine")
 
 
-async def on(machine, job):
-    """Await `job` as a task on the given host."""
-    _machine.set(machine)
-    return await job
+def on(machine, job):
+    """Start the coroutine `job` on the given host, and return its task."""
+    context = contextvars.copy_context()
+    context.run(_machine.set, machine)
+    return asyncio.create_task(job, context=context)

@@ -20,8 +20,6 @@ PROMPT = HEDGE_SECONDS + 0.05
 AFTER_A_RESTART = 1.5
 """The deadline while the relay or node is restarting. Reconnects are attempted several times per second."""
 
-"""The file that records the results of the 24-hour run."""
-
 
 class Day:
     """Injects random faults while the chain keeps running."""

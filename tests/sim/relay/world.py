@@ -153,7 +153,7 @@ class Replica:
         caller = _Dialler("", self, self.identity.seed, None, self.world.bugs.append, self)
         host, _, port = LISTEN.partition(":")
         self._link = NodeLink(ValidatorAddress(Scheme.TCP, host, int(port)), caller)
-        self._task = asyncio.create_task(on(self.name, self._link.run()))
+        self._task = on(self.name, self._link.run())
 
     def kill(self):
         """Kill the process, which resets its connection."""
@@ -216,7 +216,7 @@ class Node:
     def start(self):
         self.world.network.listeners[SOCKET] = "node", lambda: _Signer(self)
         if self._pinging is None:
-            self._pinging = asyncio.create_task(on("node", self._keep_pinging()))
+            self._pinging = on("node", self._keep_pinging())
 
     def stop(self):
         del self.world.network.listeners[SOCKET]
@@ -323,7 +323,7 @@ class World:
         relay = Relay(self._config, Identity.from_seed(b"r" * 32), self.log, self.bugs.append)
         self.monitor = relay.monitor
         self._successor_ready = asyncio.Event()
-        self._task = asyncio.create_task(on("relay", relay.run(self._successor_ready)))
+        self._task = on("relay", relay.run(self._successor_ready))
 
     def hand_over(self):
         """Start a second relay and let the first one hand over to it, as an upgrade does."""
