@@ -69,11 +69,11 @@ def made(name):
 
 
 def hunt(name, seconds):
-    """Return the first seed for which this bug causes a double-sign, or None if time runs out."""
-    end = time.monotonic() + seconds
+    """Return the first seed for which this bug causes a double-sign, or None after `seconds` of CPU time."""
+    end = time.process_time() + seconds
     with made(name):
         for seed in count():
-            if time.monotonic() > end:
+            if time.process_time() > end:
                 return None
             if live(seed)[1]:
                 return seed

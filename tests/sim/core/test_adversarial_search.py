@@ -6,6 +6,7 @@ import pytest
 
 from tests.sim.core.search import hunt, live, made
 from tests.sim.core.seeded_bugs import MISTAKES
+from tests.support.timeouts import within
 
 LIVES = 20
 PLAIN = (
@@ -40,7 +41,7 @@ def test_each_seeded_bug_still_applies(name):
 
 @pytest.mark.slow
 @pytest.mark.proof
-@pytest.mark.timeout(700)
+@pytest.mark.timeout(within(700))
 @pytest.mark.parametrize("name", sorted(MISTAKES.keys() - {*PLAIN}))
 def test_rare_seeded_core_bug_is_found(name):
     assert hunt(name, 600) is not None
