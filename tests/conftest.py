@@ -41,8 +41,14 @@ signer_process.launch = fork_server.launch
 
 TURNS = 20
 """The number of CI runs that it takes to run every long test once."""
-_SPREAD_OVER_TURNS = {"test_key_rotation.py", "test_guard_verification.py", "test_routine_work.py"}
-"""Files that are too slow for a single CI run and need only the default node."""
+_SPREAD_OVER_TURNS = {
+    "test_key_rotation.py",
+    "test_guard_verification.py",
+    "test_routine_work.py",
+    "test_cosmos_sdk.py",
+    "test_missed_blocks.py",
+}
+"""Files that are too slow for a single CI run and whose programs are quick to build or never built on demand."""
 
 
 @pytest.fixture(autouse=True)
