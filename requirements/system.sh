@@ -7,8 +7,8 @@ set -eu
 NEEDED="
 cc:build-essential chromium:chromium git:git ip:iproute2 kubectl:kubernetes-client mkfs.ext4:e2fsprogs nft:nftables
 nginx:nginx npm:npm openssl:openssl prometheus:prometheus promtool:prometheus ps:procps rsync:rsync shellcheck:shellcheck
-softhsm2-util:softhsm2 spin:spin ssh-keygen:openssh-client systemd-analyze:systemd wg-quick:wireguard-tools
-wireguard-go:wireguard-go
+softhsm2-util:softhsm2 spin:spin ssh-keygen:openssh-client sudo:sudo systemd-analyze:systemd
+wg-quick:wireguard-tools wireguard-go:wireguard-go
 "
 POLICY=/usr/sbin/policy-rc.d
 
