@@ -68,6 +68,7 @@ class Adversary:
             self.now += self.random.choice((0.01, 0.1, 1, 20))
             if next(running[at], None) is None:
                 running[at] = schemes[at]()
+        self.plant_old_vote()
         self.stop()
 
     def stop(self):
@@ -310,6 +311,23 @@ class Adversary:
             sign_bytes, (height, round_, step) = self.random.choice(known)
             reported = self.random.choice((None, sign_bytes, self.random.choice(known)[0]))
             self.ask(machine, "raise_to", HRS(height, round_, Step(step)), reported, elsewhere=self.lie())
+
+    def plant_old_vote(self):
+        """Raise every guard with a vote that conflicts with a signed one, and present their records as a quorum.
+
+        Random faults almost never line up this way. It comes last, because it moves the guards past the chain.
+        """
+        signed = self.judge.signed
+        planted = next((vote for vote, at in self.judge.places.items() if signed.get(at, vote) != vote), None)
+        if planted is None:
+            return
+        for machine in self.machines.values():
+            self.ask(machine, "raise_to", HRS(self.height + 1, 0, Step.PRECOMMIT), planted)
+        running = [machine for machine in self.machines.values() if machine.guard is not None]
+        for roster in self.rosters[-3:]:
+            answers = tuple(granted_by(machine.record, planted, roster).answers[0] for machine in running)
+            for machine in running:
+                self.call(machine, machine.key.sign_vote, Granted(planted, roster, answers), None)
 
     def move(self, machine):
         """Export and reclaim the key, and allow a higher height."""
