@@ -11,6 +11,7 @@ from pathlib import Path
 import pytest
 
 from tests.realnode.chain import NO_ROUND_IS_LOST_BY_CHANCE
+from tests.realnode.networks import AT_THE_USUAL_PACE
 from tests.realnode.node import Transport
 from tests.support.binaries import COMETBFT_0_38
 from tests.support.logged_process import Child
@@ -24,6 +25,7 @@ PAGE = (Path(__file__).parents[2] / "docs" / "OPERATING.md").read_text()
 NODE = "10.0.0.20"
 PORT = 9440
 """The port that the manual's commands dial. They expect a relay there, but a node works too."""
+SENTRY = "10.0.0.30"
 CHAIN = "testnet-1"
 RELEASED = "5953896"
 """The last release that changed membership without elections."""
@@ -111,13 +113,35 @@ def hosts(tmp_path, make_node):
             node.close()
 
 
-def test_chain_advances_through_every_documented_membership_change(hosts, figure):
+@pytest.fixture
+def sentry(hosts, make_node):
+    """The sentry that the manual's commands put in `rpc`. New guards do not sign while it is down or behind."""
+    node, _ = hosts
+    # At full speed, a chain's only validator outruns its sentry.
+    node._set("consensus", "timeout_commit", "1s")
+    sentry = make_node(
+        COMETBFT_0_38,
+        "sentry",
+        transport=Transport.TCP,
+        chain_id=CHAIN,
+        consensus=AT_THE_USUAL_PACE,
+        keeps_its_key=True,
+    )
+    subprocess.run(["ip", "address", "add", f"{SENTRY}/24", "dev", "switch"], check=True)
+    sentry._set("rpc", "laddr", f"{sentry.rpc.replace('http', 'tcp')},tcp://{SENTRY}:26657")
+    sentry.join(node.genesis(), [node])
+    node.join(node.genesis(), [sentry])
+    sentry.start()
+    return sentry
+
+
+def test_chain_advances_through_every_documented_membership_change(hosts, sentry, figure):
     node, there = hosts
     there.type("kms-0", there.init("kms-0").replace("--peer kms-0=10.0.0.10:9430", "", 1))
     there.start("kms-0", "--never-signed", CHAIN)
     there.type("kms-0", "cmkms cluster wait --home /var/lib/cmkms")
     node.start()
-    node.wait_for_height(5, BLOCKS_SECONDS)
+    sentry.wait_for_height(5, BLOCKS_SECONDS)
 
     def one_to_three():
         lines = [there.make("kms-1"), there.make("kms-2")]
