@@ -137,6 +137,7 @@ def test_rotation_misses_no_precommit(make_node, ended, killed, figure):
         assert _shown(home)["rotation"] == ""
 
 
+@pytest.mark.exclusive  # On an overloaded host, votes signed with shares come too late for their blocks.
 def test_rotation_to_shares_carries_over_to_the_next_key(make_node, ended, figure):
     # Shares are dealt only to replicas whose fingerprints are in the peer list.
     chain = RotationHarness(make_node, ended, homes_by=HomesBy.CLUSTER_INIT)
