@@ -4,7 +4,7 @@
 set -euo pipefail
 exec </dev/null
 
-PARTS=(quick slow playbook exclusive campaigns drills)
+PARTS=(quick slow playbook exclusive campaigns)
 PLAYBOOK=tests/realnode/ansible
 
 # Every test belongs to exactly one of the parts that run pytest.
@@ -15,7 +15,6 @@ part() {
     playbook) pytest -m "not exclusive" $PLAYBOOK ;;
     exclusive) pytest -m exclusive ;;
     campaigns) "$python" -m tests.sim.campaign --seeds 1-20 --seconds 8 && "$python" -m tests.sim.verification ;;
-    drills) "$python" -m tests.drills --singles ;;
     esac
 }
 

@@ -11,7 +11,6 @@ from nacl.signing import SigningKey
 
 from tests.drills.chain import address_of
 from tests.drills.layout import Custody
-from tests.drills.outcomes import NotApplicableError
 from tests.support.aws_kms import SECRET_ACCESS_KEY, KmsEmulator
 
 PASSPHRASE = "the passphrase of a drill"
@@ -86,12 +85,9 @@ class Vault:
     """An OpenBao server with an AppRole for each replica."""
 
     def __init__(self):
-        try:
-            from tests.support.key_stores import OpenBao  # noqa: PLC0415 - only some drills need it installed
+        from tests.support.key_stores import OpenBao  # noqa: PLC0415 - only some drills need it installed
 
-            self._server = OpenBao()
-        except (ImportError, FileNotFoundError) as error:
-            raise NotApplicableError(f"OpenBao is not installed: {error}") from None
+        self._server = OpenBao()
         self._roles = set()
         self._transit_rules = self._server.mount_transit()
         self.set_policy(allows_rotation=True)

@@ -14,7 +14,7 @@ class DrillError(Exception):
 
 
 class NotApplicableError(Exception):
-    """The manual rules out a step in the current state, or a program that it needs is not installed."""
+    """The manual rules out a step in the current state."""
 
 
 def require(condition, problem):

@@ -15,6 +15,8 @@ import pytest
         pytest.param("--start shares --seed 526 grow shrink restore", id="restored-after-its-peers-have-left"),
         pytest.param("--start relay --seed 0 refused-rotation", id="relay-with-former-members"),
         pytest.param("--start whole --seed 0 prepare move-to-kms replace", id="new-host-with-pending-key-in-aws-kms"),
+        pytest.param("--start secrets hand-over grow", id="new-key-servers-cannot-verify-a-former-developer"),
+        pytest.param("--start secrets grow upgrade", id="histories-diverged-under-an-earlier-release"),
     ],
 )
 def test_regression_sequence_passes(sequence, request):
