@@ -114,6 +114,30 @@ def test_lower_threshold_allows_removing_offline_servers(tmp_path):
     assert operators.live["4"].current.group_key == key
 
 
+@pytest.mark.parametrize("listed", ["1234", "12"])
+def test_servers_can_change_right_after_the_threshold_was_raised(tmp_path, listed):
+    operators, key = started(tmp_path, "1234")
+    operators.kill(*"123")
+    operators.override = 3
+    operators.start(*"123")
+    operators.until(lambda: all(master.current.threshold == 3 for master in operators.live.values()), 100)
+    operators.listed = listed
+    operators.start(*listed[3:])
+    operators.until(lambda: operators.settled(*listed), 30)
+    assert operators.recoverable() == {key}
+
+
+def test_removed_servers_delete_their_shares_even_if_they_outnumber_the_rest(tmp_path):
+    operators, key = started(tmp_path, "12345")
+    operators.kill(*"12345")
+    operators.override, operators.listed = 2, "12345"
+    operators.start(*"12345")
+    operators.until(lambda: operators.settled(*"12345"), 100)
+    operators.listed = "45"
+    operators.until(lambda: not any(operators.live[name].current for name in "123"), 30)
+    assert operators.recoverable() == {key}
+
+
 def test_threshold_override_applies_only_while_set(tmp_path, capfd):
     operators, key = started(tmp_path)
 

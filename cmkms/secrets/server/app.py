@@ -288,6 +288,8 @@ class _Routes:
         service, published, app_id = self._server.service, self._server.published, query.app_id
         allowed = {service.developers.get(app_id), *(server.public_key for server in service.operators.values())}
         if query.public_key not in allowed or not query.is_authentic():
+            if not app_id:
+                raise ProofError(403, "the sender is not one of the key servers that this one lists")
             raise ProofError(
                 403,
                 f"this is not the developer key that the key servers accept for {app_id}; check --key-file, and ask "

@@ -126,6 +126,8 @@ class MasterKey(Sharing):
     group = G2
     session_seconds = 30.0
     """Time limit for a DKG or resharing. With twenty key servers, each needs about four seconds on this curve."""
+    change_seconds = 0.0
+    """Key servers never deal shares ahead of a change, since their list takes effect at once."""
 
     def __init__(
         self,

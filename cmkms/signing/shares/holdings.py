@@ -51,7 +51,7 @@ class Holdings:
         self.reported: dict[str, tuple[StoredEpoch, ...]] = {}
         self._doubted: frozenset[int] = frozenset()
         self.keeps_a_spare = True
-        """Whether rule 4 applies."""
+        """Whether rule 4 applies, and a former holder keeps its share if the remaining guards could all be lying."""
 
     def serve(self, roster: Roster, members: tuple[str, ...], needed: int) -> None:
         """Switch to this roster, whose `members` sign with a threshold of `needed`."""
@@ -219,8 +219,8 @@ class Holdings:
         all_have_newer = all(
             any(held.number > newest and not held.staged for held in self.of(guard)) for guard in guards
         )
-        needed = self._needed if self.keeps_a_spare else 0
-        return epochs if all_have_newer and len(guards) > max(liars, needed) else ()
+        too_few = max(liars, self._needed) if self.keeps_a_spare else 0
+        return epochs if all_have_newer and len(guards) > too_few else ()
 
     def to_announce(self, current: Epoch | None) -> tuple[StoredEpoch, ...]:
         others = [epoch for epoch in self._store.epochs if epoch is not current]

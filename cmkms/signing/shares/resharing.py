@@ -80,6 +80,7 @@ class Sharing(DealingPolicy):
     group: Group = ED25519
     session_seconds = 10.0
     """The timeout for a session, which needs three round trips."""
+    change_seconds = CHANGE_SECONDS
 
     def __init__(
         self, key_id: KeyId, listed: SavedPeers, store: ShareStore, ports: SharingPorts, renew_seconds: float
@@ -401,7 +402,7 @@ class Sharing(DealingPolicy):
             return HoldersOffline(missing) if missing else None
         now = self._ports.wall()
         later = [epoch for epoch in self._store.epochs if epoch.number > source.number and self._held.is_used(epoch)]
-        if any(epoch.since <= now <= epoch.since + CHANGE_SECONDS and {*epoch.holders} != {*guards} for epoch in later):
+        if any(0 <= now - epoch.since <= self.change_seconds and {*epoch.holders} != {*guards} for epoch in later):
             return None  # these shares are for a membership change that is about to start
         if guards != self.listed.members:
             return self._differs_from(guards)
