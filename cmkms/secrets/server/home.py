@@ -29,7 +29,8 @@ def open_home(path: Path, *, create: bool = True) -> Home:
 
 def open_private_dir(path: Path) -> None:
     """Create a directory and its parents if necessary, and check that it belongs to the current user."""
-    make_private_dir(path, parents=True)
+    make_private_dir(path.parent, parents=True)
+    make_private_dir(path)
     check_private_dir(path)
 
 

@@ -9,7 +9,7 @@ from cmkms.config.files import is_missing
 from cmkms.config.home import Home, check_private_dir
 from cmkms.config.secret_sources import FORMS, is_source, read_source
 from cmkms.core.errors import ConfigError, OperatorError
-from cmkms.core.files import make_private_dir, write_durably
+from cmkms.core.files import write_durably
 from cmkms.keys.encrypted_file import OwnSealer
 from cmkms.keys.identity import create_identity
 from cmkms.secrets.curve import G2
@@ -67,7 +67,6 @@ def recover_shares(
             f"{left} contains no share for the recovery key {key_file}; check that `recovery` was set in the "
             "configuration file"
         )
-    make_private_dir(out, parents=True)
     return {owner: _write(out / f"node-{owner}", epoch, Home(left)) for owner, epoch in found.items()}
 
 
