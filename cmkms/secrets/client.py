@@ -26,7 +26,6 @@ from nacl.signing import SigningKey
 from cmkms.config.files import normalize_utf8
 from cmkms.core.errors import CmkmsError, OperatorError, PeerError, UnavailableError
 from cmkms.core.json_text import read_json_as
-from cmkms.keys.ed25519 import verify
 from cmkms.secrets.answers import (
     Joined,
     KeyAnswer,
@@ -39,7 +38,7 @@ from cmkms.secrets.answers import (
 )
 from cmkms.secrets.config import Operator, http_address, is_local, read_operators
 from cmkms.secrets.curve import G2, MASTER_KEY_BYTES
-from cmkms.secrets.encoding import SIGNATURE_HEADER, decoded, from_base64, from_hex, signed_reply, statement, to_base64
+from cmkms.secrets.encoding import from_base64, from_hex, statement, to_base64
 from cmkms.secrets.encoding import image_digest as as_digest
 from cmkms.secrets.encryption import RSA_PADDING, decrypt, encrypt
 from cmkms.secrets.http_client import HttpAnswer, fetch, new_http
@@ -51,6 +50,7 @@ from cmkms.secrets.publications import (
     ReleaseChange,
     ReleaseHistory,
     history_path,
+    latest_number,
     publish,
     read_releases,
 )
@@ -308,7 +308,7 @@ class KMSClient:
         found, polling = _run(self._agreed("GET", history_path(app_id), ReleaseHistory, lambda _: None))
         if found is None:
             raise self._too_few(polling)
-        now, latest = int(time.time()), [answer.changes[-1].number if answer.changes else 0 for answer in found]
+        now, latest = int(time.time()), [latest_number(answer.changes) for answer in found]
         return max(now, min(latest) + 1, *(number + 1 for number in latest if number < now + _CLOCK_SECONDS))
 
     async def _find_inventory(self, app_id: str, key: SigningKey) -> Inventory | None:
@@ -452,9 +452,8 @@ class KMSClient:
         return parsed
 
     def _has_signed(self, operator: str, answer: HttpAnswer, digest: str) -> bool:
-        signature = decoded(from_base64, answer.headers.get(SIGNATURE_HEADER))
         key = self._public_keys.get(operator)
-        return key is not None and verify(key, signed_reply(answer.body, digest), signature)
+        return key is not None and answer.is_signed_by(key, digest)
 
     async def _read_registry(self, rpc_url: str, registry: str) -> Mapping[str, Operator]:
         async with new_http(self._ca_file, proxies=True) as http:

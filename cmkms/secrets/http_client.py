@@ -14,6 +14,8 @@ import httpx
 from msgspec import Struct
 
 from cmkms.core.errors import ConfigError, PeerError, UnavailableError
+from cmkms.keys.ed25519 import verify
+from cmkms.secrets.encoding import SIGNATURE_HEADER, decoded, from_base64, signed_reply
 
 _NO_PROXY: Final = dict.fromkeys(("all://localhost", "all://127.0.0.1", "all://[::1]"))
 """Loopback addresses, which always bypass the proxy."""
@@ -39,6 +41,10 @@ class HttpAnswer(Struct, frozen=True):
     @property
     def is_temporary(self) -> bool:
         return self.status == HTTPStatus.TOO_MANY_REQUESTS or self.status >= HTTPStatus.INTERNAL_SERVER_ERROR
+
+    def is_signed_by(self, key: bytes, nonce: str) -> bool:
+        """Return True if the key server with this key signed the response to the request with this nonce."""
+        return verify(key, signed_reply(self.body, nonce), decoded(from_base64, self.headers.get(SIGNATURE_HEADER)))
 
     def retry_error(self, why: str) -> UnavailableError:
         """Return the error for a temporary failure, including the server's `Retry-After` if it sent one."""

@@ -90,6 +90,11 @@ class ReleaseHistory(Struct, frozen=True):
         return self.changes
 
 
+def latest_number(changes: Iterable[ReleaseChange]) -> int:
+    """Return the number of the last publication in a history, or 0 if it is empty."""
+    return max((change.number for change in changes), default=0)
+
+
 def history_path(app_id: str) -> str:
     return f"/history/{quote(app_id, safe='')}"
 

@@ -7,16 +7,11 @@ from pathlib import Path
 import yaml
 
 from tests.support.command_tree import complaint
+from tests.support.packaging.recipes import instructions
 
 REPOSITORY = Path(__file__).resolve().parents[2]
 TEXT = (REPOSITORY / "configs" / "compose.yaml").read_text()
 REPLICAS = yaml.safe_load(TEXT)["services"]
-
-
-def instructions():
-    """Return the file's comments without `#` markers and with continuation lines joined."""
-    comment = "\n".join(line.lstrip("# ") for line in TEXT.splitlines() if line.startswith("#"))
-    return comment.replace("\\\n", " ")
 
 
 def test_every_replica_has_its_own_home():
@@ -31,7 +26,7 @@ def test_every_container_is_hardened():
 
 
 def test_init_command_is_valid_and_matches_the_services():
-    [line] = re.findall(r"docker run .*? cmkms (cluster init .*)", instructions())
+    [line] = re.findall(r"docker run .*? cmkms (cluster init .*)", instructions(TEXT))
     words = shlex.split(line)
     assert complaint(words) == ""
     nodes = [word for word in words if "=" in word]
@@ -39,5 +34,5 @@ def test_init_command_is_valid_and_matches_the_services():
 
 
 def test_wait_command_is_valid():
-    [line] = re.findall(r"exec node-0 cmkms (.*)", instructions())
+    [line] = re.findall(r"exec node-0 cmkms (.*)", instructions(TEXT))
     assert complaint(shlex.split(line)) == ""

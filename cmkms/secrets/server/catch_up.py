@@ -19,16 +19,14 @@ from nacl.signing import SigningKey
 
 from cmkms.core.errors import CmkmsError, DiskError, PeerError
 from cmkms.core.json_text import read_json_as
-from cmkms.keys.ed25519 import verify
 from cmkms.monitoring.logs import Log
 from cmkms.monitoring.rate_limit import RepeatFilter
 from cmkms.problems import Problem
 from cmkms.problems.key_server import PublicationsMissing
 from cmkms.secrets.config import Operator, Service
-from cmkms.secrets.encoding import SIGNATURE_HEADER, decoded, from_base64, signed_reply
 from cmkms.secrets.http_client import HttpAnswer, fetch
 from cmkms.secrets.inventory import MAX_INVENTORY_BYTES, Inventory, InventoryRequest, SealedInventory
-from cmkms.secrets.publications import PublicationLog, ReleaseHistory, history_path
+from cmkms.secrets.publications import PublicationLog, ReleaseHistory, history_path, latest_number
 from cmkms.secrets.server.published import PublishedReleases
 
 _ROUND_SECONDS: Final = 1.0
@@ -93,7 +91,7 @@ class CatchUp:
                     self._log.info("fetched newer releases from the other key servers", app=app)
             except DiskError as error:
                 reason = str(error)
-            latest = max((change.number for change in self._published.changes(app)), default=0)
+            latest = latest_number(self._published.changes(app))
             # One faulty server must not raise the alarm on all the others.
             if sum(log.newest.number > latest for log in peers.values()) >= min(2, len(self._peers)):
                 missing[app] = reason
@@ -131,8 +129,7 @@ class CatchUp:
         answer = await self._request("POST", f"{peer.url}/publications", request)
         if answer.status == HTTPStatus.NOT_FOUND:
             raise _EarlierReleaseError
-        signature = decoded(from_base64, answer.headers.get(SIGNATURE_HEADER))
-        if not verify(peer.public_key, signed_reply(answer.body, request.nonce), signature):
+        if not answer.is_signed_by(peer.public_key, request.nonce):
             raise PeerError(f"the response is not signed with the configured key (HTTP status {answer.status})")
         return read_json_as(answer.body, SealedInventory).open(self._key)
 
@@ -140,7 +137,7 @@ class CatchUp:
         """Send a key server of an earlier release what its history lacks, as the developer would have."""
         for app, log in self._published.logs(service).items():
             history = read_json_as((await self._request("GET", peer.url + history_path(app))).body, ReleaseHistory)
-            latest = max((change.number for change in history.changes), default=0)
+            latest = latest_number(history.changes)
             for publication in log.signers:
                 if publication.number > latest and publication.is_signed_by(service.developers[app]):
                     await self._request("POST", f"{peer.url}/releases", publication)

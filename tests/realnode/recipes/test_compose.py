@@ -12,7 +12,7 @@ from tests.realnode.deployed_node import BLOCK_SECONDS, CHAIN, DeployedNode, wai
 from tests.support.machines import on
 from tests.support.packaging.compose import Engine, Network
 from tests.support.packaging.containers import why_no_containers
-from tests.support.packaging.recipes import Shell
+from tests.support.packaging.recipes import Shell, instructions
 from tests.support.timeouts import within
 
 REPOSITORY = Path(__file__).resolve().parents[3]
@@ -20,17 +20,11 @@ TEXT = (REPOSITORY / "configs" / "compose.yaml").read_text()
 REPLICAS = yaml.safe_load(TEXT)["services"]
 
 
-def instructions():
-    """Return the file's comments without `#` markers and with continuation lines joined."""
-    comment = "\n".join(line.lstrip("# ") for line in TEXT.splitlines() if line.startswith("#"))
-    return comment.replace("\\\n", " ")
-
-
 @pytest.mark.realnode
 @pytest.mark.timeout(900)
 @pytest.mark.skipif(bool(why_no_containers()), reason=why_no_containers())
 def test_instructions_take_over_from_the_local_key_of_a_sole_validator(tmp_path, image):
-    *create_homes, start, activate = re.findall(r"(?m)^(?:docker|install) .*", instructions())
+    *create_homes, start, activate = re.findall(r"(?m)^(?:docker|install) .*", instructions(TEXT))
     for name in ("configs", "Dockerfile"):
         (tmp_path / name).symlink_to(REPOSITORY / name)
     with ExitStack() as cleanup:

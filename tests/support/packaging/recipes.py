@@ -55,6 +55,12 @@ def code_blocks(document: Path, heading: str) -> list[str]:
     return [textwrap.dedent(fence.text) for fence in fences(section)]
 
 
+def instructions(text: str) -> str:
+    """Return a file's comments without `#` markers and with continuation lines joined."""
+    comment = "\n".join(line.lstrip("# ") for line in text.splitlines() if line.startswith("#"))
+    return comment.replace("\\\n", " ")
+
+
 class Shell:
     """An operator's shell in `directory`, which has no network, and in which `handle` implements `program`.
 
