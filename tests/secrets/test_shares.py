@@ -70,5 +70,7 @@ def test_share_is_encrypted_with_a_passphrase(tmp_path, monkeypatch):
     secret_file(tmp_path / "passphrase", "wrong horse")
     with pytest.raises(OperatorError, match="the passphrase is wrong"):
         open_shares(home, "1", passphrase)
+    with pytest.raises(OperatorError, match=r"is encrypted; .* pass --passphrase"):
+        open_shares(home, "1", "")
     with pytest.raises(OperatorError, match="--passphrase: expected a passphrase source"):
         open_shares(home, "1", "correct horse")

@@ -122,7 +122,10 @@ class ShareStore:
 
     def _unsealed(self, content: bytes, path: Path) -> bytes:
         if self._sealer is None:
-            raise OperatorError(f"{path} is encrypted; configure its passphrase under [encrypted-file] in config.toml")
+            raise OperatorError(
+                f"{path} is encrypted; configure its passphrase under [encrypted-file] in config.toml, or pass "
+                "--passphrase if this is a key server"
+            )
         try:
             return self._sealer.open(content, path)
         except SecretFileError as error:

@@ -131,11 +131,33 @@ async def lower_threshold(site):
 
 async def _override(site, threshold):
     site.override = threshold
+    await _apply_options(site)
+    found = {(await server.status())["threshold"] for server in site.servers}
+    require(found == {threshold}, f"the threshold is {found}, not {threshold}")
+
+
+@step()
+async def encrypt_shares(site):
+    """Encrypt the shares on disk, with a different passphrase on each host."""
+
+    async def problem():
+        shares = (path for server in site.servers for path in server.home.glob("data/**/share-*"))
+        try:
+            plain = [path for path in shares if b'"kdf"' not in path.read_bytes()]
+        except FileNotFoundError:
+            return "an old share is being wiped"
+        return plain and f"still unencrypted: {plain}"
+
+    site.encrypts_shares = True
+    await _apply_options(site)
+    await until(problem)
+
+
+async def _apply_options(site):
+    """Restart each key server with the site's options, which take effect at the next renewal."""
     for server in site.servers:
         await _restart(site, server)
     await site.renew()
-    found = {(await server.status())["threshold"] for server in site.servers}
-    require(found == {threshold}, f"the threshold is {found}, not {threshold}")
 
 
 async def _restart(site, server):
@@ -230,7 +252,7 @@ async def recover(site):
     for server in lost:
         await site.lose(server)
     await survivor.stop()
-    options = "--node-id", survivor.number, "--recovery", key, "--out", homes
+    options = "--node-id", survivor.number, "--recovery", key, "--out", homes, *survivor.passphrase_options
     await site.terminal.run(None, "kms-server", "recover", survivor.home, *options)
     rebuilt = [site.new_server(server.number) for server in lost]
     for server in rebuilt:

@@ -47,6 +47,13 @@ class KeyServer(Service):
         self.config, self.backup = self.home.with_name("kms.toml"), self.home.with_name("backup")
         self.entry = ""
         self._site = site
+        self._passphrase = self.home.with_name("passphrase")
+        self._passphrase.touch(0o600)
+        self._passphrase.write_text(f"the passphrase of {self.host}\n")
+
+    @property
+    def passphrase_options(self):
+        return ("--passphrase", f"file:{self._passphrase}") if self._site.encrypts_shares else ()
 
     async def start(self):
         self._site.note(f"starting {self.name}")
@@ -57,6 +64,7 @@ class KeyServer(Service):
         self._spawn(
             *("kms-server", "--config", self.config, "--home", self.home, "--node-id", self.number, "--dkg-at", 0),
             *("--host", self.host, "--port", HTTP_PORT, "--threshold-override", self._site.override),
+            *self.passphrase_options,
         )
 
     def restart_if_crashed(self):
@@ -99,7 +107,7 @@ class Site(Workspace):
         self.developer, self.app_key = self.new_key(), self.new_key()
         self.developers = dict.fromkeys(PUBLISHED_APPS, self.developer.public)
         self.handed_over, self.settings, self.signed = {}, {"renew_seconds": _A_YEAR}, ""
-        self.override = 0
+        self.override, self.encrypts_shares = 0, False
         self.passwords, self.publications = {}, Counter()
         """Each application's latest secret, and how often it has been published."""
         self._numbers = count(1)
