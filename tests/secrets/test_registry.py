@@ -16,6 +16,7 @@ from nacl.signing import SigningKey
 from cmkms.core.errors import ConfigError, UnavailableError
 from cmkms.secrets import KMSClient
 from cmkms.secrets.config import trial_seed
+from cmkms.secrets.encoding import to_base64
 from cmkms.secrets.http_client import new_http
 from cmkms.secrets.registry import contract_address, read_listing, read_registry
 from demo.secrets import Operators
@@ -106,7 +107,7 @@ def rpc(url, method, *params):
 
 @pytest.mark.slow
 @pytest.mark.timeout(600)
-def test_servers_take_their_membership_from_the_contract(chain):
+def test_servers_take_their_membership_from_the_contract_and_catch_up_after_it_grows(chain):
     source = (ROOT / "configs" / "KmsRegistry.sol").read_bytes()
     compiled = subprocess.run(["node", "-e", COMPILE], input=source, cwd=CHAIN, capture_output=True, check=True)
     owner = rpc(chain, "eth_accounts")[0]
@@ -120,16 +121,36 @@ def test_servers_take_their_membership_from_the_contract(chain):
     registry = send(compiled.stdout.decode().strip())["contractAddress"]
     operators = Operators(Path(tempfile.mkdtemp(prefix="cmkms-secrets-")))
     operators.options = ["--rpc-url", chain, "--registry", registry]
-    try:
-        operators.write_config(1, 2, 3)
-        for number in (1, 2, 3):
+    developer = SigningKey.generate()
+    operators.more = f'[developers]\nbank = "{to_base64(bytes(developer.verify_key))}"'
+
+    def enlist(*numbers):
+        operators.write_config(*numbers)
+        # Only the contract lists the key servers.
+        operators.config.write_text(operators.more)
+        for number in numbers:
             operators.start(number)
         listed = [
             (number, f"http://127.0.0.1:{port}", bytes(SigningKey(trial_seed(number)).verify_key))
             for number, port in operators.ports.items()
         ]
         send(SET_NODE_INFOS + abi(listed).hex(), to=registry)
-        reported = operators.wait("a master key", lambda _: True)
-        assert KMSClient(registry=(chain, registry)).get_pubkey().hex() == reported["master_public_key"]
+        return operators.wait("a share on every server", lambda found: len(found[0]["holders"]) == len(listed))
+
+    def publish(password):
+        release = '[[release]]\napp_id = "bank"\nimage_digest = "one"\n'
+        KMSClient(registry=(chain, registry)).publish(release, bytes(developer), env=password)
+
+    try:
+        key = enlist(1, 2, 3)["master_public_key"]
+        publish(b"PASSWORD=1")
+        publish(b"PASSWORD=2")
+        assert enlist(4, 5)["master_public_key"] == key
+        operators.kill(1)
+        client = KMSClient(registry=(chain, registry))
+        assert client.get_pubkey().hex() == key
+        assert client.retrieve_secrets("bank", "one").env == b"PASSWORD=2"
+        publish(b"PASSWORD=3")
+        assert client.retrieve_secrets("bank", "one").env == b"PASSWORD=3"
     finally:
         operators.close()
