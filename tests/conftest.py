@@ -11,6 +11,7 @@ from hypothesis import settings
 
 from judge import signer_process
 from tests.support import aws_kms, child_processes, fork_server
+from tests.support.packaging import dockerfile_steps
 
 # Per-example deadlines measure the host rather than the code, so rely on the test timeout instead. The blob makes a
 # failure on another host reproducible.
@@ -63,6 +64,12 @@ def kms(monkeypatch, tmp_path):
     aws_kms.isolate(monkeypatch, tmp_path)
     with closing(aws_kms.KmsEmulator()) as emulator:
         yield emulator
+
+
+@pytest.fixture(scope="session")
+def image(tmp_path_factory, pytestconfig):
+    """The emulated result of `docker build -t cmkms .`."""
+    return dockerfile_steps.build(pytestconfig.rootpath / "Dockerfile", tmp_path_factory.mktemp("image"))
 
 
 def pytest_addoption(parser):

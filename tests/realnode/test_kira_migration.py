@@ -101,9 +101,8 @@ class Sekin:
 
 
 @pytest.fixture(scope="module")
-def images(tmp_path_factory) -> dict[str, Stage]:
-    cmkms = build(REPOSITORY / "Dockerfile", tmp_path_factory.mktemp("image"))
-    return {"cmkms": cmkms, "debian": Stage("debian", cmkms.root)}
+def images(image) -> dict[str, Stage]:
+    return {"cmkms": image, "debian": Stage("debian", image.root)}
 
 
 @pytest.fixture

@@ -12,7 +12,6 @@ from cryptography.hazmat.primitives.serialization import Encoding, NoEncryption,
 
 from tests.support.packaging.compose import Engine
 from tests.support.packaging.containers import why_no_containers
-from tests.support.packaging.dockerfile_steps import build
 from tests.support.packaging.installation import REPOSITORY
 from tests.support.packaging.kubernetes import Cluster
 from tests.support.packaging.recipes import Shell
@@ -29,11 +28,6 @@ pytestmark = [
     pytest.mark.timeout(900),
     pytest.mark.skipif(bool(why_no_containers()), reason=why_no_containers()),
 ]
-
-
-@pytest.fixture(scope="module")
-def image(tmp_path_factory):
-    return build(REPOSITORY / "Dockerfile", tmp_path_factory.mktemp("image"))
 
 
 def scripts(name, indent):
