@@ -63,7 +63,7 @@ class RefreshSchedule:
         self._polled_at = self._blocks_read_at = self._changed_at = self._voted_at = -math.inf
         self._failing_since = math.inf
         self.quiet_until = -math.inf
-        """Callers can skip `take_turn` until this time, unless there is a new signature or report."""
+        """Callers can skip their turns until this time, unless there is a new signature or report."""
         self._state: object = None
         self._voted = 0
         self._newest = (0, 0.0)
@@ -106,8 +106,11 @@ class RefreshSchedule:
         usual = max(_VOTING_BLOCKS * self._block_seconds, _VOTING_SECONDS, chains * _SECONDS_PER_CHAIN)
         interval = _MIN_SECONDS if is_urgent else usual
         is_wanted = (is_urgent or self._voted_at > self._blocks_read_at) and self._failing_since == math.inf
-        if is_due := is_wanted and now >= self._blocks_read_at + interval - TICK_SECONDS / 2:
+        due_at = self._blocks_read_at + interval - TICK_SECONDS / 2 if is_wanted else math.inf
+        if is_due := now >= due_at:
             self._blocks_read_at = now
+        else:
+            self.quiet_until = min(self.quiet_until, due_at)
         return is_due
 
     @property

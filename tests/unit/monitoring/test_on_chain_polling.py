@@ -20,7 +20,8 @@ class Replica:
         self.activity = Activity("A", is_active=True, is_served=True, height=100, missed=0)
         self.chains = None
         """The number of chains on the replica, if the polls for recent blocks count too."""
-        self._schedule = RefreshSchedule()
+        self.block_seconds = BLOCK_SECONDS
+        self._schedule, self._seen = RefreshSchedule(), None
         self.polls(30)
 
     def polls(self, seconds, *, votes=True):
@@ -28,8 +29,11 @@ class Replica:
         start, due = self.now, []
         while self.now < start + seconds:
             self.now += TICK_SECONDS
-            if votes and self.now % BLOCK_SECONDS == 0:
+            if votes and self.now % self.block_seconds < TICK_SECONDS:
                 self.activity = self.activity._replace(height=self.activity.height + 1)
+            has_changed, self._seen = self._seen != (self.activity, self.report), (self.activity, self.report)
+            if not has_changed and self.now < self._schedule.quiet_until:
+                continue
             if self._schedule.take_turn(self.now, self.activity, self.report) or (
                 self.chains and self._schedule.take_block_turn(self.now, self.chains)
             ):
@@ -46,6 +50,14 @@ def test_blocks_of_a_voting_validator_are_read_as_often_as_the_number_of_chains_
     replica = Replica()
     replica.chains = chains
     assert median(found := gaps(replica.polls(600))) == max(found) == gap
+
+
+@pytest.mark.parametrize("block_seconds", [1.05, 1.36, 1.7, 5.9])
+def test_blocks_are_read_on_time_when_votes_fall_between_ticks(block_seconds):
+    replica = Replica()
+    replica.chains, replica.block_seconds = 1, block_seconds
+    replica.polls(60)
+    assert max(gaps(replica.polls(600))) <= 2 * (block_seconds + TICK_SECONDS)
 
 
 def test_healthy_validator_is_polled_once_a_minute():
