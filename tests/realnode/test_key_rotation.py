@@ -76,7 +76,8 @@ class RotationHarness(Validators):
             self.relay.start()
         self.manner = lambda _path, body: body
         """A hook that can alter the node's RPC responses before the replicas see them."""
-        rpc = ended.enter_context(httpx.Client(base_url=self.own.rpc, timeout=5))
+        # A request may still be connecting when the client is closed, and must not leave its socket open.
+        rpc = ended.enter_context(httpx.Client(base_url=self.own.rpc, timeout=5, headers={"Connection": "close"}))
 
         def answer(_method, path, _data):
             try:
