@@ -58,6 +58,8 @@ class Site:
             ended.callback(self.relay.kill_9)
         self.dials = {member: self._configure(member) for member in self.cluster.members}
         self.prometheus = self.kms = self._other_signer = None
+        self.causes = {}
+        """The cause that node-0 last gave for each missed height. A single status lists only the latest runs."""
 
     def proxy(self, target):
         return self.ended.enter_context(closing(TcpProxy(target)))
@@ -130,6 +132,9 @@ class Site:
 
     def status(self, member="node-0"):
         (chain,) = self.get("/status", member).json()["chains"]
+        if member == "node-0" and chain["misses"]:
+            shown = {height: run["cause"] for run in chain["misses"] for height in range(run["first"], run["last"] + 1)}
+            self.causes = {height: cause for height, cause in self.causes.items() if height < min(shown)} | shown
         return chain
 
     def wait_for(self, what, condition):

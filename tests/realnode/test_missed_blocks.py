@@ -133,11 +133,10 @@ def _assert_shown_everywhere(site, cause):
 
 def _assert_recorded(site, cause, missed, during, figure):
     """Check that the misses on record are exactly the chain's, and that the fault gets most of the blame."""
-    runs = [run for run in site.status()["misses"] if run["last"] >= missed[0]]
-    causes = {height: run["cause"] for run in runs for height in range(run["first"], run["last"] + 1)}
-    counts = Counter(cause for height, cause in causes.items() if height in during)
+    site.status()  # This brings `site.causes` up to date.
+    counts = Counter(cause for height, cause in site.causes.items() if height in during)
     figure(f"missed during the fault: {dict(counts)}")
-    assert sorted(height for height in causes if height >= missed[0]) == missed
+    assert sorted(height for height in site.causes if height >= missed[0]) == missed
     assert counts.most_common(1)[0][0] == cause
     assert site.run("status", "--check").returncode == 0
     site.wait_for("the history", lambda: describe(cause, "") in site.run("history").stdout)
