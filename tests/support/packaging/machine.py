@@ -36,14 +36,14 @@ cat*) exec cat /usr/local/lib/systemd/system/$name.service /etc/systemd/system/$
 start* | stop* | restart* | enable* | disable* | *daemon-reload) ;;
 *) refuse "$@" ;;
 esac
-case $1 in
-stop | restart | disable)
+case "$*" in
+stop* | restart* | disable\\ --now*)
     if [ -e "$pid" ]; then kill "$(cat "$pid")" && tail --pid="$(cat "$pid")" -f /dev/null; fi
     rm -f "$pid"
     ;;
 esac
-case $1 in
-start | restart | enable)
+case "$*" in
+start* | restart* | enable\\ --now*)
     [ ! -e "$pid" ] || exit 0
     for unit in /lib/systemd/system /usr/local/lib/systemd/system /run/systemd/system /etc/systemd/system; do
         for file in $unit/$name.service $unit/$name.service.d/*.conf; do
@@ -56,7 +56,8 @@ start | restart | enable)
         done
     done
     as="setpriv --reuid=$user --regid=$(id -g "$user") --init-groups"
-    env $variables $(cat $settings /dev/null) $as $start </dev/null >>"/run/$name.log" 2>&1 &
+    # A service does not inherit the signals that the caller ignores.
+    env --default-signal $variables $(cat $settings /dev/null) $as $start </dev/null >>"/run/$name.log" 2>&1 &
     echo $! >"$pid"
     ;;
 esac
