@@ -19,7 +19,7 @@ part() {
 }
 
 pytest() {
-    "$python" -m pytest -p tests.support.fail_on_skip -o tmp_path_retention_policy=failed --durations=10 "$@"
+    "$python" -m pytest -p tests.support.fail_on_skip --instafail -o tmp_path_retention_policy=failed --durations=10 "$@"
 }
 
 refuse() {
