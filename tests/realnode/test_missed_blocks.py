@@ -87,6 +87,9 @@ def test_fault_is_reported_with_its_cause(site, fault, cause, figure):
         injected = chain.height()
         term = site.get("/status").json()["term"]
         reported = _height_when_reported(site, cause)
+        if cause is MissCause.NOT_INCLUDED:
+            # Each of our own proposals includes our vote and ends the streak, so only the scattered misses last.
+            site.wait_for("scattered misses", lambda: (site.status()["missing"] or {}).get("of_last"))
         _assert_shown_everywhere(site, cause)
         # A held vote can be reported before the next block makes the miss final.
         site.wait_for("a missed block", lambda: site.missed(injected))
