@@ -13,18 +13,11 @@ from tests.support.machines import on
 from tests.support.packaging.compose import Engine, Network
 from tests.support.packaging.containers import why_no_containers
 from tests.support.packaging.recipes import Shell, instructions
-from tests.support.timeouts import wait_until, within
+from tests.support.timeouts import within
 
 REPOSITORY = Path(__file__).resolve().parents[3]
 TEXT = (REPOSITORY / "configs" / "compose.yaml").read_text()
 REPLICAS = yaml.safe_load(TEXT)["services"]
-
-
-def wait_until_ready(port):
-    def readiness():
-        return httpx.get(f"http://127.0.0.1:{port}/readyz", timeout=within(5), trust_env=False).text
-
-    wait_until(lambda: readiness() == "ok", what=f"the replica on port {port} is ready", logs=readiness)
 
 
 @pytest.mark.realnode
@@ -54,4 +47,4 @@ def test_instructions_take_over_from_the_local_key_of_a_sole_validator(tmp_path,
         wait_for_tolerance(shell, activate.removesuffix(" cluster activate"), 1)
         with on(engine.network.pid):
             for port in (8080, 8081, 8082):
-                wait_until_ready(port)
+                assert httpx.get(f"http://127.0.0.1:{port}/readyz", timeout=within(5), trust_env=False).text == "ok"
