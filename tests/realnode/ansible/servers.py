@@ -139,14 +139,18 @@ class Network(ExitStack):
         """Boot an empty server, which replaces any earlier one of that name."""
         if name in self.servers:
             self.servers[name].destroy()
+            # Any socket that is still open keeps the old network stack alive, and it would answer for the replacement.
+            self._ip(f"link delete to-{name}", check=False, stderr=subprocess.DEVNULL)
         self._count += 1
         server = self.servers[name] = Server(self._directory / f"{self._count}-{name}", name, address)
         self.callback(server.destroy)
         # A replacement has the same MAC address, so that it need not wait for its neighbors' ARP caches to expire.
         mac = "02:00:" + bytes(map(int, address.split("."))).hex(":")
-        cable = f"name port{self._count} up master switch type veth peer name eth0 address {mac} netns {server.pid}"
-        subprocess.run(
-            ["nsenter", f"--target={self._switch.pid}", "--net", "ip", "link", "add", *cable.split()], check=True
-        )
+        peer = f"name eth0 address {mac} netns {server.pid}"
+        self._ip(f"link add name to-{name} up master switch type veth peer {peer}")
         server.run("sh", "-ec", f"ip address add {address}/24 dev eth0; ip link set eth0 up")
         return server
+
+    def _ip(self, command, *, check=True, **streams):
+        on_switch = "nsenter", f"--target={self._switch.pid}", "--net"
+        subprocess.run([*on_switch, "ip", *command.split()], check=check, **streams)
