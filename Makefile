@@ -90,7 +90,7 @@ realnode: $(DEV) ## test against real CometBFT nodes (requires Go or prebuilt bi
 	$(PYTEST) $(AT_ONCE) -m "realnode and not proof"
 
 .PHONY: test-playbook
-test-playbook: $(DEV) ## drill the Ansible playbook on servers in namespaces (requires root and Go; about an hour)
+test-playbook: $(DEV) ## drill the Ansible playbook on servers in namespaces (requires root and Go; 1 to 2 hours)
 	$(PYTEST) -m "" tests/realnode/ansible
 
 .PHONY: chains
