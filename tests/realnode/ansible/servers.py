@@ -11,6 +11,7 @@ import uuid
 from contextlib import ExitStack
 from pathlib import Path
 
+from tests.support.machines import inside
 from tests.support.packaging import machine
 from tests.support.timeouts import wait_until
 
@@ -100,9 +101,9 @@ class Server:
         assert done.returncode == 0 or not check, f"{self.name}: {command}\n{done.stdout}"
         return done.stdout
 
-    def path(self, inside):
+    def path(self, name):
         """Return the path at which the test can access a file on this server."""
-        return self.root / inside.lstrip("/")
+        return self.root / name.lstrip("/")
 
     def drop_replies(self, port, to):
         """Make a TCP port look firewalled to another server."""
@@ -137,20 +138,17 @@ class Network(ExitStack):
 
     def add(self, name, address):
         """Boot an empty server, which replaces any earlier one of that name."""
+        link = inside(self._switch.pid, "ip", "link")
         if name in self.servers:
             self.servers[name].destroy()
             # Any socket that is still open keeps the old network stack alive, and it would answer for the replacement.
-            self._ip(f"link delete to-{name}", check=False, stderr=subprocess.DEVNULL)
+            subprocess.run([*link, "delete", f"to-{name}"], check=False, stderr=subprocess.DEVNULL)
         self._count += 1
         server = self.servers[name] = Server(self._directory / f"{self._count}-{name}", name, address)
         self.callback(server.destroy)
         # A replacement has the same MAC address, so that it need not wait for its neighbors' ARP caches to expire.
         mac = "02:00:" + bytes(map(int, address.split("."))).hex(":")
-        peer = f"name eth0 address {mac} netns {server.pid}"
-        self._ip(f"link add name to-{name} up master switch type veth peer {peer}")
+        cable = f"name to-{name} up master switch type veth peer name eth0 address {mac} netns {server.pid}"
+        subprocess.run([*link, "add", *cable.split()], check=True)
         server.run("sh", "-ec", f"ip address add {address}/24 dev eth0; ip link set eth0 up")
         return server
-
-    def _ip(self, command, *, check=True, **streams):
-        on_switch = "nsenter", f"--target={self._switch.pid}", "--net"
-        subprocess.run([*on_switch, "ip", *command.split()], check=check, **streams)
