@@ -64,10 +64,10 @@ def without_faulty(config: NodeConfig, faulty: dict[KeyId, str]) -> NodeConfig:
     return replace(config, chains=tuple(kept.values()), faulty=faulty)
 
 
-def check_key_limit(config: NodeConfig) -> None:
+def check_key_limit(keys: int, replicas: int) -> None:
     """Raise ConfigError if a cluster has more keys than the peer protocol can carry."""
-    if len(config.peers) > 1 and len(config.chains) > MAX_CLUSTER_KEYS:
-        raise ConfigError(f"{len(config.chains)} consensus keys are configured, but {_KEY_LIMIT}")
+    if replicas > 1 and keys > MAX_CLUSTER_KEYS:
+        raise ConfigError(f"{keys:,} consensus keys are configured, but {_KEY_LIMIT}")
 
 
 def within_key_limit(config: NodeConfig, served: Collection[KeyId] = ()) -> NodeConfig:

@@ -30,7 +30,7 @@ from cmkms.config.conflicts import (
 )
 from cmkms.config.home import Home, is_private
 from cmkms.config.key_reference import KeyReference, parse_key_reference
-from cmkms.config.model import ChainConfig, HostPort, LogFormat, NodeConfig, OnOutage, Peer
+from cmkms.config.model import MAX_CLUSTER_KEYS, ChainConfig, HostPort, LogFormat, NodeConfig, OnOutage, Peer
 from cmkms.config.rotation import with_later_keys
 from cmkms.config.saved_peers import SavedPeerList, merge_peer_list, read_saved_peers, write_saved_peers
 from cmkms.config.secret_sources import names_source
@@ -53,6 +53,9 @@ from cmkms.problems.configuration import IdentityOfOtherReplica, WrongOwnFingerp
 
 MAX_REPLICAS: Final = 9
 """Upper bound on the cluster size. Nine replicas tolerate four failures, and more would only add latency."""
+
+MAX_CHAIN_TABLES: Final = 2048
+"""Upper bound on the tables in one file, which take about a second to examine. A cluster's key limit is lower."""
 
 _SOLE_ADDR: Final = HostPort("127.0.0.1", 9430)
 """A standalone replica's peer address. It has no peers, so the address only needs to be valid and local."""
@@ -82,9 +85,11 @@ def resolve_config(
     _check_keys(reader)
     check_variables(environ, reader.problems)
     reader.record(settings.HOME, (str(home.path),), home_source)
+    listed = reader.given(settings.PEER)
+    if listed and not skip_faulty and isinstance(tables := table.get(CHAIN_TABLE), list):
+        check_key_limit(len(tables), len(listed.texts))
     config = read_values(reader, home)
     raise_problems(reader.problems)
-    listed = reader.given(settings.PEER)
     faults = [f"{listed.label if listed else settings.PEER.key}: {why}" for why in list_faults(config.peers, config.id)]
     if config.raft_addr.port == 0 and len(config.peers) > 1:
         message = f"raft_addr {config.raft_addr}: port 0 selects a random port, which the other replicas cannot find"
@@ -98,7 +103,7 @@ def resolve_config(
     config = _with_saved_peers(replace(config, given=given_outside_file(flags, environ)), reader)
     if skip_faulty:
         config = within_key_limit(config)
-    check_key_limit(config)
+    check_key_limit(len(config.chains), len(config.peers))
     return config, tuple(reader.values)
 
 
@@ -129,7 +134,7 @@ def save_peer_list(config: NodeConfig, lines: Sequence[str]) -> NodeConfig:
         raise ConfigError(f"the peer list: {error}") from None
     raise_problems([f"the peer list {fault}" for fault in list_faults(peers, config.id)])
     after = _with_peers(config, peers, config.removed.union(peer.id for peer in config.peers))
-    check_key_limit(after)
+    check_key_limit(len(after.chains), len(after.peers))
     write_saved_peers(config.home, SavedPeerList(peers, config.peer_setting, tuple(sorted(after.removed))))
     return after
 
@@ -342,6 +347,11 @@ def _read_chains(reader: Reader, home: Home) -> tuple[ChainConfig, ...]:
     if not isinstance(tables, list):
         reader.refuse_key(CHAIN_TABLE, f"expected [[{CHAIN_TABLE}]] tables, one for each chain")
         tables = []
+    if len(tables) > MAX_CHAIN_TABLES:
+        raise ConfigError(
+            f"{reader.file} has {len(tables):,} [[{CHAIN_TABLE}]] tables, but a standalone replica serves at most "
+            f"{MAX_CHAIN_TABLES:,} chains, and a cluster {MAX_CLUSTER_KEYS}; move the rest to another home"
+        )
     if not tables:
         return (_read_chain(reader, settings.CHAIN_SETTINGS, home, several=False),)
     chains: list[ChainConfig] = []
