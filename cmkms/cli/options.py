@@ -49,7 +49,7 @@ OnlyChain = Annotated[str | None, argument("[CHAIN]", "Chain ID. Optional if the
 MaybeChain = Annotated[str | None, argument("[CHAIN]", "Chain ID. Default: every chain.")]
 ChainAgain = Annotated[str | None, flag("--confirm CHAIN", "Confirm without prompting, by repeating the chain ID.")]
 Yes = Annotated[bool, flag("--yes", "Do not prompt for confirmation.")]
-Timeout = Annotated[float, flag("--timeout SECONDS", "Timeout in seconds.", min=0)]
+Timeout = Annotated[float, flag("--timeout SECONDS", "Time limit for the whole command, not counting prompts.", min=0)]
 StatusAddr = Annotated[
     str | None, flag("--http-addr HOST:PORT", "Query the replica at this address instead of the local one.")
 ]

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import json
 import re
+import time
 from collections.abc import Generator, Iterable
 from contextlib import contextmanager
 from typing import TYPE_CHECKING, Final
@@ -39,6 +40,23 @@ class CommandPrefix:
 
     before = ""
     after = ""
+
+
+class CommandClock:
+    """The clock for timeouts, which stops while a prompt is waiting for the operator."""
+
+    _prompted_seconds = 0.0
+
+    @classmethod
+    def now(cls) -> float:
+        return time.monotonic() - cls._prompted_seconds
+
+    @classmethod
+    @contextmanager
+    def stopped(cls) -> Generator[None]:
+        begun = time.monotonic()
+        yield
+        cls._prompted_seconds += time.monotonic() - begun
 
 
 def printable(text: object) -> str:
@@ -83,7 +101,7 @@ def print_steps(steps: Iterable[str]) -> None:
 
 
 def confirm(question: str, *, yes: bool) -> None:
-    with _explain_no_answer("--yes"):
+    with _prompting("--yes"):
         if yes or typer.confirm(question, err=True):
             return
     typer.echo("nothing was changed")
@@ -99,17 +117,18 @@ def confirm_by_chain_id(key_id: KeyId, confirmed: str | None, what: str, *, yes:
 
     typed = key_id if yes and confirmed is None else confirmed
     if typed is None:
-        with _explain_no_answer("--confirm CHAIN"):
+        with _prompting("--confirm CHAIN"):
             typed = typer.prompt(f"Type the chain ID to {what}", err=True)
     if not signs_for(key_id, typed):
         raise OperatorError(f"{typed!r} does not match the chain ID {chain_of(key_id)!r}; nothing was changed")
 
 
 @contextmanager
-def _explain_no_answer(flag: str) -> Generator[None]:
-    """Report that nothing was changed if a prompt is interrupted or there is no terminal."""
+def _prompting(flag: str) -> Generator[None]:
+    """Stop the clock during a prompt, and report that nothing was changed if it is interrupted or has no terminal."""
     try:
-        yield
+        with CommandClock.stopped():
+            yield
     except typer.Abort:
         typer.echo(f"\nnothing was changed; to run this non-interactively, pass {flag}", err=True)
         raise typer.Exit(EXIT_FAILED) from None

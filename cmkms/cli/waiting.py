@@ -1,23 +1,25 @@
-"""Poll a running replica until an operation completes, telling the operator what it is waiting for."""
+"""Hold a command to its timeout, and tell the operator what it is doing or waiting for."""
 
 from __future__ import annotations
 
 import time
-from collections.abc import Callable
+from collections.abc import Callable, Iterator, Sequence
 from typing import Final, TypeVar
 
 import typer
 
-from cmkms.cli.terminal import printable
+from cmkms.cli.terminal import CommandClock, printable
 from cmkms.core.errors import UnavailableError
 
 STEP_SECONDS: Final = 0.1
-"""The polling interval. Each request takes about a millisecond."""
+"""The minimum polling interval. Most requests take about a millisecond."""
+_MAX_STEP_SECONDS: Final = 1.0
 
 REPORT_AFTER_SECONDS: Final = 1.0
 """Delay before the first progress message, and between messages. Most waits finish sooner."""
 
 _Result = TypeVar("_Result")
+_Item = TypeVar("_Item")
 
 
 class NotYetError(UnavailableError):
@@ -25,39 +27,77 @@ class NotYetError(UnavailableError):
 
 
 class WaitAbortedError(UnavailableError):
-    """The awaited condition can no longer be met, so `wait_for` should stop retrying."""
+    """The awaited condition can no longer be met, so `Deadline.wait_for` should stop retrying."""
 
 
-def wait_for(seconds: float, attempt: Callable[[], _Result], on_timeout: str = "") -> _Result:
-    """Call `attempt` until it stops raising UnavailableError, and return its result.
+class _CutShortError(UnavailableError):
+    """The deadline passed partway through a list. The message says how far the command got."""
 
-    An unresponsive replica is retried too, because it may be starting.
 
-    Args:
-        seconds: Timeout.
-        attempt: Raises UnavailableError, usually NotYetError, with the reason to show the operator.
-        on_timeout: Advice that is appended to the timeout message and printed after Ctrl-C.
+class Deadline:
+    """The time limit for a whole command, not counting the time that the operator takes to answer its prompts."""
 
-    Raises:
-        UnavailableError: On timeout, or if `attempt` raises WaitAbortedError.
-    """
-    begun, reported = time.monotonic(), ""
-    report_at = begun + REPORT_AFTER_SECONDS
-    try:
-        while True:
-            try:
-                return attempt()
-            except WaitAbortedError:
-                raise
-            except UnavailableError as error:
-                reason = str(error)
-            now = time.monotonic()
-            if now >= begun + seconds:
-                raise UnavailableError(f"timed out after {seconds:g} s: {reason}{on_timeout and f'. {on_timeout}'}")
-            if reason != reported and now >= report_at:
-                typer.echo(printable(reason), err=True)
-                reported, report_at = reason, now + REPORT_AFTER_SECONDS
-            time.sleep(STEP_SECONDS)
-    except KeyboardInterrupt:
-        typer.echo(f"\n{on_timeout}", err=True)
-        raise
+    def __init__(self, seconds: float) -> None:
+        self._seconds = seconds
+        self._expires_at = CommandClock.now() + seconds
+        self._reported = ""
+        self._report_at = CommandClock.now() + REPORT_AFTER_SECONDS
+
+    @property
+    def remaining(self) -> float:
+        return max(0.0, self._expires_at - CommandClock.now())
+
+    def wait_for(self, attempt: Callable[[], _Result], on_timeout: str = "") -> _Result:
+        """Call `attempt` until it stops raising UnavailableError, and return its result. It is called at least once.
+
+        An unresponsive replica is retried too, because it may be starting.
+
+        Args:
+            attempt: Raises UnavailableError, usually NotYetError, with the reason to show the operator.
+            on_timeout: Advice that is appended to the timeout message and printed after Ctrl-C.
+
+        Raises:
+            UnavailableError: On timeout, or if `attempt` raises WaitAbortedError.
+        """
+        reason, quiet_until = "", CommandClock.now() + REPORT_AFTER_SECONDS
+        try:
+            while True:
+                begun = CommandClock.now()
+                try:
+                    return attempt()
+                except WaitAbortedError:
+                    raise
+                except _CutShortError as error:
+                    reason = reason or str(error)  # A complete attempt gave a better reason.
+                except UnavailableError as error:
+                    reason = str(error)
+                if not self.remaining:
+                    advice = on_timeout and f". {on_timeout}"
+                    raise UnavailableError(f"timed out after {self._seconds:g} s: {reason}{advice}")
+                if CommandClock.now() >= quiet_until:
+                    self._report(reason)
+                # Polling hundreds of chains keeps the replica busy, so leave it as much time again for signing.
+                time.sleep(max(STEP_SECONDS, min(CommandClock.now() - begun, _MAX_STEP_SECONDS, self.remaining)))
+        except KeyboardInterrupt:
+            typer.echo(f"\n{on_timeout}", err=True)
+            raise
+
+    def each_chain(self, chains: Sequence[_Item], doing: str) -> Iterator[_Item]:
+        """Yield at least the first chain, and report the progress if the rest take long. Use it within `wait_for`.
+
+        Raises:
+            UnavailableError: If the deadline passes before the last chain.
+        """
+        quiet_until = CommandClock.now() + REPORT_AFTER_SECONDS
+        for done, chain in enumerate(chains):
+            progress = f"{doing} chain {done + 1} of {len(chains)}"
+            if done and not self.remaining:
+                raise _CutShortError(progress)
+            if CommandClock.now() >= quiet_until:
+                self._report(progress)
+            yield chain
+
+    def _report(self, text: str) -> None:
+        if text != self._reported and CommandClock.now() >= self._report_at:
+            typer.echo(printable(text), err=True)
+            self._reported, self._report_at = text, CommandClock.now() + REPORT_AFTER_SECONDS

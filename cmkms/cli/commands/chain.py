@@ -17,7 +17,7 @@ from cmkms.cli.home_setup import displacement_warning
 from cmkms.cli.options import Chain, HomeDir, Output, OutputFormat, Yes, flag, parse_given
 from cmkms.cli.replica_client import ReplicaClient, ask_status, home_at
 from cmkms.cli.terminal import confirm, print_json, printable
-from cmkms.cli.waiting import NotYetError, wait_for
+from cmkms.cli.waiting import Deadline, NotYetError
 from cmkms.config.files import is_missing
 from cmkms.config.home import Home
 from cmkms.config.ids import chain_named, key_named
@@ -225,7 +225,7 @@ def _reload(home: str | None, chain: str, *, is_served: bool) -> None:
             raise NotYetError("the replica has not reloaded its configuration yet")
         return shown
 
-    if (status := wait_for(LOADING_SECONDS, loaded)) is None:
+    if (status := Deadline(LOADING_SECONDS).wait_for(loaded)) is None:
         typer.echo(f"done: this host no longer signs for {chain}; its key and guard have been kept")
         return
     typer.echo(printable(f"{chain}: {_state(status)}"))

@@ -31,7 +31,7 @@ from cmkms.cli.options import (
 )
 from cmkms.cli.replica_client import ReplicaClient, ask_status, open_skipped
 from cmkms.cli.terminal import EXIT_FAILED, confirm_by_chain_id, print_json, printable
-from cmkms.cli.waiting import NotYetError, wait_for
+from cmkms.cli.waiting import Deadline, NotYetError
 from cmkms.config.home import HomeLockedError
 from cmkms.core.errors import OperatorError, UnavailableError
 from cmkms.core.files import create_durably
@@ -531,7 +531,7 @@ def _stop_signing_everywhere(home: str | None, chain_id: str) -> SignState:
             raise NotYetError("too few replicas have stopped signing with the new key")
         return reply
 
-    exported = wait_for(_LEAVING_SECONDS, export)
+    exported = Deadline(_LEAVING_SECONDS).wait_for(export)
     status = ask_status(home)
     (chain,) = status.only(chain_id).chains
     watermarks = [

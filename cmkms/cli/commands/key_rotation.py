@@ -16,7 +16,7 @@ from cmkms.cli.open_chains import require_unambiguous
 from cmkms.cli.options import HomeDir, OnlyChain, Output, OutputFormat, Timeout, Yes, flag
 from cmkms.cli.replica_client import ReplicaClient, ask_status
 from cmkms.cli.terminal import confirm, print_json, printable
-from cmkms.cli.waiting import NotYetError, WaitAbortedError, wait_for
+from cmkms.cli.waiting import Deadline, NotYetError, WaitAbortedError
 from cmkms.common.reports import KeyState
 from cmkms.config.ids import chain_named
 from cmkms.core.errors import OperatorError, UnavailableError
@@ -67,12 +67,13 @@ def rotate(
     While the new key is pending, running the command again resumes an interrupted rotation and prints the same
     transaction.
     """
+    deadline = Deadline(timeout)
     require_unambiguous(home, chain)
     replica = ReplicaClient(home, chain)
     if abort:
         if shares:
             raise OperatorError("--abort cannot be combined with --shares")
-        _abort(replica, output, timeout, yes=yes)
+        _abort(replica, output, deadline, yes=yes)
         return
     plan = replica.call(PlanRotation(in_shares=shares)).plan
     if plan.in_shares and plan.key_id not in plan.states:
@@ -80,7 +81,7 @@ def rotate(
     _check_chain(plan)
     _check_relays(ask_status(home).only(chain_of(plan.key_id)).chains[0])
     confirm_further_key(plan, yes=yes)
-    pub_key = _wait_until_ready(replica, plan, timeout, shares=shares)
+    pub_key = _wait_until_ready(replica, plan, deadline, shares=shares)
     address, registered = address_of(pub_key), sdk_pub_key(pub_key)
     if output is OutputFormat.JSON:
         print_json({"name": plan.key_id, "address": address, "pub_key": registered})
@@ -155,7 +156,7 @@ def confirm_further_key(plan: RotationPlan, *, yes: bool) -> None:
         )
 
 
-def _wait_until_ready(replica: ReplicaClient, plan: RotationPlan, timeout: float, *, shares: bool) -> bytes:
+def _wait_until_ready(replica: ReplicaClient, plan: RotationPlan, deadline: Deadline, *, shares: bool) -> bytes:
     """Wait for the new public key and return it, failing early on a problem that needs the operator."""
     stuck_since: float | None = None
 
@@ -174,10 +175,10 @@ def _wait_until_ready(replica: ReplicaClient, plan: RotationPlan, timeout: float
             raise NotYetError(progress.waiting_for)
         return bytes.fromhex(progress.pub_key)
 
-    return wait_for(timeout, advance, "Run this command again to resume, or add --abort to discard the key")
+    return deadline.wait_for(advance, "Run this command again to resume, or add --abort to discard the key")
 
 
-def _abort(replica: ReplicaClient, output: OutputFormat, timeout: float, *, yes: bool) -> None:
+def _abort(replica: ReplicaClient, output: OutputFormat, deadline: Deadline, *, yes: bool) -> None:
     key_id = replica.call(AbortRotation()).key_id
     confirm(f"Discard the pending key for {printable(chain_named(key_id))}? It will never be offered again", yes=yes)
 
@@ -185,7 +186,7 @@ def _abort(replica: ReplicaClient, output: OutputFormat, timeout: float, *, yes:
         if members := replica.call(AbortRotation(key_id=key_id)).pending_on:
             raise NotYetError(f"the key is still pending on {', '.join(members)}")
 
-    wait_for(timeout, discard, "Check `cmkms status` there")
+    deadline.wait_for(discard, "Check `cmkms status` there")
     if output is OutputFormat.JSON:
         print_json({"name": key_id, "state": KeyState.DISCARDED.value})
         return

@@ -23,7 +23,7 @@ from cmkms.cli.open_chains import open_chain
 from cmkms.cli.options import HomeDir, OnlyChain, Output, OutputFormat, Timeout, argument, flag, parse_given
 from cmkms.cli.replica_client import ReplicaClient
 from cmkms.cli.terminal import print_json, printable
-from cmkms.cli.waiting import NotYetError, WaitAbortedError, wait_for
+from cmkms.cli.waiting import Deadline, NotYetError, WaitAbortedError
 from cmkms.common.hardening import harden_process
 from cmkms.config.home import Home, HomeLock, check_private_dir
 from cmkms.config.ids import chain_named, key_named
@@ -81,14 +81,15 @@ def renew(chain: OnlyChain = None, home: HomeDir = None, seconds: Timeout = 30) 
 
     The key itself does not change, and signing is not interrupted.
     """
+    deadline = Deadline(seconds)
     replica = open_chain(home, chain)
     keys = _keys_in_shares(replica)
     for key in keys:
         replica.require_approved(key)
-    _show_all([_renew(client, seconds) for client in [*map(replica.for_key, keys)] or [replica]])
+    _show_all([_renew(client, deadline) for client in [*map(replica.for_key, keys)] or [replica]])
 
 
-def _renew(key: ReplicaClient, seconds: float) -> SharesReply:
+def _renew(key: ReplicaClient, deadline: Deadline) -> SharesReply:
     before = key.call(GetShares())
     key.call(RenewShares())
 
@@ -100,7 +101,7 @@ def _renew(key: ReplicaClient, seconds: float) -> SharesReply:
             raise WaitAbortedError(f"nothing was changed: {info.waiting_for}")
         raise NotYetError(info.waiting_for or "the new shares are being generated")
 
-    return wait_for(seconds, renewed, "Check the progress with `cmkms shares show`")
+    return deadline.wait_for(renewed, "Check the progress with `cmkms shares show`")
 
 
 def _keys_in_shares(replica: ReplicaClient) -> list[ServedKey]:
@@ -130,6 +131,7 @@ def threshold(
     threshold tolerates more compromised hosts but fewer failed ones. The replicas receive new shares without
     interrupting signing.
     """
+    deadline = Deadline(seconds)
     replica = open_chain(home, chain)
     if _awaits_first_share(replica):
         replica.call(SetThreshold(threshold=number, reason=why))
@@ -148,7 +150,7 @@ def threshold(
     plan = first.call(request)
     if plan.has_effect:
         show_plan(plan)
-    approve([ReplicaClient(home, keys[0].id)], lambda key: request if key.in_shares else None, seconds, confirmed=plan)
+    approve([ReplicaClient(home, keys[0].id)], lambda key: request if key.in_shares else None, deadline, confirmed=plan)
     for key in keys if why else ():
         replica.for_key(key).call(SetThreshold(threshold=wanted, reason=why))
     typer.echo(f"{wanted} of {len(members)} replicas are needed to sign")

@@ -8,17 +8,18 @@ from __future__ import annotations
 
 import os
 import time
-from collections.abc import Callable, Iterable, Mapping, Sequence
+from collections.abc import Callable, Iterable, Mapping
 from contextlib import suppress
 from functools import partial
 from pathlib import Path
 from shlex import quote
-from typing import Annotated, Final, TypeVar
+from typing import Annotated, Final
 
 import typer
 from msgspec import Struct
 from msgspec.structs import replace
 
+from cmkms.cli.commands.cluster.pending_chains import PendingChains, ask_history, chains_to_activate
 from cmkms.cli.commands.cluster.starting_point import (
     NOW,
     UNATTENDED_SECONDS,
@@ -32,18 +33,16 @@ from cmkms.cli.commands.cluster.starting_point import (
     starting_at,
 )
 from cmkms.cli.migration.sources import find_chains
-from cmkms.cli.open_chains import unopened_keys
 from cmkms.cli.options import HomeDir, Timeout, argument, flag
 from cmkms.cli.replica_client import ON_A_SECOND_REPLICA, ReplicaClient, open_skipped
-from cmkms.cli.tables import aligned, most_common, short_address
+from cmkms.cli.tables import aligned, short_address
 from cmkms.cli.terminal import EXIT_FAILED, confirm_by_chain_id, printable
 from cmkms.cli.terminal import confirm as ask_operator
-from cmkms.cli.waiting import NotYetError, wait_for
-from cmkms.config.ids import key_named
+from cmkms.cli.waiting import Deadline, NotYetError
 from cmkms.config.load import load_running_config
 from cmkms.config.model import ChainConfig
 from cmkms.config.value_sources import Flags
-from cmkms.core.errors import ConfigError, OperatorError, UnavailableError
+from cmkms.core.errors import ConfigError, OperatorError
 from cmkms.core.files import write_durably
 from cmkms.core.guard.initial_watermark import InitialWatermark
 from cmkms.core.votes.hrs import MAX_ROUND, Step
@@ -55,13 +54,11 @@ from cmkms.monitoring.status import group_by_text, name_some, summarize_problems
 from cmkms.nodes.rpc.client import NodeRpc
 from cmkms.nodes.rpc.endpoint import RpcError
 from cmkms.nodes.rpc_observer import RpcObserver
-from cmkms.replica.control.compat import ChainSummary, configured_chains
 from cmkms.replica.control.replies import (
     KeyHistory,
 )
 from cmkms.replica.control.requests import (
     Activate,
-    GetKeyHistory,
     ReclaimKey,
 )
 
@@ -142,28 +139,29 @@ def activate(
     Several chains can be activated together with one confirmation. To activate a chain despite a warning, name it
     explicitly.
     """
+    deadline = Deadline(seconds)
     above = above and above.strip().lower()
     given = _Options(source or [], above, never_signed, without or [], chain_waits, home, yes, confirm)
     _check(given)
     replica = ReplicaClient(home, chain)
-    chains = wait_for(
-        seconds, lambda: PendingChains(replica, _chains_to_activate(home, chain), seconds, ASKING_SECONDS)
+    chains = deadline.wait_for(
+        lambda: PendingChains(replica, chains_to_activate(home, chain), deadline, ASKING_SECONDS)
     )
     if chains.active and len(chains.addresses) > 1:
         since = "If another signer has used one of their keys since, name that chain explicitly"
         typer.echo(f"{chains.active} of {len(chains.addresses)} chains are already active. {since}")
     if not chains.is_single:
         _check_for_many(given, chains.ready)
-    chains.wait(partial(_require_replicas, without=given.without))
+    chains.ensure(partial(_require_replicas, without=given.without))
     if chains.is_single:
         (history,) = chains.histories.values()
         if history.is_active:
-            _resume_active_chain(ReplicaClient(home, history.key_id), history, given, seconds)
+            _resume_active_chain(ReplicaClient(home, history.key_id), history, given, deadline)
             return
-    chains.wait(partial(_require_rpc, given, time.monotonic() + min(_RPC_RETRY_SECONDS, seconds / 2)))
+    chains.ensure(partial(_require_rpc, given, time.monotonic() + min(_RPC_RETRY_SECONDS, deadline.remaining / 2)))
     if given.above != NOW:
         chains.each(partial(_starting_point, given))  # Report a bad state file before waiting for a node.
-    require_request = partial(_require_request, given, time.monotonic() + ASKING_SECONDS)
+    require_request = partial(_require_request, given, time.monotonic() + ASKING_SECONDS, {})
     chains.wait(require_request)
     points = chains.each(partial(_starting_point, given))
     _warn_about_rpc(chains.histories[chain] for chain in chains.ready)
@@ -238,8 +236,11 @@ def _require_rpc(given: _Options, deadline: float, history: KeyHistory) -> None:
         raise NotYetError("waiting for an endpoint in `rpc` to respond")
 
 
-def _require_request(given: _Options, deadline: float, history: KeyHistory) -> None:
-    """Raise NotYetError while we still expect a node's request to reveal the chain's height."""
+def _require_request(given: _Options, deadline: float, foreign_since: dict[KeyId, float], history: KeyHistory) -> None:
+    """Raise NotYetError while we still expect a node's request to reveal the chain's height.
+
+    `foreign_since` records, across calls, since when each key's node has appeared to be using another signer.
+    """
     if (
         given.above == NOW
         and given.is_unattended
@@ -251,8 +252,12 @@ def _require_request(given: _Options, deadline: float, history: KeyHistory) -> N
             f"heights. Restart the node to let this command continue, or add --confirm {quote(history.chain_id)} if "
             "every other signer was already stopped by then"
         )
-    is_late, is_there = time.monotonic() >= deadline, history.node_count or history.foreign_node
-    # Replicas report the nodes they serve once a second, so `foreign_node` may be older than the request.
+    now = time.monotonic()
+    if history.foreign_node:  # It may only be retrying on another replica, which has yet to report that.
+        deadline = max(deadline, foreign_since.setdefault(history.key_id, now) + ASKING_SECONDS)
+    else:
+        foreign_since.pop(history.key_id, None)
+    is_late, is_there = now >= deadline, history.node_count or history.foreign_node
     if history.is_requesting and (is_late or not history.foreign_node):
         return
     needs_it = given.chain_waits or given.above == NOW
@@ -473,7 +478,7 @@ def _activate(
         members = [member for member in history.members if member not in given.without]
         replica.call(Activate(chain=chain, initial=initial, members=members))
 
-    chains.wait(request_activation)
+    chains.wait(request_activation, "activating")
     for line in summarize_problems(raised.items(), total=len(chains.histories)):
         typer.echo(printable(line))
     chains.wait(_require_active)
@@ -499,10 +504,10 @@ def _requested_height(history: KeyHistory, point: StartingPoint, confirm: str | 
 # --------------------------------------------------------------------------------------- chains that are already active
 
 
-def _resume_active_chain(replica: ReplicaClient, history: KeyHistory, given: _Options, seconds: float) -> None:
+def _resume_active_chain(replica: ReplicaClient, history: KeyHistory, given: _Options, deadline: Deadline) -> None:
     """Raise the guards if another signer has used the key, or unblock a height that was skipped."""
     if history.is_exported:
-        history = _reclaim_key(replica, history, seconds, given.confirm)
+        history = _reclaim_key(replica, history, deadline, given.confirm)
     state = None
     if given.source:
         history, state = _read_state(replica, history, given.source)
@@ -540,12 +545,12 @@ def _resume_active_chain(replica: ReplicaClient, history: KeyHistory, given: _Op
     write_durably(file, render_state(state))
 
     def imported() -> KeyHistory:
-        now = _ask_history(replica, history.key_id, exact=True)
+        now = ask_history(replica, history.key_id, exact=True)
         if file.exists() or now.highest_vote < signed:
             raise NotYetError(now.waiting_for or "some guards have not been raised yet")
         return now
 
-    history = wait_for(seconds, imported, "Do not start a node until this succeeds")
+    history = deadline.wait_for(imported, "Do not start a node until this succeeds")
     typer.echo(f"done: {', '.join(history.signers)} will continue from there")
 
 
@@ -559,12 +564,12 @@ def _read_state(replica: ReplicaClient, in_use: KeyHistory, source: list[str]) -
     except OperatorError:
         for key in replica.served_keys()[1:]:
             with suppress(OperatorError):
-                history = _ask_history(replica, key.id, exact=True)
+                history = ask_history(replica, key.id, exact=True)
                 return history, last_signature(history, source).state
         raise
 
 
-def _reclaim_key(replica: ReplicaClient, history: KeyHistory, seconds: float, confirm: str | None) -> KeyHistory:
+def _reclaim_key(replica: ReplicaClient, history: KeyHistory, deadline: Deadline, confirm: str | None) -> KeyHistory:
     """Resume signing after the state was exported or a conflicting signer was detected."""
     detected, exported = "another signer was detected using this key", "this key was exported to another signer"
     typer.echo(detected if history.is_taken else exported, err=True)
@@ -574,125 +579,13 @@ def _reclaim_key(replica: ReplicaClient, history: KeyHistory, seconds: float, co
     needs_second_replica = replica.call(ReclaimKey()).needs_second_replica
 
     def reclaimed() -> KeyHistory:
-        now = _ask_history(replica, history.key_id)
+        now = ask_history(replica, history.key_id)
         if now.is_exported:
             raise NotYetError(
                 ON_A_SECOND_REPLICA if needs_second_replica else ("some replicas have not been notified yet")
             )
         return now
 
-    history = wait_for(seconds, reclaimed)
+    history = deadline.wait_for(reclaimed)
     typer.echo(f"{', '.join(history.signers)} will resume signing, skipping the first height that the node requests")
     return history
-
-
-# ------------------------------------------------------------------------------------------- chains awaiting activation
-
-
-_Found = TypeVar("_Found")
-
-
-def _ask_history(replica: ReplicaClient, chain: str, *, exact: bool = False) -> KeyHistory:
-    """Query the history of a chain's key in use or, if `exact`, of the key with this ID."""
-    return replica.call(GetKeyHistory(chain=chain, is_exact=exact))
-
-
-def _chains_to_activate(home: str | None, named: str | None) -> list[ChainSummary]:
-    """Return the named chain or else all configured ones, including any that the replica has not loaded yet."""
-    if named is not None:
-        return [ChainSummary(named)]
-    unopened = unopened_keys(home)
-    chains = {chain.chain_id: chain for chain in configured_chains(ReplicaClient(home))}
-    for key_id, cause in unopened.items():
-        if key_id not in chains:
-            chains.setdefault(chain_of(key_id), ChainSummary(chain_of(key_id), waiting_for=str(cause)))
-    return [*chains.values()]
-
-
-class PendingChains:
-    """The chains to activate: either the named chain or all inactive ones.
-
-    A problem with one chain does not delay the others. If there is only one chain, its problem is raised instead.
-
-    Attributes:
-        histories: What the replica knows about each chain.
-        problems: Why each skipped chain was skipped.
-        active: The number of chains that are already active.
-    """
-
-    def __init__(
-        self, replica: ReplicaClient, configured: Sequence[ChainSummary], seconds: float, patience: float
-    ) -> None:
-        """Query the replica about the `configured` chains, raising UnavailableError if it is not running.
-
-        Each wait lasts at most `seconds`. After `patience` seconds, chains that are ready stop waiting for the others.
-        """
-        self._replica, self._seconds, self._patience = replica, seconds, patience
-        self.addresses: Final[dict[KeyId, str]] = {}
-        self.is_single = len(configured) == 1
-        self.histories: dict[KeyId, KeyHistory] = {}
-        self.problems: Final[dict[KeyId, str]] = {}
-        for chain in configured:
-            try:
-                history = _ask_history(self._replica, chain.chain_id)
-            except OperatorError as error:
-                # The replica does not serve this chain, perhaps due to a configuration error. Its status has the
-                # reason.
-                key_id = key_named(chain.chain_id)
-                self._leave_out(key_id, OperatorError(chain.waiting_for or str(error)))
-                self.addresses[key_id] = chain.address
-            else:
-                # The replica responds with the key ID, which may have a suffix that the status omits.
-                self.histories[history.key_id], self.addresses[history.key_id] = history, chain.address
-        self.active = sum(history.is_active for history in self.histories.values())
-        if not self.is_single:
-            self.histories = {chain: history for chain, history in self.histories.items() if not history.is_active}
-            self.is_single = len(self.histories) == 1 and not self.problems
-
-    @property
-    def ready(self) -> list[KeyId]:
-        return [chain for chain in self.histories if chain not in self.problems]
-
-    def each(self, do: Callable[[KeyHistory], _Found]) -> dict[KeyId, _Found]:
-        """Call `do` for every ready chain, skipping any for which it raises OperatorError."""
-        found: dict[KeyId, _Found] = {}
-        for chain in self.ready:
-            try:
-                found[chain] = do(self.histories[chain])
-            except OperatorError as error:
-                self._leave_out(chain, error)
-        return found
-
-    def wait(self, require: Callable[[KeyHistory], None]) -> None:
-        """Poll each chain until `require` stops raising NotYetError, skipping any that time out."""
-        deadline, waiting = time.monotonic() + self._patience, self.ready
-        reasons: dict[KeyId, str] = {}
-
-        def poll() -> None:
-            is_late = time.monotonic() >= deadline
-            for chain in tuple(waiting):
-                try:
-                    self.histories[chain] = _ask_history(self._replica, chain)
-                    require(self.histories[chain])
-                except NotYetError as wait:
-                    reasons[chain] = str(wait)
-                    continue
-                except OperatorError as error:
-                    self._leave_out(chain, error)
-                waiting.remove(chain)
-                reasons.pop(chain, None)
-            # Limit how long the ready chains wait for the others.
-            if waiting and not (is_late and len(waiting) < len(self.ready)):
-                raise NotYetError(most_common(reasons))
-
-        try:
-            wait_for(self._seconds, poll)
-        except UnavailableError:
-            if self.is_single or not reasons:
-                raise
-        self.problems.update({chain: reasons.get(chain, "") for chain in waiting})
-
-    def _leave_out(self, key_id: KeyId, why: OperatorError) -> None:
-        if self.is_single:
-            raise why
-        self.problems[key_id] = str(why)

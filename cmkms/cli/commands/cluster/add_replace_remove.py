@@ -21,7 +21,7 @@ from cmkms.cli.open_chains import require_active, require_open
 from cmkms.cli.options import HomeDir, Timeout, Yes, argument, parse_given
 from cmkms.cli.replica_client import ReplicaClient, ask_status
 from cmkms.cli.terminal import confirm, printable
-from cmkms.cli.waiting import STEP_SECONDS, NotYetError, wait_for
+from cmkms.cli.waiting import STEP_SECONDS, Deadline, NotYetError
 from cmkms.config.model import Peer
 from cmkms.config.syntax import parse_peer, parse_replica_id
 from cmkms.config.value_sources import SERVICE_HOME
@@ -58,6 +58,7 @@ def add(
 
     With key shares, you can also pass the entries of current members to approve them as share holders on this host.
     """
+    deadline = Deadline(seconds)
     new = {peer.id: peer for peer in map(_parse_line, line)}
     replica = ReplicaClient(home)
     cluster, chains = _find_members(home, changing=new)
@@ -71,22 +72,22 @@ def add(
     if joining:
         require_active(home, {*map(chain_of, cluster.members)}, distrusted=joining)
     confirm("Continue?", yes=yes)
-    _save_peers(replica, cluster, new, (), seconds)
+    _save_peers(replica, cluster, new, (), deadline)
     if _was_removed(cluster):
         raise OperatorError(f"{cluster.me} is now connected to {', '.join(new)}, but {_describe_removed(cluster)}")
     if joining:
         for chain in chains:
-            _show_key(chain, joining, seconds)
+            _show_key(chain, joining, deadline)
     request = PlanChange(members=[f"+{name}" for name in new], identities={one: new[one].identity.hex() for one in new})
-    approve(chains, lambda _: request, seconds)
+    approve(chains, lambda _: request, deadline)
 
 
-def _show_key(replica: ReplicaClient, new: Collection[str], seconds: float) -> None:
+def _show_key(replica: ReplicaClient, new: Collection[str], deadline: Deadline) -> None:
     """Print the command that authorizes a new replica to accept a share.
 
     A replica accepts a share only of the public key that its own operator entered.
     """
-    if (served := wait_for(seconds, replica.served_keys)[0]).in_shares:
+    if (served := deadline.wait_for(replica.served_keys)[0]).in_shares:
         chain, key = replica.chain or served.chain_id, replica.call(GetShares()).pub_key
         typer.echo(
             f"{', '.join(new)} will accept a share only if the public key was entered on that host. If it was not, "
@@ -106,6 +107,7 @@ def renew_guard(
     Fix the underlying cause, start the replica, and run this on its host. A guard is replaced only if this replica or a
     peer reports a problem with it.
     """
+    deadline = Deadline(seconds)
     name = parse_given("ID", member, parse_replica_id)
     cluster, chains = _find_members(home, changing=())
     lost = {key: why[name] for key, why in cluster.guard_problems.items() if name in why}
@@ -131,11 +133,11 @@ def renew_guard(
 
     # Discarding a guard restarts the replica, which clears its approvals, so approve only after the last one.
     for key, key_id in zip(keys, lost, strict=True):
-        if is_here and wait_for(seconds, partial(_has_old_guard, key, key_id, name)):
-            wait_for(seconds, partial(key.call, RenewGuard(member=name)))
-        wait_for(seconds, partial(_require_new_guard, key, key_id, name), "Run this command again")
+        if is_here and deadline.wait_for(partial(_has_old_guard, key, key_id, name)):
+            deadline.wait_for(partial(key.call, RenewGuard(member=name)))
+        deadline.wait_for(partial(_require_new_guard, key, key_id, name), "Run this command again")
     affected = [chain for chain in chains if chain.chain in {*map(chain_of, lost)}]
-    approve(affected, lambda key: PlanChange(members=[f"+{name}"]) if key.id in lost else None, seconds)
+    approve(affected, lambda key: PlanChange(members=[f"+{name}"]) if key.id in lost else None, deadline)
 
 
 def _would_rejoin(key: ReplicaClient, name: str) -> bool:
@@ -177,6 +179,7 @@ def remove(
 
     Run this on a replica that will remain, and stop the removed replicas once it has finished.
     """
+    deadline = Deadline(seconds)
     removed = {parse_given("ID", name, parse_replica_id) for name in member}
     replica = ReplicaClient(home)
     cluster, chains = _find_members(home, changing=removed, leaving=removed)
@@ -192,8 +195,8 @@ def remove(
         typer.echo(f"{chain:<12} remaining members: {', '.join(name for name in members if name not in removed)}")
     has_relay = any(link.relay for chain in ask_status(home).chains for link in chain.connections)
     confirm("Continue?", yes=yes)
-    approve(chains, lambda _: PlanChange(members=[f"!{name}" for name in removed]), seconds)
-    _save_peers(replica, _with_current_keys(replica.call(GetMachines()), _current_keys(chains)), {}, removed, seconds)
+    approve(chains, lambda _: PlanChange(members=[f"!{name}" for name in removed]), deadline)
+    _save_peers(replica, _with_current_keys(replica.call(GetMachines()), _current_keys(chains)), {}, removed, deadline)
     typer.echo(f"Now stop {', '.join(sorted(removed))} and delete the key from each removed host.")
     if has_relay:
         typer.echo("Then delete each removed replica from the relay's `replica` setting and restart the relay.")
@@ -300,7 +303,11 @@ def _is_running(peer: Peer, members: Mapping[str, str], problems: Collection[str
 
 
 def _save_peers(
-    replica: ReplicaClient, cluster: MachinesReply, new: Mapping[str, Peer], removed: Collection[str], seconds: float
+    replica: ReplicaClient,
+    cluster: MachinesReply,
+    new: Mapping[str, Peer],
+    removed: Collection[str],
+    deadline: Deadline,
 ) -> None:
     """Set the replica's peer list to the current members plus `new` and minus `removed`.
 
@@ -315,4 +322,4 @@ def _save_peers(
         if replica.call(GetMachines()).peers != wanted:
             raise NotYetError("this replica is still loading the new peer list")
 
-    wait_for(seconds, require_loaded)
+    deadline.wait_for(require_loaded)

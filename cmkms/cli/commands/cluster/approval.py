@@ -8,7 +8,8 @@ hosts, and a new host receives the other keys only after it has joined the roste
 from __future__ import annotations
 
 import time
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Collection, Sequence
+from functools import cache
 from typing import Final, NamedTuple
 
 import typer
@@ -16,7 +17,7 @@ from msgspec.structs import replace
 
 from cmkms.cli.replica_client import ReplicaClient
 from cmkms.cli.terminal import printable
-from cmkms.cli.waiting import NotYetError, WaitAbortedError, wait_for
+from cmkms.cli.waiting import Deadline, NotYetError, WaitAbortedError
 from cmkms.core.errors import OperatorError
 from cmkms.core.votes.names import ChainId, KeyId
 from cmkms.replica.control.replies import (
@@ -44,7 +45,7 @@ _CONTINUE: Final = (
 def approve(
     chains: Sequence[ReplicaClient],
     request: Callable[[ServedKey], PlanChange | None],
-    seconds: float,
+    deadline: Deadline,
     confirmed: PlanReply | None = None,
 ) -> None:
     """Approve a change on the local replica, and wait until it applies to every current or pending key.
@@ -52,7 +53,7 @@ def approve(
     Args:
         chains: A client for each chain.
         request: Returns the change for a key, or None to skip the key.
-        seconds: Timeout.
+        deadline: The command's deadline.
         confirmed: A plan that the operator has reviewed. Its key gets exactly this change or none at all.
 
     Raises:
@@ -63,9 +64,13 @@ def approve(
 
     def advance() -> None:
         reasons: list[str] = []
-        for change in tuple(unfinished):
+        unreachable = cache(lambda: chains[0].call(GetMachines()).unreachable)
+        for change in deadline.each_chain(tuple(unfinished), "changing"):
             try:
                 change.advance()
+            except _NotApprovedError as wait:
+                causes = (f"{member}: {unreachable()[member]}" for member in wait.joining if member in unreachable())
+                reasons.append("; ".join((str(wait), *causes)))
             except NotYetError as wait:
                 reasons.append(str(wait))
             else:
@@ -73,7 +78,15 @@ def approve(
         if unfinished:
             raise NotYetError("; ".join(dict.fromkeys(reasons)))
 
-    wait_for(seconds, advance, _CONTINUE)
+    deadline.wait_for(advance, _CONTINUE)
+
+
+class _NotApprovedError(NotYetError):
+    """The replica cannot approve the change yet, often because it cannot reach one of the `joining` replicas."""
+
+    def __init__(self, cause: OperatorError, *, joining: Collection[str]) -> None:
+        super().__init__(cause)
+        self.joining = joining
 
 
 class _ChainChange:
@@ -180,9 +193,7 @@ class _KeyChange:
         except OperatorError as error:
             if self._confirmed:
                 raise
-            unreachable, new = self._replica.call(GetMachines()).unreachable, self._request.identities or {}
-            reasons = [str(error), *(f"{member}: {unreachable[member]}" for member in new if member in unreachable)]
-            raise NotYetError("; ".join(reasons)) from None
+            raise _NotApprovedError(error, joining=self._request.identities or ()) from None
         if plan.has_effect and plan.approvals > 1 and not self._confirmed:
             members = ", ".join(plan.former_members)
             typer.echo(f"{self._replica.chain:<12} run this command on {plan.approvals} of {members}")

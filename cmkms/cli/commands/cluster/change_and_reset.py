@@ -16,6 +16,7 @@ from cmkms.cli.open_chains import open_chain
 from cmkms.cli.options import ChainAgain, HomeDir, OnlyChain, Timeout, Yes, flag
 from cmkms.cli.replica_client import ReplicaClient
 from cmkms.cli.terminal import confirm, confirm_by_chain_id
+from cmkms.cli.waiting import Deadline
 from cmkms.config.ids import chain_named
 from cmkms.core.errors import OperatorError
 from cmkms.replica.control.replies import (
@@ -47,8 +48,9 @@ def change(
     replicas are running. The nodes stay connected, and signing pauses briefly. The change continues even if you
     interrupt the command.
     """
+    deadline = Deadline(seconds)
     if shares:
-        split_keys(home, chain, seconds, yes=yes, plan_only=plan_only)
+        split_keys(home, chain, deadline, yes=yes, plan_only=plan_only)
         return
     replica = open_chain(home, chain)
     in_use, *others = replica.served_keys()
@@ -74,7 +76,7 @@ def change(
     if plan_only:
         return
     confirm("Continue?", yes=yes)
-    approve([ReplicaClient(home, in_use.id)], request, seconds, confirmed=plan)
+    approve([ReplicaClient(home, in_use.id)], request, deadline, confirmed=plan)
 
 
 def reset_watermark(
@@ -94,6 +96,7 @@ def reset_watermark(
     Run the same command on every replica while all of them are running. The guards are reset together after the last
     approval.
     """
+    deadline = Deadline(seconds)
     replica = open_chain(home, chain)
     plan = replica.call(PlanChange(lower_to=height))
     replica.chain = name = chain_named(plan.key_id)
@@ -109,7 +112,7 @@ def reset_watermark(
             "changed. If the chain really was reset, stop its old nodes and try again"
         )
     approve(
-        [replica], lambda key: PlanChange(lower_to=height) if key.height > height else None, seconds, confirmed=plan
+        [replica], lambda key: PlanChange(lower_to=height) if key.height > height else None, deadline, confirmed=plan
     )
 
 

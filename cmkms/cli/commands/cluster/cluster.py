@@ -36,7 +36,7 @@ from cmkms.cli.home_setup import (
 from cmkms.cli.options import HomeDir, StatusAddr, Timeout, argument, flag, parse_given, takes_settings
 from cmkms.cli.replica_client import ReplicaClient, ask_status
 from cmkms.cli.terminal import printable
-from cmkms.cli.waiting import NotYetError, wait_for
+from cmkms.cli.waiting import Deadline, NotYetError
 from cmkms.common.hardening import harden_process
 from cmkms.config.files import is_missing
 from cmkms.config.ids import key_named
@@ -254,7 +254,7 @@ def wait(
             raise NotYetError("; ".join(obstacles))
         return status
 
-    status = wait_for(seconds, able_to_sign)
+    status = Deadline(seconds).wait_for(able_to_sign)
     if status.chains:
         print_can_sign(status)
     else:
@@ -287,7 +287,7 @@ def handover(
             raise NotYetError("no new leader has been elected yet")
         return status
 
-    status = wait_for(_HANDOVER_SECONDS, with_new_leader)
+    status = Deadline(_HANDOVER_SECONDS).wait_for(with_new_leader)
     typer.echo(can_sign_sentence(status))
 
 

@@ -15,7 +15,7 @@ from cmkms.cli.commands.cluster.approval import approve
 from cmkms.cli.open_chains import open_chain
 from cmkms.cli.replica_client import ReplicaClient, ask_status
 from cmkms.cli.terminal import confirm, printable
-from cmkms.cli.waiting import NotYetError, wait_for
+from cmkms.cli.waiting import Deadline, NotYetError
 from cmkms.config.load import load_running_config
 from cmkms.config.value_sources import Flags
 from cmkms.core.errors import ConfigError, OperatorError
@@ -35,7 +35,7 @@ _RESTART_SECONDS: Final = 10.0
 """How long a replica may be offline while the same command, run on its host, restarts it."""
 
 
-def split_keys(home: str | None, chain: str | None, seconds: float, *, yes: bool, plan_only: bool) -> None:
+def split_keys(home: str | None, chain: str | None, deadline: Deadline, *, yes: bool, plan_only: bool) -> None:
     """Split the key in use and any whole key that may succeed it, then list the copies to delete."""
     replica = open_chain(home, chain)
     in_use, *others = replica.served_keys()
@@ -44,7 +44,7 @@ def split_keys(home: str | None, chain: str | None, seconds: float, *, yes: bool
     if not whole:
         if _needs_threshold(replica) and not plan_only:
             confirm(f"A previous key split for chain {chain} was interrupted. Finish it?", yes=yes)
-            _adopt_threshold(ReplicaClient(home, chain), seconds)
+            _adopt_threshold(ReplicaClient(home, chain), deadline)
             return
         raise OperatorError(f"the key for chain {chain} is already split into shares; see `cmkms shares show`")
     before = [replica.for_key(key).call(GetShares()) for key in whole]
@@ -64,14 +64,13 @@ def split_keys(home: str | None, chain: str | None, seconds: float, *, yes: bool
     if plan_only:
         return
     confirm("Continue?", yes=yes)
-    status = wait_for(
-        min(seconds, _RESTART_SECONDS), partial(_status_with_all_online, home), "All replicas must be running"
-    )
+    restart = Deadline(min(round(deadline.remaining, 1), _RESTART_SECONDS))
+    status = restart.wait_for(partial(_status_with_all_online, home), "All replicas must be running")
     if any(info.needs_reopening for info in before):
         replica.call(Reopen())
     # Split one key at a time, because the restart that follows a split would interrupt the next one.
-    *_, done = [_split(replica.for_key(key), seconds) for key in whole]
-    _adopt_threshold(ReplicaClient(home, chain), seconds)
+    *_, done = [_split(replica.for_key(key), deadline) for key in whole]
+    _adopt_threshold(ReplicaClient(home, chain), deadline)
     typer.echo(f"done: {done.threshold} of {len(done.holders)} replicas are needed to sign")
     elsewhere = {b64decode(other.pub_key.value).hex() for other in status.chains if other.chain_id != chain}
     if any(info.pub_key in elsewhere for info in before):
@@ -90,7 +89,7 @@ def _status_with_all_online(home: str | None) -> NodeStatus:
     return status
 
 
-def _split(key: ReplicaClient, seconds: float) -> SharesReply:
+def _split(key: ReplicaClient, deadline: Deadline) -> SharesReply:
     """Request the split of one key, repeating the request if the replica restarts, and return the result."""
     refusal: OperatorError | None = None
 
@@ -106,7 +105,7 @@ def _split(key: ReplicaClient, seconds: float) -> SharesReply:
             raise NotYetError(info.waiting_for or refusal or "the new shares are being generated")
         return info
 
-    return wait_for(seconds, order, "Check the progress with `cmkms shares show`")
+    return deadline.wait_for(order, "Check the progress with `cmkms shares show`")
 
 
 def _needs_threshold(replica: ReplicaClient) -> bool:
@@ -115,7 +114,7 @@ def _needs_threshold(replica: ReplicaClient) -> bool:
     return any(key.call(GetProgress()).quorum_size < key.call(GetShares()).threshold for key in keys)
 
 
-def _adopt_threshold(replica: ReplicaClient, seconds: float) -> None:
+def _adopt_threshold(replica: ReplicaClient, deadline: Deadline) -> None:
     """Raise the guards' quorum to the threshold of the new shares.
 
     This is automatic for an initial roster, but a roster that resulted from a membership change has its quorum fixed by
@@ -126,10 +125,10 @@ def _adopt_threshold(replica: ReplicaClient, seconds: float) -> None:
         if not all(key.in_shares for key in replica.served_keys() if key.is_current):
             raise NotYetError("this replica is loading its share")
 
-    wait_for(seconds, require_loaded)
+    deadline.wait_for(require_loaded)
     if _needs_threshold(replica):
         request = PlanChange(members=replica.call(GetProgress()).members, threshold=replica.call(GetShares()).threshold)
-        approve([replica], lambda key: request if key.is_current else None, seconds)
+        approve([replica], lambda key: request if key.is_current else None, deadline)
 
 
 def _removal_steps(home: str | None, key_ids: Collection[str]) -> list[str]:

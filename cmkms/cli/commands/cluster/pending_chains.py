@@ -1,0 +1,153 @@
+"""Take many chains through the stages of `cmkms cluster activate` together, leaving out those that have a problem."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Sequence
+from typing import Final, TypeVar
+
+from cmkms.cli.open_chains import unopened_keys
+from cmkms.cli.replica_client import ReplicaClient
+from cmkms.cli.tables import most_common
+from cmkms.cli.terminal import CommandClock
+from cmkms.cli.waiting import Deadline, NotYetError
+from cmkms.config.ids import key_named
+from cmkms.core.errors import OperatorError, UnavailableError
+from cmkms.core.votes.names import KeyId, chain_of
+from cmkms.replica.control.compat import ChainSummary, configured_chains
+from cmkms.replica.control.replies import KeyHistory
+from cmkms.replica.control.requests import GetKeyHistory
+
+_RESUME: Final = "Run the command again to resume, with a longer --timeout if necessary"
+
+_Found = TypeVar("_Found")
+
+
+def ask_history(replica: ReplicaClient, chain: str, *, exact: bool = False) -> KeyHistory:
+    """Query the history of a chain's key in use or, if `exact`, of the key with this ID."""
+    return replica.call(GetKeyHistory(chain=chain, is_exact=exact))
+
+
+def chains_to_activate(home: str | None, named: str | None) -> list[ChainSummary]:
+    """Return the named chain or else all configured ones, including any that the replica has not loaded yet."""
+    if named is not None:
+        return [ChainSummary(named)]
+    unopened = unopened_keys(home)
+    chains = {chain.chain_id: chain for chain in configured_chains(ReplicaClient(home))}
+    for key_id, cause in unopened.items():
+        if key_id not in chains:
+            chains.setdefault(chain_of(key_id), ChainSummary(chain_of(key_id), waiting_for=str(cause)))
+    return [*chains.values()]
+
+
+class PendingChains:
+    """The chains to activate: either the named chain or all inactive ones.
+
+    A problem with one chain does not delay the others. If there is only one chain, its problem is raised instead.
+
+    Attributes:
+        histories: What the replica knows about each chain.
+        problems: Why each skipped chain was skipped.
+        active: The number of chains that are already active.
+    """
+
+    def __init__(
+        self, replica: ReplicaClient, configured: Sequence[ChainSummary], deadline: Deadline, patience: float
+    ) -> None:
+        """Query the replica about the `configured` chains, raising UnavailableError if it is not running.
+
+        The chains that are ready go on without the others once none of those has made progress for `patience` seconds.
+        """
+        self._replica, self._deadline, self._patience = replica, deadline, patience
+        self.addresses: Final[dict[KeyId, str]] = {}
+        self.is_single = len(configured) == 1
+        self.histories: dict[KeyId, KeyHistory] = {}
+        self.problems: Final[dict[KeyId, str]] = {}
+        for chain in deadline.each_chain(configured, "checking"):
+            try:
+                history = ask_history(self._replica, chain.chain_id)
+            except OperatorError as error:
+                # The replica does not serve this chain, perhaps due to a configuration error. Its status has the
+                # reason.
+                key_id = key_named(chain.chain_id)
+                self._leave_out(key_id, OperatorError(chain.waiting_for or str(error)))
+                self.addresses[key_id] = chain.address
+            else:
+                # The replica responds with the key ID, which may have a suffix that the status omits.
+                self.histories[history.key_id], self.addresses[history.key_id] = history, chain.address
+        self.active = sum(history.is_active for history in self.histories.values())
+        if not self.is_single:
+            self.histories = {chain: history for chain, history in self.histories.items() if not history.is_active}
+            self.is_single = len(self.histories) == 1 and not self.problems
+
+    @property
+    def ready(self) -> list[KeyId]:
+        return [chain for chain in self.histories if chain not in self.problems]
+
+    def each(self, do: Callable[[KeyHistory], _Found]) -> dict[KeyId, _Found]:
+        """Call `do` for every ready chain, skipping any for which it raises OperatorError."""
+        found: dict[KeyId, _Found] = {}
+
+        def do_all() -> None:
+            for chain in self._deadline.each_chain([one for one in self.ready if one not in found], "checking"):
+                try:
+                    found[chain] = do(self.histories[chain])
+                except OperatorError as error:
+                    self._leave_out(chain, error)
+
+        self._deadline.wait_for(do_all, _RESUME)
+        return found
+
+    def ensure(self, require: Callable[[KeyHistory], None]) -> None:
+        """Like `wait`, but do not query the replica again about a chain that already satisfies `require`."""
+        self._poll(
+            [chain for chain in self.ready if not _satisfies(self.histories[chain], require)], require, "checking"
+        )
+
+    def wait(self, require: Callable[[KeyHistory], None], doing: str = "checking") -> None:
+        """Poll each chain until `require` stops raising NotYetError, skipping any that time out."""
+        self._poll(self.ready, require, doing)
+
+    def _poll(self, waiting: list[KeyId], require: Callable[[KeyHistory], None], doing: str) -> None:
+        progressed_at = CommandClock.now()
+        patience = min(self._patience, self._deadline.remaining / 2)  # Leave time to activate the others.
+        reasons: dict[KeyId, str] = {}
+
+        def poll() -> None:
+            nonlocal progressed_at
+            is_late = CommandClock.now() >= progressed_at + patience
+            for chain in self._deadline.each_chain(tuple(waiting), doing):
+                try:
+                    self.histories[chain] = ask_history(self._replica, chain)
+                    require(self.histories[chain])
+                except NotYetError as wait:
+                    reasons[chain] = str(wait)
+                    continue
+                except OperatorError as error:
+                    self._leave_out(chain, error)
+                waiting.remove(chain)
+                reasons.pop(chain, None)
+                progressed_at, is_late = CommandClock.now(), False
+            if len(waiting) == len(self.ready) > 0:
+                raise NotYetError(most_common(reasons))
+            if waiting and not is_late:
+                raise NotYetError(f"{len(waiting)} of {len(self.ready)} chains: {most_common(reasons)}")
+
+        try:
+            self._deadline.wait_for(poll, "" if self.is_single else _RESUME)
+        except UnavailableError:
+            if self.is_single or reasons.keys() != {*waiting}:
+                raise
+        self.problems.update(reasons)
+
+    def _leave_out(self, key_id: KeyId, why: OperatorError) -> None:
+        if self.is_single:
+            raise why
+        self.problems[key_id] = str(why)
+
+
+def _satisfies(history: KeyHistory, require: Callable[[KeyHistory], None]) -> bool:
+    try:
+        require(history)
+    except (NotYetError, OperatorError):
+        return False
+    return True

@@ -1,0 +1,83 @@
+"""`--timeout` limits a whole command, not counting its prompts, and a long command reports its progress."""
+
+from types import SimpleNamespace
+
+import pytest
+import typer
+
+from cmkms.cli import terminal, waiting
+from cmkms.cli.waiting import Deadline, NotYetError
+from cmkms.core.errors import UnavailableError
+from tests.unit.signing.fakes import ManualClock
+
+
+@pytest.fixture
+def clock(monkeypatch):
+    clock = ManualClock()
+    for module in (terminal, waiting):
+        monkeypatch.setattr(module, "time", SimpleNamespace(monotonic=lambda: clock.now, sleep=clock.advance))
+    return clock
+
+
+def until(clock, seconds):
+    def attempt():
+        if clock.now < seconds:
+            raise NotYetError("not yet")
+
+    return attempt
+
+
+def visit(deadline, clock, chains, seconds_each):
+    for _ in deadline.each_chain(range(chains), "checking"):
+        clock.advance(seconds_each)
+
+
+def test_consecutive_waits_share_the_timeout(clock):
+    deadline = Deadline(10)
+    deadline.wait_for(until(clock, 7))
+    with pytest.raises(UnavailableError, match="timed out after 10 s: not yet"):
+        deadline.wait_for(until(clock, 14))
+    assert clock.now == pytest.approx(10, abs=0.2)
+
+
+def test_time_at_a_prompt_does_not_count(clock, monkeypatch):
+    monkeypatch.setattr(typer, "confirm", lambda *_, **__: clock.advance(600) or True)
+    deadline = Deadline(10)
+    terminal.confirm("Continue?", yes=False)
+    assert deadline.remaining == pytest.approx(10)
+
+
+def test_pass_over_many_chains_is_cut_short_and_shows_progress(clock, capsys):
+    deadline = Deadline(3)
+    with pytest.raises(UnavailableError, match=r"timed out after 3 s: checking chain 13 of 250\. Run it again"):
+        deadline.wait_for(lambda: visit(deadline, clock, 250, 0.25), "Run it again")
+    assert capsys.readouterr().err.splitlines() == ["checking chain 5 of 250", "checking chain 9 of 250"]
+
+
+def test_timeout_keeps_the_reason_from_the_last_complete_pass(clock):
+    deadline = Deadline(3)
+
+    def attempt():
+        visit(deadline, clock, 4, 0.1)
+        raise NotYetError("kms-2 is offline")
+
+    with pytest.raises(UnavailableError, match="timed out after 3 s: kms-2 is offline"):
+        deadline.wait_for(attempt)
+
+
+def test_zero_timeout_still_makes_one_silent_attempt(clock, capsys):
+    deadline = Deadline(0)
+    deadline.wait_for(lambda: visit(deadline, clock, 1, 0.01))
+    assert (clock.now, capsys.readouterr().err) == (0.01, "")
+
+
+def test_slow_polls_leave_the_replica_as_much_time_again(clock):
+    begun = []
+
+    def attempt():
+        begun.append(clock.now)
+        clock.advance(0.5)
+        until(clock, 2)()
+
+    Deadline(10).wait_for(attempt)
+    assert begun == [0, 1, 2]
