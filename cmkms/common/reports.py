@@ -21,7 +21,7 @@ SignResult = Literal["signed", "replayed", "refused", "gone"]
 
 
 MAX_REPORTED: Final = 64
-"""Upper bound on the requests in a replica's once-a-second report. A chain generates about three per block."""
+"""Upper bound on the requests in one report. A replica with more sends several reports."""
 
 
 class NodeSeen(Struct, frozen=True):

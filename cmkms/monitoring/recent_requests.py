@@ -72,7 +72,7 @@ class RecentRequests:
         """The replicas on which a guard's write has failed."""
         self._complete_since = clock()
         """The Unix time since which this replica has heard of every request."""
-        self._unsent: deque[tuple[SignEvent, float]] = deque(maxlen=MAX_REPORTED)
+        self._unsent: deque[tuple[SignEvent, float]] = deque()
         self._unsent_stalls: dict[ChainId, tuple[Finding, float, float]] = {}
         self._unsent_write = 0.0
         self._peer_ages: dict[str, tuple[float, ...]] = {}
@@ -145,11 +145,11 @@ class RecentRequests:
                 votes.skip_unseen()
 
     def take_unsent(self) -> tuple[tuple[SignEvent, ...], Delays | None]:
-        """Return the local requests and the delays, if there are any, that the peers have not been told about."""
+        """Return the next report for the peers: up to `MAX_REPORTED` local requests, and the delays, if any."""
         now = self._clock()
-        events = tuple(event for event, _ in self._unsent)
+        requests = [self._unsent.popleft() for _ in range(min(len(self._unsent), MAX_REPORTED))]
         delays = Delays(
-            tuple(_age(now, when) for _, when in self._unsent),
+            tuple(_age(now, when) for _, when in requests),
             tuple(
                 StallReport(chain_id, *finding, seconds, _age(now, when))
                 for chain_id, (finding, seconds, when) in self._unsent_stalls.items()
@@ -157,9 +157,12 @@ class RecentRequests:
             self._unsent_write,
             self._me in self.failed_disks,
         )
-        self._unsent.clear()
         self._unsent_stalls, self._unsent_write = {}, 0.0
-        return events, None if delays == Delays() else delays
+        return tuple(event for event, _ in requests), None if delays == Delays() else delays
+
+    @property
+    def has_unsent(self) -> bool:
+        return bool(self._unsent)
 
     def evidence(self, chain_id: ChainId) -> Evidence:
         requests = self.requests(chain_id)

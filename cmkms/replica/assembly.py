@@ -136,10 +136,12 @@ def _has_shares(replica: Replica) -> bool:
 
 
 def _report_requests(replica: Replica, network: PeerNetwork, ports: Ports) -> None:
+    """Send the peers every request since the last call. They would count an omitted precommit as a missed block."""
     network.write_contacts()
     events, delays = ports.recent.take_unsent()
     report = Report(ports.recent.sync_seconds[replica.others.me], events)
-    for member in replica.others.names:
-        if delays is not None:
-            network.send(member, DelayReport(delays))
-        network.send(member, report)
+    for message in (report,) if delays is None else (DelayReport(delays), report):
+        for member in replica.others.names:
+            network.send(member, message)
+    if ports.recent.has_unsent:
+        ports.environment.call_soon(partial(_report_requests, replica, network, ports))

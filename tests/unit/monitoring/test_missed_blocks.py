@@ -3,7 +3,7 @@
 import pytest
 
 from cmkms.cluster.peers.messages import DelayReport, decode, encode
-from cmkms.common.reports import MissCause, SignEvent
+from cmkms.common.reports import MAX_REPORTED, MissCause, SignEvent
 from cmkms.monitoring.miss_causes import code_of, describe
 from cmkms.monitoring.on_chain import Block, Presence, combine_blocks
 from cmkms.monitoring.recent_requests import RecentRequests
@@ -205,3 +205,13 @@ def test_block_counts_as_signed_if_any_of_the_validators_keys_signed_it():
 def test_each_cause_has_its_own_remedy(cause):
     assert search(describe(cause, ""))[0].code == code_of(cause)
     assert "doctor" not in remedy_for(code_of(cause))
+
+
+def test_peer_hears_of_every_request_when_they_exceed_one_report():
+    world = World(has_sentry=False).sign(1)
+    heights = range(FIRST + 1, FIRST + 1 + 3 * MAX_REPORTED)
+    for height in heights:
+        world.ask(height)
+    while world.b.has_unsent:
+        world.poll()
+    assert (world.votes.precommitted, world.votes.tally(None)) == (heights[-1], (0, 100))
