@@ -48,7 +48,7 @@ from cmkms.replica.daemon.node_connections import NodeConnections
 from cmkms.replica.daemon.rotated_key_writer import KeyKeeper
 from cmkms.replica.daemon.servers import Servers
 from cmkms.replica.daemon.shutdown import Lifecycle
-from cmkms.replica.daemon.startup import load_keys, require_a_chain, starting
+from cmkms.replica.daemon.startup import load_keys, remove_unfinished_writes, require_a_chain, starting
 from cmkms.replica.daemon.status import StatusReporter
 from cmkms.replica.daemon.system_ports import Schedule, system_ports
 from cmkms.replica.doctor.home import check_home
@@ -109,6 +109,7 @@ def run(config: NodeConfig, never_signed: frozenset[str], load: Callable[[], Nod
     served: Mapping[KeyId, LoadedKey] = {}
     handlers = {number: signal.getsignal(number) for number in (signal.SIGTERM, signal.SIGINT, signal.SIGHUP)}
     try:
+        remove_unfinished_writes(config.home)
         while True:
             keys, errors = load_keys(config, never_signed, log, served)
             with asyncio.Runner(loop_factory=uvloop.new_event_loop) as runner:

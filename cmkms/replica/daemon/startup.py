@@ -1,13 +1,14 @@
-"""Load the key and key shares of every configured chain before the event loop starts."""
+"""Tidy up the home, and load the key and key shares of every configured chain, before the event loop starts."""
 
 from __future__ import annotations
 
 import time
 from collections.abc import Container, Mapping, Sized
-from contextlib import AbstractContextManager
+from contextlib import AbstractContextManager, suppress
 from typing import Final
 
 from cmkms.common.systemd import notify
+from cmkms.config.home import Home
 from cmkms.config.model import NodeConfig
 from cmkms.core.errors import CmkmsError, OperatorError, RefusedError, UnavailableError, needs_operator
 from cmkms.core.votes.names import KeyId
@@ -27,6 +28,13 @@ from cmkms.signing.shares.store import ShareStore
 _MORE_TIME: Final = "EXTEND_TIMEOUT_USEC=30000000"
 """Extends systemd's startup timeout by 30 s. Sent per chain, since an unresponsive key store can take 20 s."""
 _SHARES_RETRY_SECONDS: Final = 2.0
+
+
+def remove_unfinished_writes(home: Home) -> None:
+    """Delete the temporary files that a killed process left in `data/`. The caller must hold the home's lock."""
+    with suppress(OSError):
+        for path in home.data_dir.rglob(f".*.{'[0-9a-f]' * 16}.tmp"):  # See `cmkms.core.files.write_durably`.
+            path.unlink()
 
 
 def load_keys(

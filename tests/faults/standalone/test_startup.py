@@ -8,6 +8,7 @@ from pathlib import Path
 
 import pytest
 
+from cmkms.core.files import make_private_dir, write_durably
 from cmkms.replica.doctor.home import untrusted_file_system
 from judge.wire import PingReply, PingRequest, PubKeyReply, PubKeyRequest, SignVoteRequest
 from tests.support.standalone_replica import CHAIN, KEY, OTHER, Replica, signs, vote
@@ -44,6 +45,19 @@ class TestBeforeActivation:
         status = await replica.chain_status()
         assert status["guard"]["state"] == "unborn"
         assert status["waiting_for"] == line["waiting_for"]
+
+
+async def test_temporary_files_of_a_killed_process_are_removed(replica, monkeypatch):
+    target = replica.home / "data" / CHAIN / "last_released.json"
+    make_private_dir(target.parent)
+    with monkeypatch.context() as killed:
+        killed.setattr(Path, "rename", lambda *_: None)
+        write_durably(target, b"{}")
+    (leftover,) = target.parent.iterdir()
+    unrelated = replica.home / "data" / ".notes.tmp"
+    unrelated.touch(0o600)
+    await replica.start()
+    assert (leftover.exists(), unrelated.exists()) == (False, True)
 
 
 class TestSeveralChains:
