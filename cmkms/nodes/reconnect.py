@@ -1,7 +1,7 @@
 """Maintain a connection to one validator address, reconnecting whenever it ends.
 
-There is no backoff, because a starting node requests the public key once, waits 3 s and exits if no signer has
-connected (see `createAndStartPrivValidatorSocketClient` in CometBFT's `node/setup.go`).
+The delay between dials never exceeds a second, because a starting node requests the public key once, waits 3 s and
+exits if no signer has connected (see `createAndStartPrivValidatorSocketClient` in CometBFT's `node/setup.go`).
 """
 
 from __future__ import annotations
@@ -25,6 +25,11 @@ from cmkms.nodes.connection_errors import ConnectionProblem, ConnectionProblemKi
 
 REDIAL_SECONDS: Final = (0.1, 0.4)
 """The range of the random redial delay, so that replicas that lose a node do not all reconnect at once."""
+SLOW_REDIAL_SECONDS: Final = (0.7, 1.0)
+"""The same range for an address that is down, while more than `MANY_DOWN` are. Every failed dial costs CPU time."""
+MANY_DOWN: Final = 16
+DOWN_SECONDS: Final = 5.0
+"""How long an address must fail to count as down. A relay that is being restarted or replaced is back sooner."""
 REDIAL_TICK_SECONDS: Final = 0.05
 """Redials are aligned to multiples of this interval, so that one wake-up serves the links of many chains."""
 DIAL_SECONDS: Final = 3.0
@@ -35,9 +40,9 @@ _REJECTED_SECONDS: Final = 2.0
 _SEEN: Final[Mapping[str, NodeState]] = {"dialling": "away", "refused": "away", "connected": "served"}
 
 
-def redial_delay(now: float, fraction: float) -> float:
-    """Return the delay until one of the ticks within `REDIAL_SECONDS`, selected by `fraction` in [0, 1)."""
-    shortest, longest = REDIAL_SECONDS
+def redial_delay(now: float, fraction: float, bounds: tuple[float, float]) -> float:
+    """Return the delay until one of the ticks within `bounds`, selected by `fraction` in [0, 1)."""
+    shortest, longest = bounds
     first = shortest + -(now + shortest) % REDIAL_TICK_SECONDS
     delay = first + fraction * (longest - shortest) // REDIAL_TICK_SECONDS * REDIAL_TICK_SECONDS
     return min(delay, longest)
@@ -52,8 +57,10 @@ def _is_usable(connection: NodeConnection) -> bool:
 class NodeLink:
     """The reconnecting link to one node address."""
 
-    def __init__(self, address: ValidatorAddress, caller: Connector) -> None:
+    def __init__(self, address: ValidatorAddress, caller: Connector, down: set[str]) -> None:
+        """Create the link. `down` holds the addresses that are down, and is shared by all links of a process."""
         self._address, self._name = address, str(address)
+        self._down = down
         self._caller = caller
         self._host = Host(address.host)
         self._connection: NodeConnection | None = None
@@ -73,7 +80,7 @@ class NodeLink:
         self._random = random.Random()  # noqa: S311
 
     async def run(self) -> None:
-        loop = asyncio.get_running_loop()
+        loop, down = asyncio.get_running_loop(), self._down
         event: ConnectionEvent | None = None
         try:
             while True:
@@ -84,8 +91,13 @@ class NodeLink:
                         self._caller.chain_id, self._name, "dialling", trouble.kind.value, trouble.detail
                     )
                 self._caller.observer.connection(event)
-                await asyncio.sleep(redial_delay(loop.time(), self._random.random()))
+                if time.time() - self._dialling_since >= DOWN_SECONDS:
+                    down.add(self._name)
+                is_slow = len(down) > MANY_DOWN and self._name in down
+                bounds = SLOW_REDIAL_SECONDS if is_slow else REDIAL_SECONDS
+                await asyncio.sleep(redial_delay(loop.time(), self._random.random(), bounds))
         finally:
+            down.discard(self._name)
             if self._connection is not None:
                 self._connection.hang_up()
 
@@ -137,6 +149,7 @@ class NodeLink:
                 "than 63 characters; correct validator_addr, or use an IP address",
             )
         self._connection, self._dial_error = connection, None
+        self._down.discard(self._name)
         # If this is canceled, `run` closes `_connection`.
         trouble = await connection.ended
         self._connection = None

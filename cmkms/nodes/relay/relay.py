@@ -72,7 +72,7 @@ class Relay:
         """The height for which a replica may need the chain state before it can sign."""
         self._chain_state_wanted = asyncio.Event()
         self._link = NodeLink(
-            config.node, RelayCaller(ChainId(""), self, identity.seed, identity, fatal, self._dispatcher)
+            config.node, RelayCaller(ChainId(""), self, identity.seed, identity, fatal, self._dispatcher), set()
         )
 
     async def run(self, successor_ready: asyncio.Event) -> None:

@@ -12,7 +12,7 @@ from collections.abc import Callable, Sequence
 from functools import partial
 from typing import Final
 
-from msgspec import Struct
+from msgspec import Struct, field
 from msgspec.structs import replace
 
 from cmkms.common.reports import SignEvent
@@ -48,6 +48,8 @@ class NodeServices(Struct, frozen=True):
     recent: RecentRequests
     log: Log
     faults: Faults
+    down: set[str] = field(default_factory=set)
+    """The node addresses that are down, which `NodeLink` maintains."""
 
 
 class _RequestRecorder:
@@ -174,7 +176,7 @@ class ChainNodes:
             self._services.log.warning(str(self.why_no_noise))
         report = self._services.faults.reporter(self._chain_id)
         context = ConnectionContext(self._chain_id, self, self._services.identity.seed, noise, report, self._keys)
-        self.links = tuple(NodeLink(address, context) for address in (*listed, *former))
+        self.links = tuple(NodeLink(address, context, self._services.down) for address in (*listed, *former))
         jobs = [self._services.faults.start(self._chain_id, link.run) for link in self.links]
         self._former = jobs[len(listed) :]
         return jobs

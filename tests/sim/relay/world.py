@@ -152,7 +152,7 @@ class Replica:
     def start(self):
         caller = _Dialler("", self, self.identity.seed, None, self.world.bugs.append, self)
         host, _, port = LISTEN.partition(":")
-        self._link = NodeLink(ValidatorAddress(Scheme.TCP, host, int(port)), caller)
+        self._link = NodeLink(ValidatorAddress(Scheme.TCP, host, int(port)), caller, set())
         self._task = on(self.name, self._link.run())
 
     def kill(self):

@@ -53,8 +53,8 @@ class LinkHarness(SignerHarness):
     @asynccontextmanager
     async def dialling(self, *addresses):
         """Run a link to each address for the duration of the block, and yield the first."""
-        context = self.context
-        links = [NodeLink(address, context) for address in addresses]
+        context, down = self.context, set()
+        links = [NodeLink(address, context, down) for address in addresses]
         tasks = [asyncio.create_task(link.run()) for link in links]
         try:
             yield links[0]

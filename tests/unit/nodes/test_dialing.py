@@ -64,7 +64,7 @@ async def test_dial_error_is_explained_again_when_it_changes(seat, tmp_path):
 
 @pytest.mark.parametrize("now", [0.0, 0.013, 0.049, 86_400.031])
 def test_redials_are_spread_over_the_shared_ticks_within_the_interval(now):
-    delays = {reconnect.redial_delay(now, step / 100) for step in range(100)}
+    delays = {reconnect.redial_delay(now, step / 100, reconnect.REDIAL_SECONDS) for step in range(100)}
     ticks = [(now + delay) / reconnect.REDIAL_TICK_SECONDS for delay in delays]
     assert len(delays) == 6
     assert 0.1 <= min(delays) <= max(delays) <= 0.4
@@ -115,3 +115,19 @@ class TestStatus:
             await node.stop()
             await seat.trouble(ConnectionProblemKind.REFUSED)
             assert "the node is asking for chain 'other-9'" in dialler.status().detail
+
+
+@pytest.mark.parametrize(("addresses", "is_slow"), [(reconnect.MANY_DOWN, False), (reconnect.MANY_DOWN + 1, True)])
+async def test_dials_slow_down_only_while_many_addresses_are_down(seat, monkeypatch, tmp_path, addresses, is_slow):
+    monkeypatch.setattr(reconnect, "DOWN_SECONDS", 0.0)
+    ranges = []
+    monkeypatch.setattr(reconnect, "redial_delay", lambda _now, _fraction, bounds: ranges.append(bounds) or 0.01)
+    async with seat.dialling(*(ValidatorAddress(Scheme.UNIX, path=str(tmp_path / str(n))) for n in range(addresses))):
+        await eventually(lambda: len(ranges) > 3 * addresses)
+    assert {*ranges[2 * addresses :]} == {reconnect.SLOW_REDIAL_SECONDS if is_slow else reconnect.REDIAL_SECONDS}
+
+
+def test_slowest_redial_leaves_a_starting_node_time_for_a_lost_packet():
+    """The node waits 3 s for a signer, and the kernel resends a lost SYN after 1 s."""
+    delays = [reconnect.redial_delay(0.013, step / 100, reconnect.SLOW_REDIAL_SECONDS) for step in range(100)]
+    assert max(delays) + 1.0 <= 2.0
