@@ -10,6 +10,7 @@ from __future__ import annotations
 import re
 import struct
 from collections.abc import Callable, Mapping, Sequence
+from functools import lru_cache
 from operator import attrgetter
 from typing import Any, Final, Generic, TypeVar, cast, get_type_hints
 
@@ -291,6 +292,34 @@ class Record(Form[T]):
         if self._check is not None:
             self._check(value)
         return value, at
+
+
+class Remembered(Form[T]):
+    """An immutable value that is sent again and again, and is therefore encoded and decoded only when it changes."""
+
+    _MAX_VALUES: Final = 4096
+    _PREFIX_BYTES: Final = 192
+    """The bytes by which an encoding is looked up, because its length is unknown until it has been decoded."""
+
+    def __init__(self, form: Form[T]) -> None:
+        self._form = form
+        self._write = lru_cache(self._MAX_VALUES)(form.write)
+        self._decoded: dict[bytes, tuple[bytes, T]] = {}
+
+    def write(self, value: T) -> bytes:
+        return self._write(value)
+
+    def read(self, data: bytes, at: int) -> tuple[T, int]:
+        prefix = data[at : at + self._PREFIX_BYTES]
+        known = self._decoded.get(prefix)
+        if known is not None and data.startswith(known[0], at):
+            return known[1], at + len(known[0])
+        value, end = self._form.read(data, at)
+        if len(self._decoded) >= self._MAX_VALUES:
+            self._decoded.clear()
+        if end <= len(data):
+            self._decoded[prefix] = data[at:end], value
+        return value, end
 
 
 class OneOf(Form[T]):

@@ -26,6 +26,7 @@ from cmkms.common.binary import (
     OneOf,
     OrNone,
     Record,
+    Remembered,
     Rest,
     Sized,
     counted,
@@ -179,6 +180,7 @@ Text = Annotated[str, TEXT]
 Release = Annotated[str, sentence(MAX_RELEASE_BYTES)]
 Digest = Annotated[bytes, DIGEST]
 Claims = Annotated[tuple[GuardStatus, ...], Many("H", MAX_GUARDS, CLAIM)]
+MostlyUnchangedClaims = Annotated[tuple[GuardStatus, ...], Many("H", MAX_GUARDS, Remembered(CLAIM))]
 Data = Annotated[bytes, Rest(MAX_REQUEST_BYTES)]
 SignBytes = Annotated[bytes, SIGN_BYTES]
 Signature = Annotated[bytes, SIGNATURE]
@@ -234,7 +236,7 @@ class Status(OwnMessage, frozen=True):
     hears: Replicas
     nodes: Annotated[int, U32]
     able: Annotated[tuple[KeyId, ...], Many("H", MAX_GUARDS, CHAIN_ID)]
-    guards: Claims
+    guards: MostlyUnchangedClaims
 
 
 class WatermarkUpdate(OwnMessage, frozen=True):

@@ -8,6 +8,7 @@ stale or incomplete file is never used.
 from __future__ import annotations
 
 import hashlib
+import os
 from contextlib import suppress
 from pathlib import Path
 from typing import Any, Final
@@ -173,7 +174,8 @@ def voted_for(files: GuardLocation) -> list[Roster]:
 def _all_closed(files: GuardLocation) -> list[Path]:
     prefix = files.marker_file.stem + _CLOSED
     folder = files.marker_file.parent
-    return [path for path in folder.iterdir() if path.name.startswith(prefix)] if folder.is_dir() else []
+    names = os.listdir(folder) if folder.is_dir() else []  # noqa: PTH208 - a `Path` for every key's files is slow
+    return [folder / name for name in names if name.startswith(prefix)]
 
 
 def _path_of(files: GuardLocation, digest: bytes) -> Path:

@@ -11,6 +11,7 @@ from __future__ import annotations
 
 import hashlib
 from collections.abc import Callable, Iterable, Iterator, Mapping
+from functools import lru_cache
 from typing import Annotated, Final, TypeVar
 
 import msgspec
@@ -163,6 +164,11 @@ def progress_in(signed: SignedStatement) -> GuardProgress | None:
     return body if isinstance(body, GuardProgress) else None
 
 
+@lru_cache(maxsize=4096)  # A change rereads its statements at every step, and there may be hundreds of keys.
+def _verify(signed: SignedStatement) -> None:
+    VerifyKey(signed.key).verify(_PURPOSE + signed.body, signed.signature)
+
+
 def read(signed: SignedStatement, kind: type[_Kind], roster: bytes) -> _Kind:
     """Verify and decode a statement of the given kind about the given roster, or raise `RosterError`."""
     try:
@@ -171,7 +177,7 @@ def read(signed: SignedStatement, kind: type[_Kind], roster: bytes) -> _Kind:
             raise RosterError("the statement is not canonically encoded")
         if not isinstance(body, kind) or body.roster != roster:
             raise RosterError("the statement is of the wrong kind or refers to another membership")
-        VerifyKey(signed.key).verify(_PURPOSE + signed.body, signed.signature)
+        _verify(signed)
     except (BadSignatureError, ValueError, TypeError) as error:
         raise RosterError(f"the statement is not validly signed: {error}") from error
     return body

@@ -9,7 +9,6 @@ that handles one event. The components report their findings to it. Properties n
 
 from __future__ import annotations
 
-import os
 from collections.abc import Callable, Iterable, Mapping
 from contextlib import suppress
 from functools import partial
@@ -59,6 +58,7 @@ from cmkms.replica.chain.skipped_heights import SkippedHeights
 from cmkms.replica.home.guard_index import GuardIndex
 from cmkms.replica.home.key_loading import LoadedKey
 from cmkms.replica.membership.activation import Activation, HighestRequest
+from cmkms.replica.membership.ballot_limit import BallotLimit
 from cmkms.replica.membership.change import RosterChange
 from cmkms.replica.membership.guard_set import GuardSet, Membership
 from cmkms.replica.membership.history import last_reset
@@ -71,8 +71,6 @@ from cmkms.signing.signer import REFUSE_AFTER_SECONDS, Signer
 
 _RPC_RANGE: Final = 1 << 40
 """Request IDs reserved per roster. No quorum can exhaust them, so responses for two rosters never collide."""
-_IDLE_HEARTBEATS: Final = 5
-"""Heartbeats between the steps of an idle chain. Some conditions, such as an unresponsive peer, depend only on time."""
 
 _CONFIRMING: Final = Refused(
     RefusedBecause.NOT_READY, "another signer may be using this key; waiting for the next blocks to confirm"
@@ -93,6 +91,7 @@ class ChainContext(Struct, frozen=True, kw_only=True):
         announce: Broadcasts the status of all local guards.
         on_roster: Called when a chain gets a new roster.
         on_disabled: Called when a guard is disabled, with the key ID, the reason and whether the disk failed.
+        ballots: Limits the number of keys whose membership changes at once.
         guard_index: Used to find a chain's existing guards when a new one is created.
     """
 
@@ -105,6 +104,7 @@ class ChainContext(Struct, frozen=True, kw_only=True):
     announce: Callable[[], None]
     on_roster: Callable[[], None]
     on_disabled: Callable[[KeyId, str, bool], None]
+    ballots: BallotLimit
     guard_index: GuardIndex = field(default_factory=GuardIndex)
 
 
@@ -174,9 +174,9 @@ class Chain:
         if opened.released is not None:
             self.signatures.keep(opened.released)
         self._rosters = 0
-        self._idle_heartbeats = 0
-        """The heartbeats that may pass without a step. An event that needs a step sets this to 0."""
-        self._stepped_at: tuple[GuardRecord | None, SignState | None] = None, None
+        self._is_due = True
+        """Whether an event needs a step at the next heartbeat."""
+        self._stepped_at: tuple[GuardRecord | None, SignState | None, bool] = None, None, False
 
         guards, signatures, in_shares = self.guards, self.signatures, sharing is not None
         self.saved_signature: Final = SavedSignature(guards, signatures, ports.disk, environment)
@@ -196,6 +196,7 @@ class Chain:
             sign=context.sign,
             on_closed=lambda: self.signer.pause(_CHANGING),
             on_roster=self._follow,
+            ballots=context.ballots,
         )
         self.rivals: Final = RivalSigners(guards, self.roster_change)
         self.service: Final = GuardService(self.key_id, self.guard, lambda: others.leadership.term, self._objection)
@@ -451,18 +452,20 @@ class Chain:
         self._advance_guard(self.guards.peers)
         self.report()
 
-    def tick(self) -> bool:
-        """Handle a heartbeat. Step the chain unless it is idle and was stepped recently, and return True if so."""
-        self._idle_heartbeats -= 1
-        guard = self.guard
+    def tick(self, *, is_turn: bool) -> bool:
+        """Handle a heartbeat, and return True if the chain was stepped.
+
+        An idle chain is stepped only when it is its turn. Some conditions, such as a silent peer, depend only on time.
+        """
+        guard, has_state_file = self.guard, self._catch_up.has_state_file()
         is_idle = (
-            self._idle_heartbeats > 0
-            and self.guards.membership.roster is not None
-            and (guard.record, self.signatures.last) == self._stepped_at
+            not (is_turn or self._is_due)
+            and (guard.record, self.signatures.last, has_state_file) == self._stepped_at
+            and not (has_state_file and self.is_active)  # An inactive key's file may be there for days.
             and guard.verifier.height_of(Outcome.WAIT) is None
-            and not os.access(self.files.state_file, os.F_OK)  # Cheaper than `Path.exists`, which raises internally.
             and guard.closed is None
-            and not self.roster_change.why
+            and not (self.sharing is not None and self.roster_change.why)  # No event announces the end of a resharing.
+            and (self.is_active or self.asked_now.height <= self.asked.height)
         )
         if not is_idle:
             self.step()
@@ -470,7 +473,7 @@ class Chain:
 
     def step(self) -> None:
         """Advance everything that depends on time or on the peers' reports, and update `reported` and `was_able`."""
-        self._idle_heartbeats = _IDLE_HEARTBEATS
+        self._is_due = False
         if not self.is_active:
             self.asked.note(self.asked_now.height)
         peers = self.guards.peers
@@ -478,7 +481,7 @@ class Chain:
         self.roster_change.step()
         self.report()
         self.skipped_heights.recheck(self.reported, peers)
-        self._stepped_at = self.guard.record, self.signatures.last
+        self._stepped_at = self.guard.record, self.signatures.last, self._catch_up.has_state_file()
 
     def report(self) -> None:
         """Snapshot the guard's status and this replica's ability to sign, for the next report to the peers."""
@@ -520,13 +523,13 @@ class Chain:
         """Handle the result of polling a node (see `OnChainSignatures.observe_node`)."""
         self.on_chain.observe_node(node, reported, precommits)
         if self.on_chain.is_confirming:
-            self._idle_heartbeats = 0
+            self._is_due = True
 
     def observe_precommit(self, sign_bytes: bytes, signature: bytes) -> None:
         """Handle an on-chain precommit that a peer reports."""
         self.on_chain.observe(sign_bytes, signature)
         if self.on_chain.is_confirming:
-            self._idle_heartbeats = 0
+            self._is_due = True
 
     def export_key(self) -> None:
         """Stop signing, so that another signer can take over. No replica may be `serving` a node.
@@ -627,21 +630,21 @@ class Chain:
 
     def peer_nodes_changed(self) -> None:
         """Handle a peer that has started or stopped serving one of this chain's nodes."""
-        self._idle_heartbeats = 0
+        self._is_due = True
 
     def claim_changed(self, member: str) -> None:
         """Handle a change in a peer's guard status, retrying the guard at once if it was failing."""
-        self._idle_heartbeats = 0
+        self._is_due = True
         if self.transport.quorum is not None and member in self.transport.quorum.problems:
             self.transport.quorum.peer_up(member)
 
     def peer_up(self, member: str) -> None:
-        self._idle_heartbeats = 0
+        self._is_due = True
         self.transport.peer_up(member)
         self.roster_change.peer_up(member)
 
     def peer_down(self, member: str) -> None:
-        self._idle_heartbeats = 0
+        self._is_due = True
         self.transport.peer_down(member)
         self.signer.peer_down(member)
         self.roster_change.peer_down(member)

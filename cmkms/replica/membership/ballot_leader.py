@@ -27,6 +27,7 @@ from cmkms.core.membership.signed_statements import (
 from cmkms.core.votes.hrs import NEVER
 from cmkms.problems import Problem, problem_of
 from cmkms.problems.membership import ClocksDiffer, MemberRejects
+from cmkms.replica.membership.ballot_limit import BallotLimit
 from cmkms.replica.membership.guard_set import GuardSet
 from cmkms.replica.membership.messages import (
     AskToAgree,
@@ -114,6 +115,7 @@ class RosterElection:
     _info: ReplicaInfo
     _environment: Environment
     _approvals: Approvals
+    _limit: BallotLimit
     _send: Callable[[str, Message], None]
     _schedule_step: Callable[[], None]
     """Calls `step` if this election is still running."""
@@ -179,6 +181,8 @@ class RosterElection:
                 f"only {len(asked)} of the {roster.needed} members needed for a membership change are available{old}"
             )
         self._approvals.check_start_height(roster, roster.renewed if approved is None else approved.plan)
+        if closed is None and not self._limit.acquire(self._guards.key_id):
+            return  # A closed guard does not wait for its turn, because it cannot sign in the meantime.
         self._promised[self._info.me] = OLD_BALLOT if closed is None else closed.promised
         # Pick the lowest ballot that a quorum can accept. A single member may be far ahead because it is lying or was
         # lied to.

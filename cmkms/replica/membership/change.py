@@ -40,6 +40,7 @@ from cmkms.core.votes.hrs import HRS, NEVER, chain_and_hrs_of
 from cmkms.monitoring.rate_limit import RepeatFilter
 from cmkms.problems import Problem
 from cmkms.replica.membership.ballot_leader import RosterElection
+from cmkms.replica.membership.ballot_limit import BallotLimit
 from cmkms.replica.membership.guard_set import GuardSet
 from cmkms.replica.membership.messages import (
     MAX_REASON_LENGTH,
@@ -81,6 +82,7 @@ class RosterChange:
         sign: Sign,
         on_closed: Callable[[], None],
         on_roster: Callable[[Roster], None],
+        ballots: BallotLimit,
     ) -> None:
         self._guards = guards
         self._signatures = signatures
@@ -92,6 +94,7 @@ class RosterChange:
         self._sign = sign
         self._on_closed = on_closed
         self._on_roster = on_roster
+        self._ballots = ballots
         self._log = environment.log
         self.proofs = self._read_rosters()
         """The proofs of all past and current rosters, oldest first."""
@@ -203,6 +206,7 @@ class RosterChange:
                 self._info,
                 environment,
                 self.approvals,
+                self._ballots,
                 self._send,
                 self.step,
                 environment.clock(),
@@ -376,6 +380,7 @@ class RosterChange:
             about = {"chain": self._guards.key_id, "why": str(error)}
             self._log.error("cannot write the membership to disk", **about)
         self.approvals.clear()
+        self._ballots.release(self._guards.key_id)
         self._state = None
         members = ", ".join(member.id for member in newest.members)
         self._log.warning(

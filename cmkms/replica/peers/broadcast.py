@@ -2,18 +2,26 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Mapping
+from collections.abc import Mapping
+from math import inf
+from typing import Final
 
 from msgspec.structs import replace
 
 from cmkms.cluster.peer_state import OtherReplicas
-from cmkms.cluster.peers.messages import FailingKey, LatencyWarning, Status, WatermarkUpdate
+from cmkms.cluster.peers.messages import ActivationProgress, FailingKey, LatencyWarning, Status, WatermarkUpdate
 from cmkms.core.votes.names import KeyId
 from cmkms.keys.consensus import key_problem
 from cmkms.replica.chain.chain import Chain
 from cmkms.replica.peers.leader_placement import LeaderPlacement
 from cmkms.replica.peers.own_rollback import SignedSequences
-from cmkms.replica.ports import NodeView, Send
+from cmkms.replica.ports import Environment, NodeView, Send
+
+_SECONDS_PER_KEY: Final = 0.002
+"""The minimum interval between two announcements grows by this much with each additional key.
+
+A status lists every key, so announcing each key's change separately would take quadratic time.
+"""
 
 
 class StatusBroadcast:
@@ -27,7 +35,7 @@ class StatusBroadcast:
         placement: LeaderPlacement,
         node_view: NodeView,
         send: Send,
-        call_soon: Callable[[Callable[[], None]], object],
+        environment: Environment,
     ) -> None:
         self._chains = chains
         self._others = others
@@ -35,8 +43,11 @@ class StatusBroadcast:
         self._placement = placement
         self._node_view = node_view
         self._send = send
-        self._call_soon = call_soon
+        self._environment = environment
         self._announcing = False
+        self._broadcast_at = -inf
+        self._activations: set[ActivationProgress] = set()
+        """The progress that the peers have already received."""
         self._warned_of_latency = False
         self._last_broadcast: Status | None = None
         self.nodes = 0
@@ -50,13 +61,33 @@ class StatusBroadcast:
         return self.nodes != before
 
     def announce(self) -> None:
-        """Schedule an immediate broadcast. Consecutive changes are coalesced into one message."""
-        if not self._announcing:
-            self._announcing = True
-            self._call_soon(self.send_status)
+        """Schedule a broadcast as soon as possible. Consecutive changes are coalesced into one message."""
+        if self._announcing:
+            return
+        self._announcing, environment = True, self._environment
+        delay = self._broadcast_at + (len(self._chains) - 1) * _SECONDS_PER_KEY - environment.clock()
+        if delay > 0:
+            environment.timer(delay, self._send_announcement)
+        else:
+            environment.call_soon(self._send_announcement)
+
+    def _send_announcement(self) -> None:
+        self._announcing = False
+        self._broadcast(self._refreshed_status(), None)
+
+    def repeat_activations(self) -> None:
+        """Include the progress of every activation in the next broadcast, even if it has not changed."""
+        self._activations.clear()
 
     def status(self) -> Status:
+        if self._announcing:
+            return self._refreshed_status()  # The last broadcast may be so old that it would look like a rollback.
         return self._last_broadcast or self._current_status()
+
+    def _refreshed_status(self) -> Status:
+        for chain in self._chains.values():
+            chain.report()
+        return self._current_status()
 
     def _current_status(self) -> Status:
         leader, term = self._others.leader()
@@ -69,20 +100,25 @@ class StatusBroadcast:
         claims = tuple(chain.reported for chain in self._chains.values())
         return Status(term, leader, self._others.names, self.nodes, able, claims)
 
-    def send_status(self, *, news_only: bool = False) -> None:
-        self._announcing = False
-        if not news_only:
-            for chain in self._chains.values():
-                chain.report()
-        status = self._current_status()
-        activations = [
-            progress for chain in self._chains.values() if (progress := chain.activation_progress) is not None
-        ]
-        if news_only and not activations and status == self._last_broadcast:
+    def send_changes(self) -> None:
+        """Broadcast whatever has changed since the last broadcast, unless an announcement is about to do so."""
+        if self._announcing:
             return
-        before, self._last_broadcast = self._last_broadcast, status
-        update = _watermark_updates(before, status) if news_only and not activations and before is not None else None
-        self.changes += update is None
+        before, status = self._last_broadcast, self._current_status()
+        if status != before or not self._activations.issuperset(self._current_activations()):
+            self._broadcast(status, None if before is None else _watermark_updates(before, status))
+
+    def _current_activations(self) -> list[ActivationProgress]:
+        return [progress for chain in self._chains.values() if (progress := chain.activation_progress) is not None]
+
+    def _broadcast(self, status: Status, update: WatermarkUpdate | None) -> None:
+        """Send `status` to the peers, or only `update` to those that support it."""
+        current = self._current_activations()
+        activations = [progress for progress in current if progress not in self._activations]
+        self._last_broadcast, self._activations = status, {*current}
+        if update is None:
+            self.changes += 1
+            self._broadcast_at = self._environment.clock()
         others = tuple(self._others)
         # Send activations first, because the statuses that follow may involve guards that an operator excluded.
         for message in (*self._sequences.sign_changes(), *activations):

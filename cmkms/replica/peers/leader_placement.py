@@ -184,7 +184,9 @@ class LeaderPlacement:
             return None
         serves = self._nodes() > 0
         self._looked = now
-        asked = sum((chain.signer.take_signed_counts() for chain in self._chains.values()), Counter[str]())
+        asked = Counter[str]()
+        for chain in self._chains.values():
+            chain.signer.move_signed_counts(asked)
         if serves and asked[""]:
             return None
         if asked and any(chain.is_held for chain in self._chains.values()):

@@ -257,4 +257,4 @@ def test_all_keys_of_chain_are_rechecked_when_peer_starts_serving_node(prepared)
 
     replica.received(prepared.names[1], NodeInfo(nodes=(NodeSeen(CHAIN, "tcp://node:26659", "served", 0),)))
 
-    assert {key_id for key_id, key in replica.chains.items() if key.tick()} == {CHAIN, NEXT}
+    assert {key_id for key_id, key in replica.chains.items() if key.tick(is_turn=False)} == {CHAIN, NEXT}

@@ -1,24 +1,35 @@
 """Scaling to many chains: cost grows linearly, and a cluster enforces its key limit."""
 
 import pytest
+from msgspec.structs import replace
 
-from cmkms.cluster.peers.messages import MAX_GUARDS
+from cmkms.cluster.peers.messages import MAX_GUARDS, ActivationProgress, Status, decode, encode
 from cmkms.cluster.replicated_state import MAX_CHAINS
+from cmkms.common.binary import PeerProtocolError
 from cmkms.config.home import Home
 from cmkms.config.load import load_config, load_running_config, resolve_config, save_peer_list
 from cmkms.config.model import MAX_CLUSTER_KEYS
 from cmkms.config.rotation import RotatedKey, write_rotated_key
 from cmkms.config.value_sources import Flags
 from cmkms.core.errors import ConfigError
+from cmkms.core.files import make_private_dir
 from cmkms.core.guard.activation_marker import GuardRefusedError
 from cmkms.core.guard.disk_operations import Disk
+from cmkms.core.guard.initial_watermark import NEVER_SIGNED
+from cmkms.core.guard.status import GuardPhase, GuardStatus
+from cmkms.keys.file import write_key_file
 from cmkms.keys.guard_files import GuardFiles
+from cmkms.keys.identity import create_identity
 from cmkms.replica.daemon.reload_plan import Running, plan_reload
 from cmkms.replica.home.guard_index import GuardIndex
+from cmkms.replica.membership.ballot_limit import HELD_SECONDS, MAX_BALLOTS, BallotLimit
+from cmkms.replica.replica import HEARTBEAT_SECONDS
 from tests.support.call_counts import count_calls
 from tests.support.guard_homes import open_offline
 from tests.support.votes import CHAIN, KEY
-from tests.unit.replica.homes import activated_home
+from tests.unit.replica.homes import activated_home, chain_config
+from tests.unit.replica.isolated_replica import IDS, IsolatedReplica, config_of
+from tests.unit.signing.fakes import ManualClock
 
 ALONE = ["a=127.0.0.1:1"]
 CLUSTER = [*ALONE, "b=127.0.0.1:2", "c=127.0.0.1:3"]
@@ -130,3 +141,81 @@ def test_keys_of_a_chain_follow_its_removal_and_return(tmp_path):
     assert replica.keys_of(CHAIN) == []
     added = replica.add_chain(chain.loaded)
     assert replica.keys_of(CHAIN) == [added]
+
+
+@pytest.mark.parametrize(
+    ("peers", "tables", "error"),
+    [(CLUSTER, 257, "257 consensus keys are configured"), (ALONE, 24_000, "24,000 .* at most 2,048 chains")],
+)
+def test_too_many_tables_are_refused_without_being_examined(tmp_path, peers, tables, error):
+    with pytest.raises(ConfigError, match=error) as refusal:
+        resolve_config(Flags(home=str(tmp_path)), {}, config_text((), peers) + "[[chain]]\n" * tables)
+    assert "is missing" not in str(refusal.value)
+
+
+def isolated_with(tmp_path, count):
+    """Return a replica with `count` inactive chains that is connected to one peer."""
+    home = Home(tmp_path)
+    for directory in (home.path, home.data_dir, home.priv_dir):
+        make_private_dir(directory)
+    create_identity(home.identity_file)
+    write_key_file(home.default_key_file, KEY)
+    first = chain_config(home)
+    chains = (replace(first, id=f"c-{n}", state_file=home.chain_state_file(f"c-{n}")) for n in range(count))
+    lone = IsolatedReplica(config_of(home, *chains))
+    lone.meet(IDS[1])
+    lone.clock.advance(1.0)
+    lone.sent.clear()
+    return lone
+
+
+def test_activating_many_keys_sends_a_few_statuses(tmp_path):
+    lone = isolated_with(tmp_path, 40)
+    for key_id in lone.replica.chains:
+        lone.replica.begin(key_id, NEVER_SIGNED, IDS)
+        lone.clock.advance(0.005)
+    lone.clock.advance(0.1)
+    statuses = [status for _, _, status in lone.of_kind(Status)]
+    assert len(statuses) <= 4
+    assert {claim.initial for claim in statuses[-1].guards} == {NEVER_SIGNED}
+
+
+def test_change_of_one_peer_guard_does_not_advance_every_activation(tmp_path):
+    def cost(count, changed):
+        replica = isolated_with(tmp_path / f"{count}-{changed}", count).replica
+        status = Status(0, "", IDS, 0, (), replica.hello().guards)
+        replica.received(IDS[1], status)
+        guards = [replace(claim, sequence=claim.sequence + (n < changed)) for n, claim in enumerate(status.guards)]
+        return count_calls(lambda: replica.received(IDS[1], replace(status, guards=tuple(guards))))
+
+    assert cost(8, 1) < cost(8, 8) / 3
+
+
+def test_unchanged_activation_progress_is_repeated_once_a_second(tmp_path):
+    lone = isolated_with(tmp_path, 3)
+    for _ in range(10):
+        lone.replica.run_periodic()
+        lone.clock.advance(HEARTBEAT_SECONDS)
+    assert [progress.chain_id for _, _, progress in lone.of_kind(ActivationProgress)] == ["c-0", "c-1", "c-2"] * 2
+
+
+def test_ballots_take_turns_and_a_stuck_one_gives_way():
+    clock = ManualClock()
+    limit, keys = BallotLimit(lambda: clock.now), [f"c-{n}" for n in range(MAX_BALLOTS + 1)]
+    assert [*map(limit.acquire, keys)] == [True] * MAX_BALLOTS + [False]
+    assert limit.acquire(keys[0]), "a retry keeps its place"
+    limit.release(keys[0])
+    assert [limit.acquire(keys[-1]), limit.acquire(keys[0])] == [True, False]
+    clock.advance(HELD_SECONDS)
+    assert limit.acquire(keys[0])
+
+
+def test_remembered_guard_reports_are_decoded_exactly():
+    """The two reports differ only beyond the prefix by which an encoding is looked up."""
+    first = GuardStatus("c-1", bytes(32), GuardPhase.ARMED, reason="x" * 200, holds=bytes(32))
+    for claim in (first, replace(first, holds=b"\1" * 32), first):
+        status = Status(0, "", (), 0, (), (claim,))
+        frame = encode(status)
+        assert decode(frame) == status
+        with pytest.raises(PeerProtocolError):
+            decode(frame[:-1])

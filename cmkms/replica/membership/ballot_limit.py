@@ -1,0 +1,36 @@
+"""Limit the number of keys for which a replica leads a ballot at the same time.
+
+A membership change applies to every key, and a key cannot sign while its ballot is in progress. If hundreds of ballots
+shared the event loop and the disk, each would time out with its guards closed and start over. The keys therefore take
+turns, and each keeps signing until its turn comes.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from typing import Final
+
+from cmkms.core.votes.names import KeyId
+
+MAX_BALLOTS: Final = 2
+HELD_SECONDS: Final = 1.0
+"""How long a ballot counts toward the limit, so that a key whose change is stuck cannot hold up the others."""
+
+
+class BallotLimit:
+    """Tracks the keys for which this replica has recently started a ballot."""
+
+    def __init__(self, clock: Callable[[], float]) -> None:
+        self._clock = clock
+        self._held_until: dict[KeyId, float] = {}
+
+    def acquire(self, key_id: KeyId) -> bool:
+        """Return True if a ballot for this key may start now, and count it toward the limit."""
+        now = self._clock()
+        self._held_until = {key: until for key, until in self._held_until.items() if now < until}
+        if len(self._held_until) < MAX_BALLOTS:
+            self._held_until.setdefault(key_id, now + HELD_SECONDS)
+        return key_id in self._held_until
+
+    def release(self, key_id: KeyId) -> None:
+        self._held_until.pop(key_id, None)
