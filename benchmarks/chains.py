@@ -1,6 +1,6 @@
-"""Benchmark a three-replica cluster with 1, 10 and 100 chains, at the same total vote rate.
+"""Benchmark a three-replica cluster with up to 250 chains: activation, signing, failover and a membership change.
 
-Idle gaps slow down any signer, so the single chain is driven at the combined rate of all the others. See README.md.
+Idle gaps slow down any signer, so the total vote rate is the same for any number of chains. See README.md.
 """
 
 from __future__ import annotations
@@ -8,142 +8,141 @@ from __future__ import annotations
 import argparse
 import asyncio
 import json
-import os
-import subprocess
 import sys
 import tempfile
 import time
-from contextlib import AsyncExitStack
+from collections.abc import Iterable
+from contextlib import AsyncExitStack, closing
+from dataclasses import asdict, astuple, dataclass
+from itertools import count
 from pathlib import Path
 from statistics import median
 
 from rich import box
 from rich.table import Table
 
+from benchmarks.chain_cluster import MEMBERS, ChainCluster
 from benchmarks.signers import wide_console
 from judge.chain import block_id
 from judge.latency import Distribution
 from judge.node import SimulatedNode
 from judge.oracle import Oracle
-from judge.signer_process import CMKMS, run_cmkms
+from judge.signer_process import free_port
 from judge.values import MessageType, Time, Vote
-from tests.support.ports import free_port
+from tests.support.process_usage import cpu_seconds, resident_megabytes
 
-REPLICAS = 3
 READY_SECONDS = 180.0
 SETTLE_SECONDS = 4.0
-"""Time for a replica to load its HTTP server, which it does after its first signature."""
-_TICKS = os.sysconf("SC_CLK_TCK")
+"""Time for a replica to load its HTTP server, and for leadership to move to the replica that serves the nodes."""
+VOTES_DURING_CHANGE = 20.0
+"""The total vote rate during the membership change. The full rate would leave too little of two shared cores for it."""
+HEADINGS = (
+    "chains",
+    "activate s",
+    "votes/s",
+    "p50 ms",
+    "p99 ms",
+    "CPU ms/vote",
+    "MB",
+    "failover s",
+    "replace s",
+    "wait s",
+)
 
 
-class Cluster:
-    """Three replicas that use one key for every chain in `nodes`, which maps chain IDs to node addresses."""
+@dataclass(frozen=True, slots=True)
+class Result:
+    """The measurements for one number of chains. CPU time and memory are per replica.
 
-    def __init__(self, folder: Path, nodes: dict[str, str]) -> None:
-        first, *_ = nodes
-        peers = [f"--replica=kms-{number}=127.0.0.1:{free_port()}" for number in range(REPLICAS)]
-        addr = f"--validator-addr={nodes[first]}"
-        run_cmkms("cluster", "init", "--out", str(folder), "--chain-id", first, addr, "--generate-key", *peers)
-        self.homes = [folder / f"kms-{number}" for number in range(REPLICAS)]
-        for home in self.homes:
-            text = (home / "config.toml").read_text()
-            for chain_id, address in nodes.items():
-                if chain_id != first:
-                    text += f'\n[[chain]]\nid = "{chain_id}"\nvalidator_addr = "{address}"\n'
-            (home / "config.toml").write_text(text)
-        self._new = [word for chain_id in nodes for word in ("--never-signed", chain_id)]
-        self.running: list[subprocess.Popen[bytes]] = []
+    Attributes:
+        activation: Seconds that `cmkms cluster activate` takes.
+        failover: Seconds from `kill -9` of the leader until every chain has signed a vote that was requested after it.
+        replacement: Seconds that `cmkms cluster add` takes to replace the killed replica.
+        longest_wait: The longest that any vote waits during the replacement, in seconds.
+    """
 
-    def start(self) -> None:
-        """Start all the replicas at once."""
-        for home in self.homes:
-            log = (home / "log").open("ab")
-            words = (*CMKMS, "start", "--home", str(home), "--http-addr", f"127.0.0.1:{free_port()}", *self._new)
-            self.running.append(subprocess.Popen(words, stdout=log, stderr=log, stdin=subprocess.DEVNULL))
-
-    def stop(self) -> None:
-        """Kill all the replicas."""
-        for process in self.running:
-            process.kill()
-            process.wait()
-
-    def is_activated(self, chains: int) -> bool:
-        """Return whether every replica has activated this many chains."""
-        return all(len([*home.glob("priv/born/*.json")]) == chains for home in self.homes)
-
-    def cpu_seconds(self) -> float:
-        """Return the total CPU time that the replicas have used."""
-        used = 0.0
-        for process in self.running:
-            fields = Path(f"/proc/{process.pid}/stat").read_text().rpartition(")")[2].split()
-            used += (int(fields[11]) + int(fields[12])) / _TICKS
-        return used
-
-    def megabytes(self) -> float:
-        """Return the median resident memory of the replicas."""
-        sizes = []
-        for process in self.running:
-            found = Path(f"/proc/{process.pid}/status").read_text()
-            sizes.append(int(found.partition("VmRSS:")[2].split()[0]) / 1024)
-        return median(sizes)
+    chains: int
+    activation: float
+    votes: float
+    p50: float
+    p99: float
+    cpu: float
+    memory: float
+    failover: float
+    replacement: float
+    longest_wait: float
 
 
-def _vote(kind: MessageType, height: int) -> Vote:
-    return Vote(kind, height, 0, block_id(height, 0), Time.now(), bytes(20))
+class Voter:
+    """A simulated node that requests consecutive prevotes and precommits."""
+
+    def __init__(self, node: SimulatedNode) -> None:
+        self._node = node
+        self._steps = count(2)
+
+    async def vote(self) -> float:
+        """Request the next vote, and return the seconds until it was signed."""
+        height, is_precommit = divmod(next(self._steps), 2)
+        kind = MessageType.PRECOMMIT if is_precommit else MessageType.PREVOTE
+        answer = await self._node.sign_vote(Vote(kind, height, 0, block_id(height, 0), Time.now(), bytes(20)))
+        return answer.waited
 
 
-async def _vote_on(node: SimulatedNode, votes: int, pause: float, delay: float, taken: list[float]) -> None:
-    await asyncio.sleep(delay)
-    for number in range(votes):
-        begun = time.monotonic()
-        await node.sign_vote(_vote(MessageType.PRECOMMIT if number % 2 else MessageType.PREVOTE, 2 + number // 2))
-        taken.append(time.monotonic() - begun)
-        await asyncio.sleep(max(0.0, pause - (time.monotonic() - begun)))
+async def vote_at_once(voters: Iterable[Voter]) -> None:
+    async with asyncio.timeout(READY_SECONDS):
+        await asyncio.gather(*(voter.vote() for voter in voters))
 
 
-async def measure(chains: int, a_second: float, seconds: float) -> dict[str, float]:
-    """Measure `chains` chains that together request `a_second` votes per second."""
+async def vote_until(done: asyncio.Future[object], voters: list[Voter], per_second: float) -> list[float]:
+    """Have the voters take turns until `done` completes, and return how long each vote waited."""
+    waits: list[float] = []
+    interval = len(voters) / per_second
+
+    async def keep_voting(voter: Voter, delay: float) -> None:
+        while not (await asyncio.wait([done], timeout=delay))[0]:
+            waits.append(waited := await voter.vote())
+            delay = max(0.0, interval - waited)
+
+    await asyncio.gather(done, *(keep_voting(voter, turn / per_second) for turn, voter in enumerate(voters)))
+    return waits
+
+
+async def measure(chains: int, per_second: float, seconds: float) -> Result:
+    """Measure `chains` chains that together request `per_second` votes per second."""
     oracle = Oracle(None, extensions=False)
-    with tempfile.TemporaryDirectory(prefix="cmkms-chains-") as folder:
-        async with AsyncExitStack() as stack:
-            nodes = {
-                f"chain-{number}": SimulatedNode("tcp://127.0.0.1:0", f"chain-{number}", witness=oracle)
-                for number in range(chains)
-            }
-            for node in nodes.values():
-                await stack.enter_async_context(node)
-            addresses = {chain_id: node.address for chain_id, node in nodes.items()}
-            cluster = await asyncio.to_thread(Cluster, Path(folder), addresses)
-            stack.callback(cluster.stop)
-            begun = time.monotonic()
-            cluster.start()
-            first = (
-                asyncio.wait_for(node.sign_vote(_vote(MessageType.PREVOTE, 1)), READY_SECONDS)
-                for node in nodes.values()
-            )
-            await asyncio.gather(*first)
-            ready, pause, taken = time.monotonic() - begun, chains / a_second, list[float]()
-            await asyncio.sleep(SETTLE_SECONDS)
-            used, begun = cluster.cpu_seconds(), time.monotonic()
-            votes = max(2, round(seconds / pause))
-            delays = (pause * number / chains for number in range(chains))
-            jobs = (
-                _vote_on(node, votes, pause, delay, taken) for node, delay in zip(nodes.values(), delays, strict=True)
-            )
-            await asyncio.gather(*jobs)
-            spent, took = cluster.cpu_seconds() - used, time.monotonic() - begun
-            if oracle.double_signs or oracle.refused:
-                raise SystemExit(f"{oracle.double_signs} double-signs, {oracle.refused} refused")
-            seen = Distribution.of([one * 1000 for one in taken])
-            return {
-                "chains": chains,
-                "votes": len(taken) / took,
-                "p50": seen.p50,
-                "p99": seen.p99,
-                "cpu": spent / REPLICAS / len(taken) * 1000,
-                "memory": cluster.megabytes(),
-                "ready": ready,
-            }
+    async with AsyncExitStack() as stack:
+        directory = Path(stack.enter_context(tempfile.TemporaryDirectory(prefix="cmkms-chains-")))
+        nodes = [SimulatedNode("tcp://127.0.0.1:0", f"chain-{number}", witness=oracle) for number in range(chains)]
+        for node in nodes:
+            await stack.enter_async_context(node)
+        cluster = stack.enter_context(closing(ChainCluster(directory, {node.chain_id: node.address for node in nodes})))
+        cluster.start(*MEMBERS)
+        await asyncio.gather(*(node.pub_key() for node in nodes))
+        await asyncio.to_thread(cluster.wait_until_connected)
+
+        voters = [Voter(node) for node in nodes]
+        activation, _ = await asyncio.gather(asyncio.to_thread(cluster.activate), vote_at_once(voters))
+        await vote_until(asyncio.create_task(asyncio.sleep(SETTLE_SECONDS)), voters, per_second)
+
+        before = cpu_seconds(*cluster.pids)
+        waits = await vote_until(asyncio.create_task(asyncio.sleep(seconds)), voters, per_second)
+        cpu = (cpu_seconds(*cluster.pids) - before) / len(MEMBERS) / len(waits) * 1000
+        memory = median(map(resident_megabytes, cluster.pids))
+        latency = Distribution.of(wait * 1000 for wait in waits)
+
+        leader = await asyncio.to_thread(cluster.leader)
+        killed_at = time.monotonic()
+        cluster.kill(leader)
+        await vote_at_once(voters)
+        failover = time.monotonic() - killed_at
+
+        replacing = asyncio.create_task(asyncio.to_thread(cluster.replace, leader))
+        longest_wait = max(await vote_until(replacing, voters, VOTES_DURING_CHANGE))
+        await vote_at_once(voters)
+    if oracle.violations or oracle.refused:
+        raise SystemExit(f"{len(oracle.violations)} violations, {oracle.refused} requests refused")
+    rate, replacement = len(waits) / seconds, replacing.result()
+    return Result(chains, activation, rate, latency.p50, latency.p99, cpu, memory, failover, replacement, longest_wait)
 
 
 async def _seconds_until_dialled(address: str, delay: float) -> float:
@@ -171,30 +170,26 @@ async def measure_unreachable(chains: int, scheme: str, seconds: float) -> str:
             f"chain-{number}": f"unix://{folder}/{number}" if scheme == "unix" else f"tcp://127.0.0.1:{free_port()}"
             for number in range(chains)
         }
-        cluster = Cluster(Path(folder) / "homes", addresses)
-        cluster.start()
-        try:
-            async with asyncio.timeout(READY_SECONDS):
-                while not cluster.is_activated(chains):  # noqa: ASYNC110 - other processes write these files
-                    await asyncio.sleep(0.2)
+        with closing(ChainCluster(Path(folder) / "homes", addresses)) as cluster:
+            cluster.start(*MEMBERS)
+            cluster.wait_until_connected()
+            activation = cluster.activate()
             await asyncio.sleep(SETTLE_SECONDS)
-            used = cluster.cpu_seconds()
+            before = cpu_seconds(*cluster.pids)
             await asyncio.sleep(seconds)
-            share = (cluster.cpu_seconds() - used) / REPLICAS / seconds
+            share = (cpu_seconds(*cluster.pids) - before) / len(MEMBERS) / seconds
             starts = (_seconds_until_dialled(one, 0.037 * number) for number, one in enumerate(addresses.values()))
             waits = await asyncio.gather(*starts)
-        finally:
-            cluster.stop()
     return (
-        f"{chains} chains, {scheme}: {share:.1%} of a core per replica; time to connect to a starting node: "
-        f"{median(waits) * 1000:.0f} ms median, {max(waits) * 1000:.0f} ms maximum"
+        f"{chains} chains, {scheme}: activated in {activation:.1f} s; {share:.1%} of a core per replica; time to "
+        f"connect to a starting node: {median(waits) * 1000:.0f} ms median, {max(waits) * 1000:.0f} ms maximum"
     )
 
 
 def main() -> None:
     """Run the benchmark and print a table."""
     parser = argparse.ArgumentParser(description=__doc__)
-    parser.add_argument("--chains", type=int, nargs="*", default=[1, 10, 100])
+    parser.add_argument("--chains", type=int, nargs="*", default=[1, 10, 100, 250])
     parser.add_argument("--votes", type=float, default=98.0, help="total votes per second across all chains")
     parser.add_argument("--seconds", type=float, default=20.0)
     parser.add_argument("--json", type=Path)
@@ -204,15 +199,15 @@ def main() -> None:
         for chains in given.chains:
             print(asyncio.run(measure_unreachable(chains, given.unreachable, given.seconds)))
         return
-    rows = [asyncio.run(measure(chains, given.votes, given.seconds)) for chains in given.chains]
+    results = [asyncio.run(measure(chains, given.votes, given.seconds)) for chains in given.chains]
     out = Table(title="One cluster, many chains", title_justify="left", box=box.SIMPLE_HEAD, padding=(0, 0, 0, 1))
-    for heading in ("chains", "votes/s", "p50 ms", "p99 ms", "CPU ms/vote", "MB", "start to signing, s"):
+    for heading in HEADINGS:
         out.add_column(heading, justify="right", no_wrap=True)
-    for row in rows:
-        out.add_row(str(row["chains"]), *(f"{value:.2f}" for name, value in row.items() if name != "chains"))
+    for chains, *values in map(astuple, results):
+        out.add_row(str(chains), *(f"{value:.2f}" for value in values))
     wide_console().print(out)
     if given.json is not None:
-        given.json.write_text(json.dumps(rows, indent=2) + "\n")
+        given.json.write_text(json.dumps([*map(asdict, results)], indent=2) + "\n")
 
 
 if __name__ == "__main__":

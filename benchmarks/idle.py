@@ -10,14 +10,10 @@ from pathlib import Path
 from benchmarks.signers import Three
 from judge.blocking import BlockingNode
 from judge.wire import PingRequest, encode_request
+from tests.support.process_usage import cpu_seconds
 
 PING_SECONDS = 3.3
 """The ping interval of an idle node."""
-
-
-def processor_seconds(pid: int) -> float:
-    """Return the CPU time of all of a process's threads, from /proc/PID/task/*/schedstat."""
-    return sum(int(task.read_text().split()[0]) for task in Path(f"/proc/{pid}/task").glob("*/schedstat")) / 1e9
 
 
 def main() -> None:
@@ -31,12 +27,12 @@ def main() -> None:
         try:
             cluster.serve(node)
             time.sleep(PING_SECONDS)
-            before, begun = [processor_seconds(pid) for pid in cluster.pids], time.monotonic()
+            before, begun = [cpu_seconds(pid) for pid in cluster.pids], time.monotonic()
             while time.monotonic() < begun + wanted.seconds:
                 node.ask(encode_request(PingRequest()))
                 time.sleep(PING_SECONDS)
             took = time.monotonic() - begun
-            used = [processor_seconds(pid) - past for pid, past in zip(cluster.pids, before, strict=True)]
+            used = [cpu_seconds(pid) - past for pid, past in zip(cluster.pids, before, strict=True)]
         finally:
             cluster.stop()
     leader, *others = sorted(used, reverse=True)

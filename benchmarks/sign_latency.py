@@ -8,7 +8,6 @@ from __future__ import annotations
 
 import argparse
 import json
-import os
 import shutil
 import signal
 import statistics
@@ -26,10 +25,12 @@ from rich.table import Table
 
 from benchmarks.signers import (
     CHAIN_ID,
+    CHECKOUT,
     REFERENCE,
     Alone,
     Contender,
     PrivValServer,
+    Release,
     Three,
     Tmkms,
     UnsettledError,
@@ -43,11 +44,11 @@ from judge.observation import Observation
 from judge.oracle import judge
 from judge.values import MessageType, Proposal, Time, Vote
 from judge.wire import SignProposalRequest, SignVoteRequest, encode_request
+from tests.support.process_usage import cpu_seconds, resident_megabytes
+from tests.support.releases import command_of
 
 EXTENSION = bytes(32)
 WARM_UP_HEIGHTS = 60
-WHOLE = "x3 at leader"
-"""The whole-key baseline for the key shares measurement."""
 ATTEMPTS = 3
 """How often to attempt a run. A leader change during a run invalidates it, so it is repeated."""
 
@@ -123,31 +124,20 @@ def _measure(contender: Contender, transport: str, heights: int, per_second: flo
 
 def _timed(node: BlockingNode, contender: Contender, pub_key: bytes, asked: list[bytes], per_second: float) -> Run:
     pids = contender.pids
-    cpu_before, begun = _cpu_seconds(pids), time.monotonic()
+    cpu_before, begun = cpu_seconds(*pids), time.monotonic()
     observations: list[Observation] = []
     for number, message in enumerate(asked):
         if per_second:
             time.sleep(max(0.0, begun + number / per_second - time.monotonic()))
         observations.append(node.observe(message, pub_key))
-    took, cpu = time.monotonic() - begun, _cpu_seconds(pids) - cpu_before
-    memory = max(_resident_megabytes(pid) for pid in pids)
+    took, cpu = time.monotonic() - begun, cpu_seconds(*pids) - cpu_before
+    memory = max(map(resident_megabytes, pids))
     verdict = judge(observations, [CHAIN_ID], extensions=contender.extends)
     if verdict.violations or verdict.signed != len(asked):
         first = str(verdict.violations[0]) if verdict.violations else "not every request was signed"
         raise SystemExit(f"{verdict.signed} of {len(asked)} signed, {len(verdict.violations)} violations: {first}")
     latency = Distribution.of((seen.answered_at - seen.asked_at) * 1e3 for seen in observations)
     return Run(latency, len(asked) / took, memory, cpu * 1e3 / len(asked))
-
-
-def _cpu_seconds(pids: tuple[int, ...]) -> float:
-    """Return user plus system time: fields 14 and 15 of /proc/PID/stat, after a name that may contain spaces."""
-    stats = [Path(f"/proc/{pid}/stat").read_text().rpartition(")")[2].split() for pid in pids]
-    return sum(int(stat[11]) + int(stat[12]) for stat in stats) / os.sysconf("SC_CLK_TCK")
-
-
-def _resident_megabytes(pid: int) -> float:
-    pages = int(Path(f"/proc/{pid}/statm").read_text().split()[1])
-    return pages * os.sysconf("SC_PAGE_SIZE") / 1e6
 
 
 def table(lines: list[Line], title: str) -> Table:
@@ -168,9 +158,14 @@ def table(lines: list[Line], title: str) -> Table:
             f"{max(run.memory for run in line.runs):.0f}",
             _ratio(line, lines, REFERENCE),
             _ratio(line, lines, Alone.name),
-            _ratio(line, lines, WHOLE),
+            _ratio(line, lines, _whole_key(line.contender)),
         )
     return out
+
+
+def _whole_key(contender: Contender) -> str:
+    """Return the name of the three-replica baseline, which runs the same release as `contender`."""
+    return Three(at_the_holder=True, release=contender.release if isinstance(contender, Three) else CHECKOUT).name
 
 
 def _ratio(line: Line, lines: list[Line], name: str) -> str:
@@ -229,18 +224,27 @@ def arguments(argv: list[str]) -> argparse.Namespace:
     )
     parser.add_argument("--without-go", action="store_true", help=f"skip {REFERENCE}")
     parser.add_argument("--tmkms", type=Path, metavar="FILE", help="also measure this tmkms executable")
+    parser.add_argument("--against", metavar="COMMIT", help="also measure three replicas of this earlier commit")
     parser.add_argument("--json", type=Path, metavar="FILE", help="also write every run to this file")
     return parser.parse_args(argv)
 
 
 def main(argv: list[str]) -> int:
     """Run the benchmark and return the exit code."""
-    wanted, console = arguments(argv), wide_console()
+    wanted = arguments(argv)
+    with tempfile.TemporaryDirectory(prefix="cmkms-bench-") as source:
+        earlier = [Release(wanted.against, command_of(wanted.against, source))] if wanted.against else []
+        compare(wanted, [CHECKOUT, *earlier])
+    return 0
+
+
+def compare(wanted: argparse.Namespace, releases: list[Release]) -> None:
+    """Measure the signers in turn and print the results."""
+    console = wide_console()
     reference = reference_signer(wanted.with_go, console, wanted=not wanted.without_go)
-    whole = Three(at_the_holder=True)
-    shares, forwarding = Three(at_the_holder=True, shares=True), Three(at_the_holder=False)
+    clusters = [Three(at_the_holder=True, shares=shares, release=one) for shares in (False, True) for one in releases]
     others = [*reference, *([Tmkms(wanted.tmkms)] if wanted.tmkms else [])]
-    contenders: list[Contender] = [whole, shares, forwarding, Alone(), *others]
+    contenders: list[Contender] = [*clusters, Three(at_the_holder=False), Alone(), *others]
     lines = [Line(one, transport) for transport in wanted.transport or ["tcp", "unix"] for one in contenders]
     turns = [line for number in range(wanted.rounds) for line in (lines if number % 2 == 0 else reversed(lines))]
     for line in track(turns, "measuring", console=console, transient=True):
@@ -251,12 +255,11 @@ def main(argv: list[str]) -> int:
         "x3: three cmkms replicas, with the node connected to the leader or to a follower. x1: one replica.",
         "x3 shares: like x3 at leader, but with 2-of-3 key shares.",
         "Latency and total CPU in ms per signature, RSS in MB. Medians across rounds, except for max and RSS.",
-        f"/go, /x1, /x3: p50 relative to {REFERENCE}, one replica and {WHOLE} on the same transport.",
+        f"/go, /x1, /x3: p50 relative to {REFERENCE}, one replica and x3 at leader of the same release.",
     ):
         console.print(note, style="dim", highlight=False)
     if wanted.json:
         wanted.json.write_text(as_json(lines))
-    return 0
 
 
 if __name__ == "__main__":

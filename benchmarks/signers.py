@@ -12,7 +12,7 @@ import threading
 import time
 from base64 import b64encode
 from pathlib import Path
-from typing import Protocol
+from typing import NamedTuple, Protocol
 
 from rich.console import Console
 
@@ -20,7 +20,7 @@ from judge.blocking import BlockingNode
 from judge.chain import block_id
 from judge.errors import NodeSideError
 from judge.signer_cluster import CmkmsCluster, HomesBy
-from judge.signer_process import CmkmsProcess
+from judge.signer_process import CMKMS, CmkmsProcess
 from judge.values import MessageType, Time, Vote
 from judge.wire import PubKeyRequest, SignVoteRequest, encode_request
 
@@ -46,6 +46,16 @@ def wide_console() -> Console:
     """Return a console that is wide enough for every table when the output is not a terminal."""
     console = Console()
     return console if console.is_terminal else Console(width=WIDTH)
+
+
+class Release(NamedTuple):
+    """A version of cmkms: its commit, which is empty for this checkout, and the command that runs it."""
+
+    commit: str
+    command: tuple[str, ...]
+
+
+CHECKOUT = Release("", CMKMS)
 
 
 class UnsettledError(RuntimeError):
@@ -120,9 +130,11 @@ class Three:
     _sentry: BlockingNode | None = None
     _over: threading.Event
 
-    def __init__(self, *, at_the_holder: bool, shares: bool = False) -> None:
+    def __init__(self, *, at_the_holder: bool, shares: bool = False, release: Release = CHECKOUT) -> None:
         """Configure the cluster. With `shares`, it uses 2-of-3 key shares."""
-        self.name = "x3 shares" if shares else "x3 at leader" if at_the_holder else "x3 forwarded"
+        kind = "x3 shares" if shares else "x3 at leader" if at_the_holder else "x3 forwarded"
+        self.name = f"{kind} {release.commit}".strip()
+        self.release = release
         self._at_the_holder = at_the_holder
         self._homes_by = HomesBy.SHARES if shares else HomesBy.INIT
 
@@ -135,6 +147,8 @@ class Three:
         self._address = address
         try:
             pub_key = self._cluster.initialise()
+            for member in self._cluster.members:
+                self._cluster.replica(member).program = self.release.command
             self._cluster.start_all()
         except BaseException:
             self._cluster.close()

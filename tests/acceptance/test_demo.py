@@ -57,9 +57,9 @@ def started(temporary, *arguments, **streams):
                 running.kill()
 
 
-def run(temporary, *arguments):
+def run(temporary, *arguments, seconds=PATIENCE):
     with started(temporary, *arguments, stdout=subprocess.PIPE, stderr=subprocess.PIPE, text=True) as running:
-        output = running.communicate(timeout=PATIENCE)
+        output = running.communicate(timeout=seconds)
         return subprocess.CompletedProcess(running.args, running.returncode, *output)
 
 
@@ -151,3 +151,18 @@ def test_failover_benchmark_reports_every_fault(tmp_path):
     assert "SIGTERM, leader with the node" in done.stdout
     assert ", 0 double-signs" in done.stdout
     assert [path.name for path in tmp_path.iterdir()] == ["blows.json"]
+
+
+@pytest.mark.parametrize(
+    ("chains", "seconds"),
+    [
+        pytest.param(12, PATIENCE, marks=pytest.mark.slow),
+        pytest.param(256, 600, marks=[pytest.mark.proof, pytest.mark.exclusive, pytest.mark.timeout(660)]),
+    ],
+)
+def test_many_chains_sign_through_activation_failover_and_a_replacement(tmp_path, chains, seconds):
+    done = run(tmp_path, "-m", "benchmarks.chains", "--chains", str(chains), "--seconds", "1", seconds=seconds)
+
+    assert done.returncode == 0, done.stdout + done.stderr
+    assert f" {chains} " in done.stdout
+    assert list(tmp_path.iterdir()) == []
