@@ -72,10 +72,11 @@ test-all: ## install every tool, run every test, and fail on any skip (requires 
 	@tests/all.sh $(BIN)/python $(PARTS)
 
 .PHONY: proof
-proof: $(DEV) ## run the slow tests: faults, simulations, injected bugs, real nodes (TURN=N runs one CI slice)
+proof: $(DEV) ## run the slow tests: faults, simulations, injected bugs, real nodes, a soak (TURN=N runs one CI slice)
 	$(BIN)/python -m tests.sim.campaign --seeds 1-20 --seconds 8
 	$(if $(TURN),,$(BIN)/python -m tests.sim.verification)
 	$(PYTEST) $(AT_ONCE) -m "(slow or realnode) and not proof" $(if $(TURN),--turn $(TURN))
+	$(if $(TURN),,$(PYTEST) -m proof tests/realnode/test_soak.py $(if $(SOAK_MINUTES),--soak-minutes $(SOAK_MINUTES)))
 
 .PHONY: drills
 drills: $(DEV) ## run every pair of operator procedures (hours); DRILLS="replace rotate" runs one sequence

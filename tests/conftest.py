@@ -74,6 +74,7 @@ def image(tmp_path_factory, pytestconfig):
 
 def pytest_addoption(parser):
     parser.addoption("--turn", type=int, help=f"of the chosen tests run every {TURNS}th, from this number on")
+    parser.addoption("--soak-minutes", type=int, default=15, help="the duration of the soak test (default: 15)")
 
 
 @pytest.hookimpl(trylast=True)

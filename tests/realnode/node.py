@@ -20,6 +20,9 @@ from tests.support.logged_process import Child
 from tests.support.ports import free_port
 from tests.support.timeouts import wait_until
 
+REFUSAL = "signerEndpoint returned error"
+"""What a node logs when its signer responds with an error."""
+
 # Time limit for a node to start, which takes under a second on an idle machine.
 _START_SECONDS = 30.0
 

@@ -17,6 +17,7 @@ import pytest
 from judge.signer_process import CMKMS, environment, run_cmkms
 from tests.realnode.commits import Flag
 from tests.realnode.networks import four_validators
+from tests.realnode.node import REFUSAL
 from tests.support.logged_process import Child
 from tests.support.ports import free_port
 from tests.support.relay_process import Relay
@@ -31,8 +32,6 @@ SECONDS = 120.0
 BUSY_PROCESSES = 2
 AWAY_SECONDS = 1.6
 """How long the node has no relay in `relay_outage`: longer than one block, and shorter than two."""
-REFUSAL = "signerEndpoint returned error"
-"""What a node logs when its signer responds with an error."""
 
 
 class Validator:

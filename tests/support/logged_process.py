@@ -29,6 +29,10 @@ class Child:
                 self._argv, stdin=subprocess.DEVNULL, stdout=output, stderr=subprocess.STDOUT, env=self._environment
             )
 
+    @property
+    def pid(self):
+        return self._process.pid
+
     def kill_9(self):
         """Send SIGKILL and wait for the process to exit."""
         self._end(signal.SIGKILL)

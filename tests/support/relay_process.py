@@ -20,10 +20,10 @@ class Relay:
 
     def __init__(self, directory, node, *, host="127.0.0.1", node_rpc=None):
         self._node = node
-        self._home = str(directory / "home")
+        self.home = directory / "home"
         self._listen = f"{host}:{free_port()}"
         self._http = f"127.0.0.1:{free_port()}"
-        command = [sys.executable, "-m", "cmkms", "relay", "--home", self._home]
+        command = [sys.executable, "-m", "cmkms", "relay", "--home", str(self.home)]
         command += ["--node-rpc", node_rpc] if node_rpc else []
         self._child, self._standby = (
             Child(command, directory / f"{name}.log", environment()) for name in ("relay", "standby")
@@ -37,7 +37,7 @@ class Relay:
         """Create the relay's home. `homes` maps each replica ID to that replica's home."""
         key = json.loads((next(iter(homes.values())) / "priv" / "priv_validator_key.json").read_text())
         said = run_cmkms(
-            *("relay", "--save", "--home", self._home, "--node", self._node, "--listen", self._listen),
+            *("relay", "--save", "--home", str(self.home), "--node", self._node, "--listen", self._listen),
             *("--pub-key", key["pub_key"]["value"], "--http-addr", self._http, *_replica_options(homes)),
         )
         self.address = re.search(r'^validator_addr = "(.+)"$', said, re.MULTILINE)[1]
@@ -46,7 +46,11 @@ class Relay:
 
     def admit(self, homes):
         """Replace the list of replicas. It takes effect in the next relay process."""
-        run_cmkms("relay", "--save", "--home", self._home, *_replica_options(homes))
+        run_cmkms("relay", "--save", "--home", str(self.home), *_replica_options(homes))
+
+    @property
+    def pid(self):
+        return self._child.pid
 
     def start(self):
         self._child.start()
