@@ -263,23 +263,28 @@ class Tmkms(Program):
     name, extends = "tmkms", False
 
     def _arguments(self, directory: Path, address: str, key: Path) -> list[str]:
-        identity = directory / "identity"
-        identity.write_text(b64encode(os.urandom(32)).decode())
-        config = directory / "tmkms.toml"
-        config.write_text(f"""
+        return configure_tmkms(directory, CHAIN_ID, address, key)
+
+
+def configure_tmkms(directory: Path, chain_id: str, address: str, key: Path) -> list[str]:
+    """Write the files of a tmkms that keeps its state in `directory`, and return the arguments that start it."""
+    identity = directory / "identity"
+    identity.write_text(b64encode(os.urandom(32)).decode())
+    config = directory / "tmkms.toml"
+    config.write_text(f"""
 [[chain]]
-id = "{CHAIN_ID}"
+id = "{chain_id}"
 key_format = {{ type = "hex" }}
 state_file = "{directory}/state.json"
 
 [[validator]]
 addr = "{address}"
-chain_id = "{CHAIN_ID}"
+chain_id = "{chain_id}"
 secret_key = "{identity}"
 
 [[providers.softsign]]
-chain_ids = ["{CHAIN_ID}"]
+chain_ids = ["{chain_id}"]
 key_format = "json"
 path = "{key}"
 """)
-        return ["start", "--config", str(config)]
+    return ["start", "--config", str(config)]

@@ -8,7 +8,7 @@ cache therefore stands for the drive's write cache, and the outer image for its 
 outer file system (`EXT4_IOC_SHUTDOWN` without a log flush), after which nothing reaches the platter, even when the
 inner file system is unmounted.
 
-Use this only in a private mount namespace (see `__main__.py`), because a mount that another process has copied stays
+Use this only in a private mount namespace (see `isolation.py`), because a mount that another process has copied stays
 busy.
 """
 

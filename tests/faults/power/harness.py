@@ -70,6 +70,8 @@ class Tally:
 class PowerCutHarness:
     """A cluster that is subjected to power cuts. `lying` names the replicas whose drives ignore flushes."""
 
+    cluster_type = FaultyCluster
+
     def __init__(self, folder, replicas, seed, *, lying=(), nothing_survives=False):
         """With `nothing_survives`, a cut loses all unflushed data; otherwise a random part survives."""
         self.tally = Tally()
@@ -78,7 +80,7 @@ class PowerCutHarness:
         self.rng = random.Random(seed)
         self._address = f"unix://{folder / 'node'}"
         self.node = self._new_node()
-        self.cluster = FaultyCluster(folder, CHAIN, [self.node.address], replicas=replicas)
+        self.cluster = self.cluster_type(folder, CHAIN, [self.node.address], replicas=replicas)
         self.members = self.cluster.members
         self.drives = {
             member: Drive(folder / f"drive-{member}", folder / member / "home", lies=member in lying)
@@ -187,7 +189,7 @@ class PowerCutHarness:
     async def restore(self, victims):
         """Restore power: remount the drives, check the guard files and start the replicas."""
         await self._each(victims, lambda victim: self.drives[victim].restore())
-        self._look_at_the_drives()
+        self.check_drives()
         for victim in victims:
             self.cluster.start(victim)
 
@@ -246,7 +248,7 @@ class PowerCutHarness:
             time.sleep(rng.uniform(0.0, _BEFORE_THE_KILL))
         replica.kill()
 
-    def _look_at_the_drives(self):
+    def check_drives(self):
         """Check that a majority of guards cover every issued signature, and count disabled guards."""
         marks = [mark.hrs if (mark := self.watermark(member)) else HRS(0, 0, 0) for member in self.members]
         highest = self.witness.highest

@@ -12,7 +12,8 @@ import sys
 
 import pytest
 
-from tests.faults.power.__main__ import NOT_HERE, VIOLATED
+from tests.faults.power.__main__ import VIOLATED
+from tests.faults.power.isolation import NOT_HERE
 from tests.support.provenance import record_result
 
 pytestmark = [pytest.mark.slow, pytest.mark.timeout(900)]

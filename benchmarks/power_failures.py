@@ -1,0 +1,99 @@
+"""Count the double-signs of tmkms and of a standalone cmkms replica under the same simulated power failures.
+
+Each signer keeps its state on a drive that loses unflushed writes (`tests/faults/power/drive.py`). The power fails
+while it is signing, and the first request after the restart is for a different block at the height, round and step of
+its last signature. This requires root. See README.md.
+"""
+
+from __future__ import annotations
+
+import argparse
+import asyncio
+import subprocess
+import sys
+from collections import Counter
+from collections.abc import Sequence
+from functools import partial
+from pathlib import Path
+from typing import IO
+
+from benchmarks.signers import configure_tmkms
+from cmkms import __version__
+from judge.signer_cluster import CmkmsCluster
+from judge.signer_process import CmkmsProcess, RunningProgram, launch
+from tests.faults.power.harness import PowerCutHarness, RequestOutcome
+from tests.faults.power.isolation import run_isolated
+from tests.faults.power.observer import another_block
+from tests.support.binaries import TMKMS, Unavailable, binary
+
+ANSWER_SECONDS = 10.0
+"""How long the conflicting request is retried. tmkms refuses an old height by closing the connection."""
+
+
+def tmkms_harness(executable: Path) -> type[PowerCutHarness]:
+    """Return a harness that runs tmkms in place of a standalone replica, with the key from that replica's home."""
+
+    class TmkmsProcess(CmkmsProcess):
+        _arguments: Sequence[str] = ()
+
+        def _launch(self, _arguments: Sequence[str], log: IO[bytes]) -> RunningProgram:
+            (address,) = self._validator_addrs
+            self._arguments = self._arguments or configure_tmkms(self.home, self.chain_id, address, self.key_file)
+            return launch([str(executable)], self._arguments, log, log)
+
+    class TmkmsCluster(CmkmsCluster):
+        replica_type = TmkmsProcess
+
+    class TmkmsHarness(PowerCutHarness):
+        cluster_type = TmkmsCluster
+
+        def check_drives(self) -> None:
+            """Do nothing, because there are no guard files."""
+
+    return TmkmsHarness
+
+
+async def measure(harness: PowerCutHarness, failures: int, seconds: float) -> str:
+    """Run the campaign, and describe how the signer responded to the conflicting requests."""
+    outcomes = Counter[RequestOutcome]()
+    async with harness:
+        for number in range(failures):
+            await harness.cut_under_load(harness.members, after=harness.rng.uniform(0.0, seconds))
+            await harness.attach()
+            await harness.restore(harness.members)
+            outcomes[await harness.ask(another_block(harness.witness.released, number), ANSWER_SECONDS)] += 1
+            await harness.sign_next()
+    oracle = harness.witness.oracle
+    return (
+        f"{failures} power failures, {oracle.signed:,} signatures, {oracle.double_signs} double-signs; conflicting "
+        f"requests: {outcomes[RequestOutcome.SIGNED]} signed, {outcomes[RequestOutcome.REFUSED]} refused, "
+        f"{outcomes[RequestOutcome.HELD]} unanswered"
+    )
+
+
+def compare(wanted: argparse.Namespace, tmkms: Path, directory: Path) -> int:
+    version = subprocess.run([tmkms, "version"], capture_output=True, text=True, check=True).stdout.strip()
+    for name, harness_type in ((f"tmkms {version}", tmkms_harness(tmkms)), (f"cmkms {__version__}", PowerCutHarness)):
+        (folder := directory / name.split()[0]).mkdir()
+        harness = harness_type(folder, 1, wanted.seed)
+        print(f"{name}: {asyncio.run(measure(harness, wanted.failures, wanted.seconds))}", flush=True)
+    return 0
+
+
+def main() -> int:
+    """Run the campaign for each signer and return the exit code."""
+    parser = argparse.ArgumentParser(description=__doc__)
+    parser.add_argument("--failures", type=int, default=50, help="power failures per signer (default: 50)")
+    parser.add_argument("--seconds", type=float, default=10.0, help="longest time before a failure (default: 10)")
+    parser.add_argument("--seed", type=int, default=1)
+    parser.add_argument("--tmkms", type=Path, metavar="FILE", help=f"use this executable instead of {TMKMS}")
+    wanted = parser.parse_args()
+    try:
+        tmkms = wanted.tmkms or binary(TMKMS)
+    except Unavailable as reason:
+        parser.error(str(reason))
+    return run_isolated(partial(compare, wanted, tmkms))
+
+
+if __name__ == "__main__":
+    sys.exit(main())
