@@ -95,40 +95,55 @@ class SdkNode:
             return 0
 
 
+def connect(nodes):
+    """Make every node a persistent peer of all the others."""
+    addresses = {node: f"{node.run('comet', 'show-node-id').strip()}@{node.p2p}" for node in nodes}
+    for node in nodes:
+        node.configure("p2p", persistent_peers=",".join(addresses[peer] for peer in nodes if peer is not node))
+
+
+def create_genesis(nodes, validators, *, window):
+    """Give the nodes a common genesis. A validator that misses more than half of `window` blocks is jailed for 15 s.
+
+    `validators` maps each validator's node to its relative stake and its extra flags for `gentx`.
+    """
+    first = nodes[0]
+    genesis, gentxs = first.home / "config" / "genesis.json", first.home / "config" / "gentx"
+    gentxs.mkdir()
+    for node in nodes:
+        first.run("genesis", "add-genesis-account", node.account["address"], f"{100 * _STAKE}stake")
+    flags = "--chain-id", CHAIN_ID, "--keyring-backend=test", "--ip=127.0.0.1"
+    for node, (stake, more) in validators.items():
+        (node.home / "config" / "genesis.json").write_text(genesis.read_text())
+        output = f"--output-document={gentxs / node.directory.name}.json"
+        node.run("genesis", "gentx", "operator", f"{stake * _STAKE}stake", *flags, output, *more)
+    config = first.home / "config" / "config.toml"
+    settings = config.read_text()
+    first.run("genesis", "collect-gentxs")
+    config.write_text(settings)  # `collect-gentxs` overwrites the peer list.
+    document = json.loads(genesis.read_text())
+    # Set this last, because `gentx` rejects a jail duration of less than a minute.
+    document["app_state"]["slashing"]["params"] |= {
+        "signed_blocks_window": str(window),
+        "downtime_jail_duration": "15s",
+    }
+    for node in nodes:
+        (node.home / "config" / "genesis.json").write_text(json.dumps(document))
+
+
 class SdkChain:
     """The two nodes, initially stopped. cmkms signs for `ours`."""
 
     def __init__(self, directory, ended):
         self.other, self.ours = nodes = SdkNode(directory / "other"), SdkNode(directory / "ours")
-        for node, peer in (nodes, nodes[::-1]):
+        for node in nodes:
             ended.callback(node.close)
-            node.configure("p2p", persistent_peers=f"{peer.run('comet', 'show-node-id').strip()}@{peer.p2p}")
+        connect(nodes)
         self.record = cache(self._record)
 
     def create_genesis(self, *gentx_flags, window=30, is_validator=True):
-        """Create the genesis. A validator that misses more than half of `window` blocks is jailed for 15 s."""
-        other, ours = self.other, self.ours
-        genesis, gentxs = other.home / "config" / "genesis.json", other.home / "config" / "gentx"
-        for node in (other, ours):
-            other.run("genesis", "add-genesis-account", node.account["address"], f"{100 * _STAKE}stake")
-        (ours.home / "config" / "genesis.json").write_text(genesis.read_text())
-        flags = "--chain-id", CHAIN_ID, "--keyring-backend=test", "--ip=127.0.0.1"
-        other.run("genesis", "gentx", "operator", f"{4 * _STAKE}stake", *flags)
-        if is_validator:
-            output = f"--output-document={gentxs / 'ours.json'}"
-            ours.run("genesis", "gentx", "operator", f"{_STAKE}stake", *flags, output, *gentx_flags)
-        config = other.home / "config" / "config.toml"
-        settings = config.read_text()
-        other.run("genesis", "collect-gentxs")
-        config.write_text(settings)  # `collect-gentxs` overwrites the peer list.
-        document = json.loads(genesis.read_text())
-        # Set this last, because `gentx` rejects a jail duration of less than a minute.
-        document["app_state"]["slashing"]["params"] |= {
-            "signed_blocks_window": str(window),
-            "downtime_jail_duration": "15s",
-        }
-        for node in (other, ours):
-            (node.home / "config" / "genesis.json").write_text(json.dumps(document))
+        stakes = {self.other: (4, ())} | ({self.ours: (1, gentx_flags)} if is_validator else {})
+        create_genesis((self.other, self.ours), stakes, window=window)
 
     def start(self):
         self.other.start()

@@ -1,0 +1,90 @@
+"""Count each validator's nil and missing precommits on a Cosmos SDK chain whose four validators use different signers.
+
+One validator signs through three cmkms replicas, one through tmkms, and two with their nodes' own key files. They have
+equal stakes and settings and are all connected to each other, so they differ only in their signers. See README.md.
+"""
+
+from __future__ import annotations
+
+import argparse
+import sys
+import tempfile
+import time
+from collections import Counter
+from contextlib import ExitStack
+from pathlib import Path
+
+from benchmarks.signers import configure_tmkms
+from tests.realnode.chain import READY_SECONDS, replicas_for
+from tests.realnode.commits import Flag
+from tests.realnode.sdk import BLOCKS_SECONDS, CHAIN_ID, SdkNode, connect, create_genesis
+from tests.support.binaries import MINID, TMKMS, Unavailable, binary
+from tests.support.logged_process import Child
+from tests.support.timeouts import wait_until
+
+SIGNERS = ("cmkms", "tmkms", "key-file-1", "key-file-2")
+CONSENSUS = {"timeout_propose": "3s", "timeout_commit": "1s", "peer_gossip_sleep_duration": "100ms"}
+"""CometBFT's defaults."""
+FIRST_HEIGHT = 5
+"""The first height that counts. The nodes are still connecting to each other before that."""
+
+
+def start_chain(directory: Path, stack: ExitStack) -> dict[str, SdkNode]:
+    """Start the validators and their signers, and return the nodes by signer."""
+    nodes = {signer: SdkNode(directory / signer) for signer in SIGNERS}
+    for node in nodes.values():
+        stack.callback(node.close)
+        node.configure("consensus", **CONSENSUS)
+    connect([*nodes.values()])
+    create_genesis([*nodes.values()], dict.fromkeys(nodes.values(), (1, ())), window=1_000_000)
+    with_cmkms, with_tmkms = nodes["cmkms"], nodes["tmkms"]
+    for node in (with_cmkms, with_tmkms):
+        node.use_remote_signer()
+
+    cluster = stack.enter_context(replicas_for(with_cmkms))
+    cluster.start_all()
+    cluster.wait_ready(READY_SECONDS)
+    arguments = configure_tmkms(with_tmkms.directory, CHAIN_ID, with_tmkms.laddr, with_tmkms.key_file)
+    tmkms = Child([str(binary(TMKMS)), *arguments], with_tmkms.directory / "tmkms.log")
+    stack.callback(tmkms.kill_9)
+    tmkms.start()
+    for node in nodes.values():
+        node.start()
+    for node in nodes.values():
+        wait_until(lambda node=node: node.height() >= FIRST_HEIGHT, BLOCKS_SECONDS, "the first blocks", node.logs)
+    return nodes
+
+
+def count_precommits(nodes: dict[str, SdkNode]) -> dict[str, Counter[Flag]]:
+    """Return how often each kind of precommit appears in the final commits, by signer."""
+    observer = nodes[SIGNERS[-1]]
+    signer_of = {node.ask("status")["validator_info"]["address"]: signer for signer, node in nodes.items()}
+    order = [signer_of[validator["address"]] for validator in observer.ask("validators")["validators"]]
+    counts = {signer: Counter[Flag]() for signer in nodes}
+    for height in range(FIRST_HEIGHT, observer.height()):
+        signatures = observer.ask("commit", height=str(height))["signed_header"]["commit"]["signatures"]
+        for signer, signature in zip(order, signatures, strict=True):
+            counts[signer][Flag(signature["block_id_flag"])] += 1
+    return counts
+
+
+def main() -> int:
+    """Run the chain, print the counts and return the exit code."""
+    parser = argparse.ArgumentParser(description=__doc__)
+    parser.add_argument("--minutes", type=float, default=30.0, help="how long the chain runs (default: 30)")
+    wanted = parser.parse_args()
+    try:
+        for program in (MINID, TMKMS):
+            binary(program)
+    except Unavailable as reason:
+        parser.error(str(reason))
+    with ExitStack() as stack:
+        nodes = start_chain(Path(stack.enter_context(tempfile.TemporaryDirectory(prefix="cmkms-bench-"))), stack)
+        time.sleep(60 * wanted.minutes)
+        for signer, flags in count_precommits(nodes).items():
+            print(f"{signer}: {flags[Flag.NIL]} nil and {flags[Flag.ABSENT]} missing in {flags.total():,} blocks")
+    return 0
+
+
+if __name__ == "__main__":
+    sys.exit(main())
