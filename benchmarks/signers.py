@@ -192,6 +192,11 @@ class Three:
     def pids(self) -> tuple[int, ...]:
         return tuple(self._cluster.replica(member).pid for member in self._cluster.members)
 
+    def shut_down(self) -> None:
+        """Let the replicas exit gracefully, whereas `stop` kills them."""
+        for member in self._cluster.members:
+            self._cluster.terminate(member)
+
     def stop(self) -> None:
         if self._sentry is not None:
             self._over.set()
