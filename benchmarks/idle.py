@@ -1,4 +1,4 @@
-"""Benchmark the CPU use of three idle replicas, whose node sends nothing but pings."""
+"""Benchmark the CPU and memory use of three idle replicas, whose node sends nothing but pings."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ from pathlib import Path
 from benchmarks.signers import Three
 from judge.blocking import BlockingNode
 from judge.wire import PingRequest, encode_request
-from tests.support.process_usage import cpu_seconds
+from tests.support.process_usage import cpu_seconds, resident_megabytes
 
 PING_SECONDS = 3.3
 """The ping interval of an idle node."""
@@ -32,12 +32,13 @@ def main() -> None:
                 node.ask(encode_request(PingRequest()))
                 time.sleep(PING_SECONDS)
             took = time.monotonic() - begun
+            memory = max(map(resident_megabytes, cluster.pids))
             used = [cpu_seconds(pid) - past for pid, past in zip(cluster.pids, before, strict=True)]
         finally:
             cluster.stop()
     leader, *others = sorted(used, reverse=True)
     shares = ", ".join(f"{one / took:.2%}" for one in others)
-    print(f"leader {leader / took:.2%}, others {shares} of a core")
+    print(f"leader {leader / took:.2%}, others {shares} of a core; up to {memory:.0f} MB each")
 
 
 if __name__ == "__main__":

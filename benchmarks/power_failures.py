@@ -1,6 +1,6 @@
 """Count the double-signs of tmkms and of a standalone cmkms replica under the same simulated power failures.
 
-Each signer keeps its state on a drive that loses unflushed writes (`tests/faults/power/drive.py`). The power fails
+Each signer keeps its state on a drive that loses unflushed writes (`tests/support/power/drive.py`). The power fails
 while it is signing, and the first request after the restart is for a different block at the height, round and step of
 its last signature. This requires root. See README.md.
 """
@@ -17,14 +17,14 @@ from functools import partial
 from pathlib import Path
 from typing import IO
 
-from benchmarks.signers import configure_tmkms
+from benchmarks.signers import TMKMS_STATE, configure_tmkms
 from cmkms import __version__
 from judge.signer_cluster import CmkmsCluster
 from judge.signer_process import CmkmsProcess, RunningProgram, launch
-from tests.faults.power.harness import PowerCutHarness, RequestOutcome
-from tests.faults.power.isolation import run_isolated
-from tests.faults.power.observer import another_block
 from tests.support.binaries import TMKMS, Unavailable, binary
+from tests.support.power.harness import PowerCutHarness, RequestOutcome
+from tests.support.power.isolation import run_isolated
+from tests.support.power.observer import another_block
 
 ANSWER_SECONDS = 10.0
 """How long the conflicting request is retried. tmkms refuses an old height by closing the connection."""
@@ -55,19 +55,24 @@ def tmkms_harness(executable: Path) -> type[PowerCutHarness]:
 
 async def measure(harness: PowerCutHarness, failures: int, seconds: float) -> str:
     """Run the campaign, and describe how the signer responded to the conflicting requests."""
-    outcomes = Counter[RequestOutcome]()
+    outcomes, (member,) = Counter[RequestOutcome](), harness.members
     async with harness:
         for number in range(failures):
             await harness.cut_under_load(harness.members, after=harness.rng.uniform(0.0, seconds))
             await harness.attach()
             await harness.restore(harness.members)
-            outcomes[await harness.ask(another_block(harness.witness.released, number), ANSWER_SECONDS)] += 1
+            outcome = await harness.ask(another_block(harness.witness.released, number), ANSWER_SECONDS)
+            if harness.cluster.alive:
+                outcomes[outcome] += 1
+            else:  # tmkms refuses to start if its state file is corrupt, which is safe.
+                (harness.cluster.homes[member] / TMKMS_STATE).unlink()
+                harness.cluster.start(member)
             await harness.sign_next()
     oracle = harness.witness.oracle
     return (
         f"{failures} power failures, {oracle.signed:,} signatures, {oracle.double_signs} double-signs; conflicting "
         f"requests: {outcomes[RequestOutcome.SIGNED]} signed, {outcomes[RequestOutcome.REFUSED]} refused, "
-        f"{outcomes[RequestOutcome.HELD]} unanswered"
+        f"{outcomes[RequestOutcome.HELD]} unanswered; {failures - outcomes.total()} failures to restart"
     )
 
 

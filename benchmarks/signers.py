@@ -27,6 +27,7 @@ from judge.wire import PubKeyRequest, SignVoteRequest, encode_request
 CHAIN_ID = "arabica-0"
 """A Celestia testnet ID, so that the generated homes also sign raw bytes."""
 REFERENCE = "priv_val_server"
+TMKMS_STATE = "state.json"
 
 READY_SECONDS = 60.0
 CONNECT_SECONDS = 15.0
@@ -280,7 +281,7 @@ def configure_tmkms(directory: Path, chain_id: str, address: str, key: Path) -> 
 [[chain]]
 id = "{chain_id}"
 key_format = {{ type = "hex" }}
-state_file = "{directory}/state.json"
+state_file = "{directory / TMKMS_STATE}"
 
 [[validator]]
 addr = "{address}"

@@ -3,12 +3,16 @@
 import contextlib
 import os
 import pty
+import re
 import signal
 import subprocess
 import sys
 from pathlib import Path
 
 import pytest
+
+from tests.support.binaries import MINID, TMKMS, binary_or_skip
+from tests.support.power.isolation import NOT_HERE
 
 ROOT = Path(__file__).resolve().parents[2]
 
@@ -139,6 +143,38 @@ def test_latency_benchmark_reports_every_configuration(tmp_path):
     for line in ("x3 at leader tcp", "x3 forwarded tcp", "x1 tcp"):
         assert line in done.stdout
     assert [path.name for path in tmp_path.iterdir()] == ["runs.json"]
+
+
+@pytest.mark.slow
+def test_timeline_benchmark_reports_every_stage(tmp_path):
+    done = run(tmp_path, "-m", "benchmarks.timeline", "--heights", "20")
+
+    assert done.returncode == 0, done.stdout + done.stderr
+    medians = {name: float(time) for time, name in (line.split(" ms  ") for line in done.stdout.splitlines())}
+    assert 0 <= min(medians.values()) <= medians["The leader's `fdatasync`"] < medians["Total"]
+    assert list(tmp_path.iterdir()) == []
+
+
+@pytest.mark.slow
+@pytest.mark.proof
+@pytest.mark.parametrize(
+    ("arguments", "programs", "expected"),
+    [
+        (("benchmarks.power_failures", "--failures", "2", "--seconds", "1"), [TMKMS], r"cmkms .* 0 double-signs"),
+        (("tests.realnode.nil_votes", "--minutes", "0.2"), [TMKMS, MINID], r"cmkms: \d+ nil and \d+ missing in [1-9]"),
+    ],
+    ids=["power_failures", "nil_votes"],
+)
+def test_comparison_with_tmkms_reports_both_signers(tmp_path, arguments, programs, expected):
+    for program in programs:
+        binary_or_skip(program)
+    done = run(tmp_path, "-m", *arguments)
+    if done.returncode == NOT_HERE:
+        pytest.skip(done.stderr.strip())
+
+    assert done.returncode == 0, done.stdout + done.stderr
+    assert "tmkms" in done.stdout
+    assert re.search(expected, done.stdout)
 
 
 @pytest.mark.slow

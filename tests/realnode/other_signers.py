@@ -77,9 +77,9 @@ class Tmkms:
             done = Child([tmkms, *command], directory / "tmkms.log")
             done.start()
             assert done._process.wait(30) == 0, done.tail()
-        self.state = self.home / "state" / f"{CHAIN}-consensus.json"
+        self.state = self.home / "state" / f"{node.chain_id}-consensus.json"
         config = tmkms_config(
-            CHAIN,
+            node.chain_id,
             node.laddr,
             state=f"/tmkms/state/{self.state.name}",
             identity="/tmkms/secrets/kms-identity.key",

@@ -1,6 +1,6 @@
 """Blocks missed during guard verification after a restart, reboot, node outage or restore, per `rpc` setting.
 
-The results are in docs/OPERATING.md. `check_commits` rejects any block with evidence of a double-sign.
+The results are in benchmarks/README.md. `check_commits` rejects any block with evidence of a double-sign.
 """
 
 import time

@@ -13,9 +13,9 @@ from dataclasses import asdict
 from functools import partial
 from pathlib import Path
 
-from tests.faults.power.harness import PowerCutHarness
-from tests.faults.power.isolation import run_isolated
 from tests.faults.power.scenarios import SCENARIOS
+from tests.support.power.harness import PowerCutHarness
+from tests.support.power.isolation import run_isolated
 
 VIOLATED = 4
 """Exit code for a violation. Python already uses 1 for an uncaught exception."""

@@ -6,8 +6,8 @@ Each scenario signs under load, cuts the power once, sends a conflicting request
 import asyncio
 import time
 
-from tests.faults.power.harness import PATIENCE
-from tests.faults.power.observer import another_block
+from tests.support.power.harness import PATIENCE
+from tests.support.power.observer import another_block
 
 _HEARTBEATS = 0.5
 """Seconds that span several heartbeats."""

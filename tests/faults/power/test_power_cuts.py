@@ -13,7 +13,7 @@ import sys
 import pytest
 
 from tests.faults.power.__main__ import VIOLATED
-from tests.faults.power.isolation import NOT_HERE
+from tests.support.power.isolation import NOT_HERE
 from tests.support.provenance import record_result
 
 pytestmark = [pytest.mark.slow, pytest.mark.timeout(900)]

@@ -7,7 +7,7 @@ import sys
 from pathlib import Path
 from tempfile import TemporaryDirectory
 
-from tests.faults.power.drive import Drive, DriveError
+from tests.support.power.drive import Drive, DriveError
 
 NOT_HERE = 3
 """Exit code if this machine cannot simulate power failures."""

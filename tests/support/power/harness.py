@@ -20,9 +20,9 @@ from judge.errors import NodeSideError, RemoteSignerError
 from judge.guard_files import read_watermark
 from judge.node import SimulatedNode
 from judge.values import HRS, MessageType, Proposal, Time, Vote
-from tests.faults.power.drive import Drive
-from tests.faults.power.observer import SignatureObserver, another_block, sign
 from tests.support.fork_server import FaultyCluster
+from tests.support.power.drive import Drive
+from tests.support.power.observer import SignatureObserver, another_block, sign
 
 CHAIN = "testnet-1"
 TIMINGS = NodeTimings(accept=1.0, read_write=2.0, ping=10.0, retry_pause=0.02)

@@ -1,7 +1,8 @@
 """Count each validator's nil and missing precommits on a Cosmos SDK chain whose four validators use different signers.
 
 One validator signs through three cmkms replicas, one through tmkms, and two with their nodes' own key files. They have
-equal stakes and settings and are all connected to each other, so they differ only in their signers. See README.md.
+equal stakes and settings and are all connected to each other, so they differ only in their signers.
+Run it with `python -m tests.realnode.nil_votes`. The results are in benchmarks/README.md.
 """
 
 from __future__ import annotations
@@ -14,12 +15,11 @@ from collections import Counter
 from contextlib import ExitStack
 from pathlib import Path
 
-from benchmarks.signers import configure_tmkms
 from tests.realnode.chain import READY_SECONDS, replicas_for
 from tests.realnode.commits import Flag
-from tests.realnode.sdk import BLOCKS_SECONDS, CHAIN_ID, SdkNode, connect, create_genesis
+from tests.realnode.other_signers import Tmkms
+from tests.realnode.sdk import BLOCKS_SECONDS, SdkNode, connect, create_genesis
 from tests.support.binaries import MINID, TMKMS, Unavailable, binary
-from tests.support.logged_process import Child
 from tests.support.timeouts import wait_until
 
 SIGNERS = ("cmkms", "tmkms", "key-file-1", "key-file-2")
@@ -44,9 +44,8 @@ def start_chain(directory: Path, stack: ExitStack) -> dict[str, SdkNode]:
     cluster = stack.enter_context(replicas_for(with_cmkms))
     cluster.start_all()
     cluster.wait_ready(READY_SECONDS)
-    arguments = configure_tmkms(with_tmkms.directory, CHAIN_ID, with_tmkms.laddr, with_tmkms.key_file)
-    tmkms = Child([str(binary(TMKMS)), *arguments], with_tmkms.directory / "tmkms.log")
-    stack.callback(tmkms.kill_9)
+    tmkms = Tmkms(with_tmkms.directory, with_tmkms)
+    stack.callback(tmkms.stop)
     tmkms.start()
     for node in nodes.values():
         node.start()
