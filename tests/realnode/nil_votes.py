@@ -81,7 +81,9 @@ def main() -> int:
         nodes = start_chain(Path(stack.enter_context(tempfile.TemporaryDirectory(prefix="cmkms-bench-"))), stack)
         time.sleep(60 * wanted.minutes)
         for signer, flags in count_precommits(nodes).items():
-            print(f"{signer}: {flags[Flag.NIL]} nil and {flags[Flag.ABSENT]} missing in {flags.total():,} blocks")
+            sys.stdout.write(
+                f"{signer}: {flags[Flag.NIL]} nil and {flags[Flag.ABSENT]} missing in {flags.total():,} blocks\n"
+            )
     return 0
 
 

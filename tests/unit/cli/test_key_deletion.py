@@ -222,6 +222,7 @@ def test_only_known_modules_delete_files():
         "cmkms/cli/commands/identity.py",  # A peer's fingerprint.
         "cmkms/cluster/peers/trust_on_first_use.py",  # Just a parameter name.
         "cmkms/core/files.py",  # Temporary files.
+        "cmkms/replica/daemon/startup.py",  # Temporary files.
         "cmkms/core/membership/files.py",  # Ballots.
         "cmkms/keys/derived_identities.py",  # A Noise identity.
         "cmkms/keys/loading.py",  # A chain's fallback cache, while it is being replaced.
