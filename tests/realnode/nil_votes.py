@@ -1,7 +1,7 @@
 """Count each validator's nil and missing precommits on a Cosmos SDK chain whose four validators use different signers.
 
-One validator signs through three cmkms replicas, one through tmkms, and two with their nodes' own key files. They have
-equal stakes and settings and are all connected to each other, so they differ only in their signers.
+One validator signs through three cmkms replicas, one through tmkms, and two with their nodes' own key files. All have
+the same settings and are connected to each other. The first three have equal stakes, so only their signers differ.
 Run it with `python -m tests.realnode.nil_votes`. The results are in benchmarks/README.md.
 """
 
@@ -29,14 +29,15 @@ FIRST_HEIGHT = 5
 """The first height that counts. The nodes are still connecting to each other before that."""
 
 
-def start_chain(directory: Path, stack: ExitStack) -> dict[str, SdkNode]:
+def start_chain(directory: Path, stack: ExitStack, last_stake: int) -> dict[str, SdkNode]:
     """Start the validators and their signers, and return the nodes by signer."""
     nodes = {signer: SdkNode(directory / signer) for signer in SIGNERS}
     for node in nodes.values():
         stack.callback(node.close)
         node.configure("consensus", **CONSENSUS)
     connect([*nodes.values()])
-    create_genesis([*nodes.values()], dict.fromkeys(nodes.values(), (1, ())), window=1_000_000)
+    stakes = {node: (last_stake if signer == SIGNERS[-1] else 1, ()) for signer, node in nodes.items()}
+    create_genesis([*nodes.values()], stakes, window=1_000_000)
     with_cmkms, with_tmkms = nodes["cmkms"], nodes["tmkms"]
     for node in (with_cmkms, with_tmkms):
         node.use_remote_signer()
@@ -71,6 +72,7 @@ def main() -> int:
     """Run the chain, print the counts and return the exit code."""
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("--minutes", type=float, default=30.0, help="how long the chain runs (default: 30)")
+    parser.add_argument("--stake", type=int, default=1, help="the last validator's stake; the others have 1 each")
     wanted = parser.parse_args()
     try:
         for program in (MINID, TMKMS):
@@ -78,7 +80,8 @@ def main() -> int:
     except Unavailable as reason:
         parser.error(str(reason))
     with ExitStack() as stack:
-        nodes = start_chain(Path(stack.enter_context(tempfile.TemporaryDirectory(prefix="cmkms-bench-"))), stack)
+        directory = Path(stack.enter_context(tempfile.TemporaryDirectory(prefix="cmkms-bench-")))
+        nodes = start_chain(directory, stack, wanted.stake)
         time.sleep(60 * wanted.minutes)
         for signer, flags in count_precommits(nodes).items():
             sys.stdout.write(
