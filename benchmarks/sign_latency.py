@@ -1,7 +1,8 @@
 """Benchmark signing latency side by side: a cmkms cluster, a standalone replica and CometBFT's own signer.
 
 Like a node, the benchmark sends one request at a time: a proposal, a prevote and a precommit for each height. The
-oracle verifies every signature outside the timed section. README.md explains the figures.
+oracle verifies every signature outside the timed section. All signers run throughout and take short turns, so that a
+change in the machine's speed affects them equally. README.md explains the figures.
 """
 
 from __future__ import annotations
@@ -10,17 +11,17 @@ import argparse
 import json
 import shutil
 import signal
-import statistics
 import sys
 import tempfile
 import time
 from collections.abc import Iterator
+from concurrent.futures import ThreadPoolExecutor, wait
+from contextlib import ExitStack, suppress
 from dataclasses import dataclass, field
 from pathlib import Path
 
 from rich import box
 from rich.console import Console
-from rich.progress import track
 from rich.table import Table
 
 from benchmarks.signers import (
@@ -43,43 +44,61 @@ from judge.latency import Distribution
 from judge.observation import Observation
 from judge.oracle import judge
 from judge.values import MessageType, Proposal, Time, Vote
-from judge.wire import SignProposalRequest, SignVoteRequest, encode_request
+from judge.wire import PingRequest, SignProposalRequest, SignVoteRequest, encode_request
 from tests.support.process_usage import cpu_seconds, resident_megabytes
 from tests.support.releases import command_of
 
 EXTENSION = bytes(32)
 WARM_UP_HEIGHTS = 60
+PING_SECONDS = 1.0
 ATTEMPTS = 3
 """How often to attempt a run. A leader change during a run invalidates it, so it is repeated."""
 
 
-@dataclass(frozen=True, slots=True)
-class Run:
-    """One measurement of one signer on one transport.
-
-    Attributes:
-        latency: The latency distribution in milliseconds.
-        memory: The resident memory of the largest process, in MB.
-        cpu: The CPU time of all processes, in milliseconds per signature.
-    """
-
-    latency: Distribution
-    per_second: float
-    memory: float
-    cpu: float
-
-
 @dataclass(slots=True)
 class Line:
-    """All runs of one signer on one transport."""
+    """One signer on one transport, its node, and the totals of its turns. `memory` is its largest process, in MB."""
 
     contender: Contender
     transport: str
-    runs: list[Run] = field(default_factory=list[Run])
+    node: BlockingNode
+    pub_key: bytes
+    observations: list[Observation] = field(default_factory=list[Observation])
+    seconds: float = 0.0
+    cpu_seconds: float = 0.0
+    memory: float = 0.0
 
-    def p50(self) -> float:
-        """Return the median of the runs' median latencies."""
-        return statistics.median(run.latency.p50 for run in self.runs)
+    @property
+    def latency(self) -> Distribution:
+        """The latency distribution in milliseconds."""
+        return Distribution.of((seen.answered_at - seen.asked_at) * 1e3 for seen in self.observations)
+
+    @property
+    def per_second(self) -> float:
+        return len(self.observations) / self.seconds
+
+    @property
+    def cpu(self) -> float:
+        """The CPU time of all processes, in milliseconds per signature."""
+        return self.cpu_seconds * 1e3 / len(self.observations)
+
+    def take_turn(self, asked: list[bytes], per_second: float) -> None:
+        pids = self.contender.pids
+        cpu_before, begun = cpu_seconds(*pids), time.monotonic()
+        for number, message in enumerate(asked):
+            if per_second:
+                time.sleep(max(0.0, begun + number / per_second - time.monotonic()))
+            self.observations.append(self.node.observe(message, self.pub_key))
+        self.seconds += time.monotonic() - begun
+        self.cpu_seconds += cpu_seconds(*pids) - cpu_before
+        self.memory = max(map(resident_megabytes, pids))
+
+    def verify(self) -> None:
+        """Exit unless every request got a valid signature."""
+        verdict, asked = judge(self.observations, [CHAIN_ID], extensions=self.contender.extends), len(self.observations)
+        if verdict.violations or verdict.signed != asked:
+            first = str(verdict.violations[0]) if verdict.violations else "not every request was signed"
+            raise SystemExit(f"{verdict.signed} of {asked} signed, {len(verdict.violations)} violations: {first}")
 
 
 def requests(first_height: int, heights: int) -> Iterator[bytes]:
@@ -93,69 +112,69 @@ def requests(first_height: int, heights: int) -> Iterator[bytes]:
             yield encode_request(SignVoteRequest(CHAIN_ID, vote))
 
 
-def measure(contender: Contender, transport: str, heights: int, per_second: float) -> Run:
-    """Measure one run, retrying if the cluster does not stay in the required state."""
-    for attempt in range(1, ATTEMPTS + 1):
-        try:
-            return _measure(contender, transport, heights, per_second)
-        except UnsettledError:
-            if attempt == ATTEMPTS:
-                raise
-    raise AssertionError("unreachable")
+def measure(contenders: list[Contender], transport: str, wanted: argparse.Namespace) -> list[Line]:
+    """Measure the signers on one transport, retrying if a cluster does not stay in the required state."""
+    for _ in range(ATTEMPTS - 1):
+        with suppress(UnsettledError):
+            return _measure(contenders, transport, wanted)
+    return _measure(contenders, transport, wanted)
 
 
-def _measure(contender: Contender, transport: str, heights: int, per_second: float) -> Run:
-    """Start a signer in a new home, warm it up, measure it and stop it."""
-    with tempfile.TemporaryDirectory(prefix="cmkms-bench-") as folder:
-        directory = Path(folder)
-        address = "tcp://127.0.0.1:0" if transport == "tcp" else f"unix://{directory}/node.sock"
-        with BlockingNode(address) as node:
-            pub_key = contender.start(directory, node.address)
-            try:
-                contender.serve(node)
-                for message in list(requests(1, WARM_UP_HEIGHTS)):
-                    node.ask(message)
-                run = _timed(node, contender, pub_key, list(requests(WARM_UP_HEIGHTS + 1, heights)), per_second)
-                contender.confirm()
-                return run
-            finally:
-                contender.stop()
+def _measure(contenders: list[Contender], transport: str, wanted: argparse.Namespace) -> list[Line]:
+    lines: list[Line] = []
+    with ExitStack() as stack:
+        for contender in contenders:
+            with ThreadPoolExecutor(1) as pool:
+                starting = pool.submit(_start, contender, transport, stack)
+                while wait([starting], PING_SECONDS).not_done:
+                    _ping(lines)
+            lines.append(starting.result())
+        for number in range(wanted.rounds):
+            for line in lines if number % 2 == 0 else reversed(lines):
+                first_height = WARM_UP_HEIGHTS + 1 + number * wanted.heights
+                line.take_turn([*requests(first_height, wanted.heights)], wanted.paced)
+                _ping(lines)
+        for contender in contenders:
+            contender.confirm()
+    for line in lines:
+        line.verify()
+    return lines
 
 
-def _timed(node: BlockingNode, contender: Contender, pub_key: bytes, asked: list[bytes], per_second: float) -> Run:
-    pids = contender.pids
-    cpu_before, begun = cpu_seconds(*pids), time.monotonic()
-    observations: list[Observation] = []
-    for number, message in enumerate(asked):
-        if per_second:
-            time.sleep(max(0.0, begun + number / per_second - time.monotonic()))
-        observations.append(node.observe(message, pub_key))
-    took, cpu = time.monotonic() - begun, cpu_seconds(*pids) - cpu_before
-    memory = max(map(resident_megabytes, pids))
-    verdict = judge(observations, [CHAIN_ID], extensions=contender.extends)
-    if verdict.violations or verdict.signed != len(asked):
-        first = str(verdict.violations[0]) if verdict.violations else "not every request was signed"
-        raise SystemExit(f"{verdict.signed} of {len(asked)} signed, {len(verdict.violations)} violations: {first}")
-    latency = Distribution.of((seen.answered_at - seen.asked_at) * 1e3 for seen in observations)
-    return Run(latency, len(asked) / took, memory, cpu * 1e3 / len(asked))
+def _start(contender: Contender, transport: str, stack: ExitStack) -> Line:
+    """Start a signer in a new home and warm it up. It runs until `stack` is closed."""
+    directory = Path(stack.enter_context(tempfile.TemporaryDirectory(prefix="cmkms-bench-")))
+    address = "tcp://127.0.0.1:0" if transport == "tcp" else f"unix://{directory}/node.sock"
+    node = stack.enter_context(BlockingNode(address))
+    pub_key = contender.start(directory, node.address)
+    stack.callback(contender.stop)
+    contender.serve(node)
+    for message in [*requests(1, WARM_UP_HEIGHTS)]:
+        node.ask(message)
+    return Line(contender, transport, node, pub_key)
+
+
+def _ping(lines: list[Line]) -> None:
+    """Keep the waiting signers from closing their connections."""
+    for line in lines:
+        line.node.ask(encode_request(PingRequest()))
 
 
 def table(lines: list[Line], title: str) -> Table:
-    """Return a table with a row per signer and transport: medians across rounds, and p50 relative to baselines."""
+    """Return a table with a row per signer and transport, including its p50 relative to baselines."""
     out = Table(title=title, title_justify="left", header_style="bold", box=box.SIMPLE_HEAD, padding=(0, 0, 0, 1))
     out.add_column("signer", no_wrap=True)
     for heading in ("p50", "p90", "p99", "max", "sig/s", "CPU", "RSS", "/go", "/x1", "/x3"):
         out.add_column(heading, justify="right", no_wrap=True)
     for line in lines:
+        latency = line.latency
         out.add_row(
             f"{line.contender.name} {line.transport}",
-            f"{line.p50():.3f}",
-            f"{statistics.median(run.latency.p90 for run in line.runs):.3f}",
-            f"{statistics.median(run.latency.p99 for run in line.runs):.3f}",
-            f"{max(run.latency.max for run in line.runs):.1f}",
-            f"{statistics.median(run.per_second for run in line.runs):.0f}",
-            f"{statistics.median(run.cpu for run in line.runs):.2f}",
-            f"{max(run.memory for run in line.runs):.0f}",
+            *(f"{value:.3f}" for value in (latency.p50, latency.p90, latency.p99)),
+            f"{latency.max:.1f}",
+            f"{line.per_second:.0f}",
+            f"{line.cpu:.2f}",
+            f"{line.memory:.0f}",
             _ratio(line, lines, REFERENCE),
             _ratio(line, lines, Alone.name),
             _ratio(line, lines, _whole_key(line.contender)),
@@ -172,7 +191,7 @@ def _ratio(line: Line, lines: list[Line], name: str) -> str:
     """Return the ratio of this p50 to another signer's on the same transport, if both were measured."""
     others = (one for one in lines if one.contender.name == name and one.transport == line.transport)
     other = next(others, None)
-    return "" if other is None or other is line else f"{line.p50() / other.p50():.2f}"
+    return "" if other is None or other is line else f"{line.latency.p50 / other.latency.p50:.2f}"
 
 
 def reference_signer(named: Path | None, console: Console, *, wanted: bool) -> list[Contender]:
@@ -191,28 +210,25 @@ def reference_signer(named: Path | None, console: Console, *, wanted: bool) -> l
 
 
 def as_json(lines: list[Line]) -> str:
-    """Serialize every run as JSON."""
+    """Serialize the results as JSON."""
     runs = [
         {
             "signer": line.contender.name,
             "transport": line.transport,
-            **{name: getattr(run.latency, name) for name in ("count", "p50", "p90", "p99", "max")},
-            "per_second": run.per_second,
-            "cpu_ms_per_signature": run.cpu,
-            "resident_mb": run.memory,
+            **{name: getattr(line.latency, name) for name in ("count", "p50", "p90", "p99", "max")},
+            "per_second": line.per_second,
+            "cpu_ms_per_signature": line.cpu,
+            "resident_mb": line.memory,
         }
         for line in lines
-        for run in line.runs
     ]
     return json.dumps(runs, indent=2) + "\n"
 
 
 def arguments(argv: list[str]) -> argparse.Namespace:
     parser = argparse.ArgumentParser(description="Compare the signing latency of cmkms and other signers.")
-    parser.add_argument(
-        "--heights", type=int, default=500, help=("heights per round, three signatures each (default: 500)")
-    )
-    parser.add_argument("--rounds", type=int, default=3, help="rounds, run in alternating order (default: 3)")
+    parser.add_argument("--heights", type=int, default=20, help="heights per turn, three signatures each (default: 20)")
+    parser.add_argument("--rounds", type=int, default=50, help="turns per signer, in alternating order (default: 50)")
     parser.add_argument(
         "--paced", type=float, default=0.0, metavar="PER_SECOND", help="signatures per second (default: unlimited)"
     )
@@ -225,7 +241,7 @@ def arguments(argv: list[str]) -> argparse.Namespace:
     parser.add_argument("--without-go", action="store_true", help=f"skip {REFERENCE}")
     parser.add_argument("--tmkms", type=Path, metavar="FILE", help="also measure this tmkms executable")
     parser.add_argument("--against", metavar="COMMIT", help="also measure three replicas of this earlier commit")
-    parser.add_argument("--json", type=Path, metavar="FILE", help="also write every run to this file")
+    parser.add_argument("--json", type=Path, metavar="FILE", help="also write the results to this file")
     return parser.parse_args(argv)
 
 
@@ -245,16 +261,14 @@ def compare(wanted: argparse.Namespace, releases: list[Release]) -> None:
     clusters = [Three(at_the_holder=True, shares=shares, release=one) for shares in (False, True) for one in releases]
     others = [*reference, *([Tmkms(wanted.tmkms)] if wanted.tmkms else [])]
     contenders: list[Contender] = [*clusters, Three(at_the_holder=False), Alone(), *others]
-    lines = [Line(one, transport) for transport in wanted.transport or ["tcp", "unix"] for one in contenders]
-    turns = [line for number in range(wanted.rounds) for line in (lines if number % 2 == 0 else reversed(lines))]
-    for line in track(turns, "measuring", console=console, transient=True):
-        line.runs.append(measure(line.contender, line.transport, wanted.heights, wanted.paced))
+    with console.status("measuring", refresh_per_second=1):
+        lines = [line for kind in wanted.transport or ["tcp", "unix"] for line in measure(contenders, kind, wanted)]
     pace = f"{wanted.paced:g} per second" if wanted.paced else "back to back"
     console.print(table(lines, f"{wanted.rounds} rounds of {wanted.heights * 3} signatures, {pace}"))
     for note in (
         "x3: three cmkms replicas, with the node connected to the leader or to a follower. x1: one replica.",
         "x3 shares: like x3 at leader, but with 2-of-3 key shares.",
-        "Latency and total CPU in ms per signature, RSS in MB. Medians across rounds, except for max and RSS.",
+        "Latency and total CPU in ms per signature, RSS in MB.",
         f"/go, /x1, /x3: p50 relative to {REFERENCE}, one replica and x3 at leader of the same release.",
     ):
         console.print(note, style="dim", highlight=False)
