@@ -18,6 +18,7 @@ QUOTED = {
     "kills": ("kills", "signatures", "condemned"),
     "power": ("cuts", "signatures", "violations"),
     "precommits": ("blocks", "holders_killed", "missed"),
+    "soak": ("blocks", "leaders_killed"),
     "roster": ("states", "lives", "failed"),
     "verification": ("states",),
     "siege": ("lives", "failed"),

@@ -33,8 +33,11 @@ RECORDED_MINUTES = 60
 """The shortest run that replaces the result in docs/proof."""
 READINGS = 5
 """Readings per sample, whose median ignores a socket or a temporary file that exists only for a moment."""
-TOLERANCES = {"memory_mb": 2.0, "descriptors": 2, "threads": 2, "home_bytes": 1024}
-"""How far each resource may exceed its peak during the warm-up. Thread pools grow on demand, up to a fixed size."""
+TOLERANCES = {"memory_mb": 2.0, "descriptors": 4, "threads": 4, "home_bytes": 1024}
+"""How far each resource may exceed its peak during the warm-up.
+
+RPC queries come and go, and the thread pools that run them grow on demand to a fixed size.
+"""
 
 
 def home_bytes(home):
