@@ -231,7 +231,10 @@ class OnChainSignatures:
         if not settled or roster is None:
             return None
         hrs, sign_bytes, _, seen_under = settled[-1]
-        claims = [guard.claim for guard in guards.all.values() if guard.claim.answers_for(roster.id)]
+        # A partitioned peer stays connected for another second, and its last report may predate the vote.
+        silent = {other.member for other in self._others if now - other.heard > self._others.quiet}
+        heard = (guard.claim for member, guard in guards.all.items() if member not in silent)
+        claims = [claim for claim in heard if claim.answers_for(roster.id)]
         sure, needed = [claim for claim in claims if claim.is_sure], majority(len(roster.members))
         # If this many guards have not accepted the vote, the rest cannot form a quorum. With key shares, allow for one
         # that lies.

@@ -39,7 +39,9 @@ def assert_signs_only_the_next_height(validator):
 
 
 @KEYS
-def test_restored_guard_stays_unverified_after_catching_up_on_a_change(tmp_path, threshold):
+def test_restored_guard_stays_unverified_after_catching_up_on_a_change(tmp_path, monkeypatch, threshold):
+    # A scheduled renewal would make the snapshot's share useless, whatever the guard decides.
+    monkeypatch.setattr("tests.sim.cluster.hosts.RENEW_SECONDS", 3600.0)
     validator = Validator(tmp_path, threshold=threshold)
     validator.cluster.up()
     validator.sign_blocks(2)
