@@ -7,8 +7,6 @@ stopping any replica.
 
 from __future__ import annotations
 
-import os
-
 from msgspec.structs import replace
 
 from cmkms.core.errors import DiskError, OperatorError
@@ -38,10 +36,6 @@ class CatchUp:
         self._signatures = signatures
         self._log = log
         self._logged = ""
-        self._state_file = os.fspath(guards.files.state_file)
-
-    def has_state_file(self) -> bool:
-        return os.access(self._state_file, os.F_OK)  # `Path.exists` is slower, because it raises internally.
 
     def raise_guard(self) -> None:
         """Raise an active guard to the last known signature. On a disk failure, the guard disables itself."""
@@ -66,8 +60,6 @@ class CatchUp:
         """Apply the state file and rename it once a majority of guards reflect it, or report why we cannot."""
         event, self._guards.announcement.unapplied_state = "found a state file", None
         why: Problem | None = None
-        if not self.has_state_file():
-            return
         try:
             state = home_state(self._files)
             if state is None:

@@ -9,6 +9,7 @@ that handles one event. The components report their findings to it. Properties n
 
 from __future__ import annotations
 
+import os
 from collections.abc import Callable, Iterable, Mapping
 from contextlib import suppress
 from functools import partial
@@ -176,7 +177,8 @@ class Chain:
         self._rosters = 0
         self._is_due = True
         """Whether an event needs a step at the next heartbeat."""
-        self._stepped_at: tuple[GuardRecord | None, SignState | None, bool] = None, None, False
+        self._stepped_at: tuple[GuardRecord | None, SignState | None] = None, None
+        self._sees_state_file = False
 
         guards, signatures, in_shares = self.guards, self.signatures, sharing is not None
         self.saved_signature: Final = SavedSignature(guards, signatures, ports.disk, environment)
@@ -457,11 +459,14 @@ class Chain:
 
         An idle chain is stepped only when it is its turn. Some conditions, such as a silent peer, depend only on time.
         """
-        guard, has_state_file = self.guard, self._catch_up.has_state_file()
+        guard, saw_state_file = self.guard, self._sees_state_file
+        # This is only a cheap hint. Every step reads the file, and reports it if it is unreadable.
+        self._sees_state_file = os.access(self.files.state_file, os.F_OK)
         is_idle = (
             not (is_turn or self._is_due)
-            and (guard.record, self.signatures.last, has_state_file) == self._stepped_at
-            and not (has_state_file and self.is_active)  # An inactive key's file may be there for days.
+            and (guard.record, self.signatures.last) == self._stepped_at
+            and self._sees_state_file == saw_state_file
+            and not (saw_state_file and self.is_active)  # An inactive key's file may be there for days.
             and guard.verifier.height_of(Outcome.WAIT) is None
             and guard.closed is None
             and not (self.sharing is not None and self.roster_change.why)  # No event announces the end of a resharing.
@@ -481,7 +486,7 @@ class Chain:
         self.roster_change.step()
         self.report()
         self.skipped_heights.recheck(self.reported, peers)
-        self._stepped_at = self.guard.record, self.signatures.last, self._catch_up.has_state_file()
+        self._stepped_at = self.guard.record, self.signatures.last
 
     def report(self) -> None:
         """Snapshot the guard's status and this replica's ability to sign, for the next report to the peers."""

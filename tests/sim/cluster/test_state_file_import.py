@@ -65,6 +65,15 @@ def test_incomplete_state_file_is_retried(cluster):
     assert not cluster.ask(precommit(199)).signed
 
 
+def test_state_file_that_cannot_be_reached_is_not_taken_for_absent(cluster):
+    """A symlink loop stands in for a directory without access, which would not stop root."""
+    path = cluster.hosts["node-0"].files.state_file
+    path.symlink_to(path)
+    cluster.run(1.5)
+    assert str(path) in cluster.process("node-1").replica.others.guards(CHAIN)["node-0"].claim.reason
+    assert cluster.ask(precommit(100)).signed
+
+
 def test_peers_report_rejected_state_file_until_it_is_applied(cluster):
     """An operator may check any replica before starting a node. The affected guard still counts."""
     host = cluster.hosts["node-0"]
