@@ -13,12 +13,13 @@ from typing import Final
 from cmkms.core.votes.names import KeyId
 
 MAX_BALLOTS: Final = 2
-HELD_SECONDS: Final = 1.0
-"""How long a ballot counts toward the limit, so that a key whose change is stuck cannot hold up the others."""
+PREPARING_SECONDS: Final = 1.0
+CLOSED_SECONDS: Final = 10.0
+"""How long a key counts toward the limit before and after its guard closes, so that it cannot hold up the others."""
 
 
 class BallotLimit:
-    """Tracks the keys for which this replica has recently started a ballot."""
+    """Tracks the keys for which this replica has recently started a ballot or closed its guard."""
 
     def __init__(self, clock: Callable[[], float]) -> None:
         self._clock = clock
@@ -29,8 +30,12 @@ class BallotLimit:
         now = self._clock()
         self._held_until = {key: until for key, until in self._held_until.items() if now < until}
         if len(self._held_until) < MAX_BALLOTS:
-            self._held_until.setdefault(key_id, now + HELD_SECONDS)
+            self._held_until.setdefault(key_id, now + PREPARING_SECONDS)
         return key_id in self._held_until
+
+    def count_closed(self, key_id: KeyId) -> None:
+        """Count a key whose local guard has just closed, whichever replica leads its ballot."""
+        self._held_until[key_id] = self._clock() + CLOSED_SECONDS
 
     def release(self, key_id: KeyId) -> None:
         self._held_until.pop(key_id, None)

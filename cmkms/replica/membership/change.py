@@ -309,7 +309,10 @@ class RosterChange:
                     guard.check_room()
                     return Ready(ballot, self.approvals.is_recent(message.approved, roster))
                 case AskToClose(ballot=ballot):
+                    was_open = guard.closed is None
                     promise = guard.promise(roster, ballot, self._may_close(member, message, roster), self._sign)
+                    if was_open:
+                        self._ballots.count_closed(self._guards.key_id)
                     self._on_closed()
                     return BallotResponse(promise)
                 case AskToAgree():

@@ -22,7 +22,7 @@ from cmkms.keys.guard_files import GuardFiles
 from cmkms.keys.identity import create_identity
 from cmkms.replica.daemon.reload_plan import Running, plan_reload
 from cmkms.replica.home.guard_index import GuardIndex
-from cmkms.replica.membership.ballot_limit import HELD_SECONDS, MAX_BALLOTS, BallotLimit
+from cmkms.replica.membership.ballot_limit import CLOSED_SECONDS, MAX_BALLOTS, PREPARING_SECONDS, BallotLimit
 from cmkms.replica.replica import HEARTBEAT_SECONDS
 from tests.support.call_counts import count_calls
 from tests.support.guard_homes import open_offline
@@ -206,8 +206,19 @@ def test_ballots_take_turns_and_a_stuck_one_gives_way():
     assert limit.acquire(keys[0]), "a retry keeps its place"
     limit.release(keys[0])
     assert [limit.acquire(keys[-1]), limit.acquire(keys[0])] == [True, False]
-    clock.advance(HELD_SECONDS)
+    clock.advance(PREPARING_SECONDS)
     assert limit.acquire(keys[0])
+
+
+def test_no_further_guard_closes_while_slow_ballots_are_in_progress():
+    clock = ManualClock()
+    limit = BallotLimit(lambda: clock.now)
+    for number in range(MAX_BALLOTS):
+        limit.count_closed(f"c-{number}")
+    clock.advance(CLOSED_SECONDS - 0.1)
+    assert not limit.acquire("next")
+    clock.advance(0.2)
+    assert limit.acquire("next")
 
 
 def test_remembered_guard_reports_are_decoded_exactly():
