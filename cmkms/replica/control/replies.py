@@ -114,6 +114,7 @@ class KeyHistory(Struct, frozen=True, kw_only=True):
         node_count: The number of connected nodes across all chains.
         chain_node_count: The number of connected nodes for this chain.
         foreign_node: The address of a node that accepts connections but uses none of our replicas, if any.
+        may_be_retrying: Whether that has been so only briefly. The node may then be moving to another of our replicas.
         requested_height: A height that the chain has reached, because a node requested it or the key signed the
             previous height.
         is_requesting: Whether a node is waiting for a vote. Only then is `requested_height` the current height.
@@ -144,6 +145,7 @@ class KeyHistory(Struct, frozen=True, kw_only=True):
     node_count: int = field(name="nodes")
     chain_node_count: int = field(name="served")
     foreign_node: str = field(name="elsewhere")
+    may_be_retrying: bool = False
     requested_height: int = field(name="asked")
     is_requesting: bool = field(name="asks")
     latest_block: int = field(name="newest")

@@ -2,18 +2,25 @@
 
 import pytest
 
+from cmkms.config.home import Home
+from cmkms.replica.control.client import call
+from cmkms.replica.control.requests import GetKeyHistory
 from judge.errors import RemoteSignerError
 from tests.support.standalone_replica import CHAIN, vote
 
 
 async def test_activation_without_connected_node_requires_confirmation(replica, listener, monkeypatch):
-    """The listener never responds, like a node that is using another signer."""
+    """The listener never responds, like a node that is using another signer.
+
+    A node that retries on another replica briefly looks the same, so only the replica can tell when to stop waiting.
+    """
     monkeypatch.setattr("cmkms.cli.commands.cluster.activate.ASKING_SECONDS", 0.5)
     begin = ("cluster", "begin", "--never-signed", "--yes")
     await replica.start()
     refused = await replica.invoke(*begin)
     assert refused.exit_code == 2
     assert f"the node at {listener.where} is not connected to any replica" in refused.stderr
+    assert not call(Home(replica.home).control_socket, GetKeyHistory(chain=CHAIN)).may_be_retrying
     assert await replica.guard_state() == "unborn"
     assert (await replica.invoke(*begin, "--confirm", CHAIN)).exit_code == 0
 

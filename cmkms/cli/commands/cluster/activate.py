@@ -161,7 +161,7 @@ def activate(
     chains.ensure(partial(_require_rpc, given, time.monotonic() + min(_RPC_RETRY_SECONDS, deadline.remaining / 2)))
     if given.above != NOW:
         chains.each(partial(_starting_point, given))  # Report a bad state file before waiting for a node.
-    require_request = partial(_require_request, given, time.monotonic() + ASKING_SECONDS, {})
+    require_request = partial(_require_request, given, time.monotonic() + ASKING_SECONDS)
     chains.wait(require_request)
     points = chains.each(partial(_starting_point, given))
     _warn_about_rpc(chains.histories[chain] for chain in chains.ready)
@@ -236,11 +236,8 @@ def _require_rpc(given: _Options, deadline: float, history: KeyHistory) -> None:
         raise NotYetError("waiting for an endpoint in `rpc` to respond")
 
 
-def _require_request(given: _Options, deadline: float, foreign_since: dict[KeyId, float], history: KeyHistory) -> None:
-    """Raise NotYetError while we still expect a node's request to reveal the chain's height.
-
-    `foreign_since` records, across calls, since when each key's node has appeared to be using another signer.
-    """
+def _require_request(given: _Options, deadline: float, history: KeyHistory) -> None:
+    """Raise NotYetError while we still expect a node's request to reveal the chain's height."""
     if (
         given.above == NOW
         and given.is_unattended
@@ -252,12 +249,8 @@ def _require_request(given: _Options, deadline: float, foreign_since: dict[KeyId
             f"heights. Restart the node to let this command continue, or add --confirm {quote(history.chain_id)} if "
             "every other signer was already stopped by then"
         )
-    now = time.monotonic()
-    if history.foreign_node:  # It may only be retrying on another replica, which has yet to report that.
-        deadline = max(deadline, foreign_since.setdefault(history.key_id, now) + ASKING_SECONDS)
-    else:
-        foreign_since.pop(history.key_id, None)
-    is_late, is_there = now >= deadline, history.node_count or history.foreign_node
+    is_late = time.monotonic() >= deadline and not history.may_be_retrying
+    is_there = history.node_count or history.foreign_node
     if history.is_requesting and (is_late or not history.foreign_node):
         return
     needs_it = given.chain_waits or given.above == NOW
