@@ -86,12 +86,12 @@ class Deadline:
         """Yield at least the first chain, and report the progress if the rest take long. Use it within `wait_for`.
 
         Raises:
-            UnavailableError: If the deadline passes before the last chain.
+            UnavailableError: If the deadline passes before the last chain. A timeout of 0 allows one complete pass.
         """
         quiet_until = CommandClock.now() + REPORT_AFTER_SECONDS
         for done, chain in enumerate(chains):
             progress = f"{doing} chain {done + 1} of {len(chains)}"
-            if done and not self.remaining:
+            if done and self._seconds and not self.remaining:
                 raise _CutShortError(progress)
             if CommandClock.now() >= quiet_until:
                 self._report(progress)

@@ -65,10 +65,10 @@ def test_timeout_keeps_the_reason_from_the_last_complete_pass(clock):
         deadline.wait_for(attempt)
 
 
-def test_zero_timeout_still_makes_one_silent_attempt(clock, capsys):
+def test_zero_timeout_still_makes_one_complete_silent_attempt(clock, capsys):
     deadline = Deadline(0)
-    deadline.wait_for(lambda: visit(deadline, clock, 1, 0.01))
-    assert (clock.now, capsys.readouterr().err) == (0.01, "")
+    deadline.wait_for(lambda: visit(deadline, clock, 3, 0.25))
+    assert (clock.now, capsys.readouterr().err) == (0.75, "")
 
 
 def test_slow_polls_leave_the_replica_as_much_time_again(clock):
