@@ -4,7 +4,7 @@ from collections.abc import Callable
 from dataclasses import dataclass, replace
 from typing import NamedTuple
 
-from tests.drills.layout import Layout
+from tests.drills.layout import Custody, Layout
 from tests.drills.outcomes import NotApplicableError
 
 
@@ -21,6 +21,10 @@ REVEALED = Need(lambda layout: not layout.in_signing_store, "a signing store doe
 IN_KMS = Need(lambda layout: layout.in_aws_kms, "the key is not in AWS KMS")
 SEEDED_KEY = Need(lambda layout: not layout.combined, "only cmkms reads a key that was rebuilt from shares")
 UPGRADED = Need(lambda layout: not layout.awaits_upgrade, "the earlier release has a known fault here")
+SECOND_KEY = Need(
+    lambda layout: not (layout.awaits_upgrade and layout.custody in {Custody.VAULT, Custody.TRANSIT}),
+    "the earlier release crashes on loading a second key if the first is in a store",
+)
 KEY_STATES = Need(lambda layout: layout.has_key_states, "this release cannot discard a key")
 
 

@@ -5,7 +5,7 @@ from tests.drills.homes import activate, add_chain_to
 from tests.drills.keys import generate_key
 from tests.drills.outcomes import until
 from tests.drills.site import Network
-from tests.drills.steps import UPGRADED, WHOLE_KEY, Need, sets, step
+from tests.drills.steps import SECOND_KEY, UPGRADED, WHOLE_KEY, Need, sets, step
 
 _ONE_CHAIN = Need(lambda layout: not layout.second_chain, "a second chain has been added already")
 _BEYOND_THE_LIMIT = 20_000_000
@@ -27,7 +27,7 @@ async def _add(site, chain_id, key):
     await activate(site, network, "--never-signed")
 
 
-@step("chain add", "cluster activate", needs=(_ONE_CHAIN,), then=sets(second_chain=True), reconfigures=True)
+@step("chain add", "cluster activate", needs=(_ONE_CHAIN, SECOND_KEY), then=sets(second_chain=True), reconfigures=True)
 async def add_chain(site):
     """Add a chain with its own key. It stays for the rest of the drill."""
     await _add(site, "othernet-1", generate_key(site.directory))
@@ -36,7 +36,7 @@ async def add_chain(site):
 @step(
     "chain add",
     "cluster activate",
-    needs=(_ONE_CHAIN, WHOLE_KEY),
+    needs=(_ONE_CHAIN, SECOND_KEY, WHOLE_KEY),
     then=sets(second_chain=True),
     is_rare=True,
     reconfigures=True,

@@ -9,7 +9,18 @@ from tests.drills.homes import place_of
 from tests.drills.keys import Key, custody_of, keep_offline, read_key
 from tests.drills.layout import Custody
 from tests.drills.outcomes import require, until
-from tests.drills.steps import CLUSTER, KEY_STATES, REVEALED, UPGRADED, WHOLE_KEY, Need, discarding, sets, step
+from tests.drills.steps import (
+    CLUSTER,
+    KEY_STATES,
+    REVEALED,
+    SECOND_KEY,
+    UPGRADED,
+    WHOLE_KEY,
+    Need,
+    discarding,
+    sets,
+    step,
+)
 from tests.drills.terminal import together
 
 _PENDING = Need(lambda layout: layout.pending, "no key is pending")
@@ -19,6 +30,7 @@ _ROTATABLE = Need(
     lambda layout: layout.replicas > 1 or layout.pending or not layout.in_signing_store,
     "a key in a signing store is rotated to shares, which need several replicas",
 )
+_LOADABLE = Need(lambda layout: layout.in_signing_store or SECOND_KEY.holds(layout), SECOND_KEY.otherwise)
 
 
 def _next_custody(layout):
@@ -102,7 +114,7 @@ def _require_deleted(site, key):
             require(not ("priv_key" in content and key.address in content), f"{path} still holds the deleted key")
 
 
-@step("key rotate", needs=(_ROTATABLE,), then=_prepared)
+@step("key rotate", needs=(_ROTATABLE, _LOADABLE), then=_prepared)
 async def prepare(site):
     """Create a new key, but do not send its transaction yet."""
     await _prepare(site, _next_custody(site.layout))
@@ -115,7 +127,7 @@ async def transaction(site):
     await _switch_to(site, site.pending)
 
 
-@step("key rotate", "key delete-retired", needs=(_ROTATABLE,), then=_switched_to(_next_custody))
+@step("key rotate", "key delete-retired", needs=(_ROTATABLE, _LOADABLE), then=_switched_to(_next_custody))
 async def rotate(site):
     """Rotate the key from start to finish."""
     await prepare(site)
