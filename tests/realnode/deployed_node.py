@@ -62,11 +62,14 @@ class DeployedNode(Node):
         return height
 
     def missed_since(self, first: int) -> list[int]:
-        """Wait for a new final commit, verify all from `first` on, and return the heights that lack our precommit."""
+        """Wait for a new final commit, verify all from `first` on, and return the heights that lack our precommit.
+
+        A nil precommit is not a miss. A busy node sends one whenever the others commit before it has seen the block.
+        """
         self.wait_for_height(first, BLOCK_SECONDS)
         self.next_block()
         commits = self.check_commits(first, self.next_block() - 1)
-        return [commit.height for commit in commits if commit.flags[self.validator_address()] is not Flag.COMMIT]
+        return [commit.height for commit in commits if commit.flags[self.validator_address()] is Flag.ABSENT]
 
 
 def wait_for_tolerance(shell: Shell, cmkms: str, tolerance: int) -> None:
