@@ -1,5 +1,7 @@
 """Exports, takeovers and reclaims reach every replica in order, whichever of them a replica has missed."""
 
+from functools import partial
+
 import pytest
 from msgspec.structs import replace
 
@@ -10,6 +12,7 @@ from cmkms.core.guard.status import with_custody
 from cmkms.core.votes.hrs import end_of
 from cmkms.problems.guards import GuardExported, GuardTaken, KeyExported, KeyTaken
 from cmkms.problems.signing import NotReady
+from cmkms.replica.chain.on_chain_signatures import CONFIRMING_SECONDS
 from cmkms.replica.control.requests import ExportKey, GetKeyHistory, ReclaimKey
 from cmkms.replica.home.guard_recovery import mark_exported
 from cmkms.replica.status.chain import ChainStatuses
@@ -324,6 +327,22 @@ class TestLyingReplica:
         export(cluster)
         lie(cluster, Custody(counter))
         assert honest(cluster) == {Holder.EXPORTED}
+
+
+@LAYOUTS
+def test_silent_replica_does_not_hide_another_signer(tmp_path, size, threshold):
+    cluster = signed_up_to(tmp_path, 10, size, threshold)
+    cluster.stop(silent := cluster.others[0])
+    others = [cluster.process(name) for name in cluster.hosts if name != silent]
+    sign_bytes = hrs_and_sign_bytes(precommit(11))[1]
+    for process in others:
+        process.host.besieged = True
+        process.run(partial(process.chain.observe_precommit, sign_bytes, KEY.sign(sign_bytes)))
+    cluster.run(3)
+    assert {process.chain.guard.record.hrs.height for process in others} == {11}
+    assert threshold or any(process.chain.on_chain.signed_elsewhere == 11 for process in others)
+    cluster.run(CONFIRMING_SECONDS)
+    assert are_signed(cluster, 11) == [False]
 
 
 class TestTakeover:
