@@ -12,7 +12,6 @@ import time
 from contextlib import AsyncExitStack, suppress
 from dataclasses import dataclass, field
 from itertools import count
-from pathlib import Path
 
 import pytest
 import pytest_asyncio
@@ -25,6 +24,7 @@ from judge.protobuf import delimited, uvarint
 from judge.signer_cluster import CmkmsCluster
 from judge.signer_process import CmkmsProcess
 from judge.wire import PingRequest, PubKeyRequest, SignVoteRequest, encode_request
+from tests.support.process_usage import resident_megabytes
 from tests.support.replica_processes import CHAIN, READY, events, vote
 
 pytestmark = [pytest.mark.slow, pytest.mark.asyncio(loop_scope="module")]
@@ -79,8 +79,7 @@ class Signer:
         return True
 
     def resident_kb(self):
-        text = Path(f"/proc/{self.replica.pid}/status").read_text()
-        return int(text.partition("VmRSS:")[2].split()[0])
+        return round(resident_megabytes(self.replica.pid) * 1e6 / 1024)
 
     def chatter(self):
         """Count the log lines other than those that record a signature."""
