@@ -8,7 +8,7 @@ it. Any exception other than a `PeerError` for an invalid message is a bug and t
 from __future__ import annotations
 
 from collections import deque
-from collections.abc import Callable
+from collections.abc import Callable, Iterable
 from contextlib import suppress
 from random import Random
 from typing import Final, NamedTuple
@@ -177,10 +177,12 @@ class Leadership:
         """Merge new signatures into the view and replicate them."""
         self._run(lambda: self._merge(news))
 
-    def broadcast_view(self) -> None:
-        """Send the full view to all peers immediately, ahead of any later message."""
-        for member in sorted(self._connected):
-            self._send_view(member)
+    def broadcast_signatures(self, key_ids: Iterable[KeyId]) -> None:
+        """Send the last signatures of these keys to all peers immediately, ahead of any later message."""
+        if signed := self.view.states.keys() & key_ids:
+            message = ShareView(self.view.encode(signed))
+            for member in sorted(self._connected):
+                self._send_message(member, message)
 
     def hand_over(self, to: str | None = None) -> bool:
         """Transfer leadership to `to` or the most recently active follower. Return True if the request was sent.

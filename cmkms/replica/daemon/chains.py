@@ -34,7 +34,6 @@ RELEASED_EVERY_SECONDS: Final = 1.0
 """Interval for saving last signatures. This is off the signing path, and a stale file is harmless."""
 _RELEASED_AT_ONCE: Final = 2
 """Files saved per interval, with chains taking turns. Each write costs as much disk time as several votes."""
-_CHAINS_PER_TICK: Final = 50
 _MAX_TICKS: Final = 3
 """Many chains are watched less often, but still often enough for each stall to be seen as continuous."""
 
@@ -134,7 +133,7 @@ class ServedChains:
     async def keep_watching(self) -> None:
         """Keep the on-chain statistics and the missed blocks up to date, until canceled."""
         while True:
-            await asyncio.sleep(TICK_SECONDS * min(_MAX_TICKS, 1 + len(self._watches) // _CHAINS_PER_TICK))
+            await asyncio.sleep(TICK_SECONDS * min(_MAX_TICKS, self._replica.slowdown))
             for chain_id, watch in self._watches.items():
                 if keys := self._nodes[chain_id].served:
                     try:

@@ -23,8 +23,6 @@ HISTORY_SECONDS: Final = 2.0
 """How often the status is sampled for changes."""
 STEADY_HISTORY_SECONDS: Final = 10.0
 """The sampling interval while nothing is changing."""
-_CHAINS_PER_INTERVAL: Final = 50
-"""With more chains, both intervals grow in proportion. Building each chain's status delays votes by about 0.5 ms."""
 _MIN_FREE_BYTES: Final = 8 * 1024 * 1024
 """The free space below which a disk counts as full. Rewriting the largest history takes half of this."""
 
@@ -58,11 +56,7 @@ class HistoryKeeper:
                 self._log.warning("cannot write the history to disk", reason=str(error))
             problem = full or (error and DiskUnwritable(history.path.parent, str(error.strerror)))
             self.problems = (problem,) if problem else ()
-            await asyncio.sleep(HISTORY_SECONDS * self._stretch)
-
-    @property
-    def _stretch(self) -> float:
-        return max(1.0, len(self._replica.chains) / _CHAINS_PER_INTERVAL)
+            await asyncio.sleep(HISTORY_SECONDS * self._replica.slowdown)
 
     def _write(self) -> tuple[DiskFull | None, OSError | None]:
         """Check the free space and write any new entries. This call blocks."""
@@ -86,7 +80,7 @@ class HistoryKeeper:
         if changes != self._recorded or not history.is_written or now >= self._steady_until:
             status, self._recorded = self._status(), changes
             history.record_changes(status, self._recent.sync_seconds)
-            self._steady_until = now + STEADY_HISTORY_SECONDS * self._stretch if history.is_steady else now
+            self._steady_until = now + STEADY_HISTORY_SECONDS * replica.slowdown if history.is_steady else now
         elif not all(is_served for _, is_served in chains):
             history.check_disks(self._recent.sync_seconds)
 

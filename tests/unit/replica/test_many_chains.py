@@ -199,6 +199,17 @@ def test_unchanged_activation_progress_is_repeated_once_a_second(tmp_path):
     assert [progress.chain_id for _, _, progress in lone.of_kind(ActivationProgress)] == ["c-0", "c-1", "c-2"] * 2
 
 
+def test_periodic_work_for_inactive_keys_does_not_grow_beyond_fifty(tmp_path):
+    def reports(count):
+        lone = isolated_with(tmp_path / str(count), count)
+        for _ in range(20):
+            lone.replica.run_periodic()
+            lone.clock.advance(HEARTBEAT_SECONDS)
+        return len(lone.of_kind(ActivationProgress))
+
+    assert reports(100) == reports(50) > 0
+
+
 def test_ballots_take_turns_and_a_stuck_one_gives_way():
     clock = ManualClock()
     limit, keys = BallotLimit(lambda: clock.now), [f"c-{n}" for n in range(MAX_BALLOTS + 1)]
