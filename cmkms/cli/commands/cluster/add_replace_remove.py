@@ -53,8 +53,7 @@ def add(
     """Add replicas to a running cluster, or replace existing ones.
 
     Start the new replicas first, then run this on an existing member. A new replica that reuses an existing ID replaces
-    that member. No restart is needed, and the nodes stay connected. If the command is interrupted, run it again to
-    resume.
+    that member. No restart is needed. If the command is interrupted, run it again to resume.
 
     With key shares, you can also pass the entries of current members to approve them as share holders on this host.
     """
