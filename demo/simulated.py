@@ -105,7 +105,8 @@ class _Blow:
         except RemoteSignerError as error:
             self._story.refusals += 1
             self._story.tell(f"{asked}: refused", Tone.GOOD)
-            self._story.tell(f'  "{error.description}"')
+            reason = error.description.strip('"')  # A follower quotes the leader's reason.
+            self._story.tell(f'  "{reason}"')
         else:
             self._story.tell(f"{asked}: SIGNED", Tone.BAD)
         self._story.waited(time.monotonic() - begun)
