@@ -133,11 +133,15 @@ class OtherReplicas(Struct):
         missing = [member for member in self.members if member != self.me and member not in self._connected]
         return {member: "no longer connected" if member in self._seen else "never seen" for member in missing}
 
+    def is_silent(self, other: OtherReplica) -> bool:
+        """Return True if a connected peer has sent nothing for longer than `quiet`."""
+        return self.clock() - other.heard > self.quiet
+
     @property
     def heard(self) -> int:
         """The number of voters heard from recently, including this replica."""
-        now, voters = self.clock(), self.leadership.members
-        return 1 + sum(now - other.heard <= self.quiet for other in self._connected.values() if other.member in voters)
+        voters = self.leadership.members
+        return 1 + sum(not self.is_silent(other) for other in self._connected.values() if other.member in voters)
 
     @property
     def cut_off(self) -> bool:
@@ -250,9 +254,8 @@ class OtherReplicas(Struct):
 
     def _recently_heard(self) -> Iterator[tuple[str, Status]]:
         """Yield the status of each peer that was heard from recently, sorted by ID."""
-        now = self.clock()
         for member, other in sorted(self._connected.items()):
-            if other.status is not None and now - other.heard <= self.quiet:
+            if other.status is not None and not self.is_silent(other):
                 yield member, other.status
 
 

@@ -232,7 +232,7 @@ class OnChainSignatures:
             return None
         hrs, sign_bytes, _, seen_under = settled[-1]
         # A partitioned peer stays connected for another second, and its last report may predate the vote.
-        silent = {other.member for other in self._others if now - other.heard > self._others.quiet}
+        silent = {other.member for other in self._others if self._others.is_silent(other)}
         heard = (guard.claim for member, guard in guards.all.items() if member not in silent)
         claims = [claim for claim in heard if claim.answers_for(roster.id)]
         sure, needed = [claim for claim in claims if claim.is_sure], majority(len(roster.members))

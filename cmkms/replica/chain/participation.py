@@ -143,7 +143,7 @@ class Availability:
             return Offline()
         if (claim := other.guards.get(key_id)) is None:
             return ChainNotServed()
-        if others.clock() - other.heard > others.quiet:
+        if others.is_silent(other):
             return Silent()
         return (
             self._objection(member, claim)

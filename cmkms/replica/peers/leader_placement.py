@@ -136,7 +136,7 @@ class LeaderPlacement:
         Replicas are ranked first by the number of chains for which they can reach a quorum, and then by whether their
         own guards work.
         """
-        heard = [other for other in self._others if self._clock() - other.heard <= self._others.quiet]
+        heard = [other for other in self._others if not self._others.is_silent(other)]
         wanted = self._without_replaced(self._signed_for(heard))
         chains = [chain for name, chain in self._chains.items() if name in wanted]
         # Only the leader hears the guards' refusals, so a held vote would make every follower look like a better one.

@@ -9,15 +9,17 @@ from cmkms.replica.peers.leader_placement import LeaderPlacement
 def other(member, *armed, able=None):
     status = SimpleNamespace(able=armed if able is None else able)
     guards = {chain_id: SimpleNamespace(phase=GuardPhase.ARMED) for chain_id in armed}
-    return SimpleNamespace(member=member, heard=0.0, status=status, guards=guards)
+    return SimpleNamespace(member=member, status=status, guards=guards)
 
 
 def fitter(own, *others, healthy=True, unserved=()):
     """Return the replica to which a leader that signs for `own` would transfer leadership, or None."""
 
     class Known(list):
-        quiet = 1.0
         leadership = SimpleNamespace(members=frozenset({"node-0", "node-1", "node-2"}))
+
+        def is_silent(self, _other):
+            return False
 
     chains = {one: SimpleNamespace(key_id=one, was_able=True, healthy=healthy) for one in own}
     return LeaderPlacement(chains, Known(others), lambda: 0.0, lambda: 0, frozenset(unserved)).better_leader()
