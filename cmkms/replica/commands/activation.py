@@ -60,7 +60,8 @@ def _key_history(context: Context, chain: Chain) -> KeyHistory:
     guards, current = chain.guards.all, current_keys(replica, chain)
     requested = (chain.asked_now.height, *(other.asked.get(chain.key_id, NEVER).height for other in others))
     outdated = [] if chain.is_active else outdated_lists(replica)
-    problems, foreign_node = context.process.node_problems(chain.chain_id), node_served_elsewhere(chain.nodes, 0)
+    problems, nodes = context.process.node_problems(chain.chain_id), chain.nodes
+    foreign_node = node_served_elsewhere(nodes, 0)
     return KeyHistory(
         key_id=chain.key_id,
         is_active=chain.is_active or any(guard.claim.phase is GuardPhase.ARMED for guard in guards.values()),
@@ -71,9 +72,9 @@ def _key_history(context: Context, chain: Chain) -> KeyHistory:
         peer_list_error=explain_outdated(outdated) if outdated else "",
         absent=absent(others, chain.key_id),
         node_count=sum(other.status.nodes for other in others if other.status is not None) + replica.count_nodes(),
-        chain_node_count=sum(node.state == "served" for nodes in chain.nodes.values() for node in nodes),
+        chain_node_count=sum(node.state == "served" for seen in nodes.values() for node in seen),
         foreign_node=foreign_node or "",
-        may_be_retrying=bool(foreign_node) and not node_served_elsewhere(chain.nodes),
+        may_be_retrying=bool(foreign_node) and not node_served_elsewhere(nodes),
         # An on-chain signature implies that the node has moved on to the next height.
         requested_height=max(chain.asked.height, chain.asked_now.height, on_chain.signed + 1 if on_chain.signed else 0),
         is_requesting=any(requested),
