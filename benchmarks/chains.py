@@ -32,8 +32,6 @@ from judge.values import MessageType, Time, Vote
 from tests.support.process_usage import cpu_seconds, resident_megabytes
 
 READY_SECONDS = 180.0
-RETRY_SECONDS = 5.0
-"""How long a node waits for a signature before it reconnects and asks again."""
 SETTLE_SECONDS = 4.0
 """Time for a replica to load its HTTP server, and for leadership to move to the replica that serves the nodes."""
 VOTES_DURING_CHANGE = 20.0
@@ -126,7 +124,7 @@ async def measure(chains: int, per_second: float, seconds: float) -> Result:
         first_votes = []
         for voter in voters:  # Independent nodes do not all time out and reconnect at the same instant.
             first_votes.append(asyncio.create_task(voter.vote()))
-            await asyncio.sleep(min(RETRY_SECONDS / chains, 0.05))
+            await asyncio.sleep(min(nodes[0].timings.read_write / chains, 0.05))
         activation, *_ = await asyncio.gather(asyncio.to_thread(cluster.activate), *first_votes)
         await vote_until(asyncio.create_task(asyncio.sleep(SETTLE_SECONDS)), voters, per_second)
 
