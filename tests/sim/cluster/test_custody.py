@@ -345,6 +345,19 @@ def test_silent_replica_does_not_hide_another_signer(tmp_path, size, threshold):
     assert are_signed(cluster, 11) == [False]
 
 
+@pytest.mark.parametrize("phase", [0.0, 0.05, 0.1, 0.15])
+def test_partitioned_replica_does_not_mistake_its_cluster_for_another_signer(tmp_path, phase):
+    """It sees the precommit on the chain while its peers are still connected, with reports that predate the vote."""
+    cluster = signed_up_to(tmp_path, 10)
+    cluster.run(phase)
+    cluster.isolate(name := cluster.others[0])
+    assert cluster.ask(precommit(11)).signed
+    process, sign_bytes = cluster.process(name), hrs_and_sign_bytes(precommit(11))[1]
+    process.run(partial(process.chain.observe_precommit, sign_bytes, KEY.sign(sign_bytes)))
+    cluster.run(3)
+    assert process.chain.on_chain.signed_elsewhere == 0
+
+
 class TestTakeover:
     @pytest.fixture
     def cluster(self, cluster):
