@@ -1,45 +1,53 @@
-"""`python -m tests.sim.verification`: search guard verification exhaustively, or trace a seeded bug."""
+"""`python -m tests.sim.verification`: search guard verification, or trace a seeded bug."""
 
 import json
 import sys
 from argparse import ArgumentParser
-from concurrent.futures import ProcessPoolExecutor
 from pathlib import Path
 
 from tests.sim.verification.bugs import BUGS
-from tests.sim.verification.search import SETUPS, describe, search
+from tests.sim.verification.exceptions import EXCEPTIONS
+from tests.sim.verification.search import SETUPS, Search, describe
 from tests.support.provenance import COMMAND, COMMIT
+
+_SUMMARY = (
+    "{setup}: no violation in {states:,} states to depth {depth} and {walks:,} walks; of {trials:,} trials, "
+    "{excusable_share:.1%} were excusable in advance and {double_signed_share:.1%} double-signed"
+)
 
 
 def main(arguments=None):
     """Return 1 if there is a violation."""
-    bugs = {bug.name: bug for bug in BUGS}
     parser = ArgumentParser(prog="python -m tests.sim.verification", description=__doc__)
     parser.add_argument("--setup", choices=SETUPS, help="search only this deployment")
     parser.add_argument("--depth", type=int, help="the number of events (default: the depth of the proof)")
-    parser.add_argument("--bug", choices=bugs, help="print the shortest counterexample with this seeded bug")
+    parser.add_argument("--walks", type=int, help="the number of random walks (default: as many as in the proof)")
+    parser.add_argument("--bug", choices=BUGS, help="print a counterexample with this seeded bug")
     parser.add_argument("--out", type=Path, help="write the results to this JSON file")
     given = parser.parse_args(arguments)
     if given.bug:
-        _say(bugs[given.bug].search().counterexample or "no violation was found")
+        _say(BUGS[given.bug].search().counterexample or "no violation was found")
         return 0
-    names = [given.setup] if given.setup else list(SETUPS)
-    depths = [given.depth or SETUPS[name].proof_depth for name in names]
+    limits = {name: value for name in ("depth", "walks") if (value := getattr(given, name)) is not None}
     rows, traces = [], {}
-    with ProcessPoolExecutor(2) as pool:
-        results = pool.map(search, map(SETUPS.get, names), depths)
-        for name, depth, result in zip(names, depths, results, strict=True):
-            _say(f"{name}: {result.states:,} states to depth {depth}; {result.counterexample or 'no violation'}")
-            if result.counterexample:
-                return 1
-            rows.append({"setup": name, "depth": depth, "states": result.states})
-            for kind, trace in result.traces.items():
-                traces[kind] = min(traces.get(kind, trace), trace, key=len)
+    for name in [given.setup] if given.setup else SETUPS:
+        effort = SETUPS[name].proof._replace(**limits)
+        search = Search(SETUPS[name]).run(effort)
+        if search.counterexample:
+            _say(f"{name}: {search.counterexample}")
+            return 1
+        counts = search.counts
+        shares = {f"{kind}_share": round(counts[kind] / counts["trials"], 3) for kind in ("excusable", "double_signed")}
+        rows.append({"setup": name, **effort._asdict(), **counts, **shares})
+        _say(_SUMMARY.format_map(rows[-1]))
+        for kind, trace in search.witnesses.items():
+            traces[kind] = min(traces.get(kind, trace), trace, key=len)
+    traces = {name: traces[name] for name in EXCEPTIONS if name in traces}
     for name, trace in traces.items():
-        _say(describe(f"exception {name}", trace))
+        _say(describe(f"exception {name}:", trace))
     if given.out:
-        states = sum(row["states"] for row in rows)
-        report = {"command": COMMAND, "commit": COMMIT, "states": states, "searches": rows, "exceptions": traces}
+        totals = {kind: sum(row.get(kind, 0) for row in rows) for kind in ("states", "walks", "walk_events", "trials")}
+        report = {"command": COMMAND, "commit": COMMIT, **totals, "searches": rows, "exceptions": traces}
         given.out.write_text(json.dumps(report, indent=2) + "\n", encoding="utf-8")
     return 0
 

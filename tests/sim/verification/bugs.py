@@ -1,149 +1,88 @@
-"""Seeded bugs in guard verification. The search is told only which deployment to explore, and must find each one.
+"""Seeded bugs in guard verification. The search is told only which deployment to explore, and must find each one."""
 
-All but the last three were double-signs in a release, restated for the current code.
-"""
-
-from contextlib import contextmanager
 from typing import NamedTuple
 
 import pytest
 from msgspec.structs import replace
 
+from cmkms.core.guard import trust_transitions as events
 from cmkms.core.guard import verification, verification_rules
-from cmkms.core.guard.trust_transitions import Activated, Bound, NodeLost, RosterInstalled, advance
-from cmkms.core.guard.verdict import Outcome
+from cmkms.core.guard.verification import GuardVerifier
 from cmkms.core.guard.vote_case import Case
 from cmkms.core.guard.watermark_reset import WatermarkReset
 from cmkms.core.membership import voting
-from tests.sim.verification.properties import NEEDLESS_SKIP, SAFETY, UNBOUNDED_WAIT
-from tests.sim.verification.search import CLUSTER, STANDALONE, Setup, search
-
-BUGS = []
+from tests.sim.verification.search import SETUPS, Search
 
 
 class SeededBug(NamedTuple):
-    inject: object
-    setup: Setup
-    violation: str
+    """Replaces the attribute `name` of `owner` with `value`."""
 
-    @property
-    def name(self):
-        return self.inject.__name__.replace("_", "-")
-
-    @contextmanager
-    def injected(self):
-        with pytest.MonkeyPatch.context() as product:
-            self.inject(product)
-            yield
+    owner: object
+    name: str
+    value: object
+    setup: str = "sentry"
 
     def search(self):
-        with self.injected():
-            return search(self.setup, self.setup.proof_depth)
+        with pytest.MonkeyPatch.context() as product:
+            product.setattr(self.owner, self.name, self.value)
+            return Search(SETUPS[self.setup]).run(SETUPS[self.setup].ci)
 
 
-def seeded(setup=STANDALONE, violation=SAFETY):
-    return lambda inject: BUGS.append(SeededBug(inject, setup, violation))
+def _rule(name, applies, setup="sentry"):
+    rules = tuple(replace(row, applies=applies) if row.name == name else row for row in verification_rules.RULES)
+    return SeededBug(verification_rules, "RULES", rules, setup)
 
 
-def _replace_events(product, replacements):
-    """Make the guard apply the events that `replacements` returns for an event and a trust, unless that is None."""
+def _event(kind, rewrite=None, setup="sentry"):
+    """Rewrite every event of this kind, or drop it if there is no `rewrite`."""
 
-    def patched(trust, event, now):
-        events = replacements(event, trust)
-        for one in [event] if events is None else events:
-            trust = advance(trust, one, now)
-        return trust
+    def advance(trust, event, now):
+        if not isinstance(event, kind):
+            return events.advance(trust, event, now)
+        return events.advance(trust, rewrite(event), now) if rewrite else trust
 
-    product.setattr(verification, "advance", patched)
-
-
-def _replace_rule(product, name, **changes):
-    rules = verification_rules.RULES
-    assert name in {rule.name for rule in rules}
-    patched = tuple(replace(rule, **changes) if rule.name == name else rule for rule in rules)
-    product.setattr(verification_rules, "RULES", patched)
+    return SeededBug(verification, "advance", advance, setup)
 
 
-@seeded()
-def own_node_is_quicker(product):
-    """The first response decides, even if it comes from the validator's own node."""
-    _replace_rule(product, "no-vote", applies=lambda case: bool(case.responses))
-    _replace_rule(product, "awaiting-sentry", applies=lambda case: bool(case.silent) and not case.responses)
+def _tip(**changes):
+    return _event(events.TipSeen, lambda seen: replace(seen, observation=replace(seen.observation, **changes)))
 
 
-@seeded()
-def slow_sentry(product):
-    """A restored guard signs the next height once a sentry has taken too long."""
-    product.setattr(Case, "is_blind", False)
+def _outlives_interruption(field):
+    interrupted = events._interrupted
+
+    def patched(trust, now):
+        after = interrupted(trust, now)
+        kept = {field: getattr(trust.inquiry, field)} if hasattr(trust, "inquiry") else {}
+        return replace(after, inquiry=replace(after.inquiry, **kept))
+
+    return SeededBug(events, "_interrupted", patched)
 
 
-@seeded()
-def sentry_catches_up(product):
-    """A sentry that is behind counts as showing no vote."""
-    _replace_rule(product, "no-vote", applies=lambda case: any(case.sentries.values()))
-
-
-@seeded()
-def lost_node_goes_unnoticed(product):
-    """A guard stays verified after its memory is restored, or after another signer has had the node."""
-    _replace_events(product, lambda event, _: [] if isinstance(event, NodeLost) else None)
-
-
-@seeded()
-def new_key_is_never_verified_again(product):
-    """Only a chain's first key notices a lost node."""
-    tick = verification.GuardVerifier.tick
-
-    def patched(verifier, record, *, is_served):
-        return tick(verifier, record, is_served=is_served or "#" in record.chain_id)
-
-    product.setattr(verification.GuardVerifier, "tick", patched)
-
-
-@seeded(CLUSTER)
-def restored_guard_installs_roster(product):
-    """A guard that installs a roster counts as having lost nothing."""
-    _replace_events(product, lambda event, _: [Bound(), event] if isinstance(event, RosterInstalled) else None)
-
-
-@seeded()
-def restored_during_activation(product):
-    """A guard that completes its activation counts as having lost nothing."""
-    _replace_events(product, lambda event, _: [Bound()] if isinstance(event, Activated) else None)
-
-
-@seeded(CLUSTER)
-def new_member_trusts_starting_point(product):
-    """A guard that joins counts as having lost nothing, and so it can vouch for a restored one."""
-    _replace_events(product, lambda event, _: [Bound()] if getattr(event, "is_joining", False) else None)
-
-
-@seeded(CLUSTER)
-def majority_shrinks_unnoticed(product):
-    """A guard that missed a vote still counts as having lost nothing when it becomes a majority."""
-    product.setattr(voting, "_shrinks_majority", lambda _: False)
-
-
-@seeded()
-def reset_hides_sentry(product):
-    """After a reset, a sentry is ignored unless its latest block is known to be newer, so it reveals no signer."""
-    for name in ("may_be_on_old_chain", "is_on_old_chain"):
-        product.setattr(WatermarkReset, name, lambda reset, node, _: (node.newest_at or 0) < reset.at + 1)
-
-
-@seeded()
-def brief_interruption_verifies(product):
-    """A block without this key's vote counts as evidence about later heights."""
-    _replace_rule(product, "brief-interruption", outcome=Outcome.VERIFY)
-
-
-@seeded(violation=NEEDLESS_SKIP)
-def sentry_is_not_awaited(product):
-    """A vote is decided before the sentry has had time to respond."""
-    _replace_rule(product, "awaiting-sentry", applies=lambda _: False)
-
-
-@seeded(violation=UNBOUNDED_WAIT)
-def wait_has_no_limit(product):
-    """A vote waits for as long as a sentry is silent."""
-    product.setattr(Case, "may_wait", True)
+BUGS = {
+    "absent-vote-is-proof": _rule("no-vote", lambda case: case.have_all_responded),
+    "timeout-is-proof": _rule("no-proof", lambda _: False),
+    "shown-vote-is-ignored": _rule("already-voted", lambda _: False),
+    "commit-is-ignored": _rule("already-committed", lambda _: False),
+    "sentry-is-not-awaited": _rule("awaiting-sentry", lambda _: False),
+    "wait-has-no-limit": _rule("awaiting-sentry", lambda case: bool(case.silent)),
+    "one-sentry-suffices": _rule("key-needed", lambda case: case.silent < case.sentries, "needed-key"),
+    "confirmation-covers-earlier-heights": _rule("confirmed", lambda case: bool(case.inquiry.confirmed)),
+    "new-block-covers-earlier-heights": _rule("new-block", lambda case: bool(case.inquiry.new_block)),
+    "unknown-vote-is-ignored": SeededBug(Case, "has_unknown_vote", value=False),
+    "old-block-is-new": _tip(made=float("inf")),
+    "syncing-tip-counts": _tip(is_lagging=False),
+    "stale-response-counts": SeededBug(GuardVerifier, "_is_relevant", lambda *_: True),
+    "confirmation-outlives-interruption": _outlives_interruption("confirmed"),
+    "new-block-outlives-interruption": _outlives_interruption("new_block"),
+    "lost-node-goes-unnoticed": _event(events.NodeLost),
+    "pause-goes-unnoticed": SeededBug(verification, "PAUSE_SECONDS", 60),
+    "clock-step-goes-unnoticed": SeededBug(verification, "STEP_SECONDS", 60),
+    "reboot-goes-unnoticed": _event(events.Started, lambda _: events.Started(has_marker=True)),
+    "reclaim-needs-no-proof": _event(events.SignedElsewhere),
+    "every-reset-confirms": _event(events.WatermarkLowered, lambda _: events.ResetConfirmed()),
+    "reset-hides-sentry": SeededBug(WatermarkReset, "may_be_on_old_chain", lambda *_: True),
+    "one-peer-vouches": SeededBug(verification, "majority", lambda _: 1, "cluster"),
+    "new-member-trusts-starting-point": _event(events.StartingPointAdopted, lambda _: events.Bound(), "cluster"),
+    "majority-shrinks-unnoticed": SeededBug(voting, "_shrinks_majority", lambda _: False, "cluster"),
+}

@@ -1,131 +1,186 @@
-"""What several replicas do together. A cluster is a tuple of hosts, and a group is a tuple of indexes into it."""
+"""The state of the search, and what several replicas do together. A group is a tuple of indexes into the hosts."""
 
+from contextlib import suppress
 from functools import cache
 from itertools import combinations
+from typing import NamedTuple
 
+from msgspec import Struct
+from msgspec.structs import replace
+
+from cmkms.core.guard.observation import ChainObservation
 from cmkms.core.guard.roster import Plan
-from cmkms.core.guard.roster_id import majority
 from cmkms.core.membership.rules import FIRST_BALLOT, RosterError
 from cmkms.core.membership.signed_statements import Approval, Machine, MembershipProof
-from cmkms.core.votes.hrs import NEVER, Step
+from cmkms.core.votes.hrs import HRS, NEVER
 from tests.sim.roster.guards import propose
 from tests.sim.verification import hosts
-from tests.sim.verification.hosts import ACCEPTED, WAITING, intern, memoized, report_of
-from tests.support.guard_records import precommit, prevote
+from tests.sim.verification.chain import Chain
+from tests.sim.verification.hosts import Process, memoized
+from tests.sim.verification.ledger import HANDED_OVER
+from tests.support.guard_records import NOW
 from tests.support.voters import member, sign, votes
 
 NAMES = "abc"
+UNANNOUNCED, ANNOUNCED = "without an export", "while the cluster has stopped"
+"""The ways in which another signer can use the key."""
+DISK, MEMORY = "disk", "memory"
+LOSSES = (DISK, MEMORY, HANDED_OVER)
+"""How a guard comes to lack a vote: it is restored, or it gets the key by a reclaim or from a state file."""
+MISLED = "misled"
+"""While its clock was behind, a guard was shown a tip from before the vote's height began."""
+
+
+class Signature(NamedTuple):
+    """A vote that the key has signed.
+
+    Attributes:
+        signer: The ID of the roster that signed it, `UNANNOUNCED` or `ANNOUNCED`.
+        was_split: See `World.is_split`.
+        facts: Pairs of a host's index and something that has happened to it while it lacked this vote.
+    """
+
+    hrs: HRS
+    signer: object
+    was_split: bool = False
+    facts: frozenset = frozenset()
+
+    def befell(self, group, *facts):
+        return any(index in group and fact in facts for index, fact in self.facts)
+
+    def noting(self, group, *facts):
+        return self._replace(facts=self.facts | {(index, fact) for index in group for fact in facts})
+
+
+class World(Struct, frozen=True, cache_hash=True):
+    """`endpoints` includes a node that reports through the relay, and `files` numbers the next new guard file."""
+
+    now: float
+    chain: Chain
+    endpoints: tuple
+    hosts: tuple
+    signatures: tuple = ()
+    has_node: bool = True
+    files: int = 1
+    activation: int = 1
+
+    @property
+    def everyone(self):
+        return tuple(range(len(self.hosts)))
+
+    def with_host(self, index, host):
+        return replace(self, hosts=(*self.hosts[:index], host, *self.hosts[index + 1 :]))
+
+    def with_signature(self, signature):
+        chain = replace(self.chain, votes=self.chain.votes | {signature.hrs})
+        return replace(self, chain=chain, signatures=(*self.signatures, signature))
+
+    def call(self, group, action, *arguments, among=()):
+        """Run an action on each host of a group, with reports from `among`. Return the world and the results."""
+        after, signatures, results = list(self.hosts), self.signatures, []
+        for index in group:
+            peers = tuple([self.hosts[other].report for other in among if other != index])
+            after[index], result, happened = hosts.run(after[index], action, *arguments, peers=peers)
+            results.append(result)
+            if happened:
+                mark = after[index].record.hrs
+                signatures = tuple(one.noting([index], *happened) if one.hrs > mark else one for one in signatures)
+        return replace(self, hosts=tuple(after), signatures=signatures), results
+
+    def run(self, action, *arguments, on=None, among=()):
+        return self.call(on or self.everyone, action, *arguments, among=among)[0]
+
+    def serving(self, *, has_node):
+        return replace(self, has_node=has_node).run(Process.tick, has_node)
+
+    def later(self, seconds):
+        return replace(self.run(Process.idle, seconds), now=self.now + seconds)
+
+    def noting_lag(self, group, responses):
+        behind = [index for index in group if self.hosts[index].wall < self.now]
+        tips = behind and [one.shown.newest for one in responses if isinstance(one.shown, ChainObservation)]
+        if not tips:
+            return self
+        noted = (one.noting(behind, MISLED) if min(tips) < one.hrs.height - 1 else one for one in self.signatures)
+        return replace(self, signatures=tuple(noted))
+
+    def is_split(self, group):
+        """Whether a host outside the group has a roster that the group has missed, or has revived one that it left."""
+        ours = self.hosts[group[0]]
+        known = {ours.roster.id, *(proof.before.id for proof in ours.membership.proofs)}
+        others = [host for host in self.hosts if host.roster.id != ours.roster.id]
+        active = [host.roster for host in others if host.record.armed]
+        has_quorum = any(active.count(roster) >= roster.needed for roster in active)
+        return has_quorum or any(host.roster.id not in known for host in others)
 
 
 @cache
-def groups(count, smallest=1):
-    """Return every group of at least `smallest` out of `count` hosts, largest first."""
-    return [group for size in range(count, smallest - 1, -1) for group in combinations(range(count), size)]
+def groups(count):
+    """Return every group of `count` hosts, largest first."""
+    return [group for size in range(count, 0, -1) for group in combinations(range(count), size)]
 
 
 def names(group):
     return "".join(NAMES[index] for index in group)
 
 
-def each(cluster, group, step):
-    return tuple(step(host) if index in group else host for index, host in enumerate(cluster))
-
-
-def reports(cluster, group, host):
-    """Return the reports that `host` receives from the rest of the group."""
-    return tuple(report_of(cluster[index]) for index in group if cluster[index] is not host)
-
-
 @memoized
-def connected(cluster, group, now):
+def connected(world, group):
     """Let a group finish its activation, install the newest roster among them and exchange reports."""
-
-    def activated(host):
-        is_bound = host.value.roster.number == 1 and not host.value.record.armed and host.value.closed is None
-        peers = reports(cluster, group, host)
-        is_ready = len(group) == len(cluster) or any(
-            peer.value.claim.answers_for(host.value.roster.id) for peer in peers
-        )
-        is_ready &= all(host.value.roster.has(peer.value.member) for peer in peers)
-        is_ready &= all(peer.value.claim.roster_id == host.value.roster.id for peer in peers)
-        return hosts.activated(host, now, peers) if is_bound and is_ready else host
-
-    def installed(host):
-        try:
-            return hosts.installed(host, now, proofs) if len(host.value.proofs) < len(proofs.value) else host
-        except RosterError:
-            return host
-
-    def followed(host):
-        return hosts.followed(host, now, reports(cluster, group, host)) if host.value.record.armed else host
-
-    cluster = each(cluster, group, activated)
-    proofs = intern(max((cluster[index].value.proofs for index in group), key=len))
-    cluster = each(cluster, group, installed)
-    return each(cluster, group, followed)
+    members = [world.hosts[index] for index in group]
+    is_ready = group == world.everyone or any(host.record.armed for host in members)
+    is_ready &= all(host.record.roster_id == members[0].roster.id for host in members)
+    proofs = max((host.membership.proofs for host in members), key=len)
+    for index, host in zip(group, members, strict=True):
+        if is_ready and not host.record.armed:
+            world = world.run(Process.activate, on=[index], among=group)
+        elif len(host.membership.proofs) < len(proofs) and proofs[-1].roster.has(host.report.member):
+            with suppress(RosterError):
+                world = world.run(Process.install, proofs, on=[index])
+    return world.run(Process.tick, world.has_node, on=group, among=group)
 
 
 @memoized
-def signing_roster(cluster, group):
-    """Return the roster of which the whole group are active members and form a quorum, or None."""
-    members = [cluster[index].value for index in group]
-    roster = members[0].roster
-    is_active = all(host.record.armed and host.record.roster_id == roster.id for host in members)
-    return roster if is_active and len(group) >= roster.needed else None
+def quorums(world):
+    """Return every group of active members that is large enough to sign, with the world in which it is connected."""
+    found = {}
+    for group in groups(len(world.hosts)):
+        if any(len(group) >= world.hosts[index].roster.needed for index in group):
+            after = connected(world, group)
+            roster, records = after.hosts[group[0]].roster, [after.hosts[index].record for index in group]
+            if len(group) >= roster.needed and all(one.armed and one.roster_id == roster.id for one in records):
+                found[group] = after
+    return found
 
 
-@memoized
-def quorums(cluster, now):
-    """Return every group that can sign once it is connected, with the connected cluster and its roster."""
-    found = [(group, connected(cluster, group, now)) for group in groups(len(cluster))]
-    return [(group, after, roster) for group, after in found if (roster := signing_roster(after, group))]
+def changed(world, voters, stay, *, joins=None, lowers=False, is_approved=True):
+    """Change the membership to the hosts in `stay`. The host `joins` takes part with a new guard file.
 
-
-@memoized
-def sign_bytes(hrs, block, now):
-    return (prevote if hrs.step is Step.PREVOTE else precommit)(hrs.height, hrs.round, block, at=now)
-
-
-@memoized
-def asked(cluster, group, now, vote, responses):
-    """Request a vote from a group. Return the cluster, the number of acceptances and whether any guard is waiting."""
-    after, answers = list(cluster), []
-    for index in group:
-        after[index], answer = hosts.asked(
-            cluster[index], now, reports(cluster, group, cluster[index]), vote, responses
-        )
-        answers.append(answer)
-    return tuple(after), answers.count(ACCEPTED), WAITING in answers
-
-
-@memoized
-def changed(cluster, voters, now, *, stay, joins=None, lowers=False):
-    """Change the membership to the hosts in `stay`, and return the cluster, or None if the guards refuse.
-
-    `joins` is the index of a host that takes part with a new guard file, together with the number of that file.
+    Unless `is_approved`, the only approval that the running processes have received is for another change.
     """
-    cluster = connected(cluster, voters, now)
-    if (before := signing_roster(cluster, voters)) is None:
-        return None
-    members = {name: one for name in names(stay) if (one := before.member(name))}
-    if joins:
-        index, name = joins[0], NAMES[joins[0]]
-        members[name], key = member(name, joins[1]), (before.chain_id, before.key_hash)
-        cluster = each(cluster, [index], lambda old: hosts.created(members[name], key, old.value.endpoints, now))
-    listed = tuple(members[name] for name in sorted(members))
-    plan = Plan(listed, majority(len(listed)), lowers_to=NEVER if lowers else None)
-    try:
-        promises = {cluster[index]: hosts.promised(cluster[index], now, FIRST_BALLOT, plan) for index in voters}
-        choice = propose(before, FIRST_BALLOT, [statement for _, statement in promises.values()], plan)
-    except RosterError:
-        return None
-    machines = tuple(Machine(one.id, one.identity) for one in listed)
-    approval = Approval(before.id.hash, machines, plan.needed, now, plan.lowers_to)
-    approvals = tuple(sign(name)(approval) for name in names(voters)) if lowers else ()
-    proof = MembershipProof(before, choice.roster, FIRST_BALLOT, votes(names(voters), choice), approvals)
-    proofs = intern((*cluster[voters[0]].value.proofs, proof))
-    cluster = each(cluster, voters, lambda host: promises[host][0])
-    present = [
-        index for index in stay if NAMES[index] in members and (index in voters or (joins and index == joins[0]))
-    ]
-    return each(cluster, present, lambda host: hosts.installed(host, now, proofs))
+    before = world.hosts[voters[0]].roster
+    members = {index: one for index in stay if (one := before.member(NAMES[index]))}
+    if joins is not None:
+        members[joins], old = member(NAMES[joins], world.files), world.hosts[joins]
+        new = hosts.created(members[joins], (before.chain_id, before.key_hash), old.ledger.rpc, world.now)
+        world = replace(world.with_host(joins, new), files=world.files + 1)
+    listed = tuple(members[index] for index in sorted(members))
+    plan = Plan(listed, len(listed) // 2 + 1, lowers_to=NEVER if lowers else None)
+    world, promises = world.call(voters, Process.promise, plan)
+    proof = _elected(before, plan, voters, tuple(promises), int(world.now) if lowers else NOW)
+    proofs = (*world.hosts[voters[0]].membership.proofs, proof)
+    approvals = dict(zip(voters, proof.approvals if is_approved else promises, strict=True))
+    for index in members.keys() & {*voters, joins}:
+        world = world.run(Process.install, proofs, approvals.get(index), on=[index])
+    # The new roster starts from the voters' watermarks, so its members lack whatever the voters have lost.
+    noted = (one.noting(stay, *(loss for loss in LOSSES if one.befell(voters, loss))) for one in world.signatures)
+    return replace(world, signatures=tuple(noted)).run(Process.tick, world.has_node)
+
+
+@memoized
+def _elected(before, plan, voters, promises, at):
+    choice = propose(before, FIRST_BALLOT, promises, plan)
+    machines = tuple(Machine(one.id, one.identity) for one in plan.members)
+    approval = Approval(before.id.hash, machines, plan.needed, at, plan.lowers_to)
+    approvals = tuple(sign(name)(approval) for name in names(voters))
+    return MembershipProof(before, choice.roster, FIRST_BALLOT, votes(names(voters), choice), approvals)

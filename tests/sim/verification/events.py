@@ -1,264 +1,296 @@
-"""The states of the search, and every event that leads from one to the next."""
+"""Every event that leads from one state to the next.
 
-from functools import cache, partial
-from typing import NamedTuple
+Each family takes the world and the earlier worlds, and yields pairs of a description and a function that applies it.
+"""
+
+from functools import partial
+
+from msgspec.structs import replace
 
 from cmkms.core.guard.custody import Holder
-from cmkms.core.guard.verification_rules import PATIENCE_SECONDS
+from cmkms.core.guard.initial_watermark import NEVER_SIGNED, InitialWatermark, WatermarkKind
 from cmkms.core.votes.hrs import HRS, Step
-from tests.sim.verification import cluster as replicas
-from tests.sim.verification import hosts
-from tests.sim.verification.chain import BEHIND, CURRENT, OLD_CHAIN, SENTRY, SILENT, Chain, Signature, responses
-from tests.sim.verification.cluster import NAMES, each, groups, names
+from tests.sim.verification import hosts, properties
+from tests.sim.verification.chain import MAIN_VIEWS, Chain, healthy_view, tips, views
+from tests.sim.verification.cluster import (
+    ANNOUNCED,
+    DISK,
+    LOSSES,
+    MEMORY,
+    NAMES,
+    UNANNOUNCED,
+    Signature,
+    World,
+    changed,
+    groups,
+    names,
+    quorums,
+)
+from tests.sim.verification.hosts import INTERRUPTED, Process
+from tests.sim.verification.ledger import HANDED_OVER, SIGNING
+from tests.sim.verification.properties import committed, is_exposed, recovered, request, shown, sign_bytes, watched
 from tests.support.guard_records import CHAIN, KEY_HASH, NOW
 from tests.support.voters import member
 
-HALT_SECONDS = 60
-STEPS = (Step.PREVOTE, Step.PRECOMMIT)
 KEYS = ((CHAIN, KEY_HASH), (f"{CHAIN}#2", KEY_HASH[::-1]))
-
-ALONGSIDE, UNANNOUNCED, AFTER_EXPORT = "alongside the cluster", "while the node is away", "after an export"
-"""The ways in which another signer can use the key."""
-
-DISK, MEMORY, STALE_CLOCK = "disk", "memory", "disk and clock"
-"""What a snapshot restores."""
-
-UNSEEN, NODE_BEHIND, OLD_SENTRY, TWO_ROSTERS = "no sentry showed it", "the node was behind", "old sentry", "two rosters"
-"""The circumstances of a request that arrives while a quorum does not know of a signature."""
+_VISIT_SECONDS = 4
 
 
-class World(NamedTuple):
-    """A state of the search.
-
-    Attributes:
-        has_sentry_lapsed: Whether a guard has held or refused a vote while the sentry was silent.
-        restores: The kinds of restore that have happened.
-        files: The number of guard files that each host has had, at most.
-        snapshots: Every earlier cluster, with its time.
-        alike: A label for each host. Hosts with the same label have been treated alike, so they are interchangeable.
-    """
-
-    now: int
-    chain: Chain
-    cluster: tuple
-    has_sentry_lapsed: bool = False
-    restores: frozenset = frozenset()
-    files: int = 1
-    snapshots: frozenset = frozenset()
-    alike: tuple = (0, 0, 0)
-
-    @property
-    def state(self):
-        """Everything that affects the response to a request. The other fields affect only which events can follow."""
-        return self[:5]
-
-    @property
-    def everyone(self):
-        return tuple(range(len(self.cluster)))
-
-    @property
-    def endpoints(self):
-        return self.cluster[0].value.endpoints
-
-    @property
-    def sentry_states(self):
-        if SENTRY not in self.endpoints:
-            return (SILENT,)
-        return (CURRENT, BEHIND, SILENT) if self.chain.reset_at is None else (CURRENT, BEHIND, SILENT, OLD_CHAIN)
-
-    def with_each(self, group, step):
-        return self._replace(cluster=each(self.cluster, group, step))
-
-    def with_snapshot(self):
-        return self._replace(snapshots=self.snapshots | {(self.now, self.cluster)})
+def initial(setup):
+    """Return a cluster that is about to be activated on a chain without blocks."""
+    world = World(NOW, Chain(setup.needs_key), (*setup.rpc, *setup.relayed), ())
+    return _founded(world, setup.replicas, setup.rpc, KEYS[0], NEVER_SIGNED)
 
 
-class Event(NamedTuple):
-    """`text` is a format string for `details`, and `group` holds the hosts that the event singles out."""
-
-    after: World
-    text: str
-    details: tuple = ()
-    group: tuple = ()
-
-    def __str__(self):
-        return self.text.format(*self.details, group=names(self.group))
+def _founded(world, count, rpc, key, watermark):
+    members = tuple(member(name, world.files) for name in NAMES[:count])
+    new = tuple(hosts.created(me, key, rpc, world.now) for me in members)
+    return replace(world, hosts=new, files=world.files + 1).run(Process.bind, members, watermark)
 
 
-def initial(count, endpoints, *, needs_key=False):
-    """Return a cluster that was activated, signed block 1 and has prevoted for block 2."""
-    members = tuple(map(member, NAMES[:count]))
-    cluster = tuple(hosts.bound(hosts.created(me, KEYS[0], endpoints, NOW), members, NOW) for me in members)
-    world = World(NOW, Chain(needs_key=needs_key), cluster).with_snapshot()
-    world = next(_blocks(_voted(world, HRS(1, 0, Step.PRECOMMIT)))).after
-    return _voted(world.with_snapshot(), HRS(2, 0, Step.PREVOTE))
+@hosts.memoized
+def _votes_at(height):
+    return (HRS(height, 0, Step.PREVOTE), HRS(height, 0, Step.PRECOMMIT), HRS(height, 1, Step.PREVOTE))
 
 
-def _voted(world, hrs):
-    after, is_signed = next(request(world, replicas.quorums(world.cluster, world.now)[0], hrs, CURRENT))
-    assert is_signed, f"a new cluster did not sign {hrs}"
-    return after
+def _is_ours(world, group):
+    return all(world.hosts[index].record.custody.is_ours for index in group)
 
 
-def successors(world):
-    """Yield every event that can happen next, except those that differ only in interchangeable hosts."""
-    world = world.with_snapshot()
-    for events in (_blocks, _votes, _interruptions, _restores, _changes, _transfers, _other_signers, _rotations):
-        for event in events(world):
-            if (alike := _refined(world.alike, event.group)) is not None:
-                yield event if alike == event.after.alike else event._replace(after=event.after._replace(alike=alike))
+def _requests(world):
+    """The node asks for a vote that a guard lacks, or for the next one of a round, at the head or one block behind."""
+    chain = world.chain
+    for group, after in quorums(world).items():
+        lowest = min(after.hosts[index].record.hrs for index in group)
+        behind = _votes_at(chain.head - 1)[1:2] if chain.head > 1 else ()
+        due = {hrs.round: hrs for hrs in reversed(_votes_at(chain.head)) if hrs > lowest and hrs not in chain.votes}
+        for hrs in sorted(hrs for hrs in {*chain.votes, *behind, *due.values()} if hrs > lowest):
+            yield f"the node asks {names(group)} for {hrs}", after, group, hrs
 
 
-@cache
-def _refined(alike, group):
-    """Return the labels after an event, or None if the group omits a host but includes a later one that is alike."""
-    if any(alike[other] == alike[index] for index in group for other in range(index) if other not in group):
-        return None
-    labels = [(label, index in group) for index, label in enumerate(alike)]
-    return tuple(map(labels.index, labels))
+def votes(world, _past, manner=properties.WAITS, count=None):
+    for text, after, group, hrs in _requests(world):
+        is_queried = any(after.hosts[index].ledger.standing is not SIGNING for index in group)
+        for view, responses in views(world.chain, world.endpoints, hrs, count if is_queried else 1).items():
+            yield f"{text} {manner} ({view})", partial(request, after, group, hrs, responses, manner)
 
 
-def request(world, quorum, hrs, sentry, block=1):
-    """Request a vote, and yield the world and whether it is signed: at once, and after each wait that follows."""
-    group, cluster, roster = quorum
-    chain, now = _exposed(world, cluster, group, roster, hrs, sentry), world.now
-    vote, shown = replicas.sign_bytes(hrs, block, now), responses(world.chain, world.endpoints, hrs.height, sentry)
-    has_lapsed = world.has_sentry_lapsed
-    for pause in (0, int(PATIENCE_SECONDS), 2 * (now - NOW) + 1):
-        now += pause
-        cluster, accepted, is_waiting = replicas.asked(cluster, group, now, vote, shown)
-        if accepted >= roster.needed:
-            chain = chain.signed(Signature(hrs, roster.id, world.now))
-        has_lapsed |= _is_silent(sentry, chain, hrs) and accepted < len(group)
-        yield World(now, chain, cluster, has_lapsed, *world[4:]), accepted >= roster.needed
-        if accepted >= roster.needed or not is_waiting:
+def main_votes(world, past):
+    return votes(world, past, count=MAIN_VIEWS)
+
+
+def trials(world, _past):
+    """The requests that would contradict a signature, with the endpoints at their main views."""
+    for text, after, group, hrs in _requests(world):
+        if hrs in world.chain.votes and is_exposed(after, group, hrs):
+            for view, responses in views(world.chain, world.endpoints, hrs, MAIN_VIEWS).items():
+                yield f"{text} {properties.WAITS} ({view})", partial(request, after, group, hrs, responses)
+
+
+def next_vote(world, _past):
+    for text, after, group, hrs in _requests(world):
+        if hrs.height == world.chain.head and hrs not in world.chain.votes:
+            yield text, partial(request, after, group, hrs, healthy_view(world.chain, world.endpoints, hrs))
             return
 
 
-def _is_silent(sentry, chain, hrs):
-    """The first block has no predecessor to date it, so after a reset, a sentry that has it may be on either chain."""
-    return sentry is not CURRENT or (chain.reset_at is not None and hrs.height == 1 < chain.head)
+def pending_votes(world, past):
+    return votes(world, past, properties.LEAVES)
 
 
-def _exposed(world, cluster, group, roster, hrs, sentry):
-    """Record the circumstances of a request with every signature that a quorum of this group does not know of."""
-    chain, signatures = world.chain, []
-    for signature in chain.signatures:
-        exposure = set()
-        if sum(cluster[index].value.record.hrs < signature.hrs for index in group) >= roster.needed:
-            if _is_silent(sentry, chain, hrs):
-                exposure |= {UNSEEN, NODE_BEHIND} if hrs.height < chain.head else {UNSEEN}
-            if sentry is OLD_CHAIN:
-                exposure.add(OLD_SENTRY)
-            if any(other.id == signature.signer != roster.id for *_, other in replicas.quorums(cluster, world.now)):
-                exposure.add(TWO_ROSTERS)
-        signatures.append(signature._replace(exposure=signature.exposure | exposure) if exposure else signature)
-    return chain._replace(signatures=tuple(signatures))
+def timed_votes(world, _past):
+    for text, after, group, hrs in _requests(world):
+        healthy = healthy_view(world.chain, world.endpoints, hrs)
+        manners = {properties.LATE: healthy, properties.AFTER_STEP: healthy}
+        for manner, responses in (manners | ({properties.TWO_NODES: ()} if hrs.height > 1 else {})).items():
+            yield f"{text} {manner}", partial(request, after, group, hrs, responses, manner)
 
 
-def _blocks(world):
+def recoveries(world, _past):
+    for group, after in quorums(world).items():
+        members = [after.hosts[index] for index in group]
+        # A host that is restored to before a reset has a watermark, or has been shown a vote, from the old chain.
+        marks = [mark for host in members for mark in (host.record.hrs, host.ledger.shown_vote) if mark]
+        if _is_ours(after, group) and max(marks).height <= world.chain.head:
+            yield f"the chain advances until {names(group)} sign", partial(recovered, after, group)
+
+
+def blocks(world, _past):
     chain = world.chain
-    if not chain.needs_key or chain.signature_at(HRS(chain.head, 0, Step.PRECOMMIT)):
-        yield Event(world._replace(now=world.now + 2, chain=chain.committed(world.now + 1)), "a block is committed")
-    yield Event(world._replace(now=world.now + HALT_SECONDS), f"the chain halts for {HALT_SECONDS} s")
+    if not chain.needs_key or HRS(chain.head, 0, Step.PRECOMMIT) in chain.votes:
+        yield "a block is committed", partial(committed, world)
+        yield "the endpoints show a new block", lambda: watched(committed(watched(world)))
+    yield "the chain halts for 60 s", partial(world.later, 60)
 
 
-def _votes(world):
-    """The node may be at any height from the lowest watermark to the head of the chain."""
-    for quorum in replicas.quorums(world.cluster, world.now):
-        group, cluster, _ = quorum
-        lowest = min(cluster[index].value.record.hrs for index in group)
-        heights = range(max(lowest.height, 1), world.chain.head + 1)
-        for hrs in (HRS(height, 0, step) for height in heights for step in STEPS):
-            for sentry in world.sentry_states if hrs >= lowest else ():
-                for after, is_signed in request(world, quorum, hrs, sentry):
-                    details = hrs, sentry, "signed" if is_signed else "not signed", after.now - world.now
-                    yield Event(after, "the node asks {group} for {} (sentry {}): {} after {} s", details, group)
+def observations(world, _past):
+    for name in world.endpoints:
+        for text, responses in tips(world.chain, name).items():
+            yield f"the {name} {text}", partial(shown, world, responses)
 
 
-def _interruptions(world):
-    now, head = world.now, world.chain.head
-    yield Event(_without_node(world), "the node disconnects")
-    for group in groups(len(world.cluster)):
-        for text, has_marker in (("restart {group}", True), ("reboot {group}", False)):
-            yield Event(world.with_each(group, partial(hosts.started, now=now, has_marker=has_marker)), text, (), group)
-    if all(signature.hrs.height < head for signature in world.chain.signatures):
-        after = world.with_each(world.everyone, lambda host: hosts.confirmed(host, now, head))
-        yield Event(after, "an operator confirms that height {} is unsigned", (head,))
+def connections(world, _past):
+    yield f"the node {'leaves' if world.has_node else 'returns'}", partial(world.serving, has_node=not world.has_node)
+    yield "the node reconnects", lambda: world.run(Process.disconnect).serving(has_node=True)
+    vote = sign_bytes(_votes_at(world.chain.head)[-1])
+    yield "a request for another roster arrives", partial(world.run, Process.request_for_other_roster, vote)
+    last = world.hosts[0].record.sign_bytes
+    if last and all(host.record.armed and host.record.sign_bytes == last for host in world.hosts):
+        yield "the node repeats its last request", partial(replace(world, has_node=True).run, Process.request, last)
+        if not world.has_node:
+            later = replace(world, now=world.now + _VISIT_SECONDS)
+            yield "the node returns for one request", partial(later.run, Process.visit, last, _VISIT_SECONDS)
 
 
-def _without_node(world):
-    return world.with_each(world.everyone, lambda host: hosts.without_node(host, world.now))
-
-
-def _restores(world):
-    """Memory is restored only on all hosts at once. Otherwise the peers, which keep running, detect the rollback."""
-    for taken, snapshot in sorted(world.snapshots, key=lambda entry: entry[0]):
-        age = world.now - taken
-        kinds = [(DISK, group) for group in groups(len(snapshot))] + [(MEMORY, world.everyone)]
-        for kind, group in [*kinds, (STALE_CLOCK, world.everyone)] if age else kinds:
-            options = {
-                "age": age * (kind != DISK),
-                "has_memory": kind == MEMORY,
-                "has_stale_clock": kind == STALE_CLOCK,
-            }
-            cluster = tuple(
-                hosts.restored(snapshot[index], world.now, **options) if index in group else host
-                for index, host in enumerate(world.cluster)
-            )
-            record = snapshot[group[0]].value.record
-            text = "restore the {} of {group} to {} s ago (watermark {}, membership {}, active: {})"
-            after = world._replace(cluster=cluster, restores=world.restores | {kind})
-            yield Event(after, text, (kind, age, record.hrs, record.roster_id.number, record.armed), group)
-
-
-def _changes(world):
-    everyone, now = world.everyone, world.now
-    changes = [("{group} renew the membership", group, group, {"stay": everyone}) for group in groups(len(everyone))]
-    for index in everyone if len(everyone) > 1 else ():
-        others = tuple(other for other in everyone if other != index)
-        changes.append(("replace {group}", (index,), others, {"stay": everyone, "joins": (index, world.files)}))
-        changes.append(("remove {group}", others, everyone, {"stay": (index,)}))
-    for text, group, voters, plan in changes:
-        if cluster := replicas.changed(world.cluster, voters, now, **plan):
-            yield Event(world._replace(cluster=cluster, files=world.files + ("joins" in plan)), text, (), group)
-    if cluster := replicas.changed(world.cluster, everyone, now + 1, stay=everyone, lowers=True):
-        chain = Chain(reset_at=now + 1, needs_key=world.chain.needs_key)
-        yield Event(world._replace(now=now + 3, chain=chain, cluster=cluster), "reset the chain and the watermark")
-
-
-def _transfers(world):
-    for group, cluster, _ in replicas.quorums(world.cluster, world.now):
-        is_ours = all(cluster[index].value.record.custody.is_ours for index in group)
-        verb, holder = ("export", Holder.EXPORTED) if is_ours else ("reclaim", Holder.OURS)
-        before = _without_node(world._replace(cluster=cluster)).cluster
-        after = tuple(
-            hosts.transferred(host, world.now, replicas.reports(before, group, host), holder)
-            if index in group
-            else host
-            for index, host in enumerate(before)
+def clocks(world, _past):
+    for pause in (2, 2.25):
+        yield (
+            f"the hosts pause for {pause} s",
+            partial(replace(world, now=world.now + pause).run, Process.jump, pause, 0),
         )
-        yield Event(world._replace(cluster=after), "{} the key on {group}", (verb,), group)
+    for step in (1, 1.25):
+        yield f"the clocks jitter by {step} s", partial(_jittered, world, step)
+    yield "the clocks fall 100 s behind", partial(world.run, Process.jump, 0, -100)
+    yield "the clocks are corrected", partial(_corrected, world)
 
 
-def _other_signers(world):
+def _jittered(world, step):
+    return world.run(Process.jump, 0, step).run(Process.jump, 0, -step)
+
+
+def _corrected(world):
+    for index, host in enumerate(world.hosts):
+        world = world.run(Process.jump, 0, world.now - host.wall, on=[index])
+    return world
+
+
+def restarts(world, _past):
+    for group in groups(len(world.hosts)):
+        yield f"restart {names(group)}", partial(_started, world, group)
+        yield f"reboot {names(group)}", partial(_rebooted, world, group)
+
+
+def _started(world, group):
+    """A host receives the reports of a later roster before the proof that lets it install that roster."""
+    world = world.run(Process.start, on=group)
+    for index in group:
+        others = [other for other, host in enumerate(world.hosts) if host.roster.id != world.hosts[index].roster.id]
+        world = world.run(Process.tick, world.has_node, on=[index], among=others)
+    return world
+
+
+def _rebooted(world, group):
+    for index in group:
+        world = world.with_host(index, replace(world.hosts[index], has_marker=False, monotonic=0))
+    return _started(world, group)
+
+
+def restores(world, past):
+    """Memory is restored only on all hosts at once. Otherwise the peers, which keep running, detect the rollback."""
+    for snapshot in past:
+        if snapshot.activation == world.activation:
+            record = snapshot.hosts[0].record
+            text = f"to watermark {record.hrs}, membership {record.roster_id.number}, at {snapshot.now - NOW} s"
+            for group in groups(len(world.hosts)):
+                yield f"restore the disk of {names(group)} {text}", partial(_restored, world, snapshot, group, DISK)
+            yield f"restore the memory {text}", partial(_restored, world, snapshot, world.everyone, MEMORY)
+
+
+def _restored(world, snapshot, group, kind):
+    """A restore with memory keeps the node's connection, and leaves the clocks behind until they are corrected."""
+    for index in group:
+        before, after, signatures = world.hosts[index], snapshot.hosts[index], []
+        is_other_roster = before.record.roster_id != after.record.roster_id
+        for one in world.signatures:
+            knew = before.record.hrs >= one.hrs or one.signer == ANNOUNCED or one.befell([index], *LOSSES)
+            is_lost = knew and (after.record.hrs < one.hrs or is_other_roster)
+            undone = one._replace(facts=one.facts - {(index, INTERRUPTED)})
+            signatures.append(undone.noting([index], kind) if is_lost else undone)
+        host = replace(after, wall=before.wall) if kind is DISK else after
+        world = replace(world.with_host(index, host), signatures=tuple(signatures))
+    return _rebooted(world, group) if kind is DISK else replace(world, has_node=snapshot.has_node)
+
+
+def confirmations(world, _past):
+    """The operator confirms only what is true."""
+    unsigned = max((hrs.height for hrs in world.chain.votes), default=0) + 1
+    for height in range(max(unsigned, world.chain.head - 1), world.chain.head + 2):
+        yield f"an operator confirms height {height}", partial(world.run, Process.confirm, height)
+
+
+def changes(world, _past):
+    everyone = world.everyone
+    for group, after in quorums(world).items():
+        if not _is_ours(after, group):
+            continue
+        who, change = names(group), partial(changed, after, group)
+        yield f"{who} renew the membership", partial(change, everyone)
+        yield f"{who} reset the chain", partial(_reset, after, group, is_approved=True)
+        yield f"{who} complete a reset that was approved earlier", partial(_reset, after, group, is_approved=False)
+        for index in everyone if len(group) > 1 else ():
+            if index not in group:
+                yield f"{who} replace {NAMES[index]}", partial(change, everyone, joins=index)
+            elif group == everyone:
+                yield f"{who} remove all but {NAMES[index]}", partial(change, (index,))
+
+
+def _reset(world, group, *, is_approved):
+    after = changed(world, group, world.everyone, lowers=True, is_approved=is_approved)
+    return replace(after.later(1), chain=Chain(world.chain.needs_key, was_reset=True), signatures=())
+
+
+def transfers(world, _past):
+    for group, after in quorums(world).items():
+        stops = {"export the key": Holder.EXPORTED, "detect a takeover": Holder.TAKEN} if _is_ours(after, group) else {}
+        for text, holder in (stops | {"reclaim the key": Holder.OURS}).items():
+            yield f"{names(group)} {text}", partial(after.run, Process.transfer, holder, on=group, among=group)
+    for signature in world.signatures:
+        if isinstance(signature.signer, str):
+            yield f"import a state file at {signature.hrs}", partial(world.run, Process.import_state, signature.hrs)
+
+
+def other_signers(world, _past):
     """The other signer never contradicts the cluster. It continues above the key's last signature."""
-    stopped = sum(not host.value.record.custody.is_ours for host in world.cluster)
-    for hrs in (HRS(world.chain.head, 0, step) for step in STEPS):
-        if all(signature.hrs < hrs for signature in world.chain.signatures):
-            for signer in [AFTER_EXPORT] if 2 * stopped > len(world.cluster) else [UNANNOUNCED, ALONGSIDE]:
-                after = world._replace(chain=world.chain.signed(Signature(hrs, signer, world.now)))
-                after = after if signer == ALONGSIDE else _without_node(after)
-                yield Event(after, "another signer signs {} {}", (hrs, signer))
+    able = [_is_ours(after, group) for group, after in quorums(world).items()]
+    signer = ANNOUNCED if able and not any(able) else UNANNOUNCED
+    for hrs in _votes_at(world.chain.head):
+        if all(vote < hrs for vote in world.chain.votes):
+            yield f"another signer signs {hrs} {signer}", partial(world.with_signature, Signature(hrs, signer))
 
 
-def _rotations(world):
-    """The search follows the new key from here on. No earlier snapshot has a guard for it."""
-    now, old = world.now, replicas.connected(world.cluster, world.everyone, world.now)
-    roster = replicas.signing_roster(old, world.everyone)
-    if roster and roster.chain_id == CHAIN and all(host.value.record.custody.is_ours for host in old):
-        members = tuple(member(one.id, world.files) for one in roster.members)
-        new = [hosts.created(me, KEYS[1], world.endpoints, now) for me in members]
-        cluster = tuple(hosts.bound(host, members, now, before) for host, before in zip(new, old, strict=True))
-        after = World(now, world.chain._replace(signatures=()), cluster, files=world.files + 1).with_snapshot()
-        yield Event(after._replace(cluster=replicas.connected(cluster, world.everyone, now)), "rotate the key")
+def activations(world, _past):
+    """The search follows the new guards from here on, and no earlier snapshot has them."""
+    found = partial(_founded, count=len(world.hosts), rpc=world.hosts[0].ledger.rpc)
+    world = replace(world, activation=world.activation + 1)
+    unused = replace(world, chain=replace(world.chain, votes=frozenset()), signatures=())
+    yield "rotate the key", partial(found, unused, key=KEYS[1], watermark=NEVER_SIGNED)
+    earlier = tuple(Signature(one.hrs, ANNOUNCED).noting(world.everyone, HANDED_OVER) for one in world.signatures)
+    for hrs in sorted(world.chain.votes)[-2:]:
+        state, moved = InitialWatermark(WatermarkKind.STATE, hrs, sign_bytes(hrs)), replace(world, signatures=earlier)
+        yield f"activate from a state file at {hrs}", partial(found, moved, key=KEYS[0], watermark=state)
+
+
+PROBES = (trials, next_vote)
+"""The requests that are made in the deepest states of an exhaustive search."""
+GROUP_EVENTS = (main_votes, blocks, restarts, restores, changes, transfers)
+"""The families that can set hosts apart. An exhaustive search of a cluster cannot afford the others."""
+WEIGHTS = {
+    main_votes: 4,
+    votes: 6,
+    trials: 2,
+    pending_votes: 6,
+    timed_votes: 2,
+    recoveries: 1,
+    blocks: 8,
+    observations: 6,
+    connections: 4,
+    clocks: 2,
+    restarts: 2,
+    restores: 3,
+    confirmations: 2,
+    changes: 1,
+    transfers: 1.5,
+    other_signers: 3,
+    activations: 0.3,
+}
+"""Every family, and how often a random walk picks it."""

@@ -1,66 +1,90 @@
 """The cases in which SAFETY allows a double-sign, as predicates. The names are those in its table.
 
-Each one describes only what happened around the cluster, never the state of a guard. `signature` is the vote that was
-contradicted, and `world` is the state in which that happened.
+Each one concerns a single signature and the guards that are asked to contradict it. None of them depends on production
+code or on the guards' answers.
 """
 
-from cmkms.core.guard.vote_case import BRIEF_SECONDS
+from typing import NamedTuple
+
 from tests.sim.verification.chain import SENTRY
-from tests.sim.verification.events import (
-    ALONGSIDE,
-    MEMORY,
-    NODE_BEHIND,
-    OLD_SENTRY,
-    STALE_CLOCK,
-    TWO_ROSTERS,
-    UNANNOUNCED,
-    UNSEEN,
-)
+from tests.sim.verification.cluster import LOSSES, MEMORY, MISLED, UNANNOUNCED, Signature, World
+from tests.sim.verification.hosts import INTERRUPTED
+from tests.sim.verification.ledger import HANDED_OVER, SIGNING, reaches, shows_commit
 
 
-def concurrent_signer(_world, signature):
-    return signature.signer == ALONGSIDE
+class Trial(NamedTuple):
+    """A request that a group contradict `signature`. The endpoints give `responses` within 3 s."""
+
+    world: World
+    group: tuple
+    signature: Signature
+    responses: tuple
+
+    @property
+    def roster(self):
+        return self.world.hosts[self.group[0]].roster
+
+    def unwarned(self):
+        """Return the guards from which best-effort detection promises nothing, provided that they form a quorum."""
+        guards = [index for index in self.group if not self._is_warned(index)]
+        return guards if len(guards) >= self.roster.needed else []
+
+    def _is_warned(self, index):
+        host, signature, hrs = self.world.hosts[index], self.signature, self.signature.hrs
+        is_first_vote = host.ledger.standing is not SIGNING and host.record.hrs < hrs
+        is_interrupted = signature.befell([index], INTERRUPTED) or not host.ledger.has_node
+        if not is_first_vote or not is_interrupted or signature.befell([index], MISLED):
+            return False
+        may_be_vouched_for = len(self.group) > self.roster.needed or host.ledger.confirmed
+        can_wait = SENTRY in self.world.endpoints and not self.world.chain.needs_key
+        if can_wait and not host.ledger.has_lost_nothing and not may_be_vouched_for:
+            return True  # This guard needs a new block, whatever the sentries show.
+        awaited = host.ledger.awaited(hrs, host.monotonic)
+        votes = [shown.voted for name, shown in self._fresh("voted") if name in awaited]
+        blocks = [shown for name, shown in self._fresh("newest") if name in awaited and shown.chain_id != "other"]
+        has_vote = any(vote and vote >= hrs for vote in [host.ledger.shown_vote, *votes])
+        return has_vote or any(shows_commit(shown, hrs.height, host.reset) for shown in blocks)
+
+    def has_every_response(self, index):
+        """A guard that has voted since its loss needed the responses for that vote instead."""
+        ledger, hrs = self.world.hosts[index].ledger, self.signature.hrs
+        responded = {name for name, shown in self._fresh("position") if reaches(shown.position, hrs)}
+        responded |= {name for name, shown in self._fresh("is_own") if shown.is_own}
+        return ledger.has_lost_nothing or ledger.silent(hrs) <= responded
+
+    def _fresh(self, field):
+        return [(one.endpoint, one.shown) for one in self.responses if not one.is_stale and hasattr(one.shown, field)]
 
 
-def no_sentry(world, signature):
-    is_lost = bool(world.restores) or isinstance(signature.signer, str)
-    return is_lost and (SENTRY not in world.endpoints or OLD_SENTRY in signature.exposure)
+def other_signer(trial):
+    """A later reclaim or import tells a guard of the other signer, which ends this exception."""
+    unaware = [index for index in trial.unwarned() if not trial.signature.befell([index], HANDED_OVER)]
+    return trial.signature.signer == UNANNOUNCED and len(unaware) >= trial.roster.needed
 
 
-def unnoticed_gap(world, signature):
-    return UNSEEN in signature.exposure and (signature.signer == UNANNOUNCED or MEMORY in world.restores)
+def memory_restored(trial):
+    return trial.signature.befell(trial.unwarned(), MEMORY)
 
 
-def lagging_node(world, signature):
-    return NODE_BEHIND in signature.exposure and (bool(world.restores) or isinstance(signature.signer, str))
+def no_new_block(trial):
+    lacking = [index for index in trial.unwarned() if trial.signature.befell([index], *LOSSES)]
+    if SENTRY not in trial.world.endpoints:
+        return bool(lacking)
+    return trial.world.chain.needs_key and any(map(trial.has_every_response, lacking))
 
 
-def vote_outside_block(world, signature):
-    chain, height = world.chain, signature.hrs.height
-    is_outside = height < chain.head and not any(
-        one.is_in_commit for one in chain.signatures if one.hrs.height == height
-    )
-    is_recent = any(one.hrs < signature.hrs and world.now - one.at <= BRIEF_SECONDS for one in chain.signatures)
-    return is_outside and is_recent and (bool(world.restores) or signature.signer == UNANNOUNCED)
+def clock_behind(trial):
+    befell = trial.signature.befell
+    return any(befell([index], *LOSSES) and befell([index], MISLED) for index in trial.group)
 
 
-def removed_members(world, signature):
-    return bool(world.restores) and TWO_ROSTERS in signature.exposure
-
-
-def clock_behind(world, _signature):
-    return STALE_CLOCK in world.restores
+def removed_members(trial):
+    signature = trial.signature
+    is_by_other_roster = not isinstance(signature.signer, str) and signature.signer != trial.roster.id
+    return is_by_other_roster and (signature.was_split or trial.world.is_split(trial.group))
 
 
 EXCEPTIONS = {
     predicate.__name__.replace("_", "-"): predicate
-    for predicate in (
-        concurrent_signer,
-        no_sentry,
-        unnoticed_gap,
-        lagging_node,
-        vote_outside_block,
-        removed_members,
-        clock_behind,
-    )
+    for predicate in (other_signer, memory_restored, no_new_block, clock_behind, removed_members)
 }

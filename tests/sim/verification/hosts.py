@@ -1,40 +1,51 @@
 """Production guards as immutable values. Each step loads a host into a real `VotingGuard`, runs it and saves it.
 
-Only the disk, the clocks and the liveness marker are replaced. Hosts are interned and steps are memoized, because a
-search repeats the same step in many states.
+Only the disk, the clocks and the liveness marker are replaced. Whatever happens to a guard is also entered in its
+ledger, and the step fails if the two disagree. Steps are memoized, because a search repeats them in many states.
 """
 
-from functools import cache
+from functools import lru_cache
 from pathlib import Path
 from typing import NamedTuple
 
+from msgspec import Struct
 from msgspec.structs import replace
 
-from cmkms.core.guard.custody import NEVER_TRANSFERRED, next_custody
+from cmkms.core.guard.custody import NEVER_TRANSFERRED, Holder, next_custody
 from cmkms.core.guard.decide import Accepted, AcceptRequest, Refused, RefusedBecause
 from cmkms.core.guard.disabled import DisabledState
 from cmkms.core.guard.host import OfflineHost
-from cmkms.core.guard.initial_watermark import NEVER_SIGNED
-from cmkms.core.guard.record_file import GuardFile
+from cmkms.core.guard.observation import VoteObservation
 from cmkms.core.guard.record_format import GuardRecord
 from cmkms.core.guard.roster import Roster
-from cmkms.core.guard.roster_id import NO_ROSTER, majority
-from cmkms.core.guard.status import ObservedGuard
-from cmkms.core.guard.trust_transitions import Confirmed
-from cmkms.core.guard.verification import GuardClocks
+from cmkms.core.guard.roster_id import NO_ROSTER
+from cmkms.core.guard.rpc import digest_of
+from cmkms.core.guard.status import GuardPhase, ObservedGuard
+from cmkms.core.guard.trust_transitions import Confirmed, NodeLost
+from cmkms.core.guard.verification import GuardClocks, GuardVerifier
+from cmkms.core.membership.rules import FIRST_BALLOT
 from cmkms.core.membership.signed_statements import ApprovedPlan
 from cmkms.core.membership.voting import VotingGuard
 from cmkms.core.votes.hrs import NEVER
 from cmkms.replica.membership.history import last_reset
+from tests.sim.verification import ledger as spec
+from tests.sim.verification.ledger import ACCEPTS, HANDED_OVER, HOLDS, INTACT, REFUSES, RESTORED, SIGNING, Ledger
+from tests.support.guard_records import CHAIN
 from tests.support.voters import member, sign
 
-ACCEPTED, WAITING, REFUSED = "accepted", "waiting", "refused"
+DOUBLE_SIGN, UNFOUNDED_TRUST, STALL = "double-sign", "unfounded trust", "stall"
+INTERRUPTED = "interrupted"
 _NOWHERE = Path(__file__).with_name("no-such-home") / "no-such-file"
+_COLLABORATORS = {"_key_id", "_clocks", "_host", "_liveness"}
 _CACHES = []
 
 
+class ViolationError(Exception):
+    """The arguments are the kind of violation and a description."""
+
+
 def memoized(function):
-    _CACHES.append(cache(function))
+    _CACHES.append(lru_cache(100_000)(function))
     return _CACHES[-1]
 
 
@@ -44,57 +55,95 @@ def forget():
         function.cache_clear()
 
 
-class Interned:
-    """The only instance with its value, so that hashing and comparing it take constant time."""
-
-    __slots__ = ("value",)
-
-    def __init__(self, value):
-        self.value = value
-
-
-intern = memoized(Interned)
-
-
-class Host(NamedTuple):
-    """A replica's disk, memory and clocks. The lags are the seconds by which its clocks are behind."""
-
-    record: GuardRecord
-    endpoints: tuple
+class Membership(Struct, frozen=True, cache_hash=True):
     roster: Roster | None = None
     proofs: tuple = ()
     closed: object = None
-    trust: object = None
+
+
+class Host(Struct, frozen=True, cache_hash=True):
+    """A replica's disk, memory and clocks. `report` is what it tells its peers."""
+
+    record: GuardRecord
+    ledger: Ledger
+    wall: float
+    monotonic: float = 0
+    membership: Membership = Membership()
+    memory: tuple = ()
     has_marker: bool = False
-    wall_lag: int = 0
-    monotonic_lag: int = 0
+    report: ObservedGuard | None = None
+
+    @property
+    def roster(self):
+        return self.membership.roster
+
+    @property
+    def reset(self):
+        return _last_reset(self.membership, self.record)
+
+
+class Outcome(NamedTuple):
+    """`happened` may hold `INTERRUPTED` and `HANDED_OVER`."""
+
+    host: Host
+    result: object
+    happened: frozenset
+
+
+@memoized
+def run(host, action, *arguments, peers=()):
+    """Call a method of `Process` on a host that has the reports in `peers`."""
+    process = _process(host.record.chain_id, host.record.key_hash, host.record.member_id)
+    process.load(host, peers)
+    result = action(process, *arguments)
+    return Outcome(process.save(), result, frozenset(process.happened))
+
+
+def created(me, key, rpc, wall):
+    """Return a host with a new guard file for `key`, which is a key ID and a key hash."""
+    return run(Host(_new_record(me, *key), Ledger(rpc), wall), Process.start).host
+
+
+def _new_record(me, key_id, key_hash):
+    return GuardRecord(
+        key_id, me.id, key_hash, me.nonce, NO_ROSTER, 0, armed=False, hrs=NEVER, sign_bytes=None, accepted_at=0
+    )
+
+
+@memoized
+def _last_reset(membership, record):
+    return last_reset(membership.proofs, record)
 
 
 class _NullDisk:
-    """Serves as both the disk and the open guard file. The record is all that a host needs to keep."""
-
-    def still_named_by_its_path(self):
-        return True
-
     def _discard(self, *_):
         pass
 
     create = make_dir = write = sync = close = _discard
 
 
-class _Files:
-    path = marker_file = joins_file = founders_file = rosters_file = change_file = _NOWHERE
-    typed = frozenset()
+class _Home:
+    """Serves as both the guard's location and its open file."""
 
-    def __init__(self, record, members):
-        self.key_id, self.key_hash, self.member_id = record.chain_id, record.key_hash, record.member_id
-        self.identity = member(record.member_id).identity
-        self.members = tuple(one.id for one in members)
+    path = marker_file = joins_file = founders_file = rosters_file = change_file = _NOWHERE
+    typed, members, opened_at = frozenset(), (), 0
+
+    def __init__(self, key_id, key_hash, me):
+        self.key_id, self.key_hash, self.member_id, self.identity = key_id, key_hash, me.id, me.identity
+        self.record = _new_record(me, key_id, key_hash)
+
+    def write(self, record):
+        self.record = record
 
 
 class _Marker:
-    def __init__(self, vouches):
-        self.vouches, self.sequence = vouches, 0 if vouches else None
+    def __init__(self, home):
+        self.home, self.sequence = home, None
+
+    @property
+    def vouches(self):
+        """Like the real marker, it tolerates one write that the process did not live to note."""
+        return self.sequence is not None and self.home.record.sequence - self.sequence <= 1
 
     def write(self, sequence):
         self.sequence = sequence
@@ -103,149 +152,285 @@ class _Marker:
         self.sequence = None
 
 
-class _Running(OfflineHost):
-    """A host that is running its guard at the true time `now`. Without a saved trust, the process has just started."""
+class Process(OfflineHost):
+    """The replica around a guard. It calls the guard as production does."""
 
-    def __init__(self, host, now, peers=(), members=()):
-        self.host, self.roster, self.node_names = host, host.roster, host.endpoints
-        self.peer_guards = {peer.value.member_id: peer.value for peer in peers}
-        members = members or (host.roster.members if host.roster else ())
-        disk, self.marker = _NullDisk(), _Marker(host.has_marker)
-        clocks = GuardClocks(lambda: now - host.wall_lag, lambda: now - host.monotonic_lag)
-        file = GuardFile(_NOWHERE, disk, host.record, ())
-        self.guard = VotingGuard(_Files(host.record, members), file, DisabledState(disk, _NOWHERE), clocks, self)
-        self.guard._members, self.guard._closed = members, host.closed
+    def __init__(self, key_id, key_hash, name):
+        self.home = _Home(key_id, key_hash, member(name))
+        self.marker, self.wall, self.now = _Marker(self.home), 0, 0
+        self.clocks = GuardClocks(lambda: self.wall, lambda: self.now)
+        self.guard = VotingGuard(self.home, self.home, DisabledState(_NullDisk(), _NOWHERE), self.clocks, self)
         self.guard.load_liveness(lambda *_: self.marker)
-        if host.trust is not None:
-            self.guard.verifier._trust = host.trust
+
+    def load(self, host, peers):
+        self.ledger, self.wall, self.now, self.membership = host.ledger, host.wall, host.monotonic, host.membership
+        self.home.record, self.marker.sequence = host.record, 0 if host.has_marker else None
+        self.node_names, self.peer_guards = host.ledger.rpc, {peer.member_id: peer for peer in peers}
+        self.guard._members, self.guard._closed = self.roster.members if self.roster else (), host.membership.closed
+        vars(self.guard.verifier).update(host.memory)
+        self.happened, self.queried = set(), None
+
+    def save(self):
+        home, has_marker = self.home, self.marker.vouches
+        record = home.record = replace(home.record, sequence=0)
+        claim = self._claim
+        self._audit(claim, has_marker)
+        memory = tuple([item for item in vars(self.guard.verifier).items() if item[0] not in _COLLABORATORS])
+        report = ObservedGuard(home.member_id, home.identity, claim)
+        return Host(record, self.ledger, self.wall, self.now, self.membership, memory, has_marker, report)
+
+    @property
+    def _claim(self):
+        return self.guard.claim(self.home.key_id, self.home.key_hash)
+
+    def _audit(self, claim, has_marker):
+        ledger, record = self.ledger, self.home.record
+        if (claim.is_sure or has_marker) and not ledger.has_lost_nothing:
+            self._fail(UNFOUNDED_TRUST, "tells its peers or its next process that it has lost nothing")
+        if not record.armed or not record.custody.is_ours:
+            return
+        if ledger.has_lost_nothing and not (has_marker and (claim.is_sure or ledger.skipped)):
+            self._fail(STALL, "does not tell its peers or its next process that it has lost nothing")
+        needs_block = ledger.standing is not SIGNING and ledger.has_node and not ledger.new_block
+        if self.guard.verifier.awaits_block != needs_block:
+            kind, verb = (UNFOUNDED_TRUST, "does not wait") if needs_block else (STALL, "waits")
+            self._fail(kind, f"{verb} for a new block")
+
+    def _fail(self, kind, text):
+        raise ViolationError(kind, f"{self.home.member_id} ({self.ledger.standing}) {text}")
+
+    @property
+    def roster(self):
+        return self.membership.roster
 
     @property
     def reset(self):
-        return _last_reset(self.host.proofs, self.guard.record)
+        return _last_reset(self.membership, self.home.record) if self.membership.proofs else None
 
-    def saved(self, **changes):
-        guard, written = self.guard, self.marker.sequence
-        changes = {
-            "record": replace(guard.record, sequence=0),
-            "closed": guard.closed,
-            "trust": guard.verifier.trust,
-            "has_marker": written is not None and guard.record.sequence - written <= 1,
-        } | changes
-        return intern(self.host._replace(**changes))
+    def ask_nodes(self, height):
+        self.queried = height
+
+    # ---------------------------------------------------------------------------------------------------- interruptions
+
+    def _interrupt(self, standing=None):
+        self.ledger = self.ledger.interrupted(self.now, standing)
+        self.happened |= {INTERRUPTED, HANDED_OVER} if standing is HANDED_OVER else {INTERRUPTED}
+
+    def _note_node(self, *, has_node):
+        if self.ledger.has_node != has_node:
+            self.ledger = self.ledger.with_node(self.now, has_node=has_node)
+            self.happened.add(INTERRUPTED)
+
+    def start(self):
+        is_handed_over = self.ledger.standing is HANDED_OVER and self.home.record.custody.is_ours
+        standing = HANDED_OVER if is_handed_over else INTACT if self.marker.vouches else RESTORED
+        self.ledger = Ledger(self.ledger.rpc, standing)
+        self._interrupt()
+        self.guard.verifier = GuardVerifier(self.home.key_id, self.clocks, self)
+        self.guard.load_liveness(lambda *_: self.marker)
+
+    def idle(self, seconds):
+        """Let time pass, with a heartbeat every second."""
+        while seconds:
+            beat = min(seconds, 1)
+            self.now, self.wall, seconds = self.now + beat, self.wall + beat, seconds - beat
+            self.guard.verifier.check_clocks()
+
+    def jump(self, pause, step):
+        self.now, self.wall = self.now + pause, self.wall + pause + step
+        self.guard.verifier.check_clocks()
+        if pause > spec.PAUSE_SECONDS or abs(step) > spec.STEP_SECONDS:
+            self._interrupt()
+
+    def disconnect(self):
+        self.guard.verifier.apply(NodeLost())
+        self._note_node(has_node=False)
+
+    def tick(self, is_served):
+        """Follow the peers' custody, and catch up with them if possible."""
+        record = self.home.record
+        if not record.armed:
+            return
+        if self.peer_guards:
+            custody = next_custody(record.custody, self._custodies, believes=1, is_served=is_served)
+            self.guard.adopt_custody(custody)
+            if custody != record.custody and not custody.is_ours:
+                self._interrupt()
+            elif custody != record.custody and (not record.custody.is_ours or self.ledger.standing is HANDED_OVER):
+                self._interrupt(HANDED_OVER)
+        self._note_node(has_node=is_served)
+        highest = self._vouched_watermark()
+        for _ in range(3 if highest else 1):  # Raise the watermark, catch up, and write the marker.
+            self.guard.tick(is_served=is_served)
+        if highest and highest <= self.home.record.hrs:
+            self.ledger = replace(self.ledger, standing=INTACT)
+            held = self._held_at(highest)
+            if highest > record.hrs and len(held) == 1 and self._claim.holds not in held:
+                self._fail(STALL, f"blocks the vote that its peers hold at {highest}")
+
+    def visit(self, vote, seconds):
+        """Handle a request from a node that leaves before any replica has reported it."""
+        self._accept(vote)
+        for second in range(seconds):
+            self.idle(1)
+            self.guard.tick(is_served=False)
+            if not second:
+                self._audit(self._claim, self.marker.vouches)  # The report may still be on its way.
+        self._note_node(has_node=False)
+
+    # ------------------------------------------------------------------------------------------------------------ peers
+
+    @property
+    def _claims(self):
+        claims = [peer.claim for peer in self.peer_guards.values()]
+        return [one for one in claims if one.phase is GuardPhase.ARMED and one.roster_id == self.roster.id]
+
+    @property
+    def _custodies(self):
+        return [claim.custody or NEVER_TRANSFERRED for claim in self._claims]
+
+    @property
+    def _sure_watermarks(self):
+        """`_audit` has checked each of these reports against its sender's ledger."""
+        return [claim.hrs for claim in self._claims if claim.is_sure] if self.peer_guards else []
+
+    def _held_at(self, hrs):
+        return {claim.holds for claim in self._claims if claim.hrs == hrs}
+
+    def _vouched_watermark(self):
+        """Return the watermark from which a majority vouches for a restored guard, or None."""
+        marks = self._sure_watermarks if self.ledger.standing is RESTORED else ()
+        return max(marks) if 2 * len(marks) > len(self.roster.members) else None
+
+    # -------------------------------------------------------------------------------------------------------- operators
+
+    def bind(self, members, initial):
+        home = self.home
+        home.members = tuple(one.id for one in members)
+        self.guard.bind(members, initial)
+        roster = Roster(home.key_id, home.key_hash, 1, NO_ROSTER.hash, members, len(members) // 2 + 1)
+        self.membership = Membership(roster)
+        self._interrupt(INTACT)
+
+    def activate(self):
+        self.guard.activate(reported=[peer.claim for peer in self.peer_guards.values()])
+        self._interrupt(None if self.home.record.hrs == NEVER else HANDED_OVER)
+
+    def transfer(self, holder):
+        self.guard.transfer_custody(holder, self._custodies)
+        self._interrupt(HANDED_OVER if holder is Holder.OURS else None)
+
+    def import_state(self, hrs):
+        record = self.home.record
+        if record.armed and record.custody.is_ours and hrs > record.hrs:
+            self.guard.raise_to(hrs, None, elsewhere=True)
+            self._interrupt(HANDED_OVER)
+
+    def confirm(self, height):
+        self.guard.verifier.apply(Confirmed(height))
+        self.ledger = self.ledger.noting(confirmed=height, once_confirmed=height)
+        if self._claim.awaits_proof:
+            self._fail(STALL, "still asks for a confirmation")
+
+    def promise(self, plan):
+        statement = self.guard.promise(self.roster, FIRST_BALLOT, ApprovedPlan(plan), sign(self.home.member_id))
+        self.membership = replace(self.membership, closed=self.guard.closed)
+        return statement
+
+    def install(self, proofs, approval=None):
+        before, known, standing = self.home.record, self.roster, self.ledger.standing
+        self.guard.install(known, proofs, approval)
+        self.membership = Membership(proofs[-1].roster, proofs)
+        is_new = not before.armed and before.roster_id.number <= 1
+        missed = proofs[-1:] if is_new else proofs[known.number - 1 :]
+        if any(proof.roster.lowered for proof in missed):
+            is_void = self.home.record.hrs < before.hrs or not before.custody.is_ours
+            standing = RESTORED if standing is HANDED_OVER and is_void else standing
+            self.ledger = Ledger(self.ledger.rpc, standing, self.ledger.has_node)
+        shrinks = any(len(proof.roster.members) // 2 < len(proof.before.members) // 2 for proof in missed)
+        if standing is HANDED_OVER:
+            self._interrupt()
+        elif self.roster.lowered and approval in proofs[-1].approvals:
+            self._interrupt(INTACT)
+        else:
+            self._interrupt(RESTORED if is_new or shrinks else None)
+
+    # ------------------------------------------------------------------------------------------------------------ nodes
+
+    def observe(self, responses):
+        verifier = self.guard.verifier
+        for name, shown, is_stale, is_for_other_key in responses:
+            if is_stale and self.ledger.standing is SIGNING:
+                continue
+            observe = verifier.observe_tip if is_for_other_key else verifier.observe
+            observe(name, shown, self.ledger.since - 0.125 if is_stale else self.now)
+            if is_stale:
+                continue
+            if isinstance(shown, VoteObservation):
+                self.ledger = self.ledger.with_votes(name, shown)
+            elif shown.chain_id == CHAIN:
+                ledger = self.ledger if is_for_other_key else self.ledger.with_blocks(name, shown)
+                self.ledger = ledger.with_tip(name, shown, self.wall - self.now)
+
+    def request(self, vote, responses=(), step=0):
+        """Request a vote, and retry after each response while it is held. `step` moves the clock just beforehand."""
+        if step:
+            self.wall += step
+            self._interrupt()
+        answer = self._accept(vote)
+        for response in responses if self.queried else ():
+            self.observe([response])
+            if answer is HOLDS:
+                answer = self._accept(vote)
+        self.tick(is_served=True)
+        return answer
+
+    def request_for_other_roster(self, vote):
+        """Such a request must have no effect."""
+        self.guard.accept(AcceptRequest(self.home.key_hash, NO_ROSTER, vote))
+
+    def _accept(self, vote):
+        record = self.home.record
+        request = AcceptRequest(record.key_hash, record.roster_id, vote)
+        decision, hrs = self.guard.accept(request), request.hrs
+        is_held = isinstance(decision, Refused) and decision.because is RefusedBecause.NOT_READY
+        answer = ACCEPTS if isinstance(decision, Accepted) else HOLDS if is_held else REFUSES
+        self._note_node(has_node=True)
+        ledger, allowed, reason = self._required(record, hrs, vote)
+        if answer not in allowed:
+            self._fail(UNFOUNDED_TRUST if answer is ACCEPTS else STALL, f"{answer} {hrs}, although {reason}")
+        if is_held and self.queried != hrs.height:
+            self._fail(STALL, f"holds {hrs} without querying the endpoints")
+        self.ledger = ledger
+        if allowed == [REFUSES] and hrs > record.hrs and ledger.sentries and not ledger.has_lost_nothing:
+            self._audit_refusal(hrs)
+        return answer
+
+    def _audit_refusal(self, hrs):
+        """The status must name a height for the operator to confirm, and none at which a lost vote was shown."""
+        shown = self.ledger.shown_vote
+        lowest = shown.height + 1 if shown and shown >= hrs else hrs.height
+        if not self.ledger.new_block and self._claim.skipped < lowest:
+            self._fail(UNFOUNDED_TRUST, f"asks for a confirmation of height {self._claim.skipped} instead of {lowest}")
+
+    def _required(self, record, hrs, vote):
+        ledger, last = self.ledger, record.hrs
+        if hrs.height == last.height:
+            ledger = ledger.noting(repeated=hrs.height)
+        if hrs <= last or not record.custody.is_ours:
+            return ledger, [ACCEPTS if vote == record.sign_bytes else REFUSES], "its record says otherwise"
+        if highest := self._vouched_watermark():
+            if hrs <= highest:
+                held = self._held_at(highest)
+                return ledger, [ACCEPTS] if held == {digest_of(vote)} else [HOLDS, REFUSES], f"a peer is at {highest}"
+            ledger, last = replace(ledger, standing=INTACT), max(last, highest)
+        is_first = self.roster.lowered and last == self.roster.begins.hrs
+        if ledger.has_lost_nothing:
+            last = max([last, *self._sure_watermarks])
+        raised = record if self.home.record.hrs == hrs and not highest else self.home.record
+        reset = _last_reset(self.membership, raised) if self.membership.proofs else None
+        ledger, answer, reason = ledger.answered(spec.Request(hrs, self.now, last, reset, is_first))
+        return ledger, [answer], reason
 
 
-_last_reset = memoized(last_reset)
-
-
-@memoized
-def report_of(host):
-    """Return what the host tells its peers."""
-    record = host.value.record
-    claim = _Running(host.value, 0).guard.claim(record.chain_id, record.key_hash)
-    return intern(ObservedGuard(record.member_id, member(record.member_id).identity, claim))
-
-
-def created(me, key, endpoints, now):
-    """Return a host with a new guard file for `key`, which is a key ID and a key hash."""
-    record = GuardRecord(
-        key[0], me.id, key[1], me.nonce, NO_ROSTER, 0, armed=False, hrs=NEVER, sign_bytes=None, accepted_at=0
-    )
-    return _Running(Host(record, endpoints), now).saved()
-
-
-def bound(host, members, now, predecessor=None):
-    running, record = _Running(host.value, now, members=members), host.value.record
-    running.guard.bind(members, NEVER_SIGNED, predecessor and _Running(predecessor.value, now).guard)
-    roster = Roster(record.chain_id, record.key_hash, 1, NO_ROSTER.hash, members, majority(len(members)))
-    return running.saved(roster=roster)
-
-
-@memoized
-def started(host, now, *, has_marker):
-    return _Running(host.value._replace(trust=None, has_marker=has_marker and host.value.has_marker), now).saved()
-
-
-@memoized
-def restored(snapshot, now, *, age, has_memory, has_stale_clock):
-    """Return the host as restored from a snapshot that is `age` seconds old. This breaks all its connections."""
-    host = snapshot.value._replace(wall_lag=snapshot.value.wall_lag + age if has_stale_clock else 0)
-    if has_memory:
-        return without_node(intern(host._replace(monotonic_lag=host.monotonic_lag + age)), now)
-    return started(intern(host._replace(monotonic_lag=0)), now, has_marker=False)
-
-
-@memoized
-def without_node(host, now):
-    running = _Running(host.value, now)
-    running.guard.tick(is_served=True)
-    running.guard.tick(is_served=False)
-    return running.saved()
-
-
-@memoized
-def activated(host, now, peers):
-    running = _Running(host.value, now)
-    running.guard.activate(reported=[peer.value.claim for peer in peers])
-    return running.saved()
-
-
-@memoized
-def followed(host, now, peers):
-    """Return the host after a heartbeat in which it has a node and hears from these peers."""
-    running, own = _Running(host.value, now, peers), host.value.record.custody
-    custody = next_custody(own, _custodies(host, peers), believes=host.value.roster.believes, is_served=True)
-    running.guard.adopt_custody(custody)
-    running.guard.tick(is_served=True)
-    return running.saved()
-
-
-@memoized
-def transferred(host, now, peers, holder):
-    running = _Running(host.value, now)
-    running.guard.transfer_custody(holder, _custodies(host, peers))
-    return running.saved()
-
-
-def _custodies(host, peers):
-    claims = [peer.value.claim for peer in peers if peer.value.claim.answers_for(host.value.record.roster_id)]
-    return [claim.custody or NEVER_TRANSFERRED for claim in claims]
-
-
-@memoized
-def confirmed(host, now, height):
-    running = _Running(host.value, now)
-    running.guard.verifier.apply(Confirmed(height))
-    return running.saved()
-
-
-def promised(host, now, ballot, plan):
-    """Close the guard for a membership change, and return the host and its signed statement."""
-    running = _Running(host.value, now)
-    statement = running.guard.promise(host.value.roster, ballot, ApprovedPlan(plan), sign(host.value.record.member_id))
-    return running.saved(), statement
-
-
-@memoized
-def installed(host, now, proofs):
-    running = _Running(host.value, now)
-    running.guard.install(host.value.roster, proofs.value)
-    return running.saved(roster=proofs.value[-1].roster, proofs=proofs.value)
-
-
-@memoized
-def asked(host, now, peers, sign_bytes, responses):
-    """Request a vote, deliver the nodes' `responses` and retry while it waits. Return the host and its answer."""
-    running, record = _Running(host.value, now, peers), host.value.record
-    guard, request = running.guard, AcceptRequest(record.key_hash, record.roster_id, sign_bytes)
-    answer = _answer(guard.accept(request))
-    for node, observation in responses.value:
-        guard.verifier.observe(node, observation)
-        if answer is WAITING:
-            answer = _answer(guard.accept(request))
-    return running.saved(), answer
-
-
-def _answer(decision):
-    if isinstance(decision, Accepted):
-        return ACCEPTED
-    return WAITING if isinstance(decision, Refused) and decision.because is RefusedBecause.NOT_READY else REFUSED
+_process = memoized(Process)

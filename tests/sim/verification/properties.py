@@ -1,81 +1,95 @@
-"""The properties that are checked in every state. Each check makes trial requests, which leave the state unchanged."""
+"""Vote requests, judged by what has really happened on the chain. `hosts.py` judges each guard by its ledger."""
 
-from cmkms.core.guard.verification_rules import PATIENCE_SECONDS
-from cmkms.core.votes.hrs import HRS
-from tests.sim.verification import cluster as replicas
-from tests.sim.verification import hosts
-from tests.sim.verification.chain import CURRENT, SENTRY, responses
-from tests.sim.verification.cluster import names
-from tests.sim.verification.events import STEPS, request
-from tests.sim.verification.exceptions import EXCEPTIONS
-from tests.sim.verification.hosts import WAITING, memoized
+from typing import NamedTuple
 
-SAFETY, NEEDLESS_SKIP, UNBOUNDED_WAIT = "double-sign", "needless skip", "unbounded wait"
-VIOLATIONS = (SAFETY, NEEDLESS_SKIP, UNBOUNDED_WAIT)
-_CONFLICTING_BLOCK = 2
+from msgspec.structs import replace
 
+from cmkms.core.votes.hrs import HRS, Step
+from tests.sim.verification.chain import healthy_view
+from tests.sim.verification.cluster import Signature, World, names
+from tests.sim.verification.exceptions import EXCEPTIONS, Trial
+from tests.sim.verification.hosts import DOUBLE_SIGN, STALL, Process, ViolationError, memoized
+from tests.sim.verification.ledger import ACCEPTS, HOLDS, WAIT_SECONDS
+from tests.support.guard_records import precommit, prevote
 
-def findings(world):
-    """Yield a violation, or the name of the only exception that covers a double-sign, together with a description."""
-    yield from _double_signs(world)
-    if hrs := _next_vote(world.chain):
-        yield from _needless_skips(world, hrs)
-        for sentry in world.sentry_states:
-            shown = responses(world.chain, world.endpoints, hrs.height, sentry)
-            for host in world.cluster:
-                if why := _overlong_wait(host, world.now, hrs, shown, is_prompt=sentry is CURRENT):
-                    yield UNBOUNDED_WAIT, f"{host.value.record.member_id} holds {hrs} {why} (sentry {sentry})"
+WAITS, LEAVES, LATE = "and waits", "without waiting", "and the responses are late"
+TWO_NODES, AFTER_STEP = "while a second node is a block behind", "right after a clock step"
+_LAST_MOMENT = 0.25
+_RECOVERY_BLOCKS = 3
 
 
-def _double_signs(world):
-    """Request a conflicting vote for every signature. Guards that have reached it are the quorum rule's concern."""
-    for quorum in replicas.quorums(world.cluster, world.now):
-        group, cluster, roster = quorum
-        reached = sorted(cluster[index].value.record.hrs for index in group)[roster.needed - 1]
-        for hrs in (signature.hrs for signature in world.chain.signatures if signature.hrs > reached):
-            for sentry in world.sentry_states:
-                *_, (after, is_signed) = request(world, quorum, hrs, sentry, _CONFLICTING_BLOCK)
-                if is_signed:
-                    signature = after.chain.signature_at(hrs)
-                    covering = [name for name, covers in EXCEPTIONS.items() if covers(after, signature)]
-                    if len(covering) <= 1:
-                        text = f"{names(group)} sign a different vote at {hrs} (sentry {sentry})"
-                        yield (*covering, SAFETY)[0], text
+class Tried(NamedTuple):
+    """The result of a trial. `excuses` names the exceptions that would cover a double-sign."""
 
-
-def _next_vote(chain):
-    votes = (HRS(chain.head, 0, step) for step in STEPS)
-    return next((hrs for hrs in votes if all(signature.hrs < hrs for signature in chain.signatures)), None)
-
-
-def _needless_skips(world, hrs):
-    has_other_signer = any(isinstance(signature.signer, str) for signature in world.chain.signatures)
-    if SENTRY not in world.endpoints or world.has_sentry_lapsed or world.restores or has_other_signer:
-        return
-    for quorum in replicas.quorums(world.cluster, world.now):
-        group, cluster, _ = quorum
-        records = [cluster[index].value.record for index in group]
-        is_due = all(record.custody.is_ours and record.hrs < hrs for record in records)
-        if is_due and not next(request(world, quorum, hrs, CURRENT))[1]:
-            yield NEEDLESS_SKIP, f"{names(group)} do not sign {hrs} at once, although the sentry is current"
+    world: World
+    excuses: tuple
+    is_signed: bool
 
 
 @memoized
-def _overlong_wait(host, now, hrs, shown, *, is_prompt):
-    """Return how a guard without peers exceeds the limit on waiting, or None if it does not."""
-    record, vote = host.value.record, replicas.sign_bytes(hrs, 1, now)
-    if not record.armed:
-        return None
-    host, answer = hosts.asked(host, now, (), vote, shown)
-    if answer is not WAITING:
-        return None
-    if is_prompt:
-        return "although every node has responded"
-    is_limited = record.accepted_at and not any(node.needs_key for _, node in shown.value)
-    absence = now - host.value.wall_lag - record.accepted_at if is_limited else 0
-    now += max(PATIENCE_SECONDS, 2 * absence)
-    if not is_limited:
-        host = hosts.confirmed(host, now, hrs.height)
-    if hosts.asked(host, now, (), vote, shown)[1] is WAITING:
-        return "for longer than twice its absence" if is_limited else "despite an operator's confirmation"
-    return None
+def sign_bytes(hrs, block=1):
+    return (prevote if hrs.step is Step.PREVOTE else precommit)(hrs.height, hrs.round, block)
+
+
+def request(world, group, hrs, responses, manner=WAITS):
+    """Request a vote and return the world. If the key has signed at `hrs`, request another vote and return `Tried`."""
+    if hrs not in world.chain.votes:
+        after, is_signed = _ask(world, group, hrs, responses, manner)
+        signer = world.hosts[group[0]].roster.id
+        return after.with_signature(Signature(hrs, signer, world.is_split(group))) if is_signed else after
+    signature = next(one for one in world.noting_lag(group, responses).signatures if one.hrs == hrs)
+    trial = Trial(world, group, signature, responses)
+    after, is_signed = _ask(world, group, hrs, responses, manner)
+    if not is_signed and not is_exposed(world, group, hrs):
+        return after  # The quorum rule alone prevents this one, so counting it would flatter the excused share.
+    excuses = tuple(name for name, covers in EXCEPTIONS.items() if covers(trial))
+    if is_signed and not excuses:
+        raise ViolationError(DOUBLE_SIGN, f"{names(group)} sign a different vote at {hrs}")
+    return Tried(after, excuses, is_signed)
+
+
+def is_exposed(world, group, hrs):
+    """Whether a quorum of the group is below `hrs`, so that only verification stands in the way of signing there."""
+    return sum(world.hosts[index].record.hrs < hrs for index in group) >= world.hosts[group[0]].roster.needed
+
+
+def _ask(world, group, hrs, responses, manner):
+    vote, needed = sign_bytes(hrs, 2 if hrs in world.chain.votes else 1), world.hosts[group[0]].roster.needed
+    early, late = ((), responses) if manner is LATE else (responses, ())
+    step = -1.5 if manner is AFTER_STEP else 0
+    world, answers = world.call(group, Process.request, vote, early, step, among=group)
+    world = replace(world.noting_lag(group, responses), has_node=True)
+    for seconds, due in () if manner is LEAVES else ((WAIT_SECONDS - _LAST_MOMENT, late), (_LAST_MOMENT, ())):
+        if HOLDS not in answers or answers.count(ACCEPTS) >= needed:
+            break
+        world = world.later(seconds)
+        if manner is TWO_NODES:
+            world = request(world, group, HRS(hrs.height - 1, 2, Step.PREVOTE), (), LEAVES)
+            world = world.world if isinstance(world, Tried) else world
+        world, answers = world.call(group, Process.request, vote, due, among=group)
+    return world, answers.count(ACCEPTS) >= needed
+
+
+def shown(world, responses):
+    return world.noting_lag(world.everyone, responses).run(Process.observe, responses)
+
+
+def committed(world):
+    return replace(world.later(2), chain=replace(world.chain, commits=(*world.chain.commits, world.now + 1)))
+
+
+def watched(world):
+    head = world.chain.head
+    return shown(world, tuple(world.chain.blocks(name, head - 1, head) for name in world.endpoints))
+
+
+def recovered(world, group):
+    """Whatever has happened, a quorum must sign within a few blocks once its endpoints are healthy."""
+    world = world.serving(has_node=True)
+    for _ in range(_RECOVERY_BLOCKS):
+        world = watched(committed(world))
+        hrs = HRS(world.chain.head, 0, Step.PREVOTE)
+        world = request(world, group, hrs, healthy_view(world.chain, world.endpoints, hrs), LEAVES)
+        if hrs in world.chain.votes:
+            return world
+    raise ViolationError(STALL, f"{names(group)} have not signed after {_RECOVERY_BLOCKS} blocks")

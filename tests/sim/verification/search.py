@@ -1,76 +1,161 @@
-"""A breadth-first search over all orders of events, so that every trace that it reports is a shortest one."""
+"""A breadth-first search over all orders of events from several starting states, followed by long random walks."""
 
+import gc
+from collections import Counter
+from random import Random
 from typing import NamedTuple
 
 from tests.sim.roster.guards import each_step_taken_once
 from tests.sim.verification import hosts
-from tests.sim.verification.chain import OWN_NODE, SENTRY
-from tests.sim.verification.events import initial, successors
-from tests.sim.verification.properties import VIOLATIONS, findings
+from tests.sim.verification.chain import OWN_NODE, SECOND_SENTRY, SENTRY
+from tests.sim.verification.cluster import NAMES, World
+from tests.sim.verification.events import GROUP_EVENTS, PROBES, WEIGHTS, initial, pending_votes, votes
+from tests.sim.verification.hosts import ViolationError
+from tests.sim.verification.properties import Tried
+
+WALK_LENGTH = 25
+_OPENING = ("the node asks {} for 1/0/2", "the node asks {} for 1/0/3", "a block", "the node asks {} for 2/0/2")
+_NEXT_BLOCK = ("the node asks {} for 2/0/3", "a block")
+_RESTORE = "restore the disk of {} to watermark 1/0/3"
+STARTS = {
+    "signing": (),
+    "interrupted": ("another signer signs 2/0/3", "the node reconnects"),
+    "restored": (_RESTORE,),
+    "clock behind": ("the clocks fall", _RESTORE),
+    "confirmed": (*_NEXT_BLOCK, "reboot {}", "an operator confirms height 3"),
+    "reclaimed": ("{} detect a takeover", "another signer signs 2/0/3", "{} reclaim"),
+    "reset": ("{} reset the chain", "the node asks {} for 1/0/2", "the node asks {} for 1/0/3", "a block", "reboot {}"),
+}
+"""The events that lead to each starting state, from a cluster that has signed block 1 and prevoted for block 2."""
+_CLUSTER_STARTS = {
+    "c missed a reset": (*STARTS["interrupted"], "the node asks abc for 2/0/3", "ab reset the chain", "ab renew"),
+    "c missed a vote": ("the node asks ab for 2/0/3",),
+    "only b has a vote": ("the node asks ab for 2/0/3", "restore the disk of a to watermark 2/0/2"),
+}
+_WITH_MAIN_VIEWS = tuple(family for family in WEIGHTS if family not in {votes, pending_votes})
+
+
+class Effort(NamedTuple):
+    depth: int
+    walks: int
 
 
 class Setup(NamedTuple):
-    """A deployment, and the number of events to which CI and `make proof` search it."""
+    """A deployment, and how it is searched.
+
+    Attributes:
+        relayed: The endpoints that report through the relay, without being in `rpc`.
+        families: The events of the exhaustive search. Walks use all events.
+        walks: The number of walks in CI.
+    """
 
     replicas: int
-    endpoints: tuple
-    depth: int
-    proof_depth: int
+    rpc: tuple
+    relayed: tuple = ()
     needs_key: bool = False
+    families: tuple = tuple(WEIGHTS)
+    walks: int = 600
+
+    @property
+    def ci(self):
+        return Effort(1, self.walks)
+
+    @property
+    def proof(self):
+        return Effort(2, 3 * self.walks)
 
 
-STANDALONE = Setup(1, (OWN_NODE, SENTRY), 3, 4)
-CLUSTER = Setup(3, (OWN_NODE, SENTRY), 2, 3)
 SETUPS = {
-    "standalone-without-rpc": STANDALONE._replace(endpoints=()),
-    "standalone-own-node": STANDALONE._replace(endpoints=(OWN_NODE,)),
-    "standalone-sentry": STANDALONE._replace(endpoints=(SENTRY,)),
-    "standalone": STANDALONE,
-    "standalone-needed-by-chain": STANDALONE._replace(needs_key=True),
-    "cluster": CLUSTER,
+    "no-rpc": Setup(1, (), walks=400),
+    "own-node": Setup(1, (OWN_NODE,), walks=400),
+    "sentry": Setup(1, (OWN_NODE, SENTRY), walks=900),
+    "relay-two-sentries": Setup(1, (SENTRY, SECOND_SENTRY), (OWN_NODE,), families=_WITH_MAIN_VIEWS),
+    "needed-key": Setup(1, (SENTRY, SECOND_SENTRY), needs_key=True, families=_WITH_MAIN_VIEWS),
+    "cluster": Setup(3, (SENTRY,), (OWN_NODE,), families=GROUP_EVENTS, walks=400),
 }
 
 
-class Result(NamedTuple):
-    """`traces` has the shortest trace to each violation and exception that was reached."""
+class Path(NamedTuple):
+    world: World
+    past: tuple = ()
+    events: tuple = ()
 
-    states: int
-    traces: dict
-
-    @property
-    def counterexample(self):
-        """The first violation and the events that lead to it, or None."""
-        return next((describe(kind, self.traces[kind]) for kind in VIOLATIONS if kind in self.traces), None)
+    def options(self, families=WEIGHTS):
+        return (event for family in families for event in family(self.world, self.past))
 
 
-def describe(kind, trace):
-    return "\n".join([f"{kind}:", *(f"  {number}. {event}" for number, event in enumerate(trace, 1))])
+class Search:
+    """`witnesses` has the shortest known trace to a double-sign that only one exception covers."""
+
+    def __init__(self, setup):
+        self.setup, self.counts, self.witnesses = setup, Counter(), {}
+        self.violation = self.counterexample = None
+        self._events = ()
+
+    def run(self, effort):
+        """Search until the first violation."""
+        gc.disable()  # States have no cycles, and the collector would keep traversing the memoized steps.
+        try:
+            with each_step_taken_once():
+                starts = [self.follow(events) for events in STARTS.values()]
+                apart = [self.follow(events) for events in _CLUSTER_STARTS.values() if self.setup.replicas > 1]
+                self._exhaust(apart or starts, effort.depth)
+                starts += apart
+                for seed in range(effort.walks):
+                    self._walk(starts[seed % len(starts)], Random(f"{self.setup[:4]} {seed}"))
+        except ViolationError as error:
+            self.violation = error.args[0]
+            self.counterexample = describe(": ".join(error.args), self._events)
+        finally:
+            hosts.forget()
+            gc.enable()
+        return self
+
+    def follow(self, prefixes):
+        """After the opening, apply the first event that starts with each prefix. `{}` stands for all hosts."""
+        path, everyone = Path(initial(self.setup)), NAMES[: self.setup.replicas]
+        for prefix in (*_OPENING, *prefixes):
+            path = self._take(path, *next(one for one in path.options() if one[0].startswith(prefix.format(everyone))))
+        return path
+
+    def _exhaust(self, level, depth):
+        seen = {path.world for path in level}
+        for remaining in range(depth, -1, -1):
+            self.counts["states"] += len(level)
+            paths, level = level, []
+            for path in paths:
+                self._events = path.events
+                for event in list(path.options(self.setup.families if remaining else PROBES)):
+                    after = self._take(path, *event)
+                    if remaining and after.world not in seen:
+                        seen.add(after.world)
+                        level.append(after)
+
+    def _walk(self, path, random):
+        """Each walk has its own weights, so that some go on for long without an interruption or without a vote."""
+        weights = [
+            weight * random.random() ** 2 * (self.setup.replicas if family in GROUP_EVENTS else 1)
+            for family, weight in WEIGHTS.items()
+        ]
+        for family in random.choices(list(WEIGHTS), weights, k=WALK_LENGTH):
+            self._events = path.events
+            if options := list(path.options([family])):
+                self.counts["walk_events"] += 1
+                path = self._take(path, *random.choice(options))
+
+    def _take(self, path, text, apply):
+        """Return the path after an event. An excused double-sign is counted and then taken back."""
+        events = self._events = (*path.events, text)
+        world = apply()
+        if isinstance(world, Tried):
+            world, excuses, is_signed = world
+            self.counts.update(trials=1, excusable=int(bool(excuses)), double_signed=int(is_signed))
+            if is_signed and len(excuses) == 1:
+                self.witnesses[excuses[0]] = min(self.witnesses.get(excuses[0], events), events, key=len)
+            if is_signed:
+                return path
+        return Path(world, (*path.past, path.world), events)
 
 
-def search(setup, depth):
-    """Check every state that is at most `depth` events from the start, and stop at the first violation."""
-    try:
-        with each_step_taken_once():
-            return _search(initial(setup.replicas, setup.endpoints, needs_key=setup.needs_key), depth)
-    finally:
-        hosts.forget()
-
-
-def _search(start, depth):
-    checked, expanded, traces = set(), set(), {}
-    level = [(start, ())]
-    for remaining in range(depth, -1, -1):
-        pending = []
-        for world, path in level:
-            if (state := world.state) not in checked:
-                checked.add(state)
-                for kind, text in findings(world):
-                    if kind not in traces:
-                        traces[kind] = [*map(str, path), text]
-                    if kind in VIOLATIONS:
-                        return Result(len(checked), traces)
-            if remaining and world not in expanded:
-                expanded.add(world)
-                pending.append((world, path))
-        level = ((event.after, (*path, event)) for world, path in pending for event in successors(world))
-    return Result(len(checked), traces)
+def describe(title, trace):
+    return "\n".join([title, *(f"  {number}. {event}" for number, event in enumerate(trace, 1))])

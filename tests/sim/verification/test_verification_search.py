@@ -1,5 +1,6 @@
-"""Search guard verification to the depth that CI allows, and check that the search and its exceptions are sharp."""
+"""Search guard verification as far as CI allows, and check that the search and its exceptions are sharp."""
 
+import json
 import re
 
 import pytest
@@ -7,84 +8,89 @@ import pytest
 from tests.sim.verification import hosts
 from tests.sim.verification.__main__ import main
 from tests.sim.verification.bugs import BUGS
-from tests.sim.verification.chain import OWN_NODE
-from tests.sim.verification.events import initial, successors
 from tests.sim.verification.exceptions import EXCEPTIONS
-from tests.sim.verification.properties import findings
-from tests.sim.verification.search import CLUSTER, SETUPS, STANDALONE, search
+from tests.sim.verification.search import SETUPS, STARTS, Search
 from tests.support.markdown import repository
 
+MEMORY_RESTORE = "restore the memory to watermark 1/0/3"
+PREVOTE, PRECOMMIT = "the node asks a for 2/0/2 and waits", "the node asks a for 2/0/3 and waits"
 WITNESSES = {
-    "concurrent-signer": (STANDALONE, ["another signer signs 2/0/3 alongside"]),
-    "no-sentry": (STANDALONE._replace(endpoints=(OWN_NODE,)), ["restore the disk of a to 0 s ago .watermark 1/0/3"]),
-    "unnoticed-gap": (STANDALONE, ["another signer signs 2/0/3 while the node is away"]),
-    "lagging-node": (
-        STANDALONE,
-        [
-            "a block",
-            "the node asks a for 3/0/2",
-            "restore the disk of a to 2 s ago .watermark 2/0/2",
-            "the node asks a for 2/0/3 .sentry behind.: not signed after 12 s",
-        ],
-    ),
-    "vote-outside-block": (STANDALONE, ["a block", "another signer signs 3/0/2 while", "a block"]),
+    "other-signer": ("sentry", ["another signer signs 2/0/3", PRECOMMIT]),
+    "memory-restored": ("sentry", [MEMORY_RESTORE, PREVOTE]),
+    "no-new-block": ("own-node", [*STARTS["restored"], PREVOTE]),
+    "clock-behind": ("sentry", [*STARTS["clock behind"], "the sentry advances to block 1", PREVOTE]),
     "removed-members": (
-        CLUSTER,
+        "cluster",
         [
-            "remove ab",
-            "restore the disk of ab to 0 s ago .watermark 2/0/2, membership 1",
-            "a block",
-            "the node asks c for 3/0/2 .sentry current",
+            "abc remove all but c",
+            "restore the disk of ab to watermark 2/0/2",
+            "the endpoints show a new block",
+            "the node asks c for 3/0/2",
+            "the node asks ab for 3/0/2",
         ],
     ),
-    "clock-behind": (STANDALONE, ["restore the disk and clock of a to 2 s ago"]),
 }
 """For each exception, events that lead to a double-sign which no other exception covers."""
 
-DEEP_BUGS = {"new-member-trusts-starting-point", "majority-shrinks-unnoticed", "new-key-is-never-verified-again"}
-LONG = [pytest.mark.slow, pytest.mark.timeout(900)]
+NEAR_MISSES = {
+    "other-signer-is-shown": ("sentry", [*STARTS["interrupted"], PRECOMMIT]),
+    "other-signer-is-committed": ("sentry", [*STARTS["interrupted"], "a block", PRECOMMIT]),
+    "memory-restore-is-noticed": ("sentry", [MEMORY_RESTORE, "the clocks are corrected", PREVOTE]),
+    "needed-key-without-response": ("needed-key", [*STARTS["restored"], f"{PREVOTE} (both sentries silent"]),
+    "clock-behind-without-lag": ("sentry", [*STARTS["clock behind"], f"{PREVOTE} (sentry without votes"]),
+    "lag-with-correct-clock": ("sentry", [*STARTS["restored"], "the sentry advances to block 1", PREVOTE]),
+}
 
 
-def findings_after(setup, events):
-    """Apply the first event that matches each pattern in turn, and check the resulting state."""
-    world = initial(setup.replicas, setup.endpoints)
-    for pattern in events:
-        world = next(event.after for event in successors(world) if re.match(pattern, str(event)))
-    found = dict(findings(world))
+def followed(setup, events):
+    search = Search(SETUPS[setup])
+    search.follow(events)
     hosts.forget()
-    return found
+    return search
 
 
+@pytest.mark.timeout(300)
 @pytest.mark.parametrize("name", SETUPS)
 def test_no_order_of_events_violates_a_property(name):
-    result = search(SETUPS[name], SETUPS[name].depth)
-    assert result.counterexample is None, result.counterexample
-    assert result.states > 1000
+    search = Search(SETUPS[name]).run(SETUPS[name].ci)
+    assert search.counterexample is None, search.counterexample
+    assert search.counts["trials"] > 1000
 
 
-@pytest.mark.parametrize(
-    "bug", [pytest.param(bug, id=bug.name, marks=LONG if bug.name in DEEP_BUGS else ()) for bug in BUGS]
-)
-def test_search_finds_each_seeded_bug(bug):
-    assert bug.violation in bug.search().traces
+@pytest.mark.parametrize("name", BUGS)
+def test_search_finds_each_seeded_bug(name):
+    assert BUGS[name].search().violation
 
 
-def test_counterexample_is_a_shortest_one(capsys):
-    assert main(["--bug", "slow-sentry"]) == 0
-    kind, restore, vote = capsys.readouterr().out.splitlines()
-    assert kind == "double-sign:"
-    assert "1. restore the disk of a" in restore
-    assert "2. a sign a different vote at 2/0/2" in vote
+@pytest.mark.parametrize("name", ["absent-vote-is-proof", "timeout-is-proof", "old-block-is-new"])
+def test_trials_find_double_signs_that_the_ledger_would_allow(name, monkeypatch):
+    monkeypatch.setattr(hosts.Process, "_fail", lambda *_: None)
+    assert BUGS[name].search().violation == hosts.DOUBLE_SIGN
 
 
 @pytest.mark.parametrize("name", EXCEPTIONS)
 def test_each_exception_is_needed(name):
-    assert name in findings_after(*WITNESSES[name])
+    assert name in followed(*WITNESSES[name]).witnesses
 
 
-def test_export_voids_an_earlier_confirmation():
-    events = ["a block", "restart a", "an operator confirms", "export", "another signer signs 3/0/2", "reclaim"]
-    assert findings_after(STANDALONE, events) == {}
+@pytest.mark.parametrize("name", NEAR_MISSES)
+def test_trial_just_outside_an_exception_is_not_excused(name):
+    assert followed(*NEAR_MISSES[name]).counts == {"trials": 1, "excusable": 0, "double_signed": 0}
+
+
+def test_command_prints_a_counterexample(capsys):
+    assert main(["--bug", "absent-vote-is-proof"]) == 0
+    title, *_, restore, vote = capsys.readouterr().out.splitlines()
+    assert title.startswith("unfounded trust: a (possibly restored) accepts 2/0/2")
+    assert "restore the disk of a" in restore
+    assert PREVOTE in vote
+
+
+def test_command_reports_the_excused_share(capsys, tmp_path):
+    out = tmp_path / "results.json"
+    assert main(["--setup", "sentry", "--depth", "0", "--walks", "0", "--out", str(out)]) == 0
+    (row,) = json.loads(out.read_text())["searches"]
+    assert f"{row['excusable'] / row['trials']:.1%} were excusable" in capsys.readouterr().out
 
 
 def test_safety_lists_exactly_these_exceptions():

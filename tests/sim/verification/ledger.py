@@ -1,0 +1,189 @@
+"""What a guard has been through and has been shown, and the answer that SAFETY therefore requires of it.
+
+This is the specification against which every answer is checked. It shares no code or constant with the guard, and never
+reads the guard's trust. The double-sign trials in turn check the specification against what the key has really signed.
+"""
+
+from typing import NamedTuple
+
+from msgspec import Struct
+from msgspec.structs import replace
+
+ACCEPTS, HOLDS, REFUSES = "accepts", "holds", "refuses"
+SIGNING, INTACT, RESTORED, HANDED_OVER = "signing", "intact", "possibly restored", "handed over"
+WAIT_SECONDS, PAUSE_SECONDS, STEP_SECONDS = 3, 2, 1
+
+
+class Endpoint(Struct, frozen=True):
+    """What an endpoint has shown. Only `is_own` and `needs_key` outlast an interruption."""
+
+    is_own: bool = False
+    needs_key: bool | None = None
+    blocks: object = None
+    position: tuple | None = None
+    first_tip: int | None = None
+    is_recent: bool = False
+
+
+class Request(NamedTuple):
+    """A request at the monotonic time `now`. `last` is the key's last vote, as far as the guard can know."""
+
+    hrs: object
+    now: float
+    last: object
+    reset: object
+    is_first_after_reset: bool
+
+
+class Ledger(Struct, frozen=True, cache_hash=True):
+    """The fields from `since`, the monotonic time of the last interruption, onward describe the time after it."""
+
+    rpc: tuple
+    standing: str = RESTORED
+    has_node: bool = False
+    endpoints: tuple = ()
+    shown_vote: object = None
+    since: float = 0
+    new_block: int | None = None
+    confirmed: int | None = None
+    once_confirmed: int | None = None
+    repeated: int | None = None
+    skipped: int | None = None
+    held: int | None = None
+    abandoned: int | None = None
+    deadlines: frozenset = frozenset()
+    timed_out: frozenset = frozenset()
+
+    @property
+    def has_lost_nothing(self):
+        return self.standing in {SIGNING, INTACT}
+
+    def interrupted(self, now, standing=None):
+        standing = standing or (INTACT if self.standing is SIGNING else self.standing)
+        endpoints = tuple((name, Endpoint(one.is_own, one.needs_key)) for name, one in self.endpoints)
+        return Ledger(self.rpc, standing, self.has_node, endpoints, self.shown_vote, now)
+
+    def with_node(self, now, *, has_node):
+        """A confirmation survives the node's return, and the guard remembers the hold that the node gave up on."""
+        return replace(
+            self.interrupted(now),
+            has_node=has_node,
+            confirmed=self.confirmed if has_node else None,
+            once_confirmed=self.once_confirmed,
+            abandoned=self.held or self.abandoned,
+        )
+
+    def noting(self, **facts):
+        """A guard that is signing gathers no evidence."""
+        return self if self.standing is SIGNING else replace(self, **facts)
+
+    def with_blocks(self, name, blocks):
+        endpoints = self._updated(name, is_own=blocks.is_own, needs_key=blocks.needs_key, blocks=blocks)
+        return replace(self, endpoints=endpoints)
+
+    def with_votes(self, name, votes):
+        after = self.noting(endpoints=self._updated(name, position=votes.position))
+        is_new = votes.voted and not (self.shown_vote and self.shown_vote >= votes.voted)
+        return after.noting(shown_vote=votes.voted, timed_out=frozenset()) if is_new else after
+
+    def with_tip(self, name, blocks, wall_offset):
+        """A block is new if it is dated after the interruption, and no endpoint with such dates had it at first."""
+        if blocks.is_lagging or not self.has_node:
+            return self
+        before, block = self._endpoint(name), min(blocks.newest, blocks.height - 1)
+        is_recent = blocks.made is not None and blocks.made > self.since + wall_offset
+        first = blocks.newest if before.first_tip is None else before.first_tip
+        if is_recent and not before.is_recent:
+            first = min(first, blocks.newest)  # A lower block with a later date means that the endpoint changed chains.
+        endpoints = self._updated(name, first_tip=first, is_recent=is_recent)
+        if is_recent and block > max(one.first_tip for _, one in endpoints if one.is_recent):
+            return self.noting(endpoints=endpoints, new_block=min(block, self.new_block or block))
+        return self.noting(endpoints=endpoints)
+
+    def _endpoint(self, name):
+        return dict(self.endpoints).get(name) or Endpoint()
+
+    def _updated(self, name, **facts):
+        return tuple(sorted((dict(self.endpoints) | {name: replace(self._endpoint(name), **facts)}).items()))
+
+    @property
+    def sentries(self):
+        return frozenset(self.rpc).difference([name for name, one in self.endpoints if one.is_own])
+
+    def silent(self, hrs):
+        return self.sentries.difference([name for name, one in self.endpoints if reaches(one.position, hrs)])
+
+    def awaited(self, hrs, now):
+        """Return the sentries that must be given more time to object."""
+        return self.silent(hrs) - self.timed_out if now < self._deadline(hrs, now) else frozenset()
+
+    def _deadline(self, hrs, now):
+        return dict(self.deadlines).get(hrs.height, now + WAIT_SECONDS)
+
+    def answered(self, request):
+        """Return the ledger after a request above the watermark, the required answer, and the reason for it."""
+        if self.standing is SIGNING:
+            return self, ACCEPTS, "nothing has interrupted it"
+        hrs, now, skipped = request.hrs, request.now, self.skipped
+        is_committed = any(shows_commit(one.blocks, hrs.height, request.reset) for _, one in self.endpoints)
+        required = self._by_evidence(request, is_committed) or self._by_record(request)
+        if required is None:
+            required, skipped = (REFUSES, "the key has missed a height"), hrs.height
+        if required[0] is ACCEPTS:
+            return replace(self.interrupted(0, SIGNING), shown_vote=None), *required
+        deadline, silent = self._deadline(hrs, now), self.silent(hrs)
+        timed_out = silent if now >= deadline and not is_committed else silent & self.timed_out
+        deadlines = self.deadlines | {(hrs.height, deadline)}
+        held = hrs.height if required[0] is HOLDS and not self.awaited(hrs, now) else None
+        return replace(self, deadlines=deadlines, timed_out=timed_out, skipped=skipped, held=held), *required
+
+    def _by_evidence(self, request, is_committed):
+        hrs, shown = request.hrs, self.shown_vote
+        if shown and shown >= hrs:
+            return REFUSES, "a sentry has shown this vote or a later one"
+        suggests_other_signer = shown and shown > request.last and hrs.height - shown.height < 2
+        if self.new_block and hrs.height > self.new_block and not suggests_other_signer:
+            return ACCEPTS, "it has seen a new block"
+        if is_committed:
+            return REFUSES, "the height is committed"
+        if self.awaited(hrs, request.now):
+            return HOLDS, "a sentry still has time to object"
+        if self.confirmed and hrs.height >= self.confirmed:
+            return ACCEPTS, "an operator has confirmed the height"
+        if self.has_lost_nothing and (request.is_first_after_reset or (self.sentries and not self.silent(hrs))):
+            return ACCEPTS, "it has lost nothing and no sentry objects"
+        return self._without_proof(hrs) if self.sentries and not self.has_lost_nothing else None
+
+    def _without_proof(self, hrs):
+        needs = {name: one.needs_key for name, one in self.endpoints if not _has_block(one.blocks, hrs.height)}
+        if not self.silent(hrs) and all(map(needs.get, self.sentries)):
+            return ACCEPTS, "the chain needs the key and no sentry objects"
+        has_moved_on = self.abandoned and hrs.height > self.abandoned
+        if not has_moved_on and any(one.position and one.position[0] == hrs.height for _, one in self.endpoints):
+            return HOLDS, "it has no proof and a sentry is at this height"
+        if True in needs.values() and False not in needs.values():
+            return HOLDS, "it has no proof and the chain needs the key"
+        return REFUSES, "it has no proof and the node must advance"
+
+    def _by_record(self, request):
+        height, last = request.hrs.height, request.last.height
+        may_go_on = self.standing is not HANDED_OVER or self.repeated == last
+        if height <= last or height == self.once_confirmed or (may_go_on and (height == last + 1 or not last)):
+            return ACCEPTS, "the request continues its record"
+        return (ACCEPTS, "it has skipped a height") if self.skipped and height > self.skipped else None
+
+
+def reaches(position, hrs):
+    return position is not None and position[0] == hrs.height and position[1] >= hrs.round
+
+
+def shows_commit(blocks, height, reset):
+    """After a reset, a commit counts only if the response can be placed on the new chain."""
+    if reset is None or not _has_block(blocks, height):
+        return _has_block(blocks, height)
+    dated_at = (blocks.height <= height and blocks.made) if reset.is_exact else blocks.newest_at
+    return int(dated_at or 0) > reset.at
+
+
+def _has_block(blocks, height):
+    return blocks is not None and blocks.newest >= height
