@@ -45,12 +45,15 @@ class UncountedCustody:
 
     Such a peer reports only that it has stopped or, for a short while, that the key was reclaimed. Its stop could be a
     new export or one that was since reclaimed. It counts as new, which is the safe choice, unless this process has seen
-    a reclaim that the peer has yet to follow.
+    a reclaim that the peer has yet to follow. Likewise, its reclaim could predate our export, so it counts only if this
+    process has seen the peer follow that export.
     """
 
     def __init__(self) -> None:
         self._unaware: set[str] = set()
         """The members that have not been seen to follow the last reclaim."""
+        self._followed: dict[str, Custody] = {}
+        """The last export or takeover that each member was seen to follow."""
 
     def interpret(self, own: Custody, claims: Mapping[str, GuardStatus]) -> list[Custody]:
         """Return the custodies that the members report, placing those without a counter relative to `own`."""
@@ -59,9 +62,10 @@ class UncountedCustody:
             if (custody := claim.custody) is not None:
                 reported.append(custody)
             elif not claim.is_ours:
-                if member not in self._unaware and not any(other.announces_reclaim for other in claims.values()):
+                is_stale = own.is_ours and member in self._unaware
+                if not is_stale and not any(other.announces_reclaim for other in claims.values()):
                     reported.append(Custody(own.counter, Holder.EXPORTED))
-            elif not own.is_ours and claim.announces_reclaim:
+            elif claim.announces_reclaim and self._followed.get(member) == own:
                 reported.append(Custody(own.counter + 1))
         return reported
 
@@ -70,11 +74,11 @@ class UncountedCustody:
         self._unaware = set(members)
 
     def update(self, own: Custody, claims: Mapping[str, GuardStatus]) -> bool:
-        """Forget the members that have followed the reclaim, and return True if it must be announced to the rest."""
-        if not own.is_ours:
-            self._unaware.clear()
-        if not self._unaware:
-            return False
+        """Note the members that have followed `own`, and return True if a reclaim must be announced to the rest."""
         self._unaware -= {member for member, claim in claims.items() if claim.is_ours or claim.custody is not None}
+        if not own.is_ours:
+            stopped = {member for member, claim in claims.items() if not claim.is_ours}
+            self._followed |= dict.fromkeys(stopped - self._unaware, own)
+            return False
         is_superseded = any(not custody.is_ours and custody > own for custody in self.interpret(own, claims))
         return not is_superseded and not self._unaware.isdisjoint(claims)

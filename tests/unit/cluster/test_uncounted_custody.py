@@ -26,10 +26,21 @@ def test_stop_counts_as_a_new_export():
     assert UncountedCustody().interpret(Custody(2), {"old": STOPPED}) == [Custody(2, Holder.EXPORTED)]
 
 
-def test_announced_reclaim_supersedes_only_a_stop():
-    claims = {"old": RECLAIMED, "late": STOPPED}
-    assert UncountedCustody().interpret(Custody(3, Holder.TAKEN), claims) == [Custody(4)]
-    assert UncountedCustody().interpret(Custody(4), claims) == []
+def test_announced_reclaim_supersedes_only_the_stop_that_the_peer_was_seen_to_follow():
+    uncounted, taken, claims = UncountedCustody(), Custody(3, Holder.TAKEN), {"old": RECLAIMED, "late": STOPPED}
+    assert not uncounted.update(taken, claims)
+    assert uncounted.interpret(taken, claims) == []
+    uncounted.update(taken, {"old": STOPPED})
+    assert uncounted.interpret(taken, {"old": SIGNING}) == []
+    assert uncounted.interpret(taken, claims) == [Custody(4)]
+    assert uncounted.interpret(Custody(4), claims) == uncounted.interpret(Custody(5, Holder.EXPORTED), claims) == []
+
+
+def test_peer_that_is_still_stopped_from_an_earlier_export_cannot_undo_a_later_one():
+    uncounted, exported = reclaimed(), Custody(3, Holder.EXPORTED)
+    assert not uncounted.update(exported, {"old": STOPPED})
+    assert uncounted.interpret(exported, {"old": STOPPED}) == [exported]
+    assert uncounted.interpret(exported, {"old": RECLAIMED}) == []
 
 
 def test_reclaim_is_announced_only_while_a_member_that_missed_it_is_connected():
