@@ -152,7 +152,7 @@ hand_over() {
     [ "$pid" = 0 ] || { kill -USR1 "$pid" && timeout 30 tail --pid="$pid" --sleep-interval=0.1 -f /dev/null; }
 }
 
-# A temporary copy of the service serves the node while the relay restarts, so that no vote is missed. Neither relay is
+# A temporary copy of the service serves the node while the relay restarts, to keep the pause short. Neither relay is
 # stopped unless the other one is running.
 restart_relay() (
     trap '' HUP INT TERM

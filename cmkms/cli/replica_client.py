@@ -90,22 +90,23 @@ class ReplicaClient:
 
 
 def open_skipped(replica: ReplicaClient, key_id: KeyId, height: int, confirm: str | None, *, yes: bool = False) -> None:
-    """Allow a running cluster to sign a height that its guards are skipping, once the operator confirms."""
+    """Allow a running cluster to sign from a height on, once the operator confirms."""
     typer.echo(
-        f"height {height} is being skipped or held because this key may have signed it, before a restore or through "
-        "another signer. If it has, lifting this hold lets the validator double-sign",
+        f"this key may have signed at height {height} or above, before a restore or through another signer. If it has, "
+        "lifting the hold lets the validator double-sign",
         err=True,
     )
     what = (
-        f"lift the hold on height {height}, confirming that this key has not signed there anywhere and that no other "
-        "signer is running"
+        f"lift the hold on height {height}, confirming that this key has not signed at or above it anywhere and that "
+        "no other signer is running"
     )
     confirm_by_chain_id(key_id, confirm, what, yes=yes)
     if replica.call(OpenHeight(height=height)).needs_second_replica:
         typer.echo(f"height {height} is confirmed on this replica, but {ON_A_SECOND_REPLICA}")
         return
     typer.echo(
-        f"done: {chain_of(key_id)} can sign height {height}. If its node does not repeat the request, restart the node"
+        f"done: {chain_of(key_id)} can sign height {height} and above. If the chain is halted and the node does not "
+        "repeat its request, stop the node, run this command again, and start the node"
     )
 
 

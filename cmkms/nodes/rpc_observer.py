@@ -1,4 +1,4 @@
-"""The RPC observer, which asks a node whether the key has signed at a height so that a guard can be verified.
+"""The RPC observer, which asks a node for its tip and for this key's votes, so that a guard can be verified.
 
 Calls block, and nothing is decided here. A node that is waiting for a signature responds to `/status` and `/commit` but
 not to `/dump_consensus_state` (measured with CometBFT 0.37 to 0.40), so results are yielded in stages, fastest first.
@@ -18,7 +18,7 @@ from msgspec.msgpack import Decoder, encode
 from msgspec.structs import asdict, replace
 
 from cmkms.core import json_text
-from cmkms.core.guard.observation import ChainObservation
+from cmkms.core.guard.observation import ChainObservation, Observation, VoteObservation
 from cmkms.core.votes.hrs import HRS, NEVER, Step
 from cmkms.core.votes.names import KeyId, signs_for
 from cmkms.monitoring.times import unix
@@ -43,7 +43,6 @@ CometBFT prints `Vote{3:` and the first 12 digits of the address, and Sei prints
 `String` in `types/vote.go`).
 """
 _ADDRESS: Final = re.compile(rb'"([0-9A-F]{40})"')
-_HEX_ADDRESS: Final = re.compile("[0-9A-F]{40}")
 _SHORT_ADDRESS: Final = 12
 _HANGING: Final = {"0.34.28", "0.37.1"}
 """CometBFT releases that stop sending to a peer after a consensus state dump (see `PeerState.MarshalJSON`)."""
@@ -58,6 +57,7 @@ class _RelayReport(Struct, frozen=True):
     made: Annotated[float, Meta(ge=0)] = 0.0
     needs_key: bool = False
     newest_at: float | None = None
+    is_lagging: bool = False
 
 
 _REPORT: Final = Decoder(_RelayReport)
@@ -76,69 +76,57 @@ class RpcObserver:
         self._node = node
         self._key_id = key_id
         self._address = address
-        self.backends: Final = Backends(node, addresses or {address})
-        self._powers: dict[str, int] = {}
-        self._position: tuple[int, int] = (0, 0)
+        self._addresses = addresses or {address}
+        self.backends: Final = Backends(node, self._addresses)
+        self._needs_key: bool | None = None
+        self._weighed_at: tuple[int, float | None] | None = None
+        """The height and time of the block at which `_needs_key` was determined."""
+        self._position: tuple[int, int] | None = None
         self._since = 0.0
-        self._voted: HRS | None = None
-        """The latest vote seen on any backend. A response from another backend must not retract it."""
         self.problem: Problem | None = None
-        """The reason the last `show` could not fetch the votes, or None if it succeeded or did not need them."""
+        """Why the last `show` was incomplete, or None if it was complete."""
 
-    def show(self, height: int) -> Iterator[ChainObservation]:
-        """Yield observations about a vote at `height`, each superseding the previous one.
-
-        The first covers only the blocks. For a sentry, it is followed by the votes, or by the commit if there is one.
-        If the endpoint turns out to be the validator's own node, it is followed by a correction.
-        """
+    def show(self, height: int) -> Iterator[Observation]:
+        """Yield observations about a vote at `height`: the blocks, any corrections to them, and a sentry's votes."""
         try:
             yield from self._show(height)
         except RpcError as error:
-            self.problem = Verbatim(str(error))
+            self.problem, self._position = Verbatim(str(error)), None
+            yield VoteObservation()  # The endpoint no longer shows where the chain is.
         else:
             self.problem = None
 
-    def _show(self, height: int) -> Iterator[ChainObservation]:
+    def _show(self, height: int) -> Iterator[Observation]:
         observed = self._observe_blocks(height)
         yield observed
-        if observed.is_own or (self._key_id and not signs_for(self._key_id, observed.chain_id)):
-            return
+        if self._key_id and not signs_for(self._key_id, observed.chain_id):
+            raise RpcError(f"{self._node.name} is on chain {self._node.endpoint.quote(observed.chain_id)}")
         self.backends.classify()
-        if self.backends.is_own_node:
-            yield replace(observed, is_own=True)
-        elif observed.newest < height:
-            yield from self._show_votes(observed)
-        else:
-            yield replace(observed, is_in_commit=self._is_in_commit(height))
+        is_open = observed.newest < height
+        corrected = replace(self._weigh(observed) if is_open else observed, is_own=self.backends.is_own_node)
+        if corrected != observed:
+            yield corrected
+        if corrected.is_own:
+            return
+        if observed.is_lagging:
+            raise RpcError(f"{self._node.name}: it is still catching up; wait until it is in sync")
+        if is_open:
+            yield from self._show_votes(height)
 
-    def _is_in_commit(self, height: int) -> bool | None:
-        """Return whether this key's precommit is in a commit, or None if its signers cannot all be identified."""
-        commit = self._node.commit(height).signed_header.commit
-        signers = {(entry.validator_address or "").upper() for entry in commit.signatures if not entry.is_absent}
-        is_understood = commit.height == height and signers and all(map(_HEX_ADDRESS.fullmatch, signers))
-        return self._address.upper() in signers if is_understood else None
-
-    def _show_votes(self, observed: ChainObservation) -> Iterator[ChainObservation]:
-        """Request the votes once per backend, since each request may reach a different one. Raise if all fail."""
-        if hanging := self.backends.versions & _HANGING:
-            raise RpcError(f"{self._node.name}: CometBFT {min(hanging)} hangs when asked for its votes; upgrade it")
-        # Keep only the messages, because an exception's traceback would keep the response alive.
-        backends, problems = self.backends.ids[:SAMPLES], list[str]()
-        for _ in backends:
-            try:
-                yield self._add_votes(observed)
-            except RpcError as error:
-                problems.append(str(error))
-                if self._voted != observed.voted:  # a vote by this key counts even next to unparseable ones
-                    yield replace(observed, voted=self._voted)
-        if len(problems) == len(backends):
-            raise RpcError(problems[0])
-
-    def show_own_node(self, height: int) -> ChainObservation | None:
-        """Observe the blocks of a node known to be the validator's, such as a relay's. Return None on failure."""
+    def show_tip(self) -> Iterator[ChainObservation]:
+        """Yield an observation of the latest block, unless the endpoint fails."""
         with suppress(RpcError):
-            return replace(self._observe_blocks(height), is_own=True)
-        return None
+            yield self._observe_blocks(None)
+
+    def show_own_node(self) -> ChainObservation | None:
+        """Observe the latest block of a node known to be the validator's, such as a relay's. Return None on failure."""
+        observed = next(self.show_tip(), None)
+        return observed and replace(self._weigh(observed), is_own=True)
+
+    def inspect(self, height: int) -> tuple[ChainObservation | None, Problem | None]:
+        """Run the queries of `show`, and return the blocks and the problem, if there are any."""
+        blocks = [shown for shown in self.show(height) if isinstance(shown, ChainObservation)]
+        return blocks[-1] if blocks else None, self.problem
 
     def survey(self) -> Iterator[None]:
         """Sample the endpoint to discover its backends, yielding before each request so the caller can pace them."""
@@ -147,49 +135,75 @@ class RpcObserver:
                 yield
                 self.backends.sample()
 
-    def _observe_blocks(self, height: int) -> ChainObservation:
+    def _observe_blocks(self, height: int | None) -> ChainObservation:
         status = self.backends.sample()
-        network, newest, made = status.node_info.network, status.sync_info.latest_block_height, None
-        if 0 < height - 1 <= newest:
-            made = _commit_time(self._node.commit(height - 1).signed_header.commit)
-        if self._voted is not None and self._voted.height != height:
-            self._voted = None
-        is_own = self.backends.is_own_node
-        newest_at = unix(status.sync_info.latest_block_time)
-        return ChainObservation(
-            network, height, newest, made, is_own, voted=self._voted, needs_key=self._needs_key(), newest_at=newest_at
+        sync = status.sync_info
+        observed = ChainObservation(
+            status.node_info.network,
+            height or sync.latest_block_height + 1,
+            sync.latest_block_height,
+            is_own=self.backends.is_own_node,
+            needs_key=self._needs_key,
+            newest_at=unix(sync.latest_block_time),
+            is_lagging=sync.catching_up,
         )
+        if not observed.dated:
+            return observed
+        try:
+            commit = self._node.commit(observed.dated).signed_header.commit
+        except RpcError:
+            if observed.newest < observed.height:
+                raise
+            return observed  # The block may have been pruned, but the height is committed all the same.
+        # A proxy that drops the query string returns the latest commit instead.
+        return replace(observed, made=_commit_time(commit)) if commit.height == observed.dated else observed
 
-    def _needs_key(self) -> bool:
-        """Return True if this validator has at least a third of the voting power.
-
-        This rarely changes, so it is cached.
-        """
-        if self._address.upper() not in self._powers:
+    def _weigh(self, observed: ChainObservation) -> ChainObservation:
+        """Add whether the validator has a third of the voting power or more, which any block can change."""
+        if (block := (observed.newest, observed.newest_at)) != self._weighed_at:
+            self._needs_key = self._weighed_at = None
             with suppress(RpcError):
-                self._powers = self._node.powers()
-        return 3 * self._powers.get(self._address.upper(), 0) >= sum(self._powers.values()) > 0
+                powers = self._node.all_powers()
+                ours = max(powers.get(address, 0) for address in tuple(self._addresses))
+                self._needs_key, self._weighed_at = 3 * ours >= sum(powers.values()) > 0, block
+        return replace(observed, needs_key=self._needs_key)
 
-    def _add_votes(self, observed: ChainObservation) -> ChainObservation:
-        """Add this key's votes at the observed height, if the node has reached it and has its peers' votes."""
+    def _show_votes(self, height: int) -> Iterator[VoteObservation]:
+        """Request the votes once per backend, since each request may reach a different one. Raise if all fail."""
+        if hanging := self.backends.versions & _HANGING:
+            raise RpcError(f"{self._node.name}: CometBFT {min(hanging)} hangs when asked for its votes; upgrade it")
+        # Keep only the messages, because an exception's traceback would keep the response alive.
+        backends, problems = self.backends.ids[:SAMPLES], list[str]()
+        for _ in backends:
+            try:
+                yield from self._read_votes(height)
+            except RpcError as error:
+                problems.append(str(error))
+        if len(problems) == len(backends):
+            raise RpcError(problems[0])
+
+    def _read_votes(self, height: int) -> Iterator[VoteObservation]:
+        """Yield this key's last vote up to `height`, and the position that the node shares with its peers."""
         dump = self._node.consensus_state(_BALANCED_SECONDS if self.backends.has_own_node else TIMEOUT_SECONDS)
         state = dump.round_state
-        votes = [vote for vote in self._own_votes(state) if vote.height == observed.height]
-        self._voted = max(votes if self._voted is None else [*votes, self._voted], default=None)
+        voted = max(self._own_votes(state), default=None) if state.height <= height else None
         if not _is_understood(state):
+            yield VoteObservation(voted=voted)  # A vote by this key counts even next to unparseable ones.
             raise RpcError(
                 f"{self._node.name}: it reports votes in an unknown format, so it cannot be used as a sentry; report "
                 "the chain to the cmkms maintainers"
             )
         position = state.height, max(state.round, 0)
         peers = [peer.peer_state.round_state.height for peer in dump.peers or ()]
-        now = time.monotonic()
         # If most peers are at a greater height, they will not send the old votes.
-        if self._position != position or position[0] not in peers or median(peers) > position[0]:
+        if state.height not in peers or median(peers) > state.height:
+            self._position = None
+            yield VoteObservation(voted=voted)
+            return
+        now = time.monotonic()
+        if self._position != position:
             self._position, self._since = position, now
-        is_settled = position[0] == observed.height and now >= self._since + _SETTLED_SECONDS
-        newest = max(observed.newest, position[0] - 1)
-        return replace(observed, newest=newest, round=position[1] if is_settled else None, voted=self._voted)
+        yield VoteObservation(position if now >= self._since + _SETTLED_SECONDS else (state.height, -1), voted)
 
     def _own_votes(self, state: RoundState) -> Iterator[HRS]:
         """Yield the HRS of each vote or proposal by this key at the node's height."""
@@ -229,9 +243,13 @@ def _commit_time(commit: Commit) -> float | None:
 
 
 def pack(observed: ChainObservation) -> bytes:
-    """Encode an observation of a relay's node for the replicas."""
+    """Encode an observation of a relay's node for the replicas. The time tells it from a repeat of the last one."""
     fields = {name: getattr(observed, name) for name in _RelayReport.__struct_fields__}
-    return encode(fields | {"made": observed.made or 0.0} | _EARLIER_FIELDS)
+    return encode(
+        fields
+        | {"made": observed.made or 0.0, "needs_key": bool(observed.needs_key), "at": time.time()}
+        | _EARLIER_FIELDS
+    )
 
 
 def unpack(data: bytes) -> ChainObservation | None:

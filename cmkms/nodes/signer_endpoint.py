@@ -7,6 +7,7 @@ from collections.abc import Callable, Iterable, Sequence
 from typing import Protocol
 
 from msgspec import Struct
+from msgspec.structs import replace
 
 from cmkms.common.reports import SignEvent
 from cmkms.config.model import ValidatorAddress
@@ -172,6 +173,8 @@ class SignerEndpoint(NodeConnection):
 
     def _handle_chain_state(self, packed: bytes) -> None:
         if (reported := unpack(packed)) is not None and reported.chain_id in self._signing.signer.chain_ids:
+            if not self.requests:  # A relay greets us with its previous report, which may be many blocks old.
+                reported = replace(reported, is_lagging=True)
             for signing in self._keys.all:
                 signing.on_chain_state(self._name, reported)
 

@@ -428,6 +428,26 @@ class RivalSigns(Problem, frozen=True):
     replicas: tuple[str, ...]
 
 
+class GuardAwaitsProof(Problem, frozen=True):
+    code = "awaiting-proof"
+    message = "its guard may have lost votes, and is waiting for an endpoint to show a new block"
+
+    height: int
+
+
+class QuorumAwaitsProof(Problem, frozen=True):
+    code = "awaiting-proof"
+    message = (
+        "too few guards can vote, because they may have lost votes and no endpoint has shown a new block since. "
+        "Signing resumes when one does. Only if this key has signed nothing at height {height} or above, run {run}"
+    )
+    command = "cmkms chain allow-height {chain} {height}"
+    first = "make sure that the key has not signed at that height or above anywhere"
+
+    chain: str
+    height: int
+
+
 class SentriesSilent(Problem, frozen=True):
     code = "sentry-silent"
     message = (

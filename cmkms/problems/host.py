@@ -281,8 +281,19 @@ class SentriesUnusable(Problem, frozen=True):
 class NoSentry(Problem, frozen=True):
     code = "no-sentry"
     message = (
-        "no node can confirm what the key for {chain} has signed, so it could double-sign after a restore. Add a "
-        "sentry to rpc in config.toml"
+        "no node can confirm what the key for {chain} has signed, so a guard continues from its own record and could "
+        "double-sign after a restore or a reclaim. Add a sentry to rpc in config.toml"
+    )
+
+    chain: str
+
+
+class KeyNeeded(Problem, frozen=True):
+    code = "key-needed"
+    message = (
+        "the key for {chain} has a third of the voting power or more, so a guard cannot wait for a new block and could "
+        "double-sign after a restore or a reclaim if no sentry shows the earlier vote. List two independent sentries "
+        "under rpc in config.toml, and never restore a majority of the replicas"
     )
 
     chain: str

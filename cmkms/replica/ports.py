@@ -19,7 +19,7 @@ from cmkms.common.timer import Timer
 from cmkms.config.rotation import RotatedKey
 from cmkms.core.guard.disk_operations import Disk
 from cmkms.core.guard.liveness import LivenessMarker
-from cmkms.core.guard.observation import ChainObservation
+from cmkms.core.guard.observation import Observation
 from cmkms.core.guard.roster import Roster
 from cmkms.core.votes.names import ChainId, KeyId
 from cmkms.keys.consensus import KeyInShares, KeyInStore
@@ -116,12 +116,12 @@ class RpcListener(Struct, frozen=True):
 
     Attributes:
         report: Receives the result of a poll, with the sign-bytes and signatures of the key's recent precommits.
-        observe: Receives a node's view of the votes at one height.
+        observe: Receives a node's blocks or votes, with the monotonic time at which they were requested.
         is_active: Whether the key has been activated.
     """
 
     report: Callable[[str, OnChain, Iterable[tuple[bytes, bytes]]], None]
-    observe: Callable[[str, ChainObservation], None]
+    observe: Callable[[str, Observation, float], None]
     is_active: Callable[[], bool]
 
 
@@ -136,6 +136,9 @@ class RpcNodes(Protocol):
 
     def ask(self, height: int, /) -> None:
         """Query the endpoints for the votes at `height`, or for their latest blocks if `height` is 0."""
+
+    def watch(self) -> None:
+        """Query the endpoints for their tips, so that a new block is noticed before a vote needs it."""
 
     def problems(self, *, is_awaited: bool) -> Sequence[Problem]:
         """Return the problems with the endpoints. `is_awaited` is True if a vote is waiting on them."""

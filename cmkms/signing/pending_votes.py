@@ -223,6 +223,6 @@ def _why_sealed(hrs: HRS, asked: HRS) -> str:
     if hrs != end_of(asked.height) or hrs == asked:
         return f"the guard is blocked at {hrs}, so nothing more is signed at or below it"
     return (
-        f"height {asked.height} is skipped because this key may already have signed it. Only if it has not, and the "
-        f"chain is waiting for this key, run `cmkms chain allow-height CHAIN {asked.height}`"
+        f"height {asked.height} is skipped because this key may already have signed it. Only if it has signed nothing "
+        f"from there on, and signing does not resume, run `cmkms chain allow-height CHAIN {asked.height}`"
     )

@@ -1,14 +1,18 @@
 """Scenarios that reboot or restore the replicas while a real chain is halted and waiting for their vote."""
 
 import json
+import re
 import shutil
 import time
+from contextlib import suppress
 from pathlib import Path
 
 from judge.guard_files import read_watermark
+from judge.signer_process import SignerProcessError, run_cmkms
 from tests.realnode.chain import READY_SECONDS, kill_all, replicas_for
 from tests.realnode.commits import Flag
 from tests.realnode.networks import four_validators
+from tests.support.relay_process import Relay
 from tests.support.timeouts import wait_until
 
 _BLOCKS_SECONDS = 90.0
@@ -22,10 +26,15 @@ class RestoreHarness:
     `rpc` selects the endpoint that the replicas poll, either by name or as a function of the nodes.
     """
 
-    def __init__(self, make_node, ended, rpc):
+    def __init__(self, make_node, ended, rpc, *, has_relay=False):
         self.nodes = four_validators(make_node, "forgetful-1")
         self.first = self.nodes[0]
-        self.cluster = ended.enter_context(replicas_for(self.first))
+        relay = Relay(self.first.directory / "relay", self.first.laddr, node_rpc=self.first.rpc) if has_relay else None
+        self.cluster = ended.enter_context(replicas_for(self.first, addresses=[relay.address] if relay else ()))
+        if relay:
+            relay.initialise(self.cluster.homes)
+            ended.callback(relay.kill_9)
+            relay.start()
         addresses = {"none": None, "own": self.nodes[0].rpc, "sentry": self.nodes[1].rpc, "silent": _NOBODY}
         asked = rpc(self.nodes) if callable(rpc) else addresses[rpc]
         for home in self.cluster.homes.values() if asked else ():
@@ -44,16 +53,36 @@ class RestoreHarness:
 
     def missed(self, blocks=8):
         """Count how many of the next `blocks` blocks miss our vote through the signer's fault."""
+        return len(self.absent(blocks) & self._held())
+
+    def absent(self, blocks):
+        """Return the heights among the next `blocks` blocks that miss our vote for any reason."""
         last = self.nodes[1]
         begin = last.height() + 1
         last.wait_for_height(begin + blocks + 1, _BLOCKS_SECONDS)
         commits = last.check_commits(begin, begin + blocks - 1)
-        absent = {
+        return {
             height
             for height, commit in enumerate(commits, begin)
             if commit.flags[self.first.validator_address()] is Flag.ABSENT
         }
-        return len(absent & self._held())
+
+    def run(self, *words):
+        return run_cmkms(*words, "--home", str(next(iter(self.cluster.homes.values()))))
+
+    def advised_confirmation(self):
+        """Wait until the status says that the guards need proof, and return the command that it gives."""
+
+        found = []
+
+        def has_advice():
+            with suppress(SignerProcessError):  # The replica may still be starting.
+                found.extend(re.findall(r"too few guards.*`cmkms (chain allow-height (\S+) \d+)", self.run("status")))
+            return found
+
+        wait_until(has_advice, _BLOCKS_SECONDS, "the status asks for a confirmation", self.cluster.logs)
+        command, chain = found[0]
+        return *command.split(), "--confirm", chain
 
     def _held(self):
         """Return the heights that were not signed promptly. A node that is catching up can be late on its own."""
@@ -65,13 +94,27 @@ class RestoreHarness:
 
 
 def reboot_while_the_chain_waits(world):
-    """Reboot the replicas' hosts while another validator is down, and check that the chain resumes."""
+    """Reboot the replicas' hosts while another validator is down, and return the height of the halted chain."""
     world.nodes[3].stop()
     kill_all(world.cluster)
     world.forget_notes()
     time.sleep(5)
     stood = world.nodes[1].height()
     world.cluster.start_all()
+    return stood
+
+
+def confirm_after_a_reboot(world, *, restarts_node=False):
+    """Check that a halted chain resumes after a reboot, but only once the operator has followed the status."""
+    stood = reboot_while_the_chain_waits(world)
+    command = world.advised_confirmation()
+    time.sleep(6)  # The node times out and repeats a held request.
+    assert world.nodes[1].height() == stood
+    if restarts_node:
+        world.first.stop()
+    world.run(*command)
+    if restarts_node:
+        world.first.start()
     world.nodes[1].wait_for_height(stood + 4, _BLOCKS_SECONDS)
 
 

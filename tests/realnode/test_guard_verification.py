@@ -10,6 +10,7 @@ import pytest
 from tests.realnode.chain import READY_SECONDS, kill_all
 from tests.realnode.restores import (
     RestoreHarness,
+    confirm_after_a_reboot,
     reboot_while_the_chain_waits,
     restore_while_the_chain_waits,
 )
@@ -23,7 +24,7 @@ _AWAY_SECONDS = 15.0
 
 @pytest.mark.parametrize(("rpc", "most"), [("none", 2), ("own", 2), ("sentry", 2), ("silent", 8)])
 def test_few_blocks_are_missed_after_a_restart(make_node, ended, figure, rpc, most):
-    """An idle machine misses none. With an unresponsive sentry, signing pauses for three times the downtime."""
+    """If the only endpoint is unresponsive, a reboot needs an operator, whose command must work on a moving chain."""
     world = RestoreHarness(make_node, ended, rpc)
     cluster, costs = world.cluster, {}
     kill_all(cluster)
@@ -33,7 +34,10 @@ def test_few_blocks_are_missed_after_a_restart(make_node, ended, figure, rpc, mo
     kill_all(cluster)
     world.forget_notes()
     cluster.start_all()
-    cluster.wait_ready(READY_SECONDS)
+    if rpc == "silent":
+        command = world.advised_confirmation()
+        assert len(world.absent(3)) == 3
+        world.run(*command)
     costs["machines rebooted"] = world.missed()
     world.first.stop()
     time.sleep(_AWAY_SECONDS)
@@ -45,9 +49,28 @@ def test_few_blocks_are_missed_after_a_restart(make_node, ended, figure, rpc, mo
     assert max(costs.values()) <= most, (costs, cluster.logs())
 
 
-@pytest.mark.parametrize("rpc", ["none", "own", "sentry"])
-def test_halted_chain_resumes_after_a_reboot(make_node, ended, rpc):
-    reboot_while_the_chain_waits(RestoreHarness(make_node, ended, rpc))
+def test_relay_verifies_rebooted_guards_while_the_sentry_is_down(make_node, ended, figure):
+    world = RestoreHarness(make_node, ended, "silent", has_relay=True)
+    kill_all(world.cluster)
+    world.forget_notes()
+    time.sleep(_AWAY_SECONDS)
+    world.cluster.start_all()
+    missed = world.absent(12)
+    figure(f"relay, sentry down: {len(missed)} missed after a reboot")
+    assert len(missed) <= 6, world.cluster.logs()
+
+
+@pytest.mark.parametrize("rpc", ["none", "own"])
+def test_halted_chain_resumes_after_a_reboot_if_no_sentry_is_listed(make_node, ended, rpc):
+    world = RestoreHarness(make_node, ended, rpc)
+    world.nodes[1].wait_for_height(reboot_while_the_chain_waits(world) + 4, 90)
+
+
+@pytest.mark.parametrize(
+    ("rpc", "has_relay"), [("sentry", False), ("sentry", True), ("silent", False), ("silent", True)]
+)
+def test_halted_chain_resumes_after_a_reboot_and_a_confirmation(make_node, ended, rpc, has_relay):
+    confirm_after_a_reboot(RestoreHarness(make_node, ended, rpc, has_relay=has_relay), restarts_node=rpc == "silent")
 
 
 def test_restore_on_a_halted_chain_causes_no_double_sign(make_node, ended, tmp_path):

@@ -4,7 +4,7 @@ import shutil
 
 import pytest
 
-from tests.realnode.restores import RestoreHarness, reboot_while_the_chain_waits, restore_while_the_chain_waits
+from tests.realnode.restores import RestoreHarness, confirm_after_a_reboot, restore_while_the_chain_waits
 from tests.support.logged_process import Child
 from tests.support.ports import free_port
 
@@ -34,8 +34,8 @@ def world(make_node, ended, tmp_path):
     return RestoreHarness(make_node, ended, lambda nodes: nginx(tmp_path, nodes[:2], ended))
 
 
-def test_halted_chain_resumes_after_a_reboot(world):
-    reboot_while_the_chain_waits(world)
+def test_halted_chain_resumes_after_a_reboot_and_a_confirmation(world):
+    confirm_after_a_reboot(world)
 
 
 def test_restore_on_a_halted_chain_causes_no_double_sign(world, tmp_path):

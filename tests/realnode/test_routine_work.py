@@ -1,9 +1,9 @@
-"""Routine work on a busy host must not make cmkms refuse a height.
+"""Routine work on a busy host needs no operator, and a guard refuses a height only if a sentry objects to it.
 
 Three replicas sign for one of four validators, with blocks of about a second and a healthy sentry in `rpc`. The chain
 advances without this validator, so every pause leaves its node behind. Two busy processes compete for the CPU.
 
-A vote that is merely late misses its block without being refused. That depends on the host, so it is only reported.
+How many blocks a pause costs depends on the host, so that is only reported.
 """
 
 import re
@@ -23,7 +23,7 @@ from tests.support.ports import free_port
 from tests.support.relay_process import Relay
 from tests.support.timeouts import wait_until
 
-# Other tests would add to the load, and a gap of more than `BRIEF_SECONDS` is not treated as routine.
+# Other tests would add to the load.
 pytestmark = [pytest.mark.realnode, pytest.mark.exclusive, pytest.mark.timeout(3600)]
 
 CHAIN = "routine-1"
@@ -155,7 +155,9 @@ PROCEDURES = {
         *(pytest.param(*case, 20, id=f"{name}-20x", marks=pytest.mark.proof) for name, case in PROCEDURES.items()),
     ],
 )
-def test_no_height_is_refused(make_node, ended, tmp_path, figure, procedure, has_relay, times):
+def test_signing_resumes_and_only_objections_cost_votes(
+    make_node, ended, tmp_path, figure, procedure, has_relay, times
+):
     own, sentry, *_ = nodes = four_validators(make_node, CHAIN)
     validator = Validator(tmp_path, own, sentry, ended, has_relay=has_relay)
     for node in nodes:
@@ -177,4 +179,8 @@ def test_no_height_is_refused(make_node, ended, tmp_path, figure, procedure, has
     commits = sentry.check_commits(first, sentry.height() - 1)
     signed = sum(commit.flags[own.validator_address()] is Flag.COMMIT for commit in commits)
     figure(f"{len(refusals)} requests refused; {signed} of {len(commits)} blocks have this validator's precommit")
-    assert not refusals, "\n".join([*refusals, validator.logs()])
+    lines = [line for log in tmp_path.glob("node-*.log") for line in log.read_text().splitlines() if "rule" in line]
+    skips = [line for line in lines if "the unverified guard skips a height" in line]
+    assert len(skips) < len(lines), "no verification was logged"
+    assert all(re.search("already-(committed|voted)", line) for line in skips), "\n".join(skips)
+    assert all("is skipped" in line for line in refusals), "\n".join(refusals)

@@ -374,8 +374,9 @@ def allow_height(
 ) -> None:
     """Allow signing at a height that cmkms is refusing to sign.
 
-    cmkms skips a height that the key may have signed before a restore or through another signer. Only if you are
-    certain that it has not, run this on one replica while all of them are running.
+    After a reboot, a restore or a move from another signer, cmkms waits for proof that a height is unsigned. Only if
+    you are certain that the key has signed nothing at HEIGHT or above, run this on one replica while all of them are
+    running. The confirmation covers all later heights, and is void once the node disconnects or the replicas restart.
 
     cmkms also refuses heights more than ten million above the last signed one, in case a faulty node requests them.
     Only if the chain really is at that height, stop each replica in turn and run this on its host.
@@ -387,12 +388,6 @@ def allow_height(
         pass  # The replica is stopped or does not serve this chain, so work on its files.
     else:
         # This needs neither the configuration nor the key, which only the service may be able to read.
-        if height != history.skipped_height:
-            held = f"height {history.skipped_height}" if history.skipped_height else "no height"
-            raise OperatorError(
-                f"cannot open height {height}: the guards are skipping {held}. To allow a jump of more than ten "
-                "million heights, stop the replica first"
-            )
         open_skipped(replica, history.key_id, height, confirm, yes=yes)
         return
     files, *others = (key.files for key in load_keys(home, chain))

@@ -48,11 +48,10 @@ from cmkms.core.guard.roster_id import (
 )
 from cmkms.core.guard.rpc import digest_of
 from cmkms.core.guard.status import PHASE_TRANSITIONS, GuardPhase, GuardStatus, short_reason, with_custody
-from cmkms.core.guard.trust_transitions import Activated, Bound, HandedOver
+from cmkms.core.guard.trust_transitions import Bound, Interrupted
 from cmkms.core.guard.verification import GuardClocks, GuardVerifier
 from cmkms.core.votes.hrs import HRS, NEVER, Step, chain_and_hrs_of, just_below
 from cmkms.core.votes.names import KeyId, chain_of
-from cmkms.core.votes.signbytes import parse_sign_bytes
 
 
 class Guard:
@@ -83,7 +82,7 @@ class Guard:
         self._last_record = None if refused or file is not None else readable_record(files.path)
         self._claim: tuple[object, GuardStatus] | None = None
         self._is_stopping = False
-        self.verifier: Final = GuardVerifier(clocks, host)
+        self.verifier: Final = GuardVerifier(files.key_id, clocks, host)
         """Tracks how far this guard can trust its watermark."""
         self.disabled_state = disabled_state
         self.refused: Final = refused
@@ -172,6 +171,7 @@ class Guard:
             return False
         if elsewhere:
             raised = raised.unproven()
+            self.verifier.apply(Interrupted())
         self._write(replace(raised, sequence=record.sequence + 1))
         return True
 
@@ -221,8 +221,8 @@ class Guard:
 
     def _write_custody(self, record: GuardRecord) -> None:
         self._write(replace(record, sequence=record.sequence + 1))
-        if not record.custody.is_ours:
-            self.verifier.apply(HandedOver())
+        if record.is_unproven or not record.custody.is_ours:
+            self.verifier.apply(Interrupted())
 
     @updates_guard()
     def allow_height(self, height: int) -> int | None:
@@ -352,7 +352,7 @@ class Guard:
             raised = raised.unproven()
         self._write(replace(raised, sequence=record.sequence + 1))
         self._members, self.joins = members, False
-        self.verifier.apply(Activated())
+        self.verifier.apply(Interrupted())
 
     def _stop_answering(self, after: RosterId) -> None:
         """Stop accepting votes under the current roster. `after` is a placeholder until the next roster is known."""
@@ -373,7 +373,7 @@ class Guard:
             armed=False,
             hrs=stand.hrs,
             sign_bytes=stand.sign_bytes,
-            accepted_at=int(self._clocks.wall()) if roster.lowered else record.accepted_at or _signed_at(stand),
+            accepted_at=int(self._clocks.wall()) if roster.lowered else record.accepted_at,
         )
         if stand.hrs < record.hrs:
             entered = replace(entered, is_unproven=False, allowed_height=None)
@@ -494,11 +494,6 @@ def _with_record(claim: GuardStatus, record: GuardRecord, initial: InitialWaterm
         agrees=agrees,
         holds=b"" if record.sign_bytes is None else digest_of(record.sign_bytes),
     )
-
-
-def _signed_at(stand: Watermark) -> int:
-    """Return the Unix time in a watermark's vote, or 0 if it has none. A joining guard has been away since then."""
-    return 0 if stand.sign_bytes is None else max(parse_sign_bytes(stand.sign_bytes).timestamp.seconds, 0)
 
 
 def _phase_of(record: GuardRecord) -> GuardPhase:

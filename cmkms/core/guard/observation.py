@@ -1,4 +1,4 @@
-"""What a node reports about its chain, as far as it matters for verifying a guard."""
+"""What a node reports about its chain, as far as it matters for verifying a guard. None always means unknown."""
 
 from __future__ import annotations
 
@@ -8,17 +8,15 @@ from cmkms.core.votes.hrs import HRS
 
 
 class ChainObservation(Struct, frozen=True):
-    """A node's response to a query about a vote at `height`. Times are Unix times, and None always means unknown.
+    """A node's blocks, in response to a query about a vote at `height`. Times are Unix times.
 
     Attributes:
-        newest: The height of the node's latest block. A chain without blocks is at height 0.
-        made: When the block before `height` was committed.
+        newest: The node's tip, which is the height of its latest block. A chain without blocks is at height 0.
+        made: When block `dated` was committed.
         is_own: Whether this is the validator's own node. Any other node is a sentry.
-        round: The last round for which the node shows all votes at `height`.
-        voted: This key's last vote at `height`. Only `round` can establish that there is none.
-        needs_key: Whether the other validators have too little voting power to commit a block without this key.
+        needs_key: Whether the validator has a third of the voting power or more.
         newest_at: The timestamp of the node's latest block.
-        is_in_commit: Whether the commit for `height` has a precommit by this key.
+        is_lagging: Whether the tip is known to be unreliable, because the node is syncing or the report was cached.
     """
 
     chain_id: str
@@ -26,8 +24,26 @@ class ChainObservation(Struct, frozen=True):
     newest: int = 0
     made: float | None = None
     is_own: bool = False
-    round: int | None = None
-    voted: HRS | None = None
-    needs_key: bool = False
+    needs_key: bool | None = None
     newest_at: float | None = None
-    is_in_commit: bool | None = None
+    is_lagging: bool = False
+
+    @property
+    def dated(self) -> int:
+        """The node's latest block below `height`."""
+        return min(self.height - 1, self.newest)
+
+
+class VoteObservation(Struct, frozen=True):
+    """A sentry's view of the votes at its current height.
+
+    Attributes:
+        position: The height that it shares with its peers, and the last round whose votes it has received, or -1.
+        voted: The last vote by this key that it shows. The key may have cast others.
+    """
+
+    position: tuple[int, int] | None = None
+    voted: HRS | None = None
+
+
+Observation = ChainObservation | VoteObservation

@@ -18,7 +18,7 @@ from cmkms.core.guard.decide import MAX_HEIGHT_JUMP
 from cmkms.core.guard.initial_watermark import UNKNOWN, InitialWatermark, WatermarkKind
 from cmkms.core.guard.roster_id import NO_ROSTER, NONCE_BYTES, Member, RosterId
 from cmkms.core.guard.rpc import digest_of
-from cmkms.core.votes.hrs import HRS, NEVER, end_of
+from cmkms.core.votes.hrs import HRS, NEVER, Step, end_of
 from cmkms.core.votes.names import KeyId
 
 MAX_REASON_BYTES: Final = 500
@@ -100,6 +100,11 @@ class GuardStatus(Struct, frozen=True):
         return self.initial.hrs.height if skips else 0
 
     @property
+    def awaits_proof(self) -> bool:
+        """Whether the guard will also skip the heights after `skipped`, until it has proof that they are unsigned."""
+        return bool(self.skipped) and self.initial.hrs.round == 0
+
+    @property
     def is_ours(self) -> bool:
         """False if the guard has stopped signing because another signer has the key."""
         return self.initial.hrs.height != _NOT_OURS_HEIGHT or not self.skipped
@@ -140,13 +145,18 @@ class GuardStatus(Struct, frozen=True):
         return self.phase is GuardPhase.ARMED and self.roster_id == roster_id
 
 
-def reported_when_armed(*, sure_since: int | None = None, skipped: int | None = None) -> InitialWatermark:
+def reported_when_armed(
+    *, sure_since: int | None = None, skipped: int | None = None, withheld: int | None = None
+) -> InitialWatermark:
     """Encode an active guard's verification status as `GuardStatus.initial`, in a form that older releases can read.
 
     Args:
         sure_since: The height from which the guard has missed nothing, or None if it may have lost votes.
         skipped: The last height that an unverified guard skipped, or None.
+        withheld: See `Inquiry`. Older releases read it as a skipped height.
     """
+    if withheld:
+        return InitialWatermark(WatermarkKind.NEVER_SIGNED, HRS(withheld, 0, Step.PRECOMMIT))
     kind = WatermarkKind.STATE if sure_since else WatermarkKind.NEVER_SIGNED if skipped else WatermarkKind.UNKNOWN
     return InitialWatermark(kind, end_of(sure_since or skipped or 0))
 

@@ -15,45 +15,48 @@ Observations = tuple[tuple[str, ChainObservation], ...]
 """The latest response from each node that this replica queries directly, sorted by the node's name."""
 
 
-class Pending(Struct, frozen=True):
-    """The height at which a vote was last requested.
+class Tip(Struct, frozen=True):
+    """A node's first tip since the last interruption, and whether its last dated commit came after it."""
 
-    Attributes:
-        requested_at: When a vote at this height was first requested.
-        queried_at: When the nodes were first queried about it, or None if their responses were discarded since.
-    """
-
-    height: int
-    requested_at: float
-    queried_at: float | None
+    first: int
+    is_recent: bool
 
 
 class Inquiry(Struct, frozen=True):
     """The evidence that an unverified guard has gathered. Times are monotonic, and None means that there is none yet.
 
     Attributes:
-        began: When the guard became unverified.
-        since: When another signer could last have had the node. Only blocks committed after this count as new.
-        lowest: The lowest height requested.
+        since: The time of the last interruption.
+        has_node: False while no replica is connected to a node. The interruption lasts until one is.
+        tips: What each node has shown toward a new block.
+        new_block: The lowest block that is known to have been committed since the interruption.
+        positions: Each sentry's latest `VoteObservation.position`.
+        seen: The latest vote by this key that a node has shown.
+        requested: When each of the most recent heights was first requested.
+        timed_out: The sentries for which a vote's wait has expired. Later heights do not wait for them.
+        abandoned: The height at which the node last disconnected while its vote was held for lack of proof.
+        confirmed: The height from which an operator has confirmed that nothing was signed.
+        opened: The last such height, even if the node was lost since. It is no proof, but counts as the next height.
         repeated: A height at which the node has requested the key's last vote again.
-        confirmed: A height at which an operator has confirmed that nothing was signed.
         skipped: The height that the guard gave up, so that it can sign the next one.
-        seen: The latest vote above the watermark that a node has shown.
-        timed_out: The sentries that a vote has waited for in vain. Later heights do not wait for them.
-        waited_at: When a vote last had to wait.
+        withheld: The height that an operator would have to confirm, if a vote was held or refused for lack of proof.
         verdict: The verdict on the last vote.
     """
 
-    began: float
     since: float
-    pending: Pending | None = None
-    lowest: int | None = None
-    repeated: int | None = None
-    confirmed: int | None = None
-    skipped: int | None = None
+    has_node: bool = True
+    tips: tuple[tuple[str, Tip], ...] = ()
+    new_block: int | None = None
+    positions: tuple[tuple[str, tuple[int, int] | None], ...] = ()
     seen: HRS | None = None
+    requested: tuple[tuple[int, float], ...] = ()
     timed_out: frozenset[str] = frozenset()
-    waited_at: float | None = None
+    abandoned: int | None = None
+    confirmed: int | None = None
+    opened: int | None = None
+    repeated: int | None = None
+    skipped: int | None = None
+    withheld: int | None = None
     verdict: Verdict | None = None
 
 
@@ -84,25 +87,21 @@ class Intact(Unverified, frozen=True):
     from_height: int = 1
 
 
-class Inherited(Unverified, frozen=True):
-    """The guard depends on a roster's starting point, which is too low if it came from restored guards."""
-
-
 class MaybeRestored(Unverified, frozen=True):
-    """The guard may have lost votes, because nothing shows that its file is the one that it last wrote."""
+    """The guard may have lost votes: its file, or the starting point of its roster, may come from a restored host."""
 
 
 class Unproven(Unverified, frozen=True):
     """Another signer has had the key and may have signed past the watermark, which the other guards cannot know."""
 
 
-Trust = Verified | Intact | Inherited | MaybeRestored | Unproven
+Trust = Verified | Intact | MaybeRestored | Unproven
 """The states of a guard, from the most to the least trusted."""
 
 
 def initial_trust(now: float) -> Trust:
     """Return the state of a guard that knows nothing but its file."""
-    return MaybeRestored((), Inquiry(now, now))
+    return MaybeRestored((), Inquiry(now, has_node=False))
 
 
 def has_lost_nothing(trust: Verified | Unverified) -> bool:

@@ -1,31 +1,27 @@
 """The events that change a guard's trust, and the one function that applies them.
 
 A guard becomes `Intact` only on proof that it has lost nothing: its liveness marker (`Started`), its key's activation
-(`Bound`) or a majority of such guards (`CaughtUp`). It becomes `Verified` only through the decision table.
+(`Bound`), a majority of such guards (`CaughtUp`) or its operator's reset (`ResetConfirmed`). It becomes `Verified` only
+through the decision table.
 """
 
 from __future__ import annotations
 
-from typing import assert_never
+from typing import Final, TypeVar, assert_never
 
 from msgspec import Struct
 from msgspec.structs import replace
 
-from cmkms.core.guard.observation import ChainObservation
-from cmkms.core.guard.trust import (
-    Inherited,
-    Inquiry,
-    Intact,
-    MaybeRestored,
-    Trust,
-    Unproven,
-    Verified,
-    has_lost_nothing,
-)
+from cmkms.core.guard.observation import ChainObservation, VoteObservation
+from cmkms.core.guard.trust import Inquiry, Intact, MaybeRestored, Tip, Trust, Unproven, Verified
 from cmkms.core.guard.verdict import Outcome
-from cmkms.core.guard.verification_rules import LAST_RESORT, PATIENCE_SECONDS, judge
+from cmkms.core.guard.verification_rules import AWAITING_PROOF, AWAITING_SENTRY, LAST_RESORT, PATIENCE_SECONDS, judge
 from cmkms.core.guard.vote_case import Case, LocalKnowledge
-from cmkms.core.votes.hrs import HRS
+from cmkms.core.votes.hrs import HRS, MAX_HEIGHT
+
+_MAX_REQUESTED: Final = 64
+"""How many heights keep their own waiting time. Each node waits at only one."""
+_Value = TypeVar("_Value")
 
 
 class Started(Struct, frozen=True):
@@ -41,28 +37,23 @@ class Bound(Struct, frozen=True):
     """
 
 
-class Activated(Struct, frozen=True):
-    """The guard began to accept votes under a roster."""
+class Interrupted(Struct, frozen=True):
+    """The guard became active, the key changed hands, the process was paused or the clock was stepped."""
 
 
-class RosterInstalled(Struct, frozen=True):
-    """The guard is installing a roster, whose starting point it depends on if either attribute is True.
+class StartingPointAdopted(Struct, frozen=True):
+    """The guard now depends on a roster's starting point, which is too low if it came from restored guards.
 
-    Attributes:
-        is_joining: Whether the guard has never been active, so that it has no votes of its own.
-        shrinks_majority: Whether guards that all missed a vote, as a minority may, could form the new majority.
+    Either it has no votes of its own, or guards that all missed a vote, as a minority may, could form the new majority.
     """
-
-    is_joining: bool
-    shrinks_majority: bool
 
 
 class WatermarkLowered(Struct, frozen=True):
     """A watermark reset made the chain's heights reusable, so nothing that is known about them holds any more."""
 
 
-class HandedOver(Struct, frozen=True):
-    """The key was exported or taken, so the other signer may sign at a height that was confirmed to be unsigned."""
+class ResetConfirmed(Struct, frozen=True):
+    """The guard installed a reset that was approved since this process started, so it has lost no later vote."""
 
 
 class SignedElsewhere(Struct, frozen=True):
@@ -73,6 +64,10 @@ class NodeLost(Struct, frozen=True):
     """No replica is connected to a node, which may therefore be using another signer."""
 
 
+class NodeFound(Struct, frozen=True):
+    """A replica is connected to a node."""
+
+
 class CaughtUp(Struct, frozen=True):
     """A majority of guards have lost nothing, and none of them is above this guard's watermark or above `height`."""
 
@@ -80,10 +75,18 @@ class CaughtUp(Struct, frozen=True):
 
 
 class Observed(Struct, frozen=True):
-    """A node that this replica queries directly responded."""
+    """A node responded to a query about this key."""
+
+    node: str
+    observation: ChainObservation | VoteObservation
+
+
+class TipSeen(Struct, frozen=True):
+    """A node showed its tip to any of the chain's keys, at the Unix time `wall`."""
 
     node: str
     observation: ChainObservation
+    wall: float
 
 
 class Repeated(Struct, frozen=True):
@@ -93,7 +96,7 @@ class Repeated(Struct, frozen=True):
 
 
 class Confirmed(Struct, frozen=True):
-    """An operator confirmed that nothing was signed at `height`."""
+    """An operator confirmed that nothing was signed at `height` or above."""
 
     height: int
 
@@ -105,97 +108,127 @@ class Requested(Struct, frozen=True):
     known: LocalKnowledge
 
 
-Event = (
-    Started
-    | Bound
-    | Activated
-    | RosterInstalled
-    | WatermarkLowered
-    | HandedOver
-    | SignedElsewhere
-    | NodeLost
-    | CaughtUp
-    | Observed
-    | Repeated
-    | Confirmed
-    | Requested
-)
-
-_Unverified = Intact | Inherited | MaybeRestored | Unproven
+_Evidence = Observed | TipSeen | Repeated | Confirmed
+_Change = Started | Bound | Interrupted | StartingPointAdopted | WatermarkLowered | ResetConfirmed | SignedElsewhere
+Event = _Change | NodeLost | NodeFound | CaughtUp | _Evidence | Requested
+_Unverified = Intact | MaybeRestored | Unproven
 
 
-def advance(trust: Trust, event: Event, now: float) -> Trust:  # noqa: C901, PLR0912 - one branch per event
+def advance(trust: Trust, event: Event, now: float) -> Trust:
     """Return the state that follows `event`, which happened at the monotonic time `now`."""
-    match event:
-        case Started(has_marker=has_marker):
-            return (Intact if has_marker else MaybeRestored)((), Inquiry(now, now))
-        case Bound():
-            return Intact(_interrupted(trust, now).nodes, Inquiry(now, now))
-        case Activated() | NodeLost():
-            return _interrupted(trust, now)
-        case RosterInstalled(is_joining=is_joining, shrinks_majority=shrinks_majority):
-            after = _interrupted(trust, now)
-            inherits = is_joining or (shrinks_majority and isinstance(after, Intact))
-            return Inherited(after.nodes, replace(after.inquiry, began=now)) if inherits else after
-        case WatermarkLowered():
-            after = _interrupted(trust, now)
-            return (MaybeRestored if isinstance(after, Unproven) else type(after))((), Inquiry(now, now))
-        case HandedOver():
-            after = _interrupted(trust, now)
-            return _with(after, replace(after.inquiry, confirmed=None))
-        case SignedElsewhere():
-            if isinstance(trust, Unproven):
-                return trust
-            after = _interrupted(trust, now)
-            return Unproven(after.nodes, after.inquiry)
-        case CaughtUp(height=height):
-            if isinstance(trust, Inherited | MaybeRestored):
-                return Intact(trust.nodes, trust.inquiry, max(height, 1))
-            return trust
-        case Observed(node=node, observation=observation):
-            return replace(trust, nodes=tuple(sorted({**dict(trust.nodes), node: observation}.items())))
-        case Repeated(height=height):
-            return trust if isinstance(trust, Verified) else _with(trust, replace(trust.inquiry, repeated=height))
-        case Confirmed(height=height):
-            return trust if isinstance(trust, Verified) else _with(trust, replace(trust.inquiry, confirmed=height))
-        case Requested(hrs=hrs, known=known):
-            return trust if isinstance(trust, Verified) else _decided(trust, Case(trust, known, hrs, now), now)
-        case _:
-            assert_never(event)
-
-
-def _with(trust: _Unverified, inquiry: Inquiry) -> _Unverified:
-    return replace(trust, inquiry=inquiry)
+    if isinstance(event, _Change):
+        return _changed(_interrupted(trust, now), event)
+    if isinstance(event, NodeLost | NodeFound):
+        return _connected(trust, now, has_node=isinstance(event, NodeFound))
+    if isinstance(event, Observed) and isinstance(event.observation, ChainObservation):
+        return replace(trust, nodes=_put(trust.nodes, event.node, event.observation))
+    if isinstance(trust, Verified):
+        return trust
+    if isinstance(event, CaughtUp):
+        intact = Intact(trust.nodes, replace(trust.inquiry, withheld=None), max(event.height, 1))
+        return intact if isinstance(trust, MaybeRestored) else trust
+    if isinstance(event, Requested):
+        return _decided(trust, Case(trust, event.known, event.hrs, now), now)
+    return replace(trust, inquiry=_informed(trust.inquiry, event, now))
 
 
 def _interrupted(trust: Trust, now: float) -> _Unverified:
     """Discard the evidence that a signature issued up to `now` would invalidate. This never raises the trust."""
-    # A sentry's earlier responses cannot show later votes, but the validator's own node remains its own.
-    nodes = tuple((name, node) for name, node in trust.nodes if node.is_own)
-    if isinstance(trust, Verified):
-        return Intact(nodes, Inquiry(now, now), trust.verdict.hrs.height)
-    before = trust.inquiry
-    inquiry = Inquiry(
-        before.began,
-        now,
-        pending=before.pending and replace(before.pending, queried_at=None),
-        lowest=None if has_lost_nothing(trust) else before.lowest,
-        confirmed=before.confirmed,
-        seen=before.seen,
-        verdict=before.verdict if before.verdict and before.verdict.rule.outcome is Outcome.SKIP else None,
+    nodes = tuple(
+        (name, ChainObservation(node.chain_id, 0, is_own=node.is_own, needs_key=node.needs_key))
+        for name, node in trust.nodes
     )
+    if isinstance(trust, Verified):
+        return Intact(nodes, Inquiry(now), trust.verdict.hrs.height)
+    before = trust.inquiry
+    refusal = before.verdict if before.verdict and before.verdict.rule.outcome is Outcome.SKIP else None
+    inquiry = Inquiry(now, before.has_node, seen=before.seen, withheld=before.withheld, verdict=refusal)
     return replace(trust, nodes=nodes, inquiry=inquiry)
 
 
+def _changed(trust: _Unverified, event: _Change) -> Trust:
+    """Apply an event to the state that it has interrupted."""
+    fresh = Inquiry(trust.inquiry.since, trust.inquiry.has_node)
+    match event:
+        case Started(has_marker=has_marker):
+            return (Intact if has_marker else MaybeRestored)((), fresh)
+        case Bound() | ResetConfirmed():
+            return Intact(trust.nodes, fresh)
+        case Interrupted():
+            return trust
+        case StartingPointAdopted():
+            return MaybeRestored(trust.nodes, trust.inquiry) if isinstance(trust, Intact) else trust
+        case WatermarkLowered():
+            return (Intact if isinstance(trust, Intact) else MaybeRestored)((), fresh)
+        case SignedElsewhere():
+            return Unproven(trust.nodes, trust.inquiry)
+        case _:
+            assert_never(event)
+
+
+def _connected(trust: Trust, now: float, *, has_node: bool) -> Trust:
+    """Begin or end the node's absence. A confirmation that is given during an absence lasts until the next one."""
+    before = Inquiry(now) if isinstance(trust, Verified) else trust.inquiry
+    if before.has_node == has_node:
+        return trust
+    after, verdict = _interrupted(trust, now), before.verdict
+    abandoned = verdict.hrs.height if verdict is not None and verdict.rule is AWAITING_PROOF else before.abandoned
+    inquiry = replace(after.inquiry, has_node=has_node, opened=before.opened, abandoned=abandoned)
+    if has_node:  # A repeated request can arrive before the report that its node has connected.
+        inquiry = replace(inquiry, confirmed=before.confirmed, repeated=before.repeated)
+    return replace(after, inquiry=inquiry)
+
+
+def _informed(inquiry: Inquiry, event: _Evidence, now: float) -> Inquiry:
+    match event:
+        case Observed(node=node, observation=VoteObservation(position=position, voted=voted)):
+            if voted is not None and (inquiry.seen is None or voted > inquiry.seen):
+                # A sentry that shows a new vote has evidently recovered, and may show more.
+                inquiry = replace(inquiry, seen=voted, timed_out=frozenset())
+            return replace(inquiry, positions=_put(inquiry.positions, node, position))
+        case TipSeen() if inquiry.has_node and not event.observation.is_lagging:
+            return _with_tip(inquiry, event, now)
+        case Repeated(height=height):
+            return replace(inquiry, repeated=height)
+        case Confirmed(height=height):
+            return replace(inquiry, confirmed=height, opened=height, withheld=None)
+    return inquiry
+
+
+def _with_tip(inquiry: Inquiry, seen: TipSeen, now: float) -> Inquiry:
+    """Recognize a new block: it was not there when the node first responded, and is dated after the interruption.
+
+    The first condition holds for an old block if the node lags, and the second if our clock is behind. Even then,
+    another node gives the block away if it had that block from the start.
+    """
+    node, before = seen.observation, dict(inquiry.tips).get(seen.node)
+    is_recent = node.made is not None and seen.wall - node.made < now - inquiry.since
+    if before is not None and node.newest < before.first and is_recent and not before.is_recent:
+        before = None  # A lower block with a later date means that the node has followed a testnet reset.
+    tips = _put(inquiry.tips, seen.node, Tip(node.newest if before is None else before.first, is_recent))
+    is_new = is_recent and all(tip.first < node.dated for _, tip in tips if tip.is_recent)
+    if is_new and (inquiry.new_block is None or node.dated < inquiry.new_block):
+        return replace(inquiry, tips=tips, new_block=node.dated, withheld=None)
+    return replace(inquiry, tips=tips)
+
+
 def _decided(trust: _Unverified, case: Case, now: float) -> Trust:
-    verdict = judge(case)
+    verdict, before, height = judge(case), trust.inquiry, case.asked.height
     if verdict.rule.outcome is Outcome.VERIFY:
         return Verified(trust.nodes, verdict)
-    inquiry = replace(case.inquiry, verdict=verdict)
-    if case.waited >= PATIENCE_SECONDS and not case.committed:
-        inquiry = replace(inquiry, timed_out=case.silent)
-    if verdict.rule.outcome is Outcome.WAIT:
-        inquiry = replace(inquiry, waited_at=now)
+    requested = before.requested if height in dict(before.requested) else (*before.requested, (height, now))
+    has_expired = case.waited >= PATIENCE_SECONDS and not case.is_committed
+    timed_out = case.silent if has_expired else before.timed_out & case.silent
+    inquiry = replace(before, requested=requested[-_MAX_REQUESTED:], timed_out=timed_out, verdict=verdict)
     if verdict.rule is LAST_RESORT:
-        inquiry = replace(inquiry, skipped=case.asked.height)
-    return _with(trust, inquiry)
+        inquiry = replace(inquiry, skipped=height, withheld=None)
+    is_brief = verdict.rule is AWAITING_SENTRY and len(requested) == 1
+    if case.needs_proof and not is_brief and (before.new_block is None or case.has_unknown_vote):
+        # Never invite an operator to confirm a height at which the key is known to have cast a lost vote.
+        lost = before.seen.height if before.seen is not None and case.has_unknown_vote else 0
+        inquiry = replace(inquiry, withheld=min(max(height, lost + 1), MAX_HEIGHT))
+    return replace(trust, inquiry=inquiry)
+
+
+def _put(pairs: tuple[tuple[str, _Value], ...], name: str, value: _Value) -> tuple[tuple[str, _Value], ...]:
+    return tuple(sorted({**dict(pairs), name: value}.items()))

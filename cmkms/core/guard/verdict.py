@@ -14,8 +14,6 @@ class Outcome(Enum):
 
     VERIFY = "verify"
     """The guard accepts this vote and becomes verified, so it accepts later ones without evidence."""
-    ACCEPT = "accept"
-    """The guard accepts only this vote, because the evidence says nothing about later heights."""
     WAIT = "wait"
     SKIP = "skip"
 

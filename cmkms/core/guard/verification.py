@@ -7,6 +7,7 @@ provided that a majority of guards have lost none, but they cannot rule out anot
 from __future__ import annotations
 
 from collections.abc import Callable
+from typing import Final
 
 from msgspec import Struct
 
@@ -15,36 +16,37 @@ from cmkms.core.guard.decide import AcceptRequest, Blocked, Decision, Refused, R
 from cmkms.core.guard.host import GuardHost
 from cmkms.core.guard.initial_watermark import InitialWatermark
 from cmkms.core.guard.liveness import LivenessMarker
-from cmkms.core.guard.observation import ChainObservation
+from cmkms.core.guard.observation import ChainObservation, Observation
 from cmkms.core.guard.record_format import GuardRecord
 from cmkms.core.guard.roster import Roster, Watermark
 from cmkms.core.guard.roster_id import majority
 from cmkms.core.guard.rpc import digest_of
 from cmkms.core.guard.status import GuardStatus, reported_when_armed
-from cmkms.core.guard.trust import (
-    Inherited,
-    Intact,
-    MaybeRestored,
-    Trust,
-    Verified,
-    has_lost_nothing,
-    initial_trust,
-)
+from cmkms.core.guard.trust import Intact, MaybeRestored, Trust, Unproven, Verified, has_lost_nothing, initial_trust
 from cmkms.core.guard.trust_transitions import (
     CaughtUp,
     Event,
+    Interrupted,
+    NodeFound,
     NodeLost,
     Observed,
     Repeated,
     Requested,
     SignedElsewhere,
     Started,
+    TipSeen,
     advance,
 )
 from cmkms.core.guard.verdict import Outcome, Verdict
 from cmkms.core.guard.verification_rules import PATIENCE_SECONDS
 from cmkms.core.guard.vote_case import Case, LocalKnowledge
 from cmkms.core.votes.hrs import HRS, end_of
+from cmkms.core.votes.names import KeyId, signs_for
+
+PAUSE_SECONDS: Final = 2.0
+"""A longer gap between two heartbeats is an interruption. Reverting a virtual machine takes longer than this."""
+STEP_SECONDS: Final = 1.0
+"""A larger step of the wall clock is an interruption. A reverted virtual machine steps it by the snapshot's age."""
 
 
 class GuardClocks(Struct, frozen=True):
@@ -57,11 +59,13 @@ class GuardClocks(Struct, frozen=True):
 class GuardVerifier:
     """Holds the trust of one guard, which changes only through `apply`."""
 
-    def __init__(self, clocks: GuardClocks, host: GuardHost) -> None:
+    def __init__(self, key_id: KeyId, clocks: GuardClocks, host: GuardHost) -> None:
+        self._key_id = key_id
         self._clocks = clocks
         self._host = host
         self._liveness: LivenessMarker | None = None
         self._trust = initial_trust(clocks.monotonic())
+        self._awake_at = clocks.monotonic(), clocks.wall()
         self._was_served = False
         self._is_asked = False
         """Whether a vote has been requested since the last `tick`."""
@@ -88,12 +92,34 @@ class GuardVerifier:
         if self._liveness is not None:
             self._liveness.close()
 
-    def observe(self, node: str, observation: ChainObservation) -> None:
-        self.apply(Observed(node, observation))
+    def observe(self, node: str, observation: Observation, queried_at: float) -> None:
+        """Handle a node's response to a query about this key, which was sent at the monotonic time `queried_at`."""
+        if self._is_relevant(observation, queried_at):
+            self.apply(Observed(node, observation))
+        if isinstance(observation, ChainObservation):
+            self.observe_tip(node, observation, queried_at)
+
+    def observe_tip(self, node: str, observation: ChainObservation, queried_at: float) -> None:
+        """Look for a new block in a response, which may be for another key of the same chain."""
+        if self._is_relevant(observation, queried_at):
+            self.apply(TipSeen(node, observation, self._clocks.wall()))
+
+    def _is_relevant(self, observation: Observation, queried_at: float) -> bool:
+        """Return False for a response from another chain, or one that may predate the last interruption."""
+        if isinstance(observation, ChainObservation) and not signs_for(self._key_id, observation.chain_id):
+            return False
+        return isinstance(self._trust, Verified) or queried_at >= self._trust.inquiry.since
+
+    def check_clocks(self) -> None:
+        """Notice a pause or a clock step, the only traces of a restore with memory. Call this at every heartbeat."""
+        before, wall_before = self._awake_at
+        now, wall = self._awake_at = self._clocks.monotonic(), self._clocks.wall()
+        if now - before > PAUSE_SECONDS or not -STEP_SECONDS <= (wall - wall_before) - (now - before) <= STEP_SECONDS:
+            self.apply(Interrupted())
 
     def written(self, record: GuardRecord) -> None:
         """Take note of the durable record, and vouch for it to the next process unless votes may have been lost."""
-        if record.is_unproven:
+        if record.is_unproven and not isinstance(self._trust, Unproven):
             self.apply(SignedElsewhere())
         elif self._liveness is not None and isinstance(self._trust, Verified | Intact):
             self._liveness.write(record.sequence)
@@ -105,7 +131,9 @@ class GuardVerifier:
             self._is_asked, self._asked_at = False, now
         # Allow a grace period, because a peer reports its node slightly after that node's first request.
         is_asking = self._asked_at is not None and now < self._asked_at + PATIENCE_SECONDS
-        if not is_served and (self._was_served or not is_asking):
+        if is_served:
+            self.apply(NodeFound())
+        elif self._was_served or not is_asking:
             self._asked_at = None
             self.apply(NodeLost())
         self._was_served = is_served
@@ -123,10 +151,11 @@ class GuardVerifier:
         if refusal(record, asked) is not None:
             return None  # A vote that would be refused anyway must not verify the guard.
         self._is_asked = True
+        self.check_clocks()
         if isinstance(self._trust, Verified):
             return None
-        if record.is_unproven:
-            self.apply(SignedElsewhere())
+        self.written(record)
+        self.apply(NodeFound())
         if asked.hrs.height == record.hrs.height:
             self.apply(Repeated(record.hrs.height))
         if not record.custody.is_ours or asked.hrs <= record.hrs:
@@ -154,7 +183,7 @@ class GuardVerifier:
         Returns the watermark that the guard must be raised to, a refusal if it cannot catch up yet, or None.
         """
         roster = self._host.roster
-        if roster is None or not isinstance(self._trust, Inherited | MaybeRestored):
+        if roster is None or not isinstance(self._trust, MaybeRestored):
             return None
         sure = self._sure_claims(roster)
         if len(sure) < majority(len(roster.members)):
@@ -185,6 +214,12 @@ class GuardVerifier:
         """The verdict on the last vote that needed one, or None if there is none."""
         return self._trust.verdict
 
+    @property
+    def awaits_block(self) -> bool:
+        """Whether the nodes should be watched for a new block, so that the proof is there before a vote needs it."""
+        trust = self._trust
+        return not isinstance(trust, Verified) and trust.inquiry.has_node and trust.inquiry.new_block is None
+
     def height_of(self, outcome: Outcome) -> int | None:
         """Return the height of the last verdict, or None if it had a different outcome."""
         verdict = self._trust.verdict
@@ -204,14 +239,15 @@ class GuardVerifier:
             return reported_when_armed(sure_since=trust.verdict.hrs.height)
         if isinstance(trust, Intact) and trust.inquiry.skipped is None:
             return reported_when_armed(sure_since=trust.from_height)
-        return reported_when_armed(skipped=trust.inquiry.skipped)
+        return reported_when_armed(skipped=trust.inquiry.skipped, withheld=trust.inquiry.withheld)
 
     def _known(self, record: GuardRecord) -> LocalKnowledge:
         host, reached = self._host, None
         if (roster := host.roster) is not None:
             marks = sorted((claim.hrs for claim in self._sure_claims(roster)), reverse=True)
             reached = marks[roster.believes - 1] if len(marks) >= roster.believes else None
-        return LocalKnowledge(record, self._clocks.wall(), tuple(host.node_names), reached, host.reset)
+        is_freshly_reset = roster is not None and roster.lowered and roster.begins == Watermark(record.hrs)
+        return LocalKnowledge(record.hrs, tuple(host.node_names), reached, host.reset, is_freshly_reset)
 
     def _sure_claims(self, roster: Roster) -> list[GuardStatus]:
         """Return the reports of the other members' guards that have lost no votes."""

@@ -1,8 +1,9 @@
 """The decision table for a vote above the watermark of an unverified guard.
 
-A guard cannot tell that its disk was restored or that another signer used the key, but the chain can: every block has a
-timestamp, and nodes expose the votes at their current height. The first row of `RULES` that applies decides the vote.
-`vote_case.py` defines the terms that the rows use.
+A guard that may have lost votes needs positive proof that a height is unsigned: a new block, or an operator's
+confirmation. The votes that a sentry shows can only stop it. The two exceptions are a chain that cannot advance without
+the key (`key-needed`), and an `rpc` setting without a sentry. The first row of `RULES` that applies decides the vote,
+and `vote_case.py` defines the terms that the rows use.
 """
 
 from __future__ import annotations
@@ -27,74 +28,68 @@ RULES: Final = (
     Row(
         "already-voted",
         Outcome.SKIP,
-        "a node has shown a vote by this key at this height, at or after the requested step",
+        "a node has shown a vote by this key at or after the requested height, round and step",
         lambda case: case.has_voted,
     ),
     Row(
         "new-block",
         Outcome.VERIFY,
-        "the previous block is newer than the last interruption, and no unknown vote was seen",
-        lambda case: case.has_new_block and not case.has_unknown_vote,
-    ),
-    Row(
-        "brief-interruption",
-        Outcome.ACCEPT,
-        "the key voted seconds ago, and this height was committed without it",
-        lambda case: case.is_brief and case.is_in_commit is False,
-    ),
-    Row(
-        "awaiting-commit",
-        Outcome.WAIT,
-        "the key voted seconds ago, and no node has shown the commit for this height yet",
-        lambda case: case.is_brief and case.is_in_commit is None and case.waited < PATIENCE_SECONDS,
+        "a block below this height was committed since the last interruption, and no unknown vote was seen",
+        lambda case: case.follows_new_block and not case.has_unknown_vote,
     ),
     Row(
         "already-committed",
         Outcome.SKIP,
         "the chain has already committed this height, so no node shows its votes any more",
-        lambda case: bool(case.committed),
+        lambda case: case.is_committed,
     ),
-    Row(
+    AWAITING_SENTRY := Row(
         "awaiting-sentry",
         Outcome.WAIT,
         "a sentry was queried moments ago and has not shown the votes yet",
         lambda case: case.waited < PATIENCE_SECONDS and bool(case.silent - case.inquiry.timed_out),
     ),
     Row(
-        "no-vote",
-        Outcome.VERIFY,
-        "there is a sentry, and every sentry shows that this key has not voted",
-        lambda case: bool(case.sentries) and not case.silent,
-    ),
-    Row(
         "confirmed",
         Outcome.VERIFY,
-        "an operator has confirmed that nothing was signed at this height",
-        lambda case: case.asked.height in {case.inquiry.confirmed, case.known.record.allowed_height},
+        "an operator has confirmed that nothing was signed at this height or above",
+        lambda case: case.is_confirmed,
+    ),
+    Row(
+        "no-vote",
+        Outcome.VERIFY,
+        "the guard has lost no votes, and every sentry has responded without objection",
+        lambda case: case.is_intact and case.have_all_responded,
+    ),
+    Row(
+        "key-needed",
+        Outcome.VERIFY,
+        "the chain cannot advance without this key, and every sentry has responded without objection",
+        lambda case: case.needs_key and case.have_all_responded,
+    ),
+    AWAITING_PROOF := Row(
+        "awaiting-proof",
+        Outcome.WAIT,
+        "the guard needs proof, and the chain is at this height or cannot advance without this key",
+        lambda case: case.needs_proof and (case.may_be_halted or case.may_need_key),
+    ),
+    Row(
+        "no-proof",
+        Outcome.SKIP,
+        "the guard needs proof, and the node must advance to supply it",
+        lambda case: case.needs_proof,
     ),
     Row(
         "next-height",
         Outcome.VERIFY,
-        "the key has missed no block, and either the guard has lost no votes or no sentry is silent",
-        lambda case: case.is_next and not case.is_blind,
-    ),
-    Row(
-        "sentry-needed",
-        Outcome.WAIT,
-        "the chain may be waiting for this key, the guard may have lost votes, and a silent sentry still has time",
-        lambda case: case.is_next and (case.needs_key or case.may_wait),
+        "the request continues from the guard's own record",
+        lambda case: case.is_next,
     ),
     Row(
         "after-skip",
         Outcome.VERIFY,
         "the request is above the height that the guard gave up under skip-one-height",
         lambda case: case.inquiry.skipped is not None and case.inquiry.skipped < case.asked.height,
-    ),
-    Row(
-        "node-may-lag",
-        Outcome.SKIP,
-        "the node may still be behind the key's last vote, and a sentry is silent",
-        lambda case: case.is_blind and case.may_node_lag,
     ),
     LAST_RESORT := Row(
         "skip-one-height",

@@ -1,14 +1,7 @@
 """Tell the chain from before a watermark reset from the current one. Both have the same chain ID.
 
 A sentry that has not followed a testnet reset shows every height as committed, which would keep an unverified guard
-from signing. But only a sentry can reveal a restored guard's lost votes, so it is ignored only on proof:
-
-| The sentry | Counts as |
-|---|---|
-| Has not committed the requested height | Any other sentry, however old its blocks are: the chain may be halted |
-| Committed that height after the reset | Any other sentry |
-| Is past that height, and its latest block predates the reset | Not listed |
-| Anything else, including an unknown time | Silent |
+from signing. Its tip therefore counts only if it is known to be on the new chain. Otherwise the sentry is silent.
 """
 
 from __future__ import annotations
@@ -37,10 +30,6 @@ class WatermarkReset(Struct, frozen=True):
         """Return True if the node has committed `height`, and is not known to have done so after the reset."""
         # The old chain may have kept going, so the latest block is a last resort. An upper bound needs it, because the
         # block before `height` can be older than our last vote.
-        timestamp = node.made if self.is_exact else node.newest_at
+        began = node.made if node.dated < height else None
+        timestamp = began if self.is_exact else node.newest_at
         return node.newest >= height and (timestamp is None or timestamp < self.at + 1)
-
-    def is_on_old_chain(self, node: ChainObservation, height: int) -> bool:
-        """Return True if the node is known to have committed `height`, and all its later blocks, before the reset."""
-        # A block's timestamp comes from the commit of its predecessor, so it says nothing about its own commit.
-        return self.is_exact and node.newest > height and self.is_after(node.newest_at)

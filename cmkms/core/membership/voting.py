@@ -14,7 +14,7 @@ from cmkms.core.guard.guard import Guard
 from cmkms.core.guard.record_format import GuardRecord
 from cmkms.core.guard.roster import Roster, Watermark
 from cmkms.core.guard.roster_id import FIRST_ROSTER, NO_ROSTER, RosterId, majority
-from cmkms.core.guard.trust_transitions import RosterInstalled, WatermarkLowered
+from cmkms.core.guard.trust_transitions import ResetConfirmed, StartingPointAdopted, WatermarkLowered
 from cmkms.core.membership.files import check_room, forget_closed, keep_closed, keep_rosters, read_closed, read_rosters
 from cmkms.core.membership.rules import (
     Choice,
@@ -139,12 +139,15 @@ class VotingGuard(Guard):
         return sign(MembershipVote(closed.left.id.hash, choice.ballot, choice.roster.id.hash))
 
     @updates_guard(RosterError)
-    def install(self, known: Roster | None, proofs: tuple[MembershipProof, ...]) -> None:
+    def install(
+        self, known: Roster | None, proofs: tuple[MembershipProof, ...], approval: SignedStatement | None = None
+    ) -> None:
         """Install the newest of these rosters and start accepting votes under it, above all earlier signatures.
 
         The roster's starting point is too low if it came from restored guards, so installing it never verifies a guard.
 
-        `known` is the roster that the replica has used so far. The call can be repeated after a crash.
+        `known` is the roster that the replica has used so far, and `approval` is one that its operator has given since
+        the process started. The call can be repeated after a crash.
         """
         record = self._usable_record()
         missed = self._missed(record, known, proofs)
@@ -154,7 +157,8 @@ class VotingGuard(Guard):
         # Do this before the first write, so that no liveness marker vouches for an interrupted installation.
         if any(proof.roster.lowered for proof in missed):
             self.verifier.apply(WatermarkLowered())
-        self.verifier.apply(RosterInstalled(_is_new(record), any(map(_shrinks_majority, missed))))
+        if _is_new(record) or any(map(_shrinks_majority, missed)):
+            self.verifier.apply(StartingPointAdopted())
         # `keep_rosters` retains the highest numbers and the last entry for each, so the verified proofs go last.
         kept = (*(proof for proof in proofs if proof.roster.number < roster.number), *missed)
         keep_rosters(self._files, self._disk, tuple(proof.counted() for proof in kept))
@@ -162,6 +166,9 @@ class VotingGuard(Guard):
         self._enter(roster, watermark_after_install(stand, [proof.roster for proof in missed]))
         self._closed = None
         self._arm(roster.members, link=roster.link)
+        if roster.lowered and approval in missed[-1].approvals:
+            self.verifier.apply(ResetConfirmed())
+            self.verifier.written(self._usable_record())
         forget_closed(self._files)
 
     # -------------------------------------------------------------------------------------------------------- internals

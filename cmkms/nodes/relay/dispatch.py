@@ -11,9 +11,9 @@ The validator's key may be rotated (`cmkms key rotate`), so the configured key i
 establishes the node's key before it forwards a request (`node_key.py`), and verifies the signature against it. It adds
 the key's address to every proposal, because not every replica was asked for the key.
 
-A replica responds in order, so a hung request also delays the next one. If a response that is no longer needed has
-been pending for `STUCK_SECONDS`, the relay disconnects the replica, which then reconnects. For a response that is still
-needed, the limit is `HELD_SECONDS`, the node's own timeout.
+A replica responds in order, so a hung request also delays the next one. If a response is still pending
+`STUCK_SECONDS` after the node got one, the relay disconnects the replica, which then reconnects. For a response that
+is still needed, the limit is `HELD_SECONDS`, the node's own timeout.
 """
 
 from __future__ import annotations
@@ -132,7 +132,7 @@ class Dispatcher:
         clock: Callable[[], float],
         timer: Timer,
         observer: DispatchObserver,
-        on_slow: Callable[[Request], None],
+        refresh_chain_state: Callable[[], None],
     ) -> None:
         """Create a dispatcher. `replicas` is the number of configured replicas, whether or not they are connected."""
         self._majority = replicas // 2 + 1
@@ -145,8 +145,8 @@ class Dispatcher:
         """The connections and their pending responses. The replica that responded last comes first."""
         self._call: _Call | None = None
         self._chain_state = b""
-        self._on_slow = on_slow
-        """Called with a request that the first replica did not answer promptly, since it may need the chain state."""
+        self._refresh_chain_state = refresh_chain_state
+        """Called when a guard may be looking for a new block: a replica connects, or a request is slow or refused."""
 
     @property
     def order(self) -> list[str]:
@@ -232,6 +232,7 @@ class Dispatcher:
             self._hang_up(old, "the replica has reconnected")
         self._connections[connection] = deque()
         self._ping(connection)  # This tells the replica that it has a relay, whose requests may be late copies.
+        self._refresh_chain_state()
         if self._call is not None and self._is_open(self._call):
             self._ask(self._call, connection)
 
@@ -278,12 +279,6 @@ class Dispatcher:
         self._ask_all(call)
         return True
 
-    def release_replicas(self, why: str) -> None:
-        """Disconnect the replicas, but keep the preferred one if the others form a majority without it."""
-        connections = tuple(self._connections)
-        for connection in connections[1:] if len(connections) > self._majority else connections:
-            self._hang_up(connection, why)
-
     def ping(self) -> None:
         """Ping idle replicas and disconnect stuck ones. Call this every second."""
         for connection, pending in tuple(self._connections.items()):
@@ -312,7 +307,7 @@ class Dispatcher:
     def _hedge(self, call: _Call) -> None:
         if self._is_open(call):
             self._ask_all(call)
-            self._on_slow(call.request)
+            self._refresh_chain_state()
 
     def _ask(self, call: _Call, connection: ReplicaConnection) -> bool:
         """Send a call to a replica unless already sent. Return False if the replica is stuck or disconnected."""
@@ -350,6 +345,7 @@ class Dispatcher:
             self._call = None
             refusal = next(iter(call.refusals.values()), _UNCONFIRMED)
             self._observer.refusal_sent(refusal.description)
+            self._refresh_chain_state()
             self._finish(call, encode_refusal(call.request, refusal))
 
     def _is_open(self, call: _Call) -> bool:
@@ -357,8 +353,17 @@ class Dispatcher:
 
     def _finish(self, call: _Call, answer: bytes) -> None:
         call.cancel_timers()
+        if len(call.asked) > 1 and not isinstance(call.request, PubKeyRequest):
+            self._restart_timeouts(call)
         if call.respond is not None:
             call.respond(answer)
+
+    def _restart_timeouts(self, call: _Call) -> None:
+        """Give the other replicas time to answer a held vote too. Disconnecting them would interrupt their guards."""
+        for queue in self._connections.values():
+            if queue and queue[0].since >= call.since:
+                for pending in queue:
+                    pending.since = self._clock()
 
     # ------------------------------------------------------------------------------------------------------ connections
 

@@ -67,7 +67,7 @@ class ReplicaListener:
             connection.start_handshake()
 
     def disconnect_all(self, why: str) -> None:
-        """Disconnect all replicas and keep new callers waiting, because the node has gone silent."""
+        """Disconnect all replicas and keep new callers waiting, because the node has disconnected."""
         if self.is_serving:
             self.is_serving = False
             self.dispatcher.hang_up(why)

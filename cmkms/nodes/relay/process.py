@@ -42,9 +42,9 @@ def relay_identity(path: Path) -> Identity:
 
 
 def run_relay(config: RelayConfig) -> int:
-    """Run until SIGTERM, SIGINT or SIGHUP, and return the exit status: 0 after a signal, or 1 after a bug.
+    """Run until SIGTERM, SIGINT, SIGHUP or SIGUSR1, and return the exit status: 0 after a signal, or 1 after a bug.
 
-    On SIGUSR1, the relay first hands over to a second one that has been started with the same settings.
+    A second relay that has been started with the same settings then takes over.
     """
     harden_process()
     configure_logging(config.log_level, config.log_format)
@@ -64,19 +64,12 @@ async def _serve(config: RelayConfig, identity: Identity, log: Log) -> int:
         stop.set()
 
     loop.set_exception_handler(loop_exception_handler(log, fatal))
-    for number in (signal.SIGTERM, signal.SIGINT, signal.SIGHUP):
+    for number in (signal.SIGTERM, signal.SIGINT, signal.SIGHUP, signal.SIGUSR1):
         loop.add_signal_handler(number, stop.set)
     relay = Relay(config, identity, log, fatal)
-    successor_ready = asyncio.Event()
-    relaying = begin_job(relay.run(successor_ready), fatal)
+    relaying = begin_job(relay.run(), fatal)
     relaying.add_done_callback(lambda _: stop.set())
     http = begin_job(_serve_http(config.http_addr, relay.monitor, log), fatal)
-
-    def hand_over() -> None:
-        successor_ready.set()
-        http.cancel()
-
-    loop.add_signal_handler(signal.SIGUSR1, hand_over)
     log.info("cmkms relay is up", version=__version__, id=identity.node_id)
     notify("READY=1")
     start_watchdog(loop.call_later)

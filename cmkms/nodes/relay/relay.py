@@ -19,7 +19,7 @@ from cmkms.monitoring.events import ConnectionEvent
 from cmkms.monitoring.logs import Log
 from cmkms.monitoring.retry import retry
 from cmkms.nodes.connection import Connector, NodeConnection
-from cmkms.nodes.reconnect import REDIAL_SECONDS, REDIAL_TICK_SECONDS, NodeLink
+from cmkms.nodes.reconnect import NodeLink
 from cmkms.nodes.relay.answers import ValidatorKey
 from cmkms.nodes.relay.config import RelayConfig
 from cmkms.nodes.relay.dispatch import Dispatcher
@@ -28,11 +28,8 @@ from cmkms.nodes.relay.reporting import RelayMonitor
 from cmkms.nodes.rpc.background import run_detached
 from cmkms.nodes.rpc.client import NodeRpc
 from cmkms.nodes.rpc_observer import RpcObserver, pack
-from cmkms.privval.messages import Request, SignProposalRequest, SignVoteRequest
-from cmkms.signing.pending_votes import hrs_and_sign_bytes
+from cmkms.privval.messages import Request
 
-SILENT_SECONDS: Final = 4.0
-"""How long to keep serving replicas without an active node. A node sends at least a ping within 3.4 s of connecting."""
 PING_SECONDS: Final = 1.0
 RETRY_SECONDS: Final = 1.0
 """How often to retry listening. The address may be released by another process or become available later."""
@@ -40,7 +37,7 @@ TAKEOVER_SECONDS: Final = 3.0
 """How long to retry quickly and without logging, because a relay that is handing over may still have the address."""
 TAKEOVER_RETRY_SECONDS: Final = 0.02
 OBSERVE_SECONDS: Final = 30.0
-"""How often to send the chain state to the replicas, which discard it after two minutes."""
+"""How often to send the chain state to the replicas while no vote needs it."""
 
 
 class Relay:
@@ -54,7 +51,7 @@ class Relay:
         self._log = log
         self._changed = asyncio.Event()
         """Set whenever the node connection changes state."""
-        self._silence: asyncio.TimerHandle | None = None
+        self._chain_state_wanted = asyncio.Event()
         self.monitor: Final = RelayMonitor(
             log, str(config.node), config.replicas.values(), lambda: self._dispatcher.order
         )
@@ -64,70 +61,38 @@ class Relay:
             time.monotonic,
             loop.call_later,
             self.monitor,
-            self._request_chain_state,
+            self._chain_state_wanted.set,
         )
         self._listener = ReplicaListener(identity.seed, config.replicas, self._dispatcher, self.monitor, fatal)
         self._node_rpc = NodeRpc(config.node_rpc, patience=0) if config.node_rpc else None
-        self._height = 0
-        """The height for which a replica may need the chain state before it can sign."""
-        self._chain_state_wanted = asyncio.Event()
         self._link = NodeLink(
             config.node, RelayCaller(ChainId(""), self, identity.seed, identity, fatal, self._dispatcher), set()
         )
 
-    async def run(self, successor_ready: asyncio.Event) -> None:
-        """Serve the node until canceled, or until `successor_ready` is set and the handover is complete."""
+    async def run(self) -> None:
+        """Serve the node until canceled."""
         try:
             async with asyncio.TaskGroup() as tasks:
-                link = tasks.create_task(self._link.run())
-                listening = tasks.create_task(self._keep_listening())
-                others = tasks.create_task(self._keep_pinging()), tasks.create_task(self._keep_observing_chain())
-                await successor_ready.wait()
-                listening.cancel()
-                await self._hand_over(link)
-                for task in others:
-                    task.cancel()
+                for job in (self._link.run, self._keep_listening, self._keep_pinging, self._keep_observing_chain):
+                    tasks.create_task(job())
         finally:
-            if self._silence is not None:
-                self._silence.cancel()
             self._listener.disconnect_all("the relay is shutting down")
             self._listener.close()
-
-    async def _hand_over(self, link: asyncio.Task[None]) -> None:
-        """Release the address, the replicas and then the node to another relay that is waiting for them.
-
-        If all replicas lost the node at once, their guards would need verification, which can cost a vote. One replica
-        therefore stays here until the node has had time to contact the successor, unless the successor needs it for a
-        majority.
-        """
-        self._log.info("handing over to another relay")
-        self._listener.close()
-        self._dispatcher.release_replicas("another relay is taking over")
-        await asyncio.sleep(REDIAL_SECONDS[-1] + REDIAL_TICK_SECONDS if self._dispatcher.order else 0)
-        link.cancel()
-        await asyncio.sleep(SILENT_SECONDS if self._dispatcher.order else 0)
 
     def connection(self, event: ConnectionEvent) -> None:
         self.monitor.connection(event)
         if event.state == "connected":
-            if self._silence is not None:
-                self._silence.cancel()
-                self._silence = None
             self._listener.start_handshakes()
-        elif self._silence is None:
-            self._silence = asyncio.get_running_loop().call_later(SILENT_SECONDS, self._stop_serving)
-        self._changed.set()
-
-    def _stop_serving(self) -> None:
-        self._silence = None
-        self._listener.disconnect_all("the node is not sending requests")
+        else:
+            # The node may use another signer from now on, so the guards must know at once.
+            self._listener.disconnect_all("the node has disconnected")
         self._changed.set()
 
     async def _keep_listening(self) -> None:
         """Listen for replicas for as long as the node is listening."""
         while True:
             self._changed.clear()
-            has_node = self._listener.is_serving or self.monitor.node_state != "dialling"
+            has_node = self.monitor.node_state != "dialling"
             if self._listener.is_open and not has_node:
                 self._listener.close()
             elif has_node and not self._listener.is_open:
@@ -150,12 +115,6 @@ class Relay:
                 return await retry(attempt, lambda why, _: failed(why, 0), TAKEOVER_RETRY_SECONDS)
         return await retry(attempt, failed, RETRY_SECONDS)
 
-    def _request_chain_state(self, request: Request) -> None:
-        """Fetch the chain state for a delayed request, since an unverified guard may be waiting for it."""
-        if isinstance(request, SignVoteRequest | SignProposalRequest):
-            self._height = hrs_and_sign_bytes(request)[0].height
-            self._chain_state_wanted.set()
-
     async def _keep_observing_chain(self) -> None:
         """Send the chain state to the replicas periodically, and whenever a vote needs it."""
         observers: dict[str, RpcObserver] = {}
@@ -163,7 +122,7 @@ class Relay:
             # The state includes whether the chain can advance without the key, so it must follow a rotation.
             if (address := address_of(self._dispatcher.key.pub_key)) not in observers:
                 observers = {address: RpcObserver(self._node_rpc, KeyId(""), address)}
-            if observed := await run_detached(partial(observers[address].show_own_node, self._height)):
+            if observed := await run_detached(observers[address].show_own_node):
                 self._dispatcher.announce(pack(observed))
             with suppress(TimeoutError):
                 async with asyncio.timeout(OBSERVE_SECONDS):

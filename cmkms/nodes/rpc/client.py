@@ -83,11 +83,15 @@ class NodeRpc:
         return self._powers(seconds, height)[0]
 
     def validators(self, height: int) -> frozenset[str]:
-        """Return the addresses in the validator set at `height`. Unlike `powers`, this rejects an incomplete set."""
+        """Return the addresses in the complete validator set at `height`."""
+        return frozenset(self.all_powers(height))
+
+    def all_powers(self, height: int = 0) -> dict[str, int]:
+        """Like `powers`, but reject an incomplete set."""
         powers, total = self._powers(TIMEOUT_SECONDS, height)
         if not powers or len(powers) < total:
             raise RpcError(f"{self.name}: /validators returned {len(powers)} of {total} validators; {CHECK_ADDRESS}")
-        return frozenset(powers)
+        return powers
 
     def _powers(self, seconds: float, height: int) -> tuple[dict[str, int], int]:
         """Return the powers from up to `_MAX_PAGES` pages, and the number of validators that the node reports."""

@@ -28,17 +28,18 @@ from cmkms.core.guard.custody import Holder
 from cmkms.core.guard.decide import Refused, RefusedBecause
 from cmkms.core.guard.guard import Guard
 from cmkms.core.guard.initial_watermark import UNKNOWN
-from cmkms.core.guard.observation import ChainObservation
+from cmkms.core.guard.observation import ChainObservation, Observation
 from cmkms.core.guard.record_format import GuardRecord
 from cmkms.core.guard.roster import IN_SHARES, Roster
 from cmkms.core.guard.roster_id import NO_ROSTER, majority
 from cmkms.core.guard.service import GuardService
 from cmkms.core.guard.status import GuardPhase, ObservedGuard
+from cmkms.core.guard.trust_transitions import NodeFound, NodeLost
 from cmkms.core.guard.verdict import Outcome
 from cmkms.core.membership.files import roster_of
 from cmkms.core.membership.signed_statements import Sign
 from cmkms.core.votes.hrs import HRS, NEVER
-from cmkms.core.votes.names import KeyId
+from cmkms.core.votes.names import ChainId, KeyId
 from cmkms.keys.consensus import is_async, key_problem
 from cmkms.keys.guard_files import home_state, roster_to_join
 from cmkms.keys.state_file import SignState, initial_watermark
@@ -90,8 +91,10 @@ class ChainContext(Struct, frozen=True, kw_only=True):
         others: The connected peers.
         first_rpc: The first request ID, chosen at random for each process.
         announce: Broadcasts the status of all local guards.
+        announce_lost_node: Broadcasts the state of the nodes.
         on_roster: Called when a chain gets a new roster.
         on_disabled: Called when a guard is disabled, with the key ID, the reason and whether the disk failed.
+        keys_of: Returns the open keys of a chain.
         ballots: Limits the number of keys whose membership changes at once.
         guard_index: Used to find a chain's existing guards when a new one is created.
     """
@@ -103,8 +106,10 @@ class ChainContext(Struct, frozen=True, kw_only=True):
     others: OtherReplicas
     first_rpc: int
     announce: Callable[[], None]
+    announce_lost_node: Callable[[], None]
     on_roster: Callable[[], None]
     on_disabled: Callable[[KeyId, str, bool], None]
+    keys_of: Callable[[ChainId], Iterable[Chain]]
     ballots: BallotLimit
     guard_index: GuardIndex = field(default_factory=GuardIndex)
 
@@ -134,7 +139,7 @@ def open_chain(loaded: LoadedKey, context: ChainContext, sharing: Sharing | None
     opened = open_for_replica(loaded, host, ports, context.guard_index, never_signed=never_signed)
     try:
         chain = Chain(loaded, context, host, opened, rpc, sharing, never_signed=never_signed)
-        rpc.start(RpcListener(chain.observe_report, chain.observe_votes, lambda: chain.is_active))
+        rpc.start(RpcListener(chain.observe_report, chain.observe, lambda: chain.is_active))
     except BaseException:
         rpc.close()
         opened.guard.close()
@@ -289,10 +294,12 @@ class Chain:
             availability.shown,
             availability.needed,
             shared=self.sharing is not None,
-            first=self._precondition,
+            first=(precondition := self._precondition) or self.skipped_heights.waiting,
             hears=self.guards.others.hears,
             passed=self._passed,
         )
+        if precondition is None and (unproven := self.skipped_heights.lost_quorum(now.parts, now.needed)):
+            return replace(now, first=unproven, is_able=False)
         match self.guards.others.route():
             case LocalLeader():
                 able = self.is_able and self.signer.majority is not None
@@ -320,7 +327,7 @@ class Chain:
             return self.activation.waiting
         if self.files.alone and self.guard.disabled:
             return OnlyGuardDisabled(self.guard.disabled.reason)
-        return self.custody.problem or self.skipped_heights.waiting
+        return self.custody.problem
 
     @property
     def nodes(self) -> dict[str, tuple[NodeSeen, ...]]:
@@ -460,6 +467,7 @@ class Chain:
         An idle chain is stepped only when it is its turn. Some conditions, such as a silent peer, depend only on time.
         """
         guard, saw_state_file = self.guard, self._sees_state_file
+        guard.verifier.check_clocks()
         # This is only a cheap hint. Every step reads the file, and reports it if it is unreadable.
         self._sees_state_file = os.access(self.files.state_file, os.F_OK)
         is_idle = (
@@ -509,20 +517,33 @@ class Chain:
                 self.custody.transfer(Holder.TAKEN)
             self.custody.follow(roster, peers, is_served=is_served)
         guard.tick(is_served=is_served)
+        if is_served and guard.verifier.awaits_block:
+            self.rpc.watch()
 
     # ---------------------------------------------------------------------------------------------- nodes and operators
 
-    def node_disconnected(self, *, is_served_here: bool) -> None:
-        """Handle a lost or failed node connection. That node may use another signer until it reconnects.
+    def node_disconnected(self) -> None:
+        """Handle the loss of the last node that this replica was serving, which may now use another signer.
 
-        This cannot wait for the next step, because the node may first connect to another replica, whose requests would
-        reach this guard.
+        This cannot wait for the next step, because the node may be back by then. Nor does it consult the peers: behind
+        a relay, they have lost the node too, but have yet to report it.
         """
-        self.guard.tick(is_served=is_served_here or bool(self.guards.others.serving(self.chain_id)))
+        self.guard.verifier.apply(NodeLost())
+        self._context.announce_lost_node()
 
-    def observe_votes(self, node: str, shown: ChainObservation) -> None:
-        """Handle a node's view of the votes at one height."""
-        self.guard.verifier.observe(node, shown)
+    def observe(self, node: str, shown: Observation, queried_at: float) -> None:
+        """Handle an endpoint's response about this key. Its tip also serves the chain's other keys."""
+        self.guard.verifier.observe(node, shown, queried_at)
+        if isinstance(shown, ChainObservation):
+            for key in self._context.keys_of(self.chain_id):
+                if key is not self:
+                    key.guard.verifier.observe_tip(node, shown, queried_at)
+
+    def observe_relay(self, node: str, shown: ChainObservation) -> None:
+        """Handle a relay's report about its node, which it sends as soon as it has it."""
+        verifier = self.guard.verifier
+        verifier.apply(NodeFound())  # A relay talks to the replicas only while it has a node.
+        verifier.observe(node, shown, self._context.ports.environment.clock())
 
     def observe_report(self, node: str, reported: OnChain, precommits: Iterable[tuple[bytes, bytes]]) -> None:
         """Handle the result of polling a node (see `OnChainSignatures.observe_node`)."""
@@ -633,9 +654,11 @@ class Chain:
 
     # ------------------------------------------------------------------------------------------------------------ peers
 
-    def peer_nodes_changed(self) -> None:
+    def peer_nodes_changed(self, *, is_serving: bool) -> None:
         """Handle a peer that has started or stopped serving one of this chain's nodes."""
         self._is_due = True
+        if not self.is_served and not is_serving:
+            self.guard.verifier.apply(NodeLost())
 
     def claim_changed(self, member: str) -> None:
         """Handle a change in a peer's guard status, retrying the guard at once if it was failing."""

@@ -17,6 +17,7 @@ from typing import Final, NamedTuple
 from msgspec.structs import replace
 
 from cmkms.cluster.peers.messages import ObservedPrecommit
+from cmkms.core.guard.custody import Custody, Holder
 from cmkms.core.guard.roster import Roster, Watermark
 from cmkms.core.guard.roster_id import majority
 from cmkms.core.votes.errors import SignBytesError
@@ -246,7 +247,11 @@ class OnChainSignatures:
         was_reset_since = roster.lowered and roster != seen_under
         if was_reset_since or sum(claim.hrs >= hrs for claim in sure) >= needed or self._is_from_before(hrs):
             return None
-        if sum(claim.hrs < hrs for claim in sure) >= denying:
+        # A peer that was quicker to detect the other signer has raised its watermark since, but still denies the vote.
+        later = (
+            claim.custody for claim in claims if claim.custody and claim.custody > (guards.claim.custody or Custody())
+        )
+        if sum(claim.hrs < hrs for claim in sure) + sum(custody.holder is Holder.TAKEN for custody in later) >= denying:
             self._found_elsewhere(hrs)
         return Watermark(hrs, sign_bytes)
 

@@ -66,8 +66,6 @@ class ReplicaHost(Struct, frozen=True):
         fields = {"chain": self.key_id, "height": verdict.hrs.height, "rule": rule.name, "why": rule.reason}
         if rule.outcome is Outcome.VERIFY:
             self.log.info("the guard is verified", **fields)
-        elif rule.outcome is Outcome.ACCEPT:
-            self.log.info("the unverified guard accepts a height", **fields)
         else:
             self.log.info("the unverified guard skips a height", **fields)
 

@@ -18,6 +18,7 @@ from cmkms.monitoring.rate_limit import RepeatFilter
 from cmkms.problems import Problem, Verbatim
 from cmkms.problems.guards import (
     ChainNotServed,
+    GuardAwaitsProof,
     GuardExported,
     GuardIsNew,
     GuardTaken,
@@ -96,8 +97,16 @@ class Availability:
 
     @property
     def shown(self) -> tuple[Participant, ...]:
-        """Like `parts`, but for display: the state of an unreachable replica is taken from another peer's report."""
-        return tuple(map(self._as_relayed, self.parts))
+        """Like `parts`, but for display: it uses relayed reports, and flags the guards that are waiting for proof."""
+        unproven = {
+            member: GuardAwaitsProof(guard.claim.skipped)
+            for member, guard in self._guards.all.items()
+            if guard.claim.awaits_proof and not self._problem(member)
+        }
+        return tuple(
+            replace(part, guard=unproven[part.replica]) if part.replica in unproven else self._as_relayed(part)
+            for part in self.parts
+        )
 
     def log_change_of(self, other: OtherReplica) -> None:
         """Log when a connected peer's guard drops out of or rejoins the quorum, which changes the fault tolerance."""

@@ -5,21 +5,34 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping
-from typing import Final
+from collections.abc import Mapping, Sequence
+from typing import Final, NamedTuple
 
 from cmkms.cluster.peers.messages import UnsignedHeight
-from cmkms.core.errors import OperatorError
-from cmkms.core.guard.status import GuardStatus, ObservedGuard
+from cmkms.core.guard.custody import Custody
+from cmkms.core.guard.decide import MAX_HEIGHT_JUMP
+from cmkms.core.guard.roster_id import RosterId
+from cmkms.core.guard.status import GuardPhase, GuardStatus, ObservedGuard
 from cmkms.core.guard.trust_transitions import Confirmed, Repeated
 from cmkms.core.guard.verdict import Outcome
 from cmkms.core.votes.hrs import MAX_ROUND
-from cmkms.problems.guards import SentriesSilent
+from cmkms.monitoring.health import Participant
+from cmkms.problems.guards import GuardAwaitsProof, QuorumAwaitsProof, SentriesSilent
 from cmkms.replica.membership.guard_set import GuardSet
 from cmkms.replica.ports import Send
 
 STANDING_SECONDS: Final = 15.0
 """How long before we assume a chain is halted. A live chain requests the next, signable height sooner."""
+SECOND_CONFIRMATION_SECONDS: Final = 600.0
+"""How long an operator's confirmation waits for a second one, where the roster requires two."""
+
+
+class _Confirmation(NamedTuple):
+    """An operator's confirmation. It lapses at `expires`, or when the guard's roster or custody (`scope`) changes."""
+
+    height: int
+    expires: float
+    scope: tuple[RosterId, Custody | None]
 
 
 class SkippedHeights:
@@ -31,48 +44,78 @@ class SkippedHeights:
         self._send_to = send
         self._verifier = guards.local.verifier
         self._standing: tuple[int, float] = (0, 0.0)
-        self._reported: dict[str, UnsignedHeight] = {}
+        self._repeats: dict[str, int] = {}
+        self._confirmations: dict[str, _Confirmation] = {}
+        """The confirmations that are waiting for a second one, by replica."""
+
+    # ---------------------------------------------------------------------------------------------------- confirmations
+
+    @property
+    def is_confirmable(self) -> bool:
+        """Whether any guard has a use for an operator's confirmation."""
+        return bool(self.last) or any(claim.is_ours and not claim.is_sure for claim in self._active_claims)
+
+    def is_plausible(self, height: int) -> bool:
+        """Return False if every guard has voted above `height`, or if it is too far ahead to be signed."""
+        lowest = min((claim.hrs.height for claim in self._active_claims), default=0)
+        return max(lowest, 1) <= height and (not lowest or height <= max(lowest, self.last) + MAX_HEIGHT_JUMP)
+
+    @property
+    def _active_claims(self) -> list[GuardStatus]:
+        return [guard.claim for guard in self._guards.all.values() if guard.claim.phase is GuardPhase.ARMED]
 
     def open(self, height: int) -> None:
-        """Allow signing at `height`, which an operator has confirmed is unsigned.
+        """Allow signing at `height` and above, which the local operator has confirmed are unsigned."""
+        self._count(self._others.me, height)
+        self._verifier.apply(Confirmed(height))
+        self._broadcast(UnsignedHeight(self._guards.key_id, height, by_operator=True))
 
-        Raises:
-            OperatorError: If the guards are not skipping that height.
-        """
-        if not height or height != self.last:
-            raise OperatorError(
-                f"cannot open height {height}: the guards are skipping "
-                f"{f'height {self.last}' if self.last else 'no height'}"
-            )
-        self._report(UnsignedHeight(self._guards.key_id, height, by_operator=True))
-
-    def needs_second_opening(self, height: int) -> bool:
-        """Return True if an operator must open `height` on a second replica before the peers will sign it."""
-        roster, opened = self._guards.roster, UnsignedHeight(self._guards.key_id, height, by_operator=True)
-        return roster is not None and 1 + list(self._reported.values()).count(opened) < roster.believes
+    @property
+    def needs_second_opening(self) -> bool:
+        """Whether an operator must confirm on a second replica before the peers will sign."""
+        return self._others.me in self._confirmations
 
     def asked_again(self, height: int) -> None:
         """Handle a node that repeats its last request, which was already signed at `height`."""
         if not all(guard.claim.is_sure for guard in self._guards.all.values()):
-            self._report(UnsignedHeight(self._guards.key_id, height + 1))
+            self._verifier.apply(Repeated(height))
+            self._broadcast(UnsignedHeight(self._guards.key_id, height + 1))
 
-    def _report(self, unsigned: UnsignedHeight) -> None:
-        self._accept(unsigned)
+    def _broadcast(self, unsigned: UnsignedHeight) -> None:
         for other in self._others:
             self._send_to(other.member, unsigned)
 
     def observe_remote(self, member: str, unsigned: UnsignedHeight) -> None:
-        """Record a peer's confirmation. It takes effect once the confirming peers must include an honest replica."""
-        self._reported[member] = unsigned
-        roster = self._guards.roster
-        if roster is not None and list(self._reported.values()).count(unsigned) >= roster.believes:
-            self._accept(unsigned)
-
-    def _accept(self, unsigned: UnsignedHeight) -> None:
+        """Record a peer's report. It takes effect once the reporting replicas must include an honest one."""
         if unsigned.by_operator:
-            self._verifier.apply(Confirmed(unsigned.height))
+            self._count(member, unsigned.height)
         elif unsigned.round == MAX_ROUND:
-            self._verifier.apply(Repeated(unsigned.height - 1))
+            self._repeats[member] = unsigned.height
+            if self._suffice(list(self._repeats.values()).count(unsigned.height)):
+                self._verifier.apply(Repeated(unsigned.height - 1))
+
+    def _count(self, member: str, height: int) -> None:
+        """Apply the confirmations once there are enough. Each is used only once, so that a voided one stays void."""
+        now, claim = self._others.clock(), self._guards.claim
+        scope = claim.roster_id, claim.custody
+        self._confirmations[member] = _Confirmation(height, now + SECOND_CONFIRMATION_SECONDS, scope)
+        valid = [one.height for one in self._confirmations.values() if now < one.expires and one.scope == scope]
+        if self._suffice(len(valid)):
+            self._confirmations.clear()
+            self._verifier.apply(Confirmed(max(valid)))
+
+    def _suffice(self, reports: int) -> bool:
+        roster = self._guards.roster
+        return roster is not None and reports >= roster.believes
+
+    # ----------------------------------------------------------------------------------------------------------- status
+
+    def lost_quorum(self, parts: Sequence[Participant], needed: int) -> QuorumAwaitsProof | None:
+        """Return a problem if there would be a quorum but for the guards that are waiting for proof."""
+        heights = [part.guard.height for part in parts if isinstance(part.guard, GuardAwaitsProof)]
+        if not heights or not 0 < needed - sum(not part.guard for part in parts) <= len(heights):
+            return None
+        return QuorumAwaitsProof(self._guards.chain_id, max(heights))
 
     @property
     def waiting(self) -> SentriesSilent | None:
@@ -85,20 +128,23 @@ class SkippedHeights:
     @property
     def last(self) -> int:
         """The highest height that a member's guard is skipping or holding but could still sign, or 0."""
-        return self._last_of(self._guards.claim, self._guards.peers)
-
-    def _last_of(self, own: GuardStatus, peers: Mapping[str, ObservedGuard]) -> int:
-        claims = [own, *[guard.claim for guard in peers.values()]]
         held = self._verifier.height_of(Outcome.WAIT) or 0
-        return max([held, *[claim.skipped for claim in claims if claim.skipped and claim.is_ours]])
+        return max([held, *[claim.skipped for claim in self._active_claims if claim.is_ours]])
 
     def recheck(self, own: GuardStatus, peers: Mapping[str, ObservedGuard]) -> None:
         """Record when the guards started to skip their current height."""
-        if (last := self._last_of(own, peers)) != self._standing[0]:
-            self._standing = last, self._others.clock()
+        if (given_up := _given_up(own, peers)) != self._standing[0]:
+            self._standing = given_up, self._others.clock()
 
     @property
     def blocking_height(self) -> int:
         """The skipped height if the chain appears to be halted there, otherwise 0."""
         height, since = self._standing
-        return height if height and height == self.last and self._others.clock() >= since + STANDING_SECONDS else 0
+        is_halted = height and self._others.clock() >= since + STANDING_SECONDS
+        return height if is_halted and height == _given_up(self._guards.claim, self._guards.peers) else 0
+
+
+def _given_up(own: GuardStatus, peers: Mapping[str, ObservedGuard]) -> int:
+    """Return the highest height that a guard has given up in order to sign the next one, or 0."""
+    claims = [own, *[guard.claim for guard in peers.values()]]
+    return max([0, *[claim.skipped for claim in claims if claim.skipped and claim.is_ours and not claim.awaits_proof]])

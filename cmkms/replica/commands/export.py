@@ -45,9 +45,15 @@ def reclaim_key(context: Context, request: ReclaimKey) -> SigningState:
 
 def open_height(context: Context, request: OpenHeight) -> SigningState:
     keys, height = _ChainKeys(context.replica, context.key(request)), request.height
-    skipping = [key for key in keys.usable if key.skipped_heights.last == height] or [keys.in_use]
-    keys.apply(skipping, lambda key: key.skipped_heights.open(height))
-    return keys.state(needs_second_replica=any(key.skipped_heights.needs_second_opening(height) for key in skipping))
+    unverified = [key for key in keys.usable if key.skipped_heights.is_confirmable]
+    if not unverified or not keys.in_use.skipped_heights.is_plausible(height):
+        why = f"the last vote is at height {keys.in_use.guards.highest_vote.height}"
+        raise OperatorError(
+            f"cannot open height {height}: {why if unverified else 'the guards are skipping no height'}. To allow a "
+            "jump of more than ten million heights, stop the replica first"
+        )
+    keys.apply(unverified, lambda key: key.skipped_heights.open(height))
+    return keys.state(needs_second_replica=any(key.skipped_heights.needs_second_opening for key in unverified))
 
 
 class _ChainKeys:

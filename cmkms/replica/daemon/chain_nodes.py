@@ -17,7 +17,6 @@ from msgspec.structs import replace
 
 from cmkms.common.reports import SignEvent
 from cmkms.config.model import Scheme, ValidatorAddress
-from cmkms.core.guard.observation import ChainObservation
 from cmkms.core.votes.names import ChainId
 from cmkms.keys.identity import Identity
 from cmkms.monitoring.events import ConnectionEvent
@@ -98,6 +97,7 @@ class ChainNodes:
         self._recorders: dict[Chain, _RequestRecorder] = {}
         self._job: asyncio.Task[None] | None = None
         self._former: list[asyncio.Task[None]] = []
+        self._is_serving = False
         self.links: tuple[NodeLink, ...] = ()
         self.why_no_noise: Problem | None = None
         """The reason, if any, why the `noise://` nodes are not being dialed."""
@@ -116,12 +116,9 @@ class ChainNodes:
         return any(status.relay and status.address == address for status in (link.status() for link in self.links))
 
     def _signing_context(self, chain: Chain) -> SigningContext:
-        def observe(node: str, shown: ChainObservation) -> None:
-            chain.observe_votes(node, replace(shown, is_own=True))  # A relay runs on its node's host.
-
         standing = partial(self._rotation.retirement.standing, chain)
         return SigningContext(
-            self._recorders[chain], chain.key, chain.signer, chain.transport.raw_bytes, observe, standing
+            self._recorders[chain], chain.key, chain.signer, chain.transport.raw_bytes, chain.observe_relay, standing
         )
 
     def refusals(self, chain: Chain) -> dict[str, int]:
@@ -184,11 +181,10 @@ class ChainNodes:
     def connection(self, event: ConnectionEvent) -> None:
         """Implement `ConnectionObserver.connection`."""
         self._services.journal.connection(event)
-        if event.state != "dialling":
-            return
-        is_served_here = any(link.is_served for link in self.links)
-        for served in self.served:
-            served.node_disconnected(is_served_here=is_served_here)
+        was_serving, self._is_serving = self._is_serving, any(link.is_served for link in self.links)
+        if was_serving and not self._is_serving:
+            for served in self.served:
+                served.node_disconnected()
 
     @property
     def why_former(self) -> Problem | None:

@@ -7,12 +7,14 @@ these threads or joins them.
 from __future__ import annotations
 
 import asyncio
+import math
 import threading
 import time
 from collections.abc import Callable, Collection, Mapping, Sequence
 from contextlib import suppress
 from typing import Final
 
+from cmkms.core.guard.observation import VoteObservation
 from cmkms.monitoring.on_chain import Block, OnChain
 from cmkms.monitoring.on_chain_polling import IDLE_SECONDS, INACTIVE_SECONDS
 from cmkms.monitoring.times import duration
@@ -28,7 +30,11 @@ from cmkms.replica.ports import RpcListener
 _PAUSE_SECONDS: Final = 0.1
 """Minimum delay between two rounds of requests."""
 _MAX_BACKOFF_SECONDS: Final = 0.8
-"""Cap on the exponential backoff. It is low because a vote waits only 3 s for a sentry unless the chain is halted."""
+"""Cap on the exponential backoff. It is low because a vote waits only 3 s for a sentry."""
+_HALTED_SECONDS: Final = 10.0
+"""How long a vote is held before its queries back off. On a halted chain, it may be held for hours."""
+_WATCH_SECONDS: Final = 0.8
+"""Minimum delay between two queries for the tip. An idle chain asks once a second."""
 _THROTTLED_POLL_SECONDS: Final = 10.0
 """Delay between polls of a rate-limited endpoint, which saves its quota for vote queries."""
 
@@ -65,7 +71,8 @@ class _Worker:
 class PolledNodes:
     """The daemon's `RpcNodes` implementation. `addresses` holds the addresses of all the validator's keys."""
 
-    def __init__(self, key: LoadedKey, addresses: Collection[str]) -> None:
+    def __init__(self, key: LoadedKey, addresses: Collection[str], clock: Callable[[], float]) -> None:
+        self._clock = clock
         self._key = key
         self._addresses = addresses
         nodes = (NodeRpc(url, patience=2 * MAX_PAUSE_SECONDS) for url in key.config.rpc)
@@ -76,11 +83,15 @@ class PolledNodes:
 
     def start(self, listener: RpcListener) -> None:
         for name, node in self._clients.items():
-            self._polled.append(_PolledNode(name, node, self._key, self._addresses, listener))
+            self._polled.append(_PolledNode(name, node, self._key, self._addresses, listener, self._clock))
 
     def ask(self, height: int, /) -> None:
         for node in self._polled:
             node.ask(height)
+
+    def watch(self) -> None:
+        for node in self._polled:
+            node.watch()
 
     def problems(self, *, is_awaited: bool) -> Sequence[Problem]:
         return [problem for node in self._polled if (problem := node.problem(is_awaited=is_awaited))]
@@ -102,8 +113,15 @@ class _PolledNode:
     """Polls one RPC endpoint for one key."""
 
     def __init__(
-        self, name: str, node: NodeRpc, key: LoadedKey, addresses: Collection[str], listener: RpcListener
+        self,
+        name: str,
+        node: NodeRpc,
+        key: LoadedKey,
+        addresses: Collection[str],
+        listener: RpcListener,
+        clock: Callable[[], float],
     ) -> None:
+        self._clock = clock
         self.name: Final = name
         self._node = node
         self._listener = listener
@@ -111,6 +129,7 @@ class _PolledNode:
         self._witness = RpcObserver(node, key.config.id, key.key.address, addresses)
         self._loop = asyncio.get_running_loop()
         self._height = 0
+        self._asked_at = self._height_since = self._watched_at = -math.inf
         self.report: OnChain | None = None
         self.blocks: Mapping[int, Block] = {}
         """The blocks from the last poll, or none if it failed."""
@@ -132,8 +151,18 @@ class _PolledNode:
     def ask(self, height: int) -> None:
         """Query the endpoint for the votes at `height`, or for its latest blocks if `height` is 0."""
         if height:
-            self._height = height
+            now = self._clock()
+            if height != self._height or now > self._asked_at + _WATCH_SECONDS:
+                self._height_since = now
+            self._height, self._asked_at = height, now
         (self._observer if height else self._poller).wake()
+
+    def watch(self) -> None:
+        """Query the endpoint for its tip, unless a vote is doing so or the endpoint needs a rest."""
+        interval = _THROTTLED_POLL_SECONDS if self._node.endpoint.was_throttled else _WATCH_SECONDS
+        if (now := self._clock()) >= max(self._asked_at, self._watched_at) + interval:
+            self._height, self._watched_at = 0, now
+            self._observer.wake()
 
     def end(self) -> None:
         """Stop polling, because the key is no longer being served or is being reopened."""
@@ -155,10 +184,17 @@ class _PolledNode:
             self._survey()
         elif not self._observer.is_stopped:
             self._observer.wanted.clear()
-            for shown in self._witness.show(self._height):
-                self._deliver(self._listener.observe, self.name, shown)
-            self._backoff = min(2 * self._backoff, _MAX_BACKOFF_SECONDS) if self._witness.problem else _PAUSE_SECONDS
-            time.sleep(self._backoff)
+            height = self._height
+            began = resumed = self._clock()
+            for shown in self._witness.show(height) if height else self._witness.show_tip():
+                # Each view of the votes is a new response, but the blocks all come from the first.
+                queried_at = resumed if isinstance(shown, VoteObservation) else began
+                self._deliver(self._listener.observe, self.name, shown, queried_at)
+                resumed = self._clock()
+            if height:
+                is_futile = self._witness.problem or resumed > self._height_since + _HALTED_SECONDS
+                self._backoff = min(2 * self._backoff, _MAX_BACKOFF_SECONDS) if is_futile else _PAUSE_SECONDS
+                time.sleep(self._backoff)
 
     def _survey(self) -> None:
         """Discover the backends behind the endpoint before a vote depends on them. A vote interrupts the survey."""

@@ -12,7 +12,7 @@ from cmkms.common.reports import MissCause, NodeSeen
 from cmkms.monitoring.health import ChainView, Health, evaluate
 from cmkms.monitoring.stalls import Finding
 from cmkms.problems import all_of, text_of
-from cmkms.problems.guards import Silent
+from cmkms.problems.guards import QuorumAwaitsProof, Silent
 from cmkms.replica.chain.chain import Chain
 from cmkms.signing.pending_votes import PendingRequest
 
@@ -74,5 +74,7 @@ def _why_unable(view: ChainView, health: Health, failed_disks: Container[str]) -
         return None
     if view.key:
         return Finding(MissCause.KEY_STORE, str(health.obstacle))
+    if isinstance(view.first, QuorumAwaitsProof):
+        return Finding(MissCause.VERIFICATION, "the guards were waiting for a new block")
     is_disk = sum(part.replica not in failed_disks for part in view.parts) < view.needed
     return Finding(MissCause.DISK if is_disk else MissCause.NO_QUORUM, str(health.obstacle))

@@ -120,7 +120,7 @@ def system_ports(  # noqa: PLR0913 - one argument per collaborator
         if (chain_id := key.config.chain_id) not in addresses:
             addresses[chain_id] = retired_addresses(config.home, chain_id)
         addresses[chain_id].add(key.key.address)
-        return PolledNodes(key, addresses[chain_id])
+        return PolledNodes(key, addresses[chain_id], boottime)
 
     def record_sync(chain_id: ChainId, seconds: float) -> None:
         metrics.guard_fsync(chain_id, seconds)

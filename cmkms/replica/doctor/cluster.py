@@ -19,6 +19,7 @@ from cmkms.nodes.rpc.endpoint import RpcError
 from cmkms.nodes.rpc.validator import ValidatorReader
 from cmkms.nodes.rpc_observer import RpcObserver
 from cmkms.problems.host import (
+    KeyNeeded,
     LoadBalancer,
     NoSentry,
     NoSlashingFigures,
@@ -101,6 +102,7 @@ def diagnose_validators(rpc: str, chains: list[LoadedKey]) -> Iterator[Finding]:
 def diagnose_witnesses(chain: LoadedKey) -> Iterator[Finding]:
     """Query each `rpc` endpoint as a guard does to verify its watermark, and warn about load balancers."""
     sentries, problems, name = [], [], chain.config.chain_id
+    is_needed = False
     addresses = {chain.key.address, *retired_addresses(chain.files.home, name)}
     for node in map(NodeRpc, chain.config.rpc):
         witness = RpcObserver(node, chain.config.id, chain.key.address, addresses)
@@ -108,22 +110,21 @@ def diagnose_witnesses(chain: LoadedKey) -> Iterator[Finding]:
         for _ in witness.survey():
             if time.monotonic() > deadline:
                 break
-        match [*witness.show(MAX_HEIGHT)]:
-            case []:
-                problems.append(text_of(witness.problem))
-            case [observed, *_] if not signs_for(chain.config.id, observed.chain_id):
-                problems.append(f"{node.name} is on chain {node.endpoint.quote(observed.chain_id)}")
-            case [*_, observed] if observed.is_own:
-                pass
-            case [_]:
-                problems.append(
-                    f"{node.name} does not report votes: {str(witness.problem).removeprefix(f'{node.name}: ')}"
-                )
-            case _:
-                sentries.append(node.name)
+        blocks, problem = witness.inspect(MAX_HEIGHT)
+        if blocks is None:
+            problems.append(text_of(problem))
+        elif not signs_for(chain.config.id, blocks.chain_id):
+            problems.append(f"{node.name} is on chain {node.endpoint.quote(blocks.chain_id)}")
+        elif problem and not blocks.is_own:
+            problems.append(f"{node.name} does not report votes: {str(problem).removeprefix(f'{node.name}: ')}")
+        elif not blocks.is_own:
+            sentries.append(node.name)
+        is_needed |= bool(blocks and blocks.needs_key)
         if (count := len(witness.backends.ids)) > 1:
             yield Finding.of("doubt", "rpc", LoadBalancer(node.name, count, witness.backends.has_own_node, name))
     yield _summarize_sentries(name, sentries, problems)
+    if is_needed and (sentries or problems):
+        yield Finding.of("doubt", "rpc", KeyNeeded(name))
 
 
 def _summarize_sentries(name: str, sentries: list[str], problems: list[str]) -> Finding:

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import time
 from collections.abc import Generator
-from contextlib import contextmanager
+from contextlib import closing, contextmanager
 from pathlib import Path
 from shlex import quote
 
@@ -27,6 +27,7 @@ from cmkms.core.guard.activation_marker import (
 from cmkms.core.guard.disk_operations import Disk, LockHeldError
 from cmkms.core.guard.guard import Guard
 from cmkms.core.guard.host import OFFLINE
+from cmkms.core.guard.liveness import LivenessMarker
 from cmkms.core.guard.record_file import GuardBusyError, GuardFile, readable_record
 from cmkms.core.guard.record_format import GuardRecord
 from cmkms.core.guard.roster import Roster, Watermark
@@ -372,7 +373,7 @@ def replace_guard(files: GuardFiles, disk: Disk, plan: Replacement, sign: Sign) 
         if (former := readable_record(files.path)) is not None and former.key_hash == record.key_hash:
             record = record.in_custody(former.custody)  # Replacing a guard does not reclaim its key.
         if not plan.lowers:
-            # The key may have signed past the file or the given height. A reset testnet can sign immediately.
+            # The key may have signed past the file or the given height.
             record = record.unproven()
         write_expected_guard(files, disk, record, roster.link, roster.members)
         released, disabled_file = files.home.released_file(files.key_id), files.home.disabled_file(files.key_id)
@@ -384,6 +385,10 @@ def replace_guard(files: GuardFiles, disk: Disk, plan: Replacement, sign: Sign) 
         disk.make_dir(files.path.parent)
         _keep_a_copy(files.path, disk)
         GuardFile.create(disk, files.path, record, lowers=plan.lowers)
+        if plan.lowers:
+            # The operator has confirmed that nothing is signed on the new chain, so the new guard has lost nothing.
+            with closing(LivenessMarker(record.nonce, record.sequence)) as liveness:
+                liveness.write(record.sequence)
         if disabled_file.exists():
             _set_aside(disk, disabled_file, "replaced")
         return record

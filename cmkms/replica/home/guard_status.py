@@ -7,7 +7,7 @@ from typing import Final
 from cmkms.core.guard.guard import Guard
 from cmkms.core.guard.roster_id import FIRST_ROSTER, NO_ROSTER, RosterId
 from cmkms.core.guard.status import GuardPhase
-from cmkms.core.guard.trust import Inherited, Intact, MaybeRestored, Trust, Unproven, Verified
+from cmkms.core.guard.trust import Intact, MaybeRestored, Trust, Unproven, Verified
 from cmkms.monitoring.status import DisabledStatus, OwnGuardStatus, VerificationStatus
 from cmkms.monitoring.times import rfc3339
 
@@ -21,7 +21,6 @@ _STATES: Final = {
 _TRUST: Final = {
     Verified: "verified",
     Intact: "intact",
-    Inherited: "inherited",
     MaybeRestored: "maybe-restored",
     Unproven: "unproven",
 }

@@ -376,7 +376,7 @@ class RosterChange:
         self.proofs = tuple({proof.roster.number: proof for proof in (*self.proofs, *proofs)}.values())
         try:
             if not (guard.refused or guard.disabled) and newest.has(self._guards.own.member):
-                guard.install(known, self.proofs)
+                guard.install(known, self.proofs, self.approvals.own)
             else:
                 keep_rosters(self._guards.files, self._disk, self.proofs)
         except (DiskError, RosterError) as error:

@@ -75,10 +75,14 @@ class Approvals:
         self._joins: dict[bytes, SignedStatement] = {}
 
     @property
+    def own(self) -> SignedStatement | None:
+        """The local operator's approval. It is never stored, so it was given after this process started."""
+        return self._approvals.get(self._info.identity)
+
+    @property
     def news(self) -> News:
         """This replica's own statements, to send to its peers. Other replicas' statements are never forwarded."""
-        own = self._info.identity
-        approval, joins = self._approvals.get(own), self._joins.get(own)
+        approval, joins = self.own, self._joins.get(self._info.identity)
         return News(self._guards.roster, (approval,) if approval else (), (joins,) if joins else ())
 
     @property

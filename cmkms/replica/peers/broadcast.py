@@ -44,7 +44,7 @@ class StatusBroadcast:
         self._node_view = node_view
         self._send = send
         self._environment = environment
-        self._announcing = False
+        self._announcing = self._has_lost_node = False
         self._broadcast_at = -inf
         self._activations: set[ActivationProgress] = set()
         """The progress that the peers have already received."""
@@ -71,7 +71,16 @@ class StatusBroadcast:
         else:
             environment.call_soon(self._send_announcement)
 
+    def announce_lost_node(self) -> None:
+        """Like `announce`, but include the nodes, because the lost one may be back by the next heartbeat."""
+        self._has_lost_node = True
+        self.announce()
+
     def _send_announcement(self) -> None:
+        if self._has_lost_node:
+            self._has_lost_node = False
+            self.count_nodes()
+            self.send_node_info()
         self._announcing = False
         self._broadcast(self._refreshed_status(), None)
 

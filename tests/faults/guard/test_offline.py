@@ -147,7 +147,13 @@ class TestAllowHeight:
         far = precommit(50_000_000)
         assert accept(files, far) == [Refused(RefusedBecause.CEILING, "height 50000000 is too far ahead of 50")]
         assert allow_height(files, DISK, 50_000_000) == 50_000_000
-        assert accept(files, STORED, far) == [Accepted(advances=False), Accepted(advances=True)]
+        # The stored limit would survive a restore, so it does not confirm that any height is unsigned.
+        repeated, skipped, accepted = accept(files, STORED, precommit(49_999_999), far)
+        assert (repeated, skipped.hrs.height, accepted) == (
+            Accepted(advances=False),
+            49_999_999,
+            Accepted(advances=True),
+        )
 
 
 class TestInspect:

@@ -71,8 +71,8 @@ async def test_skipped_height_is_opened_by_the_command_that_the_refusal_names(re
     await replica.start()
     with pytest.raises(RemoteSignerError, match="`cmkms chain allow-height CHAIN 5`"):
         await node.sign_vote(vote(5))
-    other_height = await replica.invoke("chain", "allow-height", CHAIN, "6", "--confirm", CHAIN)
-    assert (other_height.exit_code, "the guards are skipping height 5" in other_height.stderr) == (2, True)
+    other_height = await replica.invoke("chain", "allow-height", CHAIN, "60000000", "--confirm", CHAIN)
+    assert (other_height.exit_code, "the last vote is at height 1" in other_height.stderr) == (2, True)
     unconfirmed = await replica.invoke("chain", "allow-height", CHAIN, "5")
     assert (unconfirmed.exit_code, "lift the hold on height 5" in unconfirmed.stderr) == (1, True)
 

@@ -36,7 +36,10 @@ async def test_vote_that_the_sentry_shows_is_not_signed_again(replica, node, pro
         assert not await signs(node, vote(HEIGHT))
 
 
-async def test_sentry_on_the_old_chain_is_ignored(replica, node, program):
+async def test_reset_confirms_the_first_vote_although_the_sentry_is_on_the_old_chain(replica, node, program):
     with sentry([KEY.address], has_time=True) as url:
         await reset(replica, node, program, 0, url)
+        if program != NOW:  # That release left nothing that tells its reset from a restore.
+            assert not await signs(node, vote(1))
+            assert (await replica.invoke("chain", "allow-height", CHAIN, "1", "--confirm", CHAIN)).exit_code == 0
         assert await signs(node, vote(1))

@@ -71,6 +71,9 @@ class LedgerRpc:
         if self._ledger is not None and not height:
             self._listener.report("node", self._ledger.report(self._address), ())
 
+    def watch(self):
+        pass
+
     def problems(self, **_):
         return ()
 

@@ -2,6 +2,7 @@
 
 import pytest
 
+from cmkms.core.guard.custody import Holder
 from cmkms.core.guard.observation import ChainObservation
 from cmkms.monitoring.on_chain import OnChain
 from cmkms.replica.chain.on_chain_signatures import CONFIRMING_SECONDS
@@ -59,7 +60,7 @@ class TestChainAdvanced:
         cluster = signed_up_to(tmp_path, 10)
         restart(cluster)
         for process in cluster.running:
-            process.chain.guard.verifier.observe("sentry", ChainObservation(CHAIN, 11, newest=15))
+            process.chain.observe_relay("relay", ChainObservation(CHAIN, 11, newest=15))
         answers, follower = [], cluster.process(cluster.others[0])
         follower.run(lambda: follower.chain.signer.submit(PendingRequest(prevote(11), answers.append, lambda: None)))
         cluster.run(0.3)
@@ -85,7 +86,7 @@ class TestChainHalted:
         assert "cmkms chain allow-height CHAIN 31" in cluster.ask(prevote(31)).answer.description
         cluster.run(0.5)
         assert do(cluster, "known")["skipped"] == 31
-        for wrong in (9, 32, None, "31"):
+        for wrong in (9, 2**40, None, "31"):
             assert not do(cluster, "open", height=wrong)["ok"]
         assert do(cluster, "open", height=31)["ok"]
         cluster.run(0.5)
@@ -202,6 +203,18 @@ class TestFrequentPolls:
             self.observe(cluster.running[0], height)
             cluster.run(0.4)
         assert cluster.running[0].chain.on_chain.signed_elsewhere
+
+    def test_last_replica_to_see_the_conflict_stops_too(self, tmp_path):
+        cluster = signed_up_to(tmp_path, 10, 3)
+        slowest, *others = cluster.running
+        for process in cluster.running:
+            process.host.besieged = True
+        for process in others:
+            process.chain.custody.transfer(Holder.TAKEN)
+        for height in (11, 12):
+            self.observe(slowest, height)
+            cluster.run(2.5)
+        assert slowest.chain.custody.own.holder is Holder.TAKEN
 
     def test_partitioned_replica_does_not_mistake_peers_for_conflicting_signer(self, tmp_path):
         cluster = signed_up_to(tmp_path, 10, 3)

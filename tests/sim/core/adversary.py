@@ -16,7 +16,7 @@ from cmkms.core.errors import CmkmsError
 from cmkms.core.guard.custody import Holder
 from cmkms.core.guard.decide import Accepted
 from cmkms.core.guard.initial_watermark import NEVER_SIGNED
-from cmkms.core.guard.observation import ChainObservation
+from cmkms.core.guard.observation import ChainObservation, VoteObservation
 from cmkms.core.guard.roster import Plan, Roster, Watermark
 from cmkms.core.guard.roster_id import NO_ROSTER, majority
 from cmkms.core.guard.rpc import Accept, Peek
@@ -340,7 +340,8 @@ class Adversary:
         reported = zip(self.some(self.machines.values()), self.some(self.claims[-20:]), strict=False)
         heard = {one.name: ObservedGuard(one.name, one.files.identity, claim) for one, claim in reported}
         machine.host.peer_guards, machine.host.roster = heard, self.random.choice((None, *self.rosters[-3:]))
-        shown = ChainObservation(CHAIN, self.height, self.height - 1, self.now, self.lie(), 0 if self.lie() else None)
-        machine.guard.verifier.observe("node", shown)
+        blocks = ChainObservation(CHAIN, self.height, self.height - 1, self.now, self.lie(), self.lie())
+        for shown in (blocks, VoteObservation((self.height, 0))):
+            machine.guard.verifier.observe("node", shown, self.now)
         self.call(machine, machine.service.peek, Peek(1, 9 * self.lie(), CHAIN))
         self.ask(machine, "tick", is_served=not self.lie())

@@ -211,12 +211,18 @@ def test_restored_guard_ignores_misleading_observations(start, tmp_path, wrong):
     a.clocks = GuardClocks(wall=lambda: NOW - 60 * (wrong == "clock"), monotonic=lambda: 1000.0)
     a.start()
     a.host.node_names = ("silent",)
-    a.guard.verifier.observe("own", ChainObservation(CHAIN, 2, 1, made=NOW - 10, is_own=True))
+    a.guard.tick(is_served=True)
+
+    def show(node, chain, *tips, made):
+        for newest in tips:
+            a.guard.verifier.observe(node, ChainObservation(chain, newest + 1, newest, made, node == "own"), 1000.0)
+
+    show("own", CHAIN, 1, 1, made=NOW - 10)
     if wrong == "chain":
-        a.guard.verifier.observe("silent", ChainObservation("another-1", 2, 1, made=NOW - 10, round=0))
+        show("silent", "another-1", 0, 1, made=NOW + 5)
     if wrong == "question":
         # The request is for a later height on another chain, so the guard refuses it.
-        a.guard.verifier.observe("node", ChainObservation(CHAIN, 9, 8, made=NOW + 5, round=0))
+        show("node", CHAIN, 7, 8, made=NOW + 5)
         asked = Accept(1, 0, CHAIN, KEY_HASH, roster.id, prevote(9, chain="another-1"))
         assert isinstance(a.service.accept(asked).verdict, Refused)
     with pytest.raises(BrokenInvariantError, match="majority of guards has not accepted"):

@@ -16,6 +16,7 @@ LIVES = [("sentry", True), ("sentry", False), ("own", False), ("none", False)]
 ANSWER_SECONDS = 12.0
 """Time allowed for a response, including retries on other connections after the node's 5 s timeout."""
 BLOCK_SECONDS = 0.5
+COMMIT_SECONDS = 4.0
 MOST_OLD_HEIGHTS = 3
 """The maximum number of old heights that a restarted node replays."""
 AWAY_SECONDS = 35.0
@@ -26,9 +27,9 @@ MISSED = {"none": 1, "own": 2, "sentry": 1}
 class Life:
     """A randomized run. With `forgets`, disks are restored and another signer temporarily uses the key."""
 
-    def __init__(self, folder, seed, size, rpc, *, forgets):
+    def __init__(self, folder, seed, size, rpc, *, forgets, threshold=0):
         self.random = Random(seed)
-        self.cluster = Cluster(folder, size, seed=seed)
+        self.cluster = Cluster(folder, size, seed=seed, threshold=threshold)
         self.chain = Chain(self.cluster, rpc, needs_key=not forgets and self.random.random() < 0.3)
         for host in self.cluster.hosts.values():
             host.rpc = partial(ChainRpc, self.chain)
@@ -189,12 +190,21 @@ class Life:
     def block(self):
         """Vote on the next block and return True if both votes were signed.
 
-        If the chain needs this key, a failure moves it to the next round instead of the next height.
+        If the chain needs this key, a failure moves it to the next round instead of the next height. Otherwise the
+        other validators commit the block after `COMMIT_SECONDS`, even if a vote is still being held.
         """
-        votes = [self.ask(vote(self.chain.height, self.round, BLOCK_A)) for vote in (prevote, precommit)]
+        height = self.chain.height
+
+        def commit():
+            if self.chain.height == height:
+                self.chain.go_on()
+
+        if not self.chain.needs_key:
+            self.cluster.events.later(COMMIT_SECONDS, commit)
+        votes = [self.ask(vote(height, self.round, BLOCK_A)) for vote in (prevote, precommit)]
         self.round += 1
         if all(votes) or not self.chain.needs_key:
-            self.chain.go_on()
+            commit()
             self.round = 0
         self.cluster.run(BLOCK_SECONDS)
         return all(votes)

@@ -35,6 +35,12 @@ class Validator:
         self.cluster.run(BLOCK_SECONDS)
         return signed
 
+    def votes_after_new_blocks(self):
+        """Advance by two blocks and vote. One is not enough after a sentry has shown a lost vote."""
+        self.chain.go_on(2)
+        self.cluster.run(1.5)
+        return self.vote()
+
     def sign_blocks(self, count):
         for _ in range(count):
             assert self.vote(), f"height {self.chain.height} was not signed"

@@ -63,7 +63,10 @@ def test_restored_guards_consult_the_sentry_of_a_stalled_chain(tmp_path, size, i
     restore_all_after(validator, lambda: validator.ask(prevote(height, 1)))
 
     assert not validator.ask(prevote(height, 1, BLOCK_B))
-    assert validator.ask(prevote(height, 2, BLOCK_B))
+    assert {process.chain.guard.verifier.verdict.rule.name for process in validator.cluster.running} == {
+        "already-voted"
+    }
+    assert validator.votes_after_new_blocks()
 
 
 def test_sentry_counts_if_the_chain_has_been_halted_since_before_the_reset(tmp_path):
@@ -84,14 +87,14 @@ def test_sentry_counts_if_the_chain_has_been_halted_since_before_the_reset(tmp_p
 
 
 @pytest.mark.parametrize(("size", "threshold"), [(1, 0), (3, 0), (3, 2)])
-def test_sentry_on_the_old_chain_costs_no_vote(tmp_path, size, threshold):
+def test_sentry_on_the_old_chain_costs_no_vote_but_cannot_verify_a_rebooted_guard(tmp_path, size, threshold):
     validator = reset(tmp_path, size, threshold=threshold)
     cluster = validator.cluster
     assert validator.ask(prevote(1))
     cluster.cut_power(*cluster.hosts)
     cluster.start()
     cluster.run(3)
-    assert validator.ask(prevote(2))
+    assert not validator.ask(prevote(2))
 
 
 def test_sentry_on_the_old_chain_is_still_ignored_after_a_membership_change(tmp_path):

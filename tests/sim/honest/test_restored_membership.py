@@ -30,12 +30,11 @@ def forget_a_vote(validator, snapshot):
     cluster.run(3)
 
 
-def assert_signs_only_the_next_height(validator):
+def assert_signs_only_later_heights(validator):
     assert not validator.vote(BLOCK_B)
     validator.chain.trouble = ""
     assert not validator.vote(BLOCK_B)
-    validator.chain.go_on()
-    assert validator.vote()
+    assert validator.votes_after_new_blocks()
 
 
 @KEYS
@@ -53,7 +52,7 @@ def test_restored_guard_stays_unverified_after_catching_up_on_a_change(tmp_path,
     forget_a_vote(validator, snapshot)
 
     assert validator.cluster.process(RESTORED).chain.roster.number == 2
-    assert_signs_only_the_next_height(validator)
+    assert_signs_only_later_heights(validator)
 
 
 def test_guard_restored_to_the_middle_of_its_activation_stays_unverified(tmp_path):
@@ -68,7 +67,7 @@ def test_guard_restored_to_the_middle_of_its_activation_stays_unverified(tmp_pat
     forget_a_vote(validator, snapshot)
 
     assert cluster.process(RESTORED).chain.guard.phase is GuardPhase.ARMED
-    assert_signs_only_the_next_height(validator)
+    assert_signs_only_later_heights(validator)
 
 
 @pytest.mark.parametrize("restarts", [False, True], ids=["at once", "after a restart"])
@@ -93,7 +92,7 @@ def test_starting_point_from_a_restored_guard_is_not_trusted(tmp_path, members, 
     cluster.run(3)
 
     assert cluster.process(ABSENT).chain.roster.number == 2
-    assert_signs_only_the_next_height(validator)
+    assert_signs_only_later_heights(validator)
 
 
 @KEYS

@@ -6,7 +6,6 @@ import pytest
 
 from cmkms.nodes.relay.dispatch import HEDGE_SECONDS, HELD_SECONDS, LONE_REFUSAL_SECONDS
 from cmkms.nodes.relay.listener import MAX_UNKNOWN_CALLERS
-from cmkms.nodes.relay.relay import SILENT_SECONDS
 from judge.wire import ErrorReply, PubKeyReply, PubKeyRequest, decode_reply
 from tests.sim.relay.loop import on
 from tests.sim.relay.world import CHAIN, KEY, LIES, LISTEN, Replica, hold, refuse, sign, simulated
@@ -70,6 +69,27 @@ async def test_hung_replica_is_disconnected_and_can_reconnect(world):
     await asyncio.sleep(1)
     assert len(world.order) == 3
     assert max(await world.node.play(3)) < SIGNED
+
+
+@simulated
+async def test_replicas_stay_connected_after_they_all_held_a_vote(world):
+    await up(world)
+    world.let_all_answer(sign, seconds=3.0)
+    await world.node.ask_vote(2)
+    world.let_all_answer(sign, seconds=0.1)
+    await world.node.play(3)
+    assert not world.log.events["connection closed"]
+
+
+@pytest.mark.parametrize(("answer", "seconds", "refreshes"), [(sign, 0.001, 0), (sign, 0.1, 1), (refuse, 0.001, 1)])
+@simulated
+async def test_node_is_queried_whenever_a_guard_may_be_looking_for_a_new_block(world, answer, seconds, refreshes):
+    await up(world)
+    assert world.chain_state_wanted.is_set(), "the replicas have connected"
+    world.chain_state_wanted.clear()
+    world.let_all_answer(answer, seconds=seconds)
+    await world.node.ask_vote(2)
+    assert world.chain_state_wanted.is_set() == refreshes
 
 
 @pytest.mark.parametrize("lie", LIES)
@@ -145,7 +165,7 @@ async def test_replicas_detect_stopped_and_unresponsive_node(world):
     assert {replica.state for replica in world.replicas} == {"connected"}
     world.node.hangs = True
     world.node.stop()
-    await asyncio.sleep(SILENT_SECONDS + 1)
+    await asyncio.sleep(0.05)
     assert {replica.state for replica in world.replicas} == {"dialling"}
     world.node.start()
     await asyncio.sleep(1)

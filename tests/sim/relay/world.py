@@ -321,15 +321,14 @@ class World:
 
     def start_relay(self):
         relay = Relay(self._config, Identity.from_seed(b"r" * 32), self.log, self.bugs.append)
-        self.monitor = relay.monitor
-        self._successor_ready = asyncio.Event()
-        self._task = on("relay", relay.run(self._successor_ready))
+        self.monitor, self.chain_state_wanted = relay.monitor, relay._chain_state_wanted
+        self._task = on("relay", relay.run())
 
     def hand_over(self):
         """Start a second relay and let the first one hand over to it, as an upgrade does."""
-        self._predecessor, ready = self._task, self._successor_ready
+        self._predecessor = self._task
         self.start_relay()
-        ready.set()
+        self._predecessor.cancel()
 
     def keep_replicas(self, count):
         """Shrink the cluster before it starts."""

@@ -12,7 +12,7 @@ from cmkms.nodes.load_balancers import SAMPLES
 from cmkms.nodes.rpc.client import NodeRpc
 from cmkms.nodes.rpc_observer import RpcObserver
 from tests.support.web_server import web
-from tests.unit.nodes.vote_rpc import OURS, doctor, rpc
+from tests.unit.nodes.vote_rpc import OURS, blocks_in, doctor, rpc, votes_in
 
 VOTED = HRS(100, 0, Step.PRECOMMIT)
 NODES = {
@@ -45,22 +45,21 @@ def observe(order, polls, height=100):
         witness = RpcObserver(NodeRpc(url), "c-1", OURS)
         for _ in witness.survey():
             pass
-        return [observed for _ in range(polls) for observed in witness.show(height)]
+        return [observed for _ in range(polls) for observed in votes_in(witness.show(height))]
 
 
 @pytest.mark.parametrize("order", ["os", "oos", "o" * (SAMPLES - 1) + "s", "o-", "ooo-"])
 def test_address_is_not_treated_as_own_node_if_a_sentry_may_be_behind_it(order):
     with balancer(order) as url:
         witness = RpcObserver(NodeRpc(url), "c-1", OURS)
-        shown = [observed for _ in range(SAMPLES) for observed in witness.show(1)]
+        shown = [observed for _ in range(SAMPLES) for observed in blocks_in(witness.show(1))]
     assert shown
     assert not any(observed.is_own for observed in shown)
 
 
 @pytest.mark.parametrize("order", ["oos", "bs"])
-def test_vote_that_one_backend_shows_is_not_retracted_by_another(order):
-    votes = [observed.voted for observed in observe(order, polls=8)]
-    assert set(votes[votes.index(VOTED) :]) == {VOTED}
+def test_vote_that_only_one_backend_shows_is_reported(order):
+    assert VOTED in [observed.voted for observed in observe(order, polls=8)]
 
 
 def test_votes_are_not_requested_if_that_would_hang_any_backend():
@@ -70,7 +69,7 @@ def test_votes_are_not_requested_if_that_would_hang_any_backend():
 def test_own_node_becomes_a_sentry_when_one_appears_behind_it():
     with balancer("o" * 2 * SAMPLES + "s" * 100) as url:
         witness = RpcObserver(NodeRpc(url), "c-1", OURS)
-        is_own = [[*witness.show(1)][-1].is_own for _ in range(2 * SAMPLES)]
+        is_own = [blocks_in(witness.show(1))[-1].is_own for _ in range(2 * SAMPLES)]
     assert (is_own[0], is_own[-1]) == (True, False)
 
 

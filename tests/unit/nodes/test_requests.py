@@ -178,12 +178,18 @@ class TestPipelined:
 
     async def test_relay_observations_are_processed_while_a_vote_is_pending(self, seat, peer):
         """The vote may be waiting for this very observation."""
-        observed = ChainObservation(CHAIN, 10, 9, is_own=True)
+        observed = ChainObservation(CHAIN, 10, 9, is_own=True, needs_key=False)
         seat.quorum.at_once = False
         await peer.ask(SignVoteRequest(CHAIN, vote()))
         await peer.write(delimited(encode_request(ProductPing("kms-0", pack(observed)))))
         await eventually(lambda: seat.chain_states == [observed])
         assert not await peer.has_answer(0.1)
+
+    async def test_report_that_a_relay_cached_cannot_make_an_old_block_look_new(self, seat, peer):
+        for chain_id in (CHAIN, "other-1", CHAIN):
+            await peer.write(delimited(encode_request(ProductPing("kms-0", pack(ChainObservation(chain_id, 10, 9))))))
+            await peer.answer()
+        assert [state.is_lagging for state in seat.chain_states] == [True, False]
 
     async def test_too_many_queued_requests_close_the_connection(self, seat, peer):
         seat.quorum.at_once = False

@@ -7,10 +7,10 @@ import time
 import pytest
 from msgspec import msgpack, to_builtins
 
-from cmkms.core.guard.observation import ChainObservation
+from cmkms.core.guard.observation import ChainObservation, VoteObservation
 from cmkms.core.votes.hrs import HRS, NEVER, Step
 from cmkms.nodes.rpc_observer import pack, unpack
-from tests.unit.nodes.vote_rpc import OURS, doctor, node, rpc
+from tests.unit.nodes.vote_rpc import OURS, blocks_in, doctor, node, rpc, votes_in
 
 
 def settled(witness, height=100):
@@ -28,7 +28,7 @@ def settled(witness, height=100):
 def test_sentry_shows_the_last_vote_of_this_key(votes, voted):
     with node(votes=votes) as witness:
         reported = settled(witness)
-    assert (reported.round, reported.voted) == (1, voted)
+    assert reported == VoteObservation((100, 1), voted)
 
 
 def as_sei(body):
@@ -40,7 +40,7 @@ def as_sei(body):
 def test_sei_sentry_shows_the_last_vote_of_this_key(votes, voted):
     with node(votes=votes, rewrite=as_sei) as witness:
         reported = settled(witness)
-    assert (reported.round, reported.voted) == (1, voted)
+    assert reported == VoteObservation((100, 1), voted)
 
 
 @pytest.mark.parametrize(
@@ -56,13 +56,13 @@ def test_sei_sentry_shows_the_last_vote_of_this_key(votes, voted):
 )
 def test_sentry_with_unknown_vote_format_counts_as_unresponsive(old, new):
     with node(votes=[(0, 1)], rewrite=lambda body: body.replace(old, new)) as witness:
-        assert settled(witness).round is None
+        assert settled(witness).position is None
         assert re.search("(unknown|unexpected) format", str(witness.problem))
 
 
 def test_vote_of_this_key_counts_even_next_to_one_in_unknown_format():
     with node(votes=[(0, 1)], rewrite=lambda body: body.replace("nil-Vote", "none")) as witness:
-        assert [*witness.show(100)][-1].voted == HRS(100, 0, Step.PREVOTE)
+        assert votes_in(witness.show(100))[0].voted == HRS(100, 0, Step.PREVOTE)
 
 
 def test_proposal_counts_as_a_signature():
@@ -73,7 +73,7 @@ def test_proposal_counts_as_a_signature():
 @pytest.mark.parametrize("where", [{"at": (99, 0)}, {"peers": ()}, {"peers": (98,)}, {"peers": (100, 900, 901)}])
 def test_lagging_or_isolated_node_shows_nothing(where):
     with node(**where) as witness:
-        assert settled(witness).round is None
+        assert settled(witness).position is None
 
 
 @pytest.mark.parametrize(
@@ -87,13 +87,68 @@ def test_lagging_or_isolated_node_shows_nothing(where):
 def test_node_that_cannot_report_votes_is_not_taken_as_reporting_none(how, is_own):
     with node(**how) as witness:
         shown = [*witness.show(100)]
-    assert ({reported.round for reported in shown}, shown[-1].is_own) == ({None}, is_own)
+    assert (votes_in(shown), blocks_in(shown)[-1].is_own) == ([] if is_own else [VoteObservation()], is_own)
 
 
 @pytest.mark.parametrize(("power", "needs_key"), [(9, False), (10, True), (0, False)])
 def test_reports_whether_the_chain_needs_this_key(power, needs_key):
     with node(power=power) as witness:
-        assert next(witness.show(100)).needs_key is needs_key
+        assert witness.inspect(100)[0].needs_key is needs_key
+
+
+class Edits(dict):
+    """Text replacements for a node's responses, which the test changes as it goes."""
+
+    def __call__(self, body):
+        for old, new in self.items():
+            body = body.replace(old, new)
+        return body
+
+
+SYNCING = {'"latest_block_height"': '"catching_up": true, "latest_block_height"'}
+
+
+@pytest.mark.parametrize(("change", "needs_key"), [({'"20"': '"21"'}, False), ({'"total": "2"': '"total": "3"'}, None)])
+def test_voting_power_is_read_once_per_block_from_the_complete_set(change, needs_key):
+    with node(newest=98, power=10, rewrite=(edits := Edits())) as witness:
+        witness.inspect(100)
+        edits |= change
+        assert [observed.needs_key for observed in blocks_in(witness.show(100))] == [True]
+        edits['"98"'] = '"99"'
+        assert witness.inspect(100)[0].needs_key is needs_key
+
+
+@pytest.mark.parametrize("fault", [SYNCING, {'"peers": [': '"peers": [], "former": ['}, {"result": "error"}])
+def test_sentry_that_is_syncing_isolated_or_down_has_not_responded_and_must_settle_again(fault):
+    with node(at=(100, 0), rewrite=(edits := Edits())) as witness:
+        assert settled(witness).position == (100, 0)
+        edits |= fault
+        assert votes_in(witness.show(100)) == [VoteObservation()]
+        edits.clear()
+        assert (votes_in(witness.show(100)), witness.problem) == ([VoteObservation((100, -1))], None)
+
+
+def test_tip_of_a_syncing_node_is_marked_as_lagging():
+    with node(rewrite=Edits(SYNCING)) as witness:
+        assert unpack(pack(witness.show_own_node())).is_lagging
+
+
+def test_vote_is_not_reported_after_the_sentry_has_been_reset():
+    with node(votes=[(0, 1)], rewrite=(edits := Edits())) as witness:
+        assert votes_in(witness.show(100))[-1].voted
+        edits[OURS[:12]] = "CD" * 6
+        assert not votes_in(witness.show(100))[-1].voted
+
+
+def test_vote_above_the_requested_height_is_not_reported():
+    with node(at=(900, 0), votes=[(0, 1)]) as witness:
+        assert not votes_in(witness.show(100))[-1].voted
+
+
+@pytest.mark.parametrize(("how", "codes"), [({}, ["key-needed"]), ({"own": True}, ["no-sentry"]), ({"power": 9}, [])])
+def test_doctor_names_the_exception_that_applies(how, codes, tmp_path):
+    with rpc(**{"power": 10} | how) as url:
+        assert [finding.code for finding in doctor(url, tmp_path) if finding.kind == "doubt"] == codes
 
 
 @pytest.mark.parametrize(
@@ -119,27 +174,31 @@ def test_block_time_comes_from_the_previous_commit():
     assert time.time() - 20 < reported.made < time.time() - 5
 
 
+def test_tip_is_dated_without_a_request():
+    with node() as witness:
+        (observed,) = witness.show_tip()
+    assert (observed.height, observed.dated, observed.made is None) == (100, 99, False)
+    assert witness.show_own_node() is None
+
+
 @pytest.mark.parametrize(
-    ("signers", "height", "expected"),
+    "fault",
     [
-        pytest.param([OURS, "CD" * 20], 100, True, id="present"),
-        pytest.param([OURS.lower()], 100, True, id="lower case"),
-        pytest.param(["CD" * 20], 100, False, id="absent"),
-        pytest.param(["CD" * 20, "cosmosvalcons1"], 100, None, id="unknown address format"),
-        pytest.param([], 100, None, id="no signatures"),
-        pytest.param(["CD" * 20], 105, None, id="commit of another height"),
+        pytest.param({'"99"': '"100"'}, id="commit of another height"),
+        pytest.param({"signed_header": "pruned"}, id="no commit"),
+        pytest.param({"timestamp": "time"}, id="no timestamps"),
+        pytest.param({'"block_id_flag": 2': '"block_id_flag": 1'}, id="no signatures"),
     ],
 )
-def test_key_is_absent_from_a_commit_only_if_every_signer_is_identified(signers, height, expected):
-    def rewrite(body):
-        reply = json.loads(body)
-        if "signed_header" in reply["result"]:
-            signatures = [{"block_id_flag": 2, "validator_address": signer} for signer in signers]
-            reply["result"]["signed_header"]["commit"] = {"height": str(height), "signatures": signatures}
-        return json.dumps(reply)
+def test_committed_height_is_reported_even_if_it_cannot_be_dated(fault):
+    with node(newest=100, rewrite=Edits(fault)) as witness:
+        assert [*witness.show(100)] == [ChainObservation("c-1", 100, 100)]
 
-    with node(newest=105, rewrite=rewrite) as witness:
-        assert [shown.is_in_commit for shown in witness.show(100)] == [None, expected]
+
+@pytest.mark.parametrize(("newest", "is_usable"), [(0, True), (99, False)])
+def test_endpoint_must_show_its_latest_commit_if_there_is_one(newest, is_usable):
+    with node(newest=newest, rewrite=Edits(signed_header="forbidden")) as witness:
+        assert (witness.inspect(100)[1] is None) is is_usable
 
 
 @pytest.mark.parametrize("made", [None, 1e9])
@@ -152,8 +211,9 @@ def test_relay_observation_keeps_the_encoding_of_earlier_releases(made):
 
 def test_wrong_chain_reports_only_its_chain_id_and_stopped_node_nothing():
     with node(network="other-1") as witness:
-        assert [(reported.chain_id, reported.round) for reported in witness.show(100)] == [("other-1", None)]
-    assert [*witness.show(100)] == []
+        blocks, votes = witness.show(100)
+    assert (blocks.chain_id, votes) == ("other-1", VoteObservation())
+    assert [*witness.show(100)] == [VoteObservation()]
 
 
 @pytest.mark.parametrize("data", [b"", b"\x93", pack(ChainObservation("c-1", 5))[:-1], b"x" * 1024])

@@ -8,6 +8,7 @@ from types import SimpleNamespace
 from urllib.parse import parse_qs, urlsplit
 
 from cmkms.config.home import Home
+from cmkms.core.guard.observation import ChainObservation, VoteObservation
 from cmkms.nodes.rpc.client import NodeRpc
 from cmkms.nodes.rpc_observer import RpcObserver
 from cmkms.replica.doctor.cluster import diagnose_witnesses
@@ -48,7 +49,7 @@ def rpc(
         made = rfc3339(time.time() - (newest - height))
         signatures = [{"validator_address": one, "block_id_flag": 2, "timestamp": made} for one in OTHERS]
         signatures.append({"validator_address": "", "block_id_flag": 1, "timestamp": "0001-01-01T00:00:00Z"})
-        return {"signed_header": {"commit": {"signatures": signatures}}}
+        return {"signed_header": {"commit": {"height": str(height), "signatures": signatures}}}
 
     def consensus():
         rounds = [
@@ -93,6 +94,14 @@ def rpc(
 def node(**how):
     with rpc(**how) as url:
         yield RpcObserver(NodeRpc(url), "c-1", OURS)
+
+
+def blocks_in(shown):
+    return [observed for observed in shown if isinstance(observed, ChainObservation)]
+
+
+def votes_in(shown):
+    return [observed for observed in shown if isinstance(observed, VoteObservation)]
 
 
 def doctor(url, home):

@@ -79,7 +79,7 @@ class IsolatedReplica:
             liveness=LivenessMarker,
             keys=SimpleNamespace(stored={}),
             network=lambda _setup: network,
-            rpc=lambda key: PolledNodes(key, ()),
+            rpc=lambda key: PolledNodes(key, (), lambda: clock.now),
             nodes=NodeConnections(config, History(config.home.history_file)),
             supervisor=SimpleNamespace(save_peers=None, note=None),
             metrics=FakeMetrics(),

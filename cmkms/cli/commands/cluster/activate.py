@@ -286,7 +286,7 @@ def _starting_point(given: _Options, history: KeyHistory) -> StartingPoint:
     halts = f"The chain cannot make progress without this validator and is waiting for it at height {asked}"
     if asked > hrs.height:
         if _sentries_are_there(chain, history):
-            return point  # The sentries let the guards verify that nothing was signed at this height.
+            return point  # The guards sign this height unless a sentry objects.
         why = (
             f"{halts}, so signing will start there. If another signer has signed at that height, the validator "
             "will double-sign"
@@ -330,9 +330,11 @@ def _sentries_are_there(chain: ChainConfig, history: KeyHistory) -> bool:
     """
     address = address_of(bytes.fromhex(history.pub_key))
     height = max(history.requested_height, history.latest_block + 1)
-    answers = [[*RpcObserver(NodeRpc(url), history.key_id, address).show(height)] for url in chain.rpc]
-    sentries = [observed for observed in answers if not (observed and observed[-1].is_own)]
-    return bool(sentries) and all(len(observed) > 1 and observed[-1].newest == height - 1 for observed in sentries)
+    views = [RpcObserver(NodeRpc(url), history.key_id, address).inspect(height) for url in chain.rpc]
+    sentries = [(blocks, problem) for blocks, problem in views if blocks is None or not blocks.is_own]
+    return bool(sentries) and all(
+        blocks and not problem and blocks.newest == height - 1 for blocks, problem in sentries
+    )
 
 
 # -------------------------------------------------------------------------------------------- operator confirmation
@@ -499,7 +501,7 @@ def _requested_height(history: KeyHistory, point: StartingPoint, confirm: str | 
 
 def _resume_active_chain(replica: ReplicaClient, history: KeyHistory, given: _Options, deadline: Deadline) -> None:
     """Raise the guards if another signer has used the key, or unblock a height that was skipped."""
-    if history.is_exported:
+    if is_reclaim := history.is_exported:
         history = _reclaim_key(replica, history, deadline, given.confirm)
     state = None
     if given.source:
@@ -511,7 +513,8 @@ def _resume_active_chain(replica: ReplicaClient, history: KeyHistory, given: _Op
             "another signer has used the key since, pass its state with --from"
         )
     if state is None or state.hrs <= last:
-        if history.skipped_height and above is None:
+        # Confirming a reclaim says nothing about the heights that the other signer has signed.
+        if history.skipped_height and above is None and not is_reclaim:
             _warn_about_rpc([history])
             narrower = f"`cmkms chain allow-height {quote(chain)} {history.skipped_height}`"
             notice = f"chain {chain} is already active, so this does the same as {narrower}"
@@ -580,5 +583,5 @@ def _reclaim_key(replica: ReplicaClient, history: KeyHistory, deadline: Deadline
         return now
 
     history = deadline.wait_for(reclaimed)
-    typer.echo(f"{', '.join(history.signers)} will resume signing, skipping the first height that the node requests")
+    typer.echo(f"{', '.join(history.signers)} will resume signing after the next block")
     return history

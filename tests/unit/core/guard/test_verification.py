@@ -1,96 +1,52 @@
-"""Guard verification: which row of the table decides a vote, and how each event changes a guard's trust."""
+"""Guard verification: which row of the table decides a vote."""
 
-import ast
 import re
-from pathlib import Path
-from typing import get_args
 
 import pytest
 from msgspec.structs import replace
 
-import cmkms
-from cmkms.core.guard.observation import ChainObservation
-from cmkms.core.guard.trust import Inherited, Inquiry, Intact, MaybeRestored, Trust, Unproven, Verified
-from cmkms.core.guard.trust_transitions import (
-    Activated,
-    Bound,
-    CaughtUp,
-    Confirmed,
-    Event,
-    HandedOver,
-    NodeLost,
-    Observed,
-    Repeated,
-    Requested,
-    RosterInstalled,
-    SignedElsewhere,
-    Started,
-    WatermarkLowered,
-    advance,
-)
-from cmkms.core.guard.verdict import Verdict
-from cmkms.core.guard.verification_rules import PATIENCE_SECONDS, RULES
-from cmkms.core.guard.vote_case import BRIEF_SECONDS, LocalKnowledge
+from cmkms.core.guard.decide import Blocked, RefusedBecause
+from cmkms.core.guard.observation import VoteObservation
+from cmkms.core.guard.roster import Watermark
+from cmkms.core.guard.trust import Intact, MaybeRestored, Unproven, Verified
+from cmkms.core.guard.trust_transitions import Confirmed, Interrupted, WatermarkLowered
+from cmkms.core.guard.verdict import Outcome
+from cmkms.core.guard.verification_rules import RULES
 from cmkms.core.guard.watermark_reset import WatermarkReset
-from cmkms.core.votes.hrs import NEVER
-from tests.support.guard_records import CHAIN, NOW, hrs, precommit, record
+from cmkms.core.votes.hrs import NEVER, end_of
+from tests.support.guard_records import NOW, hrs
+from tests.support.markdown import repository
+from tests.unit.core.guard.verifier_scene import (
+    ASKED,
+    BEHIND,
+    COMMITTED,
+    GAP,
+    LAST,
+    NEXT,
+    NO_VOTE,
+    OWN,
+    SILENT,
+    VOTE,
+    Scene,
+    sentry,
+    tip,
+)
 
-GAP, LAST, ASKED, NEXT = hrs(5, 0, 3), hrs(7, 0, 3), hrs(8, 1, 2), hrs(9, 0, 2)
-MINUTE, DAY = 60.0, 86400.0
-PACKAGE = Path(cmkms.__file__).parent
-
-
-def node(**more):
-    return replace(ChainObservation(CHAIN, 8, 7, made=NOW - 1.0, newest_at=NOW - 1.0), **more)
-
-
-OWN, BEHIND, NO_VOTE, VOTE = node(is_own=True), node(newest=3, made=None), node(round=1), node(round=1, voted=ASKED)
-COMMITTED = node(newest=8)
-MISSED = node(newest=8, is_in_commit=False)
-
-
-class Scene:
-    """A guard that last voted at `mark`, and became unverified `away` seconds later. A node of None is silent."""
-
-    def __init__(self, kind, *nodes, mark=LAST, away=MINUTE, **known):
-        self.now = NOW + away
-        self.trust = kind((), Inquiry(self.now, self.now))
-        held = record(mark, precommit(mark.height) if mark.height else None)
-        self.known = LocalKnowledge(held, self.now, tuple(map(str, range(len(nodes)))), **known)
-        self.show(*nodes)
-
-    def then(self, *events):
-        for event in events:
-            self.trust = advance(self.trust, event, self.now)
-        return self
-
-    def show(self, *nodes):
-        return self.then(*(Observed(str(name), shown) for name, shown in enumerate(nodes) if shown))
-
-    def ask(self, asked=ASKED, *, after=0.0):
-        """Request a vote `after` seconds from now, and return the name of the rule that decides it."""
-        self.now += after
-        return self.then(Requested(asked, replace(self.known, wall=self.now))).trust.verdict.rule.name
-
-    def ask_patiently(self, asked=ASKED):
-        self.ask(asked)
-        return self.ask(asked, after=PATIENCE_SECONDS)
-
-
+NEEDED = sentry(needs_key=True)
+MAY_HAVE_LOST_VOTES = pytest.mark.parametrize("kind", [MaybeRestored, Unproven])
 EXAMPLES = {
     "already-voted": lambda: Scene(Intact, NO_VOTE, VOTE).ask(),
-    "new-block": lambda: Scene(Unproven, node(made=NOW + MINUTE + 1), mark=GAP).ask(after=2),
-    "brief-interruption": lambda: Scene(Intact, MISSED, away=2).ask(),
-    "awaiting-commit": lambda: Scene(Intact, COMMITTED, away=2).ask(),
-    "already-committed": lambda: Scene(Intact, MISSED).ask(),
+    "new-block": lambda: Scene(Unproven, NO_VOTE, SILENT, mark=GAP).block().ask(NEXT),
+    "already-committed": lambda: Scene(Intact, NO_VOTE, COMMITTED).ask(),
     "awaiting-sentry": lambda: Scene(Intact, OWN, NO_VOTE, BEHIND).ask(),
-    "no-vote": lambda: Scene(MaybeRestored, OWN, NO_VOTE, mark=GAP).ask(),
-    "confirmed": lambda: Scene(MaybeRestored, None, mark=GAP).then(Confirmed(8)).ask_patiently(),
-    "next-height": lambda: Scene(Intact, None).ask_patiently(),
-    "sentry-needed": lambda: Scene(MaybeRestored, None).ask_patiently(),
+    "confirmed": lambda: Scene(MaybeRestored, SILENT, mark=GAP).then(Confirmed(8)).ask_patiently(),
+    "no-vote": lambda: Scene(Intact, OWN, NO_VOTE, mark=GAP).ask(),
+    "key-needed": lambda: Scene(Unproven, NEEDED, mark=GAP).ask(),
+    "awaiting-proof": lambda: Scene(MaybeRestored, NO_VOTE).ask(),
+    "no-proof": lambda: Scene(MaybeRestored, SILENT).ask_patiently(),
+    "next-height": lambda: Scene(Intact, SILENT).ask_patiently(),
     "after-skip": lambda: (scene := Scene(MaybeRestored, mark=GAP)).ask() and scene.ask(NEXT),
-    "node-may-lag": lambda: (scene := Scene(MaybeRestored, None)).ask_patiently() and scene.ask(NEXT),
-    "skip-one-height": lambda: Scene(MaybeRestored, OWN, mark=GAP).ask(),
+    "skip-one-height": lambda: Scene(MaybeRestored, OWN, mark=GAP).ask_patiently(),
 }
 
 
@@ -100,189 +56,276 @@ class TestTable:
         assert EXAMPLES[name]() == name
 
     def test_safety_page_lists_the_rows_in_order(self):
-        page = (PACKAGE.parent / "docs/SAFETY.md").read_text()
-        rows = re.findall(r"^\| `([a-z-]+)` \| (.+) \| (Verify|Accept|Wait|Skip) \|$", page, re.MULTILINE)
+        page = (repository() / "docs/SAFETY.md").read_text()
+        rows = re.findall(r"^\| `([a-z-]+)` \| (.+) \| (Verify|Wait|Skip) \|$", page, re.MULTILINE)
         assert rows == [(rule.name, rule.reason.capitalize(), rule.outcome.value.capitalize()) for rule in RULES]
 
-    @pytest.mark.parametrize("silent", [None, BEHIND, node(round=0), node(round=1, chain_id="other-1")])
-    def test_vote_waits_for_every_sentry(self, silent):
-        assert Scene(MaybeRestored, OWN, NO_VOTE, silent).then(Confirmed(8)).ask() == "awaiting-sentry"
+    def test_outcome_determines_the_response(self):
+        assert Scene(Intact, NO_VOTE).check() is None
+        assert Scene(Intact, SILENT).check().because is RefusedBecause.NOT_READY
+        assert Scene(Intact, VOTE).check() == Blocked(end_of(8))
 
-    def test_vote_counts_after_the_sentry_has_lost_it(self):
-        scene = Scene(Intact, VOTE)
-        assert scene.ask() == scene.show(NO_VOTE).ask() == scene.show(BEHIND).ask_patiently() == "already-voted"
+    def test_each_decision_is_logged_once_and_announced(self):
+        scene = Scene(MaybeRestored, mark=GAP)
+        for asked in (ASKED, hrs(8, 1, 3), NEXT, hrs(10, 0, 2)):
+            scene.check(asked)
+        assert scene.logged == [(8, "skip-one-height"), (9, "after-skip")]
+        assert (scene.queries, scene.announcements) == ([8, 8, 9], 3)
 
-    def test_operator_cannot_override_a_vote_on_the_chain(self):
-        assert Scene(MaybeRestored, None, VOTE).then(Confirmed(8)).ask_patiently() == "already-voted"
 
-    def test_earlier_vote_at_the_same_height_does_not_block_a_later_one(self):
-        assert Scene(MaybeRestored, node(round=1, voted=hrs(8, 0, 3))).ask() == "no-vote"
+class TestWithoutProof:
+    @MAY_HAVE_LOST_VOTES
+    @pytest.mark.parametrize("node", [SILENT, BEHIND, NO_VOTE, COMMITTED])
+    def test_neither_time_nor_skipped_heights_verify(self, kind, node):
+        scene = Scene(kind, OWN, node)
+        for height in range(7, 12):
+            scene.check(hrs(height, 0, 2))
+            scene.wait(100).check(hrs(height, 0, 2))
+        assert scene.kind is kind
 
-    def test_block_from_the_future_is_not_new(self):
-        assert Scene(MaybeRestored, node(is_own=True, made=NOW + DAY), mark=GAP).ask(after=2) == "skip-one-height"
+    @pytest.mark.parametrize("round_", [-1, 0, 1])
+    def test_vote_is_held_only_while_a_sentry_is_at_its_height(self, round_):
+        scene = Scene(MaybeRestored, sentry(8, round_), SILENT)
+        assert scene.ask_patiently() == "awaiting-proof"
+        assert scene.show([VoteObservation()]).ask() == "no-proof"
+
+    def test_hold_that_made_the_node_reconnect_is_not_repeated_at_later_heights(self):
+        scene = Scene(MaybeRestored, NO_VOTE)
+        assert scene.ask() == scene.reconnect().show(NO_VOTE).ask() == "awaiting-proof"
+        assert scene.reconnect().show(sentry(9)).ask(NEXT) == "no-proof"
+
+    def test_refusal_does_not_prevent_a_later_hold(self):
+        scene = Scene(MaybeRestored, COMMITTED)
+        scene.ask()
+        assert scene.reconnect().show(sentry(9)).ask(NEXT) == "awaiting-proof"
 
     @pytest.mark.parametrize(
         ("kind", "mark", "repeated", "expected"),
         [
             (MaybeRestored, LAST, None, "next-height"),
             (MaybeRestored, NEVER, None, "next-height"),
+            (MaybeRestored, hrs(6, 0, 3), None, "skip-one-height"),
+            (Unproven, hrs(8, 0, 3), None, "next-height"),
             (Unproven, LAST, None, "skip-one-height"),
-            (Unproven, LAST, 7, "next-height"),
-            (Unproven, LAST, 5, "skip-one-height"),
+            (Unproven, LAST, LAST, "next-height"),
+            (Unproven, LAST, GAP, "skip-one-height"),
         ],
     )
-    def test_without_a_sentry_only_the_height_after_the_last_vote_is_accepted(self, kind, mark, repeated, expected):
-        assert Scene(kind, OWN, mark=mark).then(*([Repeated(repeated)] if repeated else [])).ask() == expected
+    def test_without_a_sentry_the_guard_continues_from_its_record(self, kind, mark, repeated, expected):
+        scene = Scene(kind, OWN, mark=mark)
+        assert repeated is None or scene.check(repeated) is None
+        assert (scene.kind, scene.ask()) == (kind, expected)
+
+    @pytest.mark.parametrize(
+        ("nodes", "expected"),
+        [
+            pytest.param((NEEDED, NEEDED, OWN), "key-needed", id="all sentries agree"),
+            pytest.param((NEEDED, SILENT), "awaiting-proof", id="one is silent"),
+            pytest.param((NEEDED, NO_VOTE), "awaiting-proof", id="one does not know the voting power"),
+            pytest.param((NEEDED, sentry(voted=ASKED, needs_key=True)), "already-voted", id="one objects"),
+            pytest.param(([tip(needs_key=True)], OWN), "awaiting-proof", id="none shows the votes"),
+            pytest.param(([tip(needs_key=True)], [tip(needs_key=False)]), "no-proof", id="the nodes disagree"),
+        ],
+    )
+    def test_needed_key_signs_only_once_every_sentry_has_responded(self, nodes, expected):
+        assert Scene(MaybeRestored, *nodes).ask_patiently() == expected
+
+    def test_needed_key_keeps_holding_after_the_node_reconnects(self):
+        assert Scene(MaybeRestored, NEEDED).reconnect().ask_patiently() == "awaiting-proof"
 
 
-class TestUnknownVote:
-    """A sentry showed the key's vote at height 8, and then a new block."""
+class TestNewBlock:
+    @pytest.mark.parametrize(
+        "block",
+        [
+            pytest.param({"made": NOW}, id="dated at the interruption"),
+            pytest.param({"made": None}, id="undated"),
+            pytest.param({"newest": 7}, id="the tip has not advanced"),
+            pytest.param({"height": 8}, id="the date is that of an earlier block"),
+            pytest.param({"node": "1"}, id="a node's first response"),
+            pytest.param({"is_lagging": True}, id="the node is syncing"),
+            pytest.param({"chain_id": "other-1"}, id="another chain"),
+        ],
+    )
+    def test_both_a_higher_tip_and_a_later_date_are_required(self, block):
+        assert Scene(MaybeRestored, NO_VOTE).block(**block).ask_patiently(NEXT) == "no-proof"
+
+    def test_it_covers_only_later_heights(self):
+        assert Scene(MaybeRestored, NO_VOTE).block().ask() == "already-committed"
+
+    def test_lowest_new_block_counts_even_if_the_chain_has_moved_on(self):
+        assert Scene(MaybeRestored, NO_VOTE).block(20).block(20, height=9).block(21).ask(NEXT) == "new-block"
+
+    def test_own_node_can_show_it_through_the_relay(self):
+        scene = Scene(MaybeRestored, SILENT).block(7, "relay", is_own=True).block(8, "relay", is_own=True)
+        assert scene.ask(NEXT) == "new-block"
+
+    def test_clock_that_is_behind_does_not_hide_it(self):
+        assert Scene(MaybeRestored, NO_VOTE).block(made=NOW + 3600).ask(NEXT) == "new-block"
+
+    def test_current_node_exposes_an_old_block_that_a_lagging_one_presents_as_new(self):
+        scene = Scene(MaybeRestored, NO_VOTE, [tip(8, made=NOW + 3600)]).block(made=NOW + 3600)
+        assert scene.ask_patiently(NEXT) == "no-proof"
+
+    @pytest.mark.parametrize(("before", "lower"), [(NOW + 3600, NOW + 3600), (NOW - 1, NOW - 1)])
+    def test_tip_that_falls_and_recovers_has_not_advanced(self, before, lower):
+        scene = Scene(MaybeRestored, [tip(8, made=before)]).block(7, made=lower).block(8)
+        assert scene.ask_patiently(NEXT) == "no-proof"
+
+    def test_node_on_an_old_chain_does_not_hide_it(self):
+        assert Scene(MaybeRestored, NO_VOTE, [tip(900)]).block().ask(NEXT) == "new-block"
+
+    def test_node_that_follows_a_reset_can_show_it(self):
+        assert Scene(MaybeRestored, [tip(900)]).block(7).block(8).ask(NEXT) == "new-block"
+
+    def test_interruption_voids_it_and_the_first_tip(self):
+        scene = Scene(MaybeRestored, NO_VOTE).block().then(Interrupted())
+        assert scene.block().ask_patiently(NEXT) == "no-proof"
+
+    def test_block_from_before_the_node_connected_is_not_new(self):
+        assert Scene(MaybeRestored, NO_VOTE, has_node=False).block().ask_patiently(NEXT) == "no-proof"
+
+    def test_response_to_a_query_from_before_the_interruption_is_ignored(self):
+        assert Scene(MaybeRestored, SILENT).show(NO_VOTE, age=1).block().ask_patiently(NEXT) == "no-proof"
+        assert Scene(Intact, SILENT).show(NO_VOTE, age=1).ask() == "awaiting-sentry"
+
+    def test_nodes_are_watched_from_the_connection_until_there_is_one(self):
+        scene = Scene(MaybeRestored, SILENT, has_node=False)
+        assert not scene.verifier.awaits_block
+        assert scene.tick().show(NO_VOTE).verifier.awaits_block
+        assert not scene.block().verifier.awaits_block
+        assert (scene.check(NEXT), scene.verifier.awaits_block) == (None, False)
+
+
+class TestConfirmation:
+    @MAY_HAVE_LOST_VOTES
+    @pytest.mark.parametrize(("height", "expected"), [(7, "confirmed"), (8, "confirmed"), (9, "awaiting-proof")])
+    def test_it_covers_its_height_and_all_later_ones(self, kind, height, expected):
+        assert Scene(kind, NO_VOTE).then(Confirmed(height)).ask() == expected
+
+    @pytest.mark.parametrize(("node", "expected"), [(VOTE, "already-voted"), (COMMITTED, "already-committed")])
+    def test_it_does_not_override_an_objection(self, node, expected):
+        assert Scene(MaybeRestored, SILENT, node).then(Confirmed(8)).ask_patiently() == expected
+
+    @pytest.mark.parametrize("interrupt", [Scene.reconnect, lambda scene: scene.then(Interrupted())])
+    def test_next_interruption_voids_it(self, interrupt):
+        assert interrupt(Scene(MaybeRestored, SILENT).then(Confirmed(8))).ask_patiently() == "no-proof"
+
+    def test_it_can_be_given_while_the_node_is_stopped(self):
+        scene = Scene(MaybeRestored, SILENT).tick(is_served=False).then(Confirmed(8))
+        assert scene.wait(60).tick(is_served=False).tick().ask_patiently() == "confirmed"
+
+    def test_guard_that_needs_no_proof_signs_the_confirmed_height_after_a_node_restart(self):
+        assert Scene(Unproven, mark=GAP).then(Confirmed(8)).reconnect().ask() == "next-height"
+
+    def test_stored_height_limit_is_not_a_confirmation(self):
+        scene = Scene(MaybeRestored, NO_VOTE)
+        scene.record = replace(scene.record, allowed_height=8)
+        assert scene.ask() == "awaiting-proof"
+
+    @pytest.mark.parametrize(
+        ("kind", "lowered", "mark", "expected"),
+        [
+            (Intact, True, end_of(3), "confirmed"),
+            (MaybeRestored, True, end_of(3), "no-proof"),
+            (Intact, True, GAP, "skip-one-height"),
+            (Intact, False, end_of(3), "skip-one-height"),
+        ],
+    )
+    def test_reset_counts_as_one_until_the_first_vote_or_a_reboot(self, kind, lowered, mark, expected):
+        scene = Scene(kind, SILENT, mark=mark)
+        scene.roster = replace(scene.roster, lowered=lowered, begins=Watermark(end_of(3)))
+        assert scene.reconnect().ask_patiently() == expected
+
+
+class TestObjections:
+    def test_vote_counts_after_the_sentry_has_lost_it(self):
+        scene = Scene(Intact, VOTE).show(sentry(voted=hrs(8, 0, 2))).reconnect().show(NO_VOTE)
+        assert scene.ask() == "already-voted"
+
+    def test_vote_does_not_outlive_a_reset(self):
+        assert Scene(Intact, VOTE).then(WatermarkLowered()).show(NO_VOTE).ask() == "no-vote"
+
+    def test_earlier_vote_at_the_same_height_does_not_block_a_later_one(self):
+        assert Scene(Intact, sentry(voted=hrs(8, 0, 3))).ask() == "no-vote"
 
     @pytest.mark.parametrize(
         ("kind", "reached", "expected"),
-        [
-            (Intact, None, "awaiting-sentry"),
-            (Intact, ASKED, "new-block"),
-            (MaybeRestored, ASKED, "awaiting-sentry"),
-        ],
+        [(Intact, LAST, "awaiting-sentry"), (Intact, ASKED, "new-block"), (MaybeRestored, ASKED, "awaiting-sentry")],
     )
-    def test_only_a_vote_that_the_cluster_cast_leaves_new_blocks_their_force(self, kind, reached, expected):
-        scene = Scene(kind, VOTE, reached=reached)
-        assert scene.ask() == "already-voted"
-        assert scene.show(node(height=9, newest=8, made=scene.now + 1)).ask(NEXT, after=2) == expected
+    def test_new_block_proves_nothing_right_after_an_unknown_vote(self, kind, reached, expected):
+        assert Scene(kind, VOTE).peer("b", reached).block().ask(NEXT) == expected
 
     def test_suspicion_ends_a_block_later(self):
-        scene = Scene(MaybeRestored, VOTE)
-        scene.ask()
-        assert scene.show(node(height=10, newest=9, made=scene.now + 1)).ask(hrs(10, 0, 2), after=2) == "new-block"
-
-
-class TestBriefInterruption:
-    @pytest.mark.parametrize("kind", [Intact, Inherited])
-    def test_committed_height_is_signed(self, kind):
-        assert Scene(kind, OWN, MISSED, away=BRIEF_SECONDS).ask() == "brief-interruption"
-
-    @pytest.mark.parametrize(
-        "scene",
-        [
-            pytest.param(Scene(MaybeRestored, MISSED, away=2), id="no liveness marker"),
-            pytest.param(Scene(Unproven, MISSED, away=2), id="after a reclaim"),
-            pytest.param(Scene(Intact, MISSED, away=BRIEF_SECONDS + 1), id="too long by the guard's clock"),
-            pytest.param(Scene(Intact, replace(MISSED, newest_at=NOW + MINUTE), away=2), id="too long by the chain's"),
-            pytest.param(Scene(Intact, replace(MISSED, newest_at=None), away=2), id="unknown block time"),
-            pytest.param(Scene(Intact, MISSED, mark=GAP, away=2), id="the node has passed a height"),
-            pytest.param(Scene(Intact, MISSED, node(newest=8, is_in_commit=True), away=2), id="the key is in it"),
-        ],
-    )
-    def test_committed_height_is_otherwise_skipped(self, scene):
-        assert scene.ask() == "already-committed"
-
-    def test_later_height_still_needs_evidence(self):
-        scene = Scene(Intact, MISSED, away=2)
-        scene.ask()
-        assert scene.show(node(height=9, newest=8, round=0, voted=NEXT)).ask(NEXT) == "already-voted"
-
-    def test_unknown_commit_is_awaited_only_briefly(self):
-        assert Scene(Intact, COMMITTED, away=2).ask_patiently() == "already-committed"
-
-    def test_commit_of_an_earlier_height_proves_nothing(self):
-        assert Scene(Intact, replace(MISSED, height=7), away=2).ask() == "awaiting-commit"
+        assert Scene(MaybeRestored, VOTE).block().ask(hrs(10, 0, 2)) == "new-block"
 
 
 class TestSilentSentry:
-    def test_wait_is_twice_the_absence(self):
-        scene = Scene(MaybeRestored, None)
-        scene.ask()
-        assert [scene.ask(after=2 * MINUTE - 1), scene.ask(after=1)] == ["sentry-needed", "node-may-lag"]
+    @pytest.mark.parametrize("silent", [SILENT, BEHIND, sentry(8, 0), [tip(is_own=True, chain_id="other-1")]])
+    def test_vote_waits_three_seconds_for_every_sentry(self, silent):
+        scene = Scene(MaybeRestored, OWN, NO_VOTE, silent).then(Confirmed(8))
+        assert scene.ask() == scene.wait(2.75).ask() == "awaiting-sentry"
+        assert (scene.verifier.silent(scene.record), scene.verifier.height_of(Outcome.WAIT)) == (["2"], 8)
+        assert scene.wait(0.25).ask() == "confirmed"
+        assert (scene.verifier.silent(scene.record), scene.verifier.height_of(Outcome.WAIT)) == ([], None)
 
-    def test_wait_is_unlimited_if_the_chain_needs_the_key(self):
-        scene = Scene(MaybeRestored, None, replace(OWN, needs_key=True))
-        scene.ask()
-        assert scene.ask(after=DAY) == "sentry-needed"
-
-    def test_node_that_was_restored_with_the_guard_gets_time_to_catch_up(self):
-        scene = Scene(MaybeRestored, None)
-        scene.ask_patiently()
-        heights = [scene.ask(hrs(height, 0, 2), after=MINUTE * 0.6) for height in (9, 10, 11)]
-        assert heights == ["node-may-lag", "skip-one-height", "after-skip"]
+    def test_two_nodes_do_not_restart_each_others_wait(self):
+        scene = Scene(Intact, SILENT)
+        for _ in range(3):
+            assert scene.ask() == scene.ask(NEXT) == "awaiting-sentry"
+            scene.wait(1)
+        assert (scene.ask(), scene.kind) == ("next-height", Verified)
 
     def test_only_the_sentry_that_timed_out_is_not_awaited_again(self):
-        scene = Scene(MaybeRestored, None, NO_VOTE, mark=GAP)
-        assert [scene.ask_patiently(), scene.ask(NEXT)] == ["skip-one-height", "awaiting-sentry"]
-        assert scene.show(None, node(height=9, newest=8, round=0)).ask(NEXT) == "after-skip"
+        scene = Scene(MaybeRestored, SILENT, NO_VOTE)
+        assert [scene.ask_patiently(), scene.ask(NEXT)] == ["awaiting-proof", "awaiting-sentry"]
+        assert scene.show(SILENT, sentry(9)).ask(NEXT) == "awaiting-proof"
 
-    def test_sentry_is_awaited_again_after_its_response_was_discarded(self):
-        scene = Scene(MaybeRestored, None, mark=GAP)
-        assert [scene.ask_patiently(), scene.then(NodeLost()).ask()] == ["skip-one-height", "awaiting-sentry"]
+    def test_sentry_does_not_time_out_on_a_height_that_it_has_committed(self):
+        scene = Scene(Intact, COMMITTED)
+        assert [scene.ask_patiently(), scene.ask(NEXT)] == ["already-committed", "awaiting-sentry"]
+
+    @pytest.mark.parametrize(
+        "recover",
+        [
+            Scene.reconnect,
+            lambda scene: scene.show([VoteObservation(voted=ASKED)]),
+            lambda scene: scene.show(sentry(9)).ask(NEXT),
+        ],
+    )
+    def test_sentry_is_awaited_again_after_a_sign_of_life_or_an_interruption(self, recover):
+        scene = Scene(MaybeRestored, [VoteObservation(voted=LAST)])
+        assert scene.ask_patiently() == scene.show([VoteObservation(voted=LAST)]).ask(NEXT) == "no-proof"
+        assert scene.verifier.silent(scene.record) == []
+        recover(scene)
+        assert scene.ask(hrs(10, 0, 2)) == "awaiting-sentry"
 
 
 RESET_AT = NOW - 500
-BEFORE, AFTER = RESET_AT - 1.0, RESET_AT + 1.0
-IGNORED, SILENT, BELIEVED = "next-height", "awaiting-sentry", "already-voted"
+BEFORE, AFTER = RESET_AT + 0.5, RESET_AT + 1.0
 
 
 @pytest.mark.parametrize(
-    ("is_exact", "newest", "made", "newest_at", "expected"),
+    ("is_exact", "node", "counts"),
     [
-        pytest.param(True, 30, BEFORE, BEFORE, IGNORED, id="old chain"),
-        pytest.param(True, 30, None, BEFORE, IGNORED, id="old chain without a previous block"),
-        pytest.param(True, 30, BEFORE, None, SILENT, id="latest block has no time"),
-        pytest.param(True, 30, BEFORE, 0.0, SILENT, id="latest block has the zero time"),
-        pytest.param(True, 30, BEFORE, AFTER, SILENT, id="blocks on both sides of the reset"),
-        pytest.param(True, 8, BEFORE, BEFORE, SILENT, id="latest block may have been committed since"),
-        pytest.param(True, 30, AFTER, AFTER, BELIEVED, id="new chain"),
-        pytest.param(True, 7, BEFORE, BEFORE, BELIEVED, id="halted since before the reset"),
-        pytest.param(True, 7, None, None, BELIEVED, id="halted without any time"),
-        pytest.param(False, 30, BEFORE, BEFORE, SILENT, id="undated reset, older blocks"),
-        pytest.param(False, 30, BEFORE, AFTER, BELIEVED, id="undated reset, newer blocks"),
-        pytest.param(False, 7, BEFORE, BEFORE, BELIEVED, id="undated reset, halted"),
+        pytest.param(True, tip(8, height=8, made=BEFORE, newest_at=AFTER), False, id="old chain"),
+        pytest.param(True, tip(8, made=AFTER), False, id="old chain that has kept going"),
+        pytest.param(True, tip(30, height=8, made=None), False, id="no date"),
+        pytest.param(True, tip(30, height=8, made=AFTER), True, id="new chain"),
+        pytest.param(False, tip(30, height=8, made=BEFORE, newest_at=BEFORE), False, id="undated reset, older blocks"),
+        pytest.param(False, tip(30, height=8, made=BEFORE, newest_at=AFTER), True, id="undated reset, newer blocks"),
     ],
 )
-def test_sentry_is_ignored_only_if_it_is_known_to_predate_a_reset(is_exact, newest, made, newest_at, expected):
-    sentry = node(newest=newest, made=made, newest_at=newest_at, voted=ASKED)
-    assert Scene(MaybeRestored, sentry, reset=WatermarkReset(RESET_AT, is_exact)).ask() == expected
+def test_sentry_that_may_predate_a_reset_is_silent(is_exact, node, counts):
+    scene = Scene(MaybeRestored, [node], reset=WatermarkReset(RESET_AT, is_exact))
+    assert scene.ask_patiently() == ("already-committed" if counts else "no-proof")
 
 
-KINDS = (Verified, Intact, Inherited, MaybeRestored, Unproven)
-UNCHANGED = KINDS
-INTERRUPTED = (Intact, *KINDS[1:])
-TRANSITIONS = {
-    Started(has_marker=True): (Intact,) * 5,
-    Started(has_marker=False): (MaybeRestored,) * 5,
-    Bound(): (Intact,) * 5,
-    Activated(): INTERRUPTED,
-    NodeLost(): INTERRUPTED,
-    HandedOver(): INTERRUPTED,
-    RosterInstalled(is_joining=False, shrinks_majority=False): INTERRUPTED,
-    RosterInstalled(is_joining=False, shrinks_majority=True): (*(Inherited,) * 3, MaybeRestored, Unproven),
-    RosterInstalled(is_joining=True, shrinks_majority=False): (Inherited,) * 5,
-    WatermarkLowered(): (*INTERRUPTED[:-1], MaybeRestored),
-    SignedElsewhere(): (Unproven,) * 5,
-    CaughtUp(7): (Verified, Intact, Intact, Intact, Unproven),
-    Observed("0", NO_VOTE): UNCHANGED,
-    Repeated(7): UNCHANGED,
-    Confirmed(8): UNCHANGED,
-}
+def test_sentry_that_has_been_halted_since_before_a_reset_counts():
+    scene = Scene(MaybeRestored, sentry(made=BEFORE, needs_key=True), reset=WatermarkReset(RESET_AT))
+    assert scene.ask() == "key-needed"
 
 
-class TestTransitions:
-    @pytest.mark.parametrize(("event", "expected"), TRANSITIONS.items(), ids=map(repr, TRANSITIONS))
-    def test_event_from_every_state(self, event, expected):
-        states = [Verified((), Verdict(RULES[1], LAST)), *(kind((), Inquiry(0.0, 0.0)) for kind in KINDS[1:])]
-        assert tuple(type(advance(state, event, 1.0)) for state in states) == expected
-
-    def test_every_state_and_event_is_covered(self):
-        assert (get_args(Trust), {*get_args(Event)}) == (KINDS, {Requested, *map(type, TRANSITIONS)})
-
-    def test_lost_node_discards_a_sentrys_response_but_not_which_node_is_ours(self):
-        assert Scene(Intact, OWN, NO_VOTE).then(NodeLost()).trust.nodes == (("0", OWN),)
-
-    def test_only_the_transition_function_changes_the_state(self):
-        assigned = [
-            ast.unparse(statement.value)
-            for path in PACKAGE.rglob("*.py")
-            if "_trust" in (source := path.read_text()) and "GuardVerifier" in source
-            for statement in ast.walk(ast.parse(source))
-            if isinstance(statement, ast.Assign) and "._trust" in ast.unparse(statement.targets[0])
-        ]
-        assert [re.sub(r"\(.*", "", value) for value in assigned] == ["initial_trust", "advance"]
+@pytest.mark.parametrize(("time", "expected"), [(None, False), (0, False), (1, True), (BEFORE, True), (AFTER, False)])
+def test_only_a_known_time_can_predate_a_reset(time, expected):
+    assert WatermarkReset(RESET_AT).is_after(time) is expected

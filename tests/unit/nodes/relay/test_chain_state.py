@@ -12,7 +12,7 @@ from cmkms.nodes.relay.relay import Relay
 from cmkms.nodes.rpc_observer import unpack
 from tests.sim.cluster.hosts import key_of
 from tests.support.timeouts import eventually, within
-from tests.support.votes import KEY, prevote
+from tests.support.votes import KEY
 from tests.unit.nodes.vote_rpc import OURS, rpc
 
 
@@ -31,17 +31,17 @@ def observing(home, url):
     return relay, reported, asyncio.create_task(relay._keep_observing_chain())
 
 
-async def test_relay_queries_its_node_for_the_height_of_a_slow_vote(tmp_path):
+async def test_relay_queries_its_node_again_when_a_guard_may_need_it(tmp_path):
     with rpc(newest=9) as url:
         relay, reported, looking = observing(tmp_path, url)
         await eventually(lambda: reported)
         assert (reported[0].chain_id, reported[0].newest) == ("c-1", 9)
-        relay._dispatcher._on_slow(prevote(10))
-        await eventually(lambda: reported[-1].height == 10 and reported[-1].made)
+        relay._dispatcher._refresh_chain_state()
+        await eventually(lambda: len(reported) == 2 and reported[-1].made)
 
         # SIGTERM may cancel the task in the same event loop iteration in which a slow vote wakes it.
         await asyncio.sleep(0)
-        relay._dispatcher._on_slow(prevote(11))
+        relay._dispatcher._refresh_chain_state()
         await asyncio.sleep(0)
         looking.cancel()
         await eventually(looking.cancelled, within(1))
@@ -53,7 +53,7 @@ async def test_relay_reports_whether_the_chain_needs_the_rotated_key(tmp_path):
         relay, reported, looking = observing(tmp_path, url)
         await eventually(lambda: reported)
         relay._dispatcher._node_key.latest = ValidatorKey.of(rotated.pub_key)
-        relay._dispatcher._on_slow(prevote(10))
-        await eventually(lambda: reported[-1].height == 10)
+        relay._dispatcher._refresh_chain_state()
+        await eventually(lambda: len(reported) == 2)
         looking.cancel()
     assert (reported[0].needs_key, reported[-1].needs_key) == (False, True)

@@ -1,0 +1,223 @@
+"""Whole clusters with a sentry: what a rebooted majority signs, and what the status says in the meantime."""
+
+from functools import partial
+
+import pytest
+
+from cmkms.core.guard.observation import ChainObservation
+from cmkms.core.guard.trust import Intact, Verified
+from cmkms.core.votes.hrs import end_of
+from cmkms.monitoring.health import evaluate_chain
+from tests.sim.cluster.control import operate
+from tests.sim.cluster.operators import lower
+from tests.sim.cluster.rotation import NEXT, RotationCluster
+from tests.sim.cluster.shorthands import restart, stop_node
+from tests.sim.honest.scenario import Life
+from tests.support.votes import CHAIN, prevote
+
+DEPLOYMENTS = pytest.mark.parametrize(("size", "threshold"), [(1, 0), (3, 0), (3, 2)])
+
+
+def signing(folder, size=3, threshold=0):
+    life = Life(folder, 1, size, "sentry", forgets=True, threshold=threshold)
+    assert all(life.block() for _ in range(3))
+    return life
+
+
+def rebooted(folder, size=3, threshold=0, trouble="silent"):
+    life = signing(folder, size, threshold)
+    life.chain.trouble = trouble
+    life.node.give_up()
+    restart(life.cluster)
+    return life
+
+
+def do(life, what, on=0, **more):
+    reply = operate(life.cluster.running[on].replica, {"do": what, "chain": CHAIN, **more})
+    life.cluster.run(0.5)
+    return reply
+
+
+def healths(life):
+    return [evaluate_chain(process.chain.situation) for process in life.cluster.running]
+
+
+def advice(life):
+    """Return the commands that the replicas recommend, where None means that a replica reports no outage."""
+    return {None if health.can_sign else " ".join(health.remedy.command) for health in healths(life)}
+
+
+@DEPLOYMENTS
+def test_reboot_on_a_moving_chain_costs_one_block(tmp_path, size, threshold):
+    life = rebooted(tmp_path, size, threshold, trouble="")
+    assert [life.block() for _ in range(3)] == [False, True, True]
+    assert advice(life) == {None}
+
+
+@DEPLOYMENTS
+def test_vote_on_a_halted_chain_is_held_until_an_operator_confirms(tmp_path, size, threshold):
+    life = rebooted(tmp_path, size, threshold, trouble="")
+    asked = life.node.ask(prevote(4))
+    life.cluster.run(12)
+    assert (asked.answer, advice(life)) == (None, {f"cmkms chain allow-height {CHAIN} 4"})
+    assert do(life, "open", height=4)["ok"]
+    assert (asked.signed, advice(life)) == (True, {None})
+
+
+@DEPLOYMENTS
+def test_confirmation_works_after_the_chain_has_moved_on(tmp_path, size, threshold):
+    life = rebooted(tmp_path, size, threshold)
+    assert not any(life.block() for _ in range(4))
+    assert life.node.asked[-1].took < 0.1
+    assert advice(life) == {f"cmkms chain allow-height {CHAIN} 7"}
+    assert not do(life, "open", height=4)["needs_second_replica"]
+    assert life.block()
+
+
+def test_node_restart_voids_a_confirmation_unless_it_is_given_in_between(tmp_path):
+    life = rebooted(tmp_path)
+    assert not life.ask(prevote(4))
+    do(life, "open", height=4)
+    stop_node(life.cluster)
+    assert not life.ask(prevote(4))
+    stop_node(life.cluster)
+    do(life, "open", height=4)
+    assert life.ask(prevote(4))
+
+
+@pytest.mark.parametrize(("height", "is_accepted"), [(2, False), (3, True), (10_000_003, True), (10_000_004, False)])
+def test_plausible_height_can_be_confirmed_before_the_first_request(tmp_path, height, is_accepted):
+    assert do(rebooted(tmp_path, 1), "open", height=height)["ok"] is is_accepted
+
+
+class TestTwoConfirmations:
+    def test_they_cover_the_higher_of_their_heights(self, tmp_path):
+        life = rebooted(tmp_path, threshold=3)
+        assert do(life, "open", height=5)["needs_second_replica"]
+        assert not do(life, "open", on=1, height=4)["needs_second_replica"]
+        assert [life.block(), life.block()] == [False, True]
+
+    def test_each_is_used_only_once(self, tmp_path):
+        life = rebooted(tmp_path, threshold=3)
+        replies = [do(life, "open", on=on, height=4) for on in (0, 1, 1)]
+        assert [reply["needs_second_replica"] for reply in replies] == [True, False, True]
+
+    def test_first_one_expires(self, tmp_path):
+        life = rebooted(tmp_path, threshold=3)
+        do(life, "open", height=4)
+        life.cluster.running[1].host.lose_time(-600)
+        assert do(life, "open", on=1, height=4)["needs_second_replica"]
+
+    def test_first_one_does_not_outlive_a_reclaim(self, tmp_path):
+        life = rebooted(tmp_path, threshold=3)
+        do(life, "open", height=4)
+        for process in life.cluster.running:
+            process.chain.export_key()
+            process.chain.reclaim_key()
+        assert do(life, "open", on=1, height=4)["needs_second_replica"]
+
+
+def test_replica_that_did_not_reboot_reports_the_outage_too(tmp_path):
+    life = signing(tmp_path)
+    life.chain.trouble, others = "silent", life.cluster.others
+    life.cluster.cut_power(*others)
+    life.cluster.start(*others)
+    life.cluster.run(3)
+    assert not life.block()
+    assert advice(life) == {f"cmkms chain allow-height {CHAIN} 4"}
+
+
+def test_one_unproven_guard_costs_only_the_fault_tolerance(tmp_path):
+    life = signing(tmp_path)
+    life.chain.trouble = "silent"
+    life.cluster.running[2].chain.guard.raise_to(end_of(3), None, elsewhere=True)
+    assert all(life.block() for _ in range(10))
+    assert {(health.can_sign, health.spare) for health in healths(life)} == {(True, 0)}
+
+
+def test_rolling_reboot_on_a_halted_chain_needs_no_operator(tmp_path):
+    life = signing(tmp_path)
+    life.chain.trouble = "silent"
+    for name in life.cluster.hosts:
+        life.cluster.cut_power(name)
+        life.cluster.start(name)
+        life.cluster.run(3)
+    assert life.block()
+
+
+def with_new_block(life):
+    """Connect the node, and let the guards see a new block before the sentry fails."""
+    life.node.connect("node-0")
+    life.cluster.run(2)
+    life.chain.go_on()
+    life.cluster.run(2)
+    life.chain.trouble = "silent"
+    return life
+
+
+def test_proof_is_gathered_before_the_first_request(tmp_path):
+    assert with_new_block(rebooted(tmp_path, trouble="")).block()
+
+
+def test_reclaim_voids_a_block_from_while_the_other_signer_had_the_key(tmp_path):
+    life = signing(tmp_path, 1)
+    life.cluster.running[0].chain.export_key()
+    with_new_block(life).cluster.running[0].chain.reclaim_key()
+    assert not life.block()
+
+
+def test_each_imported_state_voids_earlier_proof(tmp_path):
+    life = signing(tmp_path, 1)
+    import_state = partial(life.cluster.running[0].chain.guard.raise_to, sign_bytes=None, elsewhere=True)
+    import_state(end_of(3))
+    with_new_block(life)
+    import_state(end_of(4))
+    assert not life.block()
+
+
+def test_relay_supplies_the_proof_while_the_sentry_is_down(tmp_path):
+    life = rebooted(tmp_path, 1)
+    (process,) = life.cluster.running
+    life.node.connect("node-0")
+    for newest in (3, 4):
+        process.chain.observe_relay(
+            "relay", ChainObservation(CHAIN, newest + 1, newest, process.host.wall(), is_own=True)
+        )
+        life.cluster.run(2)
+    assert life.ask(prevote(5))
+
+
+def test_one_observation_serves_every_key_of_the_chain(tmp_path):
+    site = RotationCluster(tmp_path)
+    site.rotate(site.names[0])
+    restart(site.cluster)
+    process = site.cluster.running[0]
+    site.cluster.sentries[0].connect(process.host.name)
+    site.cluster.run(2)
+    pending = process.replica.chains[NEXT].guard.verifier
+    for newest in (20, 21):
+        assert pending.awaits_block
+        shown = ChainObservation(CHAIN, newest + 1, newest, process.host.wall())
+        process.chain.observe("sentry", shown, process.host.clock())
+    assert not pending.awaits_block
+
+
+@pytest.mark.parametrize("power", [False, True])
+def test_reset_confirms_the_new_chain_until_the_hosts_reboot(tmp_path, power):
+    life = rebooted(tmp_path)
+    lower(life.cluster, *life.cluster.hosts)
+    life.cluster.run(2)
+    restart(life.cluster, power=power)
+    assert life.ask(prevote(1)) is not power
+
+
+def test_idle_guard_stays_verified_unless_its_process_is_paused(tmp_path):
+    cluster = signing(tmp_path, 1).cluster
+    verifier = cluster.running[0].chain.guard.verifier
+    cluster.run(5)
+    assert isinstance(verifier.trust, Verified)
+    cluster.stop("node-0")
+    cluster.run(3)
+    cluster.resume("node-0")
+    cluster.run(0.3)
+    assert isinstance(verifier.trust, Intact)

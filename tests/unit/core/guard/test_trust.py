@@ -1,0 +1,249 @@
+"""How events change a guard's trust, and what the guard reports about it."""
+
+import ast
+import re
+from typing import get_args
+
+import pytest
+from msgspec.structs import replace
+
+from cmkms.core.guard.custody import Custody, Holder
+from cmkms.core.guard.decide import RefusedBecause
+from cmkms.core.guard.roster import Watermark
+from cmkms.core.guard.roster_id import NO_ROSTER
+from cmkms.core.guard.trust import Intact, MaybeRestored, Trust, Unproven, Verified
+from cmkms.core.guard.trust_transitions import (
+    Bound,
+    CaughtUp,
+    Confirmed,
+    Event,
+    Interrupted,
+    NodeFound,
+    NodeLost,
+    Observed,
+    Repeated,
+    Requested,
+    ResetConfirmed,
+    SignedElsewhere,
+    Started,
+    StartingPointAdopted,
+    TipSeen,
+    WatermarkLowered,
+)
+from cmkms.core.guard.verdict import Outcome
+from cmkms.core.votes.hrs import NEVER
+from tests.support.guard_records import NOW, hrs, prevote
+from tests.support.markdown import repository
+from tests.unit.core.guard.verifier_scene import (
+    ASKED,
+    COMMITTED,
+    GAP,
+    LAST,
+    NEXT,
+    NO_VOTE,
+    OWN,
+    SILENT,
+    VOTE,
+    Scene,
+    sentry,
+    tip,
+)
+
+KINDS = (Verified, Intact, MaybeRestored, Unproven)
+INTERRUPTED = (Intact, *KINDS[1:])
+TRANSITIONS = {
+    Started(has_marker=True): (Intact,) * 4,
+    Started(has_marker=False): (MaybeRestored,) * 4,
+    Bound(): (Intact,) * 4,
+    ResetConfirmed(): (Intact,) * 4,
+    Interrupted(): INTERRUPTED,
+    NodeLost(): INTERRUPTED,
+    NodeFound(): KINDS,
+    StartingPointAdopted(): (*(MaybeRestored,) * 3, Unproven),
+    WatermarkLowered(): (*INTERRUPTED[:-1], MaybeRestored),
+    SignedElsewhere(): (Unproven,) * 4,
+    CaughtUp(7): (Verified, Intact, Intact, Unproven),
+    Observed("0", tip()): KINDS,
+    TipSeen("0", tip(), NOW): KINDS,
+    Repeated(7): KINDS,
+    Confirmed(8): KINDS,
+}
+
+
+def verified(*nodes, **how):
+    scene = Scene(Intact, *nodes, **how)
+    assert (scene.check(), scene.kind) == (None, Verified)
+    return scene
+
+
+class TestTransitions:
+    @pytest.mark.parametrize(("event", "expected"), TRANSITIONS.items(), ids=map(repr, TRANSITIONS))
+    def test_event_from_every_state(self, event, expected):
+        assert tuple(scene.then(event).kind for scene in (verified(), *map(Scene, KINDS[1:]))) == expected
+
+    def test_every_state_and_event_is_covered(self):
+        assert (get_args(Trust), {*get_args(Event)}) == (KINDS, {Requested, *map(type, TRANSITIONS)})
+
+    @pytest.mark.parametrize("change", [{"armed": False}, {"custody": Custody(1, Holder.EXPORTED)}])
+    def test_vote_that_the_guard_refuses_anyway_does_not_verify_it(self, change):
+        scene = Scene(Intact)
+        scene.record = replace(scene.record, **change)
+        assert (scene.check(), scene.kind) == (None, Intact)
+
+    def test_unproven_record_is_noticed_at_startup_and_before_a_vote(self):
+        assert Scene(Unproven, has_node=False).kind is Unproven
+        scene = Scene(Intact, NO_VOTE)
+        scene.record = replace(scene.record, is_unproven=True)
+        assert scene.ask_patiently() == "no-proof"
+
+    def test_marker_vouches_only_while_the_guard_has_lost_nothing(self):
+        scene = verified()
+        assert scene.then(NodeLost()).marker.sequence == scene.record.sequence
+        assert scene.then(StartingPointAdopted()).tick().marker.sequence is None
+        scene.verifier.close()
+        assert scene.marker.is_closed
+
+    def test_only_the_transition_function_changes_the_state(self):
+        assigned = [
+            ast.unparse(statement.value)
+            for path in (repository() / "cmkms").rglob("*.py")
+            if "_trust" in (source := path.read_text()) and "GuardVerifier" in source
+            for statement in ast.walk(ast.parse(source))
+            if isinstance(statement, ast.Assign) and "._trust" in ast.unparse(statement.targets[0])
+        ]
+        assert [re.sub(r"\(.*", "", value) for value in assigned] == ["initial_trust", "advance"]
+
+
+class TestInterruptions:
+    @pytest.mark.parametrize(
+        ("pause", "step", "expected"),
+        [
+            (2, 0, Verified),
+            (0, 1, Verified),
+            (0, -1, Verified),
+            (2.25, 0, Intact),
+            (0, 1.25, Intact),
+            (0, -1.25, Intact),
+        ],
+    )
+    def test_pause_or_clock_step_is_noticed_before_the_next_vote(self, pause, step, expected):
+        scene = verified(NO_VOTE)
+        scene.now, scene.skew = scene.now + pause, step
+        scene.check(NEXT)
+        assert scene.kind is expected
+
+    def test_lost_node_is_noticed_even_right_after_a_request(self):
+        assert verified().tick(is_served=False).kind is Intact
+
+    def test_request_stands_in_for_a_peers_report_of_its_node_for_three_seconds(self):
+        scene = verified(has_node=False).tick(is_served=False)
+        assert scene.wait(2.75).tick(is_served=False).kind is Verified
+        assert scene.wait(0.25).tick(is_served=False).kind is Intact
+
+    def test_repeated_request_counts_until_its_node_is_lost(self):
+        assert Scene(Unproven, has_node=False).then(Repeated(7)).ask() == "next-height"
+        assert Scene(Unproven).then(Repeated(7)).reconnect().ask() == "skip-one-height"
+
+    def test_request_shows_that_a_node_is_connected(self):
+        scene = Scene(MaybeRestored, SILENT, has_node=False)
+        scene.ask()
+        assert scene.show(NO_VOTE).block().ask(NEXT) == "new-block"
+
+    @pytest.mark.parametrize("node", [NO_VOTE, COMMITTED])
+    def test_responses_are_discarded_but_not_which_node_is_ours(self, node):
+        scene = verified(OWN, NO_VOTE).show(OWN, node).reconnect()
+        assert (scene.ask(), scene.verifier.silent(scene.record)) == ("awaiting-sentry", ["1"])
+
+    @pytest.mark.parametrize(("node", "outcome", "height"), [(VOTE, Outcome.SKIP, 8), (SILENT, Outcome.WAIT, None)])
+    def test_refusal_is_still_shown_afterwards_but_a_hold_is_not(self, node, outcome, height):
+        scene = Scene(Intact, node)
+        scene.ask()
+        assert scene.reconnect().verifier.height_of(outcome) == height
+
+
+class TestOtherGuards:
+    ONE, OTHER = prevote(8, 1), prevote(8, 1, number=2)
+
+    @pytest.mark.parametrize("mark", [NEVER, LAST])
+    def test_majority_that_has_lost_nothing_makes_the_guard_intact(self, mark):
+        scene = Scene(MaybeRestored, mark=mark).peer("b", mark).peer("c", NEVER).tick()
+        assert (scene.kind, scene.claim.is_sure, scene.announcements, scene.raised) == (Intact, True, 1, None)
+
+    @pytest.mark.parametrize("flaw", [{"is_sure": False}, {"roster_id": NO_ROSTER}, {"nonce": bytes(16)}])
+    def test_only_members_that_have_lost_nothing_count(self, flaw):
+        assert Scene(MaybeRestored).peer("b", LAST).peer("c", LAST, **flaw).tick().kind is MaybeRestored
+
+    def test_they_cannot_rule_out_another_signer(self):
+        scene = Scene(Unproven).peer("b", NEXT).peer("c", NEXT).tick()
+        assert (scene.kind, scene.raised) == (Unproven, None)
+
+    def test_guard_adopts_their_highest_vote_once_it_knows_the_bytes(self):
+        scene = Scene(MaybeRestored).peer("b", ASKED, self.ONE).peer("c", LAST).tick()
+        assert (scene.kind, scene.raised, scene.check()) == (MaybeRestored, None, Watermark(ASKED, self.ONE))
+        scene.released = self.ONE
+        assert scene.tick().raised == Watermark(ASKED, self.ONE)
+
+    def test_unknown_vote_is_blocked_only_once_a_later_one_is_requested(self):
+        scene = Scene(MaybeRestored).peer("b", ASKED, self.OTHER).peer("c", LAST)
+        assert (scene.check().because, scene.check(NEXT)) == (RefusedBecause.NOT_READY, Watermark(ASKED))
+
+    @pytest.mark.parametrize("held", [(ONE, OTHER), (None, None)])
+    def test_hrs_without_a_single_vote_is_blocked(self, held):
+        assert Scene(MaybeRestored).peer("b", ASKED, held[0]).peer("c", ASKED, held[1]).tick().raised == Watermark(
+            ASKED
+        )
+
+    def test_intact_guard_continues_from_the_highest_vote_of_any_guard(self):
+        assert Scene(Intact, mark=GAP).peer("b", GAP).peer("c", LAST).ask() == "next-height"
+        assert Scene(Intact).peer("b", GAP).ask() == "next-height"
+
+    def test_guard_without_a_roster_learns_nothing(self):
+        scene = Scene(MaybeRestored, NO_VOTE).peer("b", LAST).peer("c", LAST)
+        scene.roster = None
+        assert scene.ask() == "awaiting-proof"
+
+
+class TestReport:
+    @pytest.mark.parametrize(
+        ("scene", "expected"),
+        [
+            pytest.param(lambda: Scene(Intact, NO_VOTE), (True, 0, False), id="verified"),
+            pytest.param(lambda: Scene(Intact, COMMITTED), (True, 0, False), id="intact"),
+            pytest.param(lambda: Scene(Intact, mark=GAP), (False, 8, False), id="skips one height"),
+            pytest.param(lambda: Scene(MaybeRestored, SILENT), (False, 0, False), id="waits for a sentry"),
+            pytest.param(lambda: Scene(MaybeRestored, NO_VOTE), (False, 8, True), id="holds"),
+            pytest.param(lambda: Scene(MaybeRestored, COMMITTED), (False, 8, True), id="refuses"),
+            pytest.param(lambda: Scene(MaybeRestored, VOTE), (False, 9, True), id="has lost a vote at this height"),
+            pytest.param(
+                lambda: Scene(MaybeRestored, sentry(voted=hrs(8, 0, 3)), mark=hrs(8, 0, 3)),
+                (False, 8, True),
+                id="knows its vote",
+            ),
+        ],
+    )
+    def test_peers_learn_what_the_guard_withholds(self, scene, expected):
+        (scene := scene()).ask()
+        assert (scene.claim.is_sure, scene.claim.skipped, scene.claim.awaits_proof) == expected
+
+    @pytest.mark.parametrize(
+        "prove",
+        [
+            Scene.block,
+            lambda scene: scene.then(Confirmed(1)),
+            lambda scene: scene.then(CaughtUp(0), StartingPointAdopted()),
+        ],
+    )
+    def test_withheld_height_is_reported_until_there_is_proof(self, prove):
+        scene = Scene(MaybeRestored, sentry(1), mark=NEVER)
+        scene.ask(hrs(1, 0, 2))
+        assert scene.tick(is_served=False).block(1).block(2).claim.skipped == 1
+        assert not prove(scene.tick().show(NO_VOTE)).claim.awaits_proof
+
+    @pytest.mark.parametrize(("node", "expected"), [(NO_VOTE, False), (VOTE, True)])
+    def test_old_height_is_not_reported_once_a_new_block_covers_the_next_one(self, node, expected):
+        (scene := Scene(MaybeRestored, node).block()).ask()
+        assert scene.claim.awaits_proof is expected
+
+    def test_guard_that_the_others_sign_without_reports_that_it_needs_proof(self):
+        scene = Scene(Unproven, SILENT)
+        assert (scene.ask(), scene.ask(NEXT), scene.claim.skipped) == ("awaiting-sentry", "awaiting-sentry", 9)

@@ -1,0 +1,130 @@
+"""A guard's verifier, with a host and clocks that the test controls."""
+
+from msgspec.structs import replace
+
+from cmkms.core.guard.host import OfflineHost
+from cmkms.core.guard.observation import ChainObservation, VoteObservation
+from cmkms.core.guard.rpc import digest_of
+from cmkms.core.guard.status import GuardPhase, GuardStatus, ObservedGuard, reported_when_armed
+from cmkms.core.guard.trust import Intact, Unproven
+from cmkms.core.guard.verification import GuardClocks, GuardVerifier
+from cmkms.core.votes.hrs import Step
+from tests.support.guard_records import CHAIN, KEY_HASH, NOW, hrs, precommit, prevote, record, request
+from tests.support.voters import first, member
+
+GAP, LAST, ASKED, NEXT = hrs(5, 0, 3), hrs(7, 0, 3), hrs(8, 1, 2), hrs(9, 0, 2)
+HEARTBEAT_SECONDS = 0.25
+
+
+def tip(newest=7, **more):
+    """Return a node's latest block, which by default was committed before the scene began."""
+    return replace(ChainObservation(CHAIN, newest + 1, newest, made=NOW - 1.0), **more)
+
+
+def sentry(height=8, round_=1, voted=None, **more):
+    """Return the responses of a sentry that is in consensus at this height."""
+    return tip(height - 1, **more), VoteObservation((height, round_), voted)
+
+
+SILENT, OWN, COMMITTED = (), (tip(is_own=True),), (tip(8, height=8),)
+NO_VOTE, VOTE, BEHIND = sentry(), sentry(voted=ASKED), sentry(4)
+
+
+class Marker:
+    def __init__(self, *, vouches):
+        self.vouches, self.sequence, self.is_closed = vouches, None, False
+
+    def write(self, sequence):
+        self.sequence = sequence
+
+    def clear(self):
+        self.sequence = None
+
+    def close(self):
+        self.is_closed = True
+
+
+class Scene(OfflineHost):
+    """Guard "a" of three, which last voted at `mark`. Each of `nodes` holds the responses of one endpoint in `rpc`."""
+
+    def __init__(self, kind, *nodes, mark=LAST, reset=None, has_node=True):
+        self.now, self.skew = 100.0, 0.0
+        self.roster, self.reset, self.peer_guards = first("abc", 2), reset, {}
+        self.node_names = tuple(map(str, range(len(nodes))))
+        self.queries, self.logged, self.announcements = [], [], 0
+        self.record, self.marker = replace(record(mark), is_unproven=kind is Unproven), Marker(vouches=kind is Intact)
+        self.verifier = GuardVerifier(CHAIN, GuardClocks(lambda: self.time + self.skew, lambda: self.now), self)
+        self.verifier.start(self.record, self.marker)
+        if has_node:
+            self.tick()
+        self.show(*nodes)
+
+    def ask_nodes(self, height):
+        self.queries.append(height)
+
+    def decided(self, verdict):
+        self.logged.append((verdict.hrs.height, verdict.rule.name))
+
+    def status_changed(self):
+        self.announcements += 1
+
+    @property
+    def time(self):
+        """The true Unix time."""
+        return NOW + self.now - 100.0
+
+    @property
+    def kind(self):
+        return type(self.verifier.trust)
+
+    @property
+    def claim(self):
+        return GuardStatus(CHAIN, KEY_HASH, GuardPhase.ARMED, initial=self.verifier.report())
+
+    def peer(self, name, at, holds=None, *, is_sure=True, **more):
+        initial, digest = reported_when_armed(sure_since=1 if is_sure else None), digest_of(holds) if holds else b""
+        claim = GuardStatus(CHAIN, KEY_HASH, GuardPhase.ARMED, self.roster.id, member(name).nonce, 1, at, initial)
+        self.peer_guards[name] = ObservedGuard(name, member(name).identity, replace(claim, holds=digest, **more))
+        return self
+
+    def then(self, *events):
+        for event in events:
+            self.verifier.apply(event)
+        return self
+
+    def tick(self, *, is_served=True):
+        self.raised = self.verifier.tick(self.record, is_served=is_served)
+        return self
+
+    def reconnect(self):
+        return self.tick(is_served=False).tick()
+
+    def wait(self, seconds):
+        for _ in range(int(seconds / HEARTBEAT_SECONDS)):
+            self.now += HEARTBEAT_SECONDS
+            self.verifier.check_clocks()
+        return self
+
+    def show(self, *nodes, age=0.0):
+        for name, responses in enumerate(nodes):
+            for response in responses:
+                self.verifier.observe(str(name), response, self.now - age)
+        return self
+
+    def block(self, newest=8, node="0", **more):
+        """Commit a block a second from now, and have one node show it."""
+        self.wait(1).verifier.observe(node, tip(newest, **{"made": self.time} | more), self.now)
+        return self
+
+    def check(self, asked=ASKED):
+        vote = prevote if asked.step is Step.PREVOTE else precommit
+        return self.verifier.check_vote(self.record, request(vote(asked.height, asked.round)))
+
+    def ask(self, asked=ASKED):
+        """Request a vote, and return the name of the rule that decides it."""
+        self.check(asked)
+        return self.verifier.verdict.rule.name
+
+    def ask_patiently(self, asked=ASKED):
+        self.ask(asked)
+        return self.wait(3).ask(asked)

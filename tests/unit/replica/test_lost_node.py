@@ -1,0 +1,69 @@
+"""A replica reports a lost node to its guard and its peers at once, because the node may be back a moment later."""
+
+from types import SimpleNamespace
+
+import pytest
+
+from cmkms.cluster.peers.messages import NodeInfo, Status
+from cmkms.common.reports import NodeSeen
+from cmkms.core.guard.trust_transitions import NodeFound
+from cmkms.keys.identity import Identity
+from cmkms.monitoring.events import ConnectionEvent
+from cmkms.monitoring.metrics import Metrics
+from cmkms.monitoring.request_log import Journal
+from cmkms.replica.daemon.chain_nodes import ChainNodes, NodeServices
+from cmkms.replica.daemon.fault_isolation import Faults
+from tests.support.votes import CHAIN
+from tests.unit.replica.homes import activated_home
+from tests.unit.replica.isolated_replica import IDS
+
+ADDRESS = "tcp://127.0.0.1:1"
+
+
+@pytest.fixture
+def lone(tmp_path):
+    """Return a replica whose peer, node-1, reports that it serves a node."""
+    lone = activated_home(tmp_path).start()
+    lone.meet("node-1")
+    report(lone, "node-1", "served")
+    lone.replica.chains[CHAIN].guard.verifier.apply(NodeFound())
+    lone.sent.clear()
+    return lone
+
+
+def report(lone, peer, state):
+    lone.replica.received(peer, Status(3, "node-1", IDS, 1, (), ()))
+    lone.replica.received(peer, NodeInfo(nodes=(NodeSeen(CHAIN, ADDRESS, state, 0),)))
+
+
+def has_node(lone):
+    return lone.replica.chains[CHAIN].guard.verifier.trust.inquiry.has_node
+
+
+@pytest.mark.parametrize(
+    ("served", "is_lost"),
+    [
+        pytest.param([[True], [False]], True, id="the only node disconnects"),
+        pytest.param([[True, True], [False, True]], False, id="one of two nodes disconnects"),
+        pytest.param([[False], [False]], False, id="a dial fails"),
+    ],
+)
+def test_losing_the_last_node_interrupts_the_guard_whatever_the_peers_report(lone, served, is_lost):
+    log, identity = lone.log, Identity.from_seed(bytes(32))
+    services = NodeServices(identity, Journal(log, Metrics([CHAIN])), lone.ports.recent, log, Faults(log, pytest.fail))
+    nodes = ChainNodes(CHAIN, lone.replica.key_rotation, services)
+    nodes.use([lone.replica.chains[CHAIN]])
+    for links in served:
+        nodes.links = tuple(SimpleNamespace(is_served=is_served) for is_served in links)
+        nodes.connection(ConnectionEvent(CHAIN, ADDRESS, "connected" if all(links) else "dialling"))
+    lone.clock.advance(0.001)
+    assert (has_node(lone), len(lone.of_kind(NodeInfo))) == (not is_lost, is_lost)
+
+
+def test_guard_is_interrupted_when_the_last_peer_loses_its_node(lone):
+    lone.meet("node-2")
+    report(lone, "node-2", "served")
+    report(lone, "node-1", "away")
+    assert has_node(lone)
+    report(lone, "node-2", "away")
+    assert not has_node(lone)
