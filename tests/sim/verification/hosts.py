@@ -421,8 +421,8 @@ class Process(OfflineHost):
             return ledger, [ACCEPTS if vote == record.sign_bytes else REFUSES], "its record says otherwise"
         if highest := self._vouched_watermark():
             if hrs <= highest:
-                held = self._held_at(highest)
-                return ledger, [ACCEPTS] if held == {digest_of(vote)} else [HOLDS, REFUSES], f"a peer is at {highest}"
+                is_same = self._held_at(highest) == {digest_of(vote)}
+                return ledger, [HOLDS, ACCEPTS if is_same else REFUSES], f"a peer is at {highest}"
             ledger, last = replace(ledger, standing=INTACT), max(last, highest)
         is_first = self.roster.lowered and last == self.roster.begins.hrs
         if ledger.has_lost_nothing:

@@ -78,6 +78,17 @@ def test_trial_just_outside_an_exception_is_not_excused(name):
     assert followed(*NEAR_MISSES[name]).counts == {"trials": 1, "excusable": 0, "double_signed": 0}
 
 
+def test_guard_that_was_shown_a_vote_does_not_adopt_a_conflicting_one_from_a_peer():
+    events = [
+        "restore the disk of a to watermark 1/0/3",
+        "another signer signs 2/0/3",
+        "the node asks ac for 2/0/3 right after a clock step",
+        "the node asks bc for 2/0/3",
+        "the node asks abc for 2/0/3",
+    ]
+    assert not followed("cluster", events).counts["double_signed"]
+
+
 def test_command_prints_a_counterexample(capsys):
     assert main(["--bug", "absent-vote-is-proof"]) == 0
     title, *_, restore, vote = capsys.readouterr().out.splitlines()
