@@ -35,6 +35,8 @@ class RestoreHarness:
             relay.initialise(self.cluster.homes)
             ended.callback(relay.kill_9)
             relay.start()
+            # A node exits unless its signer connects within 3 s.
+            wait_until(lambda: "relay is up" in relay.logs(), READY_SECONDS, "the relay is up", relay.logs)
         addresses = {"none": None, "own": self.nodes[0].rpc, "sentry": self.nodes[1].rpc, "silent": _NOBODY}
         asked = rpc(self.nodes) if callable(rpc) else addresses[rpc]
         for home in self.cluster.homes.values() if asked else ():

@@ -48,7 +48,7 @@ from cmkms.core.guard.roster_id import (
 )
 from cmkms.core.guard.rpc import digest_of
 from cmkms.core.guard.status import PHASE_TRANSITIONS, GuardPhase, GuardStatus, short_reason, with_custody
-from cmkms.core.guard.trust_transitions import Bound, Interrupted
+from cmkms.core.guard.trust_transitions import Interrupted, Vouched
 from cmkms.core.guard.verification import GuardClocks, GuardVerifier
 from cmkms.core.votes.hrs import HRS, NEVER, Step, chain_and_hrs_of, just_below
 from cmkms.core.votes.names import KeyId, chain_of
@@ -290,7 +290,7 @@ class Guard:
         write_founders(self._files, self._disk, bound, members)
         self._write(bound)
         self._members = members
-        self.verifier.apply(Bound())
+        self.verifier.apply(Vouched())
 
     @updates_guard()
     def activate(self, members: tuple[Member, ...] = (), reported: Iterable[GuardStatus] = ()) -> None:

@@ -99,10 +99,5 @@ Trust = Verified | Intact | MaybeRestored | Unproven
 """The states of a guard, from the most to the least trusted."""
 
 
-def initial_trust(now: float) -> Trust:
-    """Return the state of a guard that knows nothing but its file."""
-    return MaybeRestored((), Inquiry(now, has_node=False))
-
-
 def has_lost_nothing(trust: Verified | Unverified) -> bool:
     return isinstance(trust, Verified | Intact)

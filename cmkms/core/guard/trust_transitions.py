@@ -1,8 +1,7 @@
 """The events that change a guard's trust, and the one function that applies them.
 
-A guard becomes `Intact` only on proof that it has lost nothing: its liveness marker (`Started`), its key's activation
-(`Bound`), a majority of such guards (`CaughtUp`) or its operator's reset (`ResetConfirmed`). It becomes `Verified` only
-through the decision table.
+A guard becomes `Intact` only on proof that it has lost nothing (`Vouched` or `CaughtUp`), and `Verified` only through
+the decision table.
 """
 
 from __future__ import annotations
@@ -24,16 +23,11 @@ _MAX_REQUESTED: Final = 64
 _Value = TypeVar("_Value")
 
 
-class Started(Struct, frozen=True):
-    """The process opened the guard. `has_marker` is True if the liveness marker vouches for the file."""
+class Vouched(Struct, frozen=True):
+    """The guard has lost no votes, either because its liveness marker matches or because there are none to lose yet.
 
-    has_marker: bool
-
-
-class Bound(Struct, frozen=True):
-    """The guard bound to its key's activation. No member is active yet, so there are no votes to have lost.
-
-    That cannot be said at any later step, because a guard that is restored from a snapshot repeats those steps.
+    The latter holds when it binds to its key's activation, or installs a reset that was approved since this process
+    started. It holds at no later step, because a guard that is restored from a snapshot repeats those steps.
     """
 
 
@@ -50,10 +44,6 @@ class StartingPointAdopted(Struct, frozen=True):
 
 class WatermarkLowered(Struct, frozen=True):
     """A watermark reset made the chain's heights reusable, so nothing that is known about them holds any more."""
-
-
-class ResetConfirmed(Struct, frozen=True):
-    """The guard installed a reset that was approved since this process started, so it has lost no later vote."""
 
 
 class SignedElsewhere(Struct, frozen=True):
@@ -109,7 +99,7 @@ class Requested(Struct, frozen=True):
 
 
 _Evidence = Observed | TipSeen | Repeated | Confirmed
-_Change = Started | Bound | Interrupted | StartingPointAdopted | WatermarkLowered | ResetConfirmed | SignedElsewhere
+_Change = Vouched | Interrupted | StartingPointAdopted | WatermarkLowered | SignedElsewhere
 Event = _Change | NodeLost | NodeFound | CaughtUp | _Evidence | Requested
 _Unverified = Intact | MaybeRestored | Unproven
 
@@ -150,9 +140,7 @@ def _changed(trust: _Unverified, event: _Change) -> Trust:
     """Apply an event to the state that it has interrupted."""
     fresh = Inquiry(trust.inquiry.since, trust.inquiry.has_node)
     match event:
-        case Started(has_marker=has_marker):
-            return (Intact if has_marker else MaybeRestored)((), fresh)
-        case Bound() | ResetConfirmed():
+        case Vouched():
             return Intact(trust.nodes, fresh)
         case Interrupted():
             return trust

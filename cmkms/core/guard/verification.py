@@ -22,7 +22,7 @@ from cmkms.core.guard.roster import Roster, Watermark
 from cmkms.core.guard.roster_id import majority
 from cmkms.core.guard.rpc import digest_of
 from cmkms.core.guard.status import GuardStatus, reported_when_armed
-from cmkms.core.guard.trust import Intact, MaybeRestored, Trust, Unproven, Verified, has_lost_nothing, initial_trust
+from cmkms.core.guard.trust import Inquiry, Intact, MaybeRestored, Trust, Unproven, Verified, has_lost_nothing
 from cmkms.core.guard.trust_transitions import (
     CaughtUp,
     Event,
@@ -33,8 +33,8 @@ from cmkms.core.guard.trust_transitions import (
     Repeated,
     Requested,
     SignedElsewhere,
-    Started,
     TipSeen,
+    Vouched,
     advance,
 )
 from cmkms.core.guard.verdict import Outcome, Verdict
@@ -64,7 +64,7 @@ class GuardVerifier:
         self._clocks = clocks
         self._host = host
         self._liveness: LivenessMarker | None = None
-        self._trust = initial_trust(clocks.monotonic())
+        self._trust: Trust = MaybeRestored((), Inquiry(clocks.monotonic(), has_node=False))
         self._awake_at = clocks.monotonic(), clocks.wall()
         self._was_served = False
         self._is_asked = False
@@ -84,7 +84,8 @@ class GuardVerifier:
     def start(self, record: GuardRecord, liveness: LivenessMarker) -> None:
         """Attach the liveness marker that the previous process left behind."""
         self._liveness = liveness
-        self.apply(Started(liveness.vouches))
+        if liveness.vouches:
+            self.apply(Vouched())
         if record.is_unproven:
             self.apply(SignedElsewhere())
 
@@ -194,7 +195,9 @@ class GuardVerifier:
             self._host.status_changed()
             return None
         held = {claim.holds for claim in sure if claim.hrs == highest}
-        known = (asked and asked.sign_bytes, self._host.released)
+        # Adopting the requested vote bypasses the rules, so a majority must already have accepted it.
+        has_majority = sum(claim.hrs == highest for claim in sure) >= majority(len(roster.members))
+        known = (asked.sign_bytes if asked and has_majority else None, self._host.released)
         sign_bytes = next((data for data in known if data and {digest_of(data)} == held), None)
         may_be_signed = len(held) == 1 and held != {b""} and (asked is None or asked.hrs <= highest)
         if sign_bytes is None and may_be_signed:

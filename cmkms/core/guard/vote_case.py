@@ -22,10 +22,10 @@ class LocalKnowledge(Struct, frozen=True):
     """
 
     watermark: HRS
-    endpoints: tuple[str, ...] = ()
-    reached: HRS | None = None
-    reset: WatermarkReset | None = None
-    is_freshly_reset: bool = False
+    endpoints: tuple[str, ...]
+    reached: HRS | None
+    reset: WatermarkReset | None
+    is_freshly_reset: bool
 
 
 class Case:

@@ -14,7 +14,7 @@ from cmkms.core.guard.guard import Guard
 from cmkms.core.guard.record_format import GuardRecord
 from cmkms.core.guard.roster import Roster, Watermark
 from cmkms.core.guard.roster_id import FIRST_ROSTER, NO_ROSTER, RosterId, majority
-from cmkms.core.guard.trust_transitions import ResetConfirmed, StartingPointAdopted, WatermarkLowered
+from cmkms.core.guard.trust_transitions import StartingPointAdopted, Vouched, WatermarkLowered
 from cmkms.core.membership.files import check_room, forget_closed, keep_closed, keep_rosters, read_closed, read_rosters
 from cmkms.core.membership.rules import (
     Choice,
@@ -167,7 +167,7 @@ class VotingGuard(Guard):
         self._closed = None
         self._arm(roster.members, link=roster.link)
         if roster.lowered and approval in missed[-1].approvals:
-            self.verifier.apply(ResetConfirmed())
+            self.verifier.apply(Vouched())
             self.verifier.written(self._usable_record())
         forget_closed(self._files)
 

@@ -59,6 +59,11 @@ def _outlives_interruption(field):
     return SeededBug(events, "_interrupted", patched)
 
 
+def _start_trusting(verifier, record, liveness, start=GuardVerifier.start):
+    liveness.vouches = True
+    start(verifier, record, liveness)
+
+
 BUGS = {
     "absent-vote-is-proof": _rule("no-vote", lambda case: case.have_all_responded),
     "timeout-is-proof": _rule("no-proof", lambda _: False),
@@ -78,11 +83,11 @@ BUGS = {
     "lost-node-goes-unnoticed": _event(events.NodeLost),
     "pause-goes-unnoticed": SeededBug(verification, "PAUSE_SECONDS", 60),
     "clock-step-goes-unnoticed": SeededBug(verification, "STEP_SECONDS", 60),
-    "reboot-goes-unnoticed": _event(events.Started, lambda _: events.Started(has_marker=True)),
+    "reboot-goes-unnoticed": SeededBug(GuardVerifier, "start", _start_trusting),
     "reclaim-needs-no-proof": _event(events.SignedElsewhere),
-    "every-reset-confirms": _event(events.WatermarkLowered, lambda _: events.ResetConfirmed()),
+    "every-reset-confirms": _event(events.WatermarkLowered, lambda _: events.Vouched()),
     "reset-hides-sentry": SeededBug(WatermarkReset, "may_be_on_old_chain", lambda *_: True),
     "one-peer-vouches": SeededBug(verification, "majority", lambda _: 1, "cluster"),
-    "new-member-trusts-starting-point": _event(events.StartingPointAdopted, lambda _: events.Bound(), "cluster"),
+    "new-member-trusts-starting-point": _event(events.StartingPointAdopted, lambda _: events.Vouched(), "cluster"),
     "majority-shrinks-unnoticed": SeededBug(voting, "_shrinks_majority", lambda _: False, "cluster"),
 }

@@ -69,6 +69,7 @@ class Ledger(Struct, frozen=True, cache_hash=True):
             self.interrupted(now),
             has_node=has_node,
             confirmed=self.confirmed if has_node else None,
+            repeated=self.repeated if has_node else None,
             once_confirmed=self.once_confirmed,
             abandoned=self.held or self.abandoned,
         )

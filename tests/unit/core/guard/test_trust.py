@@ -9,11 +9,11 @@ from msgspec.structs import replace
 
 from cmkms.core.guard.custody import Custody, Holder
 from cmkms.core.guard.decide import RefusedBecause
+from cmkms.core.guard.host import OFFLINE
 from cmkms.core.guard.roster import Watermark
 from cmkms.core.guard.roster_id import NO_ROSTER
 from cmkms.core.guard.trust import Intact, MaybeRestored, Trust, Unproven, Verified
 from cmkms.core.guard.trust_transitions import (
-    Bound,
     CaughtUp,
     Confirmed,
     Event,
@@ -23,16 +23,16 @@ from cmkms.core.guard.trust_transitions import (
     Observed,
     Repeated,
     Requested,
-    ResetConfirmed,
     SignedElsewhere,
-    Started,
     StartingPointAdopted,
     TipSeen,
+    Vouched,
     WatermarkLowered,
 )
 from cmkms.core.guard.verdict import Outcome
+from cmkms.core.guard.verification import GuardVerifier
 from cmkms.core.votes.hrs import NEVER
-from tests.support.guard_records import NOW, hrs, prevote
+from tests.support.guard_records import CHAIN, CLOCKS, NOW, hrs, prevote, record
 from tests.support.markdown import repository
 from tests.unit.core.guard.verifier_scene import (
     ASKED,
@@ -52,10 +52,7 @@ from tests.unit.core.guard.verifier_scene import (
 KINDS = (Verified, Intact, MaybeRestored, Unproven)
 INTERRUPTED = (Intact, *KINDS[1:])
 TRANSITIONS = {
-    Started(has_marker=True): (Intact,) * 4,
-    Started(has_marker=False): (MaybeRestored,) * 4,
-    Bound(): (Intact,) * 4,
-    ResetConfirmed(): (Intact,) * 4,
+    Vouched(): (Intact,) * 4,
     Interrupted(): INTERRUPTED,
     NodeLost(): INTERRUPTED,
     NodeFound(): KINDS,
@@ -100,8 +97,17 @@ class TestTransitions:
         scene = verified()
         assert scene.then(NodeLost()).marker.sequence == scene.record.sequence
         assert scene.then(StartingPointAdopted()).tick().marker.sequence is None
+        assert scene.then(CaughtUp(7)).tick().marker.sequence == scene.record.sequence
         scene.verifier.close()
         assert scene.marker.is_closed
+
+    def test_guard_that_a_command_opened_needs_no_marker(self):
+        verifier = GuardVerifier(CHAIN, CLOCKS, OFFLINE)
+        verifier.apply(Vouched())
+        verifier.written(record(LAST))
+        verifier.written(record(LAST).unproven())
+        verifier.close()
+        assert (type(verifier.trust), verifier.silent(record(LAST))) == (Unproven, [])
 
     def test_only_the_transition_function_changes_the_state(self):
         assigned = [
@@ -111,7 +117,7 @@ class TestTransitions:
             for statement in ast.walk(ast.parse(source))
             if isinstance(statement, ast.Assign) and "._trust" in ast.unparse(statement.targets[0])
         ]
-        assert [re.sub(r"\(.*", "", value) for value in assigned] == ["initial_trust", "advance"]
+        assert [re.sub(r"\(.*", "", value) for value in assigned] == ["advance"]
 
 
 class TestInterruptions:
@@ -140,6 +146,9 @@ class TestInterruptions:
         assert scene.wait(2.75).tick(is_served=False).kind is Verified
         assert scene.wait(0.25).tick(is_served=False).kind is Intact
 
+    def test_discarded_tip_does_not_commit_the_first_height(self):
+        assert Scene(Intact, OWN, mark=NEVER).reconnect().ask(hrs(1, 0, 2)) == "next-height"
+
     def test_repeated_request_counts_until_its_node_is_lost(self):
         assert Scene(Unproven, has_node=False).then(Repeated(7)).ask() == "next-height"
         assert Scene(Unproven).then(Repeated(7)).reconnect().ask() == "skip-one-height"
@@ -151,8 +160,9 @@ class TestInterruptions:
 
     @pytest.mark.parametrize("node", [NO_VOTE, COMMITTED])
     def test_responses_are_discarded_but_not_which_node_is_ours(self, node):
-        scene = verified(OWN, NO_VOTE).show(OWN, node).reconnect()
-        assert (scene.ask(), scene.verifier.silent(scene.record)) == ("awaiting-sentry", ["1"])
+        for scene in (verified(OWN, NO_VOTE), Scene(MaybeRestored, OWN, NO_VOTE)):
+            scene.show(OWN, node).reconnect()
+            assert (scene.ask(), scene.verifier.silent(scene.record)) == ("awaiting-sentry", ["1"])
 
     @pytest.mark.parametrize(("node", "outcome", "height"), [(VOTE, Outcome.SKIP, 8), (SILENT, Outcome.WAIT, None)])
     def test_refusal_is_still_shown_afterwards_but_a_hold_is_not(self, node, outcome, height):
@@ -179,7 +189,8 @@ class TestOtherGuards:
 
     def test_guard_adopts_their_highest_vote_once_it_knows_the_bytes(self):
         scene = Scene(MaybeRestored).peer("b", ASKED, self.ONE).peer("c", LAST).tick()
-        assert (scene.kind, scene.raised, scene.check()) == (MaybeRestored, None, Watermark(ASKED, self.ONE))
+        assert (scene.kind, scene.raised, scene.check().because) == (MaybeRestored, None, RefusedBecause.NOT_READY)
+        assert scene.peer("c", ASKED, self.ONE).check() == Watermark(ASKED, self.ONE)
         scene.released = self.ONE
         assert scene.tick().raised == Watermark(ASKED, self.ONE)
 
@@ -243,6 +254,11 @@ class TestReport:
     def test_old_height_is_not_reported_once_a_new_block_covers_the_next_one(self, node, expected):
         (scene := Scene(MaybeRestored, node).block()).ask()
         assert scene.claim.awaits_proof is expected
+
+    def test_no_proof_is_needed_once_the_only_endpoint_turns_out_to_be_the_own_node(self):
+        scene = Scene(MaybeRestored, SILENT, mark=GAP)
+        assert (scene.ask_patiently(), scene.show(OWN).ask()) == ("no-proof", "skip-one-height")
+        assert not scene.claim.awaits_proof
 
     def test_guard_that_the_others_sign_without_reports_that_it_needs_proof(self):
         scene = Scene(Unproven, SILENT)

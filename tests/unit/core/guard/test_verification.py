@@ -44,7 +44,7 @@ EXAMPLES = {
     "key-needed": lambda: Scene(Unproven, NEEDED, mark=GAP).ask(),
     "awaiting-proof": lambda: Scene(MaybeRestored, NO_VOTE).ask(),
     "no-proof": lambda: Scene(MaybeRestored, SILENT).ask_patiently(),
-    "next-height": lambda: Scene(Intact, SILENT).ask_patiently(),
+    "next-height": lambda: Scene(Intact, NEEDED, SILENT).ask_patiently(),
     "after-skip": lambda: (scene := Scene(MaybeRestored, mark=GAP)).ask() and scene.ask(NEXT),
     "skip-one-height": lambda: Scene(MaybeRestored, OWN, mark=GAP).ask_patiently(),
 }
@@ -155,6 +155,10 @@ class TestNewBlock:
 
     def test_lowest_new_block_counts_even_if_the_chain_has_moved_on(self):
         assert Scene(MaybeRestored, NO_VOTE).block(20).block(20, height=9).block(21).ask(NEXT) == "new-block"
+
+    def test_node_that_showed_one_still_exposes_an_older_block(self):
+        scene = Scene(MaybeRestored, [tip(8)], BEHIND).block(9).block(8, "1")
+        assert scene.ask(NEXT) == "already-committed"
 
     def test_own_node_can_show_it_through_the_relay(self):
         scene = Scene(MaybeRestored, SILENT).block(7, "relay", is_own=True).block(8, "relay", is_own=True)
