@@ -23,6 +23,7 @@ from cmkms.monitoring.on_chain import OnChain
 from cmkms.monitoring.stalls import Finding
 from cmkms.monitoring.times import to_second
 from cmkms.problems import Problem, Remedy, text_of
+from cmkms.problems.guards import QuorumAwaitsProof
 from cmkms.problems.signing import (
     AtReplica,
     ChainReset,
@@ -337,7 +338,7 @@ def evaluate_chain(view: ChainView) -> ChainHealth:
         code=Code.NO_SPARE if len(health.parts) > 1 and spare <= 0 else "",
         served=_served(view) if view.nodes else None,
         missing=view.missing,
-        held=view.stall.cause if health.obstacle and view.stall and view.stall.cause in _HOLDS else None,
+        held=_why_held(view) if health.obstacle else None,
     )
     if (worst := health.alarm or health.obstacle) is None and view.missing and not exclusion(view.standing):
         return replace(verdict, code=Code.MISSING_BLOCKS, cause=code_of(view.missing.cause))
@@ -345,6 +346,12 @@ def evaluate_chain(view: ChainView) -> ChainHealth:
         return replace(verdict, code=worst.code, cause=code_of(view.stall.cause))
     worst = worst or health.notice
     return verdict if worst is None else explained_by(verdict, worst)
+
+
+def _why_held(view: ChainView) -> MissCause | None:
+    if isinstance(view.first, QuorumAwaitsProof):
+        return MissCause.VERIFICATION  # The guards may refuse each vote too quickly for it to count as a stall.
+    return view.stall.cause if view.stall and view.stall.cause in _HOLDS else None
 
 
 _V = TypeVar("_V", bound=ChainHealth)

@@ -438,8 +438,8 @@ class GuardAwaitsProof(Problem, frozen=True):
 class QuorumAwaitsProof(Problem, frozen=True):
     code = "awaiting-proof"
     message = (
-        "too few guards can vote, because they may have lost votes and no endpoint has shown a new block since. "
-        "Signing resumes when one does. Only if this key has signed nothing at height {height} or above, run {run}"
+        "too few guards can vote, because they may have lost votes. Signing is on hold until an endpoint shows a new "
+        "block. Only if this key has signed nothing at height {height} or above, run {run}"
     )
     command = "cmkms chain allow-height {chain} {height}"
     first = "make sure that the key has not signed at that height or above anywhere"

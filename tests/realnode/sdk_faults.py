@@ -211,7 +211,6 @@ def rebooted_without_sentry(site):
         site.cluster.kill(member)
     for data in site.cluster.guard_files().values():
         (FOLDER / f"cmkms-{read_watermark(data).nonce.hex()}").unlink()
-    site.chain.grow(6)  # A vote waits for the sentry twice as long as the guards were away.
     site.cluster.start_all()
     for member in site.cluster.members:
         site.cluster.replica(member).wait_healthy(READY_SECONDS)

@@ -30,7 +30,7 @@ SECONDS = 90.0
     [(("relay", *REPLICAS), True), ((*reversed(REPLICAS), "relay"), False)],
     ids=["the relay first, with a sentry", "the relay last, without a sentry"],
 )
-def test_no_vote_is_refused_during_upgrade(make_node, ended, tmp_path, figure, order, has_sentry):
+def test_only_the_relay_restart_may_cost_votes_during_upgrade(make_node, ended, tmp_path, figure, order, has_sentry):
     own, other, *_ = nodes = four_validators(make_node, CHAIN)
     released, homes = command_of(RELEASED, tmp_path), {name: tmp_path / "homes" / name for name in REPLICAS}
     relay, running = Relay(tmp_path / "relay", own.laddr), {}
@@ -58,10 +58,19 @@ def test_no_vote_is_refused_during_upgrade(make_node, ended, tmp_path, figure, o
         node.start()
     wait_until(own.everybody_voted, SECONDS, "every validator votes", logs)
     first, logged = other.height() + 1, len(running["relay"].log.read_text())
+
+    def assert_nothing_was_refused():
+        assert "no replica signed the node" not in running["relay"].log.read_text()[logged:], logs()
+
     for name in (*order, *REPLICAS, *REPLICAS):
+        assert_nothing_was_refused()
         running[name].stop()
         start(name, NOW)
         subprocess.run([*NOW, "cluster", "wait", "--all", "--home", homes.get(name, homes["node-0"])], check=True)
+        if name == "relay":  # The guards refuse any height that was committed while they had no node.
+            other.wait_for_height(other.height() + 2, SECONDS)
+            wait_until(other.everybody_voted, SECONDS, "the validator votes", logs)
+            logged = len(running["relay"].log.read_text())
     other.wait_for_height(other.height() + 4, SECONDS)
     wait_until(own.everybody_voted, SECONDS, "the validator votes", logs)
 
@@ -69,4 +78,4 @@ def test_no_vote_is_refused_during_upgrade(make_node, ended, tmp_path, figure, o
     commits = other.check_commits(first, other.height() - 1)
     missed = [commit.height for commit in commits if commit.flags[own.validator_address()] is not Flag.COMMIT]
     figure(f"{len(commits)} blocks, missed: {missed}")
-    assert "no replica signed the node" not in running["relay"].log.read_text()[logged:], logs()
+    assert_nothing_was_refused()

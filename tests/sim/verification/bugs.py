@@ -60,7 +60,7 @@ def _outlives_interruption(field):
 
 
 def _start_trusting(verifier, record, liveness, start=GuardVerifier.start):
-    liveness.vouches = True
+    liveness.write(record.sequence)
     start(verifier, record, liveness)
 
 

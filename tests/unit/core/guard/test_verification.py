@@ -321,7 +321,9 @@ BEFORE, AFTER = RESET_AT + 0.5, RESET_AT + 1.0
     ],
 )
 def test_sentry_that_may_predate_a_reset_is_silent(is_exact, node, counts):
-    scene = Scene(MaybeRestored, [node], reset=WatermarkReset(RESET_AT, is_exact))
+    scene = Scene(
+        MaybeRestored, [node], reset=WatermarkReset(RESET_AT) if is_exact else WatermarkReset(RESET_AT, is_exact=False)
+    )
     assert scene.ask_patiently() == ("already-committed" if counts else "no-proof")
 
 
