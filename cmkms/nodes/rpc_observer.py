@@ -66,7 +66,7 @@ _EARLIER_FIELDS: Final = {"is_own": True, "round": -1, "voted": NEVER, "sight": 
 
 
 class RpcObserver:
-    """Queries one RPC endpoint about one chain and validator address. An empty `key_id` accepts any chain.
+    """Queries one RPC endpoint about one chain and validator address. Only `show` needs the `key_id`.
 
     If the validator has had several keys, `addresses` lists them all, because a node reports the key that it started
     with.
@@ -99,7 +99,7 @@ class RpcObserver:
     def _show(self, height: int) -> Iterator[Observation]:
         observed = self._observe_blocks(height)
         yield observed
-        if self._key_id and not signs_for(self._key_id, observed.chain_id):
+        if not signs_for(self._key_id, observed.chain_id):
             raise RpcError(f"{self._node.name} is on chain {self._node.endpoint.quote(observed.chain_id)}")
         self.backends.classify()
         is_open = observed.newest < height

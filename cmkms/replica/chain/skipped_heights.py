@@ -113,7 +113,7 @@ class SkippedHeights:
     def lost_quorum(self, parts: Sequence[Participant], needed: int) -> QuorumAwaitsProof | None:
         """Return a problem if there would be a quorum but for the guards that are waiting for proof."""
         heights = [part.guard.height for part in parts if isinstance(part.guard, GuardAwaitsProof)]
-        if not heights or not 0 < needed - sum(not part.guard for part in parts) <= len(heights):
+        if not 0 < needed - sum(not part.guard for part in parts) <= len(heights):
             return None
         return QuorumAwaitsProof(self._guards.chain_id, max(heights))
 

@@ -10,6 +10,7 @@ import asyncio
 import math
 import threading
 import time
+from collections import deque
 from collections.abc import Callable, Collection, Mapping, Sequence
 from contextlib import suppress
 from typing import Final
@@ -31,8 +32,8 @@ _PAUSE_SECONDS: Final = 0.1
 """Minimum delay between two rounds of requests."""
 _MAX_BACKOFF_SECONDS: Final = 0.8
 """Cap on the exponential backoff. It is low because a vote waits only 3 s for a sentry."""
-_HALTED_SECONDS: Final = 10.0
-"""How long a vote is held before its queries back off. On a halted chain, it may be held for hours."""
+_PROMPT_QUERIES: Final = 50
+"""How often one height is queried before the queries back off. On a halted chain, a vote may be held for hours."""
 _WATCH_SECONDS: Final = 0.8
 """Minimum delay between two queries for the tip. An idle chain asks once a second."""
 _THROTTLED_POLL_SECONDS: Final = 10.0
@@ -129,7 +130,8 @@ class _PolledNode:
         self._witness = RpcObserver(node, key.config.id, key.key.address, addresses)
         self._loop = asyncio.get_running_loop()
         self._height = 0
-        self._asked_at = self._height_since = self._watched_at = -math.inf
+        self._wanted_at = -math.inf
+        self._recent_heights = deque[int](maxlen=_PROMPT_QUERIES)
         self.report: OnChain | None = None
         self.blocks: Mapping[int, Block] = {}
         """The blocks from the last poll, or none if it failed."""
@@ -151,17 +153,14 @@ class _PolledNode:
     def ask(self, height: int) -> None:
         """Query the endpoint for the votes at `height`, or for its latest blocks if `height` is 0."""
         if height:
-            now = self._clock()
-            if height != self._height or now > self._asked_at + _WATCH_SECONDS:
-                self._height_since = now
-            self._height, self._asked_at = height, now
+            self._height, self._wanted_at = height, self._clock()
         (self._observer if height else self._poller).wake()
 
     def watch(self) -> None:
         """Query the endpoint for its tip, unless a vote is doing so or the endpoint needs a rest."""
         interval = _THROTTLED_POLL_SECONDS if self._node.endpoint.was_throttled else _WATCH_SECONDS
-        if (now := self._clock()) >= max(self._asked_at, self._watched_at) + interval:
-            self._height, self._watched_at = 0, now
+        if (now := self._clock()) >= self._wanted_at + interval:
+            self._height, self._wanted_at = 0, now
             self._observer.wake()
 
     def end(self) -> None:
@@ -184,17 +183,20 @@ class _PolledNode:
             self._survey()
         elif not self._observer.is_stopped:
             self._observer.wanted.clear()
-            height = self._height
-            began = resumed = self._clock()
-            for shown in self._witness.show(height) if height else self._witness.show_tip():
-                # Each view of the votes is a new response, but the blocks all come from the first.
-                queried_at = resumed if isinstance(shown, VoteObservation) else began
-                self._deliver(self._listener.observe, self.name, shown, queried_at)
-                resumed = self._clock()
+            self._query(height := self._height)
             if height:
-                is_futile = self._witness.problem or resumed > self._height_since + _HALTED_SECONDS
+                self._recent_heights.append(height)
+                is_futile = self._witness.problem or self._recent_heights.count(height) == _PROMPT_QUERIES
                 self._backoff = min(2 * self._backoff, _MAX_BACKOFF_SECONDS) if is_futile else _PAUSE_SECONDS
                 time.sleep(self._backoff)
+
+    def _query(self, height: int) -> None:
+        began = resumed = self._clock()
+        for shown in self._witness.show(height) if height else self._witness.show_tip():
+            # Each view of the votes is a new response, but the blocks all come from the first.
+            queried_at = resumed if isinstance(shown, VoteObservation) else began
+            self._deliver(self._listener.observe, self.name, shown, queried_at)
+            resumed = self._clock()
 
     def _survey(self) -> None:
         """Discover the backends behind the endpoint before a vote depends on them. A vote interrupts the survey."""

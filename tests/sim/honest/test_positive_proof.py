@@ -4,7 +4,8 @@ from functools import partial
 
 import pytest
 
-from cmkms.core.guard.observation import ChainObservation
+from cmkms.core.guard.custody import Custody, Holder
+from cmkms.core.guard.observation import ChainObservation, VoteObservation
 from cmkms.core.guard.trust import Intact, Verified
 from cmkms.core.votes.hrs import end_of
 from cmkms.monitoring.health import evaluate_chain
@@ -91,31 +92,11 @@ def test_plausible_height_can_be_confirmed_before_the_first_request(tmp_path, he
     assert do(rebooted(tmp_path, 1), "open", height=height)["ok"] is is_accepted
 
 
-class TestTwoConfirmations:
-    def test_they_cover_the_higher_of_their_heights(self, tmp_path):
-        life = rebooted(tmp_path, threshold=3)
-        assert do(life, "open", height=5)["needs_second_replica"]
-        assert not do(life, "open", on=1, height=4)["needs_second_replica"]
-        assert [life.block(), life.block()] == [False, True]
-
-    def test_each_is_used_only_once(self, tmp_path):
-        life = rebooted(tmp_path, threshold=3)
-        replies = [do(life, "open", on=on, height=4) for on in (0, 1, 1)]
-        assert [reply["needs_second_replica"] for reply in replies] == [True, False, True]
-
-    def test_first_one_expires(self, tmp_path):
-        life = rebooted(tmp_path, threshold=3)
-        do(life, "open", height=4)
-        life.cluster.running[1].host.lose_time(-600)
-        assert do(life, "open", on=1, height=4)["needs_second_replica"]
-
-    def test_first_one_does_not_outlive_a_reclaim(self, tmp_path):
-        life = rebooted(tmp_path, threshold=3)
-        do(life, "open", height=4)
-        for process in life.cluster.running:
-            process.chain.export_key()
-            process.chain.reclaim_key()
-        assert do(life, "open", on=1, height=4)["needs_second_replica"]
+def test_two_confirmations_cover_the_higher_of_their_heights(tmp_path):
+    life = rebooted(tmp_path, threshold=3)
+    assert do(life, "open", height=5)["needs_second_replica"]
+    assert not do(life, "open", on=1, height=4)["needs_second_replica"]
+    assert [life.block(), life.block()] == [False, True]
 
 
 def test_replica_that_did_not_reboot_reports_the_outage_too(tmp_path):
@@ -167,6 +148,18 @@ def test_reclaim_voids_a_block_from_while_the_other_signer_had_the_key(tmp_path)
     assert not life.block()
 
 
+def test_every_transfer_interrupts_the_guard_but_a_higher_counter_does_not(tmp_path):
+    life = signing(tmp_path, 1)
+    guard = life.cluster.running[0].chain.guard
+    guard.adopt_custody(Custody(2))
+    assert isinstance(guard.verifier.trust, Verified)
+    for holder in (Holder.TAKEN, Holder.OURS, Holder.OURS):
+        life.chain.trouble = ""
+        with_new_block(life)
+        guard.transfer_custody(holder)
+        assert (guard.record.custody.holder, guard.verifier.awaits_block) == (holder, True)
+
+
 def test_each_imported_state_voids_earlier_proof(tmp_path):
     life = signing(tmp_path, 1)
     import_state = partial(life.cluster.running[0].chain.guard.raise_to, sign_bytes=None, elsewhere=True)
@@ -199,7 +192,8 @@ def test_one_observation_serves_every_key_of_the_chain(tmp_path):
     for newest in (20, 21):
         assert pending.awaits_block
         shown = ChainObservation(CHAIN, newest + 1, newest, process.host.wall())
-        process.chain.observe("sentry", shown, process.host.clock())
+        for response in (shown, VoteObservation()):
+            process.chain.observe("sentry", response, process.host.clock())
     assert not pending.awaits_block
 
 

@@ -59,3 +59,11 @@ def test_member_that_followed_the_reclaim_can_export_again():
 def test_reclaim_is_not_announced_once_a_later_export_is_known():
     later = claim(with_custody(SIGNING.initial, Custody(3, Holder.EXPORTED), announces_reclaim=False))
     assert not reclaimed().update(Custody(2), {"old": STOPPED, "new": later})
+
+
+def test_peer_with_a_counter_is_taken_at_its_word_and_needs_no_announcement():
+    for custody in (Custody(1, Holder.EXPORTED), Custody(4)):
+        counted = claim(with_custody(SIGNING.initial, custody, announces_reclaim=False))
+        assert reclaimed().interpret(Custody(2), {"new": counted}) == [custody]
+        assert reclaimed().update(Custody(2), {"old": STOPPED, "new": counted})
+        assert not reclaimed().update(Custody(2), {"old": counted})

@@ -9,7 +9,8 @@ from msgspec import msgpack, to_builtins
 
 from cmkms.core.guard.observation import ChainObservation, VoteObservation
 from cmkms.core.votes.hrs import HRS, NEVER, Step
-from cmkms.nodes.rpc_observer import pack, unpack
+from cmkms.nodes.rpc.client import NodeRpc
+from cmkms.nodes.rpc_observer import RpcObserver, pack, unpack
 from tests.unit.nodes.vote_rpc import OURS, blocks_in, doctor, node, rpc, votes_in
 
 
@@ -131,6 +132,40 @@ def test_sentry_that_is_syncing_isolated_or_down_has_not_responded_and_must_sett
 def test_tip_of_a_syncing_node_is_marked_as_lagging():
     with node(rewrite=Edits(SYNCING)) as witness:
         assert unpack(pack(witness.show_own_node())).is_lagging
+
+
+@pytest.mark.parametrize(
+    ("addresses", "ours", "theirs", "needs_key"),
+    [({OURS, "34" * 20}, 1, 0, True), ({"34" * 20}, 1, 1, False), ({OURS}, 0, 0, False)],
+    ids=["sole validator with a pending key", "outside the set", "no voting power at all"],
+)
+def test_voting_power_is_that_of_whichever_key_is_in_the_set(addresses, ours, theirs, needs_key):
+    with rpc(power=ours, rewrite=Edits({'"20"': f'"{theirs}"'})) as url:
+        observed = RpcObserver(NodeRpc(url), "c-1", OURS, addresses).show_own_node()
+    assert (observed.is_own, observed.needs_key) == (True, needs_key)
+
+
+def test_tip_has_its_time_and_says_whose_node_it_is():
+    with node(
+        own=True, rewrite=Edits({'"sync_info": {': '"sync_info": {"latest_block_time": "1970-01-01T00:01:00Z", '})
+    ) as witness:
+        witness.inspect(100)
+        (observed,) = witness.show_tip()
+    assert (observed.is_own, observed.newest_at) == (True, 60)
+
+
+def test_sentry_without_peers_still_objects():
+    with node(votes=[(0, 1)], peers=(), rewrite=Edits({'"peers": []': '"peers": null'})) as witness:
+        assert votes_in(witness.show(100)) == [VoteObservation(voted=HRS(100, 0, Step.PREVOTE))]
+
+
+def test_slow_sentry_still_objects():
+    def slowly(body):
+        time.sleep(0.6 * ("round_state" in body))
+        return body
+
+    with node(votes=[(0, 1)], rewrite=slowly) as witness:
+        assert votes_in(witness.show(100))[-1].voted
 
 
 def test_vote_is_not_reported_after_the_sentry_has_been_reset():

@@ -67,3 +67,12 @@ def test_guard_is_interrupted_when_the_last_peer_loses_its_node(lone):
     assert has_node(lone)
     report(lone, "node-2", "away")
     assert not has_node(lone)
+
+
+def test_peer_that_gains_a_node_is_no_interruption_even_before_its_status_says_so(lone):
+    chain = lone.replica.chains[CHAIN]
+    lone.replica.received("node-1", Status(3, "node-1", IDS, 0, (), ()))
+    chain.step()
+    chain.peer_nodes_changed(is_serving=True)
+    assert has_node(lone)
+    assert chain.tick(is_turn=False)

@@ -1,0 +1,103 @@
+"""Which reports from operators, nodes and peers reach a guard, and when waiting guards cost the quorum."""
+
+from types import SimpleNamespace
+
+import pytest
+
+from cmkms.cluster.peers.messages import UnsignedHeight
+from cmkms.core.guard.trust_transitions import Confirmed, Repeated
+from cmkms.monitoring.health import Participant
+from cmkms.problems.guards import GuardAwaitsProof, Offline
+from cmkms.replica.chain.skipped_heights import SkippedHeights
+from tests.support.votes import CHAIN
+
+
+class Peers(list):
+    me, now = "a", 0
+
+    def clock(self):
+        return self.now
+
+
+class Guards:
+    """Replica "a", whose roster requires two reports. It records the events that reach its guard and what it sends."""
+
+    key_id = chain_id = CHAIN
+
+    def __init__(self, *sure):
+        self.events, self.sent = [], []
+        self.others, self.roster = Peers([SimpleNamespace(member="b")]), SimpleNamespace(believes=2)
+        self.claim = SimpleNamespace(roster_id=1, custody=None)
+        self.all = dict(enumerate(SimpleNamespace(claim=SimpleNamespace(is_sure=is_sure)) for is_sure in sure))
+        self.local = SimpleNamespace(verifier=SimpleNamespace(apply=self.events.append))
+        self.heights = SkippedHeights(self, lambda _member, message: self.sent.append(message))
+
+    def hear(self, members, height=8, **more):
+        for member in members:
+            self.heights.observe_remote(member, UnsignedHeight(CHAIN, height, **more))
+        return self.events
+
+
+def test_operator_confirms_the_local_guard_at_once_and_counts_toward_the_others():
+    guards = Guards()
+    guards.heights.open(8)
+    assert (guards.events, guards.sent) == ([Confirmed(8)], [UnsignedHeight(CHAIN, 8, by_operator=True)])
+    assert guards.heights.needs_second_opening
+
+
+@pytest.mark.parametrize(
+    ("members", "report", "expected"),
+    [
+        pytest.param("bc", {"by_operator": True}, [Confirmed(8)], id="two operators"),
+        pytest.param("bcb", {"by_operator": True}, [Confirmed(8)], id="a confirmation is used only once"),
+        pytest.param("bb", {"by_operator": True}, [], id="one operator twice"),
+        pytest.param("bc", {}, [Repeated(7)], id="a repeated request is no confirmation"),
+        pytest.param("bb", {}, [], id="one peer twice"),
+        pytest.param("bc", {"round": 0}, [], id="an earlier release's view of a sentry"),
+    ],
+)
+def test_peer_reports_take_effect_once_they_include_an_honest_replica(members, report, expected):
+    assert Guards().hear(members, **report) == expected
+
+
+@pytest.mark.parametrize(
+    ("owner", "change", "expected"),
+    [
+        ("others", {"now": 599}, [Confirmed(9)]),
+        ("others", {"now": 600}, []),
+        ("claim", {"custody": "reclaimed"}, []),
+        ("claim", {"roster_id": 2}, []),
+    ],
+)
+def test_first_confirmation_lapses_with_time_custody_or_roster(owner, change, expected):
+    guards = Guards()
+    guards.hear("b", 9, by_operator=True)
+    vars(getattr(guards, owner)).update(change)
+    assert guards.hear("c", by_operator=True) == expected
+
+
+def test_inactive_key_ignores_confirmations():
+    guards = Guards()
+    guards.roster = None
+    assert guards.hear("bc", by_operator=True) == []
+
+
+@pytest.mark.parametrize("is_sure", [True, False])
+def test_repeated_request_is_reported_only_if_a_guard_has_a_use_for_it(is_sure):
+    guards = Guards(*[True, is_sure])
+    guards.heights.asked_again(7)
+    assert guards.events + guards.sent == ([] if is_sure else [Repeated(7), UnsignedHeight(CHAIN, 8)])
+
+
+@pytest.mark.parametrize(
+    ("problems", "height"),
+    [
+        ([None, GuardAwaitsProof(8), GuardAwaitsProof(9)], 9),
+        ([None, GuardAwaitsProof(8), Offline()], 8),
+        ([None, None, GuardAwaitsProof(8)], None),
+        ([Offline(), Offline(), GuardAwaitsProof(8)], None),
+    ],
+)
+def test_confirmation_is_advised_only_if_it_would_restore_the_quorum(problems, height):
+    problem = Guards().heights.lost_quorum([Participant("", problem) for problem in problems], 2)
+    assert (problem and problem.height) == height
