@@ -17,7 +17,7 @@ from typing import Final, NamedTuple
 from msgspec.structs import replace
 
 from cmkms.cluster.peers.messages import ObservedPrecommit
-from cmkms.core.guard.custody import Custody, Holder
+from cmkms.core.guard.custody import NEVER_TRANSFERRED, Holder
 from cmkms.core.guard.roster import Roster, Watermark
 from cmkms.core.guard.roster_id import majority
 from cmkms.core.votes.errors import SignBytesError
@@ -248,10 +248,9 @@ class OnChainSignatures:
         if was_reset_since or sum(claim.hrs >= hrs for claim in sure) >= needed or self._is_from_before(hrs):
             return None
         # A peer that was quicker to detect the other signer has raised its watermark since, but still denies the vote.
-        later = (
-            claim.custody for claim in claims if claim.custody and claim.custody > (guards.claim.custody or Custody())
-        )
-        if sum(claim.hrs < hrs for claim in sure) + sum(custody.holder is Holder.TAKEN for custody in later) >= denying:
+        own, reported = guards.claim.custody or NEVER_TRANSFERRED, filter(None, (claim.custody for claim in claims))
+        stopped = sum(custody > own and custody.holder is Holder.TAKEN for custody in reported)
+        if stopped + sum(claim.hrs < hrs for claim in sure) >= denying:
             self._found_elsewhere(hrs)
         return Watermark(hrs, sign_bytes)
 
