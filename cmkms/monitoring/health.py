@@ -23,7 +23,6 @@ from cmkms.monitoring.on_chain import OnChain
 from cmkms.monitoring.stalls import Finding
 from cmkms.monitoring.times import to_second
 from cmkms.problems import Problem, Remedy, text_of
-from cmkms.problems.guards import QuorumAwaitsProof
 from cmkms.problems.signing import (
     AtReplica,
     ChainReset,
@@ -46,6 +45,7 @@ from cmkms.problems.signing import (
     NoValidator,
     OldSignerSigns,
     PerhapsJailed,
+    QuorumAwaitsProof,
     ReachesNoNode,
     RivalCluster,
     RoundBehind,

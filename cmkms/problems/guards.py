@@ -435,19 +435,6 @@ class GuardAwaitsProof(Problem, frozen=True):
     height: int
 
 
-class QuorumAwaitsProof(Problem, frozen=True):
-    code = "awaiting-proof"
-    message = (
-        "too few guards can vote, because they may have lost votes. Signing is on hold until an endpoint shows a new "
-        "block. Only if this key has signed nothing at height {height} or above, run {run}"
-    )
-    command = "cmkms chain allow-height {chain} {height}"
-    first = "make sure that the key has not signed at that height or above anywhere"
-
-    chain: str
-    height: int
-
-
 class SentriesSilent(Problem, frozen=True):
     code = "sentry-silent"
     message = (

@@ -9,10 +9,11 @@ from cmkms.cli import app
 from tests.support.markdown import repository
 
 EXCEPTIONS = (
-    ("another signer", "same time"),
-    ("restore", "sentry", "`rpc`"),
-    ("disk", "`fdatasync`"),
-    ("steals", "key"),
+    ("another signer", "export"),
+    ("restored", "memory"),
+    ("restore", "`rpc` lists no sentry", "a third of the voting power"),
+    ("restore", "clock", "endpoint", "lags"),
+    ("restored", "majority", "cut off"),
 )
 """The terms that identify each exception, in the order in which both pages list them."""
 
@@ -21,16 +22,28 @@ UNCONDITIONAL = re.compile(
 )
 
 
-def numbered_items(page, heading):
-    section = (repository() / page).read_text().split(f"# {heading}\n")[1].split("\n#")[0]
-    return [" ".join(item.lower().split()) for item in re.findall(r"(?m)^\d+\. .*(?:\n +\S.*)*", section)]
+def section(page, heading):
+    return (repository() / page).read_text().split(f"# {heading}\n")[1].split("\n#")[0]
+
+
+def listed_items(page, heading):
+    """Return a section's numbered items or table rows."""
+    items = re.findall(r"(?m)^(?:\d+\. |\| `).*(?:\n +\S.*)*", section(page, heading))
+    return [" ".join(item.lower().split()) for item in items]
 
 
 @pytest.mark.parametrize(
     ("page", "heading"), [("docs/SAFETY.md", "For operators"), ("README.md", "Limits of the guarantee")]
 )
+def test_readme_and_safety_state_the_same_assumptions(page, heading):
+    assert all(words in section(page, heading) for words in ("disks honor `fdatasync`", "nobody steals the key"))
+
+
+@pytest.mark.parametrize(
+    ("page", "heading"), [("docs/SAFETY.md", "Limits of verification"), ("README.md", "Limits of the guarantee")]
+)
 def test_readme_and_safety_list_the_same_exceptions(page, heading):
-    items = numbered_items(page, heading)
+    items = listed_items(page, heading)
     assert len(items) == len(EXCEPTIONS)
     for item, terms in zip(items, EXCEPTIONS, strict=True):
         assert [term for term in terms if term not in item] == [], item

@@ -17,7 +17,8 @@ from cmkms.core.guard.trust_transitions import Confirmed, Repeated
 from cmkms.core.guard.verdict import Outcome
 from cmkms.core.votes.hrs import MAX_ROUND
 from cmkms.monitoring.health import Participant
-from cmkms.problems.guards import GuardAwaitsProof, QuorumAwaitsProof, SentriesSilent
+from cmkms.problems.guards import GuardAwaitsProof, SentriesSilent
+from cmkms.problems.signing import QuorumAwaitsProof
 from cmkms.replica.membership.guard_set import GuardSet
 from cmkms.replica.ports import Send
 

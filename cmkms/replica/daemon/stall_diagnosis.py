@@ -12,7 +12,8 @@ from cmkms.common.reports import MissCause, NodeSeen
 from cmkms.monitoring.health import ChainView, Health, evaluate
 from cmkms.monitoring.stalls import Finding
 from cmkms.problems import all_of, text_of
-from cmkms.problems.guards import QuorumAwaitsProof, Silent
+from cmkms.problems.guards import Silent
+from cmkms.problems.signing import QuorumAwaitsProof
 from cmkms.replica.chain.chain import Chain
 from cmkms.signing.pending_votes import PendingRequest
 
