@@ -388,6 +388,11 @@ def allow_height(
         pass  # The replica is stopped or does not serve this chain, so work on its files.
     else:
         # This needs neither the configuration nor the key, which only the service may be able to read.
+        if not history.skipped_height and not _may_have_lost_votes(home, {history.chain_id, history.key_id}):
+            raise OperatorError(
+                f"cannot open height {height}: the guards are skipping no height. To allow a jump of more than ten "
+                "million heights, stop the replica first"
+            )
         open_skipped(replica, history.key_id, height, confirm, yes=yes)
         return
     files, *others = (key.files for key in load_keys(home, chain))
@@ -400,6 +405,11 @@ def allow_height(
         f"{chain}: heights up to {ceiling} are now allowed" if ceiling else f"{chain}: any initial height is allowed"
     )
     _warn_of_limits(files)
+
+
+def _may_have_lost_votes(home: str | None, ids: set[str]) -> bool:
+    guards = (guard for replica in ask_status(home).replicas for guard in replica.guards)
+    return any(guard.may_have_lost_votes for guard in guards if guard.chain_id in ids)
 
 
 @state.command(name="import")

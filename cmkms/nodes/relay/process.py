@@ -68,7 +68,6 @@ async def _serve(config: RelayConfig, identity: Identity, log: Log) -> int:
         loop.add_signal_handler(number, stop.set)
     relay = Relay(config, identity, log, fatal)
     relaying = begin_job(relay.run(), fatal)
-    relaying.add_done_callback(lambda _: stop.set())
     http = begin_job(_serve_http(config.http_addr, relay.monitor, log), fatal)
     log.info("cmkms relay is up", version=__version__, id=identity.node_id)
     notify("READY=1")

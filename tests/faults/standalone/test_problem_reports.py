@@ -64,6 +64,19 @@ async def test_maintenance_window_is_validated_and_shown_in_status(replica):
     assert not (await replica.status())["maintenance"]
 
 
+async def test_height_can_be_confirmed_in_advance_only_if_a_guard_may_have_lost_votes(replica, node):
+    await replica.start(never_signed=True)
+    await node.sign_vote(vote(1))
+    needless = await replica.invoke("chain", "allow-height", CHAIN, "5")
+    assert (needless.exit_code, "skipping no height" in needless.stderr) == (2, True)
+
+    await replica.stop()
+    assert (await replica.invoke("guard", "replace", CHAIN, "--above", "3", "--confirm", CHAIN)).exit_code == 0
+    await replica.start()
+    assert (await replica.invoke("chain", "allow-height", CHAIN, "5", "--confirm", CHAIN)).exit_code == 0
+    await node.sign_vote(vote(5))
+
+
 async def test_skipped_height_is_opened_by_the_command_that_the_refusal_names(replica, node):
     await replica.start(never_signed=True)
     await node.sign_vote(vote(1))
