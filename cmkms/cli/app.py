@@ -12,6 +12,8 @@ import os
 import platform
 import re
 import sys
+from collections.abc import Generator
+from contextlib import contextmanager
 from functools import partial
 from importlib import import_module
 from shlex import quote
@@ -27,6 +29,7 @@ from cmkms.cli.help import SectionedGroup, complete_help
 from cmkms.cli.terminal import EXIT_FAILED, EXIT_OPERATOR, CommandPrefix, printable
 from cmkms.config.redaction import REDACTED, is_key
 from cmkms.config.settings import HOME
+from cmkms.config.shortening import shorten_lines
 from cmkms.core.errors import BrokenInvariantError, CmkmsError, OperatorError, needs_operator
 
 _COMMANDS: Final = {
@@ -59,6 +62,8 @@ _COMMANDS: Final = {
 _DAEMONS: Final = frozenset({"start", "relay", "kms-server"})
 """Long-running commands, which report a fatal error through their log."""
 
+_UsageError: Final[Any] = typer.BadParameter.__base__
+"""The base class of the errors in a command line, which Typer does not export."""
 _TRANSIENT_ERRORS: Final = frozenset({errno.ENOSPC, errno.EDQUOT, errno.EIO, errno.EFBIG})
 """Disk errors that may clear up without operator action."""
 
@@ -118,7 +123,8 @@ class _Commands(SectionedGroup):
 
     def parse_args(self, ctx: Any, args: list[str]) -> list[str]:
         plain = [_SWITCH.sub(_plain_switch, _DASH.sub("--", word)) for word in args]
-        return super().parse_args(ctx, _resolve_alias(plain))
+        with _short_usage_errors():
+            return super().parse_args(ctx, _resolve_alias(plain))
 
     def resolve_command(self, ctx: Any, args: list[str]) -> Any:
         """Look up and load a subcommand, raising OperatorError with a suggestion for common mistakes."""
@@ -137,7 +143,8 @@ class _Commands(SectionedGroup):
         A broken invariant is a bug, so it keeps its traceback.
         """
         try:
-            return super().invoke(ctx)
+            with _short_usage_errors():
+                return super().invoke(ctx)
         except BrokenPipeError:
             if ctx.invoked_subcommand not in _READ_ONLY:
                 raise  # The command may have been interrupted before it did its work.
@@ -149,6 +156,15 @@ class _Commands(SectionedGroup):
         except CmkmsError as error:
             _report(str(error))
             raise typer.Exit(_exit_code(error)) from None
+
+
+@contextmanager
+def _short_usage_errors() -> Generator[None]:
+    try:
+        yield
+    except _UsageError as error:
+        error.message = shorten_lines(error.message)
+        raise
 
 
 def _exit_code(error: CmkmsError) -> int:

@@ -12,6 +12,7 @@ from typing import TYPE_CHECKING, Final
 import typer
 from msgspec.structs import asdict
 
+from cmkms.config.shortening import shorten, shorten_lines
 from cmkms.core.errors import OperatorError
 
 if TYPE_CHECKING:  # Importing these at run time would slow down `--help`.
@@ -60,12 +61,13 @@ class CommandClock:
 
 
 def printable(text: object) -> str:
-    """Prepare text for the terminal: complete any suggested commands and escape control characters.
+    """Prepare text for the terminal: complete any suggested commands, escape control characters and shorten lines.
 
     Escaping is necessary because names that come from files and nodes can contain anything.
     """
     completed = _COMMAND.sub(_with_prefix, str(text))
-    return "".join(char if char.isprintable() or char == "\n" else ascii(char)[1:-1] for char in completed)
+    escaped = "".join(char if char.isprintable() or char == "\n" else ascii(char)[1:-1] for char in completed)
+    return shorten_lines(escaped)
 
 
 def _with_prefix(found: re.Match[str]) -> str:
@@ -88,7 +90,7 @@ def print_findings(findings: Iterable[Finding], output: OutputFormat) -> None:
             word, color = _FINDING_LABELS[finding.kind]
             typer.echo(f"{typer.style(f'{word:8}', fg=color)}{printable(finding.about)}: {printable(finding.text)}")
     if output == "json":
-        print_json([asdict(finding) for finding in found])
+        print_json([asdict(finding) | {"text": shorten(finding.text)} for finding in found])
     if any(finding.kind == "bad" for finding in found):
         raise typer.Exit(EXIT_FAILED)
 

@@ -10,6 +10,7 @@ import unicodedata
 from typing import Any, Final
 
 from cmkms.config.bounded_toml import DeepKeyError, parse_toml
+from cmkms.config.shortening import excerpt
 
 _PLACEHOLDER: Final = re.compile(r"<[^>]+>|\$\{?\w+|\{\{|%\w+%|\bYOUR[_-]")
 _MAX_SHOWN: Final = 200
@@ -101,7 +102,7 @@ def read_toml(text: str) -> dict[str, Any]:
     except DeepKeyError:
         raise
     except (ValueError, RecursionError) as error:
-        raise ValueError(_explain_error(text, str(error)[:_MAX_SHOWN])) from None
+        raise ValueError(_explain_error(text, excerpt(str(error), _MAX_SHOWN))) from None
 
 
 def _explain_error(text: str, error: str) -> str:

@@ -31,6 +31,7 @@ from cmkms.config.settings import (
     Kind,
     Setting,
 )
+from cmkms.config.shortening import excerpt
 from cmkms.config.toml_mistakes import hint_for_value, read_toml
 from cmkms.core.errors import ConfigError, OperatorError
 from cmkms.core.votes.names import KeyId
@@ -38,8 +39,6 @@ from cmkms.core.votes.names import KeyId
 MAX_CONFIG_FILE_BYTES: Final = 256 * 1024
 """Size limit for config.toml, which is enough for a thousand chains."""
 
-_MAX_SHOWN: Final = 80
-"""How many characters of a malformed value to show in an error."""
 
 _MAX_PROBLEMS: Final = 50
 """How many configuration errors to list."""
@@ -215,7 +214,7 @@ class Reader:
                 self.refuse_key(key, misplaced.get(key, f"unknown key; {hint}"))
 
     def refuse_key(self, key: str, why: str) -> None:
-        self.problems.append(f"{self.where}: {_cut(redact(key))}: {why}")
+        self.problems.append(f"{self.where}: {excerpt(redact(key))}: {why}")
 
 
 # --------------------------------------------------------------------------------------------------------- sources
@@ -369,7 +368,7 @@ def toml_string(text: str) -> str:
 
 def shown(text: str) -> str:
     """Format a value for an error message, truncated and with secrets redacted."""
-    return toml_string(_cut(redact(text)))
+    return toml_string(excerpt(redact(text)))
 
 
 def show_toml(setting: Setting, texts: tuple[str, ...]) -> str:
@@ -380,7 +379,3 @@ def show_toml(setting: Setting, texts: tuple[str, ...]) -> str:
             return f"[{', '.join(toml_string(text) for text in texts)}]"
         case Kind.SWITCH:
             return texts[0]
-
-
-def _cut(text: str) -> str:
-    return text if len(text) <= _MAX_SHOWN else f"{text[:_MAX_SHOWN]}…"

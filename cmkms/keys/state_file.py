@@ -14,6 +14,7 @@ from typing import Any, Final, NoReturn, cast
 
 from msgspec import Struct
 
+from cmkms.config.shortening import excerpt
 from cmkms.core.errors import OperatorError
 from cmkms.core.guard.initial_watermark import UNKNOWN, InitialWatermark, WatermarkKind
 from cmkms.core.guard.record_format import MAX_SIGN_BYTES, RecordTooLargeError
@@ -26,7 +27,6 @@ from cmkms.core.votes.signbytes import parse_sign_bytes
 MAX_STATE_FILE_BYTES: Final = 64 * 1024
 """Upper bound on a state file. A real one is under 1 KiB, and an ML-DSA signature would add 4.5 KiB."""
 
-_MAX_SHOWN: Final = 60
 _MAX_DIGITS: Final = 19
 """The number of digits in an int64. Python refuses to convert much longer numbers."""
 
@@ -214,7 +214,7 @@ def _refuse_repeated_fields(pairs: list[tuple[str, Any]]) -> dict[str, Any]:
 
 def _shown(value: object) -> str:
     """Return a truncated `repr` of a value, which could be as long as the whole file."""
-    return repr(value)[:_MAX_SHOWN]
+    return excerpt(repr(value))
 
 
 def _refuse(source: str, why: str) -> NoReturn:

@@ -18,6 +18,7 @@ from collections.abc import Mapping
 from functools import lru_cache
 from typing import Any, Final
 
+from cmkms.config.shortening import shorten
 from cmkms.monitoring.compat import event_fields
 
 _STDERR_FD: Final = 2
@@ -115,7 +116,7 @@ class _Sink:
             # Omit local variables, which may hold a key.
             redacted["exception"] = "".join(traceback.format_exception(cause)).rstrip()
         if self._json:
-            return _as_json({"ts": self._now(), "level": level, **event_fields(event), **redacted})
+            return _as_json({"ts": self._now(), "level": level, **event_fields(shorten(event)), **redacted})
         return self._as_text(level, event, redacted)
 
     def _as_text(self, level: str, event: str, fields: dict[str, object]) -> str:
@@ -124,7 +125,7 @@ class _Sink:
         if hidden:
             event = f"{event} {fields['type']} {fields['height']}/{fields['round']}"
         shown = [f"{key}={_quoted(_escape(str(value)))}" for key, value in fields.items() if key not in hidden]
-        name, event = f"[{level:8}]", _escape(event)
+        name, event = f"[{level:8}]", _escape(shorten(event))
         if self._colours:
             name, event = f"\x1b[{_COLORS[level]}m{name}\x1b[0m", f"\x1b[1m{event}\x1b[0m"
         line = " ".join([self._now(), name, event, *shown])
@@ -149,7 +150,9 @@ def _redact(name: str, value: Any) -> Any:
     if _is_secret_name(name):
         return "[redacted]"
     match value:
-        case str() | int() | float() | None:
+        case str():
+            return shorten(value)
+        case int() | float() | None:
             return value
         case bytes() | bytearray() | memoryview():
             return f"{bytes(value[:_SHOWN_BYTES]).hex().upper()}... ({len(value)} bytes)"

@@ -9,6 +9,8 @@ from typing import Annotated, Final, TypeVar
 from pydantic import BaseModel, BeforeValidator, ConfigDict, ValidationError
 
 from cmkms.config.files import read_text_file
+from cmkms.config.redaction import redact
+from cmkms.config.shortening import excerpt
 from cmkms.config.toml_mistakes import read_toml
 from cmkms.core.errors import ConfigError
 from cmkms.secrets.encoding import decoded, from_base64
@@ -75,7 +77,9 @@ def read_text(text: str, form: type[_T], path: str) -> _T:
         return form.model_validate(read_toml(text))
     except ValidationError as error:
         first = error.errors(include_input=False, include_url=False)[0]
-        where = ", ".join(f"entry {part + 1}" if isinstance(part, int) else part for part in first["loc"])
+        where = ", ".join(
+            f"entry {part + 1}" if isinstance(part, int) else excerpt(redact(part)) for part in first["loc"]
+        )
         why = _WHY.get(first["type"], first["msg"].removeprefix("Value error, "))
         raise ConfigError(f"{path}: {where}: {why}") from None
     except ValueError as error:

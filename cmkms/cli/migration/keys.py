@@ -136,7 +136,7 @@ def _read(path: Path, bare: KeyType) -> WholeKey | Share:
     with suppress(LookupError, TypeError, ValueError):
         value, public = (b64decode(document[name], validate=True) for name in ("privateShard", "pubKey"))
     is_scalar = len(value) == SEED_BYTES and 0 < int.from_bytes(value, "little") < GROUP_ORDER
-    if not is_scalar or number not in range(1, _MAX_COSIGNERS + 1):
+    if not is_scalar or isinstance(number, bool) or number not in range(1, _MAX_COSIGNERS + 1):
         raise OperatorError(f"{path} is corrupt: expected a complete Horcrux share")
     # The raw key is at the end of both the protobuf and the older Amino encoding.
-    return Share(number, value, public[-SEED_BYTES:])
+    return Share(int(number), value, public[-SEED_BYTES:])

@@ -145,7 +145,14 @@ class TestSubprocess:
         )
         ran = subprocess.run([sys.executable, "-c", script], capture_output=True, text=True, timeout=60, check=True)
         loaded = re.findall(r"'cmkms\.(?!cli)([\w.]+)", ran.stdout.splitlines()[-1])
-        assert set(loaded) == {"config", "config.redaction", "config.settings", "core", "core.errors"}
+        assert set(loaded) == {
+            "config",
+            "config.redaction",
+            "config.settings",
+            "config.shortening",
+            "core",
+            "core.errors",
+        }
 
 
 class TestSecrets:
