@@ -89,6 +89,8 @@ class OtherReplicas(Struct):
     quiet: float
     trusts: Callable[[str, KeyId, bytes], bool]
     """Returns True if the guard file with the given nonce has never been seen to roll back."""
+    identities: Mapping[str, frozenset[bytes]] = field(default_factory=dict)
+    """The identities of the members of all current rosters, by ID. Empty until a key is active."""
     _connected: dict[str, OtherReplica] = field(default_factory=dict)
     _seen: set[str] = field(default_factory=set)
     """Every peer that has connected at least once."""
@@ -101,6 +103,14 @@ class OtherReplicas(Struct):
     def get(self, member: str) -> OtherReplica | None:
         """Return a connected peer, or None."""
         return self._connected.get(member)
+
+    def is_member(self, other: OtherReplica) -> bool:
+        """Return True if a current roster lists this peer's identity, or if there is no roster yet.
+
+        A session proves less than that. Its peer may be waiting to join, or may have been removed or replaced while
+        some host's peer list still has its fingerprint.
+        """
+        return not self.identities or other.identity in self.identities.get(other.member, ())
 
     def up(self, member: str, identity: bytes, hello: Hello) -> OtherReplica:
         guards = {claim.chain_id: claim for claim in hello.guards}
@@ -141,7 +151,7 @@ class OtherReplicas(Struct):
     def heard(self) -> int:
         """The number of voters heard from recently, including this replica."""
         voters = self.leadership.members
-        return 1 + sum(not self.is_silent(other) for other in self._connected.values() if other.member in voters)
+        return 1 + sum(not self.is_silent(other) for other in self if other.member in voters and self.is_member(other))
 
     @property
     def cut_off(self) -> bool:
@@ -190,10 +200,10 @@ class OtherReplicas(Struct):
         return {self.me: own, **reported}
 
     def serving(self, chain_id: ChainId) -> list[str]:
-        """Return the connected peers that appear to be serving a node on this chain."""
+        """Return the connected members that appear to be serving a node on this chain."""
         return [
             other.member
-            for other in self
+            for other in filter(self.is_member, self)
             if serves_unknown_nodes(other)
             or (other.status is not None and other.status.nodes and chain_id in other.served)
         ]
@@ -253,9 +263,9 @@ class OtherReplicas(Struct):
         return found
 
     def _recently_heard(self) -> Iterator[tuple[str, Status]]:
-        """Yield the status of each peer that was heard from recently, sorted by ID."""
+        """Yield the status of each member that was heard from recently, sorted by ID."""
         for member, other in sorted(self._connected.items()):
-            if other.status is not None and not self.is_silent(other):
+            if other.status is not None and not self.is_silent(other) and self.is_member(other):
                 yield member, other.status
 
 

@@ -15,6 +15,7 @@ _FORMER_NAMES = {"activate": "begin", "reset-watermark": "lower", "--standalone"
 
 class Program:
     def __init__(self, source):
+        self.source = source
         self._server = ForkServer(str(source))
         self._help = {}
 

@@ -217,6 +217,7 @@ class Chain:
             Routing(others, send, self.files.verify, self._others_would_reject),
             on_repeat=self.skipped_heights.asked_again,
             on_forwarded=partial(ports.metrics.forwarded, self.chain_id),
+            custody_problem=lambda: self.custody.cluster_problem,
             refuse_after=REFUSE_AFTER_SECONDS if config.on_outage is OnOutage.REFUSE else None,
             first_rpc=context.first_rpc,
             is_rotated=config.is_rotated,
@@ -387,8 +388,13 @@ class Chain:
 
     @property
     def is_left_out(self) -> bool:
-        """Whether this replica has been removed from the membership."""
-        return self.roster is not None and self.roster.member(self.files.member_id) is None
+        """Whether the membership excludes this replica's identity, so that the members would sign nothing for it.
+
+        A new replica has no roster of its own yet, and goes by those that its peers report.
+        """
+        rosters = self.roster_change.peer_rosters if self.roster is None else [self.roster]
+        identities = {member.identity for roster in rosters for member in roster.members}
+        return bool(identities) and self.files.identity not in identities
 
     @property
     def has_lost_its_guard(self) -> bool:
@@ -423,8 +429,8 @@ class Chain:
 
         The first matching case applies:
 
-        1. The home records a membership. We query those members even if the local guard is unusable or no longer a
-           member, so that requests arriving here are still served.
+        1. The home records a membership. We query those members even if the local guard is unusable or has been
+           replaced, so that requests arriving here are still served.
         2. The guard is new and replaces one that may have signed. It must not take part in an activation, because it
            would start below those signatures, so it waits for a roster that includes it.
         3. The guard has not been activated yet, and is activated together with the others.

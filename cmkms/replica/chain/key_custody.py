@@ -41,6 +41,13 @@ class KeyCustody:
         return KeyTaken() if own.holder is Holder.TAKEN else KeyExported()
 
     @property
+    def cluster_problem(self) -> Problem | None:
+        """Why any member's guard has stopped signing, or None if the key is ours on all of them."""
+        if not self.stopped:
+            return None
+        return KeyTaken() if self.is_taken else KeyExported()
+
+    @property
     def stopped(self) -> int:
         """The number of members whose guards have stopped signing because another signer has the key."""
         return (not self.own.is_ours) + sum(not claim.is_ours for claim in self._claims.values())

@@ -153,6 +153,11 @@ class RosterChange:
     def peer_down(self, member: str) -> None:
         self._peer_rosters.pop(member, None)
 
+    @property
+    def peer_rosters(self) -> list[Roster]:
+        """The rosters that the connected peers report as current, which are not verified."""
+        return [roster for roster in self._peer_rosters.values() if roster is not None]
+
     def is_followed_by(self, member: str, roster: Roster) -> bool:
         """Return True if a connected peer reports `roster` as current, even if its guard has another roster."""
         followed = self._peer_rosters.get(member)

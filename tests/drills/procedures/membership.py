@@ -36,7 +36,7 @@ async def renew_guard(site, machine):
     await in_turn([site.terminal.run(approver, *words) for approver in order])
 
 
-async def _join(site, new):
+async def join(site, new):
     sponsor = site.any_machine()
     await prepare_joining(site, new, sponsor)
     approvers = _approvers(site, sponsor)
@@ -50,7 +50,7 @@ async def replace(site):
     lost = site.any_machine()
     site.machines.remove(lost)
     await lost.power_off()
-    await _join(site, [site.new_machine(lost.name, site.new_path("homes"), lost.host)])
+    await join(site, [site.new_machine(lost.name, site.new_path("homes"), lost.host)])
 
 
 @step(
@@ -64,7 +64,7 @@ async def grow(site):
     taken = {machine.name for machine in site.machines}
     free = (name for number in count() if (name := f"kms-{number}") not in taken)
     parent = site.new_path("homes")
-    await _join(site, [site.new_machine(name, parent) for name in islice(free, _larger(len(taken)) - len(taken))])
+    await join(site, [site.new_machine(name, parent) for name in islice(free, _larger(len(taken)) - len(taken))])
 
 
 @step(

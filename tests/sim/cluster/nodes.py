@@ -242,6 +242,7 @@ class ValidatorNode:
         if process is not None and name not in self.unreachable:
             self.connected, self._process = name, process
             process.nodes += 1
+            process.hang_ups[self.name] = partial(self.lost, process)
 
     def reconnect(self):
         """Break the current connection."""
@@ -336,6 +337,7 @@ class ValidatorNode:
         at = names.index(self.connected) if self.connected else -1
         for step in range(1, len(names) + 1):
             name = names[(at + step) % len(names)]
-            if self.hosts[name].process is not None and name not in self.unreachable:
+            process = self.hosts[name].process
+            if process is not None and not process.chain.is_left_out and name not in self.unreachable:
                 self.connect(name)
                 return

@@ -158,7 +158,10 @@ class _Nodes:
         return NodeInfo(nodes=self.seen(CHAIN))
 
     def membership_changed(self):
-        """Do nothing, because simulated nodes choose their replica themselves."""
+        """Disconnect the nodes from a replica that is not a member, as `ChainNodes` does."""
+        if all(chain.is_left_out for chain in self.process.replica.chains.values()):
+            for hang_up in self.process.hang_ups.values():
+                self.process.later(0.0, hang_up)
 
 
 @dataclass
@@ -189,6 +192,8 @@ class Process:
         self.alive = True
         self.stopped = False
         self.nodes = 0
+        self.hang_ups = {}
+        """For each node that has connected, a function that closes its connection to this process."""
         self._busy = False
         self._died = died
         self._links = links

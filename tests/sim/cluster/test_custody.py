@@ -1,5 +1,6 @@
 """Exports, takeovers and reclaims reach every replica in order, whichever of them a replica has missed."""
 
+import re
 from functools import partial
 
 import pytest
@@ -22,7 +23,7 @@ from tests.sim.cluster.machines import Machines
 from tests.sim.cluster.operators import change, home_alone, lower, plan, renew_guard
 from tests.sim.cluster.rotation import NEXT, RotationCluster
 from tests.sim.cluster.shorthands import are_signed, restart, signed_up_to, stop_node
-from tests.support.votes import CHAIN, KEY, precommit
+from tests.support.votes import CHAIN, KEY, precommit, prevote
 
 FIRST, SECOND, THIRD = "node-0", "node-1", "node-2"
 LAYOUTS = pytest.mark.parametrize(
@@ -80,6 +81,7 @@ class TestExport:
         restart(cluster)
         assert are_signed(cluster, 52, 53) == [False] * 2
         assert cluster.running[0].chain.waiting_for == NotReady(KeyExported())
+        assert re.search("was exported .* run .cmkms cluster activate", cluster.ask(prevote(54)).answer.description)
 
     def test_each_export_and_reclaim_raises_the_counter_once(self, cluster):
         for counter in (1, 3):
@@ -387,6 +389,7 @@ class TestTakeover:
         assert send(cluster, FIRST, GetKeyHistory(chain=CHAIN)).is_taken
         assert "another signer was detected" in plan(cluster, FIRST)["why"]
         assert are_signed(cluster, 12, 13) == [False, False]
+        assert re.search("was detected .* run .cmkms cluster activate", cluster.ask(prevote(14)).answer.description)
 
     def test_replica_that_missed_the_reclaim_does_not_stop_the_others(self, cluster):
         cluster.kill(THIRD)

@@ -82,9 +82,8 @@ class TestRemovedReplica:
         change(five, name, *five.others)
         return name
 
-    def test_removed_replica_forwards_requests_and_does_not_lead(self, five, spare):
+    def test_removed_replica_does_not_lead(self, five, spare):
         assert five.holder not in {"", spare}
-        five.sentries[0].connect(spare)
         assert five.ask(prevote(200), within=1.0).signed
 
     def test_remaining_members_elect_leader_without_removed_replicas(self, five, spare):

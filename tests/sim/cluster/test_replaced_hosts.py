@@ -33,12 +33,10 @@ def replaced(machines):
     return machines
 
 
-def test_signing_continues_while_new_host_is_leader(replaced):
-    """A vote must not wait for the leader's non-member guard while every replica reports that it can sign."""
+def test_new_host_cannot_lead_before_it_is_a_member(replaced):
     cluster = replaced.cluster
-    if cluster.holder != "node-2":
-        assert cluster.process(cluster.holder).replica.leadership.hand_over("node-2")
-    assert cluster.run(1, until=lambda: cluster.holder == "node-2")
+    assert cluster.holder != "node-2"
+    assert not cluster.process(cluster.holder).replica.leadership.hand_over("node-2")
     assert cluster.ask(prevote(102)).signed
     assert replaced.change("node-0", THREE)["ok"]
     assert cluster.ask(prevote(103)).signed

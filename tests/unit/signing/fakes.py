@@ -193,6 +193,7 @@ class SignerHarness:
             ALONE,
             on_repeat=lambda _: None,
             on_forwarded=lambda _: None,
+            custody_problem=lambda: None,
         )
         self.signer.majority = self.quorum
 

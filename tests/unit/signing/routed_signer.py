@@ -72,6 +72,7 @@ class RoutedSigner:
             first_rpc=100,
             on_repeat=lambda _: None,
             on_forwarded=lambda _: None,
+            custody_problem=lambda: None,
         )
         self.signer.majority = self.quorum
 
