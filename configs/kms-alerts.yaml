@@ -26,7 +26,7 @@ groups:
         for: 5m
         labels: {severity: warning}
         annotations:
-          summary: "{{ $labels.instance }} is serving applications, but has rejected a configuration change or has another problem. Run `cmkms kms-server status`."
+          summary: "{{ $labels.instance }} cannot verify tokens, has rejected a configuration change or has another problem. Run `cmkms kms-server status`."
       - alert: KmsBusy
         expr: increase(cmkms_kms_requests_total{result="busy"}[5m]) > 0
         for: 15m

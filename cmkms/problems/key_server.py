@@ -96,7 +96,7 @@ class KeyRecoverable(KeyServerProblem, frozen=True):
     holders: tuple[str, ...]
 
 
-# ----------------------------------------------------------------------------- degraded, but still serving applications
+# -------------------------------------------------------------------------------- degraded, but still holding its share
 
 
 class FileRejected(KeyServerProblem, frozen=True):
@@ -121,6 +121,14 @@ class RegistryUnreachable(KeyServerProblem, frozen=True):
 
 class IssuerKeysStale(KeyServerProblem, frozen=True):
     message = "the token issuer's keys cannot be fetched; the last known keys are still in use"
+
+
+class IssuerKeysMissing(KeyServerProblem, frozen=True):
+    message = "it refuses every token, because it could not fetch the token issuer's keys (see the log)"
+
+
+class CatchingUp(KeyServerProblem, frozen=True):
+    message = "it has just started, and holds requests while it catches up with the other key servers"
 
 
 class Ongoing(KeyServerProblem, frozen=True):

@@ -105,7 +105,7 @@ class ShareState(StrEnum):
 
 
 class ServerStatus(Struct, frozen=True):
-    """The response to `GET /status`. Earlier releases omit `file`, `published` and `time`.
+    """The response to `GET /status`. Earlier releases omit the fields that have a default.
 
     Attributes:
         epoch: The epoch of the server's share, or 0 if it has none.
@@ -114,9 +114,11 @@ class ServerStatus(Struct, frozen=True):
         loss: Set if too few shares of the master key remain.
         file: A digest of the configuration file.
         published: A digest of the published releases that the server gives to applications.
-        trouble: Any problem that does not keep the server from serving applications.
+        trouble: Any problem other than a missing share.
         time: The server's clock, as a Unix time.
         apart: The clock skew between the server and the client, in seconds.
+        catching_up: Whether the server has just started, and is still comparing its publications with the others'.
+        refuses_tokens: Whether the server lacks the keys of the configured token issuer.
     """
 
     operator: str
@@ -132,6 +134,8 @@ class ServerStatus(Struct, frozen=True):
     time: int = 0
     apart: int = 0
     published: str = ""
+    catching_up: bool = False
+    refuses_tokens: bool = False
 
 
 @dataclass(frozen=True, slots=True)

@@ -23,7 +23,6 @@ from cryptography.hazmat.primitives.serialization import Encoding, PublicFormat
 from msgspec.structs import replace
 from nacl.signing import SigningKey
 
-from cmkms.config.files import normalize_utf8
 from cmkms.core.errors import CmkmsError, OperatorError, PeerError, UnavailableError
 from cmkms.core.json_text import read_json_as
 from cmkms.secrets.answers import (
@@ -56,7 +55,7 @@ from cmkms.secrets.publications import (
 )
 from cmkms.secrets.registry import read_registry
 from cmkms.secrets.releases import MAX_NAME, with_values
-from cmkms.secrets.review import names_comment, review
+from cmkms.secrets.review import prepare_secrets, review
 from cmkms.signing.shares.shamir import usual_threshold
 
 _ATTEST_SECONDS: Final = 10.0
@@ -267,17 +266,16 @@ class KMSClient:
             The number of key servers that accepted the releases. The others fetch them from these.
         """
         listed = read_releases(releases)
-        app_id = listed[0].app_id
+        app_id, warnings = listed[0].app_id, list[str]()
         if env is not None:
-            # Clients in other languages do not expect a byte order mark.
-            comment, encrypted = names_comment(env, key), self.encrypt(app_id, normalize_utf8(env))
-            releases = comment + with_values(releases, "encrypted_env", [encrypted] * len(listed))
+            content, comment, warnings = prepare_secrets(env, key)
+            releases = comment + with_values(releases, "encrypted_env", [self.encrypt(app_id, content)] * len(listed))
         if (size := len(msgspec.json.encode(releases))) > MAX_PUBLICATION_BYTES:
             raise OperatorError(
                 f"the releases and their secrets take {size} bytes, but the limit is {MAX_PUBLICATION_BYTES}; list "
                 "fewer images, since each has its own copy of the secrets"
             )
-        if warnings := [*review(releases, _run(self._find_inventory(app_id, SigningKey(key))), key)]:
+        if warnings := [*warnings, *review(releases, _run(self._find_inventory(app_id, SigningKey(key))), key)]:
             warn(warnings)
         body = msgspec.json.encode(publish(releases, self._next_number(app_id), key))
         # Every acceptance counts, so treat all responses as one group.

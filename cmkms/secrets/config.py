@@ -124,6 +124,8 @@ class Service(Struct, frozen=True, dict=True):
     files: tuple[Path, ...] = ()
     warnings: tuple[str, ...] = ()
     """Warnings about settings that are dangerous but still accepted."""
+    unapproved_developers: Mapping[str, bytes] = {}
+    """The keys that the file lists in place of those that this server has pinned, by application."""
 
     @cached_property
     def digest(self) -> str:

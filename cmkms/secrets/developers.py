@@ -53,7 +53,8 @@ class Developers:
         before = last.releases if last else {}
         releases = {app: before.get(app, ()) if app in refused else some for app, some in new.releases.items()}
         developers = {app: key for app, key in accepted.items() if app in new.developers or app in refused}
-        return replace(new, releases=releases, developers=developers), refused
+        unapproved = {app: key for app, key in new.developers.items() if app in refused}
+        return replace(new, releases=releases, developers=developers, unapproved_developers=unapproved), refused
 
     def accept(self, app_id: str, key: bytes) -> None:
         """Pin `key` for an application. An empty key removes the need for signatures. May raise `CmkmsError`."""

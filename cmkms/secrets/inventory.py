@@ -63,15 +63,18 @@ class Inventory(Struct, frozen=True):
 
     Attributes:
         digests: The digest of each application's log, if the request names no application.
-        log: The application's publications, if there are any.
+        log: The application's publications, if the newest is in effect.
         served: The releases that the application gets, whether they were published or are in the configuration file.
         methods: The attestation methods that the server accepts.
+        revoked: The application's publications, if the newest is revoked. Earlier releases would serve them if they
+            were in `log`.
     """
 
     digests: dict[str, str] = {}
     log: PublicationLog | None = None
     served: tuple[ReleaseOutline, ...] = ()
     methods: frozenset[str] = frozenset()
+    revoked: PublicationLog | None = None
 
     def seal(self, public_key: bytes) -> bytes:
         return SealedBox(VerifyKey(public_key).to_curve25519_public_key()).encrypt(msgspec.json.encode(self))

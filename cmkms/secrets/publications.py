@@ -10,17 +10,17 @@ import hashlib
 from collections.abc import Iterable, Mapping
 from functools import cached_property
 from itertools import accumulate, pairwise
-from typing import Annotated, Final
+from typing import Annotated, Final, Self
 from urllib.parse import quote
 
 import msgspec
-from msgspec import Meta, Struct
+from msgspec import UNSET, Meta, Struct, UnsetType
 from nacl.signing import SigningKey
 
 from cmkms.core.errors import ConfigError
 from cmkms.keys.ed25519 import verify
 from cmkms.secrets.differences import differences
-from cmkms.secrets.encoding import decoded, signed_fields
+from cmkms.secrets.encoding import decoded, from_base64, signed_fields
 from cmkms.secrets.releases import MAX_NAME, Release, ReleaseFile, by_image
 from cmkms.secrets.toml_tables import read_text
 
@@ -117,18 +117,44 @@ def publish(text: str, number: int, key: bytes) -> Publication:
     return Publication(app_id, number, text, signature)
 
 
+class Revocation(Struct, frozen=True):
+    """The record that a publication has ended.
+
+    If a new developer's release in the configuration file ended it, that release's signed statement is kept as proof
+    for the key servers that never saw the file.
+    """
+
+    statement: str = ""
+    signature: bytes = b""
+
+    @classmethod
+    def by(cls, release: Release) -> Self:
+        return cls(release.statement().decode(), decoded(from_base64, release.signature))
+
+    def is_signed_by(self, key: bytes, app_id: str) -> bool:
+        signed, prefix = self.statement.encode(), signed_fields("cmkms release", app_id).removesuffix(b"]")
+        return signed.startswith(prefix) and verify(key, signed, self.signature)
+
+
 class PublicationLog(Struct, frozen=True, dict=True):
     """Everything that a key server keeps of one application's publications, oldest first."""
 
     newest: Publication
     changes: Annotated[tuple[ReleaseChange, ...], Meta(max_length=_MAX_CHANGES)]
     earlier: Annotated[tuple[Publication, ...], Meta(max_length=_MAX_EARLIER)] = ()
+    revocation: Revocation | UnsetType = UNSET
+    """Set once `newest` is revoked. It is omitted until then, so that earlier releases compute the same `digest`."""
 
     @cached_property
     def signers(self) -> Mapping[Publication, str]:
         """The publications, each with the hex-encoded key that the history names as its signer."""
         keys = {change.number: change.by for change in self.changes}
         return {publication: keys.get(publication.number, "") for publication in (*self.earlier, self.newest)}
+
+    @property
+    def signer(self) -> bytes:
+        """The key that signed the newest publication."""
+        return decoded(bytes.fromhex, self.signers[self.newest])
 
     @cached_property
     def version(self) -> str:

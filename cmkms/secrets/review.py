@@ -1,5 +1,8 @@
 """Check releases before they are published, so that a publication never breaks an application unannounced.
 
+Only a publication that would lose secrets is refused. Anything else gets a warning, because it may be intended: an
+application that calls `retrieve_secrets` can use secrets in any format.
+
 Not even the developer can decrypt published secrets. To tell which of them the next publication removes, each one
 starts with a comment that lists their names, encrypted to the developer's key.
 """
@@ -8,31 +11,43 @@ from __future__ import annotations
 
 import hashlib
 import json
-from collections.abc import Iterable, Iterator
-from typing import Final
+import re
+from collections.abc import Iterable, Iterator, Sequence
+from typing import Final, NamedTuple
 
 from nacl.exceptions import CryptoError
 from nacl.secret import SecretBox
 
+from cmkms.config.files import normalize_utf8
 from cmkms.core.errors import OperatorError
 from cmkms.core.json_text import read_json_as
 from cmkms.secrets.config import warn_without_claims
 from cmkms.secrets.encoding import decoded, from_base64, to_base64
 from cmkms.secrets.encryption import is_ciphertext
-from cmkms.secrets.environment import check_variables, read_environment
+from cmkms.secrets.environment import check_variables, read_environment, warn_about_references
 from cmkms.secrets.inventory import Inventory, ReleaseOutline
 from cmkms.secrets.publications import read_releases
 from cmkms.secrets.releases import Release, by_image
 
 _NAMES_PREFIX: Final = "# names: "
+_BASE64: Final = re.compile(rb"[A-Za-z0-9+/\r\n]{22,}==?\s*")
+"""Matches a bare key, whose padding makes it look like a variable's name."""
 _WITHOUT_SECRETS: Final = 'to publish without secrets, omit --env and set encrypted_env = "" in the release'
 
 
+class PreparedSecrets(NamedTuple):
+    """The secrets to encrypt, the publication's first line if they are variables, and any warnings about them."""
+
+    content: bytes
+    comment: str
+    warnings: list[str]
+
+
 def find_defects(releases: Iterable[Release]) -> Iterator[str]:
-    """Yield the reasons why no application could start with one of these releases."""
+    """Yield the reasons why `kms-client run` could not start an application with one of these releases."""
     for release in releases:
         where = f"{release.app_id}: the release for {release.image_digest}"
-        if release.encrypted_env and not is_ciphertext(decoded(from_base64, release.encrypted_env)):
+        if _is_undecryptable(release):
             yield f"{where}: encrypted_env must be the complete output of `cmkms kms-client encrypt`"
         try:
             check_variables(release.public_env)
@@ -40,18 +55,22 @@ def find_defects(releases: Iterable[Release]) -> Iterator[str]:
             yield f"{where}: public_env: {error}"
 
 
-def names_comment(env: bytes, key: bytes) -> str:
-    """Return the first line of a publication with these secrets. Raises `OperatorError` if they are unusable."""
+def _is_undecryptable(release: Release) -> bool:
+    return bool(release.encrypted_env) and not is_ciphertext(decoded(from_base64, release.encrypted_env))
+
+
+def prepare_secrets(env: bytes, key: bytes) -> PreparedSecrets:
+    """Prepare a file for publication. Anything other than variables is left exactly as it is."""
+    if _BASE64.fullmatch(env):
+        return PreparedSecrets(env, "", [])
     try:
         names = sorted(read_environment(env))
     except OperatorError as error:
-        raise OperatorError(
-            f"--env: {error}, so the application could not start. To publish other data than variables, set "
-            "encrypted_env to the output of `cmkms kms-client encrypt`"
-        ) from None
-    if not names:
-        raise OperatorError(f"--env: the file defines no variables; {_WITHOUT_SECRETS}")
-    return f"{_NAMES_PREFIX}{to_base64(_box(key).encrypt(json.dumps(names).encode()))}\n"
+        effect = "`cmkms kms-client run` will fail, so the application must parse the secrets itself"
+        return PreparedSecrets(env, "", [f"--env: {error}; {effect}"])
+    comment = f"{_NAMES_PREFIX}{to_base64(_box(key).encrypt(json.dumps(names).encode()))}\n"
+    # Clients in other languages do not expect a byte order mark.
+    return PreparedSecrets(normalize_utf8(env), comment, warn_about_references(env))
 
 
 def _secret_names(text: str, key: bytes) -> frozenset[str] | None:
@@ -71,32 +90,59 @@ def review(text: str, current: Inventory | None, key: bytes) -> Iterator[str]:
     """Yield a warning for everything that may stop working once `text` replaces the `current` releases.
 
     Raises:
-        OperatorError: If a release is unusable, or would lose all of its secrets without saying so.
+        OperatorError: If the secrets could never be decrypted, or would be dropped without saying so.
     """
-    releases = read_releases(text)
-    if defect := next(find_defects(releases), None):
+    releases, new_names = read_releases(text), _secret_names(text, key)
+    if defect := next(find_defects(filter(_is_undecryptable, releases)), None):
         raise OperatorError(defect)
+    yield from find_defects(releases)
+    if new_names == frozenset():
+        if current is None or _may_have_variables(current, releases[0], key):
+            raise OperatorError(f"--env: the file defines no variables; {_WITHOUT_SECRETS}")
+        yield "--env: the file defines no variables"
     if current is None:
         yield "the key servers run an earlier version of cmkms, so what this publication removes cannot be shown"
         yield from (f"image {one.image_digest} will get no secrets" for one in releases if not one.encrypted_env)
-        return
+    else:
+        yield from _compare(current, releases, new_names, key)
+
+
+def _may_have_variables(current: Inventory, empty: Release, key: bytes) -> bool:
+    """Return True if the release `empty`, which was made from a file without variables, may replace some."""
+    if current.log is None:
+        return any(one.has_secrets for one in current.served)
+    if (names := _secret_names(current.log.newest.releases, key)) is not None:
+        return bool(names)
+    # Earlier releases listed no names, but the same file gives a ciphertext of the same length.
+    return any(len(one.encrypted_env) not in {0, len(empty.encrypted_env)} for one in current.log.newest.parsed)
+
+
+def _compare(
+    current: Inventory, releases: Sequence[Release], new_names: frozenset[str] | None, key: bytes
+) -> Iterator[str]:
     served, images = {outline.image_digest: outline for outline in current.served}, by_image(releases)
     yield from (f"image {image} will no longer get its secrets" for image in served if image not in images)
     old_names = _secret_names(current.log.newest.releases, key) if current.log else None
-    new_names = _secret_names(text, key)
+    has_secrets = any(one.encrypted_env for one in releases)
     for image, release in images.items():
         if not release.keys and current.methods == {"challenge"}:
             yield f"image {image} cannot authenticate: its release has no keys, and the key servers accept no tokens"
         # A new image usually succeeds the latest one, and needs what that one had.
         if current.served:
-            yield from _losses(served.get(image, current.served[-1]), release, new_names or frozenset())
+            old, is_omitted = served.get(image, current.served[-1]), "encrypted_env" not in release.model_fields_set
+            if old.has_secrets and is_omitted and (image in served or not has_secrets):
+                raise OperatorError(
+                    f"{release.app_id} has secrets, but image {image} would start without them. Pass them with --env "
+                    f"FILE; {_WITHOUT_SECRETS}"
+                )
+            yield from _losses(old, release, new_names or frozenset())
     if old_names is not None and new_names is not None:
         if removed := {name for one in releases for name in old_names - new_names if name not in one.public_env}:
             yield f"these secrets will be removed: {_listed(removed)}"
-    elif any(one.has_secrets for one in current.served) and any(one.encrypted_env for one in releases):
+    elif any(one.has_secrets for one in current.served) and has_secrets:
         yield (
-            f"all secrets will be replaced by {_listed(new_names) if new_names else 'those in encrypted_env'}; removed "
-            "ones can be named only if both publications use --env and the same developer key"
+            f"all secrets will be replaced by {_listed(new_names) if new_names else 'the new ones'}; removed "
+            "ones can be named only if both publications pass variables to --env and use the same developer key"
         )
     if "jwt" in current.methods:
         yield from warn_without_claims(releases)
@@ -104,11 +150,6 @@ def review(text: str, current: Inventory | None, key: bytes) -> Iterator[str]:
 
 def _losses(old: ReleaseOutline, new: Release, secret_names: frozenset[str]) -> Iterator[str]:
     image = f"image {new.image_digest}"
-    if old.has_secrets and "encrypted_env" not in new.model_fields_set:
-        raise OperatorError(
-            f"{new.app_id} has secrets, but {image} would start without them. Pass them with --env FILE; "
-            f"{_WITHOUT_SECRETS}"
-        )
     if old.has_secrets and not new.encrypted_env:
         yield f"{image} will get no secrets"
     if names := old.public_names - {*new.public_env, *secret_names}:

@@ -12,6 +12,7 @@ import (
 	"regexp"
 	"strings"
 	"syscall"
+	"unicode"
 )
 
 // start replaces this process with a program that has the secrets in its environment.
@@ -53,6 +54,7 @@ var (
 // readEnvironment parses .env-style NAME=VALUE lines or a JSON object. Its errors never include a value.
 func readEnvironment(text string) (map[string]string, error) {
 	found := map[string]string{}
+	whole := strings.TrimRightFunc(text, unicode.IsSpace)
 	if text = strings.TrimSpace(text); strings.HasPrefix(text, "{") {
 		var values map[string]json.RawMessage
 		if json.Unmarshal([]byte(text), &values) != nil {
@@ -73,7 +75,7 @@ func readEnvironment(text string) (map[string]string, error) {
 		}
 		return one[1:]
 	}
-	for number := 1; text != ""; number++ {
+	for text != "" {
 		line, rest, _ := strings.Cut(text, "\n")
 		trimmed := strings.TrimSpace(line)
 		if trimmed == "" || trimmed[0] == '#' {
@@ -83,7 +85,8 @@ func readEnvironment(text string) (map[string]string, error) {
 		text = strings.TrimLeft(text, " \t")
 		name := variable.FindStringSubmatch(text)
 		if name == nil {
-			return nil, fmt.Errorf("variable %d of the secrets is not NAME=VALUE", number)
+			number := 1 + strings.Count(strings.TrimSuffix(whole, text), "\n")
+			return nil, fmt.Errorf("line %d of the secrets is not in NAME=VALUE form", number)
 		}
 		value := text[len(name[0]):]
 		if one := quoted1.FindStringSubmatch(value); one != nil {

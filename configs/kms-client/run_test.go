@@ -4,8 +4,16 @@ package main
 
 import (
 	"maps"
+	"strings"
 	"testing"
 )
+
+func TestAnErrorNamesTheFaultyLine(t *testing.T) {
+	_, err := readEnvironment("\nA=\"1\n2\"\n\nswordfish\nB=1\n\n")
+	if err == nil || !strings.HasPrefix(err.Error(), "line 5 ") {
+		t.Errorf("unexpected error: %v", err)
+	}
+}
 
 // These cases match the Python client's tests, so that both clients give a program the same environment.
 func TestTheEnvironmentIsReadAsPeopleWriteIt(t *testing.T) {

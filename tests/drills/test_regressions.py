@@ -17,6 +17,8 @@ import pytest
         pytest.param("--start whole --seed 0 prepare move-to-kms replace", id="new-host-with-pending-key-in-aws-kms"),
         pytest.param("--start secrets hand-over grow", id="new-key-servers-cannot-verify-a-former-developer"),
         pytest.param("--start secrets grow upgrade", id="histories-diverged-under-an-earlier-release"),
+        pytest.param("--start secrets revoke-by-file upgrade-latest", id="revoked-under-an-earlier-release"),
+        pytest.param("--start relay compromise", id="removed-replica-keeps-asking-for-signatures"),
     ],
 )
 def test_regression_sequence_passes(sequence, request):

@@ -17,10 +17,10 @@ from cmkms.secrets.config import DEV_CHAIN, read_service, trial_seed
 from cmkms.secrets.curve import G2
 from cmkms.secrets.http_client import new_http
 from cmkms.secrets.server.app import create_app
-from cmkms.secrets.server.attestation import TokenKeys
 from cmkms.secrets.server.catch_up import CatchUp
 from cmkms.secrets.server.master_key import KEY_NAME, MasterKey
 from cmkms.secrets.server.published import PublishedReleases
+from cmkms.secrets.server.token_keys import TokenKeys
 from cmkms.signing.shares.epoch import split_key
 from cmkms.signing.shares.resharing import SharingPorts
 from cmkms.signing.shares.store import KeyMarker, ShareStore
@@ -56,6 +56,10 @@ class FakeKeyServer:
         self.token_keys = TokenKeys(self.http)
         self.published = PublishedReleases(home.releases_file)
         self.catch_up = CatchUp(self.id, self.key, self.published, self.master.can_vouch, self.http, Log())
+        self.catch_up.ready.set()
+
+    def service_with_peers(self):
+        return self.service
 
 
 def holders(folder, config=None, chain_id=DEV_CHAIN, master=MASTER):

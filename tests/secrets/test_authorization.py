@@ -7,12 +7,16 @@ import json
 import socketserver
 import threading
 import time
+from functools import reduce
+from itertools import product
+from operator import getitem
 
 import httpx
 import jwt
 import pytest
 from cryptography.hazmat.primitives.asymmetric import ec, rsa
 from cryptography.hazmat.primitives.serialization import Encoding, PublicFormat
+from jwt.utils import base64url_encode
 from nacl.signing import SigningKey
 
 from cmkms.core.errors import CmkmsError
@@ -193,6 +197,42 @@ def test_attestation_is_validated_and_refusal_gives_the_reason(operators, change
     answer = httpx.post(f"{operators[0][0]}/secrets", content=json.dumps(request), trust_env=False)
     assert answer.status_code == status, answer.text
     assert reason in answer.text
+
+
+ODD_VALUES = None, True, 7, 1.5, 10**400, float("inf"), float("nan"), "\ud800", "x" * 50_000, [[]], [{}], {NONCE: 1}
+MUST_MATCH = "header.alg", "header.kid", "iss", "aud", "eat_nonce", "dbgstat", "app_id", "submods", "submods.gce"
+MUST_MATCH += "submods.gce.project_id", "submods.container", "submods.container.image_digest"
+MAY_PASS = "header.crit", "header.b64", "exp", "nbf", "iat", "sub", "jti", "swname", "image_digest"
+MAY_PASS += ("submods.confidential_space.support_attributes",)
+
+
+def token_with(path, value):
+    """Return a validly signed token with any value at `path`, which PyJWT would refuse to encode."""
+    claims = jwt.decode(space("STABLE"), options={"verify_signature": False}) | {"header": {"alg": "ES256", "kid": "1"}}
+    *parents, name = path.split(".")
+    reduce(getitem, parents, claims)[name] = value
+    signed = b".".join(base64url_encode(json.dumps(part).encode()) for part in (claims.pop("header"), claims))
+    return signed + b"." + base64url_encode(jwt.get_algorithm_by_name("ES256").sign(signed, ISSUER))
+
+
+def test_token_field_of_any_type_gets_a_short_refusal_and_never_a_server_error(operators):
+    def send(path, value):
+        fields = {"attestation": to_base64(token_with(path, value)), "rsa_pubkey_tmp": to_base64(SEALING)}
+        return client.post(f"{operators[0][0]}/secrets", json={"app_id": "shop", **fields})
+
+    with httpx.Client(trust_env=False) as client:
+        assert send("sub", "anyone").status_code == 200
+        for path, value in product((*MUST_MATCH, *MAY_PASS), ODD_VALUES):
+            answer = send(path, value)
+            assert answer.status_code in ({401, 403} if path in MUST_MATCH else {200, 401, 403}), (path, value)
+            assert len(answer.text) < 3000, path
+
+
+def test_signed_request_with_an_enormous_time_is_refused(operators):
+    proof = to_base64(json.dumps(dict.fromkeys(("image_digest", "public_key", "signature"), "")).encode())
+    request = {"app_id": "shop", "attestation_method": "challenge", "attestation": proof, "attest_time": 10**400}
+    request["rsa_pubkey_tmp"] = to_base64(SEALING)
+    assert httpx.post(f"{operators[0][0]}/secrets", json=request, trust_env=False).status_code == 401
 
 
 def test_dishonest_server_is_tolerated_and_identified(tmp_path):

@@ -9,7 +9,7 @@ import time
 import pytest
 
 from cmkms.core.errors import OperatorError
-from cmkms.secrets.environment import read_environment
+from cmkms.secrets.environment import read_environment, warn_about_references
 from tests.support.ports import free_port
 from tests.support.timeouts import wait_until, within
 
@@ -94,3 +94,22 @@ def test_invalid_environment_is_rejected_without_leaking_it(text):
     with pytest.raises(OperatorError) as refused:
         read_environment(text.encode())
     assert "swordfish" not in str(refused.value)
+
+
+@pytest.mark.parametrize("line_break", ["\n", "\r\n", "\r"])
+@pytest.mark.parametrize("before", ["\n\n\n", "A=1\n \n\t\n  ", 'A="1\n2"\n\n', "# note\n\n\n", "A=\n\n\n"])
+@pytest.mark.parametrize("faulty", ["B: 2", "B", 'B="2'])
+def test_error_names_the_faulty_line(line_break, before, faulty):
+    with pytest.raises(OperatorError, match="line 4 "):
+        read_environment(f"{before}{faulty}\nC=3\n".replace("\n", line_break).encode())
+
+
+@pytest.mark.parametrize("value", ["${A}", '"swordfish ${HOME}"', "${swordfish:-1}", "${C:-${A}}", "$A/swordfish"])
+def test_reference_gets_a_warning_that_reveals_no_value(value):
+    [warning] = warn_about_references(f"A=1\n\nB={value}".encode())
+    assert ("in B (line 3);" in warning, "swordfish" in warning) == (True, False)
+
+
+@pytest.mark.parametrize("text", ["A='${B}'", "A=sword$fish", "A=1 # ${B}", '{"A": "${B}"}', "not ${variables}"])
+def test_literal_dollar_sign_gets_no_warning(text):
+    assert warn_about_references(text.encode()) == []

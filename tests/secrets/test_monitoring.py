@@ -9,9 +9,10 @@ from pathlib import Path
 
 import httpx
 import pytest
+from msgspec.structs import replace
 
 from cmkms.secrets import KMSClient
-from cmkms.secrets.config import DEV_CHAIN, read_service
+from cmkms.secrets.config import DEV_CHAIN, TokenRules, read_service
 from cmkms.secrets.server.doctor import count_shares, diagnose_servers
 from tests.secrets.key_servers import holders, served
 
@@ -79,6 +80,17 @@ def test_doctor_counts_shares_as_a_client_would(urls):
     assert count_shares(reported) == (2, 3)
     [*_, found] = diagnose_servers(reported, read_service(None, DEV_CHAIN))
     assert found.text.startswith("cannot retrieve their secrets: 2 of 5 key servers have a share, but 3 are needed")
+
+
+def test_servers_without_the_issuers_keys_do_not_count(tmp_path):
+    servers = holders(tmp_path)
+    for server in servers[:2]:
+        server.service = replace(server.service, tokens=TokenRules(jwks="jwks.json", issuer="issuer", audience="kms"))
+    with served(servers) as urls:
+        reported = KMSClient(urls).get_status()
+    [*_, found] = diagnose_servers(reported, servers[0].service)
+    assert (count_shares(reported), found.kind) == ((1, 2), "bad")
+    assert found.text.startswith("cannot retrieve their secrets with a token")
 
 
 def test_requests_are_counted_and_every_metric_is_documented(urls):

@@ -1,81 +1,47 @@
 """Publications converge on all key servers, and a minority of them cannot forge, roll back or read one."""
 
-import asyncio
 import json
-from contextlib import asynccontextmanager
 from itertools import permutations
 
 import httpx
 import msgspec
 import pytest
 from msgspec.structs import replace
-from nacl.signing import SigningKey
 
 from cmkms.core.errors import OperatorError
-from cmkms.monitoring.unhandled import end_jobs
 from cmkms.secrets import KMSClient
 from cmkms.secrets.inventory import InventoryRequest
-from cmkms.secrets.publications import ReleaseChange, build_log, publish
+from cmkms.secrets.publications import ReleaseChange
 from cmkms.secrets.releases import Release
 from cmkms.secrets.server.doctor import count_shares, diagnose_servers
 from cmkms.secrets.server.published import PublishedReleases
-from tests.secrets.key_servers import holders, served
+from tests.secrets.publishing import (
+    DEVELOPER,
+    SUCCESSOR,
+    THIEF,
+    accept,
+    catching_up,
+    configure,
+    connected,
+    images,
+    log_of,
+    merge,
+    pin,
+    pinned_servers,
+    publication,
+)
 from tests.support.timeouts import eventually
-
-DEVELOPER, SUCCESSOR, THIEF = (SigningKey(bytes([number]) * 32) for number in range(3))
-
-
-def publication(number, by=DEVELOPER, image="", app="bank"):
-    return publish(f'[[release]]\napp_id = "{app}"\nimage_digest = "{image or number}"\n', number, bytes(by))
-
-
-def log_of(*publications, changes=()):
-    return build_log(dict.fromkeys(publications, bytes(DEVELOPER.verify_key).hex()), changes)
-
-
-def pin(server, key):
-    server.service = replace(server.service, developers={"bank": bytes(key.verify_key)})
-
-
-def accept(server, *numbers):
-    for number in numbers:
-        server.published.accept(publication(number), server.service)
-
-
-def merge(server, peers):
-    server.published.merge("bank", peers, server.service, server.master.can_vouch)
-
-
-def images(server):
-    return [release.image_digest for release in server.published.releases("bank", server.service)]
 
 
 @pytest.fixture
 def servers(tmp_path):
-    servers = holders(tmp_path)
-    for server in servers:
-        pin(server, DEVELOPER)
-    return servers
+    return pinned_servers(tmp_path)
 
 
 @pytest.fixture
 def urls(servers):
-    with served(servers) as urls:
-        listed = {one.id: replace(one, url=urls[int(one.id) - 1]) for one in servers[0].service.operators.values()}
-        for server in servers:
-            server.service = replace(server.service, operators=listed)
+    with connected(servers) as urls:
         yield urls
-
-
-@asynccontextmanager
-async def catching_up(*servers):
-    jobs = [asyncio.create_task(one.catch_up.run(lambda one=one: one.service)) for one in servers]
-    try:
-        yield
-    finally:
-        await end_jobs(jobs)
-        for server in servers:
-            await server.http.aclose()
 
 
 def test_log_does_not_depend_on_the_order_of_arrival():
@@ -93,7 +59,7 @@ def test_new_server_gets_a_history_that_is_longer_than_the_kept_publications(ser
     merge(servers[0], {"2": log})
     assert len(servers[0].published.changes("bank")) == kept + 1
     merge(servers[0], {"2": log, "3": log})
-    assert (servers[0].published.logs(servers[0].service), len(log.changes)) == ({"bank": log}, 40)
+    assert (servers[0].published.logs, len(log.changes)) == ({"bank": log}, 40)
 
 
 @pytest.mark.parametrize(
@@ -110,7 +76,7 @@ def test_new_server_gets_a_history_that_is_longer_than_the_kept_publications(ser
 def test_one_peer_cannot_forge_anything(servers, forged):
     accept(servers[0], 5)
     merge(servers[0], {"2": forged, "3": log_of(publication(5))})
-    assert servers[0].published.logs(servers[0].service) == {"bank": log_of(publication(5))}
+    assert servers[0].published.logs == {"bank": log_of(publication(5))}
 
 
 def test_old_publication_never_comes_back(servers):
@@ -136,11 +102,11 @@ def test_former_keys_publication_lasts_until_the_new_key_signs_releases(servers)
     with pytest.raises(OperatorError, match="not signed by its developer"):
         accept(server, 2)
     assert images(server) == ["1"]
-    server.service = replace(server.service, releases={"bank": (Release(app_id="bank", image_digest="file"),)})
+    configure(server, releases={"bank": (Release(app_id="bank", image_digest="file"),)})
     assert images(server) == ["file"]
     server.published.accept(publication(3, SUCCESSOR), server.service)
     assert images(server) == ["3"]
-    server.service = replace(server.service, developers={}, releases={})
+    configure(server, developers={}, releases={})
     assert images(server) == []
 
 
@@ -157,7 +123,7 @@ async def test_servers_that_missed_different_publications_converge(servers):
         accept(server, *numbers)
     complete = {"bank": log_of(*map(publication, (1, 2, 3)))}
     async with catching_up(*servers):
-        await eventually(lambda: all(server.published.logs(server.service) == complete for server in servers))
+        await eventually(lambda: all(server.published.logs == complete for server in servers))
 
 
 async def test_server_that_cannot_store_a_publication_reports_it_until_it_can(servers, urls, tmp_path):

@@ -1,4 +1,4 @@
-"""A publication that would break an application is refused, and one that removes something says so first."""
+"""A publication that would lose secrets is refused, and one that may break an application gets a warning."""
 
 import os
 import pty
@@ -62,26 +62,55 @@ REFUSED = {
     "no-env": (RELEASE, None, "would start without them"),
     "new-image-without-env": (RELEASE.replace("one", "two"), None, "would start without them"),
     "empty-env": (RELEASE, b"# nothing\n", "defines no variables"),
-    "malformed-line": (RELEASE, b"A=1\nswordfish\n", "line 2"),
-    "binary": (RELEASE, b"A=swordfish\xff", "not UTF-8"),
-    "invalid-name": (RELEASE, b'{"A=swordfish": ""}', "contains ="),
-    "lone-surrogate": (RELEASE, b'{"A": "swordfish\\ud800"}', "not valid Unicode"),
-    "long-variable": (RELEASE, b"A=" + b"swordfish" * 15_000, "128 KiB"),
     "plaintext": (f'{RELEASE}encrypted_env = "A=swordfish"', None, "complete output"),
-    "invalid-public-env": (RELEASE.replace("north", "\\u0000"), ENV, "public_env.*NUL"),
     "too-large": (RELEASE * 40, b"A=" + b"x" * 100_000, "list fewer images"),
 }
 
 
 @pytest.mark.parametrize(("releases", "env", "why"), REFUSED.values(), ids=REFUSED)
-def test_publication_that_would_break_the_application_is_refused(client, releases, env, why):
+def test_publication_that_would_lose_the_secrets_is_refused(client, releases, env, why):
     with pytest.raises(OperatorError, match=why) as refused:
         client.publish(releases, DEVELOPER, env=env)
     assert "swordfish" not in str(refused.value)
     assert len(client.get_history("bank")) == 1
 
 
+NOT_VARIABLES = {
+    "malformed-line": (b"A=1\nswordfish\n", "line 2"),
+    "nested-json": (b'{"database": {"password": "swordfish"}}', "not a JSON object of strings"),
+    "pem": (b"-----BEGIN KEY-----\nswordfish\n-----END KEY-----\n", "line 1"),
+    "base64": (b"swordfish" * 3 + b"=\n", "all secrets will be replaced"),
+    "binary": (b"A=swordfish\xff", "not UTF-8"),
+    "byte-order-mark": (b"\xff\xfeswordfish!", "line 1"),
+    "nul": (b"swordfish\0=1", "NUL"),
+    "invalid-name": (b'{"A=swordfish": ""}', "contains ="),
+    "lone-surrogate": (b'{"A": "swordfish\\ud800"}', "not valid Unicode"),
+    "long-variable": (b"A=" + b"swordfish" * 15_000, "128 KiB"),
+}
+
+
+@pytest.mark.parametrize(("env", "why"), NOT_VARIABLES.values(), ids=NOT_VARIABLES)
+def test_other_data_is_published_unchanged_with_a_warning(client, env, why):
+    warnings = warnings_for(client, RELEASE, env)
+    assert (why in warnings[0], client.retrieve_secrets("bank").env) == (True, env)
+    assert "swordfish" not in str(warnings + warnings_for(client, RELEASE, ENV))
+
+
+def test_empty_file_is_accepted_if_there_are_no_secrets_to_lose(client):
+    shop, empty = RELEASE.replace("bank", "shop"), b"# none yet\n"
+    client.publish(f'{shop}encrypted_env = "{client.encrypt("shop", empty)}"', DEVELOPER)  # as earlier releases did
+    for _ in range(2):
+        assert "defines no variables" in warnings_for(client, shop, empty)[0]
+
+
+def test_additional_image_may_have_no_secrets(client):
+    releases = f'{RELEASE}encrypted_env = "{client.encrypt("bank", ENV)}"\n{RELEASE.replace("one", "two")}'
+    assert "image two will get no secrets" in warnings_for(client, releases, None)
+
+
 ANNOUNCED = {
+    "reference": (RELEASE, ENV + b"URL=${PASSWORD}", ["literally in URL (line 3)"]),
+    "invalid-public-env": (RELEASE.replace("north", "\\u0000"), ENV, ["public_env: variable REGION contains a NUL"]),
     "only-additions": (RELEASE + RELEASE.replace("one", "two"), ENV + b"NEW=1", []),
     "now-a-secret": (RELEASE.replace(PUBLIC, ""), ENV + b"REGION=north", []),
     "secret": (RELEASE, b"PASSWORD=new", ["these secrets will be removed: API_TOKEN"]),
@@ -128,8 +157,8 @@ def test_file_saved_by_powershell_is_published_as_utf8(client):
     assert client.retrieve_secrets("bank").env == ENV
 
 
-@pytest.mark.parametrize(("typed", "options", "status"), [(b"n\n", [], 1), (b"y\n", [], 0), (b"n\n", ["--yes"], 0)])
-def test_developer_in_a_terminal_confirms_a_removal(client, urls, tmp_path, typed, options, status):
+@pytest.mark.parametrize("options", [[], ["--yes"]])
+def test_removal_in_a_terminal_is_announced_without_a_prompt(client, urls, tmp_path, options):
     key = Ed25519PrivateKey.from_private_bytes(DEVELOPER).private_bytes(
         Encoding.PEM, PrivateFormat.PKCS8, NoEncryption()
     )
@@ -140,7 +169,7 @@ def test_developer_in_a_terminal_confirms_a_removal(client, urls, tmp_path, type
     command += ["--key-file", "key.pem", *(f"--url={url}" for url in urls)]
     near, far = pty.openpty()
     with os.fdopen(near, "r+b", 0) as keyboard, os.fdopen(far, "r+b", 0) as terminal:
-        keyboard.write(typed)
-        assert subprocess.run(command, cwd=tmp_path, stdin=terminal, stderr=terminal, check=False).returncode == status
+        keyboard.write(b"n\n")
+        assert subprocess.run(command, cwd=tmp_path, stdin=terminal, stderr=terminal, check=False).returncode == 0
         assert b"will be removed: API_TOKEN" in keyboard.read(4096)
-    assert client.retrieve_secrets("bank").env == (ENV if status else b"PASSWORD=new")
+    assert client.retrieve_secrets("bank").env == b"PASSWORD=new"

@@ -8,7 +8,8 @@ from __future__ import annotations
 
 import asyncio
 import time
-from collections.abc import Awaitable, Callable, Mapping, Sequence
+from collections.abc import AsyncGenerator, Awaitable, Callable, Mapping, Sequence
+from contextlib import asynccontextmanager
 from functools import lru_cache, partial
 from http import HTTPStatus
 from pathlib import Path
@@ -26,12 +27,14 @@ from starlette.types import ASGIApp, Receive, Scope, Send
 from uvicorn.middleware.proxy_headers import ProxyHeadersMiddleware
 
 from cmkms import __version__
+from cmkms.config.shortening import shorten
 from cmkms.core.errors import CmkmsError, OperatorError, PeerError
 from cmkms.monitoring.http.page import load_template
 from cmkms.monitoring.logs import Log
 from cmkms.monitoring.rate_limit import RepeatFilter
 from cmkms.monitoring.times import duration
 from cmkms.problems import text_of
+from cmkms.problems.key_server import CatchingUp
 from cmkms.secrets.answers import ShareState
 from cmkms.secrets.config import DEV_CHAIN
 from cmkms.secrets.encoding import SIGNATURE_HEADER, from_base64, signed_reply, to_base64
@@ -164,8 +167,8 @@ class _Routes:
         applications, everybody = (_RateLimit(self._rate, self._burst) for _ in range(2))
         key_servers = _RateLimit(500, 1000)
         return [
-            Route("/secrets", self._limited(applications, self._in_turn(self.secrets)), methods=["POST"]),
-            Route("/app/sign", self._limited(applications, self._in_turn(self.app_sign)), methods=["POST"]),
+            Route("/secrets", self._limited(applications, self.secrets), methods=["POST"]),
+            Route("/app/sign", self._limited(applications, self.app_sign), methods=["POST"]),
             Route("/releases", self._limited(everybody, self.publish), methods=["POST"]),
             Route("/publications", self._limited(key_servers, self.inventory), methods=["POST"]),
             Route("/history/{app_id:path}", self._limited(everybody, self.history)),
@@ -184,18 +187,16 @@ class _Routes:
             ),
         ]
 
-    def _in_turn(self, answer: Callable[[Request, bytes], Awaitable[Response]]) -> Callable[..., Awaitable[Response]]:
+    @asynccontextmanager
+    async def _turn(self, request: Request, app_id: str) -> AsyncGenerator[None]:
         """Serve applications one at a time. Interleaving would make every request wait as long as the last."""
-
-        async def answer_in_turn(request: Request) -> Response:
-            body = await _body(request, _MAX_BODY_BYTES)
-            async with self._lock:
-                await asyncio.sleep(0)  # Let the event loop send the previous response.
-                if time.monotonic() - request.state.since > _QUEUE_SECONDS:
-                    self._overload.take("")
-                return await answer(request, body)
-
-        return answer_in_turn
+        if app_id in self._server.service.developers:
+            await self._server.catch_up.ready.wait()
+        async with self._lock:
+            await asyncio.sleep(0)  # Let the event loop send the previous response.
+            if time.monotonic() - request.state.since > _QUEUE_SECONDS:
+                self._overload.take("")
+            yield
 
     def _limited(self, rate: _RateLimit, answer: Callable[[Request], Awaitable[Response]]) -> Callable[..., Any]:
         async def limited(request: Request) -> Response:
@@ -216,10 +217,11 @@ class _Routes:
 
     # ------------------------------------------------------------------------------------------------- for applications
 
-    async def secrets(self, request: Request, body: bytes) -> Response:
-        query = _read(_SecretsRequest, body)
-        sealing, releases = SealingKey(query.rsa_pubkey_tmp), self._releases(query.app_id)
-        release, method = await _attested(self._server, query, releases, sealing)
+    async def secrets(self, request: Request) -> Response:
+        query = _read(_SecretsRequest, await _body(request, _MAX_BODY_BYTES))
+        async with self._turn(request, query.app_id):
+            sealing, releases = SealingKey(query.rsa_pubkey_tmp), self._releases(query.app_id)
+            release, method = await _attested(self._server, query, releases, sealing)
         if query.attestation_method in eigenx.METHODS:
             answer = self._part(release, sealing, partial(eigenx.readable_part, method=query.attestation_method))
             answer["public_env"] = eigenx.readable_env(release.public_env)
@@ -235,11 +237,12 @@ class _Routes:
         )
         return self._reply(answer, sealing.digest)
 
-    async def app_sign(self, request: Request, body: bytes) -> Response:
-        eigenx.check_signed(body)
+    async def app_sign(self, request: Request) -> Response:
+        eigenx.check_signed(body := await _body(request, _MAX_BODY_BYTES))
         query = _read(_SignRequest, body)
-        sealing, releases = SealingKey(query.rsa_pubkey_tmp), self._releases(query.app_id)
-        release = check_challenge(releases, "", query.attest_time, sealing, query)
+        async with self._turn(request, query.app_id):
+            sealing, releases = SealingKey(query.rsa_pubkey_tmp), self._releases(query.app_id)
+            release = check_challenge(releases, "", query.attest_time, sealing, query)
         part = self._part(release, sealing)
         _log.info("issued a partial key", app=release.app_id, proof=query.public_key, address=_address(request))
         return self._reply(part, sealing.digest)
@@ -285,7 +288,7 @@ class _Routes:
 
     async def inventory(self, request: Request) -> Response:
         query = _read(InventoryRequest, await _body(request, _MAX_BODY_BYTES))
-        service, published, app_id = self._server.service, self._server.published, query.app_id
+        service, published, app_id = self._server.service_with_peers(), self._server.published, query.app_id
         allowed = {service.developers.get(app_id), *(server.public_key for server in service.operators.values())}
         if query.public_key not in allowed or not query.is_authentic():
             if not app_id:
@@ -295,13 +298,15 @@ class _Routes:
                 f"this is not the developer key that the key servers accept for {app_id}; check --key-file, and ask "
                 "the operators to check [developers]",
             )
-        logs = published.logs(service)
+        log = published.logs.get(app_id)
+        revoked = log if log and log.revocation else None
         methods = {"challenge": True, "jwt": service.tokens is not None, "none": self._server.chain_id == DEV_CHAIN}
         inventory = Inventory(
-            {} if app_id else {app: log.digest for app, log in logs.items()},
-            logs.get(app_id),
+            {} if app_id else {app: one.digest for app, one in published.logs.items()},
+            None if revoked else log,
             tuple(map(ReleaseOutline.of, published.releases(app_id, service))),
             frozenset(method for method, is_accepted in methods.items() if is_accepted),
+            revoked,
         )
         return self._reply({"operator": self._server.id, "sealed": inventory.seal(query.public_key)}, query.nonce)
 
@@ -333,7 +338,9 @@ class _Routes:
         status |= {
             "loss": text_of(server.master.loss),
             "file": server.service.digest,
-            "published": server.published.digest(server.service),
+            "published": server.published.digest(),
+            "catching_up": not server.catch_up.ready.is_set(),
+            "refuses_tokens": server.token_keys.are_missing(server.service.tokens),
             "trouble": text_of(server.trouble),
         }
         return status | {"time": int(time.time())}
@@ -345,7 +352,7 @@ class _Routes:
         counts = {f"requests {result}": count for result, count in self._metrics.counts().items()}
         service, published = self._server.service, self._server.published
         releases = sum(len(published.releases(app, service)) for app in {*service.releases, *service.developers})
-        context = _page(self._status(), self._server.catch_up.differing(service))
+        context = _page(self._status(), self._server.catch_up.differing())
         return HTMLResponse(
             self._template.render(context, counts={"releases": releases} | counts), headers=self._headers
         )
@@ -357,7 +364,9 @@ class _Routes:
         if loss := self._server.master.loss:
             raise ProofError(503, str(loss))
         self._current()
-        return PlainTextResponse(str(self._server.trouble or "ok"))  # Not 503, because we still serve applications.
+        if not self._server.catch_up.ready.is_set():
+            raise ProofError(503, str(CatchingUp()))
+        return PlainTextResponse(str(self._server.trouble or "ok"))  # Not 503, because we can still serve some.
 
     async def healthz(self, _request: Request) -> Response:
         return PlainTextResponse("ok")
@@ -382,12 +391,14 @@ class _Routes:
         path, address = request.scope["path"], _address(request)
         status = error.status if isinstance(error, ProofError) else 500
         self._metrics.count(path, status)
-        if self._refusals.should_log((path, address, str(error)), time.monotonic()):
-            _log.info("refused", path=path, address=address, reason=str(error))
+        # The message may quote a token, whose JSON can hold text that is not valid Unicode.
+        reason = shorten(str(error).encode(errors="backslashreplace").decode())
+        if self._refusals.should_log((path, address, reason), time.monotonic()):
+            _log.info("refused", path=path, address=address, reason=reason)
         if isinstance(error, _NoShareError) and error.rsa_digest:
-            return self._reply({"operator": self._server.id, "error": str(error)}, error.rsa_digest, status)
+            return self._reply({"operator": self._server.id, "error": reason}, error.rsa_digest, status)
         headers = {"retry-after": str(error.seconds)} if isinstance(error, _BusyError) else None
-        return JSONResponse({"error": str(error)}, status, headers)
+        return JSONResponse({"error": reason}, status, headers)
 
     async def not_found(self, _request: Request, error: Exception) -> Response:
         status = error.status_code if isinstance(error, HTTPException) else 500
@@ -407,6 +418,10 @@ def _page(status: Mapping[str, Any], differing: set[str]) -> dict[str, Any]:
     is_good = bool(status["epoch"]) and spare >= 0 and not status["loss"]
     title = "Applications can retrieve their secrets" if is_good else "Applications cannot retrieve their secrets"
     lines = [status["loss"], status["trouble"], status["why"]]
+    if is_good and status["refuses_tokens"]:
+        title, is_good = "Applications that use tokens cannot retrieve their secrets from this key server", False
+    if is_good and status["catching_up"]:
+        title, is_good = "This key server is catching up with the others", False
     if differing:
         title, is_good = "The key servers have different releases" if is_good else title, False
         lines.append(
@@ -475,5 +490,5 @@ async def _attested(
             raise ProofError(400, f"{why}; use an attestation, or a key listed in the release (--key-file)")
         case _:
             known = "jwt, challenge" + ", none" * is_trial
-            raise ProofError(400, f"unsupported attestation_method {method[:40]}; supported methods: {known}")
+            raise ProofError(400, f"unsupported attestation_method {method}; supported methods: {known}")
     return release, method

@@ -6,39 +6,28 @@ to the others with its own RSA key.
 
 from __future__ import annotations
 
-import asyncio
 import base64
 import hashlib
 import time
-from collections.abc import Callable, Sequence
-from contextlib import suppress
-from pathlib import Path
+from collections.abc import Sequence
 from typing import Any, Final
 
-import httpx
 import jwt
 from cryptography.exceptions import UnsupportedAlgorithm
 from cryptography.hazmat.primitives.asymmetric.rsa import RSAPublicKey
 from cryptography.hazmat.primitives.serialization import load_pem_public_key
 from msgspec import Struct
 
-from cmkms.config.files import normalize_utf8
-from cmkms.core.errors import CmkmsError
-from cmkms.core.files import read_bounded
+from cmkms.core.errors import CmkmsError, UnavailableError
 from cmkms.core.json_text import read_json
 from cmkms.keys.ed25519 import verify
 from cmkms.monitoring.logs import Log
 from cmkms.monitoring.rate_limit import RepeatFilter
-from cmkms.problems import Problem
-from cmkms.problems.key_server import (
-    IssuerKeysStale,
-)
 from cmkms.secrets.config import TokenRules
 from cmkms.secrets.encoding import decoded, from_base64, image_digest, statement, to_base64
 from cmkms.secrets.encryption import RSA_PADDING
-from cmkms.secrets.http_client import fetch
 from cmkms.secrets.releases import Release
-from cmkms.secrets.toml_tables import file_version
+from cmkms.secrets.server.token_keys import TokenKeys
 
 CHALLENGE_SECONDS: Final = 300
 """Maximum age of a signed request, which is also the tolerated clock skew."""
@@ -46,21 +35,14 @@ CHALLENGE_SECONDS: Final = 300
 _RSA_BITS: Final = (2048, 8192)
 """Accepted RSA key sizes. Shorter keys can be broken, and longer keys only waste CPU time."""
 
-_MAX_JWKS_BYTES: Final = 256 * 1024
-_JWKS_SECONDS: Final = 600.0
-"""How long a JWKS is cached. Issuers publish a new key hours before they use it."""
-_JWKS_RETRY_SECONDS: Final = 30.0
-_JWKS_ANSWER_SECONDS: Final = 5.0
 _LEEWAY_SECONDS: Final = 60
 """Tolerated clock skew relative to the token issuer."""
 _NO_DEBUGGER: Final = ("disabled-since-boot", "disabled-permanently", "disabled-fully-and-permanently")
 """The RFC 9711 `dbgstat` values that rule out debugging since boot. Plain `disabled` does not."""
-_MAX_DIGEST: Final = 80
 _SPACE: Final = "CONFIDENTIAL_SPACE"
 _SUPPORT: Final = "submods.confidential_space.support_attributes"
 _SUPPORTED: Final = "STABLE"
 """The attribute of Google images that receive updates, as opposed to `EXPERIMENTAL` or outdated ones."""
-_ALGORITHMS: Final = ("RS256", "RS384", "RS512", "PS256", "PS384", "PS512", "ES256", "ES384", "ES512", "EdDSA")
 
 
 class ProofError(CmkmsError):
@@ -116,7 +98,7 @@ def check_challenge(
     app_id = releases[-1].app_id
     if not any(release.keys for release in releases):
         raise ProofError(403, f"the release for {app_id} lists no keys, so signed requests are not accepted")
-    if abs(time.time() - at) > CHALLENGE_SECONDS:
+    if abs(int(time.time()) - at) > CHALLENGE_SECONDS:
         raise ProofError(401, f"attest_time: differs from this key server's clock by more than {CHALLENGE_SECONDS} s")
     key, signature = (decoded(from_base64, text) for text in (signed.public_key, signed.signature))
     if not verify(key, statement(app_id, digest, at, sealing.digest), signature):
@@ -143,81 +125,11 @@ def _release_for(releases: Sequence[Release], digest: Any) -> Release:
     for release in releases:
         if release.image_digest == wanted:
             return release
-    which = wanted[:_MAX_DIGEST] or "(none in the attestation)"
+    which = wanted or "(none in the attestation)"
     raise ProofError(403, f"attestation: {releases[-1].app_id} has no release for image digest {which}")
 
 
 # --------------------------------------------------------------------------------------------------------------- tokens
-
-
-_Keys = dict[tuple[object, object], jwt.PyJWK]
-"""Keys by ID and algorithm, because Intel Trust Authority publishes each ID for two algorithms."""
-
-
-class TokenKeys:
-    """Caches the issuer's public keys (JWKS) from a file or URL. If a refresh fails, the last good keys are kept."""
-
-    def __init__(self, http: httpx.AsyncClient, clock: Callable[[], float] = time.monotonic) -> None:
-        self._http, self._clock = http, clock
-        self._lock = asyncio.Lock()
-        self._cached: tuple[str, _Keys] = "", {}
-        self._fetched_at = float("-inf")
-        self._file_version: object = None
-        self._repeats = RepeatFilter()
-        self.trouble: Problem | None = None
-        """Set while we are falling back on the last good keys."""
-
-    async def get(self, rules: TokenRules, key_id: object, algorithm: object) -> jwt.PyJWK:
-        for max_age in (_JWKS_SECONDS, _JWKS_RETRY_SECONDS):
-            if key := (await self._read(rules, max_age)).get((key_id, algorithm)):
-                return key
-        raise ProofError(401, f"attestation: signed by a key that is not in {rules.jwks}")
-
-    async def check(self, rules: TokenRules) -> None:
-        await self._read(rules, 0)
-
-    async def _read(self, rules: TokenRules, max_age: float) -> _Keys:
-        """Return the keys, reloading a file if it has changed, or a URL if the cache is older than `max_age`."""
-        where = rules.jwks
-        async with self._lock:
-            cached = self._cached[1] if self._cached[0] == where else {}
-            now, version = self._clock(), "" if "://" in where else file_version(Path(where))
-            if cached and (self._file_version == version if version else now - self._fetched_at < max_age):
-                return cached
-            self._fetched_at, self._file_version = now, version
-            try:
-                keys = _usable(read_json(normalize_utf8(await self._load(where))))
-            except (CmkmsError, OSError, ValueError) as error:
-                why = f"cannot read the keys for {rules.issuer} from {where}: {error}"
-                if not cached:
-                    raise ProofError(503, why) from None
-                self.trouble = IssuerKeysStale()
-                if self._repeats.should_log(str(error), now):
-                    _log.warning("cannot fetch the token issuer's keys; using the cached ones", reason=why)
-                return cached
-            self._cached, self.trouble = (where, keys), None
-            return keys
-
-    async def _load(self, where: str) -> bytes:
-        if "://" not in where:
-            return read_bounded(Path(where), _MAX_JWKS_BYTES)
-        answer = await fetch(self._http, "GET", where, max_bytes=_MAX_JWKS_BYTES, seconds=_JWKS_ANSWER_SECONDS)
-        if answer.status != httpx.codes.OK:
-            raise ValueError(f"HTTP status {answer.status}")
-        return answer.body
-
-
-def _usable(key_set: Any) -> _Keys:
-    """Parse a JSON Web Key Set, or raise `ValueError`. A key with no `alg` is used for every compatible one."""
-    found: _Keys = {}
-    for entry in key_set.get("keys") or () if isinstance(key_set, dict) else ():
-        for algorithm in _ALGORITHMS:
-            if isinstance(entry, dict) and entry.get("alg", algorithm) == algorithm:
-                with suppress(jwt.PyJWTError, ValueError, TypeError):
-                    found.setdefault((entry.get("kid"), algorithm), jwt.PyJWK(entry, algorithm))
-    if not found:
-        raise ValueError("expected a JSON Web Key Set with public keys")
-    return found
 
 
 def _header(token: bytes) -> dict[str, Any]:
@@ -233,6 +145,8 @@ async def _claims(rules: TokenRules, keys: TokenKeys, attestation: bytes) -> dic
     try:
         header = _header(attestation)
         key = await keys.get(rules, header.get("kid"), header.get("alg"))
+        if key is None:
+            raise ProofError(401, f"attestation: signed by a key that is not in {rules.jwks}")
         return jwt.decode(
             attestation,
             key,
@@ -242,6 +156,10 @@ async def _claims(rules: TokenRules, keys: TokenKeys, attestation: bytes) -> dic
             leeway=_LEEWAY_SECONDS,
             options={"require": ["exp", "iss", "aud"]},
         )
+    except UnavailableError as error:
+        raise ProofError(503, str(error)) from None
+    except (TypeError, OverflowError):
+        raise ProofError(401, "attestation: a header field or a standard claim has an unexpected type") from None
     except (jwt.InvalidAudienceError, jwt.InvalidIssuerError) as error:
         raise ProofError(
             401, f"attestation: {error}: expected audience {rules.audience} and issuer {rules.issuer}"
@@ -282,7 +200,7 @@ async def check_token(
         )
     for name, value in release.claims.items():
         wanted, found = _as_set(value), _claim(claims, name)
-        if wanted and not (wanted <= _as_set(found) if isinstance(found, list) else found in wanted):
+        if wanted and not (wanted <= _as_set(found) if isinstance(found, list) else wanted & _as_set(found)):
             raise ProofError(
                 403, f"attestation: claim {name} does not match {', '.join(sorted(wanted))}, which {app_id} requires"
             )
@@ -290,7 +208,8 @@ async def check_token(
 
 
 def _as_set(value: Any) -> set[str]:
-    return {one for one in ([value] if isinstance(value, str) else value or ()) if isinstance(one, str)}
+    """Return a string or the strings in a list. A value of any other type matches nothing."""
+    return {one for one in (value if isinstance(value, list | tuple) else [value]) if isinstance(one, str)}
 
 
 def _claim(claims: Any, path: str) -> Any:

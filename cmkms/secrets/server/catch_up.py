@@ -2,6 +2,9 @@
 
 Each server regularly compares digests with every other, and fetches the logs that differ (anti-entropy). Nothing
 depends on what was sent before. `published.py` decides which parts of a fetched log count.
+
+A server that has just started may have missed a revocation, so it holds applications' requests until it has compared
+with every other server. A threshold would not do, because those may have been offline or restored too.
 """
 
 from __future__ import annotations
@@ -27,10 +30,12 @@ from cmkms.secrets.config import Operator, Service
 from cmkms.secrets.http_client import HttpAnswer, fetch
 from cmkms.secrets.inventory import MAX_INVENTORY_BYTES, Inventory, InventoryRequest, SealedInventory
 from cmkms.secrets.publications import PublicationLog, ReleaseHistory, history_path, latest_number
-from cmkms.secrets.server.published import PublishedReleases
+from cmkms.secrets.server.published import PublishedReleases, versions_in_effect
 
 _ROUND_SECONDS: Final = 1.0
 _REQUEST_SECONDS: Final = 10.0
+_START_SECONDS: Final = 10.0
+"""How long a starting server waits for the others. Clients wait for 30 s, so one offline server fails no request."""
 _GRACE_SECONDS: Final = 5.0
 """How long this server may be behind before that is a problem. It covers a few rounds."""
 
@@ -58,27 +63,39 @@ class CatchUp:
         self._current_at = time.monotonic()
         self._repeats = RepeatFilter()
         self.trouble: Problem | None = None
+        self.ready = asyncio.Event()
+        """Set once this server has caught up with all the others, or has stopped waiting for them."""
 
     async def run(self, current_service: Callable[[], Service]) -> None:
         """Compare and fetch until cancelled. A key server that hangs does not delay the others."""
-        running = dict[Operator, asyncio.Task[None]]()
+        running, compared = dict[Operator, asyncio.Task[None]](), set[Operator]()
+        deadline = time.monotonic() + _START_SECONDS
         async with asyncio.TaskGroup() as tasks:
             while True:
-                service = current_service()
+                service, next_round = current_service(), time.monotonic() + _ROUND_SECONDS
                 peers = {peer for peer in service.operators.values() if peer.id != self._me and service.developers}
-                self._peers = {peer: logs for peer, logs in self._peers.items() if peer in peers}
-                self._merge(service)
                 running = {peer: task for peer, task in running.items() if not task.done()}
                 running |= {peer: tasks.create_task(self._compare(peer, service)) for peer in peers - {*running}}
-                await asyncio.sleep(_ROUND_SECONDS)
+                if running:
+                    await asyncio.wait(running.values(), timeout=_ROUND_SECONDS)
+                self._peers = {peer: logs for peer, logs in self._peers.items() if peer in peers}
+                self._merge(current_service())
+                compared |= self._peers.keys()
+                if service.operators and peers <= compared:
+                    self.ready.set()
+                elif time.monotonic() > deadline and not self.ready.is_set():
+                    silent = ", ".join(sorted(peer.id for peer in peers - compared))
+                    self._log.warning("serving without having caught up with every key server", key_servers=silent)
+                    self.ready.set()
+                await asyncio.sleep(next_round - time.monotonic())
 
-    def differing(self, service: Service) -> set[str]:
+    def differing(self) -> set[str]:
         """Return the key servers that give applications other published releases than this one does."""
-        local = _versions(self._published.logs(service))
-        return {peer.id for peer, logs in self._peers.items() if _versions(logs) != local}
+        local = versions_in_effect(self._published.logs)
+        return {peer.id for peer, logs in self._peers.items() if versions_in_effect(logs) != local}
 
     def _merge(self, service: Service) -> None:
-        missing, now, stored = dict[str, str](), time.monotonic(), self._published.logs(service)
+        missing, now, stored = dict[str, str](), time.monotonic(), self._published.logs
         for app in service.developers:
             peers = {peer.id: logs[app] for peer, logs in self._peers.items() if app in logs}
             if all(log is stored.get(app) for log in peers.values()):
@@ -93,7 +110,8 @@ class CatchUp:
                 reason = str(error)
             latest = latest_number(self._published.changes(app))
             # One faulty server must not raise the alarm on all the others.
-            if sum(log.newest.number > latest for log in peers.values()) >= min(2, len(self._peers)):
+            ahead = sum(log.newest.number > latest and not log.revocation for log in peers.values())
+            if ahead >= min(2, len(self._peers)):
                 missing[app] = reason
         if not missing:
             self._current_at, self.trouble = now, None
@@ -116,13 +134,15 @@ class CatchUp:
 
     async def _fetch_logs(self, peer: Operator, service: Service) -> dict[str, PublicationLog]:
         digests, logs = (await self._ask(peer, "")).digests, dict[str, PublicationLog]()
-        known = {
-            log.digest: log for log in (*self._peers.get(peer, {}).values(), *self._published.logs(service).values())
-        }
+        known = {log.digest: log for log in (*self._peers.get(peer, {}).values(), *self._published.logs.values())}
         for app in digests.keys() & service.developers.keys():
-            if log := known.get(digests[app]) or (await self._ask(peer, app)).log:
+            if log := known.get(digests[app]) or await self._fetch_log(peer, app):
                 logs[app] = log
         return logs
+
+    async def _fetch_log(self, peer: Operator, app_id: str) -> PublicationLog | None:
+        inventory = await self._ask(peer, app_id)
+        return inventory.log or inventory.revoked
 
     async def _ask(self, peer: Operator, app_id: str) -> Inventory:
         request = InventoryRequest.create(app_id, self._key)
@@ -135,7 +155,9 @@ class CatchUp:
 
     async def _deliver(self, peer: Operator, service: Service) -> None:
         """Send a key server of an earlier release what its history lacks, as the developer would have."""
-        for app, log in self._published.logs(service).items():
+        for app, log in self._published.logs.items():
+            if log.revocation or app not in service.developers:
+                continue
             history = read_json_as((await self._request("GET", peer.url + history_path(app))).body, ReleaseHistory)
             latest = latest_number(history.changes)
             for publication in log.signers:
@@ -147,7 +169,3 @@ class CatchUp:
         return await fetch(
             self._http, method, url, max_bytes=MAX_INVENTORY_BYTES, seconds=_REQUEST_SECONDS, content=content
         )
-
-
-def _versions(logs: Mapping[str, PublicationLog]) -> dict[str, str]:
-    return {app: log.version for app, log in logs.items()}

@@ -14,7 +14,7 @@ from cmkms.core.files import read_bounded, write_durably
 from cmkms.monitoring.logs import Log
 from cmkms.secrets.client import KMSClient
 from cmkms.secrets.config import DEV_CHAIN
-from cmkms.secrets.environment import read_environment
+from cmkms.secrets.environment import read_environment, warn_about_references
 from cmkms.secrets.server.app import create_app
 from cmkms.secrets.server.home import lock_home, open_home, open_private_dir
 from cmkms.secrets.server.key_server import Options, run
@@ -67,6 +67,8 @@ class _Release:
                         self._log.warning("cannot load the secrets file", file=str(self._env_file), reason=trouble)
                 else:
                     served, trouble = version, ""
+                    for warning in warn_about_references(content):
+                        self._log.warning(warning)
                     command = "cmkms", "kms-client", "run", "--config", str(self.config), "--app-id", self._app_id
                     self._log.info("serving the secrets", variables=count, start=f"{shlex.join(command)} PROGRAM")
             time.sleep(_POLL_SECONDS)

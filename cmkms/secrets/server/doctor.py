@@ -11,6 +11,7 @@ from typing import Final
 
 from cmkms.core.errors import CmkmsError
 from cmkms.monitoring.times import duration
+from cmkms.problems.key_server import CatchingUp
 from cmkms.replica.doctor import Finding
 from cmkms.secrets.answers import ServerStatus, needed_answers
 from cmkms.secrets.client import KMSClient
@@ -18,7 +19,7 @@ from cmkms.secrets.config import Service
 from cmkms.secrets.differences import Edit, changes
 from cmkms.secrets.http_client import new_http
 from cmkms.secrets.review import find_defects
-from cmkms.secrets.server.attestation import TokenKeys
+from cmkms.secrets.server.token_keys import TokenKeys
 from cmkms.signing.shares.shamir import usual_threshold
 
 _CLOCK_SECONDS: Final = 30
@@ -44,7 +45,8 @@ def diagnose_changes(old: Service, new: Service, path: Path) -> Iterator[Finding
     """Report the changes in a new configuration, with a warning that each operator must check any new developer key."""
     for change in changes(old, new):
         doubtful = change.is_developer_key and change.edit is not Edit.ADDED
-        yield Finding("doubt" if doubtful else "good", f"differs from {path}", str(change))
+        effect = ", which permanently revokes its published releases" * (doubtful and change.edit is Edit.REMOVED)
+        yield Finding("doubt" if doubtful else "good", f"differs from {path}", f"{change}{effect}")
 
 
 async def diagnose_issuer(service: Service, ca_file: Path | None) -> Finding | None:
@@ -52,7 +54,7 @@ async def diagnose_issuer(service: Service, ca_file: Path | None) -> Finding | N
         return None
     async with new_http(ca_file) as http:
         try:
-            await TokenKeys(http).check(service.tokens)
+            await TokenKeys(http).refresh(service.tokens)
         except CmkmsError as error:
             return Finding("bad", "tokens", f"{error}; check jwks in [jwt], and that this host can connect to it")
     return Finding("good", "tokens", f"the keys for {service.tokens.issuer} are readable")
@@ -61,9 +63,14 @@ async def diagnose_issuer(service: Service, ca_file: Path | None) -> Finding | N
 def survey(client: KMSClient) -> Mapping[str, ServerStatus | str]:
     """Return each key server's status, after giving servers that differ a moment to converge."""
     deadline = time.monotonic() + _SETTLE_SECONDS
-    while find_outliers(reported := client.get_status()) and time.monotonic() < deadline:
+    while _is_settling(reported := client.get_status()) and time.monotonic() < deadline:
         time.sleep(0.5)
     return reported
+
+
+def _is_settling(reported: Mapping[str, ServerStatus | str]) -> bool:
+    statuses = (status for status in reported.values() if isinstance(status, ServerStatus))
+    return bool(find_outliers(reported)) or any(status.catching_up or status.refuses_tokens for status in statuses)
 
 
 def find_outliers(reported: Mapping[str, ServerStatus | str]) -> dict[str, str]:
@@ -101,10 +108,14 @@ def diagnose_servers(reported: Mapping[str, ServerStatus | str], service: Servic
         )
     having, needed = count_shares(reported)
     count = f"{having} of {len(reported)} key servers have a share" + " and agree" * bool(outliers)
+    if refuses_tokens := any(status.refuses_tokens for status in statuses.values()):
+        count += " and can verify tokens"
     if having < needed:
         what_to_do = "start the ones that are offline, or remove the lost ones from the configuration file"
-        text = f"{count}, but {needed} are needed; {'fix the errors above' if outliers else what_to_do}"
-        yield Finding("bad", "applications", f"cannot retrieve their secrets: {text}")
+        text = (
+            f"{count}, but {needed} are needed; {'fix the errors above' if outliers or refuses_tokens else what_to_do}"
+        )
+        yield Finding("bad", "applications", f"cannot retrieve their secrets{' with a token' * refuses_tokens}: {text}")
     elif others or silent:
         text = f"{count}, and {needed} are needed"
         yield Finding("doubt", "applications", f"can retrieve their secrets if the servers' releases agree: {text}")
@@ -115,12 +126,12 @@ def diagnose_servers(reported: Mapping[str, ServerStatus | str], service: Servic
 
 
 def count_shares(reported: Mapping[str, ServerStatus | str]) -> tuple[int, int]:
-    """Return the number of key servers that can serve an application together, and the number that it needs."""
+    """Return the number of key servers that can serve any application together, and the number that it needs."""
     outliers = find_outliers(reported)
     statuses = [status for url, status in reported.items() if isinstance(status, ServerStatus) and url not in outliers]
     thresholds = Counter(status.threshold for status in statuses if status.epoch)
-    having = thresholds.total()
-    needed = needed_answers(len(reported), len(statuses) - having)
+    having = sum(not status.refuses_tokens for status in statuses if status.epoch)
+    needed = needed_answers(len(reported), len(statuses) - thresholds.total())
     return having, max(needed, *(threshold for threshold, _ in thresholds.most_common(1)), 1)
 
 
@@ -134,10 +145,10 @@ def _server(url: str, status: ServerStatus | str, service: Service, difference: 
         return Finding(
             "bad", url, f"{name} has no share: {status.loss or status.why or 'it should receive one shortly'}"
         )
-    if difference:
+    if difference or status.refuses_tokens:
         return Finding("bad", url, f"{name}: {'; '.join(filter(None, [status.trouble, difference]))}")
-    if status.trouble:
-        return Finding("doubt", url, f"{name}: {status.trouble}")
+    if status.trouble or status.catching_up:
+        return Finding("doubt", url, f"{name}: {status.trouble or CatchingUp()}")
     if status.apart > _CLOCK_SECONDS:
         return Finding(
             "bad", url, f"{name}: its clock differs from this host's by {duration(status.apart)}; run chrony on both"

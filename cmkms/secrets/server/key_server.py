@@ -55,13 +55,13 @@ from cmkms.secrets.differences import changes
 from cmkms.secrets.encoding import from_base64, to_base64
 from cmkms.secrets.http_client import fetch, new_http
 from cmkms.secrets.registry import read_registry
-from cmkms.secrets.server.attestation import TokenKeys
 from cmkms.secrets.server.catch_up import CatchUp
 from cmkms.secrets.server.home import lock_home, open_home
 from cmkms.secrets.server.link import MAX_ANSWER_BYTES, Answer, Link, Question
 from cmkms.secrets.server.master_key import MasterKey
 from cmkms.secrets.server.published import PublishedReleases
 from cmkms.secrets.server.shares import open_shares
+from cmkms.secrets.server.token_keys import TokenKeys
 from cmkms.secrets.toml_tables import file_version
 from cmkms.signing.shares.recipients import SharingPorts
 from cmkms.signing.shares.shamir import usual_threshold
@@ -75,6 +75,8 @@ _IDLE_SECONDS: Final = 1.0
 """Polling delay after an empty response, while no DKG or resharing is in progress."""
 _RELOAD_SECONDS: Final = 5.0
 """Retry delay after an invalid configuration file."""
+_SETTLE_SECONDS: Final = 1.0
+"""How long a file that drops a developer must stay unchanged. Revocation is permanent, and it may be half written."""
 EXCHANGE_SECONDS: Final = 30.0
 """Maximum lifetime of a connection. Clients wait just as long, since earlier retries would overload a slow server."""
 _REGISTRY_SECONDS: Final = 10.0
@@ -187,6 +189,7 @@ class Server:
         except ConfigError as error:
             own = _entry(options, self.key, f"http://HOST:{options.address(None).port}")
             raise ConfigError(f"{error}\nThis server's entry is:\n{own}") from None
+        self.published.apply_config(self.service)
         self._saved: Mapping[str, Operator] = self._read_known()
         self.known_operators: Mapping[str, Operator] = {**self._saved, **self.service.operators}
         # The holders come from a file or registry, and every request rereads the key, so we can ignore these events.
@@ -222,8 +225,9 @@ class Server:
 
     @property
     def trouble(self) -> Problem | None:
-        """Any problem that does not keep us from serving applications. It is public, so it names no application."""
-        problems = (*self._troubles.values(), *filter(None, [self.token_keys.trouble, self.catch_up.trouble]))
+        """Any problem other than a missing share. It is public, so it names no application."""
+        issuer = self.token_keys.trouble(self.service.tokens)
+        problems = (*self._troubles.values(), *filter(None, [issuer, self.catch_up.trouble]))
         return Degraded(problems) if problems else None
 
     def _report(self, problem: Problem) -> None:
@@ -261,6 +265,7 @@ class Server:
     def _accept_changes(self, service: Service) -> Service:
         """Return the accepted part of a changed configuration, and log any developer keys that were refused."""
         service, refused = self._developers.judge(service, self.service)
+        self.published.apply_config(service)
         if refused:
             self._report(DeveloperKeyChanged())
         else:
@@ -291,12 +296,16 @@ class Server:
         versions, now = [file_version(path) for path in watched], time.monotonic()
         if versions == self._file_versions and now < self._next_reload_at:
             return
-        if versions != self._file_versions:
+        if has_changed := versions != self._file_versions:
             self._refusals.resolve()
         is_first, last = self._file_versions is None, self.service
         self._file_versions, self._next_reload_at = versions, math.inf
         try:
-            self.service = self._accept_changes(self._read_service())
+            service = self._read_service()
+            if has_changed and last.developers.keys() - service.developers.keys():
+                self._next_reload_at = now + _SETTLE_SECONDS
+                return
+            self.service = self._accept_changes(service)
         except CmkmsError as error:
             # The error may be in a second file that we are not watching yet.
             self._next_reload_at = now + _RELOAD_SECONDS
@@ -325,17 +334,37 @@ class Server:
 
     def _save_known(self) -> None:
         known = self.known_operators = {**self.known_operators, **self.service.operators}
-        if known == self._saved and not is_missing(self._home.key_servers_file):
-            return
-        data = {number: (server.url, server.public_key.hex()) for number, server in known.items()}
-        try:
+        if known != self._saved or is_missing(self._home.key_servers_file):
+            data = {number: (server.url, server.public_key.hex()) for number, server in known.items()}
             write_durably(self._home.key_servers_file, json.dumps(data).encode())
             self._saved = known
-            self._resolve(DiskNotWritable)
+
+    def _save(self) -> None:
+        """Write what is only in memory so far. After a failure, the next tick tries again."""
+        is_saved = True
+        try:
+            self.published.save()
         except DiskError as error:
-            self._report(DiskNotWritable())
+            is_saved = False
+            if self._disk_trouble.should_log(str(error), time.monotonic()):
+                self._log.error("cannot write a revocation to disk", reason=str(error))
+        try:
+            self._save_known()
+        except DiskError as error:
+            is_saved = False
             if self._disk_trouble.should_log(str(error), time.monotonic()):
                 self._log.error("cannot write the list of key servers to disk", reason=str(error))
+        if is_saved:
+            self._resolve(DiskNotWritable)
+        else:
+            self._report(DiskNotWritable())
+
+    def service_with_peers(self) -> Service:
+        """Return the configuration. Until the registry responds, the holders of the current shares stand in for it."""
+        if self.service.operators or self.master.current is None:
+            return self.service
+        holders = self.master.current.holders.keys() & self.known_operators.keys()
+        return replace(self.service, operators={holder: self.known_operators[holder] for holder in holders})
 
     # ---------------------------------------------------------------------------------------------------------- serving
 
@@ -354,7 +383,13 @@ class Server:
                 "chain 31337 is for testing only: attestations are not verified, and the servers' keys are public"
             )
         notify("READY=1")
-        loops = self._tick(), self._watch_for_loss(), self.catch_up.run(lambda: self.service)
+        loops = (
+            self._follow_file(),
+            self._tick(),
+            self._watch_for_loss(),
+            self.catch_up.run(self.service_with_peers),
+            self.token_keys.run(lambda: self.service.tokens),
+        )
         jobs = [begin_job(job, self._fatal) for job in loops]
         if self._options.registry:
             jobs.append(begin_job(self._follow_registry(), self._fatal))
@@ -383,6 +418,13 @@ class Server:
         self._exit_code = 1
         self._stop.set()
 
+    async def _follow_file(self) -> None:
+        """Apply changes to the file. Unlike `_tick`, this does not wait for the registry, and neither do requests."""
+        while True:
+            self._reload_file()
+            self._save()
+            await asyncio.sleep(_TICK_SECONDS)
+
     async def _tick(self) -> None:
         await self._is_listed.wait()
         if self.id not in self.service.operators:
@@ -394,8 +436,6 @@ class Server:
             )
         self._check_override()
         while True:
-            self._reload_file()
-            self._save_known()
             self.master.back_up_to(self.service.recovery_key)
             self.master.tick(self.service.operators, self.service.interval)
             callers = {caller for caller, link in self._links.items() if link.is_unknown}

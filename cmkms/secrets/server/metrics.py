@@ -66,10 +66,7 @@ class KeyServerMetrics(Collector):
                 bool(self._master.loss),
             ),
             "cmkms_kms_trouble": (
-                (
-                    "1 if the server is degraded (for example, by an invalid configuration file) but still "
-                    "serves applications."
-                ),
+                "1 if the server is degraded, for example by an invalid configuration file or an unreachable issuer.",
                 bool(self._trouble()),
             ),
             "cmkms_kms_shares_age_seconds": (

@@ -4,6 +4,8 @@
 2. It stays in effect when that key changes, until the new key signs releases. A server that joins in between has no key
    to check it with, so it also counts if the servers that hold it could read every secret anyway.
 3. Old history entries have no signature and no effect on applications. A majority of the servers is enough for them.
+
+`revocation.py` has the rules for ending a publication.
 """
 
 from __future__ import annotations
@@ -16,24 +18,28 @@ from pathlib import Path
 from typing import Final, TypeVar
 
 import msgspec
+from msgspec.structs import replace
 
 from cmkms.core.errors import CmkmsError, DiskError, OperatorError
 from cmkms.core.files import read_bounded, write_durably
 from cmkms.core.json_text import read_json_as
+from cmkms.monitoring.logs import Log
 from cmkms.secrets.config import Service
-from cmkms.secrets.publications import Publication, PublicationLog, ReleaseChange, build_log, digest_of
+from cmkms.secrets.publications import Publication, PublicationLog, ReleaseChange, Revocation, build_log, digest_of
 from cmkms.secrets.releases import Release, by_application
+from cmkms.secrets.server.revocation import revocation_by_config, revocation_by_peers
 
 _MAX_BYTES: Final = 64 * 1024 * 1024
 
 _T = TypeVar("_T")
+_log: Final = Log()
 
 
 class PublishedReleases:
     """The releases that developers have published, stored in this key server's home directory."""
 
     def __init__(self, path: Path) -> None:
-        self._path = path
+        self._path, self._is_saved = path, True
         try:
             self._logs = read_json_as(read_bounded(path, _MAX_BYTES), dict[str, PublicationLog])
         except FileNotFoundError:
@@ -41,24 +47,33 @@ class PublishedReleases:
         except ValueError as error:
             raise CmkmsError(f"cannot read {path}: {error}") from None
 
-    def logs(self, service: Service) -> dict[str, PublicationLog]:
-        """Return the logs that are in effect, by application."""
-        return {app: log for app, log in self._logs.items() if self._is_in_effect(app, service)}
+    @property
+    def logs(self) -> Mapping[str, PublicationLog]:
+        """All logs by application, including the revoked ones."""
+        return self._logs
 
-    def digest(self, service: Service) -> str:
-        return digest_of({app: log.version for app, log in self.logs(service).items()})
+    def digest(self) -> str:
+        return digest_of(versions_in_effect(self._logs))
 
     def releases(self, app_id: str, service: Service) -> Sequence[Release]:
         """Return an application's releases, preferring those published by its developer to those in the file."""
-        published = self._logs[app_id].newest.parsed if self._is_in_effect(app_id, service) else ()
-        return published or service.releases.get(app_id, ())
+        log, in_file = self._logs.get(app_id), service.releases.get(app_id, ())
+        if log is None:
+            return in_file
+        if log.revocation:
+            # The publication replaced whatever its key had signed in the file, and that must not return either.
+            return () if log.signer == service.developers.get(app_id) else in_file
+        return log.newest.parsed or in_file
 
-    def _is_in_effect(self, app_id: str, service: Service) -> bool:
-        log, developer = self._logs.get(app_id), service.developers.get(app_id)
-        if log is None or developer is None:
-            return False
-        # Any releases in the file are signed by the current key, so they supersede a former key's publication.
-        return log.signers[log.newest] == developer.hex() or not service.releases.get(app_id)
+    def apply_config(self, service: Service) -> None:
+        """Revoke the publications that a new configuration ends. This takes effect even if `save` then fails."""
+        for log in self._logs.values():
+            self._revoke(log, revocation_by_config(log, service))
+
+    def save(self) -> None:
+        """Write any revocations that are not on disk yet, or raise `DiskError`."""
+        if not self._is_saved:
+            self._write(self._logs)
 
     def changes(self, app_id: str) -> tuple[ReleaseChange, ...]:
         return self._logs[app_id].changes if app_id in self._logs else ()
@@ -76,7 +91,10 @@ class PublishedReleases:
             raise OperatorError(
                 f"the key servers already have newer releases for {new.app_id} (number {last.newest.number})"
             )
-        return self._add(new.app_id, {new: signer}, ())
+        log = self._extended(new.app_id, {new: signer}, ())
+        if log.revocation:
+            raise OperatorError(f"this publication for {new.app_id} has been revoked; publish the releases again")
+        return self._store(log)
 
     def merge(
         self,
@@ -85,7 +103,7 @@ class PublishedReleases:
         service: Service,
         can_vouch: Callable[[AbstractSet[str]], bool],
     ) -> bool:
-        """Store whatever counts in the logs of `peers`, and return True if the releases have changed.
+        """Store whatever counts in the logs of `peers`, and return True if there are new releases to serve.
 
         `can_vouch` tells whether a set of key servers is enough for rule 2. May raise `DiskError`.
         """
@@ -100,7 +118,19 @@ class PublishedReleases:
             for change, holders in _holders(peers, lambda log: log.changes).items()
             if 2 * len(holders) > len(service.operators) or can_vouch(holders)
         ]
-        return bool(local or new) and self._add(app_id, new, changes)
+        if not (local or new):
+            return False
+        log = self._extended(app_id, new, changes)
+        revocation = revocation_by_peers(log, local, peers.values(), service)
+        try:
+            if revocation or log.revocation:
+                return self._store(replace(log, revocation=log.revocation or revocation))
+            # Our file may be the outdated one, so a publication that conflicts with it is left for later, not revoked.
+            return not revocation_by_config(log, service) and self._store(log)
+        finally:
+            # Even if the newer log could not be stored, we know that ours is outdated.
+            if local and self._logs[app_id] is local and (revocation or log.newest.number > local.newest.number):
+                self._revoke(local, revocation or Revocation())
 
     def _verify(self, new: Publication, service: Service) -> str:
         """Return the pinned key in hex if it has signed these releases and they are valid, or raise `OperatorError`."""
@@ -115,16 +145,41 @@ class PublishedReleases:
             by_application([*rest, *new.parsed], Path("releases file"), unambiguous=service.tokens is not None)
         return developer.hex()
 
-    def _add(self, app_id: str, signers: Mapping[Publication, str], changes: Iterable[ReleaseChange]) -> bool:
+    def _extended(
+        self, app_id: str, signers: Mapping[Publication, str], changes: Iterable[ReleaseChange]
+    ) -> PublicationLog:
+        """Return the stored log with these additions. Only a higher number lifts its revocation."""
         last = self._logs.get(app_id)
         log = build_log({**(last.signers if last else {}), **signers}, [*self.changes(app_id), *changes])
+        return replace(log, revocation=last.revocation) if last and log.newest.number == last.newest.number else log
+
+    def _store(self, log: PublicationLog) -> bool:
+        """Write a log, and return True if it has new releases to serve."""
+        last = self._logs.get(log.newest.app_id)
         if log != last:
-            logs = self._logs | {app_id: log}
-            if len(data := msgspec.json.encode(logs)) > _MAX_BYTES:
-                raise DiskError(f"the published releases of all applications would exceed {_MAX_BYTES} bytes")
-            write_durably(self._path, data)
-            self._logs = logs
-        return last is None or log.version != last.version
+            self._write(self._logs | {log.newest.app_id: log})
+            if log.revocation and not (last and last.revocation):
+                _log_revocation(log)
+        return not log.revocation and (last is None or log.version != last.version)
+
+    def _revoke(self, log: PublicationLog, revocation: Revocation | None) -> None:
+        if revocation and not log.revocation:
+            self._logs, self._is_saved = self._logs | {log.newest.app_id: replace(log, revocation=revocation)}, False
+            _log_revocation(log)
+
+    def _write(self, logs: dict[str, PublicationLog]) -> None:
+        if len(data := msgspec.json.encode(logs)) > _MAX_BYTES:
+            raise DiskError(f"the published releases of all applications would exceed {_MAX_BYTES} bytes")
+        write_durably(self._path, data)
+        self._logs, self._is_saved = logs, True
+
+
+def versions_in_effect(logs: Mapping[str, PublicationLog]) -> dict[str, str]:
+    return {app: log.version for app, log in logs.items() if not log.revocation}
+
+
+def _log_revocation(log: PublicationLog) -> None:
+    _log.warning("a publication has been revoked", app=log.newest.app_id, number=log.newest.number)
 
 
 def _holders(

@@ -3,18 +3,21 @@
 from collections import Counter
 
 from tests.drills.outcomes import require, until
+from tests.drills.secrets.revoked import check_revoked
 from tests.drills.secrets.site import BUSY_APP, PUBLISHED_APPS
 from tests.drills.terminal import together
 
 
 async def check_applications(site):
-    """Every application starts with its latest secrets."""
+    """Every application starts with its latest secrets, and no revoked release gets any."""
 
     async def start(app):
-        options = "--config", site.config, "--app-id", app, "--key-file", site.app_key.path
+        options = "--config", site.config, "--app-id", app, "--key-file", site.app_keys[app].path
         result = await site.terminal.run(None, "kms-client", "run", *options, "printenv", "PASSWORD")
         require(result.out == f"{site.passwords[app]}\n", f"{app} got {result.out!r}, not {site.passwords[app]}")
 
+    if not site.upgrades:  # Earlier releases have known faults here.
+        await check_revoked(site)
     await together(map(start, site.passwords))
 
 

@@ -11,21 +11,24 @@ from tests.drills.secrets.procedures import PROCEDURES
 from tests.drills.secrets.site import PUBLISHED_APPS, KeyServer, Site
 
 START = "secrets"
-RELEASES = "dfe574fd", "dc1fc9ad"
-"""The releases that a drill with two upgrades passes through. With one upgrade, it starts on the last."""
+RELEASES = "dfe574fd", "dc1fc9ad", "860733bd"
+"""`upgrade` starts from the second of these, or passes through the first two. `upgrade-latest` starts from the last."""
 
 
 class SecretsPlan(Plan):
     @property
     def releases(self):
-        return RELEASES[len(RELEASES) - self.steps.count("upgrade") :]
+        *older, latest = RELEASES
+        return *older[len(older) - self.steps.count("upgrade") :], *[latest] * self.steps.count("upgrade-latest")
 
     @property
     def first_release(self):
         return next(iter(self.releases), "")
 
     def obstacle(self, **_):
-        return "the service has been upgraded already" * (self.steps.count("upgrade") > len(RELEASES))
+        upgrades = [name for name in self.steps if name.startswith("upgrade")]
+        is_repeated = upgrades.count("upgrade") >= len(RELEASES) or "upgrade-latest" in upgrades[:-1]
+        return "the service has been upgraded already" * is_repeated
 
 
 class SecretsDrill:

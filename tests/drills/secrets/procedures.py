@@ -7,9 +7,11 @@ import tomllib
 from functools import partial
 
 from tests.drills import steps
-from tests.drills.outcomes import require, until
+from tests.drills.outcomes import NotApplicableError, require, until
 from tests.drills.secrets.checks import check_applications
+from tests.drills.secrets.revoked import check_revoked
 from tests.drills.secrets.site import BUSY_APP, PUBLISHED_APPS, QUIET_APP
+from tests.drills.terminal import together
 
 PROCEDURES = {}
 step = partial(steps.step, registry=PROCEDURES)
@@ -42,12 +44,91 @@ async def publish_in_outage(site):
 @step("kms-client encrypt", "kms-client sign-releases")
 async def sign_releases(site):
     """Distribute another application's releases in a signed file."""
-    app, key = f"blog-{len(site.passwords)}", site.new_key()
+    await _sign_release(site, f"blog-{len(site.publications)}", site.new_key())
+
+
+async def _sign_release(site, app, key):
     encrypted = await site.run("kms-client", "encrypt", "--app-id", app, "--data", site.new_secrets(app))
     releases = site.releases_file(app, encrypted_env=encrypted.out.strip())
     site.signed += (await site.terminal.run(None, "kms-client", "sign-releases", releases, "--key-file", key.path)).out
     site.settings["releases"], site.developers[app] = "signed.toml", key.public
     await _reload(site)
+
+
+async def _publish_new_app(site):
+    """Publish an application that no later step publishes again, and return its name and its developer's key."""
+    app, developer = f"kiosk-{len(site.publications)}", site.new_key()
+    site.developers[app] = developer.public
+    await _reload(site)
+    await site.publish(app, developer=developer)
+    await site.wait()
+    return app, developer
+
+
+@step("kms-client hand-over", "kms-client sign-releases")
+async def revoke_by_file(site):
+    """Replace a publication with a new developer's signed file, and empty that file, while a key server is offline."""
+    await _ensure_spare(site)
+    (app, former), successor, before = await _publish_new_app(site), site.new_key(), site.signed
+
+    async def withdraw():
+        site.revoke(app)
+        site.signed = before
+        await _reload(site)
+
+    async with site.any_server().offline():
+        await _hand_over(site, app, former, successor)
+        await _sign_release(site, app, successor)
+        await _once_upgraded(site, withdraw)
+
+
+@step()
+async def delist(site):
+    """Remove an application from [developers] and list it again, while a key server is offline."""
+    await _ensure_spare(site)
+    app, developer = await _publish_new_app(site)
+
+    async def relist():
+        site.developers[app] = developer.public
+        await _reload(site)
+
+    async with site.any_server().offline():
+        site.revoke(app)
+        del site.developers[app]
+        await _reload(site)
+        await _once_upgraded(site, relist)
+
+
+async def _once_upgraded(site, action):
+    """Defer an action while the servers run an earlier release, which keeps no record of a revocation."""
+    if site.upgrades:
+        site.after_upgrade.append(action)
+    else:
+        await action()
+
+
+@step("kms-client release")
+async def stale_start(site):
+    """Restore all key servers but one from before a publication, and ask for the revoked release as they start."""
+    if site.upgrades:
+        raise NotApplicableError("the earlier release has a known fault here")
+    await _ensure_spare(site)
+    current, *stale = site.random.sample(site.servers, len(site.servers))
+    snapshots = {server: site.new_path("snapshot") for server in stale}
+    for server, snapshot in snapshots.items():
+        async with server.hung():
+            shutil.copytree(server.home, snapshot)
+    await site.publish(QUIET_APP)
+    await site.wait()
+    for server, snapshot in snapshots.items():
+        await server.kill()
+        shutil.rmtree(server.home)
+        snapshot.rename(server.home)
+    async with current.hung():  # It is slow to respond, so the application gets there first.
+        await together(server.start() for server in stale)
+        check = asyncio.create_task(check_revoked(site))
+        await asyncio.wait([check], timeout=1)
+    await check
 
 
 async def _reload(site):
@@ -59,7 +140,7 @@ async def _reload(site):
     async def problem():
         return any(count(server) == seen for server, seen in before.items()) and "the new file is not loaded"
 
-    before = {server: count(server) for server in site.servers}
+    before = {server: count(server) for server in site.servers if server.is_started}
     site.distribute()
     await until(problem)
 
@@ -172,12 +253,16 @@ async def hand_over(site):
     """Hand the applications over to a new developer key."""
     old, site.developer = site.developer, site.new_key()
     for app in PUBLISHED_APPS:
-        options = "--app-id", app, "--key-file", old.path, "--to", site.developer.public
-        lines = tomllib.loads((await site.terminal.run(None, "kms-client", "hand-over", *options)).out)
-        site.developers |= lines["developers"]
-        site.handed_over |= lines["handed_over"]
+        await _hand_over(site, app, old, site.developer)
     await _reload(site)
     await _require_revoked(site, old)
+
+
+async def _hand_over(site, app, old, new):
+    options = "--app-id", app, "--key-file", old.path, "--to", new.public
+    lines = tomllib.loads((await site.terminal.run(None, "kms-client", "hand-over", *options)).out)
+    site.developers |= lines["developers"]
+    site.handed_over |= lines["handed_over"]
 
 
 @step("kms-server accept-developer")
@@ -222,19 +307,27 @@ async def restore(site):
 
 @step()
 async def upgrade(site):
-    """Upgrade one host at a time. The steps before this one run on the previous release."""
+    """Upgrade one host at a time. The steps before this one run on an earlier release."""
     old, site.program = site.program, site.upgrades.pop(0)
     for server in site.random.sample(site.servers, len(site.servers)):
         await _restart(site, server)
         await site.wait()
         if not site.upgrades:
             await site.publish(BUSY_APP)
-    if not site.upgrades and not site.signed:
+    for action in () if site.upgrades else site.after_upgrade:
+        await action()
+    if not site.upgrades and "releases" not in site.settings:
         # Developers and applications upgrade later, if at all.
         site.program, new = old, site.program
         await site.publish(BUSY_APP)
         await check_applications(site)
         site.program = new
+
+
+@step()
+async def upgrade_latest(site):
+    """Upgrade from the latest release, whose servers fetch publications but know nothing of revocations."""
+    await upgrade(site)
 
 
 @step("shares recovery-key", "kms-server recover")

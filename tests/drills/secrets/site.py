@@ -31,6 +31,7 @@ class Key:
     def __init__(self, path):
         key = Ed25519PrivateKey.generate()
         self.path, self.public = path, b64encode(key.public_key().public_bytes_raw()).decode()
+        self.sign = key.sign
         path.touch(0o600)
         path.write_bytes(key.private_bytes(Encoding.PEM, PrivateFormat.PKCS8, NoEncryption()))
 
@@ -45,7 +46,7 @@ class KeyServer(Service):
         self.home.parent.mkdir()
         self.number, self.url = number, f"http://{self.host}:{HTTP_PORT}"
         self.config, self.backup = self.home.with_name("kms.toml"), self.home.with_name("backup")
-        self.entry = ""
+        self.entry, self.is_hung = "", False
         self._site = site
         self._passphrase = self.home.with_name("passphrase")
         self._passphrase.touch(0o600)
@@ -77,7 +78,9 @@ class KeyServer(Service):
     async def hung(self):
         self._site.note(f"{self.name} hangs")
         self._process.send_signal(signal.SIGSTOP)
+        self.is_hung = True
         yield
+        self.is_hung = False
         self._process.send_signal(signal.SIGCONT)
 
     @asynccontextmanager
@@ -98,13 +101,15 @@ class Site(Workspace):
     def __init__(self, directory, programs):
         super().__init__(directory)
         self.program, *self.upgrades = programs
-        self.target = programs[-1]
+        self.target, self.after_upgrade = programs[-1], []
         self.random, self.terminal = random.Random(0), Terminal(self)
         self.servers, self.hosts = [], []
         """The key servers in service, and all that there have been."""
         self.config = directory / "kms.toml"
         """The copy for the developer and the applications, who have no other file of the operators'."""
-        self.developer, self.app_key = self.new_key(), self.new_key()
+        self.developer = self.new_key()
+        self.app_keys, self.revoked = {}, []
+        """Each application's current key, and an `(application, key)` pair for every release that has ended."""
         self.developers = dict.fromkeys(PUBLISHED_APPS, self.developer.public)
         self.handed_over, self.settings, self.signed = {}, {"renew_seconds": _A_YEAR}, ""
         self.override, self.encrypts_shares = 0, False
@@ -175,20 +180,31 @@ class Site(Workspace):
         self.distribute()
 
     def new_secrets(self, app):
+        """Return the next release's secrets. Each release has its own key, so that the checks can tell them apart."""
+        self.revoke(app)
+        self.app_keys[app] = self.new_key()
         self.publications[app] += 1
         self.passwords[app] = f"{app}-password-{self.publications[app]}"
         return f"PASSWORD={self.passwords[app]}\n"
 
+    def revoke(self, app):
+        """Record that an application's current release, if it has one, must never be served again."""
+        if key := self.app_keys.pop(app, None):
+            self.revoked.append((app, key))
+            del self.passwords[app]
+
     def releases_file(self, app, images=("sha256:one",), **fields):
-        path, fields = self.new_path("releases.toml"), {"app_id": app, "keys": [self.app_key.public], **fields}
+        path, fields = self.new_path("releases.toml"), {"app_id": app, "keys": [self.app_keys[app].public], **fields}
         path.write_text("".join(f"[[release]]\n{_toml(fields | {'image_digest': image})}" for image in images))
         return path
 
-    async def publish(self, app, images=("sha256:one",)):
+    async def publish(self, app, images=("sha256:one",), developer=None):
         env = self.new_path("secrets.env")
         env.write_text(self.new_secrets(app))
         releases = self.releases_file(app, images)
-        await self.run("kms-client", "release", releases, "--env", env, "--key-file", self.developer.path)
+        await self.run(
+            "kms-client", "release", releases, "--env", env, "--key-file", (developer or self.developer).path
+        )
 
     async def supervise(self):
         while True:

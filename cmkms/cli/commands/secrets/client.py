@@ -10,7 +10,7 @@ import os
 import subprocess
 import sys
 import time
-from collections.abc import Iterable, Sequence
+from collections.abc import Iterable
 from pathlib import Path
 from typing import Annotated, Final
 
@@ -21,8 +21,8 @@ from nacl.exceptions import CryptoError
 from nacl.signing import VerifyKey
 
 from cmkms.cli.commands.secrets.options import KeyServers, setting
-from cmkms.cli.options import Yes, argument, flag, takes
-from cmkms.cli.terminal import confirm, printable
+from cmkms.cli.options import argument, flag, takes
+from cmkms.cli.terminal import printable
 from cmkms.config.files import read_text_file
 from cmkms.config.home import read_secret
 from cmkms.core.errors import CmkmsError, OperatorError, SecretFileError
@@ -31,7 +31,7 @@ from cmkms.monitoring.times import rfc3339
 from cmkms.secrets.client import KMSClient, confidential_space
 from cmkms.secrets.developers import hand_over as signed_hand_over
 from cmkms.secrets.encoding import from_base64, to_base64
-from cmkms.secrets.environment import check_variables, read_environment
+from cmkms.secrets.environment import check_variables, read_environment, warn_about_references
 from cmkms.secrets.publications import MAX_PUBLICATION_BYTES
 from cmkms.secrets.releases import ReleaseFile
 from cmkms.secrets.releases import sign_releases as signed_releases
@@ -154,6 +154,7 @@ def encrypt_(
     """
     client = servers.client(pubkey=pubkey)
     secret = sys.stdin.buffer.read() if data is None else os.fsencode(data)
+    _warn(warn_about_references(secret))
     _write(output, client.encrypt(app_id, secret).encode() + b"\n")
 
 
@@ -178,22 +179,17 @@ def release(
     releases: Annotated[Path, argument("FILE", "TOML file with a [[release]] table for each image.")],
     key_file: _DeveloperKey,
     env: Annotated[Path | None, flag("--env FILE", "Plaintext secrets to encrypt for all of these releases.")] = None,
-    yes: Yes = False,
+    _yes: Annotated[bool, flag("--yes", "Has no effect, because this command never prompts.")] = False,
 ) -> None:
     """Publish an application's releases, replacing the previous ones.
 
-    Warns about everything that will be removed, and asks for confirmation if run in a terminal. The developer runs
-    this; the key server operators do not need to do anything.
+    Warns about everything that is removed. The developer runs this; the key server operators do not need to do
+    anything.
     """
-
-    def warn(warnings: Sequence[str]) -> None:
-        _warn(warnings)
-        confirm("Publish these releases?", yes=yes or not (os.isatty(0) and os.isatty(2)))
-
     read_table(releases, ReleaseFile)  # Reports any mistake under the file's name.
     text = read_text_file(releases, MAX_PUBLICATION_BYTES)
     content = None if env is None else read_bounded(env, MAX_PUBLICATION_BYTES)
-    count = servers.client().publish(text, _read_key(key_file), env=content, warn=warn)
+    count = servers.client().publish(text, _read_key(key_file), env=content, warn=_warn)
     typer.echo(f"Published to {count} of the key servers; any others will fetch the releases from them.")
 
 

@@ -24,6 +24,7 @@ from cmkms.config.home import Home
 from cmkms.core.errors import ConfigError
 from cmkms.keys.identity import load_identity
 from cmkms.monitoring.times import duration
+from cmkms.problems.key_server import CatchingUp
 from cmkms.replica.doctor import Finding
 from cmkms.secrets import KMSClient
 from cmkms.secrets.answers import ServerStatus, ShareState
@@ -180,7 +181,8 @@ def dev(
 def status(servers: KeyServers, output: Output = OutputFormat.TEXT) -> None:
     """Show the state of each key server's share.
 
-    Exits with 1 if too few servers have a share and the same releases to serve applications.
+    Exits with 1 if too few servers can serve applications, which takes a share, the same releases and any token
+    issuer's keys.
     """
     statuses = survey(servers.client())
     having, needed = count_shares(statuses)
@@ -198,7 +200,8 @@ def status(servers: KeyServers, output: Output = OutputFormat.TEXT) -> None:
 def _summary(server: ServerStatus | str, difference: str | None) -> str:
     if isinstance(server, str):
         return server
-    why = "".join(f"; {text}" for text in (server.loss or server.why, server.trouble, difference) if text)
+    notes = server.loss or server.why, server.trouble, server.catching_up and CatchingUp(), difference
+    why = "".join(f"; {text}" for text in notes if text)
     if not server.epoch:
         return f"key server {server.operator}: no share{why}"
     age = duration(max(0, time.time() - server.since))
@@ -252,7 +255,7 @@ def _describe_unready(statuses: Mapping[str, ServerStatus | str]) -> list[str]:
     return [
         _summary(state, outliers.get(url))
         for url, state in statuses.items()
-        if isinstance(state, str) or not state.epoch or url in outliers
+        if isinstance(state, str) or not state.epoch or state.catching_up or url in outliers
     ]
 
 

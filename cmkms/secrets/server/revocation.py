@@ -1,0 +1,51 @@
+"""The rules by which a publication is revoked before a newer one has replaced it.
+
+A key server revokes a publication if:
+
+1. Its configuration no longer lists the application, or has releases that a new developer key has signed.
+2. A peer proves that it is outdated, with a release that the new key has signed or with a later publication.
+3. So many peers have revoked it that the rest could not serve it anyway.
+4. It has only just fetched the publication, and at least half of the peers that have it have revoked it.
+
+A revocation is stored, and only a newer publication replaces it. One peer's word therefore never revokes a publication
+that this server is already serving.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Collection
+
+from cmkms.secrets.config import Service
+from cmkms.secrets.publications import PublicationLog, Revocation
+from cmkms.signing.shares.shamir import usual_threshold
+
+
+def revocation_by_config(log: PublicationLog, service: Service) -> Revocation | None:
+    """Apply rule 1."""
+    app_id = log.newest.app_id
+    if app_id not in service.developers:
+        return Revocation()
+    releases = service.releases.get(app_id)
+    return Revocation.by(releases[0]) if releases and log.signer != service.developers[app_id] else None
+
+
+def revocation_by_peers(
+    log: PublicationLog, local: PublicationLog | None, peers: Collection[PublicationLog], service: Service
+) -> Revocation | None:
+    """Apply rules 2 to 4 to `log`, which is the `local` log with whatever counts from the `peers` added."""
+    app_id, number = log.newest.app_id, log.newest.number
+    developer = service.developers[app_id]
+    for other in filter(None, (local, *peers)):
+        is_relevant = log.signer != developer and (other.signer == log.signer or other.newest.number >= number)
+        if is_relevant and other.revocation and other.revocation.is_signed_by(developer, app_id):
+            return other.revocation
+    # We would not serve a publication by a former or an unapproved key, but it still shows that ours is outdated.
+    keys = {log.signer, developer, service.unapproved_developers.get(app_id, developer)}
+    later = (one for peer in peers for one in peer.signers if one.app_id == app_id and one.number > number)
+    if any(publication.is_signed_by(key) for publication in later for key in keys):
+        return Revocation()
+    holders = [peer for peer in peers if peer.newest.number >= number]
+    revoked, servers = sum(bool(peer.revocation) for peer in holders), len(service.operators)
+    is_fetched = local is None or local.newest.number < number
+    is_enough = servers - revoked < usual_threshold(servers) or (is_fetched and 2 * revoked >= len(holders))
+    return Revocation() if revoked and is_enough else None

@@ -1,0 +1,196 @@
+"""A revoked publication never returns, and one key server's word revokes nothing that the others serve."""
+
+import asyncio
+from itertools import permutations
+
+import httpx
+import msgspec
+import pytest
+from msgspec.structs import replace
+
+from cmkms.core.errors import DiskError, OperatorError
+from cmkms.secrets import KMSClient
+from cmkms.secrets.encoding import to_base64
+from cmkms.secrets.inventory import InventoryRequest, SealedInventory
+from cmkms.secrets.publications import Revocation
+from cmkms.secrets.releases import Release
+from cmkms.secrets.server.published import PublishedReleases
+from tests.secrets.publishing import (
+    DEVELOPER,
+    SUCCESSOR,
+    THIEF,
+    accept,
+    catching_up,
+    configure,
+    connected,
+    images,
+    log_of,
+    merge,
+    pin,
+    pinned_servers,
+    publication,
+)
+from tests.support.timeouts import eventually
+
+
+@pytest.fixture
+def servers(tmp_path):
+    return pinned_servers(tmp_path)
+
+
+@pytest.fixture
+def server(servers):
+    accept(servers[0], 1)
+    return servers[0]
+
+
+@pytest.fixture
+def stored(tmp_path):
+    return tmp_path / "node-1" / "data" / "releases.json"
+
+
+def signed(by, app="bank"):
+    release = Release(app_id=app, image_digest="file")
+    return release.model_copy(update={"signature": to_base64(by.sign(release.statement()).signature)})
+
+
+def supersede(server):
+    pin(server, SUCCESSOR)
+    configure(server, releases={"bank": (signed(SUCCESSOR),)})
+    configure(server, releases={})
+
+
+def delist(server):
+    configure(server, developers={})
+    pin(server, DEVELOPER)
+
+
+def exchange(servers):
+    for server in [*servers] * 2:
+        merge(server, {one.id: log for one in servers if one is not server and (log := one.published.logs.get("bank"))})
+
+
+@pytest.mark.parametrize("revoke", [supersede, delist])
+def test_only_a_new_publication_undoes_a_revocation(server, stored, revoke):
+    revoke(server)
+    server.published = PublishedReleases(stored)
+    pin(server, DEVELOPER)
+    merge(server, dict.fromkeys("23", log_of(publication(1))))
+    merge(server, dict.fromkeys("23", log_of(publication(1, image="simultaneous"))))
+    with pytest.raises(OperatorError, match="has been revoked"):
+        server.published.accept(server.published.logs["bank"].newest, server.service)
+    assert images(server) == []
+    accept(server, 2)
+    assert images(server) == ["2"]
+
+
+def test_delisting_does_not_revive_the_file_that_the_publication_replaced(server):
+    delist(server)
+    configure(server, releases={"bank": (signed(DEVELOPER),)})
+    assert images(server) == []
+
+
+@pytest.mark.parametrize("order", [*permutations(range(3))])
+@pytest.mark.parametrize("numbers", [(1, 1, 1), (1, 2, 2), (2, 1, 1)])
+def test_one_server_can_prove_a_revocation_to_those_that_never_saw_the_file(servers, numbers, order):
+    for server, number in zip(servers, numbers, strict=True):
+        accept(server, number)
+        pin(server, SUCCESSOR)
+    supersede(servers[0])
+    exchange([servers[index] for index in order])
+    assert [*map(images, servers)] == [[], [], []]
+
+
+@pytest.mark.parametrize("order", [*permutations(range(3))])
+@pytest.mark.parametrize("held", [([1], [1], [1]), ([1], [2], [2]), ([1], [], []), ([1], [], [1])])
+def test_delisting_reaches_servers_that_were_offline_behind_or_new(servers, held, order):
+    for server, numbers in zip(servers, held, strict=True):
+        accept(server, *numbers)
+    for server in servers[:2]:
+        delist(server)
+    exchange([servers[index] for index in order])
+    assert [*map(images, servers)] == [[], [], []]
+
+
+@pytest.mark.parametrize(
+    "revocation",
+    [Revocation(), *map(Revocation.by, (signed(THIEF), signed(DEVELOPER), signed(SUCCESSOR, "bank2")))],
+    ids=["unproven", "other-key", "same-key", "other-application"],
+)
+@pytest.mark.parametrize("developer", [DEVELOPER, SUCCESSOR], ids=["developer", "successor"])
+@pytest.mark.parametrize("newest", [publication(1), publication(9, THIEF), publication(9, app="shop")])
+def test_one_peer_cannot_revoke_a_publication(server, newest, developer, revocation):
+    pin(server, developer)
+    merge(server, {"2": replace(log_of(newest), revocation=revocation)})
+    assert images(server) == ["1"]
+
+
+def test_later_publication_by_a_former_key_ends_the_earlier_one_without_being_served(server):
+    pin(server, SUCCESSOR)
+    merge(server, {"2": log_of(publication(2)), "3": log_of(publication(1))})
+    assert images(server) == []
+
+
+def test_restored_server_that_lost_the_approval_of_a_new_key_stops_serving_the_old_one(server):
+    configure(server, unapproved_developers={"bank": bytes(SUCCESSOR.verify_key)})
+    merge(server, {"2": log_of(publication(2, SUCCESSOR))})
+    assert images(server) == []
+
+
+def test_outdated_file_does_not_revoke_the_new_developers_publication(servers):
+    late, *others = servers
+    configure(late, releases={"bank": (signed(DEVELOPER),)})
+    for server in others:
+        pin(server, SUCCESSOR)
+        server.published.accept(publication(2, SUCCESSOR), server.service)
+    exchange(servers)
+    configure(late)
+    configure(late, developers=others[0].service.developers, releases={})
+    exchange(servers)
+    assert [*map(images, servers)] == [["2"]] * 3
+
+
+@pytest.mark.parametrize("revoke", [delist, lambda server: merge(server, {"2": log_of(publication(2))})])
+def test_revocation_takes_effect_although_the_disk_fails_and_is_stored_later(server, stored, revoke):
+    service = server.service
+    stored.unlink()
+    stored.mkdir()
+    with pytest.raises(DiskError):
+        revoke(server)
+    assert server.published.releases("bank", service) == ()
+    stored.rmdir()
+    server.published.save()
+    assert PublishedReleases(stored).logs["bank"].revocation
+
+
+def test_earlier_release_is_never_offered_a_revoked_publication(servers, server):
+    assert b"revocation" not in msgspec.json.encode(server.published.logs)
+    delist(server)
+    with connected(servers) as urls:
+        request = msgspec.json.encode(InventoryRequest.create("bank", servers[1].key))
+        response = httpx.post(f"{urls[0]}/publications", content=request, trust_env=False)
+    inventory = msgspec.json.decode(response.content, type=SealedInventory).open(servers[1].key)
+    assert (inventory.log, inventory.revoked) == (None, server.published.logs["bank"])
+
+
+def test_starting_server_is_not_ready_but_serves_applications_without_a_developer(servers):
+    for server in servers:
+        server.catch_up.ready.clear()
+    with connected(servers) as urls:
+        assert httpx.get(f"{urls[0]}/readyz", trust_env=False).status_code == 503
+        assert KMSClient(urls).retrieve_secrets("test-app").app_private_key
+
+
+async def test_starting_server_waits_for_every_peer_rather_than_a_threshold(servers, server):
+    accept(servers[1], 1)
+    accept(servers[2], 2)
+    server.catch_up.ready.clear()
+    with connected(servers):
+        operators = server.service.operators
+        configure(servers[2], operators={"3": operators["3"]})  # It refuses the others for now.
+        async with catching_up(server):
+            await asyncio.sleep(1.5)
+            assert not server.catch_up.ready.is_set()
+            configure(servers[2], operators=operators)
+            await eventually(server.catch_up.ready.is_set)
+            assert images(server) == ["2"]
