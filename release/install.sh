@@ -73,17 +73,6 @@ turn_link() {
     mv -T "$2.new" "$2"
 }
 
-# Show a warning about something that is about to start. In a terminal, let the operator back out.
-confirm_start() {
-    [ -n "$1" ] || return 0
-    printf '%s\n' "$1" >&2
-    if [ -t 0 ] && [ -t 1 ]; then
-        printf 'Start it now? [y/N]: ' >&2
-        read -r answer || answer=
-        case $answer in [yY]*) ;; *) fail "installed, but not started. When you are ready, run: $2" ;; esac
-    fi
-}
-
 # A new replica is inactive, so it must not compete with another signer for the node. Port 9440 belongs to the relay.
 displacement_warning() {
     nodes=$(runuser -u cmkms -- "$program/bin/cmkms" config show --home "$home" 2>/dev/null | grep -E '(^| )validator_addr ' |
@@ -136,12 +125,7 @@ make_relay() {
     id "$user" >/dev/null 2>&1 || fail "--relay $user: no such user; specify the user that runs the node"
     install -d -m 0700 "$relay"
     chown -R "$user:" "$relay"
-    # Only warnings and errors go to standard error.
-    { warnings=$(runuser -u "$user" -- "$program/bin/cmkms" relay --save --home "$relay" "$@" 2>&1 >&3); } 3>&1 || {
-        status=$?
-        printf '%s\n' "$warnings" >&2
-        exit $status
-    }
+    runuser -u "$user" -- "$program/bin/cmkms" relay --save --home "$relay" "$@"
     mkdir -p /etc/systemd/system/cmkms-relay.service.d
     printf '[Service]\nUser=%s\n' "$user" >/etc/systemd/system/cmkms-relay.service.d/user.conf
 }
@@ -209,10 +193,8 @@ if [ "${1:-}" = --relay ]; then
     [ $# != 0 ] || [ -e "$relay/config.toml" ] || fail "--relay USER OPTIONS...: pass the options that \`cmkms cluster init\` printed"
     install_program "$program-$version"
     turn_link "$program-$version" "$program"
-    warnings=
     if [ $# != 0 ]; then make_relay "$@"; fi
     install_unit cmkms-relay
-    confirm_start "$warnings" "$here/install.sh --relay"
     if [ -d /run/systemd/system ]; then
         systemctl enable cmkms-relay
         restart_relay
@@ -274,7 +256,7 @@ elif [ -e "$home/data/@lock" ]; then
     # The operator may have stopped it because the key now signs elsewhere.
     echo "The replica in $home has run before, so it was not started or restarted."
 elif [ -d /run/systemd/system ]; then
-    confirm_start "$(displacement_warning)" "systemctl enable --now cmkms"
+    displacement_warning >&2
     systemctl enable --now cmkms
     echo "The replica is running. To check it: sudo -u cmkms cmkms status --home $home"
 else

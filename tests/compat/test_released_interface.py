@@ -10,6 +10,7 @@ import cmkms.errors
 import cmkms.secrets
 from cmkms.monitoring.compat import RELEASED_EVENTS
 from tests.compat.interface import COMPUTED_EVENTS, extract, load_released, log_events
+from tests.support.packaging.playbook import INVENTORY, hosts
 from tests.support.sources import texts
 
 RELEASED = load_released()
@@ -56,12 +57,14 @@ REWORDED_EVENTS = {
 OBSOLETE_EVENTS = (
     "a change of generation",
     "another replica asks to lower the watermark",
+    "handing over to another relay",
     "no change of generation begins",
+    "the unverified guard accepts a height",
     "this guard answers for",
     "this guard left its generation",
     "this guard was left behind",
 )
-"""Prefixes of events from the membership protocol that signed rosters replaced. They can no longer occur."""
+"""Prefixes of events whose mechanism has been removed. They can no longer occur."""
 
 
 @pytest.fixture(scope="module")
@@ -94,6 +97,19 @@ def current_subject(subject, current):
 @pytest.mark.parametrize("kind", ["command", "metric", "python", "routes", "settings"])
 def test_released_names_still_exist(current, kind):
     assert losses(released(kind), current) == []
+
+
+@pytest.mark.parametrize(
+    ("command", "variable", "reserved"),
+    [
+        ("relay", "relay_options", "--home --save --show-id"),
+        ("cluster init", "init_options", "--out --replica --node"),
+    ],
+)
+def test_playbook_accepts_every_released_option_that_it_does_not_set_itself(command, variable, reserved):
+    options = {option for option in RELEASED[f"command cmkms {command}"] if option.startswith("--")} - {"--help"}
+    refused = {option for option in options if "takes only" in str(INVENTORY["review"](hosts({variable: option})))}
+    assert refused == set(reserved.split())
 
 
 def test_documented_imports_still_work(current):

@@ -18,11 +18,7 @@ prerequisites = runpy.run_path(ROLE / "filter_plugins/prerequisites.py")["prereq
 def test_playbook_knows_every_setting_of_a_replica_and_its_default():
     flags = {one.key for one in (*settings.NODE_SETTINGS, *settings.CHAIN_SETTINGS) if one.flag}
     assert flags - {*INVENTORY["PER_REPLICA_OPTIONS"], *INVENTORY["CLUSTER_OPTIONS"]} == {"id", "peer", "chain_id"}
-    assert {one.key for one in settings.RELAY_SETTINGS} - {*INVENTORY["RELAY_OPTIONS"]} == {
-        "pub_key",
-        "replica",
-        "identity",
-    }
+    assert {one.key for one in settings.RELAY_SETTINGS} == {*INVENTORY["RELAY_OPTIONS"]}
     for name, known in (("DEFAULTS", settings.NODE_SETTINGS), ("RELAY_DEFAULTS", settings.RELAY_SETTINGS)):
         assert SETTINGS[name].items() <= {(one.key, one.default) for one in known}
 
@@ -52,8 +48,8 @@ def test_options_are_accepted_as_people_write_them(options):
         ("kms2", {"init_options": "--shares"}, "--shares in cmkms_init_options must be the same"),
         ("validator", {"rpc": "http://sentry"}, "cmkms_rpc has no effect on validator"),
         ("kms0", {"relay_port": 9441}, "cmkms_relay_port has no effect on kms0"),
-        ("kms0", {"init_options": "--chain-id other-1"}, "has --chain-id, but takes only"),
-        ("validator", {"relay_options": "--identity other.json"}, "has --identity, but takes only"),
+        ("kms0", {"init_options": "--chain-id other-1"}, "differs from cmkms_chain_id"),
+        ("validator", {"relay_options": "--home other"}, "has --home, but takes only"),
         ("kms0", {"init_options": "--http-addr 8080"}, "needs HOST:PORT or :PORT"),
         ("kms0", {"init_options": "--rpc"}, "has no value for --rpc"),
         ("kms0", {"init_options": {"http_addr": ":8080"}}, "does not start with an option"),
@@ -84,9 +80,15 @@ def test_ordinary_inventory_is_accepted(inventory):
     assert review(inventory) == {"problems": [], "warnings": []}
 
 
+def test_relay_gets_its_identity_and_every_additional_replica():
+    options = ["--identity=/etc/relay.json", f"--replica=a#{'a' * 64}", f"--replica=b#{'b' * 64}"]
+    *_, node = hosts(validator={"relay_options": options})
+    assert (node["relay_options"], INVENTORY["relay_identity"](node["variables"])) == (options, "/etc/relay.json")
+
+
 def test_unused_value_is_only_a_warning_if_it_cannot_affect_the_result():
     overridden = hosts({"rpc": "http://sentry"}, validator={"rpc": "http://other"})
-    existing = with_homes(hosts(kms0={"init_options": "--key key.json"}), "")
+    existing = with_homes(hosts(kms0={"init_options": "--out homes"}), "")
     for inventory in (overridden, existing):
         assert [len(review(inventory)[kind]) for kind in ("problems", "warnings")] == [0, 1]
 

@@ -76,7 +76,7 @@ class ForkServer:
         atexit.register(self._socket.close)
 
     def start(self, arguments, out, errors, variables, directory, harm=MappingProxyType({})):
-        """Run `cmkms` with these arguments and environment variables, and return its process."""
+        """Run `cmkms` and return its process. If `errors` is a terminal, it is also the standard input."""
         request = {"start": arguments, "environment": variables, "directory": str(directory), "harm": dict(harm)}
         return _Child(self, self.ask(request, out.fileno(), errors.fileno()))
 
@@ -171,9 +171,15 @@ def _become(request, descriptors):
     os.chdir(request["directory"])
     os.environ.clear()
     os.environ.update(request["environment"])
-    for number, descriptor in enumerate((os.open(os.devnull, os.O_RDONLY), *descriptors)):
+    stdin = os.dup(descriptors[1]) if os.isatty(descriptors[1]) else os.open(os.devnull, os.O_RDONLY)
+    for number, descriptor in enumerate((stdin, *descriptors)):
         os.dup2(descriptor, number)
         os.close(descriptor)
+    if os.isatty(0):  # The inherited streams still assume the server's files.
+        sys.stdin, sys.stdout, sys.stderr = (
+            os.fdopen(0, closefd=False),
+            *(os.fdopen(fd, "w", closefd=False) for fd in (1, 2)),
+        )
     _shorten_life(request["harm"].get("dies_at", 0))
     _lose_writes(request["harm"].get("forgets_after", 0))
     _skips_teardown[0] |= request["harm"].get("skips_teardown", False)

@@ -90,6 +90,14 @@ def test_rerun_before_the_cutover_fails_until_the_cluster_is_ready(site, chain):
     chain.wait_for_vote()
 
 
+def test_relay_uses_the_identity_that_the_inventory_names(site, chain):
+    site.variables["cmkms_relay_options"] = ["--identity", "/var/lib/cmkms-relay/own.json"]
+    deploy_and_sign(site, chain)
+    assert [path.name for path in site["validator"].path("/var/lib/cmkms-relay").glob("*.json")] == ["own.json"]
+    rerun = site.play()
+    assert (rerun.changed, rerun.warnings) == (set(), [])
+
+
 def test_changed_variables_are_reported_as_not_applied(site, chain):
     first, pids = deploy_and_sign(site, chain), site.pids()
     site.variables |= {

@@ -1,7 +1,7 @@
 #!/bin/sh
 # Describe this host and its cmkms installation as JSON, without changing anything.
-# usage: inspect.sh HOME STAGED_HOME NODE_USER
-home=$1 staged=$2 node_user=$3 relay=/var/lib/cmkms-relay
+# usage: inspect.sh HOME STAGED_HOME NODE_USER RELAY_IDENTITY
+home=$1 staged=$2 node_user=$3 identity=$4 relay=/var/lib/cmkms-relay
 
 version_in() { sed -n 's|^/opt/cmkms-\([^/]*\).*|\1|p'; }
 
@@ -27,9 +27,10 @@ home_state() {
 }
 
 relay_state() {
-    if [ ! -e "$relay/identity_key.json" ] && ! grep -qs '^identity' "$relay/config.toml"; then echo empty
-    elif [ -e "$relay/config.toml" ]; then echo complete
-    else echo identity
+    if [ -e "$relay/config.toml" ]; then
+        if [ -e "$relay/identity_key.json" ] || grep -q '^identity' "$relay/config.toml"; then echo complete; else echo empty; fi
+    elif (cd "$relay" 2>/dev/null && [ -e "$identity" ]); then echo identity
+    else echo empty
     fi
 }
 
@@ -44,7 +45,13 @@ python_with() {
 has_foreign_unit() { [ -e /etc/systemd/system/cmkms.service ] && ! grep -qF /opt/cmkms/bin/cmkms /etc/systemd/system/cmkms.service; }
 
 relay_user=$(stat -c %U "$relay" 2>/dev/null)
-relay_id() { [ "$(relay_state)" = empty ] || runuser -u "$relay_user" -- /opt/cmkms/bin/cmkms relay --show-id --home "$relay"; }
+show_id() { runuser -u "$relay_user" -- /opt/cmkms/bin/cmkms relay --show-id --home "$relay" "$@"; }
+relay_id() {
+    case $(relay_state) in
+    complete) show_id ;;
+    identity) show_id --identity "$identity" ;;
+    esac
+}
 
 [ ! -e /etc/os-release ] || . /etc/os-release
 cat <<END

@@ -14,15 +14,18 @@ from typing import Any
 Facts = Mapping[str, Any]
 
 PER_REPLICA_OPTIONS = ("raft_addr", "http_addr", "log_level", "log_format", "rpc")
-CLUSTER_OPTIONS = ("default_ttl", "validator_addr", "state", "shares", "threshold", "recovery", "allow_unsafe_disk")
-RELAY_OPTIONS = ("node", "listen", "node_rpc", "http_addr", "log_level", "log_format")
+_KEY_OPTIONS = ("key", "generate_key", "type", "state", "shares", "threshold", "recovery")
+CLUSTER_OPTIONS = ("default_ttl", "validator_addr", "allow_unsafe_disk", *_KEY_OPTIONS)
+RELAY_OPTIONS = ("node", "listen", "pub_key", "replica", "identity", "node_rpc", "http_addr", "log_level", "log_format")
 _SWITCHES = {
+    "generate_key": {"generate_key": True},
     "shares": {"shares": True},
     "allow_unsafe": {"allow_unsafe_disk": True},
     "allow_unsafe_disk": {"allow_unsafe_disk": True},
+    "no_allow_unsafe": {"allow_unsafe_disk": False},
     "no_allow_unsafe_disk": {"allow_unsafe_disk": False},
 }
-_LISTS = ("rpc", "validator_addr")
+_LISTS = ("rpc", "validator_addr", "replica")
 _LISTEN_OPTIONS = ("raft_addr", "http_addr", "listen")
 
 _SHARED = ("cmkms_chain_id", "cmkms_archive", "cmkms_key_file", "cmkms_shares")
@@ -55,7 +58,9 @@ def describe(host: Facts, ip_addresses: Sequence[str]) -> Facts:
     text = {name.removeprefix("cmkms_"): " ".join(value) for name, value in variables.items()}
     variables["cmkms_shares"] = text["shares"].lower() in {"true", "yes"}
     address = text["address"].strip("[]")
-    options, init_errors = _parse(text["init_options"], (*PER_REPLICA_OPTIONS, *CLUSTER_OPTIONS))
+    options, init_errors = _parse(text["init_options"], (*PER_REPLICA_OPTIONS, *CLUSTER_OPTIONS, "chain_id"))
+    if options.get("chain_id", text["chain_id"]) != text["chain_id"]:
+        init_errors.append("has a --chain-id that differs from cmkms_chain_id")
     relay_options, relay_errors = _parse(text["relay_options"], RELAY_OPTIONS)
     if rpc := [url for url in (*_split(text["rpc"]), *options.pop("rpc", ())) if url != "none"]:
         options["rpc"] = rpc
@@ -75,6 +80,12 @@ def describe(host: Facts, ip_addresses: Sequence[str]) -> Facts:
         "relay_options": flags(relay_options),
         "option_errors": {"cmkms_init_options": init_errors, "cmkms_relay_options": relay_errors},
     }
+
+
+def relay_identity(variables: Facts) -> str:
+    """Return the path of a new relay's identity key, which is relative to its home unless it is absolute."""
+    options, _ = _parse(" ".join(variables["cmkms_relay_options"]), RELAY_OPTIONS)
+    return str(options.get("identity", "identity_key.json"))
 
 
 def flags(settings: Facts) -> list[str]:
@@ -216,4 +227,10 @@ class FilterModule:
     """The entry point through which Ansible loads the filters."""
 
     def filters(self) -> dict[str, Callable[..., object]]:
-        return {"cmkms_texts": texts, "cmkms_describe": describe, "cmkms_flags": flags, "cmkms_review": review}
+        return {
+            "cmkms_texts": texts,
+            "cmkms_describe": describe,
+            "cmkms_flags": flags,
+            "cmkms_relay_identity": relay_identity,
+            "cmkms_review": review,
+        }

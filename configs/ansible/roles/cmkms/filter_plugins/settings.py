@@ -22,7 +22,7 @@ _PER_REPLICA = ("http_addr", "log_level", "log_format", "rpc")
 _INHERITED = (*_PER_REPLICA, "default_ttl", "validator_addr", "allow_unsafe_disk")
 _FILE_ONLY = ("on_outage", "raw_bytes")
 _SHARES_TABLE = ("renew", "recovery")
-_NOT_IN_CONFIG = ("state", "shares", "threshold")
+_NOT_IN_CONFIG = ("key", "generate_key", "type", "state", "shares", "threshold")
 _ON_EVERY_HOST = ("", "0.0.0.0", "[::]", "127.0.0.1", "[::1]", "localhost")  # noqa: S104 - only compared
 
 
@@ -118,7 +118,9 @@ def _relay_differences(host: Facts) -> Iterator[str]:
         wanted["node"] = host["node_laddr"]
     if "cmkms_relay_port" in host["given"]:
         wanted["listen"] = f"{saved.get('listen', '').rpartition(':')[0]}:{host['relay_port']}"
-    for key, difference in _differences(wanted | host["relay_settings"], saved):
+    # The playbook itself keeps `replica` in line with the members.
+    wanted |= {key: value for key, value in host["relay_settings"].items() if key != "replica"}
+    for key, difference in _differences(wanted, saved):
         replicas = " Then update validator_addr on the replicas." if key == "listen" else ""
         yield f"the relay's {difference} Edit /var/lib/cmkms-relay/config.toml and restart cmkms-relay.{replicas}"
 

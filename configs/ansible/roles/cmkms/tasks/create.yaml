@@ -1,6 +1,8 @@
 # The relays' IDs go into the homes, so that the replicas authenticate the relays.
 - name: Generate the relay's identity key
-  ansible.builtin.command: runuser -u {{ cmkms_node_user | quote }} -- {{ _cmkms_program }} relay --show-id --home {{ _cmkms_relay_home }}
+  ansible.builtin.command: >-
+    runuser -u {{ cmkms_node_user | quote }} -- {{ _cmkms_program }} relay --show-id --home {{ _cmkms_relay_home }}
+    --identity {{ _cmkms_variables | cmkms_relay_identity | quote }}
   register: _cmkms_relay_id
   changed_when: _cmkms_host.relay_home == 'empty'
   when: _cmkms_is_node

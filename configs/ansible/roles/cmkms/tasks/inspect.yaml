@@ -1,7 +1,7 @@
 - name: Inspect the installation
   ansible.builtin.command:
     argv: [sh, -c, "{{ lookup('ansible.builtin.file', 'inspect.sh') }}", inspect, "{{ _cmkms_home }}", "{{ _cmkms_staged_home }}",
-           "{{ cmkms_node_user if _cmkms_is_node else 'root' }}"]
+           "{{ cmkms_node_user if _cmkms_is_node else 'root' }}", "{{ _cmkms_variables | cmkms_relay_identity }}"]
   register: _cmkms_inspection
   changed_when: false
   check_mode: false

@@ -20,8 +20,8 @@
           that signer first, or list the node in cmkms_nodes instead of passing --validator-addr. For the same reason, the
           playbook does not test whether the replicas can reach it.
 
-    # Ansible does not wait unless it runs in a terminal.
-    - name: Wait for the operator to read the warning
+    # A prompt would block an unattended run that has a terminal.
+    - name: Give the operator time to abort
       ansible.builtin.pause:
-        prompt: Press Enter to start the replicas, or Ctrl+C and then A to abort
+        seconds: 10
       when: not ansible_check_mode
