@@ -53,7 +53,7 @@ def test_alerts_and_entries_link_to_sections_that_exist():
     runbooks = [rule["annotations"].get("runbook", "") for rule in ALERTS if "alert" in rule]
     linked = {link.partition("#")[2] for link in runbooks if "INCIDENTS" in link}
     linked |= {row.incident for row in ROWS if row.incident}
-    assert len(linked) == 10
+    assert len(linked) == 11
     assert linked <= {heading.lower().replace(":", "").replace(" ", "-") for heading in headings}
 
 
