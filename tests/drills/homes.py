@@ -119,7 +119,7 @@ async def prepare_joining(site, new, sponsor):
     """Set up and start new hosts as the manual describes. With a key file, their only peer is `sponsor`."""
     key, layout = site.main.key, site.layout
     await together(_initialise(site, machine, sponsor) for machine in new)
-    if layout.in_shares and len(new) > 1:
+    if layout.has_shares and len(new) > 1:
         for machine in new:
             machine.set_peers([member.line for member in (*site.machines, *new)])
     if layout.custody is Custody.ENCRYPTED:

@@ -49,6 +49,11 @@ class Layout:
         return self.custody is Custody.SHARES
 
     @property
+    def has_shares(self):
+        """Whether any key that a membership change covers is in shares."""
+        return Custody.SHARES in {self.custody, self.pending, self.discarded}
+
+    @property
     def in_aws_kms(self):
         return self.custody is Custody.AWS_KMS
 

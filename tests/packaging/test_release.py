@@ -235,10 +235,10 @@ def test_installer_leaves_another_cmkms_binary_in_place(script, tmp_path):
         assert "starts a different program" in host.run(script, check=False)
 
 
-def answer_in_a_terminal(host, answer, *command):
-    """Run a command on a pseudo-terminal with `answer` as its input, and return its exit status and its warnings."""
+def run_in_a_terminal(host, *command):
+    """Run a command on a pseudo-terminal that declines any prompt, and return its exit status and its warnings."""
     keyboard, terminal = os.openpty()
-    os.write(keyboard, f"{answer}\n".encode())
+    os.write(keyboard, b"n\n")
     try:
         streams = {"stdin": terminal, "stdout": terminal, "stderr": subprocess.PIPE}
         done = subprocess.run(host.words(*command), text=True, timeout=LIMIT_SECONDS, check=False, **streams)
@@ -250,26 +250,24 @@ def answer_in_a_terminal(host, answer, *command):
 
 @pytest.mark.slow
 @on_a_machine
-def test_installer_asks_before_it_starts_a_replica_that_dials_a_node_directly(script, tmp_path):
+def test_installer_warns_without_a_prompt_about_a_replica_that_dials_a_node_directly(script, tmp_path):
     with machine(tmp_path) as host:
         install_this(host)
         lay_home(host)
-        code, said = answer_in_a_terminal(host, "", script)
-        assert (code, host.run("ls", "/run").count("cmkms.pid")) == (1, 0)
+        code, said = run_in_a_terminal(host, script)
+        assert (code, host.run("ls", "/run").count("cmkms.pid")) == (0, 1)
         assert "while another signer serves the node at tcp://127.0.0.1:26659." in said
-        assert answer_in_a_terminal(host, "y", script)[0] == 0
-        assert "cmkms.pid" in host.run("ls", "/run")
 
 
 @pytest.mark.slow
 @on_a_machine
-def test_installer_asks_before_it_starts_a_relay_that_could_displace_a_signer(script, tmp_path):
+def test_installer_warns_without_a_prompt_about_a_relay_that_could_displace_a_signer(script, tmp_path):
     settings = ("--node", "tcp://127.0.0.1:26659", "--listen", "127.0.0.1:9440", "--pub-key", PUB_KEY, "--replica", PIN)
     with machine(tmp_path) as host:
         install_this(host)
         host.run("useradd", "--system", "validator")
-        code, said = answer_in_a_terminal(host, "n", script, "--relay", "validator", *settings)
-        assert (code, host.run("ls", "/run").count("cmkms-relay.pid")) == (1, 0)
+        code, said = run_in_a_terminal(host, script, "--relay", "validator", *settings)
+        assert (code, host.run("ls", "/run").count("cmkms-relay.pid")) == (0, 1)
         assert "still serves the node at tcp://127.0.0.1:26659" in said
         assert "expected 64 hex digits" in host.run(script, "--relay", "validator", "--replica", "x", check=False)
 

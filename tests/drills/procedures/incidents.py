@@ -77,13 +77,20 @@ class _Thief:
                 return ""
 
             await until(problem, 2 * DEADLINE_SECONDS)
-            height = chain.height + 100
-            vote = Vote(
-                MessageType.PREVOTE, height, 0, block_id(height, 0), Time.now(), bytes.fromhex(self._key.address)
-            )
-            with suppress(TimeoutError, NodeSideError):
-                await asyncio.wait_for(node.sign_vote(vote), _PATIENCE_SECONDS)
-                raise DrillError("the removed replica got a vote signed")
+            with suppress(TimeoutError):
+                async with asyncio.timeout(_PATIENCE_SECONDS):
+                    while True:  # A guard that has just restarted may skip a height, whoever asks.
+                        await self._request_vote(node, chain.height + 1)
+                        await chain.advance(1)
+
+    async def _request_vote(self, node, height):
+        vote = Vote(MessageType.PREVOTE, height, 0, block_id(height, 0), Time.now(), bytes.fromhex(self._key.address))
+        try:
+            await node.sign_vote(vote)
+        except NodeSideError as error:
+            self._site.note(f"the thief's vote at height {height} is refused: {error}")
+        else:
+            raise DrillError("the removed replica got a vote signed")
 
     def require_no_new_secret(self):
         def secrets(home):
@@ -118,10 +125,11 @@ async def compromise(site):
         await site.restart_relay(site.machines)
     # With whole keys, the first command completes the removal while the other hosts still list the old identity.
     first, words = (
-        site.machines if site.layout.in_shares else site.machines[:1],
+        site.machines if site.layout.has_shares else site.machines[:1],
         ("cluster", "remove", stolen.name, "--yes"),
     )
     await site.terminal.run_on(first, *words, done="already removed")
+    await check_signing(site, "after the first command")
     await thief.require_no_signature()
     thief.require_no_new_secret()
     for machine in site.machines[len(first) :]:

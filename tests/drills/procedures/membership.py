@@ -25,7 +25,7 @@ def _smaller(replicas):
 
 def _approvers(site, sponsor):
     """Return the replicas that must approve a change: all remaining ones with shares, otherwise only `sponsor`."""
-    return list(site.machines) if site.layout.in_shares else [sponsor]
+    return list(site.machines) if site.layout.has_shares else [sponsor]
 
 
 async def renew_guard(site, machine):

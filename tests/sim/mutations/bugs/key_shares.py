@@ -4,6 +4,7 @@ from itertools import cycle
 
 from msgspec.structs import replace
 
+from cmkms.cluster.peer_state import OtherReplicas
 from cmkms.core.guard.decide import Accepted, AcceptRequest, decide
 from cmkms.core.guard.rpc import Answered, digest_of
 from cmkms.core.share import GuardedShare
@@ -68,6 +69,8 @@ def give_shares_of_an_earlier_roster(product):
     """A guard contributes signature shares from any epoch that it holds."""
 
     product.setattr(Holdings, "serves", lambda _one, _epoch: True)
+    # The attacker has been removed by then, and gets this far only if it is still a member for another chain.
+    product.setattr(OtherReplicas, "is_member", lambda _others, _other: True)
 
 
 @seeds("all replicas sum the contributions of the same dealers", SHARES)
