@@ -1,6 +1,6 @@
 # Prometheus alerting rules for cmkms; add this file to `rule_files`. Use one job per cluster that scrapes all of its replicas.
-# The job can have any name, such as "cmkms" or "validators/cmkms". The rules work with the default scrape interval of one
-# minute. The durations and thresholds are starting points for a chain that produces a block every few seconds.
+# The job can have any name, such as "cmkms" or "validators/cmkms". To be paged within ten blocks or one minute,
+# whichever is later, scrape every 10 s. The rules also work with the default of one minute, but page that much later.
 #
 # `critical` means that signing has stopped or the key is at risk, and `warning` means that signing still works. A maintenance
 # window (`cmkms maintenance on`) silences the warnings that planned work causes. It does not silence critical alerts, or
@@ -13,6 +13,7 @@
 # PagerDuty, Telegram, Discord or Slack.
 groups:
   - name: cmkms
+    interval: 5s
     rules:
       - record: cmkms:maintenance
         # Every responding replica knows about the window. One that is down does not, and counts only if no other responds.
@@ -33,7 +34,7 @@ groups:
           or max by (job, chain_id) (last_over_time(cmkms_can_sign[1d])) * 0
           unless max by (job, chain_id) (cmkms_can_sign) unless on (job) up == 1
           or absent(last_over_time(cmkms_can_sign[1d]))
-        for: 1m
+        for: 30s
         labels: {severity: critical}
         annotations:
           summary: Signing has stopped for {{ $labels.chain_id }}. Run `cmkms status` on any replica. If none responds, none is running.
@@ -47,8 +48,10 @@ groups:
           runbook: docs/INCIDENTS.md#danger-another-signer
       - alert: CmkmsMissingBlocks
         # The cause is not a label, because the alert would then start over whenever the cause changed.
-        expr: max by (job, chain_id) (cmkms_missing_blocks) unless cmkms:before_cut_over
-        for: 30s
+        # The 30 s that a node may take to restart count from the first miss, whereas `for` would count from its detection.
+        expr: >-
+          max by (job, chain_id) (cmkms_missing_blocks unless ignoring (cause) cmkms_missing_blocks_seconds < 30)
+          unless cmkms:before_cut_over
         labels: {severity: critical}
         annotations:
           summary: >-
@@ -57,15 +60,31 @@ groups:
             The cause is {{ . | first | label "cause" }}.{{ end }} `cmkms status` shows what to do.
           runbook: docs/INCIDENTS.md#missing-blocks
       - alert: CmkmsSignsNothing
+        # The second condition covers releases that do not report `cmkms_signing_overdue`.
         expr: >-
-          (min by (job, chain_id) (delta(cmkms_last_signed_height[3m])) == 0
-          and sum by (job, chain_id) (delta(cmkms_last_signed_height[3m]) > bool 0) < 2)
-          unless cmkms:before_cut_over
-        for: 2m
+          (max by (job, chain_id) (cmkms_signing_overdue) == 1 and sum by (job, chain_id) (1 - cmkms_signing_overdue) < 2
+          or min by (job, chain_id) (delta(cmkms_last_signed_height[5m]) and cmkms_last_signed_height offset 5m) == 0
+          and sum by (job, chain_id) (delta(cmkms_last_signed_height[5m]) > bool 0) < 2
+          unless on (job, chain_id) cmkms_signing_overdue)
+          unless cmkms:before_cut_over unless max by (job, chain_id) (cmkms_in_validator_set) == 0
         labels: {severity: critical}
         annotations:
-          summary: Nothing new has been signed for {{ $labels.chain_id }} in 5 minutes. Check that the node is running, in sync and connected.
+          summary: Nothing new is being signed for {{ $labels.chain_id }}, and the chain is not known to be halted. `cmkms status` shows why.
           runbook: docs/INCIDENTS.md#chain-halted
+      - alert: CmkmsChainHalted
+        expr: max by (job, chain_id) (cmkms_inclusion{state="not-due"} unless ignoring (state) cmkms_in_validator_set == 0)
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.chain_id }} is halted or idle, and is not waiting for this validator."
+          runbook: docs/INCIDENTS.md#chain-halted
+      - alert: CmkmsDegraded
+        expr: max by (job, chain_id, code) (cmkms_warning{code!="misses-shared"}) unless on (job) cmkms:maintenance
+        for: 2m
+        labels: {severity: warning}
+        annotations:
+          summary: "The validator on {{ $labels.chain_id }} has the problem {{ $labels.code }}. `cmkms status` shows what to do."
+          runbook: docs/TROUBLESHOOTING.md#CmkmsDegraded
       - alert: CmkmsNoNode
         expr: sum by (job, chain_id) (cmkms_privval_connected) == 0 unless cmkms:before_cut_over
         for: 2m
@@ -78,7 +97,7 @@ groups:
           (min by (job, chain_id) (cmkms_in_validator_set) == 0 and sum by (job, chain_id) (cmkms_in_validator_set) < 2)
           unless cmkms:before_cut_over
         for: 2m
-        labels: {severity: critical}
+        labels: {severity: warning}
         annotations:
           summary: The validator is not in the validator set of {{ $labels.chain_id }}. `cmkms status` shows why.
           runbook: docs/TROUBLESHOOTING.md#CmkmsNoValidator

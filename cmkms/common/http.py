@@ -8,6 +8,7 @@ from __future__ import annotations
 import logging
 import ssl
 import time
+import zlib
 from collections.abc import Iterable, Iterator
 from enum import Enum
 from http import HTTPStatus
@@ -49,6 +50,21 @@ def stream(response: urllib3.BaseHTTPResponse, deadline: float) -> Iterator[byte
         if not chunk:
             return
         yield chunk
+
+
+def gunzip(chunks: Iterable[bytes]) -> Iterator[bytes]:
+    """Decompress a body in bounded pieces. Raises `ValueError` if it is corrupt."""
+    inflater = zlib.decompressobj(16 + zlib.MAX_WBITS)
+    try:
+        for chunk in chunks:
+            rest = chunk
+            while piece := inflater.decompress(rest, _CHUNK_BYTES):
+                rest = inflater.unconsumed_tail
+                yield piece
+            if inflater.unused_data:
+                raise ValueError("data follows the compressed body")
+    except zlib.error:
+        raise ValueError("the compressed body is corrupt") from None
 
 
 def collect(chunks: Iterable[bytes], max_bytes: int) -> bytearray:

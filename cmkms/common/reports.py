@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from enum import StrEnum
-from typing import Final, Literal
+from typing import Final, Literal, NamedTuple
 
 from msgspec import Struct
 
@@ -22,6 +22,8 @@ SignResult = Literal["signed", "replayed", "refused", "gone"]
 
 MAX_REPORTED: Final = 64
 """Upper bound on the requests in one report. A replica with more sends several reports."""
+MAX_TIMINGS: Final = 512
+"""Upper bound on the spans in one report, and on its links."""
 
 
 class NodeSeen(Struct, frozen=True):
@@ -75,29 +77,56 @@ class SignEvent(Struct, frozen=True):
         return "proposal" if self.kind == "proposal" and self.reason == "conflict" else self.reason
 
 
-class MissCause(StrEnum):
-    """Why a block lacks the validator's precommit. The order is part of the protocol."""
+class Stage(StrEnum):
+    """What a vote can be waiting for. Each stage can look like those after it, to a replica that sees less."""
 
-    NODE_SILENT = "node-silent"
-    NODE_LATE = "node-late"
-    NO_NODE = "no-node"
-    NO_QUORUM = "no-quorum"
+    FAILED_DISK = "failed-disk"
+    MEMBERSHIP = "membership"
     VERIFICATION = "verification"
     KEY_STORE = "key-store"
+    CUSTODY = "custody"
     DISK = "disk"
-    CONFLICT = "conflict"
-    NOT_INCLUDED = "not-included"
-    UNKNOWN = "unknown"
+    QUORUM = "quorum"
+    GUARDS = "guards"
+    LEADER = "leader"
+    CHAIN_ID = "chain-id"
+    CONNECTION = "connection"
+    PROCESSING = "processing"
+    NODE_LINK = "node-link"
 
 
-class StallReport(Struct, frozen=True):
-    """A replica's report that it held a chain's vote for `seconds`, until `age` seconds ago, and why."""
+class Stall(NamedTuple):
+    """The stage that is holding up a chain's votes, with specifics such as the replicas or the sentry concerned."""
+
+    stage: Stage
+    detail: str = ""
+
+
+class SpanReport(Struct, frozen=True):
+    """A replica's report that a chain's vote spent `seconds` in a stage, until `age` seconds ago."""
 
     chain_id: ChainId
-    cause: MissCause
+    stage: Stage
     detail: str
     seconds: float
     age: float
+
+
+class LinkReport(Struct, frozen=True):
+    """A replica's measurement of its link to a node. `complaint` is set if the node asked for another chain."""
+
+    chain_id: ChainId
+    address: str
+    round_trip: float
+    is_relay: bool = False
+    complaint: str = ""
+
+
+class Timings(Struct, frozen=True):
+    """What a replica has measured since its last report."""
+
+    spans: tuple[SpanReport, ...] = ()
+    links: tuple[LinkReport, ...] = ()
 
 
 class Delays(Struct, frozen=True):
@@ -105,12 +134,13 @@ class Delays(Struct, frozen=True):
 
     Attributes:
         ages: How many seconds ago each request in the accompanying report was answered.
+        stalls: The votes on hold. Only releases that predate `Timings` report these and `slow_write`.
         slow_write: The duration of the slowest guard write in seconds, or 0 if none was slow.
         has_disk_failed: Whether a guard write has failed since the replica started.
     """
 
     ages: tuple[float, ...] = ()
-    stalls: tuple[StallReport, ...] = ()
+    stalls: tuple[SpanReport, ...] = ()
     slow_write: float = 0.0
     has_disk_failed: bool = False
 

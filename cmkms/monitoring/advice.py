@@ -10,10 +10,13 @@ from typing import Final
 
 from msgspec.structs import replace
 
+from cmkms.common.reports import Stage
 from cmkms.monitoring.headline import Headline
 from cmkms.monitoring.health import Code, ReplicaHealth
+from cmkms.monitoring.miss_causes import CAUSE_OF, code_of
 from cmkms.monitoring.status import ChainStatus, NodeStatus
 from cmkms.problems import Remedy, Verbatim
+from cmkms.problems.guards import SentriesSilent
 from cmkms.problems.host import ConfigUnreadable, RestartNeeded
 from cmkms.problems.manual import remedy_for
 
@@ -70,7 +73,15 @@ def _entry_code(status: NodeStatus, code: str, chains: Sequence[ChainStatus]) ->
         # An unreadable configuration takes priority, because the replica could not restart with it.
         return ConfigUnreadable.code if ConfigUnreadable.code in codes else next(iter(codes), Verbatim.code)
     if code in {Code.NOT_READY, Code.NO_ANSWER}:
-        return next((chain.cause for chain in chains if chain.cause), Verbatim.code)
+        code = next((chain.cause for chain in chains if chain.cause), Verbatim.code)
+    chains = chains or [chain for chain in status.chains if chain.missing or not status.served(chain)]
+    if code in {Code.NO_NODE, code_of(CAUSE_OF[Stage.CONNECTION])}:
+        return "no-relay" if any(node.is_relay for chain in chains for node in chain.nodes) else code
+    sees_blocks = all(
+        chain.rpc and not chain.rpc_lines and (chain.missing or not chain.is_unconfirmed) for chain in chains
+    )
+    if code in {SentriesSilent.code, code_of(CAUSE_OF[Stage.VERIFICATION])} and sees_blocks:
+        return "verification-pending"
     return code
 
 

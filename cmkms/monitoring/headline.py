@@ -14,13 +14,14 @@ from typing import Final, Literal
 from msgspec import Struct
 from msgspec.structs import replace
 
-from cmkms.common.reports import MissCause
+from cmkms.common.reports import Stage
 from cmkms.core.votes.hrs import NEVER
 from cmkms.monitoring.health import Code
-from cmkms.monitoring.miss_causes import code_of
+from cmkms.monitoring.miss_causes import CAUSES, code_of
 from cmkms.monitoring.missed_blocks import Missing
 from cmkms.monitoring.status import (
     ChainStatus,
+    Inclusion,
     NodeStatus,
     PeerStatus,
     Tone,
@@ -29,7 +30,7 @@ from cmkms.monitoring.status import (
     name_some,
     summarize_problems,
 )
-from cmkms.monitoring.times import duration, to_minute, unix
+from cmkms.monitoring.times import duration, short_duration, to_minute, unix
 from cmkms.problems.signing import NotListed, Removed, TurnedAway
 
 _TRANSIENT_STATES: Final = frozenset({"unborn", "bound", "moved", "missing", "unverified"})
@@ -49,15 +50,12 @@ class Outcome(StrEnum):
     MISSING_BLOCKS = "Missing blocks"
     CANNOT_SIGN = "Cannot sign"
     NO_NODE = "No node is connected"
+    UNCONFIRMED = "Votes unconfirmed"
     CAN_SIGN = "Can sign"
 
 
 _TONES: Final[tuple[Tone, ...]] = ("bad", "doubt", "good")
 _COUNTS: Final[Mapping[Outcome, str]] = {
-    Outcome.DANGER: "on {} of {} chains",
-    Outcome.TOMBSTONED: "on {} of {} chains",
-    Outcome.JAILED: "on {} of {} chains",
-    Outcome.MISSING_BLOCKS: "on {} of {} chains",
     Outcome.CANNOT_SIGN: "for any of {1} chains",
     Outcome.NO_NODE: "for any of {1} chains",
     Outcome.CAN_SIGN: "for {} of {} chains",
@@ -77,6 +75,8 @@ class Headline(Struct, frozen=True):
     """The `Code` of each problem, mapped to the affected chains or to an empty string if it affects all."""
     count: str = ""
     """With several chains, a count such as "for 23 of 24 chains"."""
+    evidence: str = ""
+    """The block that justifies a green headline, or the reason that there is none if that is not a problem."""
 
     @property
     def code(self) -> str | None:
@@ -125,19 +125,22 @@ def _many_chains_headline(status: NodeStatus) -> Headline:
     worst = next(iter(by_chain.values()))
     able = [chain for chain in status.chains if by_chain[chain.chain_id].verdict == Outcome.CAN_SIGN]
     verdict = worst.verdict if worst.verdict == Outcome.DANGER or not able else Outcome.CAN_SIGN
-    if verdict != Outcome.DANGER and any(summary.verdict == Outcome.MISSING_BLOCKS for summary in by_chain.values()):
+    verdicts = {summary.verdict for summary in by_chain.values()}
+    if verdict != Outcome.DANGER and Outcome.MISSING_BLOCKS in verdicts:
         verdict = Outcome.MISSING_BLOCKS
+    elif Outcome.UNCONFIRMED in verdicts and verdict in _COUNTS:
+        verdict = Outcome.UNCONFIRMED
     troubles = [(chain.chain_id, line) for chain, summary in all_headlines for line in _own_lines(chain, summary)]
     total = len(by_chain)
     codes = group_by_text((code, chain_id) for chain_id, summary in by_chain.items() for code in summary.codes)
-    prospects = "" if verdict == Outcome.MISSING_BLOCKS else worst.prospects
+    prospects = "" if verdict in {Outcome.MISSING_BLOCKS, Outcome.UNCONFIRMED} else worst.prospects
     if verdict == Outcome.CAN_SIGN:
         weakest = min(able, key=lambda chain: chain.spare or 0)
         alike = [chain.chain_id for chain in able if chain.spare == weakest.spare]
         whose = f" for {name_some(alike)}" if not weakest.spare and len(alike) < len(able) else ""
         prospects = replace(weakest, next=NEVER).prospects + whose
     return Headline(
-        worst.tone,
+        min((summary.tone for summary in by_chain.values()), key=_TONES.index),
         verdict,
         prospects,
         tuple(summarize_problems(troubles, total)),
@@ -145,8 +148,19 @@ def _many_chains_headline(status: NodeStatus) -> Headline:
         if worst.verdict == verdict
         else "",
         {code: "" if len(chains) == total else name_some(chains) for code, chains in codes.items()},
-        _COUNTS[verdict].format(sum(summary.verdict == verdict for summary in by_chain.values()), total),
+        _COUNTS.get(verdict, "on {} of {} chains").format(
+            sum(summary.verdict == verdict for summary in by_chain.values()), total
+        ),
+        _many_chains_evidence(able),
     )
+
+
+def _many_chains_evidence(chains: list[ChainStatus]) -> str:
+    known = {chain.chain_id: chain.inclusion for chain in chains if chain.inclusion}
+    blocks = name_some([f"block {one.height} of {name}" for name, one in known.items() if one.state == "included"])
+    unchecked = name_some([name for name, one in known.items() if one.state == "unchecked"])
+    parts = (blocks and f"precommits found in {blocks}", unchecked and f"inclusion is not checked for {unchecked}")
+    return "; ".join(filter(None, parts))
 
 
 def _own_lines(chain: ChainStatus, summary: Headline) -> tuple[str, ...]:
@@ -169,7 +183,7 @@ def _chain_headline(status: NodeStatus, chain: ChainStatus) -> Headline:
     name, codes = chain.chain_id, {chain.code: ""} if chain.code else {}
     unable = () if chain.can_sign else (f"{name}: {chain.waiting_for}",)
     alarms = (f"{name}: {chain.alarm}",) if chain.alarm else ()
-    notices = tuple(f"{name}: {why}" for why in (chain.notice, *chain.rpc_lines) if why)
+    notices = tuple(f"{name}: {why}" for why in (chain.notice, *chain.warnings.values(), *chain.rpc_lines) if why)
     if chain.jail == "Tombstoned":
         # Advice on resuming signing would be pointless, but another signer may still endanger other chains.
         codes = {Code.TOMBSTONED: ""} | (codes if chain.is_danger else {})
@@ -202,13 +216,23 @@ def _chain_headline(status: NodeStatus, chain: ChainStatus) -> Headline:
     if alarms:
         return Headline("bad", Outcome.CAN_SIGN, chain.prospects, alarms + lines, chain.since, codes)
     if not status.served(chain):
-        why = tuple(f"{link.address}: {link.detail}" for link in chain.connections if link.detail)
         ready = "the replicas are ready, but no node is sending requests"
         code = Code.OTHER_CHAIN if chain.foreign_nodes else Code.NO_NODE
-        return Headline("bad", Outcome.NO_NODE, ready, why + lines, "", {code: ""})
-    lines += chain.foreign_nodes
-    doubtful = bool(lines) or (len(chain.parts) > 1 and not chain.spare)
-    return Headline("doubt" if doubtful else "good", Outcome.CAN_SIGN, chain.prospects, lines, chain.since, codes)
+        return Headline("bad", Outcome.NO_NODE, ready, chain.node_lines + lines, "", {code: ""})
+    return _signing_headline(chain, lines + chain.foreign_nodes, codes | dict.fromkeys(chain.warnings, ""))
+
+
+def _signing_headline(chain: ChainStatus, lines: tuple[str, ...], codes: dict[str, str]) -> Headline:
+    """Return the headline of a cluster that can sign for a connected node. Only this one can be green."""
+    known = chain.inclusion or Inclusion("unchecked", "inclusion is not checked by this replica's release")
+    if known.code:
+        lines, codes = (f"{chain.chain_id}: {known.text}", *lines), {known.code: ""} | codes
+    if chain.is_unconfirmed:
+        ready = "although the replicas can sign"
+        return Headline("bad" if known.is_overdue else "doubt", Outcome.UNCONFIRMED, ready, lines, "", codes)
+    is_good = known.state == "included" and not lines and (len(chain.parts) <= 1 or chain.spare)
+    summary = Headline("good" if is_good else "doubt", Outcome.CAN_SIGN, chain.prospects, lines, chain.since, codes)
+    return summary if known.code else replace(summary, evidence=known.text)
 
 
 def _missing_headline(chain: ChainStatus, missing: Missing, lines: tuple[str, ...]) -> Headline:
@@ -216,13 +240,12 @@ def _missing_headline(chain: ChainStatus, missing: Missing, lines: tuple[str, ..
     cause = f"{chain.chain_id}: {missing.why}"
     known = (missing.detail, chain.waiting_for if chain.cause == code_of(missing.cause) else "")
     others = [line for line in lines if not any(text and line.endswith(text) for text in known)]
-    if missing.cause is MissCause.NO_NODE:
-        others += (f"{link.address}: {link.detail}" for link in chain.connections if link.detail)
+    if Stage.CONNECTION in CAUSES[missing.cause].stages:
+        others += chain.node_lines
     codes = {code_of(missing.cause): ""}
     if not chain.can_sign and chain.code not in _WITHOUT_REMEDY:
         # These have a command that ends the outage, whereas the advice for the cause is general.
-        is_specific = missing.cause in {MissCause.NO_QUORUM, MissCause.CONFLICT, MissCause.UNKNOWN}
-        codes = ({} if is_specific else codes) | {chain.code: ""}
+        codes = ({} if CAUSES[missing.cause].is_general else codes) | {chain.code: ""}
     shown = tuple(dict.fromkeys((cause, *others)))
     return Headline("bad", Outcome.MISSING_BLOCKS, missing.extent(chain.on_chain), shown, missing.since, codes)
 
@@ -295,6 +318,7 @@ class Row(Struct, frozen=True):
     node: str
     notes: tuple[str, ...] = ()
     reported_by: str = ""
+    round_trip: str = ""
 
 
 def table(status: NodeStatus) -> tuple[Row, ...]:
@@ -338,6 +362,7 @@ def _row(status: NodeStatus, replica: PeerStatus, shown: str, *, reaches_node: b
         _describe_nodes(status, replica) if reaches_node else "cannot reach a node",
         tuple(notes),
         replica.reported_by,
+        "" if replica.round_trip_seconds is None else short_duration(replica.round_trip_seconds),
     )
 
 

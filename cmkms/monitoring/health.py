@@ -15,12 +15,11 @@ from typing import Final, TypeVar
 from msgspec import Struct
 from msgspec.structs import replace
 
-from cmkms.common.reports import MissCause, NodeSeen
+from cmkms.common.reports import NodeSeen, Stage, Stall
 from cmkms.core.votes.hrs import HRS, MAX_HEIGHT, MAX_ROUND, NEVER, Step
-from cmkms.monitoring.miss_causes import code_of, describe
+from cmkms.monitoring.miss_causes import CAUSE_OF, MissCause, code_of, describe
 from cmkms.monitoring.missed_blocks import Missing
-from cmkms.monitoring.on_chain import OnChain
-from cmkms.monitoring.stalls import Finding
+from cmkms.monitoring.on_chain import OnChain, Tip, is_reset
 from cmkms.monitoring.times import to_second
 from cmkms.problems import Problem, Remedy, text_of
 from cmkms.problems.signing import (
@@ -97,8 +96,8 @@ class Code(StrEnum):
 DANGERS: Final = frozenset({Code.ANOTHER_SIGNER, Code.NODE_TAKEN})
 """Codes that mean another signer is or may be using the key, so the validator could double-sign."""
 
-_HOLDS: Final = frozenset(MissCause) - {MissCause.NO_NODE, MissCause.UNKNOWN}
-"""The causes of a stall that say why a vote is on hold."""
+_HOLDS: Final = frozenset(Stage) - {Stage.CONNECTION, Stage.CHAIN_ID, Stage.LEADER, Stage.PROCESSING, Stage.NODE_LINK}
+"""The stages that say why a vote is on hold."""
 
 ELSEWHERE_SECONDS: Final = 10
 """How long a node may ignore us before we suspect that it is using another signer.
@@ -111,11 +110,8 @@ SEEN_ON_CHAIN_SECONDS: Final = 150
 """How long another signer's signatures take to show up through RPC, which is polled at least once a minute."""
 NIL_HEIGHTS: Final = 5
 """Consecutive nil votes that indicate a faulty node. An offline proposer causes only one or two."""
-
-QUIET_SECONDS: Final = 600.0
-"""Idle time after which a node is reported as quiet. A healthy node requests up to three signatures per block."""
-BLIND_QUIET_SECONDS: Final = 120.0
-"""The same if no RPC endpoint shows whether the chain is advancing in the meantime."""
+QUIET_SECONDS: Final = 120.0
+"""Idle time after which a node is reported as quiet, if no RPC endpoint shows whether a vote is due."""
 
 
 class RefusedRequest(Struct, frozen=True):
@@ -217,9 +213,10 @@ class ChainView(Struct, frozen=True):
     """Whether all replicas are connected but inactive, so that any signatures must come from the old signer."""
     quiet: float = 0.0
     """Seconds since a node last sent a request."""
-    stall: Finding | None = None
+    stall: Stall | None = None
     """Why a vote is currently stalled, according to the replica that knows best."""
     missing: Missing | None = None
+    was_reset: bool = False
 
 
 class ChainHealth(Struct, frozen=True, kw_only=True):
@@ -309,15 +306,15 @@ def evaluate(view: ChainView) -> Health:
     address = None if view.first or _may_be_served(view) else node_served_elsewhere(view.nodes)
     alarm = _alarm(view, address)
     obstacle = obstacle or (alarm if address and not _served(view) else None) or _why_unanswered(view)
-    if view.stall is not None and _is_explained(obstacle, view.stall.cause):
-        obstacle = VoteHeld(describe(*view.stall))
+    if view.stall is not None and _is_explained(obstacle, view.stall.stage):
+        obstacle = VoteHeld(describe(CAUSE_OF[view.stall.stage], view.stall.detail))
     return Health(_with_node_troubles(view), obstacle, alarm, _notice(view), address)
 
 
-def _is_explained(obstacle: Problem | None, stall: MissCause) -> bool:
+def _is_explained(obstacle: Problem | None, stall: Stage) -> bool:
     """Return True if a stall's cause says more than the obstacle, which may be only a symptom of it."""
     if isinstance(obstacle, TooFew | UnansweredWithoutReplica):
-        return stall is MissCause.VERIFICATION
+        return stall is Stage.VERIFICATION
     return isinstance(obstacle, LeaderCutOff | Unanswered) and stall in _HOLDS
 
 
@@ -343,15 +340,15 @@ def evaluate_chain(view: ChainView) -> ChainHealth:
     if (worst := health.alarm or health.obstacle) is None and view.missing and not exclusion(view.standing):
         return replace(verdict, code=Code.MISSING_BLOCKS, cause=code_of(view.missing.cause))
     if isinstance(worst, VoteHeld) and view.stall is not None:
-        return replace(verdict, code=worst.code, cause=code_of(view.stall.cause))
+        return replace(verdict, code=worst.code, cause=code_of(CAUSE_OF[view.stall.stage]))
     worst = worst or health.notice
     return verdict if worst is None else explained_by(verdict, worst)
 
 
 def _why_held(view: ChainView) -> MissCause | None:
     if isinstance(view.first, QuorumAwaitsProof):
-        return MissCause.VERIFICATION  # The guards may refuse each vote too quickly for it to count as a stall.
-    return view.stall.cause if view.stall and view.stall.cause in _HOLDS else None
+        return CAUSE_OF[Stage.VERIFICATION]  # The guards may refuse each vote too quickly for it to count as a stall.
+    return CAUSE_OF[view.stall.stage] if view.stall and view.stall.stage in _HOLDS else None
 
 
 _V = TypeVar("_V", bound=ChainHealth)
@@ -446,8 +443,8 @@ def _notice(view: ChainView) -> Problem | None:
     if view.nil_heights >= NIL_HEIGHTS:
         return NodeVotesNil(view.nil_heights)
     connected = [node.seconds for seen in view.nodes.values() for node in seen if node.state == "served"]
-    limit = BLIND_QUIET_SECONDS if view.on_chain is None else QUIET_SECONDS
-    return None if view.missing or min(view.quiet, max(connected, default=0)) < limit else NodeQuiet(limit / 60)
+    is_quiet = min(view.quiet, max(connected, default=0)) >= QUIET_SECONDS
+    return NodeQuiet(QUIET_SECONDS / 60) if is_quiet and not view.missing and view.on_chain is None else None
 
 
 def exclusion(report: OnChain) -> Problem | None:
@@ -525,8 +522,8 @@ def _why_height_refused(view: ChainView) -> Problem | None:
         return None
     if asked.height == passed.height:
         return RoundBehind(asked.height, asked.round, passed.round, passed.round + 1)
-    if asked.height > 1:
+    # Above height 1, only an up-to-date sentry can show that the whole chain is below the watermark.
+    is_below = view.on_chain is not None and is_reset(Tip(passed.height), Tip(view.standing.height or passed.height))
+    if asked.height > 1 and not (is_below or view.was_reset):
         return NodeBehind(asked.height, passed.height)
-    if len(view.parts) == 1:
-        return StandaloneChainReset(asked.chain_id, passed.height)
-    return ChainReset(asked.chain_id, passed.height)
+    return (StandaloneChainReset if len(view.parts) == 1 else ChainReset)(asked.chain_id, asked.height, passed.height)

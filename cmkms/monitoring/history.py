@@ -20,7 +20,6 @@ from cmkms.common.reports import Maintenance
 from cmkms.core.errors import OperatorError
 from cmkms.core.files import PRIVATE_FILE_MODE, read_bounded
 from cmkms.core.json_text import read_json_as
-from cmkms.monitoring.miss_causes import CompletedRequest
 from cmkms.monitoring.missed_blocks import STREAK, MissRun
 from cmkms.monitoring.rate_limit import RepeatFilter
 from cmkms.monitoring.recent_requests import SLOW_SYNC_SECONDS
@@ -32,6 +31,7 @@ from cmkms.monitoring.status import (
     mask_variable_parts,
     name_some,
 )
+from cmkms.monitoring.timeline import LATE_SECONDS, CompletedRequest
 from cmkms.monitoring.times import duration, rfc3339, short_duration, to_minute, unix
 
 Kind = Literal["good", "note", "doubt", "bad"]
@@ -56,9 +56,6 @@ MAINTENANCE_SECONDS: Final = 24 * 3600
 
 _CLOCKS_DIFFER_SECONDS: Final = 60
 """Tolerated clock skew. An announcement from further in the future could not be withdrawn."""
-
-_LATE_SECONDS: Final = 1.0
-"""Delay after which a signature counts as late. This is CometBFT's default vote timeout."""
 
 _LAG_REPEAT_SECONDS: Final = 600.0
 """Minimum time without a refusal before a lagging node gets a new entry."""
@@ -276,6 +273,10 @@ class History:
             self._note_chain(name, "doubt", "", f": {after.notice}")
         elif before.notice and not after.notice and not _lost_sight_of_set(before, after):
             self._note_chain(name, "good", "", f": resolved: {before.notice}")
+        old, new = _warnings(before), _warnings(after)
+        for code in sorted(old.keys() ^ new.keys()):
+            kind: Kind = "doubt" if code in new else "note"
+            self._note_chain(name, kind, "", f": {new[code]}" if code in new else f": no longer reported: {old[code]}")
         if after.guard.generation > before.guard.generation:
             signers = f"{', '.join(after.guard.members)} (membership version {after.guard.generation})"
             self._note_chain(name, "note", "", f": the members are now {signers}")
@@ -283,7 +284,7 @@ class History:
     def request(self, request: CompletedRequest) -> None:
         """Add an entry for a request, on any replica, that was refused, answered late or not answered."""
         event = request.event
-        if event.label == "proposal" or (event.is_signed and request.waited < _LATE_SECONDS):
+        if event.label == "proposal" or (event.is_signed and request.waited < LATE_SECONDS):
             return
         name, what = event.chain_id, f"{event.kind} {event.height}/{event.round} on {event.chain_id}"
         kind: Kind = "bad"
@@ -382,6 +383,12 @@ def _changes(before: NodeStatus, after: NodeStatus) -> Iterator[tuple[Kind, str]
             yield "doubt", f"{replica.id} is offline: {replica.detail or 'the connection was closed'}"
         elif replica.connected and not was_connected:
             yield "good", f"{replica.id} is connected"
+
+
+def _warnings(chain: ChainStatus) -> Mapping[str, str]:
+    known = chain.inclusion
+    is_news = known and known.code and known.is_overdue and chain.can_sign and not chain.missing
+    return {**chain.warnings, known.code: known.text} if known and is_news else chain.warnings
 
 
 def _lost_sight_of_set(before: ChainStatus, after: ChainStatus) -> bool:

@@ -6,6 +6,7 @@ Label values come only from the configuration and from fixed lists, so a peer ca
 from __future__ import annotations
 
 import platform
+import time
 from collections.abc import Iterable, Iterator, Mapping
 from functools import lru_cache, partial
 from itertools import product
@@ -22,9 +23,10 @@ from prometheus_client import (
 )
 from prometheus_client.registry import Collector
 
-from cmkms.common.reports import MissCause, SignEvent, SignKind, SignResult
+from cmkms.common.reports import SignEvent, SignKind, SignResult
 from cmkms.core.votes.names import ChainId
 from cmkms.monitoring.events import ConnectionEvent, RawBytesEvent
+from cmkms.monitoring.miss_causes import MissCause
 from cmkms.monitoring.on_chain import OnChain
 from cmkms.monitoring.status import ChainStatus, NodeStatus
 from cmkms.monitoring.times import unix
@@ -178,7 +180,8 @@ class _Scrape(Collector):
         yield from self._registry.collect()
         gauges = {name: Metric(name, meaning, "gauge") for name, meaning in _GAUGES.items()}
         for name, labels, value in _gauges(self._status):
-            gauges[name].add_sample(name, labels, value)
+            if value is not None:
+                gauges[name].add_sample(name, labels, value)
         yield from gauges.values()
 
 
@@ -198,6 +201,14 @@ _GAUGES: Final = {
     "cmkms_missing_blocks": (
         "Blocks missed so far, by the latest cause, while the validator is missing blocks; otherwise absent."
     ),
+    "cmkms_missing_blocks_seconds": "Time since the first of those blocks was missed; otherwise absent.",
+    "cmkms_inclusion": "Always 1, labeled with what is known about the votes reaching the chain.",
+    "cmkms_signing_overdue": "1 if no new height has been signed for several blocks, although a vote may be due.",
+    "cmkms_warning": "1 for each problem that does not keep the votes out of the blocks; otherwise absent.",
+    "cmkms_vote_stage_seconds": "Time that a typical recent vote spent in each stage.",
+    "cmkms_node_round_trip_seconds": "Round-trip time between the node and the replica that serves it.",
+    "cmkms_node_last_requested_height": "Height of the node's last sign request to any replica.",
+    "cmkms_peer_round_trip_seconds": "Round-trip time to the peer.",
     "cmkms_vote_held": "1 while the cluster cannot sign and a vote is on hold for a known cause; otherwise absent.",
     "cmkms_rpc_up": "1 if the RPC endpoint responds and keeps up with the chain.",
     "cmkms_slashing_missed": "Blocks that this validator missed in the chain's slashing window.",
@@ -248,17 +259,27 @@ def _on_chain_gauges(report: OnChain) -> Iterator[tuple[str, float]]:
         yield "cmkms_on_chain_timestamp_seconds", unix(report.observed_at) or 0
 
 
-def _outcome_gauges(chain: ChainStatus, labels: dict[str, str]) -> Iterator[tuple[str, dict[str, str], float]]:
+def _outcome_gauges(chain: ChainStatus, labels: dict[str, str]) -> Iterator[tuple[str, dict[str, str], float | None]]:
     """Yield the gauges that show why votes are not reaching the chain, and whether the replica can see the chain."""
     if chain.missing is not None:
         yield "cmkms_missing_blocks", labels | {"cause": chain.missing.cause}, chain.missing.blocks
+        yield "cmkms_missing_blocks_seconds", labels, abs(time.time() - (unix(chain.missing.since) or 0))
+    if chain.inclusion is not None:
+        yield "cmkms_inclusion", labels | {"state": chain.inclusion.state}, 1
+        yield "cmkms_signing_overdue", labels, chain.inclusion.is_overdue
+    yield from (("cmkms_warning", labels | {"code": code}, 1) for code in chain.warnings)
+    yield from (("cmkms_vote_stage_seconds", labels | {"stage": one}, spent) for one, spent in chain.timeline.items())
+    for node in chain.nodes:
+        if any(link.address == node.address for link in chain.connections):
+            yield "cmkms_node_round_trip_seconds", labels | {"addr": node.address}, node.round_trip_seconds
+            yield "cmkms_node_last_requested_height", labels | {"addr": node.address}, node.last_height
     if chain.held is not None:
         yield "cmkms_vote_held", labels | {"cause": chain.held}, 1
     for endpoint in chain.rpc:
         yield "cmkms_rpc_up", labels | {"endpoint": endpoint.name}, endpoint.is_up
 
 
-def _gauges(status: NodeStatus) -> Iterator[tuple[str, dict[str, str], float]]:
+def _gauges(status: NodeStatus) -> Iterator[tuple[str, dict[str, str], float | None]]:
     yield "cmkms_build_info", {"version": status.version, "python": platform.python_version()}, 1
     yield "cmkms_maintenance_until_seconds", {}, unix(status.maintenance) or 0
     yield "cmkms_disk_ok", {}, not any(one.code in {DiskFull.code, DiskUnwritable.code} for one in status.problems)
@@ -269,6 +290,7 @@ def _gauges(status: NodeStatus) -> Iterator[tuple[str, dict[str, str], float]]:
     yield "cmkms_lease_remaining_seconds", {}, status.lease.remaining_seconds if status.lease else 0
     for peer in status.peers:
         yield "cmkms_peer_connected", {"peer": peer.id}, peer.connected
+        yield "cmkms_peer_round_trip_seconds", {"peer": peer.id}, peer.round_trip_seconds
     for chain in status.chains:
         labels: dict[str, str] = {"chain_id": chain.chain_id}
         last = chain.last_signed

@@ -1,51 +1,87 @@
-"""Attribute a missed block to one cause, by comparing the block's time with the node's requests and the stalls."""
+"""The causes of a missed block. The cause is the stage that refused the vote or took the time, if there is one."""
 
 from __future__ import annotations
 
-from collections.abc import Mapping, Sequence
-from math import inf
+from collections.abc import Mapping
+from enum import StrEnum
 from typing import Final, NamedTuple
 
-from cmkms.common.reports import MissCause, SignEvent
-from cmkms.monitoring.stalls import STALL_SECONDS, Finding, Stalls
+from cmkms.common.reports import Stage
+from cmkms.monitoring.timeline import STALL_SECONDS, CompletedRequest, Evidence, describe_stages
 from cmkms.monitoring.times import short_duration
 
-_DESCRIPTIONS: Final[Mapping[MissCause, str]] = {
-    MissCause.NODE_SILENT: "the node never asked for the vote",
-    MissCause.NODE_LATE: "the node asked for the vote too late",
-    MissCause.NO_NODE: "no node was connected",
-    MissCause.NO_QUORUM: "there was no quorum",
-    MissCause.VERIFICATION: "guard verification held or skipped the vote",
-    MissCause.KEY_STORE: "the key store was slow or failed",
-    MissCause.DISK: "a disk was slow or failed",
-    MissCause.CONFLICT: "double-sign protection refused the vote",
-    MissCause.NOT_INCLUDED: "the vote was signed in time, but not included",
-    MissCause.UNKNOWN: "the cause is unknown",
+
+class MissCause(StrEnum):
+    """Why a block lacks the validator's precommit."""
+
+    NODE_SILENT = "node-silent"
+    NODE_LATE = "node-late"
+    NOT_INCLUDED = "not-included"
+    NO_NODE = "no-node"
+    NODE_LINK = "node-link"
+    OTHER_CHAIN = "other-chain"
+    TOO_HIGH = "too-high"
+    NO_QUORUM = "no-quorum"
+    SLOW_REPLICAS = "slow-replicas"
+    MEMBERSHIP = "membership"
+    VERIFICATION = "verification"
+    KEY_STORE = "key-store"
+    DISK = "disk"
+    CONFLICT = "conflict"
+    UNKNOWN = "unknown"
+
+
+class Cause(NamedTuple):
+    """A row of `CAUSES`.
+
+    Attributes:
+        stages: The stages whose delays have this cause.
+        refusals: The reasons for a refusal that have this cause.
+        is_general: Whether the chain's health has more specific advice while the cluster cannot sign.
+        may_be_shared: Whether a fast chain inflicts it on healthy validators too.
+    """
+
+    description: str
+    stages: tuple[Stage, ...] = ()
+    refusals: tuple[str, ...] = ()
+    is_general: bool = False
+    may_be_shared: bool = False
+
+
+_CONFLICTS: Final = ("conflict", "regression", "split", "held")
+CAUSES: Final[Mapping[MissCause, Cause]] = {
+    MissCause.NODE_SILENT: Cause("the node never asked for the vote"),
+    MissCause.NODE_LATE: Cause("the node asked for the vote too late", may_be_shared=True),
+    MissCause.NOT_INCLUDED: Cause("the vote was signed in time, but not included", may_be_shared=True),
+    MissCause.NO_NODE: Cause("no node was connected", (Stage.CONNECTION,)),
+    MissCause.NODE_LINK: Cause("the link between the signer and the node was slow", (Stage.NODE_LINK,)),
+    MissCause.OTHER_CHAIN: Cause("the node asked for another chain", (Stage.CHAIN_ID,), ("unknown_chain",)),
+    MissCause.TOO_HIGH: Cause("the height was too far above the last signed one", (), ("ceiling",), is_general=True),
+    MissCause.NO_QUORUM: Cause("there was no quorum", (Stage.QUORUM,), is_general=True),
+    MissCause.SLOW_REPLICAS: Cause("the replicas were slow to respond", (Stage.GUARDS, Stage.LEADER), is_general=True),
+    MissCause.MEMBERSHIP: Cause("a membership change held the vote", (Stage.MEMBERSHIP,), is_general=True),
+    MissCause.VERIFICATION: Cause("guard verification held or skipped the vote", (Stage.VERIFICATION,), ("sealed",)),
+    MissCause.KEY_STORE: Cause("the key store was slow or failed", (Stage.KEY_STORE,), ("internal",)),
+    MissCause.DISK: Cause("a disk was slow or failed", (Stage.DISK, Stage.FAILED_DISK)),
+    MissCause.CONFLICT: Cause("double-sign protection refused the vote", (Stage.CUSTODY,), _CONFLICTS, is_general=True),
+    MissCause.UNKNOWN: Cause("the cause is unknown", (Stage.PROCESSING,), ("undecodable",), is_general=True),
 }
+CAUSE_OF: Final = {stage: cause for cause, row in CAUSES.items() for stage in row.stages}
+_REFUSALS: Final = {reason: cause for cause, row in CAUSES.items() for reason in row.refusals}
 
-_REFUSALS: Final[Mapping[str, MissCause]] = {
-    "sealed": MissCause.VERIFICATION,
-    "internal": MissCause.KEY_STORE,
-    "unknown_chain": MissCause.NO_NODE,
-    "undecodable": MissCause.UNKNOWN,
-}
-"""The cause that each reason for a refusal implies. Any other is a conflict, except that "outage" follows a stall."""
-
-_LATE_BLOCKS: Final = 1 / 3
-"""How far a precommit may trail the others and still count as in time, as a fraction of the block time.
-
-A chain waits `timeout_commit` for further precommits. RPC does not reveal it, but it is most of a typical block time.
-"""
 _LAGGING_BLOCKS: Final = 2
 """For how many blocks after its last late request a node counts as lagging rather than silent."""
 _LEAD_SECONDS: Final = 1.0
-"""How long before the other validators' precommits a stall can still delay ours."""
-_TRAIL_SECONDS: Final = 2.0
-"""How long after those precommits a stall still matters, if the block time is shorter than this."""
+"""How long before the other validators' precommits a delay can still hold up ours."""
+_CATCH_UP_SECONDS: Final = 2.0
+"""How long a node still misses blocks after a stall of at least this length, while it catches up with the chain."""
+_QUICK_SECONDS: Final = 0.1
+"""The signer is never blamed for less than this, however fast the chain is."""
+_UNRECORDED: Final = MissCause.UNKNOWN, "this replica has no record of the requests at that time"
 
 
 def describe(cause: MissCause, detail: str) -> str:
-    return ": ".join(filter(None, (_DESCRIPTIONS[cause], detail)))
+    return ": ".join(filter(None, (CAUSES[cause].description, detail)))
 
 
 def code_of(cause: MissCause) -> str:
@@ -53,90 +89,79 @@ def code_of(cause: MissCause) -> str:
     return f"missed-{cause}"
 
 
-class CompletedRequest(NamedTuple):
-    """A completed sign request.
+def grace_seconds(block_seconds: float | None) -> float:
+    """Return how long a precommit may be delayed and still be in time. Pass None if no block shows the outcome.
 
-    Attributes:
-        when: The Unix time at which it was answered.
-        at: The replica that received it from the node.
-        waited: Seconds that the node waited for a signature, including earlier unanswered attempts.
+    A chain waits `timeout_commit` for further precommits. RPC does not reveal it, but it is usually over a third of the
+    block time, and the Cosmos SDK's default is 5 s.
     """
-
-    when: float
-    at: str
-    event: SignEvent
-    waited: float
-
-    @property
-    def asked_at(self) -> float:
-        return self.when - self.event.seconds
-
-
-class Evidence(NamedTuple):
-    """What a replica knows about one chain's recent votes.
-
-    Attributes:
-        requests: The requests to all replicas, which are complete from the Unix time `since` until `now`.
-        slow_writes: The slow disk writes on all replicas.
-    """
-
-    requests: Sequence[CompletedRequest]
-    stalls: Stalls
-    slow_writes: Stalls
-    since: float
-    now: float
+    return 5.0 if block_seconds is None else max(STALL_SECONDS, block_seconds / 3)
 
 
 class Commit(NamedTuple):
-    """The round in which a block was committed, when by this host's clock, and the chain's block time in seconds."""
+    """The round in which a block was committed, if known, when by this host's clock, and the chain's block time."""
 
-    round: int
+    round: int | None
     time: float
     block_seconds: float
 
 
-def attribute(height: int, commit: Commit | None, evidence: Evidence) -> Finding:
+def attribute(height: int, commit: Commit | None, evidence: Evidence) -> tuple[MissCause, str]:
     """Return why the block at `height` lacks our precommit. `commit` is None if no node has shown that block."""
-    own = [request for request in evidence.requests if request.event.height == height]
-    precommits = [request for request in own if request.event.kind == "precommit" and request.event.is_signed]
-    signed = next((one for one in precommits if commit is None or one.event.round == commit.round), None)
-    late_after = inf if commit is None else commit.time + max(STALL_SECONDS, _LATE_BLOCKS * commit.block_seconds)
+    own = [one for one in evidence.requests if one.event.height == height and one.event.kind != "proposal"]
+    if (commit := commit or _estimate_commit(height, own, evidence)) is None:
+        return _UNRECORDED
+    precommits = (one for one in own if one.event.kind == "precommit" and one.event.is_signed)
+    signed = next((one for one in precommits if commit.round in {None, one.event.round}), None)
+    deadline = commit.time + grace_seconds(commit.block_seconds)
     # Refusing a request that came too late anyway costs nothing.
-    timely = (one.event for one in reversed(own) if one.asked_at < late_after and one.event.kind != "proposal")
-    refused = next((event for event in timely if event.result == "refused" and event.reason != "outage"), None)
-    if signed is None and refused is not None:
-        return Finding(_REFUSALS.get(refused.reason, MissCause.CONFLICT), refused.detail)
-    if commit is None:
-        return _from_requests(height, evidence)
-    if signed is not None and signed.when < late_after:
-        return Finding(MissCause.NOT_INCLUDED)
-    start = commit.time - _LEAD_SECONDS
-    end = min(signed.when if signed else evidence.now, commit.time + max(_TRAIL_SECONDS, commit.block_seconds))
-    # The stalls are to blame if they account for most of the delay.
-    if evidence.stalls.seconds_between(start, end) >= (end - commit.time) / 2 and (
-        finding := evidence.stalls.blame(start, end, evidence.slow_writes)
-    ):
-        return finding
+    refused = [one.event for one in own if one.asked_at < deadline and one.event.reason in _REFUSALS]
+    if signed is None and refused:
+        return _REFUSALS[refused[-1].reason], refused[-1].detail
+    if delay := _find_delay(commit, signed, evidence):
+        return delay
     if signed is not None:
-        delay = short_duration(max(0.0, signed.asked_at - commit.time))
-        return Finding(MissCause.NODE_LATE, f"it asked {delay} after most validators had voted")
-    if commit.time < evidence.since:
-        return Finding(MissCause.UNKNOWN, "this replica has no record of the requests at that time")
+        stages = f"no stage of signing explains it ({describe_stages(evidence.timeline_of(signed).seconds)})"
+        late = f"it asked {short_duration(max(0.0, signed.asked_at - commit.time))} after most validators, and {stages}"
+        return (MissCause.NOT_INCLUDED, stages) if signed.received_at < deadline else (MissCause.NODE_LATE, late)
     # A node that lags may have yet to ask for this vote, but it has recently asked for earlier ones, and late.
     # Prevotes do not count, because a node that has lost its peers still prevotes nil after a timeout.
     is_behind = any(
-        one.asked_at > late_after - min(height - one.event.height, _LAGGING_BLOCKS) * commit.block_seconds
+        one.asked_at > deadline - min(height - one.event.height, _LAGGING_BLOCKS) * commit.block_seconds
         for one in evidence.requests
         if one.event.height <= height and one.event.kind == "precommit"
     )
-    return Finding(MissCause.NODE_LATE, "it is behind the chain") if is_behind else Finding(MissCause.NODE_SILENT)
+    unasked = (MissCause.NODE_LATE, "it is behind the chain") if is_behind else (MissCause.NODE_SILENT, "")
+    return _UNRECORDED if commit.time < evidence.since else unasked
 
 
-def _from_requests(height: int, evidence: Evidence) -> Finding:
-    """Attribute a miss whose time is known only to lie between the requests for the surrounding heights."""
-    requests = evidence.requests
-    start = max((one.when for one in requests if one.event.height < height and one.event.is_signed), default=None)
-    end = min((one.asked_at for one in requests if one.event.height > height), default=evidence.now)
-    if start is None:
-        return Finding(MissCause.UNKNOWN, "this replica has no record of the requests at that time")
-    return evidence.stalls.blame(start, end, evidence.slow_writes) or Finding(MissCause.NODE_SILENT)
+def _find_delay(commit: Commit, signed: CompletedRequest | None, evidence: Evidence) -> tuple[MissCause, str] | None:
+    """Return the cause for the slowest stage, if the stages account for most of a precommit's delay."""
+    start = commit.time - min(_LEAD_SECONDS, commit.block_seconds)
+    end = min(
+        signed.received_at if signed else evidence.now, commit.time + max(_CATCH_UP_SECONDS, commit.block_seconds)
+    )
+    quick = min(max(commit.block_seconds / 4, _QUICK_SECONDS), STALL_SECONDS)
+    seconds, details = evidence.timeline(start, end)
+    if sum(seconds.values()) < max(quick, (end - commit.time) / 2):
+        seconds, details = evidence.timeline(start - 2 * _CATCH_UP_SECONDS, start)
+        if end < commit.time + quick or max(seconds.values(), default=0.0) < _CATCH_UP_SECONDS:
+            return None
+    stage = next(iter(seconds))
+    vote = signed or next((one for one in reversed(evidence.requests) if one.asked_at < end), None)
+    stages = evidence.timeline_of(vote).seconds if vote else {}
+    return CAUSE_OF[stage], details.get(stage) or describe_stages(stages if stage in stages else seconds)
+
+
+def _estimate_commit(height: int, own: list[CompletedRequest], evidence: Evidence) -> Commit | None:
+    """Date a block by the requests for its height, or else by interpolating between those around it."""
+    before = next((one for one in reversed(evidence.requests) if one.event.height < height), None)
+    after = next((one for one in evidence.requests if one.event.height > height), None)
+    if own:
+        return Commit(None, own[0].asked_at, _LEAD_SECONDS)
+    if before is None:
+        return None
+    end, last = (after.asked_at, after.event.height) if after else (evidence.now, height + 1)
+    start = before.when - before.waited
+    block_seconds = max(0.0, end - start) / (last - before.event.height)
+    return Commit(None, start + block_seconds * (height - before.event.height), block_seconds)

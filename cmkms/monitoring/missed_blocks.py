@@ -1,29 +1,28 @@
 """Keep the record of the blocks that a validator has missed, grouped into runs with one cause each.
 
-The chain has the last word on whether a block was missed. While no node shows the chain, the nodes' requests stand in
-for it (`missed_votes.py`). A miss is reported at once, but its cause is settled only after the peers have had time to
-report what they saw. All times are Unix times.
+Final commits have the last word on whether a block was missed. While no node shows the chain, the requests stand in for
+it: a height counts as missed if the node moves on without a timely precommit. A miss is reported at once, but its cause
+is settled only after the peers have had time to report what they saw. All times are Unix times.
 """
 
 from __future__ import annotations
 
 from collections import deque
 from collections.abc import Iterable, Mapping
-from itertools import pairwise
-from statistics import median
 from typing import Final, NamedTuple
 
 from msgspec import Struct
 from msgspec.structs import replace
 
-from cmkms.common.reports import MissCause
-from cmkms.monitoring.miss_causes import Commit, Evidence, attribute, describe
-from cmkms.monitoring.on_chain import Block, OnChain, Presence
+from cmkms.common.reports import SignEvent
+from cmkms.monitoring.miss_causes import Commit, MissCause, attribute, describe, grace_seconds
+from cmkms.monitoring.on_chain import HEIGHTS, Block, OnChain, Presence, Tip, estimate_block_seconds, is_reset
+from cmkms.monitoring.timeline import Evidence
 from cmkms.monitoring.times import rfc3339
 
 STREAK: Final = 3
 """Consecutive misses from which the validator counts as missing blocks. One or two are normal when a node restarts."""
-_RECENT_BLOCKS: Final = 20
+RECENT_BLOCKS: Final = 20
 _SCATTERED_MISSES: Final = 5
 _SCATTERED_STREAKS: Final = 3
 """The validator also counts as missing blocks if it missed this many recent ones, in this many separate streaks."""
@@ -35,7 +34,6 @@ _INFERRED_SETTLE_SECONDS: Final = 3.0
 _STALE_BLOCKS: Final = 5
 _STALE_SECONDS: Final = 10.0
 """After this long without a new miss, the chain has halted or cannot be seen, and a later signature ends the streak."""
-_DEFAULT_BLOCK_SECONDS: Final = 1.0
 _MAX_RUNS: Final = 20
 _CLOCK_SAMPLES: Final = 20
 
@@ -110,13 +108,29 @@ class MissedBlocks:
     def __init__(self) -> None:
         self._delays: deque[float] = deque(maxlen=_CLOCK_SAMPLES)
         """For each recent tip, this host's time when it was first seen minus the block's time."""
-        self.reset()
+        self.block_seconds = estimate_block_seconds({})
+        self._forget_requests()
+        self.forget_blocks()
+        self.was_reset = False
+        """Whether the blocks have shown the chain starting over, and nothing has been signed since."""
+        self.advanced_at = 0.0
+        """When the key last signed a new height. The requests cannot tell, because a peer could invent them."""
 
-    def reset(self) -> None:
-        """Forget all misses, because the chain has restarted from a lower height."""
-        self._blocks: Mapping[int, Block] = {}
-        self._tip: tuple[int, float | None] = 0, None
-        """The latest block that a node has shown, and its time."""
+    def _forget_requests(self) -> None:
+        self._in_time: dict[int, bool] = {}
+        """Whether each recent height got its precommit in time. Heights that we did not observe are omitted."""
+        self._signed_at: deque[tuple[int, float]] = deque(maxlen=_CLOCK_SAMPLES)
+        self._proposed: deque[tuple[int, int]] = deque(maxlen=RECENT_BLOCKS)
+        self._newest = self._precommitted = 0
+        self.skip_unseen()
+
+    def forget_blocks(self) -> None:
+        self.shown: Mapping[int, Block] = {}
+        self._tip, self._observed_at = Tip(), 0.0
+        self.included = Tip()
+        """The latest block in which this replica itself has found our precommit, dated by this host's clock."""
+        self.lost_proposals: set[int] = set()
+        """The heights since our last block at which we voted, but our turn to propose came to nothing."""
         self._settled: list[MissRun] = []
         self._provisional: dict[int, _Provisional] = {}
         self._forgotten = 0
@@ -133,18 +147,65 @@ class MissedBlocks:
         """Ignore the misses up to `height`, which an earlier process has recorded."""
         self._forgotten = max(self._forgotten, height)
 
-    def observe(self, blocks: Mapping[int, Block], now: float) -> None:
-        """Take note of the recent blocks that a node has shown."""
+    def skip_unseen(self) -> None:
+        """Resume counting at the next requested height, because peers may have signed without reporting it."""
+        if not self._in_time.get(self._newest, True):
+            del self._in_time[self._newest]
+        self._has_no_gap, self._nil_height, self.nil_heights = False, 0, 0
+
+    def requested(self, height: int) -> None:
+        if height <= self._newest:
+            return
+        if self._has_no_gap:
+            self._in_time |= dict.fromkeys(range(max(self._newest + 1, height - HEIGHTS), height), False)
+        if self._newest:
+            self._in_time[height] = False
+        for old in [*self._in_time][: -HEIGHTS - 1]:
+            del self._in_time[old]
+        self._newest, self._has_no_gap = height, True
+
+    def signed(self, event: SignEvent, waited: float, now: float) -> None:
+        """Record a signature for which a node waited `waited` seconds."""
+        if is_reset(Tip(self._newest), Tip(event.height)):
+            self._forget_requests()
+            self.forget_blocks()
+        self.was_reset = False
+        self.requested(event.height)
+        if event.kind == "proposal":
+            self._proposed.append((event.height, event.round))
+        if event.kind != "precommit":
+            return
+        self._signed_at.append((event.height, now))
+        if waited < grace_seconds(None) and event.height in self._in_time:
+            self._in_time[event.height] = True
+            self._precommitted = max(self._precommitted, event.height)
+        if event.height == self._newest and event.block_hash:
+            self.nil_heights = 0
+        elif event.height == self._newest > self._nil_height:
+            self._nil_height, self.nil_heights = event.height, self.nil_heights + 1
+
+    def observe(self, blocks: Mapping[int, Block], now: float, max_age: float) -> None:
+        """Take note of the blocks from a poll. If the last one was within `max_age` seconds, a higher block is new."""
         if not blocks:
             return
-        (before, before_time), tip = self._tip, max(blocks)
-        time = blocks[tip].time
-        if tip < before and time is not None and before_time is not None and time > before_time:
-            self.reset()
-        if tip != before and time is not None:
-            self._delays.append(now - time)
-        known = {height: block for height, block in blocks.items() if block.presence is not Presence.UNKNOWN}
-        self._blocks, self._tip = known, (tip, time)
+        times = {height: block.time for height, block in blocks.items() if block.time is not None}
+        tip = Tip(newest := max(times or blocks), times.get(newest))
+        if is_reset(self._tip, tip):
+            self._forget_requests()
+            self.forget_blocks()
+            self.was_reset = True
+        if tip != self._tip and tip.time is not None:
+            self._delays.append(now - tip.time)
+        self.block_seconds = estimate_block_seconds(times)
+        signed = {height: block for height, block in blocks.items() if block.presence is Presence.SIGNED}
+        own = max((height for height, block in signed.items() if not block.is_hearsay), default=0)
+        if own > self.included.height:
+            # Seeing a block appear dates it however wrong this host's clock is.
+            is_new = own > self._tip.height > 0 and now - self._observed_at <= max_age
+            self.included = Tip(own, now - (newest - own) * self.block_seconds if is_new else times.get(own))
+        self._note_proposals(signed)
+        self.shown = {height: block for height, block in blocks.items() if block.presence is not Presence.UNKNOWN}
+        self._tip, self._observed_at = tip, now
         for height, block in blocks.items():
             if block.presence is Presence.MISSED:
                 self._confirmed = max(self._confirmed, height)
@@ -153,10 +214,19 @@ class MissedBlocks:
                 self._not_missed = max(self._not_missed, height)
                 self._provisional.pop(height, None)
 
-    def infer(self, missed: Iterable[int], now: float) -> None:
-        """Replace the misses that the requests suggest. They count only above the last block that a node has shown."""
-        suggested = {height for height in missed if height > self._tip[0]}
-        for height in self._provisional.keys() - suggested - self._blocks.keys():
+    def _note_proposals(self, signed: Mapping[int, Block]) -> None:
+        proposed = {height: signed[height].round == round_ for height, round_ in self._proposed if height in signed}
+        turns = {height: False for height, block in signed.items() if block.lost_turn} | proposed
+        succeeded = max((height for height, is_committed in turns.items() if is_committed), default=0)
+        self.lost_proposals = {one for one in sorted({*self.lost_proposals, *turns})[-HEIGHTS:] if one > succeeded}
+
+    def infer(self, now: float, *, is_blind: bool) -> None:
+        """Update what the requests suggest about the heights above the last block, while no node shows the chain."""
+        suggested = set()
+        if is_blind:
+            self.block_seconds = estimate_block_seconds(dict(self._signed_at))
+            suggested = {one for one, ok in self._in_time.items() if not ok and self._tip.height < one < self._newest}
+        for height in self._provisional.keys() - suggested - self.shown.keys():
             if height > self._confirmed:
                 del self._provisional[height]  # A peer has reported the signature, or a node is responding again.
         for height in suggested:
@@ -175,9 +245,9 @@ class MissedBlocks:
         """Reconsider each provisional cause, and return the blocks whose causes are now final, lowest first."""
         offset, now, settled = self._clock_offset(evidence), evidence.now, []
         for height, (seen_at, _) in sorted(self._provisional.items()):
-            block, commit = self._blocks.get(height), None
+            block, commit = self.shown.get(height), None
             if block is not None and block.time is not None and offset is not None:
-                commit = Commit(block.round, block.time + offset, self._block_seconds)
+                commit = Commit(block.round, block.time + offset, self.block_seconds)
             run = MissRun(height, height, *attribute(height, commit, evidence), rfc3339(commit.time if commit else now))
             self._provisional[height] = _Provisional(seen_at, run)
             if abs(now - seen_at) >= (_SETTLE_SECONDS if height <= self._confirmed else _INFERRED_SETTLE_SECONDS):
@@ -198,18 +268,12 @@ class MissedBlocks:
             request.asked_at - block.time
             for request in evidence.requests
             if request.event.kind == "precommit"
-            and (block := self._blocks.get(request.event.height)) is not None
+            and (block := self.shown.get(request.event.height)) is not None
             and block.time is not None
             and block.round == request.event.round
             and request.event.is_signed
         )
         return min((*self._delays, *asked), default=None)
-
-    @property
-    def _block_seconds(self) -> float:
-        times = sorted((height, block.time) for height, block in self._blocks.items() if block.time is not None)
-        gaps = [(later - earlier) / (high - low) for (low, earlier), (high, later) in pairwise(times[-_RECENT_BLOCKS:])]
-        return max(0.0, median(gaps or [_DEFAULT_BLOCK_SECONDS]))
 
     # ---------------------------------------------------------------------------------------------------------- queries
 
@@ -221,31 +285,35 @@ class MissedBlocks:
         provisional = (run for _, run in self._provisional.values() if run is not None and run.last <= self._confirmed)
         return _joined([*self._settled, *provisional])
 
-    @property
-    def shown(self) -> Mapping[int, Block]:
-        """The recent blocks that a node has shown."""
-        return self._blocks
+    def tally(self, report: OnChain | None) -> tuple[int, int]:
+        """Return `(missed, counted)` heights, reconciled with the chain's own count.
 
-    def missing(self, now: float, precommitted: int) -> Missing | None:
-        """Return the misses that are going on, if any. `precommitted` is the last height with a timely precommit."""
+        The chain resets its count when it jails a validator, and also covers heights from before this process started.
+        """
+        if report is not None and 0 < report.window <= HEIGHTS:
+            return report.missed, report.window
+        due = {one: not ok for one, ok in self._in_time.items() if one not in self.shown and one != self._newest}
+        due |= {one: block.presence is Presence.MISSED for one, block in self.shown.items() if block.presence.is_due}
+        missed = sum(due[height] for height in sorted(due)[-HEIGHTS:])
+        return min(missed, report.missed) if report is not None and report.window else missed, min(len(due), HEIGHTS)
+
+    def missing(self, now: float) -> Missing | None:
+        """Return the misses that are going on, if any."""
         if not (runs := self.runs):
             return None
-        last, streaks = runs[-1], _streaks(runs)
-        is_stale = abs(now - self._missed_at) > max(_STALE_SECONDS, _STALE_BLOCKS * self._block_seconds)
+        last, streaks, precommitted = runs[-1], _streaks(runs), self._precommitted
+        is_stale = abs(now - self._missed_at) > max(_STALE_SECONDS, _STALE_BLOCKS * self.block_seconds)
         if precommitted > last.last and is_stale:
             return None
         first = streaks[-1][0]
         has_ended = self._not_missed > last.last or precommitted > last.last > self._confirmed
-        # The latest block's commit is not final, so it counts toward the streak, but not toward the number shown.
-        following = self._blocks.get(last.last + 1)
-        is_next_absent = following is not None and following.presence is Presence.ABSENT
-        if not has_ended and (count := last.last - first.first + 1) + is_next_absent >= STREAK:
+        if not has_ended and (count := last.last - first.first + 1) >= STREAK:
             is_lower_bound = self._not_missed < first.first - 1 and last.last <= self._confirmed
             return Missing(count, None, is_lower_bound, last.cause, last.detail, first.since)
-        start = max(self._not_missed, precommitted - 1, last.last) - _RECENT_BLOCKS + 1
+        start = max(self._not_missed, precommitted - 1, last.last) - RECENT_BLOCKS + 1
         recent = [(first, end - max(first.first, start) + 1) for first, end in streaks if end >= start]
         if len(recent) >= _SCATTERED_STREAKS and (count := sum(size for _, size in recent)) >= _SCATTERED_MISSES:
-            return Missing(count, _RECENT_BLOCKS, False, last.cause, last.detail, recent[0][0].since)  # noqa: FBT003
+            return Missing(count, RECENT_BLOCKS, False, last.cause, last.detail, recent[0][0].since)  # noqa: FBT003
         return None
 
 

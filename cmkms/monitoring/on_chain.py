@@ -2,15 +2,18 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Mapping
 from enum import IntEnum
+from itertools import pairwise
+from statistics import median
 from typing import Final, NamedTuple
 
 from msgspec import Struct
-from msgspec.structs import replace
 
 from cmkms.monitoring.times import duration, unix
 
+HEIGHTS: Final = 100
+"""The number of recent heights tracked, which is about ten minutes on most chains."""
 SEARCHED_COMMITS: Final = 3
 """The number of recent blocks searched for our signature, since any one precommit may have arrived too late."""
 
@@ -21,10 +24,8 @@ class Presence(IntEnum):
     UNKNOWN = 0
     """The key is absent, and the node did not show whether it was in the validator set."""
     OUTSIDE = 1
-    ABSENT = 2
-    """The key is absent from a commit that is not final, and may yet be added."""
-    MISSED = 3
-    SIGNED = 4
+    MISSED = 2
+    SIGNED = 3
 
     @property
     def is_due(self) -> bool:
@@ -33,24 +34,51 @@ class Presence(IntEnum):
 
 
 class Block(NamedTuple):
-    """One block's commit. `time` is the median Unix time of the other validators' precommits, or None if unknown."""
+    """One block's final commit.
+
+    Attributes:
+        time: The median Unix time of the other validators' precommits, or None if unknown.
+        absent: A bit for each absent validator, out of `validators`.
+        lost_turn: Whether this validator was the proposer of an earlier round.
+        is_hearsay: Whether a peer read the commit in this replica's place.
+    """
 
     presence: Presence
     round: int
     time: float | None
+    hash: str = ""
+    absent: int = 0
+    validators: int = 0
+    lost_turn: bool = False
+    is_hearsay: bool = False
 
 
-def combine_blocks(by_key: Iterable[Mapping[int, Block]]) -> dict[int, Block]:
-    """Merge the blocks that were read for each of one validator's keys."""
-    blocks = sorted((item for blocks in by_key for item in blocks.items()), key=lambda item: item[1].presence)
-    return dict(blocks)
+class Tip(NamedTuple):
+    """A height that a chain has reached, and the Unix time of that block if it is known."""
+
+    height: int = 0
+    time: float | None = None
+
+
+def is_reset(before: Tip, after: Tip) -> bool:
+    """Return True if a chain has started over: a lower block is newer or, if that is unknown, far lower."""
+    if before.time is None or after.time is None:
+        return after.height < before.height - HEIGHTS
+    return after.height < before.height and after.time > before.time
+
+
+def estimate_block_seconds(times: Mapping[int, float]) -> float:
+    """Estimate the block time from the times of recent heights. The median keeps a halt from skewing it."""
+    recent = pairwise(sorted(times.items())[-10:])
+    gaps = [(later - earlier) / (high - low) for (low, earlier), (high, later) in recent]
+    return min(max(0.0, median(gaps or [1.0])), 60.0)
 
 
 class OnChain(Struct, frozen=True):
     """One node's report. If the node could not be queried, `trouble` gives the reason and all numbers are 0.
 
     Attributes:
-        height: The node's latest block.
+        height: The node's latest block, whose RFC 3339 timestamp is `block_time`.
         signed: The latest of the searched blocks that has a signature by this key, or 0.
         missed: How many of the last `window` blocks the chain counts as missed.
         window: The slashing window, or 0 if the chain has no record of this key.
@@ -84,6 +112,7 @@ class OnChain(Struct, frozen=True):
     is_set_unknown: bool = False
     is_jail_unknown: bool = False
     clock_ahead: int = 0
+    block_time: str = ""
 
     @property
     def newest_signed(self) -> int | None:
@@ -123,21 +152,3 @@ class OnChain(Struct, frozen=True):
         """Describe the report's age at Unix time `now`. Empty for earlier releases, which do not report it."""
         observed_at = unix(self.observed_at)
         return "" if observed_at is None else f"checked {duration(max(0.0, now - observed_at))} ago"
-
-
-def combine(reports: Sequence[OnChain]) -> OnChain:
-    """Merge the reports for one validator's keys. The current key's report must come first.
-
-    During a key rotation, the chain moves the validator's record to the new key one block after it changes the
-    validator set, whether or not the new key has voted.
-    """
-    current = [report for report in reports if not report.trouble]
-    if len(current) < len(reports) or len(current) == 1:
-        return reports[0]
-    return replace(
-        max(current, key=lambda report: (report.has_record, report.is_jail_unknown)),
-        signed=max(report.signed for report in current),
-        is_outside=all(report.is_outside for report in current),
-        is_set_unknown=any(report.is_set_unknown for report in current)
-        and all(report.is_set_unknown or report.is_outside for report in current),
-    )

@@ -1,4 +1,4 @@
-"""In-memory record of all replicas' recent sign requests, stalls, missed votes and disk latency."""
+"""In-memory record of all replicas' recent sign requests, their timing, and the missed blocks."""
 
 from __future__ import annotations
 
@@ -7,13 +7,22 @@ from collections import defaultdict, deque
 from collections.abc import Callable, Iterable, Mapping
 from itertools import chain, repeat
 from math import inf
-from typing import Final
+from typing import Final, TypeVar
 
-from cmkms.common.reports import MAX_REPORTED, Delays, MissCause, SignEvent, StallReport
+from cmkms.common.reports import (
+    MAX_REPORTED,
+    MAX_TIMINGS,
+    Delays,
+    LinkReport,
+    SignEvent,
+    SpanReport,
+    Stage,
+    Stall,
+    Timings,
+)
 from cmkms.core.votes.names import ChainId
-from cmkms.monitoring.miss_causes import CompletedRequest, Evidence
-from cmkms.monitoring.missed_votes import MissedVotes
-from cmkms.monitoring.stalls import STALL_SECONDS, Finding, Stalls
+from cmkms.monitoring.missed_blocks import MissedBlocks
+from cmkms.monitoring.timeline import STALL_SECONDS, CompletedRequest, Evidence, Span, Spans
 from cmkms.monitoring.times import short_duration
 
 SLOW_SYNC_SECONDS: Final = 0.05
@@ -31,23 +40,29 @@ _MIN_SYNCS: Final = 5
 _NODE_RETRY_SECONDS: Final = 10.0
 """Maximum gap between a node's retries. A node disconnects after 5 s without a response, and then asks again."""
 
-_RECENT_SECONDS: Final = 20.0
-"""How far back we look for refusals. It spans a few blocks, because one of two nodes may be lagging."""
-_REFUSED_SECONDS: Final = 3.0
-"""How long refusals must persist to be reported. A restarting node briefly requests old votes, which we refuse."""
-
 _REPORT_SECONDS: Final = 1.0
 """The interval between a peer's reports."""
 _SILENT_SECONDS: Final = 3 * _REPORT_SECONDS
 """If all peers are silent for longer than this, they may have signed without telling us."""
-
-
-_UNEXPLAINED: Final = Finding(MissCause.UNKNOWN, "the signature was slow, and no replica reported why")
+_ONGOING_SECONDS: Final = 1.5 * _REPORT_SECONDS
+_REPORTED_SECONDS: Final = 0.001
+"""Shorter spans are not worth reporting to the peers."""
+_MAX_LINKS: Final = 64
+"""Upper bound on the links and nodes of one chain, because a peer can report any address."""
+_ALL_CHAINS: Final = ChainId("")
+_Key = TypeVar("_Key")
+_Value = TypeVar("_Value")
 
 
 def _age(now: float, when: float) -> float:
     """Return the seconds since `when`, within bounds that hold even if the clock was set in between."""
     return min(max(now - when, 0.0), _NODE_RETRY_SECONDS)
+
+
+def _remember(latest: dict[_Key, _Value], key: _Key, value: _Value) -> None:
+    latest[key] = value
+    if len(latest) > _MAX_LINKS:
+        del latest[next(iter(latest))]
 
 
 class RecentRequests:
@@ -64,17 +79,19 @@ class RecentRequests:
         self._me = me
         self._clock = clock
         self._requests = {chain_id: deque[CompletedRequest](maxlen=_MAX_REQUESTS) for chain_id in chains}
-        self.votes: Final = {chain_id: MissedVotes() for chain_id in self._requests}
-        """The missed-vote counter for each chain."""
-        self._stalls: defaultdict[ChainId, Stalls] = defaultdict(Stalls)
-        self._slow_writes = Stalls()
+        self.blocks: Final = {chain_id: MissedBlocks() for chain_id in self._requests}
+        self._spans = defaultdict[ChainId, Spans](Spans)
+        self.links: Final = defaultdict[ChainId, dict[tuple[str, str], LinkReport]](dict)
+        """The latest measurement of each chain's links, by replica and address."""
+        self.heights: Final = defaultdict[ChainId, dict[str, int]](dict)
+        """The height that each of a chain's nodes last requested."""
         self.failed_disks: Final[set[str]] = set()
         """The replicas on which a guard's write has failed."""
         self._complete_since = clock()
         """The Unix time since which this replica has heard of every request."""
         self._unsent: deque[tuple[SignEvent, float]] = deque()
-        self._unsent_stalls: dict[ChainId, tuple[Finding, float, float]] = {}
-        self._unsent_write = 0.0
+        self._unsent_spans = deque[tuple[ChainId, Span]](maxlen=MAX_TIMINGS)
+        self._unsent_links = deque[LinkReport](maxlen=MAX_TIMINGS)
         self._peer_ages: dict[str, tuple[float, ...]] = {}
         self._syncs: deque[float] = deque(maxlen=_MAX_SYNCS)
         self._peer_sync_seconds: dict[str, float] = {}
@@ -86,40 +103,48 @@ class RecentRequests:
 
     def begin_chain(self, chain_id: ChainId) -> None:
         self._requests.setdefault(chain_id, deque(maxlen=_MAX_REQUESTS))
-        self.votes.setdefault(chain_id, MissedVotes())
+        self.blocks.setdefault(chain_id, MissedBlocks())
 
     def signed(self, event: SignEvent) -> None:
         """Record a local request that was answered, or abandoned because its node disconnected."""
         self._unsent.append((event, now := self._clock()))
         self._record(self._me, event, now)
 
-    def stalled(self, chain_id: ChainId, finding: Finding, seconds: float, *, is_shared: bool) -> None:
-        """Record that a chain has been stalled for `seconds`. Set `is_shared` if the peers cannot see that."""
-        now = self._clock()
-        self._stalls[chain_id].record(finding, now - seconds, now)
-        if is_shared:
-            self._unsent_stalls[chain_id] = finding, seconds, now
+    def spent(self, chain_id: ChainId, where: Stall, seconds: float, age: float = 0.0, *, share: bool = True) -> None:
+        """Record a span that ended `age` seconds ago. Unset `share` if the peers can see it for themselves."""
+        end = self._clock() - age
+        self._spans[chain_id].record(span := Span(where.stage, end - seconds, end, where.detail))
+        if share and seconds >= _REPORTED_SECONDS:
+            self._unsent_spans.append((chain_id, span))
 
-    def synced(self, seconds: float) -> None:
+    def synced(self, chain_id: ChainId, seconds: float) -> None:
         self._syncs.append(seconds)
-        if seconds >= STALL_SECONDS:
-            self._unsent_write = max(self._unsent_write, seconds)
-            self._wrote_slowly(self._me, seconds, within=0.0)
+        if seconds < SLOW_SYNC_SECONDS:
+            self.spent(chain_id, Stall(Stage.DISK), seconds)
+        else:  # A write blocks the event loop.
+            self.spent(_ALL_CHAINS, Stall(Stage.DISK, f"a write on {self._me} took {short_duration(seconds)}"), seconds)
 
-    def _wrote_slowly(self, member: str, seconds: float, *, within: float) -> None:
-        now, detail = self._clock(), f"a write on {member} took {short_duration(seconds)}"
-        self._slow_writes.record(Finding(MissCause.DISK, detail), now - seconds - within, now)
+    def measured(self, link: LinkReport) -> None:
+        _remember(self.links[link.chain_id], (self._me, link.address), link)
+        self._unsent_links.append(link)
+
+    def timed(self, member: str, timings: Timings) -> None:
+        """Handle a peer's measurements."""
+        for span in timings.spans:
+            if span.chain_id in self._requests or span.chain_id == _ALL_CHAINS:
+                end = self._clock() - span.age
+                self._spans[span.chain_id].record(
+                    Span(span.stage, end - span.seconds, end, span.detail, is_local=False)
+                )
+        for link in timings.links:
+            if link.chain_id in self._requests:
+                _remember(self.links[link.chain_id], (member, link.address), link)
 
     def delayed(self, member: str, delays: Delays) -> None:
         """Handle a peer's report of its delays, which precedes the report of its requests."""
-        now = self._clock()
         self._peer_ages[member] = delays.ages
-        for stall in delays.stalls:
-            if stall.chain_id in self._requests:
-                finding, end = Finding(stall.cause, stall.detail), now - stall.age
-                self._stalls[stall.chain_id].record(finding, end - stall.seconds, end, is_local=False)
-        if delays.slow_write:
-            self._wrote_slowly(member, delays.slow_write, within=_REPORT_SECONDS)
+        write = SpanReport(_ALL_CHAINS, Stage.DISK, f"a write on {member} was slow", delays.slow_write, 0.0)
+        self.timed(member, Timings((*delays.stalls, write) if write.seconds else delays.stalls))
         if delays.has_disk_failed:
             self.failed_disks.add(member)
 
@@ -128,11 +153,11 @@ class RecentRequests:
         before, self._reported_at = self._reported_at, self._clock()
         if self._reported_at - before > _SILENT_SECONDS:
             self._complete_since = self._reported_at
-            for chain_id, votes in self.votes.items():
+            for chain_id, blocks in self.blocks.items():
                 # If a node was waiting on us during the silence, it was not getting votes elsewhere, so those heights
                 # were really missed.
                 if self._unanswered.get(chain_id, (self._reported_at,))[0] > (before + self._reported_at) / 2:
-                    votes.skip_unseen()
+                    blocks.skip_unseen()
         # Earlier releases report no ages.
         for event, age in zip(events, chain(self._peer_ages.pop(member, ()), repeat(0.0)), strict=False):
             self._record(member, event, self._reported_at - age)
@@ -140,25 +165,24 @@ class RecentRequests:
     def lost(self, member: str) -> None:
         """Handle a peer's disconnection. Any signatures that it issued since its last report are unknown."""
         self.failed_disks.discard(member)
-        for chain_id, votes in self.votes.items():
+        for chain_id, blocks in self.blocks.items():
+            self.links[chain_id] = {key: link for key, link in self.links[chain_id].items() if key[0] != member}
             if any(request.at == member for request in self._requests[chain_id]):
-                votes.skip_unseen()
+                blocks.skip_unseen()
 
-    def take_unsent(self) -> tuple[tuple[SignEvent, ...], Delays | None]:
-        """Return the next report for the peers: up to `MAX_REPORTED` local requests, and the delays, if any."""
+    def take_unsent(self) -> tuple[tuple[SignEvent, ...], Delays, Timings]:
+        """Return the next report for the peers, with up to `MAX_REPORTED` local requests."""
         now = self._clock()
         requests = [self._unsent.popleft() for _ in range(min(len(self._unsent), MAX_REPORTED))]
-        delays = Delays(
-            tuple(_age(now, when) for _, when in requests),
-            tuple(
-                StallReport(chain_id, *finding, seconds, _age(now, when))
-                for chain_id, (finding, seconds, when) in self._unsent_stalls.items()
-            ),
-            self._unsent_write,
-            self._me in self.failed_disks,
+        delays = Delays(tuple(_age(now, when) for _, when in requests), has_disk_failed=self._me in self.failed_disks)
+        spans = (
+            SpanReport(chain_id, span.stage, span.detail, span.end - span.start, _age(now, span.end))
+            for chain_id, span in self._unsent_spans
         )
-        self._unsent_stalls, self._unsent_write = {}, 0.0
-        return tuple(event for event, _ in requests), None if delays == Delays() else delays
+        timings = Timings(tuple(spans), tuple(self._unsent_links))
+        self._unsent_spans.clear()
+        self._unsent_links.clear()
+        return tuple(event for event, _ in requests), delays, timings
 
     @property
     def has_unsent(self) -> bool:
@@ -167,30 +191,18 @@ class RecentRequests:
     def evidence(self, chain_id: ChainId) -> Evidence:
         requests = self.requests(chain_id)
         since = max(self._complete_since, requests[0].when) if len(requests) == _MAX_REQUESTS else self._complete_since
-        return Evidence(requests, self._stalls[chain_id], self._slow_writes, since, self._clock())
+        return Evidence(requests, (*self._spans[chain_id], *self._spans[_ALL_CHAINS]), since, self._clock())
 
-    def stall(self, chain_id: ChainId) -> Finding | None:
-        """Return the cause of the stall that is going on, if any."""
-        return self._stalls[chain_id].current(self._clock(), self._slow_writes)
+    def stall(self, chain_id: ChainId) -> Stall | None:
+        """Return the root cause of the stall that is going on, if any."""
+        now, stalls = self._clock(), self._spans[chain_id].stalls
+        if not any(stall.end >= now - _ONGOING_SECONDS for stall in stalls):
+            return None
+        seconds, details = self.evidence(chain_id).timeline(now - _ONGOING_SECONDS - STALL_SECONDS, now)
+        return next((Stall(one, details.get(one, "")) for one in Stage if seconds.get(one, 0) >= STALL_SECONDS), None)
 
     def requests(self, chain_id: ChainId) -> tuple[CompletedRequest, ...]:
         return tuple(self._requests.get(chain_id, ()))
-
-    def refused(self, chain_id: ChainId) -> SignEvent | None:
-        """Return the last refused request if nothing was signed recently or every node is persistently refused."""
-        recent = [request for request in self.requests(chain_id) if self._clock() - request.when <= _RECENT_SECONDS]
-        if not recent or recent[-1].event.result != "refused":
-            return None
-        since: dict[str, float | None] = {}
-        """When each node's run of refusals began, or None if its last vote was signed."""
-        for request in recent:
-            if request.event.is_signed:
-                since[request.event.who] = None
-            elif request.event.result == "refused" and since.get(request.event.who) is None:
-                since[request.event.who] = request.when
-        is_signed = any(request.event.is_signed for request in recent)
-        are_refused = all(begun is not None and recent[-1].when - begun >= _REFUSED_SECONDS for begun in since.values())
-        return recent[-1].event if are_refused or not is_signed else None
 
     def quiet(self, chain_id: ChainId) -> float:
         """Return the seconds since a node last sent a request."""
@@ -217,17 +229,17 @@ class RecentRequests:
         """Record a request that ended at the Unix time `now`."""
         if event.chain_id not in self._requests:
             return
-        if event.seconds >= STALL_SECONDS:
-            self._stalls[event.chain_id].record(_UNEXPLAINED, now - event.seconds, now)
+        _remember(self.heights[event.chain_id], event.who, event.height)
         since = min(now - event.seconds, self._unanswered.get(event.chain_id, (now, now))[0])
         if event.result == "gone":
             self._unanswered[event.chain_id] = since, now
-            self.votes[event.chain_id].requested(event.height)
+            self.blocks[event.chain_id].requested(event.height)
         elif event.reason == "sealed":
-            self.votes[event.chain_id].requested(event.height)
+            self.blocks[event.chain_id].requested(event.height)
         elif event.is_signed:
             self._unanswered.pop(event.chain_id, None)
-            self.votes[event.chain_id].signed(event, now - since)
-        request = CompletedRequest(now, member, event, now - since)
+            self.blocks[event.chain_id].signed(event, now - since, now)
+        link = self.links[event.chain_id].get((member, event.who))
+        request = CompletedRequest(now, member, event, now - since, link.round_trip if link else 0.0)
         self._requests[event.chain_id].append(request)
         self._noticed(request)

@@ -15,12 +15,10 @@ from cmkms.monitoring.events import ConnectionEvent, RawBytesEvent
 from cmkms.monitoring.logs import Log
 from cmkms.monitoring.metrics import Metrics
 from cmkms.monitoring.rate_limit import RepeatFilter
+from cmkms.monitoring.timeline import LATE_SECONDS
 
 _ALARMS: Final = frozenset({"conflict", "ceiling"})
 """Refusals logged as errors: a prevented double-sign, and a height so high that it would exhaust the key."""
-
-LATE_SECONDS: Final = 1.0
-"""Latency above which a signature may miss its round, since CometBFT waits 1 s for votes by default."""
 
 _HASH_PREFIX_BYTES: Final = 4
 """Bytes of a block hash to log. This gives 8 hex digits, as in block explorers."""

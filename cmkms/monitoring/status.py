@@ -12,7 +12,7 @@ from typing import Final, Literal
 from msgspec import Struct, field, json, to_builtins
 from msgspec.structs import replace
 
-from cmkms.common.reports import KeyState
+from cmkms.common.reports import KeyState, Stage
 from cmkms.config.ids import chain_named
 from cmkms.core.errors import OperatorError
 from cmkms.core.guard.roster_id import majority
@@ -20,7 +20,7 @@ from cmkms.core.votes.names import ChainId
 from cmkms.monitoring.health import ChainHealth
 from cmkms.monitoring.missed_blocks import MissRun
 from cmkms.monitoring.on_chain import OnChain
-from cmkms.monitoring.times import to_second
+from cmkms.monitoring.times import short_duration, to_second
 from cmkms.problems import Problem, Remedy, text_of
 from cmkms.problems.keys import RelayListsFormerMembers
 
@@ -204,6 +204,39 @@ class RpcStatus(Struct, frozen=True):
     is_up: bool
 
 
+class Inclusion(Struct, frozen=True):
+    """What is known about the votes reaching the chain.
+
+    Attributes:
+        height: The latest final commit in which this replica has found the validator's precommit, or 0.
+        code: The problem code, if `text` describes a problem.
+        is_overdue: Whether no new height has been signed for several blocks, although a vote may be due.
+    """
+
+    state: Literal["included", "not-due", "unconfirmed", "unchecked"]
+    text: str
+    height: int = 0
+    code: str = ""
+    is_overdue: bool = False
+
+
+class ValidatorNode(Struct, frozen=True):
+    """One node, as seen by all replicas. `complaint` is set if it last asked for another chain."""
+
+    address: str
+    served_by: tuple[str, ...] = ()
+    round_trip_seconds: float | None = None
+    last_height: int | None = None
+    is_relay: bool = False
+    complaint: str = ""
+
+    @property
+    def activity(self) -> str:
+        last = "no vote requested yet" if self.last_height is None else f"last requested height {self.last_height}"
+        seconds = self.round_trip_seconds
+        return last if seconds is None else f"{last}, round trip {short_duration(seconds)}"
+
+
 class ChainStatus(ChainHealth, frozen=True):
     """One chain's status: its health, key, guard, connections, last signature and refused requests.
 
@@ -242,10 +275,28 @@ class ChainStatus(ChainHealth, frozen=True):
     rpc: tuple[RpcStatus, ...] = ()
     misses: tuple[MissRun, ...] = ()
     """The most recent runs of missed blocks, oldest first."""
+    inclusion: Inclusion | None = None
+    """None if the chain could not be opened, or if an earlier release reports it."""
+    nodes: tuple[ValidatorNode, ...] = ()
+    timeline: Mapping[Stage, float] = {}
+    """The seconds that a typical recent vote spent in each stage, longest first."""
+    warnings: Mapping[str, str] = {}
+    """The problems that do not keep the votes out of the blocks, by code."""
+
+    @property
+    def is_unconfirmed(self) -> bool:
+        return self.inclusion is not None and self.inclusion.state == "unconfirmed"
 
     @property
     def foreign_nodes(self) -> tuple[str, ...]:
-        return tuple(f"{link.address}: {link.detail}" for link in self.connections if link.state == "refused")
+        found = {node.address: node.complaint for node in self.nodes if node.complaint}
+        found |= {link.address: link.detail for link in self.connections if link.state == "refused"}
+        return tuple(f"{address}: {complaint}" for address, complaint in found.items())
+
+    @property
+    def node_lines(self) -> tuple[str, ...]:
+        """Why the nodes are not connected."""
+        return self.foreign_nodes or tuple(f"{link.address}: {link.detail}" for link in self.connections if link.detail)
 
     @property
     def rpc_lines(self) -> tuple[str, ...]:
@@ -322,6 +373,7 @@ class PeerStatus(Struct, frozen=True):
     page: str = ""
     reported_by: str = ""
     turns_away: bool = False
+    round_trip_seconds: float | None = None
 
     @property
     def absence(self) -> str:

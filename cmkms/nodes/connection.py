@@ -24,6 +24,7 @@ from cmkms.monitoring.events import ConnectionEvent
 from cmkms.monitoring.unhandled import run_callback
 from cmkms.nodes.connection_errors import ConnectionProblem, ConnectionProblemKind, from_lost_connection
 from cmkms.nodes.reply import ERROR_CODE
+from cmkms.nodes.round_trip import RequestTiming, kernel_round_trip
 from cmkms.privval.errors import HandshakeError, RequestKind, WrongNodeError
 from cmkms.privval.messages import PingRequest, Request, encode_error_response, encode_ping_response
 from cmkms.privval.noise import NoiseConnection, peer_id
@@ -108,6 +109,7 @@ class NodeConnection(asyncio.Protocol):
         self._pending: object = None
         """The request that is awaiting a response, or None."""
         self._received_at = 0.0
+        self._timing = RequestTiming()
         self._timer: asyncio.TimerHandle | None = None
         self._last_data_at = 0.0
         self._trouble: ConnectionProblem | None = None
@@ -171,6 +173,12 @@ class NodeConnection(asyncio.Protocol):
 
     # ---------------------------------------------------------------------------------------------- called by the owner
 
+    @property
+    def round_trip(self) -> float:
+        """The estimated round-trip time to the node, in seconds."""
+        connection = self._transport.get_extra_info("socket") if self._transport and not self.ended.done() else None
+        return max(kernel_round_trip(connection) if connection else 0.0, self._timing.round_trip(time.time()))
+
     def hang_up(self) -> None:
         """Reset the connection. The node then tries its next signer after 0.1 s, compared with 0.2 s after a FIN."""
         self._end(ConnectionProblem(ConnectionProblemKind.CLOSED, "closed by cmkms"))
@@ -202,6 +210,7 @@ class NodeConnection(asyncio.Protocol):
         match event:
             case SendBytes(data=data):
                 self._write(data)
+                self._timing.responded(time.time())
             case HandshakeDone(remote_id=remote_id):
                 self._check_remote_id(remote_id)
             case PingRequest(chain_state=state) if state and state != self._last_chain_state:
@@ -231,16 +240,20 @@ class NodeConnection(asyncio.Protocol):
         match request:
             case PingRequest(relay=relay, quorum=quorum):
                 self.relay, self.relay_quorum = relay, quorum
-                self._send_message(encode_ping_response())
+                if relay and self.requests == 1:
+                    self._timing.greeted(time.time())
+                self._write(self._session.reply(encode_ping_response()))
             case RequestUndecodable(kind=kind, reason=reason):
                 self._send_message(encode_error_response(kind, ERROR_CODE, reason))
                 is_supported = isinstance(kind, RequestKind)
                 self._report_refusal(RejectedBecause.UNDECODABLE.value if is_supported else "unsupported", reason)
             case _:
+                self._timing.received(request, time.time())
                 self._serve(request)
 
     def _send_message(self, message: bytes) -> None:
         self._write(self._session.reply(message))
+        self._timing.responded(time.time())
 
     def _write(self, data: bytes) -> None:
         if self._transport is not None and not self._transport.is_closing():

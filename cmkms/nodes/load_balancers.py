@@ -70,7 +70,7 @@ class Backends:
 
     @property
     def versions(self) -> set[str]:
-        return {backend.version for backend in self._by_id.values()}
+        return {backend.version for backend in tuple(self._by_id.values())}  # Another thread may be sampling.
 
     @property
     def has_sentry(self) -> bool:

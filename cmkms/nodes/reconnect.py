@@ -14,7 +14,7 @@ from collections.abc import Awaitable, Mapping
 from functools import partial
 from typing import Final
 
-from cmkms.common.reports import NodeSeen, NodeState
+from cmkms.common.reports import LinkReport, NodeSeen, NodeState
 from cmkms.common.tcp import Host, connect, connect_unix
 from cmkms.config.model import Scheme, ValidatorAddress
 from cmkms.monitoring.events import ConnectionEvent
@@ -67,8 +67,8 @@ class NodeLink:
         self._trouble: ConnectionProblem | None = None
         self._dial_error: tuple[type[OSError], int | None] | None = None
         """The class and errno of the failed dial that `_trouble` describes, if any."""
-        self._complaint = ""
-        """The complaint from the last connection that carried requests.
+        self._former: NodeConnection | None = None
+        """The last connection that carried requests, or that outlasted a complaint as a standby.
 
         A node that cannot get its key exits, and the resulting "nothing is listening" error would hide the cause.
         """
@@ -116,10 +116,17 @@ class NodeLink:
             state, since = "away", self._rejected_since
         return NodeSeen(self._caller.chain_id, self._name, state, int(max(0.0, time.time() - since)))
 
+    def measure(self) -> LinkReport | None:
+        """Describe the latest connection that carried requests, if any has."""
+        used = self._connection if self._connection and self._connection.requests else self._former
+        if used is None:
+            return None
+        return LinkReport(self._caller.chain_id, self._name, used.round_trip, bool(used.relay), used.complaint)
+
     def status(self) -> ConnectionStatus:
         connection = self._connection
         if connection is None:
-            detail = self._complaint or (self._trouble.detail if self._trouble else "")
+            detail = (self._former.complaint if self._former else "") or (self._trouble.detail if self._trouble else "")
             since = rfc3339(self._dialling_since)
             return ConnectionStatus(self._name, "dialling", since, detail, requests=self._requests)
         requests = self._requests + connection.requests
@@ -154,8 +161,8 @@ class NodeLink:
         trouble = await connection.ended
         self._connection = None
         self._requests += connection.requests
-        if connection.requests:
-            self._complaint = connection.complaint
+        if connection.requests or (_is_usable(connection) and self._former and self._former.complaint):
+            self._former = connection
         self._dialling_since = time.time()
         self._rejected_since = None if _is_usable(connection) else self._rejected_since or self._dialling_since
         return trouble

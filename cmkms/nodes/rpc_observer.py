@@ -42,6 +42,9 @@ _KNOWN_VOTES: Final = re.compile(rb"\[(?:\s*+" + _VOTE + rb"\s*+,?)*+\s*\]")
 CometBFT prints `Vote{3:` and the first 12 digits of the address, and Sei prints `index=` and the full address (see
 `String` in `types/vote.go`).
 """
+_ANY_VOTE: Final = re.compile(rb'"Vote\{')
+_PREVOTE_STEP: Final = Raw(b"4")
+"""`RoundStepPrevote` in CometBFT's `consensus/types/round_state.go`."""
 _ADDRESS: Final = re.compile(rb'"([0-9A-F]{40})"')
 _SHORT_ADDRESS: Final = 12
 _HANGING: Final = {"0.34.28", "0.37.1"}
@@ -63,6 +66,29 @@ class _RelayReport(Struct, frozen=True):
 _REPORT: Final = Decoder(_RelayReport)
 _EARLIER_FIELDS: Final = {"is_own": True, "round": -1, "voted": NEVER, "sight": 1, "waits": True}
 """Fields that earlier releases expect. They say that the node shows no votes, and that the chain may need the key."""
+
+
+class Standstill(Struct, frozen=True):
+    """What a node shows about a chain that has no block after `tip`. This is only for monitoring.
+
+    Attributes:
+        problem: Why it shows nothing.
+        peers: The number of its peers that are at its height.
+        peers_height: The height that its peers have reached if they are ahead, or else 0.
+        voted: This key's last vote at the current height.
+        awaits_vote: Whether the current round lacks a vote that this key should have cast by now.
+        needs_key: Whether the chain cannot advance without this key.
+        is_own: Whether the node is the validator's own.
+    """
+
+    tip: int
+    problem: Problem | None = None
+    peers: int = 0
+    peers_height: int = 0
+    voted: HRS = NEVER
+    awaits_vote: bool = False
+    needs_key: bool = False
+    is_own: bool = False
 
 
 class RpcObserver:
@@ -128,6 +154,35 @@ class RpcObserver:
         blocks = [shown for shown in self.show(height) if isinstance(shown, ChainObservation)]
         return blocks[-1] if blocks else None, self.problem
 
+    def explain_standstill(self, tip: int) -> Standstill:
+        """Ask why the node has no block after `tip`. This changes no state, so any thread may call it."""
+        try:
+            status = self._node.status()
+            self._check_versions({status.node_info.version, *self.backends.versions})
+            dump, needs_key = self._node.consensus_state(), self._read_needs_key()
+        except RpcError as error:
+            return Standstill(tip, Verbatim(str(error)))
+        state = dump.round_state
+        if not _is_understood(state):
+            return Standstill(tip, Verbatim(str(self._node.malformed("/dump_consensus_state"))))
+        heights = sorted(peer.peer_state.round_state.height for peer in dump.peers or ())
+        level = heights.count(state.height)
+        # A single peer can claim any height, so it takes two to outweigh several others.
+        ahead = min(heights[-2 if level > 1 else -1 :], default=0)
+        voted = max(self._own_votes(state), default=NEVER)
+        due = [hrs for hrs in _votes_matching(_ANY_VOTE, state) if hrs.round == state.round]
+        if needs_key and state.step == _PREVOTE_STEP:
+            due.append(HRS(state.height, max(state.round, 0), Step.PREVOTE))
+        return Standstill(
+            tip,
+            peers=level,
+            peers_height=ahead if ahead > state.height else 0,
+            voted=voted,
+            awaits_vote=state.height > tip and voted < max(due, default=NEVER),
+            needs_key=needs_key,
+            is_own=status.validator_info is not None and status.validator_info.address in self._addresses,
+        )
+
     def survey(self) -> Iterator[None]:
         """Sample the endpoint to discover its backends, yielding before each request so the caller can pace them."""
         with suppress(RpcError):
@@ -163,15 +218,20 @@ class RpcObserver:
         if (block := (observed.newest, observed.newest_at)) != self._weighed_at:
             self._needs_key = self._weighed_at = None
             with suppress(RpcError):
-                powers = self._node.all_powers()
-                ours = max(powers.get(address, 0) for address in tuple(self._addresses))
-                self._needs_key, self._weighed_at = 3 * ours >= sum(powers.values()) > 0, block
+                self._needs_key, self._weighed_at = self._read_needs_key(), block
         return replace(observed, needs_key=self._needs_key)
+
+    def _read_needs_key(self) -> bool:
+        powers = self._node.all_powers()
+        return 3 * max(powers.get(address, 0) for address in tuple(self._addresses)) >= sum(powers.values()) > 0
+
+    def _check_versions(self, versions: set[str]) -> None:
+        if hanging := versions & _HANGING:
+            raise RpcError(f"{self._node.name}: CometBFT {min(hanging)} hangs when asked for its votes; upgrade it")
 
     def _show_votes(self, height: int) -> Iterator[VoteObservation]:
         """Request the votes once per backend, since each request may reach a different one. Raise if all fail."""
-        if hanging := self.backends.versions & _HANGING:
-            raise RpcError(f"{self._node.name}: CometBFT {min(hanging)} hangs when asked for its votes; upgrade it")
+        self._check_versions(self.backends.versions)
         # Keep only the messages, because an exception's traceback would keep the response alive.
         backends, problems = self.backends.ids[:SAMPLES], list[str]()
         for _ in backends:
@@ -208,13 +268,16 @@ class RpcObserver:
     def _own_votes(self, state: RoundState) -> Iterator[HRS]:
         """Yield the HRS of each vote or proposal by this key at the node's height."""
         short, rest = self._address[:_SHORT_ADDRESS], self._address[_SHORT_ADDRESS:]
-        own_vote = re.compile(f":{short}(?:{rest})? ".encode())
-        for votes in state.votes:
-            for step, texts in ((Step.PREVOTE, votes.prevotes), (Step.PRECOMMIT, votes.precommits)):
-                if own_vote.search(memoryview(texts)):
-                    yield HRS(state.height, max(votes.round, 0), step)
+        yield from _votes_matching(re.compile(f":{short}(?:{rest})? ".encode()), state)
         if state.proposal is not None and _proposer(state) == self._address:
             yield HRS(state.height, max(state.proposal.round, 0), Step.PROPOSE)
+
+
+def _votes_matching(pattern: re.Pattern[bytes], state: RoundState) -> Iterator[HRS]:
+    for votes in state.votes:
+        for step, texts in ((Step.PREVOTE, votes.prevotes), (Step.PRECOMMIT, votes.precommits)):
+            if pattern.search(memoryview(texts)):
+                yield HRS(state.height, max(votes.round, 0), step)
 
 
 def _proposer(state: RoundState) -> str | None:

@@ -438,8 +438,8 @@ class GuardAwaitsProof(Problem, frozen=True):
 class SentriesSilent(Problem, frozen=True):
     code = "sentry-silent"
     message = (
-        "the vote is on hold until {nodes} can show whether this key has signed height {height}. Repair or replace "
-        "that sentry. Only if no host was restored and no other signer had the key, run "
+        "the vote is on hold until {nodes} can show whether this key has signed height {height}. "
+        "Only if no host was restored and no other signer had the key, run "
         "`cmkms chain allow-height {quoted_chain} {height}`"
     )
 

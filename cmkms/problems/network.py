@@ -61,6 +61,14 @@ class NodeStuck(Problem, frozen=True):
     height: int
 
 
+class NodeContradicted(Problem, frozen=True):
+    code = "rpc-fails"
+    message = "{endpoint} shows blocks that {other} contradicts; check which chain each of them is following"
+
+    endpoint: str
+    other: str
+
+
 class ClockAheadOfChain(Problem, frozen=True):
     code = "clock-ahead"
     message = (

@@ -296,27 +296,29 @@ class NodeBehind(Problem, frozen=True):
 class ChainReset(Problem, frozen=True):
     code = "chain-reset"
     message = (
-        "the node is requesting height 1, but the key has signed up to {signed}, so the chain has restarted. Only if "
-        "this is a testnet that was reset, run {run} on every replica"
+        "the node is requesting height {asked}, but the key has signed up to {signed}, so the chain seems to have "
+        "restarted. Only if this is a testnet that was reset, run {run} on every replica"
     )
     command = "cmkms cluster reset-watermark --to 0 {chain}"
     run_on = EVERY_REPLICA
     first = "make sure that this is a testnet that was reset"
 
     chain: str
+    asked: int
     signed: int
 
 
 class StandaloneChainReset(Problem, frozen=True):
     code = "chain-reset"
     message = (
-        "the node is requesting height 1, but the key has signed up to {signed}, so the chain has restarted. Only if "
-        "this is a testnet that was reset, stop this replica and run {run}"
+        "the node is requesting height {asked}, but the key has signed up to {signed}, so the chain seems to have "
+        "restarted. Only if this is a testnet that was reset, stop this replica and run {run}"
     )
     command = "cmkms guard replace --lower --above 0 {chain}"
     first = "make sure that this is a testnet that was reset and stop this replica"
 
     chain: str
+    asked: int
     signed: int
 
 

@@ -12,9 +12,10 @@ from functools import partial
 from typing import Final, NamedTuple
 
 from cmkms import __version__
-from cmkms.cluster.peers.messages import DelayReport, HelloMember, Message, Report, Shares
+from cmkms.cluster.peers.messages import DelayReport, HelloMember, Message, Report, Shares, TimingReport
 from cmkms.cluster.peers.network import PeerNetwork
 from cmkms.cluster.timing import Timing
+from cmkms.common.reports import Delays, Timings
 from cmkms.config.model import NodeConfig
 from cmkms.core.membership.signed_statements import signs
 from cmkms.core.votes.names import KeyId
@@ -138,9 +139,13 @@ def _has_shares(replica: Replica) -> bool:
 def _report_requests(replica: Replica, network: PeerNetwork, ports: Ports) -> None:
     """Send the peers every request since the last call. They would count an omitted precommit as a missed block."""
     network.write_contacts()
-    events, delays = ports.recent.take_unsent()
-    report = Report(ports.recent.sync_seconds[replica.others.me], events)
-    for message in (report,) if delays is None else (DelayReport(delays), report):
+    events, delays, timings = ports.recent.take_unsent()
+    messages = (
+        TimingReport(timings) if timings != Timings() else None,
+        DelayReport(delays) if delays != Delays() else None,
+        Report(ports.recent.sync_seconds[replica.others.me], events),
+    )
+    for message in filter(None, messages):
         for member in replica.others.names:
             network.send(member, message)
     if ports.recent.has_unsent:

@@ -28,6 +28,8 @@ from cmkms.keys.types import WholeKey
 from cmkms.monitoring.logs import Log
 from cmkms.monitoring.on_chain import Block, OnChain
 from cmkms.monitoring.recent_requests import RecentRequests
+from cmkms.nodes.rpc.schedule import Poll
+from cmkms.nodes.rpc_observer import Standstill
 from cmkms.problems import Problem
 from cmkms.replica.home.key_loading import LoadedKey
 
@@ -118,11 +120,13 @@ class RpcListener(Struct, frozen=True):
         report: Receives the result of a poll, with the sign-bytes and signatures of the key's recent precommits.
         observe: Receives a node's blocks or votes, with the monotonic time at which they were requested.
         is_active: Whether the key has been activated.
+        included: Receives the sign-bytes of the key's precommits in the final commits just read, by height.
     """
 
     report: Callable[[str, OnChain, Iterable[tuple[bytes, bytes]]], None]
     observe: Callable[[str, Observation, float], None]
     is_active: Callable[[], bool]
+    included: Callable[[str, Mapping[int, bytes]], None]
 
 
 class RpcNodes(Protocol):
@@ -137,6 +141,12 @@ class RpcNodes(Protocol):
     def ask(self, height: int, /) -> None:
         """Query the endpoints for the votes at `height`, or for their latest blocks if `height` is 0."""
 
+    def poll(self, poll: Poll, voted: int, /) -> None:
+        """Poll the endpoints for monitoring, which may read less than `ask`. `voted` is our last vote's height."""
+
+    def skip(self, height: int, /) -> None:
+        """Let monitoring skip the commit at `height`, because a peer has read it."""
+
     def watch(self) -> None:
         """Query the endpoints for their tips, so that a new block is noticed before a vote needs it."""
 
@@ -148,8 +158,12 @@ class RpcNodes(Protocol):
         """The result of each endpoint's last poll."""
 
     @property
-    def blocks(self) -> Mapping[int, Block]:
-        """The recent blocks according to the most advanced endpoint."""
+    def blocks(self) -> Mapping[str, Mapping[int, Block]]:
+        """The recent final commits according to each endpoint."""
+
+    @property
+    def standstills(self) -> Sequence[Standstill]:
+        """What the endpoints that have no new block show about the reason."""
 
     def close(self) -> None:
         """Stop polling."""

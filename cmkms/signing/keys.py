@@ -8,6 +8,7 @@ from __future__ import annotations
 
 from typing import ClassVar, Final
 
+from cmkms.common.reports import Stage
 from cmkms.core.guard.roster_id import key_hash
 from cmkms.core.key import Granted, GuardedKey, OnSignature
 from cmkms.core.votes.hrs import HRS
@@ -32,6 +33,8 @@ class SigningKey:
 
     is_whole: ClassVar[bool] = False
     """Whether this replica can sign without other replicas' key shares."""
+    stage: ClassVar[Stage] = Stage.GUARDS
+    """What a granted vote is waiting for. Signature shares come with the guards' responses."""
 
     def sign(self, granted: Granted, on_signature: OnSignature) -> None:
         """Sign a vote or proposal that a majority of guards has accepted."""
@@ -58,6 +61,7 @@ class UnsharedKey(SigningKey):
     """A whole key that this replica holds."""
 
     is_whole = True
+    stage = Stage.KEY_STORE
 
     def __init__(self, key: ConsensusKey) -> None:
         self._key: Final = GuardedKey(key_hash(key.type_name, key.pub_key), signs_of(key))

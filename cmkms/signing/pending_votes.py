@@ -8,6 +8,7 @@ from dataclasses import dataclass, field
 
 from msgspec import Struct
 
+from cmkms.common.reports import Stage
 from cmkms.core.errors import BrokenInvariantError
 from cmkms.core.guard.decide import Blocked, Conflict, Decision, Held, Refused, RefusedBecause, Regression
 from cmkms.core.guard.rpc import Accept, Answered, Peeked, digest_of
@@ -63,6 +64,9 @@ class PendingRequest:
     route: ViaPeer | None = None
     rpcs: list[int] = field(default_factory=list)
     ticks: int = 0
+    stage: Stage | None = None
+    """What it has been waiting for since the monotonic time `stage_since`. Only monitoring uses this."""
+    stage_since: float = 0.0
 
     def __post_init__(self) -> None:
         self.hrs, self.sign_bytes = hrs_and_sign_bytes(self.request)

@@ -133,7 +133,7 @@ tests:
       - {series: 'cmkms_can_sign{job="cmkms", chain_id="c-1", instance="a"}', values: 0x19 1x40}
       - {series: 'cmkms_another_signer{job="cmkms", chain_id="c-1", instance="a"}', values: 1x19 0x40}
       - {series: 'cmkms_privval_connected{job="cmkms", chain_id="c-1", instance="a"}', values: 0x19 1x40}
-      - {series: 'cmkms_in_validator_set{job="cmkms", chain_id="c-1", instance="a"}', values: 0x19 1x40}
+      - {series: 'cmkms_in_validator_set{job="cmkms", chain_id="c-4", instance="a"}', values: 0x19 1x40}
       - {series: 'cmkms_last_signed_height{job="cmkms", chain_id="c-1", instance="a"}', values: 100x19 109+9x40}
       # The validator is jailed on c-3, and tombstoned on c-4.
       - {series: 'cmkms_in_validator_set{job="cmkms", chain_id="c-3", instance="a"}', values: 0x19 1x40}
@@ -174,7 +174,7 @@ tests:
           - {labels: '{alertname="CmkmsAnotherSigner", severity="critical"}', value: 1}
           - {labels: '{alertname="CmkmsSignsNothing", severity="critical"}', value: 1}
           - {labels: '{alertname="CmkmsNoNode", severity="critical"}', value: 1}
-          - {labels: '{alertname="CmkmsNoValidator", severity="critical"}', value: 2}
+          - {labels: '{alertname="CmkmsNoValidator", severity="warning"}', value: 2}
           - {labels: '{alertname="CmkmsJailed", severity="critical"}', value: 1}
           - {labels: '{alertname="CmkmsTombstoned", severity="critical"}', value: 1}
           - {labels: '{alertname="CmkmsJailIsNear", severity="critical"}', value: 1}
@@ -267,6 +267,7 @@ tests:
       - {series: 'cmkms_can_sign{job="cmkms", chain_id="c-1", instance="a"}', values: 1x10}
       - {series: 'cmkms_missing_blocks{job="cmkms", chain_id="c-1", cause="node-late", instance="a"}', values: _x2 4 stale}
       - {series: 'cmkms_missing_blocks{job="cmkms", chain_id="c-1", cause="node-silent", instance="a"}', values: _x3 14 24 stale}
+      - {series: 'cmkms_missing_blocks_seconds{job="cmkms", chain_id="c-1", instance="a"}', values: _x2 25 85 145 stale}
     alert_rule_test:
       - {alertname: CmkmsMissingBlocks, eval_time: 2m, exp_alerts: []}
       - alertname: CmkmsMissingBlocks
@@ -295,3 +296,28 @@ tests:
         exp_samples:
           - {labels: '{alertname="CmkmsSentryDown"}', value: 1}
           - {labels: '{alertname="CmkmsDiskFull"}', value: 1}
+
+  - name: signing stops on three chains, but only the one that may need our vote pages, and at once
+    interval: 1m
+    input_series:
+      - {series: 'cmkms_can_sign{job="cmkms", chain_id="isolated", instance="a"}', values: 1x10}
+      - {series: 'cmkms_signing_overdue{job="cmkms", chain_id="isolated", instance="a"}', values: 0 1x9}
+      - {series: 'cmkms_last_signed_height{job="cmkms", chain_id="halted", instance="a"}', values: 100x10}
+      - {series: 'cmkms_signing_overdue{job="cmkms", chain_id="halted", instance="a"}', values: 0x10}
+      - {series: 'cmkms_inclusion{job="cmkms", chain_id="halted", state="not-due", instance="a"}', values: 1x10}
+      - {series: 'cmkms_last_signed_height{job="cmkms", chain_id="inactive", instance="a"}', values: 100x10}
+      - {series: 'cmkms_inclusion{job="cmkms", chain_id="inactive", state="not-due", instance="a"}', values: 1x10}
+      - {series: 'cmkms_in_validator_set{job="cmkms", chain_id="inactive", instance="a"}', values: 0x10}
+      - {series: 'cmkms_warning{job="cmkms", chain_id="two-nodes", code="spare-node", instance="a"}', values: 1x10}
+      - {series: 'cmkms_warning{job="cmkms", chain_id="fast", code="misses-shared", instance="a"}', values: 1x10}
+    promql_expr_test:
+      - expr: count by (alertname, chain_id) (ALERTS{alertstate="firing"})
+        eval_time: 1m
+        exp_samples: [{labels: '{alertname="CmkmsSignsNothing", chain_id="isolated"}', value: 1}]
+      - expr: count by (alertname, chain_id, severity) (ALERTS{alertstate="firing"})
+        eval_time: 10m
+        exp_samples:
+          - {labels: '{alertname="CmkmsSignsNothing", chain_id="isolated", severity="critical"}', value: 1}
+          - {labels: '{alertname="CmkmsChainHalted", chain_id="halted", severity="warning"}', value: 1}
+          - {labels: '{alertname="CmkmsNoValidator", chain_id="inactive", severity="warning"}', value: 1}
+          - {labels: '{alertname="CmkmsDegraded", chain_id="two-nodes", severity="warning"}', value: 1}

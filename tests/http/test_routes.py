@@ -60,6 +60,25 @@ async def test_status_describes_replica_and_chains(served):
         "can_sign": True,
         "on_chain": None,
         "rpc_problems": [],
+        "inclusion": {
+            "state": "included",
+            "text": "block 19 has this validator's precommit",
+            "height": 19,
+            "code": "",
+            "is_overdue": False,
+        },
+        "nodes": [
+            {
+                "address": node["address"],
+                "served_by": ["a"],
+                "round_trip_seconds": 0.012,
+                "last_height": 20,
+                "is_relay": False,
+                "complaint": "",
+            }
+        ],
+        "timeline": {"node-link": 0.012, "disk": 0.001},
+        "warnings": {},
         "served": None,
         "remedy": None,
         "next": {"height": 0, "round": 0, "step": 0},
@@ -81,7 +100,9 @@ async def test_status_describes_peers(served):
     served.status = replace(served.status, peers=peers)
     fused = {"chain_id": "testnet-1", "state": "fused", "generation": 1, "reason": "fdatasync failed"}
     fused |= {"sequence": 60, "height": 20, "round": 0, "step": 2, "may_have_lost_votes": False}
-    both = {"release": "0.2.0", "nodes": 0, "turns_away": False} | empty("since", "page", "reported_by")
+    both = {"release": "0.2.0", "nodes": 0, "turns_away": False, "round_trip_seconds": 0.003} | empty(
+        "since", "page", "reported_by"
+    )
     b = {"id": "b", "address": "10.0.0.98:9430", "connected": True, "last_seen_seconds": 0.1, "guards": [fused]}
     c = {"id": "c", "address": "10.0.0.99:9430", "connected": False, "last_seen_seconds": None, "guards": []}
     found = (await served.client.get("/status")).json()["peers"]

@@ -38,7 +38,9 @@ _SIGNING_BLOCKS = 4
 class Site:
     """Three replicas for our node, whose links to its only peer and to its sentry's RPC go through proxies."""
 
-    def __init__(self, chain, ended, *, homes_by=HomesBy.CLUSTER_INIT, has_relay=False, has_stray_node=False):
+    def __init__(
+        self, chain, ended, *, homes_by=HomesBy.CLUSTER_INIT, has_relay=False, has_stray_node=False, has_link=False
+    ):
         self.chain, self.ended = chain, ended
         ours, other = chain.ours, chain.other
         chain.create_genesis(window=WINDOW)
@@ -50,7 +52,8 @@ class Site:
         self.relay = Relay(ours.directory / "relay", ours.laddr) if has_relay else None
         self.stray_node = f"tcp://127.0.0.1:{free_port()}"
         """A second address for the replicas to dial, where normally nothing listens."""
-        nodes = [ours.laddr, self.stray_node] if has_stray_node else [ours.laddr]
+        self.link = self.proxy(ours.laddr.removeprefix("tcp://")) if has_link else None
+        nodes = [f"tcp://{self.link.address}" if has_link else ours.laddr, *[self.stray_node] * has_stray_node]
         self.cluster = ended.enter_context(CmkmsCluster(ours.directory / "kms", CHAIN_ID, nodes, homes_by=homes_by))
         self.cluster.initialise(ours.key_file)
         if self.relay:
@@ -179,6 +182,13 @@ def votes_leave_late(site):
     site.p2p.to_target = 1.25
     yield
     site.p2p.to_target = 0.0
+
+
+@contextmanager
+def link_slow(site):
+    site.link.to_target = site.link.from_target = 0.5
+    yield
+    site.link.to_target = site.link.from_target = 0.0
 
 
 @contextmanager

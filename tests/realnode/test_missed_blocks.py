@@ -7,8 +7,7 @@ from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 
-from cmkms.common.reports import MissCause
-from cmkms.monitoring.miss_causes import code_of, describe
+from cmkms.monitoring.miss_causes import MissCause, code_of, describe
 from cmkms.problems.manual import remedy_for
 from judge.signer_cluster import HomesBy
 from tests.realnode import sdk_faults as faults
@@ -29,6 +28,7 @@ _CASES = [
     (faults.node_frozen, MissCause.NODE_SILENT, ""),
     (faults.node_without_peers, MissCause.NODE_SILENT, ""),
     (faults.node_gets_blocks_late, MissCause.NODE_LATE, ""),
+    (faults.link_slow, MissCause.NODE_LINK, "link"),
     (faults.node_killed, MissCause.NO_NODE, ""),
     (faults.majority_killed, MissCause.NO_QUORUM, ""),
     (faults.rebooted_without_sentry, MissCause.VERIFICATION, ""),
@@ -55,7 +55,12 @@ def site(request, tmp_path, ended, setup):
         pytest.skip(str(reason))
     homes_by = HomesBy.SHARES if setup == "shares" else HomesBy.CLUSTER_INIT
     site = faults.Site(
-        chain, ended, homes_by=homes_by, has_relay=setup == "relay", has_stray_node=setup == "stray-node"
+        chain,
+        ended,
+        homes_by=homes_by,
+        has_relay=setup == "relay",
+        has_stray_node=setup == "stray-node",
+        has_link=setup == "link",
     )
     if setup == "kms":
         site.move_key_to(request.getfixturevalue("kms"))
@@ -120,18 +125,18 @@ def _height_when_reported(site, cause):
 
 
 def _assert_shown_everywhere(site, cause):
+    # Without a sentry, the misses show only once the node has moved past several refused heights.
+    site.wait_for("missing blocks", lambda: site.status()["missing"])
     page, printed, check = site.get("/").text, site.run("status").stdout, site.run("status", "--check")
     headline = printed.partition("\n\n")[0]
-    is_blind = site.status()["missing"] is None
-    assert headline.startswith("CANNOT SIGN" if is_blind else "MISSING BLOCKS")
-    assert is_blind or "left until jail" in headline
-    assert f"<h1>{'Cannot sign' if is_blind else 'Missing blocks'}</h1>" in page
+    assert headline.startswith("MISSING BLOCKS")
+    assert (site.sentry.address if site.status()["on_chain"]["trouble"] else "left until jail") in headline
+    assert "<h1>Missing blocks</h1>" in page
     assert check.returncode == 1
     for text in (headline, html.unescape(page), check.stderr):
-        assert all(
-            words in text for words in (("on hold", site.sentry.address) if is_blind else (describe(cause, ""),))
-        )
-    assert is_blind or cause is MissCause.NO_QUORUM or remedy_for(code_of(cause)) in headline
+        assert describe(cause, "") in text
+    entry = "no-relay" if site.relay and cause is MissCause.NO_NODE else code_of(cause)
+    assert cause is MissCause.NO_QUORUM or remedy_for(entry) in headline
 
 
 def _assert_recorded(site, cause, missed, during, figure):

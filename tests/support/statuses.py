@@ -2,13 +2,15 @@
 
 from msgspec.structs import replace
 
-from cmkms.common.reports import MissCause
+from cmkms.common.reports import Stage
 from cmkms.monitoring.health import ReplicaHealth
+from cmkms.monitoring.miss_causes import MissCause
 from cmkms.monitoring.missed_blocks import Missing, MissRun
 from cmkms.monitoring.on_chain import OnChain
 from cmkms.monitoring.status import (
     ChainStatus,
     ConnectionStatus,
+    Inclusion,
     LastSigned,
     LeaseStatus,
     NodeStatus,
@@ -18,6 +20,7 @@ from cmkms.monitoring.status import (
     PubKey,
     RosterStatus,
     RpcStatus,
+    ValidatorNode,
 )
 
 CHAIN = ChainStatus(
@@ -31,6 +34,9 @@ CHAIN = ChainStatus(
     ),
     last_signed=LastSigned(20, 0, 3, "//8=", "6E0802AB"),
     refusals={"conflict": 2},
+    inclusion=Inclusion("included", "block 19 has this validator's precommit", 19),
+    nodes=(ValidatorNode("tcp://10.0.0.20:26659", ("a",), 0.012, 20),),
+    timeline={Stage.NODE_LINK: 0.012, Stage.DISK: 0.001},
     can_sign=True,
     spare=1,
     needed=2,
@@ -59,6 +65,7 @@ def peer(name, **changed):
         "connected": True,
         "since": "",
         "last_seen_seconds": 0.1,
+        "round_trip_seconds": 0.003,
         "release": "0.2.0",
         "guards": guards,
     }

@@ -25,6 +25,7 @@ from cmkms.monitoring.headline import chain_rows, headline, table
 from cmkms.monitoring.history import read_history
 from cmkms.monitoring.on_chain import OnChain
 from cmkms.monitoring.status import ChainStatus, NodeStatus, describe_guard, name_some, status_json, summarize_problems
+from cmkms.monitoring.timeline import describe_stages
 from cmkms.monitoring.times import duration, to_second, unix
 from cmkms.problems.manual import plain, search
 
@@ -60,9 +61,9 @@ def status(
         bool,
         flag(
             "--check",
-            "Run a health check. Exits with 0 if the cluster is signing; 1 if it cannot sign, a chain has lost "
-            "its node, or a validator is missing blocks, jailed or tombstoned; and 3 (DANGER) if another signer is, "
-            "or may be, using the key.",
+            "Run a health check. Exits with 0 if the cluster is signing or no vote is due; 1 if it cannot sign, a "
+            "chain has lost its node, `rpc` shows no recent vote in a block, or a validator is missing blocks, jailed "
+            "or tombstoned; and 3 (DANGER) if another signer is, or may be, using the key.",
         ),
     ] = False,
 ) -> None:
@@ -106,7 +107,10 @@ def _check(chain: str | None, home: str | None, http_addr: str | None) -> None:
     if dangers or missed or obstacles or jailed:
         raise typer.Exit(EXIT_DANGER if dangers else EXIT_FAILED)
     print_can_sign(body)
-    if body.unserved():
+    unconfirmed = [(one.chain_id, one.inclusion.text) for one in body.chains if one.inclusion and one.is_unconfirmed]
+    for text in summarize_problems(unconfirmed):
+        typer.echo(f"VOTES UNCONFIRMED: {printable(text)}", err=True)
+    if unconfirmed or body.unserved():
         raise typer.Exit(EXIT_FAILED)
 
 
@@ -126,7 +130,10 @@ def print_can_sign(body: NodeStatus) -> None:
     """Print that the cluster can sign, and list any remaining problems on standard error."""
     typer.echo(f"can sign: {can_sign_sentence(body)}")
     notices = summarize_problems(
-        (chain.chain_id, why) for chain in body.chains for why in (chain.alarm, chain.notice) if why
+        (chain.chain_id, why)
+        for chain in body.chains
+        for why in (chain.alarm, chain.notice, *chain.warnings.values())
+        if why
     )
     for trouble in (*body.troubles, *notices, *body.unserved()):
         typer.echo(printable(f"warning: {trouble}"), err=True)
@@ -224,6 +231,8 @@ def _lines(body: NodeStatus, max_chains: int) -> Iterator[_Line]:
         yield from _chain(body.chains[0])
         yield _Line()
     yield _Line(f"This replica: {body.id}, cmkms {body.version}, up {duration(body.uptime_seconds)}")
+    if round_trips := [f"{row.id} {row.round_trip}" for row in table(body) if row.round_trip]:
+        yield _Line(", ".join(round_trips), label="round trips")
     if len(body.chains) == 1:
         yield from _own_lines(body, body.chains[0])
 
@@ -236,6 +245,8 @@ def _headline(body: NodeStatus) -> Iterator[_Line]:
         yield _Line(f"- {line}", _COLORS[shown.tone])
     for chains, run in advice(body, shown):
         yield _Line(f"What to do{' for ' * bool(chains)}{chains}: {run}")
+    if shown.evidence:
+        yield _Line(shown.evidence)
     if (since := unix(shown.since)) is not None:
         yield _Line(f"since {to_second(shown.since)} UTC, {duration(max(0.0, time.time() - since))}")
 
@@ -282,6 +293,11 @@ def _chain(chain: ChainStatus) -> Iterator[_Line]:
         yield _Line(chain.rotation, label="rotation")
     last = chain.last_signed
     yield _Line(f"{last.height}/{last.round} {last.kind}" if last else "nothing", label="last signed")
+    if chain.timeline:
+        yield _Line(describe_stages(chain.timeline), label="latency")
+    for index, node in enumerate(chain.nodes):
+        served = f"served by {', '.join(node.served_by)}" if node.served_by else "not served"
+        yield _Line(f"{node.address}: {served}, {node.activity}", label=" " if index else "nodes")
     if chain.roster is not None:
         yield _Line(chain.roster.summary, label="members")
     if chain.heights_missed:

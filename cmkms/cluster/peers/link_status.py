@@ -50,6 +50,7 @@ class PeerLinkStatus(Struct, frozen=True):
     detail: str
     release: str
     turns_away: bool = False
+    round_trip: float | None = None
 
 
 MAX_DETAIL_CHARS: Final = 500

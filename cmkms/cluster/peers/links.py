@@ -116,4 +116,5 @@ class PeerLink:
             detail=self.detail,
             release=self._release,
             turns_away=self.turns_away,
+            round_trip=None if self.session is None else self.session.round_trip,
         )

@@ -40,16 +40,19 @@ from cmkms.common.binary import (
 )
 from cmkms.common.reports import (
     MAX_REPORTED,
+    MAX_TIMINGS,
     Delays,
     KeyState,
+    LinkReport,
     Maintenance,
-    MissCause,
     NodeSeen,
     NodeState,
     SignEvent,
     SignKind,
     SignResult,
-    StallReport,
+    SpanReport,
+    Stage,
+    Timings,
 )
 from cmkms.core.guard.decide import Accepted, Blocked, Conflict, Decision, Held, Refused, RefusedBecause, Regression
 from cmkms.core.guard.initial_watermark import InitialWatermark, WatermarkKind
@@ -153,18 +156,30 @@ NODE: Final = Record(
     NodeSeen, chain_id=CHAIN_ID, address=TEXT, state=numbered(dict(enumerate(get_args(NodeState)))), seconds=U32
 )
 
-STALL: Final = Record(
-    StallReport,
-    chain_id=CHAIN_ID,
-    cause=numbered(dict(enumerate(MissCause))),
-    detail=TEXT,
-    seconds=SECONDS,
-    age=SECONDS,
+STAGE: Final = numbered(
+    {
+        2: Stage.CONNECTION,  # Earlier releases define 0, 1 and 8 too, but never send them.
+        3: Stage.QUORUM,
+        4: Stage.VERIFICATION,
+        5: Stage.KEY_STORE,
+        6: Stage.FAILED_DISK,
+        7: Stage.CUSTODY,
+        9: Stage.PROCESSING,
+        10: Stage.MEMBERSHIP,
+        11: Stage.DISK,
+        12: Stage.GUARDS,
+        13: Stage.LEADER,
+        14: Stage.CHAIN_ID,
+        15: Stage.NODE_LINK,
+    }
 )
+SPAN: Final = Record(SpanReport, chain_id=CHAIN_ID, stage=STAGE, detail=TEXT, seconds=SECONDS, age=SECONDS)
+LINK: Final = Record(LinkReport, chain_id=CHAIN_ID, address=TEXT, round_trip=SECONDS, is_relay=FLAG, complaint=TEXT)
+TIMINGS: Final = Record(Timings, spans=Many("H", MAX_TIMINGS, SPAN), links=Many("H", MAX_TIMINGS, LINK))
 DELAYS: Final = Record(
     Delays,
     ages=Many("B", MAX_REPORTED, SECONDS),
-    stalls=Many("H", MAX_GUARDS, STALL),
+    stalls=Many("H", MAX_GUARDS, SPAN),
     slow_write=SECONDS,
     has_disk_failed=FLAG,
 )
@@ -331,6 +346,14 @@ class ObservedPrecommit(OwnMessage, frozen=True):
     signature: Signature
 
 
+class IncludedPrecommit(OwnMessage, frozen=True):
+    """A precommit that the sender found in a final commit, which spares the receiver from fetching it. Optional."""
+
+    chain_id: KeyName
+    height: Number
+    sign_bytes: SignBytes
+
+
 class UnsignedHeight(OwnMessage, frozen=True):
     """Reports that nothing was signed at `height`: a node re-requested the previous vote, or an operator confirmed it.
 
@@ -358,6 +381,18 @@ class DelayReport(OwnMessage, frozen=True):
     """Precedes a `Report` with the timing that explains missed blocks. Optional, and for display."""
 
     delays: Annotated[Delays, DELAYS]
+
+
+class TimingReport(OwnMessage, frozen=True):
+    """Precedes a `Report` with the stages of its votes and the links to the nodes. Optional, and for display."""
+
+    timings: Annotated[Timings, TIMINGS]
+
+
+class Echo(OwnMessage, frozen=True):
+    """A request to measure the round-trip time, or the response to one. Optional, and for display."""
+
+    is_response: Flag
 
 
 class LatencyWarning(OwnMessage, frozen=True):
@@ -705,6 +740,9 @@ MESSAGES: Final = OneOf[Message](
         154: Record(KeyRequest),
         160: Record(NoiseKey),
         161: Record(DelayReport),
+        162: Record(TimingReport),
+        163: Record(Echo),
+        164: Record(IncludedPrecommit),
     },
     optional_from=_FIRST_OPTIONAL,
 )

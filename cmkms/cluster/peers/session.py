@@ -8,6 +8,7 @@ to `fatal`, because the event loop would merely log them.
 from __future__ import annotations
 
 import asyncio
+import time
 from collections.abc import Callable
 from typing import Final, Protocol, TypeVar, cast
 
@@ -19,6 +20,7 @@ from cmkms.cluster.peers.messages import (
     MAX_HELLO_BYTES,
     Declined,
     DisableGuard,
+    Echo,
     Goodbye,
     Hello,
     Message,
@@ -48,6 +50,9 @@ _TICKS: Final = 5
 _TICK_SECONDS: Final = SILENCE_SECONDS / _TICKS
 _KEEPALIVE_SECONDS: Final = 0.1
 """The idle time after which the next tick sends a heartbeat."""
+
+_ECHO_SECONDS: Final = 2.0
+"""How often the round-trip time is measured."""
 
 _Input = TypeVar("_Input")
 
@@ -122,6 +127,9 @@ class Session(asyncio.Protocol):
         self.accepts_updates = False
         """Whether the peer supports `WatermarkUpdate`, which is the smallest heartbeat."""
         self.received_at = self._last_sent_at = loop.time()
+        self._awaits_echo, self._echo_sent_at = False, time.perf_counter()
+        self.round_trip: float | None = None
+        """The latest round-trip time in seconds. Earlier releases do not respond, so it stays None."""
         self.hello_done: asyncio.Future[None] = loop.create_future()
         """Resolves when the hellos have been exchanged or the session ends."""
         self.over: asyncio.Future[None] = loop.create_future()
@@ -237,6 +245,11 @@ class Session(asyncio.Protocol):
                 raise PeerProtocolError("received a second hello in the same session")
             case Declined(reason=reason):
                 self._handle_declined(reason)
+            case Echo(is_response=False):
+                self._send_echo(is_response=True)
+            case Echo():
+                if self._awaits_echo:
+                    self._awaits_echo, self.round_trip = False, time.perf_counter() - self._echo_sent_at
             case _:
                 kind = type(message)
                 self.departing |= kind is Goodbye
@@ -317,7 +330,15 @@ class Session(asyncio.Protocol):
         now = self._loop.time()
         if now - self._last_sent_at > _KEEPALIVE_SECONDS:
             self._owner.keep_alive(self)
+        if not self._awaits_echo and time.perf_counter() >= self._echo_sent_at + _ECHO_SECONDS:
+            self._awaits_echo, self._echo_sent_at = True, time.perf_counter()
+            self._send_echo(is_response=False)
         self._timer = self._loop.call_later(until_next(_TICK_SECONDS, now), self._run_callback, self._watch_silence)
+
+    def _send_echo(self, *, is_response: bool) -> None:
+        last_sent_at = self._last_sent_at
+        self.send(Echo(is_response))
+        self._last_sent_at = last_sent_at  # An echo ends in the peer's session, so it cannot replace a heartbeat.
 
     def _finish(self, why: str) -> bool:
         if self.why:

@@ -20,9 +20,9 @@ from jinja2 import Environment, StrictUndefined, Template
 from cmkms.monitoring.advice import advice
 from cmkms.monitoring.headline import Outcome, Row, chain_rows, chain_summaries, headline, table
 from cmkms.monitoring.history import History
-from cmkms.monitoring.miss_causes import CompletedRequest
 from cmkms.monitoring.recent_requests import SLOW_SYNC_SECONDS, RecentRequests
 from cmkms.monitoring.status import ChainStatus, NodeStatus
+from cmkms.monitoring.timeline import CompletedRequest, describe_stages
 from cmkms.monitoring.times import duration, rfc3339, short_duration, unix
 from cmkms.problems.manual import sections
 
@@ -57,7 +57,7 @@ class Page:
             time=now[11:19],
             tone=shown.tone,
             title=f"{shown.verdict} {shown.count}".strip(),
-            lines=[*filter(None, [shown.prospects]), *shown.lines],
+            lines=[*filter(None, [shown.prospects, *shown.lines, shown.evidence])],
             runs=[(chains, run.split("`")) for chains, run in advice(status, shown)],
             since=shown.since,
             lasts="" if (since := unix(shown.since)) is None else duration(max(0.0, time() - since)),
@@ -98,6 +98,8 @@ class Page:
             "latency": f"latency p50 {short_duration(median(times))}, max {short_duration(max(times))}"
             if times
             else "",
+            "stages": describe_stages(chain.timeline),
+            "activity": {node.address: node.activity for node in chain.nodes},
             "to_do": chain.to_do,
             "plot": _plot(requests),
             "nodes": [(node.address, *status.describe(node, chain)) for node in chain.connections],

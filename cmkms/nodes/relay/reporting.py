@@ -14,11 +14,10 @@ from cmkms.monitoring.events import ConnectionEvent
 from cmkms.monitoring.logs import Log
 from cmkms.monitoring.metrics import new_registry
 from cmkms.monitoring.rate_limit import RepeatFilter
+from cmkms.monitoring.timeline import LATE_SECONDS
 
 _BUCKETS: Final = (0.0005, 0.001, 0.0025, 0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 0.5, 1.0, 2.5, 5.0)
 """Latency histogram buckets in seconds, from a signature within one site up to the node's timeout."""
-LATE_SECONDS: Final = 1.0
-"""The latency at which a vote may miss its round. CometBFT waits 1 s for votes by default."""
 _MAX_SHOWN: Final = 300
 """Maximum number of characters logged from a replica's message."""
 

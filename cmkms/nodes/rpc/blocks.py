@@ -1,28 +1,34 @@
-"""Read which of a chain's recent blocks have a validator's precommit, and which of the others it has missed."""
+"""Read which of a chain's recent blocks have a validator's precommit, and which of the others it has missed.
+
+A commit takes 40 kB with 180 validators, so the replicas take turns. A replica skips a commit only if a peer has found
+in it the very precommit that the cluster issued. It reads every other one itself, which includes every miss.
+"""
 
 from __future__ import annotations
 
 import time
 from base64 import b64decode
+from collections import deque
 from contextlib import suppress
 from datetime import UTC, datetime
 from typing import Final, NamedTuple
 
 from cmkms.core.votes.signbytes import CanonicalMessage, encode_sign_bytes
 from cmkms.core.votes.values import NIL_BLOCK, BlockID, PartSetHeader, SignedMsgType, Timestamp
-from cmkms.monitoring.missed_votes import HEIGHTS
-from cmkms.monitoring.on_chain import SEARCHED_COMMITS, Block, Presence
+from cmkms.monitoring.on_chain import HEIGHTS, SEARCHED_COMMITS, Block, Presence, Tip, is_reset
 from cmkms.monitoring.times import unix
 from cmkms.nodes.rpc.client import NodeRpc
 from cmkms.nodes.rpc.endpoint import RpcError
 from cmkms.nodes.rpc.replies import Commit, CommitSignature
+from cmkms.nodes.rpc.schedule import Poll
 
 _QUIET_BLOCKS: Final = 8
 """Consecutive blocks without a miss after which a poll reads no further back, so that infrequent polls stay cheap."""
 _BACKFILL_SECONDS: Final = 1.0
 """How long a poll may spend on older blocks. Activation and the detection of other signers wait for its result."""
-_REWOUND_BLOCKS: Final = 5
-"""How far the height must fall before the blocks are read again. A load balancer's backends differ by less."""
+_SET_BLOCKS: Final = 20
+"""For how many blocks a validator set is reused if the commits fit it. Its hash changes with every delegation."""
+_MAX_VOTERS: Final = 1000
 
 
 class Precommit(NamedTuple):
@@ -33,11 +39,40 @@ class Precommit(NamedTuple):
 
 
 class _Entry(NamedTuple):
-    """One commit, and the validator's precommit in it. That is None if it is absent or has an unknown format."""
+    """One commit.
+
+    Attributes:
+        precommit: The validator's precommit, or None if it is absent or has an unknown format.
+        voters: The validators that voted. It is None once the block has been evaluated.
+    """
 
     block: Block
     is_final: bool
     precommit: Precommit | None = None
+    voters: frozenset[str | None] | None = None
+    set_hash: str = ""
+
+
+class _ValidatorSet(NamedTuple):
+    height: int
+    hash: str
+    addresses: frozenset[str]
+
+    def fits(self, height: int, entry: _Entry) -> bool:
+        if height == self.height or (self.hash and self.hash == entry.set_hash):
+            return True
+        is_alike = len(self.addresses) == entry.block.validators and self.addresses.issuperset(entry.voters or ())
+        return is_alike and abs(height - self.height) < _SET_BLOCKS
+
+
+_HEARSAY: Final = _Entry(Block(Presence.SIGNED, 0, None, is_hearsay=True), is_final=True)
+
+
+class Blocks(NamedTuple):
+    """The recent final commits, and the sign-bytes of our precommit in each that was just read and peers may skip."""
+
+    final: dict[int, Block]
+    included: dict[int, bytes]
 
 
 class BlockReader:
@@ -48,66 +83,106 @@ class BlockReader:
         self._address = address
         self._entries: dict[int, _Entry] = {}
         self._chain_id = ""
+        self._tip = Tip()
+        self._set: _ValidatorSet | None = None
+        self.read_by_peers: Final = deque[int](maxlen=HEIGHTS)
+        """The heights that may be skipped. Another thread appends to it."""
 
-    def read_latest(self, chain_id: str, tip: int) -> tuple[int, tuple[Precommit, ...]]:
+    def read_latest(self, chain_id: str, tip: Tip, poll: Poll) -> tuple[int, tuple[Precommit, ...]]:
         """Read the last few commits. Return the latest height with our precommit, or 0, and the precommits found.
 
         Raises:
             RpcError: If a commit cannot be read.
         """
-        self._chain_id = chain_id
-        is_rewound = tip < max(self._entries, default=0) - _REWOUND_BLOCKS
-        kept = () if is_rewound else self._entries.items()
-        self._entries = {height: entry for height, entry in kept if tip - HEIGHTS <= height <= tip}
-        latest = {height: self._read(height) for height in range(tip, max(tip - SEARCHED_COMMITS, 0), -1)}
-        signed = next((height for height, entry in latest.items() if entry.block.presence is Presence.SIGNED), 0)
-        return signed, tuple(entry.precommit for entry in latest.values() if entry.precommit)
+        if is_reset(self._tip, tip):
+            self._entries, self._set = {}, None
+            self.read_by_peers.clear()
+        self._chain_id, self._tip = chain_id, tip
+        self._entries = {height: one for height, one in self._entries.items() if 0 <= tip.height - height <= HEIGHTS}
+        # The tip's commit is not final, so it would have to be read again.
+        newest = tip.height if Poll.THOROUGH in poll else tip.height - 1
+        heights = range(newest, max(newest - SEARCHED_COMMITS, 0), -1)
+        for height in heights:
+            self._read(height, may_skip=not (Poll.THOROUGH in poll or (Poll.TURN in poll and height == newest)))
+        signed = (height for height, entry in self._entries.items() if entry.block.presence is Presence.SIGNED)
+        precommits = filter(None, (self._entries[height].precommit for height in heights))
+        return max((one for one in signed if one > tip.height - SEARCHED_COMMITS), default=0), tuple(precommits)
 
-    def find_misses(self, *, is_outside: bool) -> dict[int, Block]:
-        """Read back through the blocks since the last poll, decide which absences are misses, and return all blocks.
+    def was_member(self, height: int) -> bool | None:
+        """Return whether the key was in the validator set for a commit that has been read, or None if unknown."""
+        if (entry := self._entries.get(height)) is None:
+            return None
+        if self._set is None or not self._set.fits(height, entry):
+            try:
+                self._set = _ValidatorSet(height, entry.set_hash, self._node.validators(height))
+            except RpcError:  # A proxy may not allow this call.
+                return None
+        return self._address in self._set.addresses
+
+    def find_misses(self, *, is_outside: bool) -> Blocks:
+        """Read back through the blocks since the last poll, and decide which absences are misses.
 
         `is_outside` is whether the key is now known to be outside the validator set.
         """
         decided = (entry.block.presence for _, entry in sorted(self._entries.items(), reverse=True))
-        was_inside = next((one for one in decided if one is not Presence.ABSENT), Presence.UNKNOWN).is_due
-        tip, deadline, quiet = max(self._entries, default=0), time.monotonic() + _BACKFILL_SECONDS, 0
+        was_inside = next(filter(None, decided), Presence.UNKNOWN).is_due
+        tip, deadline, quiet, included = self._tip.height, time.monotonic() + _BACKFILL_SECONDS, 0, dict[int, bytes]()
         with suppress(RpcError):  # The node may have pruned older blocks.
-            for height in range(tip, max(tip - HEIGHTS, 0), -1):
+            for height in range(tip - 1, max(tip - HEIGHTS, 0), -1):
                 is_older = height <= tip - SEARCHED_COMMITS
                 if is_older and (quiet >= _QUIET_BLOCKS or time.monotonic() > deadline):
                     break
-                entry = self._read(height) if is_older else self._entries[height]
-                if entry.is_final and entry.block.presence is Presence.ABSENT:
-                    presence = self._absence(height, was_inside=was_inside, is_outside=is_outside)
-                    entry = self._entries[height] = entry._replace(block=entry.block._replace(presence=presence))
+                entry = self._read(height, may_skip=True) if is_older else self._entries[height]
+                if entry.is_final and entry.voters is not None:
+                    block = self._evaluate(height, entry.block, was_inside=was_inside, is_outside=is_outside)
+                    entry = self._entries[height] = entry._replace(block=block, voters=None)
+                    if entry.precommit is not None and not block.round:
+                        included[height] = entry.precommit.sign_bytes
                 quiet = 0 if entry.block.presence is Presence.MISSED else quiet + 1
-        return {height: entry.block for height, entry in self._entries.items()}
+        return Blocks({height: one.block for height, one in self._entries.items() if one.voters is None}, included)
 
-    def _absence(self, height: int, *, was_inside: bool, is_outside: bool) -> Presence:
-        """Return whether the key was due to vote at `height`. A commit does not name its absent validators."""
-        if is_outside and not was_inside:
-            return Presence.OUTSIDE
-        try:
-            return Presence.MISSED if self._address in self._node.validators(height) else Presence.OUTSIDE
-        except RpcError:  # A proxy may not allow this call.
-            return Presence.MISSED if was_inside and not is_outside else Presence.UNKNOWN
+    def _evaluate(self, height: int, block: Block, *, was_inside: bool, is_outside: bool) -> Block:
+        """Add whether the key was due to vote or to propose. A commit names neither the absent nor the proposers."""
+        if block.presence is Presence.UNKNOWN:
+            is_member = False if is_outside and not was_inside else self.was_member(height)
+            if is_member is not None or (was_inside and not is_outside):
+                return block._replace(presence=Presence.OUTSIDE if is_member is False else Presence.MISSED)
+        elif block.presence is Presence.SIGNED and block.round > 0 and height > 1:
+            with suppress(RpcError):
+                return block._replace(lost_turn=self._address in self._node.proposers(height, block.round))
+        return block
 
-    def _read(self, height: int) -> _Entry:
-        if (known := self._entries.get(height)) and known.is_final:
-            return known
+    def _read(self, height: int, *, may_skip: bool) -> _Entry:
+        known = self._entries.get(height)
+        if known is None or not known.is_final or known is _HEARSAY:
+            is_skipped = may_skip and (known is _HEARSAY or height in self.read_by_peers)
+            self._entries[height] = _HEARSAY if is_skipped else self._fetch(height)
+        return self._entries[height]
+
+    def _fetch(self, height: int) -> _Entry:
         result = self._node.commit(height)
-        commit = result.signed_header.commit
+        commit, header = result.signed_header.commit, result.signed_header.header
         present = [signature for signature in commit.signatures if not signature.is_absent]
         ours = next((signature for signature in present if signature.validator_address == self._address), None)
-        presence = Presence.ABSENT if len(present) < len(commit.signatures) else Presence.OUTSIDE
+        absent = int("".join("01"[signature.is_absent] for signature in commit.signatures) or "0", 2)
         # RFC 3339 timestamps sort chronologically to within a second, so only the median needs parsing.
         times = sorted(signature.timestamp for signature in present if signature is not ours or len(present) == 1)
         block = Block(
-            Presence.SIGNED if ours else presence, commit.round, unix(times[len(times) // 2]) if times else None
+            Presence.SIGNED if ours else Presence.UNKNOWN if absent else Presence.OUTSIDE,
+            commit.round,
+            unix(times[len(times) // 2]) if times else None,
+            commit.block_id.hash if commit.block_id else "",
+            absent,
+            len(commit.signatures),
         )
-        precommit = None if ours is None else _precommit(self._chain_id, commit, ours)
-        entry = self._entries[height] = _Entry(block, result.canonical, precommit)
-        return entry
+        return _Entry(
+            block,
+            # A proxy that drops the query string, or caches without it, returns some other commit.
+            result.canonical and commit.height in {0, height},
+            None if ours is None else _precommit(self._chain_id, commit, ours),
+            frozenset(signature.validator_address for signature in present[:_MAX_VOTERS]),
+            header.validators_hash if header else "",
+        )
 
 
 def _precommit(chain_id: str, commit: Commit, signature: CommitSignature) -> Precommit | None:

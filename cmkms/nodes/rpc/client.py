@@ -64,8 +64,8 @@ class NodeRpc:
     Every call raises `RpcError` if it fails or the response is malformed.
     """
 
-    def __init__(self, url: str, patience: float = TIMEOUT_SECONDS) -> None:
-        self.endpoint: Final = Endpoint(url, patience)
+    def __init__(self, url: str, patience: float = TIMEOUT_SECONDS, *, keep_alive: bool = False) -> None:
+        self.endpoint: Final = Endpoint(url, patience, keep_alive=keep_alive)
         self.name: Final = self.endpoint.name
         self._known_paths: set[str] = set()
 
@@ -80,7 +80,7 @@ class NodeRpc:
 
         The timeout `seconds` applies to each page.
         """
-        return self._powers(seconds, height)[0]
+        return {address: one.voting_power for address, one in self._pages(seconds, height)[0].items()}
 
     def validators(self, height: int) -> frozenset[str]:
         """Return the addresses in the complete validator set at `height`."""
@@ -88,23 +88,41 @@ class NodeRpc:
 
     def all_powers(self, height: int = 0) -> dict[str, int]:
         """Like `powers`, but reject an incomplete set."""
-        powers, total = self._powers(TIMEOUT_SECONDS, height)
-        if not powers or len(powers) < total:
-            raise RpcError(f"{self.name}: /validators returned {len(powers)} of {total} validators; {CHECK_ADDRESS}")
-        return powers
+        return {address: validator.voting_power for address, validator in self._complete_set(height).items()}
 
-    def _powers(self, seconds: float, height: int) -> tuple[dict[str, int], int]:
-        """Return the powers from up to `_MAX_PAGES` pages, and the number of validators that the node reports."""
+    def proposers(self, height: int, rounds: int) -> set[str]:
+        """Return the proposers of the first `rounds` rounds at `height`, or none if the node omits the priorities.
+
+        This follows `IncrementProposerPriority` in CometBFT's `types/validator_set.go`, for an unchanged set.
+        """
+        validators, proposers = self._complete_set(height - 1), set[str]()
+        priorities = {
+            key: one.proposer_priority for key, one in validators.items() if one.proposer_priority is not None
+        }
+        for _ in range(min(rounds, len(priorities))):
+            priorities = {key: priority + validators[key].voting_power for key, priority in priorities.items()}
+            proposers.add(proposer := max(sorted(priorities), key=priorities.__getitem__))
+            priorities[proposer] -= sum(one.voting_power for one in validators.values())
+        return proposers
+
+    def _complete_set(self, height: int) -> dict[str, replies.Validator]:
+        found, total = self._pages(TIMEOUT_SECONDS, height)
+        if not found or len(found) < total:
+            raise RpcError(f"{self.name}: /validators returned {len(found)} of {total} validators; {CHECK_ADDRESS}")
+        return found
+
+    def _pages(self, seconds: float, height: int) -> tuple[dict[str, replies.Validator], int]:
+        """Return the validators from up to `_MAX_PAGES` pages, and the number that the node reports."""
         at = f"&height={height}" if height else ""
-        powers, total = dict[str, int](), 0
+        found, total = dict[str, replies.Validator](), 0
         for number in range(1, _MAX_PAGES + 1):
             target = f"/validators?page={number}&per_page={_PER_PAGE}{at}"
             page = self._call(target, replies.ValidatorsPage, Limits(_LIST_BYTES, seconds))
-            powers |= {validator.address.upper(): validator.voting_power for validator in page.validators}
+            found |= {validator.address.upper(): validator for validator in page.validators}
             total = max(total, page.total)
-            if not page.validators or len(powers) >= min(page.total, _MAX_PAGES * _PER_PAGE):
+            if not page.validators or len(found) >= min(page.total, _MAX_PAGES * _PER_PAGE):
                 break
-        return powers, total
+        return found, total
 
     def adds_validator(self, height: int, pub_key: bytes) -> bool:
         """Return True if the block at `height` gives this key voting power, which takes effect two blocks later."""

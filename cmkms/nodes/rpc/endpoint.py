@@ -1,7 +1,8 @@
 """HTTP requests to one RPC endpoint, which may be slow, rate limited, misconfigured or malicious.
 
-Every request uses a new connection, so that sampling reaches all backends of a load balancer. The URL often contains a
-provider's API key, so we ignore proxies from the environment, do not follow redirects and keep the key out of errors.
+By default every request uses a new connection, so that sampling reaches all backends of a load balancer. The URL often
+contains a provider's API key, so we ignore proxies from the environment, do not follow redirects and keep the key out
+of errors.
 """
 
 from __future__ import annotations
@@ -11,7 +12,7 @@ import ssl
 import threading
 import time
 from collections.abc import Callable, Generator, Iterable
-from contextlib import closing, contextmanager, suppress
+from contextlib import ExitStack, closing, contextmanager, suppress
 from functools import cache, lru_cache
 from http import HTTPStatus
 from http.client import HTTPException
@@ -119,14 +120,17 @@ class Endpoint:
     Args:
         url: The URL, which may include a user, a password, a path and a query.
         patience: How many seconds a call may wait for a rate limit to expire. If 0, calls are never retried.
+        keep_alive: Whether to reuse the connection until `disconnect`. Only one thread may then use this object.
     """
 
-    def __init__(self, url: str, patience: float) -> None:
+    def __init__(self, url: str, patience: float, *, keep_alive: bool = False) -> None:
         self._url = parts = urlsplit(url)
         self.name: Final = f"{parts.scheme}://{parts.netloc.rpartition('@')[2]}"
         self._patience = patience
+        self._keep_alive = keep_alive
+        self._idle: HTTPConnection | None = None
         self._throttle = _throttle_of(url)
-        self._headers = {"User-Agent": f"cmkms/{__version__}", "Accept": "application/json"}
+        self._headers = {"User-Agent": f"cmkms/{__version__}", "Accept": "application/json", "Accept-Encoding": "gzip"}
         password = unquote(parts.password or "")
         if parts.username is not None:
             login = f"{unquote(parts.username)}:{password}"
@@ -176,28 +180,40 @@ class Endpoint:
                 self._throttle.lift()
                 return response
 
+    def disconnect(self) -> None:
+        if self._idle is not None:
+            self._idle.close()
+        self._idle = None
+
     def _attempt(self, target: str, limits: Limits) -> HttpResponse:
         call, deadline = target.partition("?")[0], time.monotonic() + limits.seconds
         try:
-            with closing(self._connection(limits.idle_seconds or limits.seconds)) as connection:
-                connection.connect()
+            with ExitStack() as cleanup:
+                connection = self._idle or self._connection()
+                self._idle, connection.timeout = None, limits.idle_seconds or limits.seconds
+                cleanup.callback(connection.close)
+                if not connection.is_connected:
+                    connection.close()
+                    connection.connect()
                 with _cut_off_at(deadline, connection.sock):
                     connection.request("GET", self._full_target(target), headers=self._headers, preload_content=False)
                     with closing(connection.getresponse()) as response:
                         self._check_status(call, response)
-                        max_bytes = limits.max_bytes if response.status == HTTPStatus.OK else _MAX_ERROR_BYTES
-                        chunks = limits.shrink(http.stream(response, deadline))
-                        return HttpResponse(response.status, http.collect(chunks, max_bytes))
+                        body = _read_body(response, limits, deadline)
+                if self._keep_alive:
+                    self._idle = connection
+                    cleanup.pop_all()
+                return HttpResponse(response.status, body)
         except http.LimitError as error:
             raise RpcError(f"{self.name}: {call}: {error}; check the node's load, and {CHECK_ADDRESS}") from None
         except (HTTPError, HTTPException, OSError, ValueError) as error:
             raise self._connection_error(call, http.cause_of(error), deadline) from None
 
-    def _connection(self, timeout: float) -> HTTPConnection:
+    def _connection(self) -> HTTPConnection:
         host, port = self._url.hostname or "", self._url.port
         if self._url.scheme == "https":
-            return HTTPSConnection(host, port or 443, timeout=timeout, ssl_context=_tls_context())
-        return HTTPConnection(host, port or 80, timeout=timeout)
+            return HTTPSConnection(host, port or 443, ssl_context=_tls_context())
+        return HTTPConnection(host, port or 80)
 
     def _full_target(self, target: str) -> str:
         full = self._url.path.rstrip("/") + target
@@ -246,6 +262,15 @@ class Endpoint:
                 return "the node is lagging; wait until it has caught up"
         hint = http.suggest_https(self.name, status)
         return f"check the URL's scheme and path, check that any proxy allows this call, and {CHECK_ADDRESS}{hint}"
+
+
+def _read_body(response: urllib3.BaseHTTPResponse, limits: Limits, deadline: float) -> bytearray:
+    chunks = http.stream(response, deadline)
+    if response.headers.get("Content-Encoding", "").lower() == "gzip":
+        chunks = http.gunzip(chunks)
+    return http.collect(
+        limits.shrink(chunks), limits.max_bytes if response.status == HTTPStatus.OK else _MAX_ERROR_BYTES
+    )
 
 
 def _seconds_in(retry_after: str | None) -> float:

@@ -98,10 +98,17 @@ class Commit(Struct):
     block_id: BlockId | None = None
 
 
+class Header(Struct):
+    """A block's header."""
+
+    validators_hash: _Short = ""
+
+
 class SignedHeader(Struct):
-    """A block's signed header, of which we need only the commit."""
+    """A block's header and its commit."""
 
     commit: Commit
+    header: Header | None = None
 
 
 class CommitResult(Struct):
@@ -119,6 +126,7 @@ class Validator(Struct):
 
     address: _Short
     voting_power: _Count
+    proposer_priority: int | None = None
 
 
 class ValidatorsPage(Struct):
@@ -226,6 +234,7 @@ class RoundState(Struct):
     last_commit: LastCommit | None = None
     proposal: Proposal | None = None
     validators: ValidatorSet | None = None
+    step: Raw = Raw()
 
 
 class PeerRoundState(Struct):

@@ -4,19 +4,19 @@ from __future__ import annotations
 
 import math
 import time
-from collections.abc import Mapping
 from typing import Final, NamedTuple
 
 from msgspec.structs import replace
 
 from cmkms.core.votes.names import KeyId, chain_of, signs_for
-from cmkms.monitoring.on_chain import Block, OnChain
+from cmkms.monitoring.on_chain import OnChain, Tip
 from cmkms.monitoring.times import duration, rfc3339, unix
 from cmkms.nodes.rpc import slashing
-from cmkms.nodes.rpc.blocks import BlockReader, Precommit
+from cmkms.nodes.rpc.blocks import BlockReader, Blocks, Precommit
 from cmkms.nodes.rpc.client import NodeRpc
 from cmkms.nodes.rpc.endpoint import RpcError
 from cmkms.nodes.rpc.replies import SyncInfo
+from cmkms.nodes.rpc.schedule import Poll
 from cmkms.problems import Problem
 from cmkms.problems.network import NodeCatchingUp, NodeHasNoRecentBlock
 
@@ -28,6 +28,8 @@ _MIN_CLOCK_ERROR_SECONDS: Final = 60.0
 """A block carries the time of the previous commit, so a smaller difference says nothing about this host's clock."""
 _PARAMS_SECONDS: Final = 60.0
 """How long the slashing parameters are cached. They change only through governance proposals."""
+_STATISTICS_SECONDS: Final = 5.0
+"""How long the statistics of a validator that is voting are reused."""
 
 
 class Reading(NamedTuple):
@@ -66,25 +68,30 @@ class ValidatorReader:
         self._node = node
         self._key_id = key_id
         self._address = address.upper()
-        self._blocks = BlockReader(node, self._address)
+        self.blocks: Final = BlockReader(node, self._address)
+        self._last, self._statistics_at = OnChain(), -math.inf
         self._params = slashing.Params(0, 0)
         self._params_expire_at = -math.inf
         self._clock_check = _ClockCheck()
         self._released_from = 0
         """The end of the last jail time after which the validator was seen in the set."""
 
-    def read(self) -> Reading:
-        """Poll the node. A failure is reported in `OnChain.trouble` rather than raised."""
+    def read(self, poll: Poll = Poll.THOROUGH, voted: int = 0) -> Reading:
+        """Poll the node. `voted` is the height of our last vote. A failure is reported in `OnChain.trouble`."""
         try:
-            return self._read()
+            reading = self._read(poll, voted)
         except RpcError as error:
-            return Reading(OnChain(trouble=str(error)))
+            reading = Reading(OnChain(trouble=str(error)))
+        if reading.report.trouble or reading.report.height <= self._last.height:
+            self._node.endpoint.disconnect()  # A load balancer may have a better backend.
+        self._last = reading.report
+        return reading
 
-    def read_blocks(self, report: OnChain) -> Mapping[int, Block]:
+    def read_blocks(self, report: OnChain) -> Blocks:
         """Return the recent blocks up to the last poll, which produced `report`, or none if it failed."""
-        return {} if report.trouble else self._blocks.find_misses(is_outside=report.is_outside)
+        return Blocks({}, {}) if report.trouble else self.blocks.find_misses(is_outside=report.is_outside)
 
-    def _read(self) -> Reading:
+    def _read(self, poll: Poll, voted: int) -> Reading:
         node, asked_at, status = self._node, time.monotonic(), self._node.status()
         network, sync, observed_at = status.node_info.network, status.sync_info, rfc3339(time.time())
         if not signs_for(self._key_id, network):
@@ -93,15 +100,37 @@ class ValidatorReader:
         height, clock_ahead = sync.latest_block_height, self._clock_check.measure(sync, asked_at)
         if (height or sync.catching_up) and not clock_ahead and (reason := lag_of(sync)):
             return Reading(OnChain(height, trouble=f"{node.name} is not up to date: {reason}", is_behind=True))
-        signed, precommits = self._blocks.read_latest(network, height)
-        report = OnChain(height, signed, observed_at=observed_at, clock_ahead=clock_ahead)
+        last, block_time = self._last, unix(sync.latest_block_time)
+        # A block that was committed after our turn began is left to the next replica, which reads it in any case.
+        tip = height - 1 if poll is Poll.TURN and 0 < height == voted else height
+        signed, precommits = self.blocks.read_latest(network, Tip(tip, block_time), poll)
+        is_steady = poll is Poll.TURN and last.signed and signed >= tip - 1
+        is_reused = is_steady and asked_at < self._statistics_at + _STATISTICS_SECONDS
+        report = replace(
+            last if is_reused else OnChain(),
+            height=height,
+            signed=signed,
+            observed_at=observed_at,
+            clock_ahead=clock_ahead,
+            block_time="" if block_time is None else rfc3339(block_time),
+        )
+        if is_reused:
+            return Reading(report, precommits)
+        self._statistics_at = asked_at
         # A proxy may allow only some calls, and the blocks are worth reporting even if these fail.
         try:
-            report = replace(report, is_outside=not signed and self._address not in node.powers())
+            report = replace(report, is_outside=not signed and self._is_outside(tip, poll))
         except RpcError as error:
             report = replace(report, incomplete=str(error), is_set_unknown=True)
-        report = self._with_slashing(report, unix(sync.latest_block_time) or time.time())
+        report = self._with_slashing(report, block_time or time.time())
         return Reading(report, precommits)
+
+    def _is_outside(self, tip: int, poll: Poll) -> bool:
+        """Return True if the key is outside the validator set. During an outage or in jail, a cached set will do."""
+        was_jailed = self._last.is_jailed
+        if Poll.THOROUGH not in poll and self.blocks.was_member(tip - 1) is (not was_jailed):
+            return was_jailed
+        return self._address not in self._node.powers()
 
     def _with_slashing(self, report: OnChain, block_time: float) -> OnChain:
         """Add what the application knows. Each query that fails leaves only its own part of the report unknown."""

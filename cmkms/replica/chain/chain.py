@@ -38,7 +38,7 @@ from cmkms.core.guard.trust_transitions import NodeFound, NodeLost
 from cmkms.core.guard.verdict import Outcome
 from cmkms.core.membership.files import roster_of
 from cmkms.core.membership.signed_statements import Sign
-from cmkms.core.votes.hrs import HRS, NEVER
+from cmkms.core.votes.hrs import HRS, NEVER, Step
 from cmkms.core.votes.names import ChainId, KeyId
 from cmkms.keys.consensus import is_async, key_problem
 from cmkms.keys.guard_files import home_state, roster_to_join
@@ -139,7 +139,9 @@ def open_chain(loaded: LoadedKey, context: ChainContext, sharing: Sharing | None
     opened = open_for_replica(loaded, host, ports, context.guard_index, never_signed=never_signed)
     try:
         chain = Chain(loaded, context, host, opened, rpc, sharing, never_signed=never_signed)
-        rpc.start(RpcListener(chain.observe_report, chain.observe, lambda: chain.is_active))
+        rpc.start(
+            RpcListener(chain.observe_report, chain.observe, lambda: chain.is_active, chain.on_chain.share_included)
+        )
     except BaseException:
         rpc.close()
         opened.guard.close()
@@ -215,6 +217,7 @@ class Chain:
             signatures,
             environment.timer,
             Routing(others, send, self.files.verify, self._others_would_reject),
+            clock=environment.clock,
             on_repeat=self.skipped_heights.asked_again,
             on_forwarded=partial(ports.metrics.forwarded, self.chain_id),
             custody_problem=lambda: self.custody.cluster_problem,
@@ -257,7 +260,7 @@ class Chain:
     def rpc_problems(self) -> tuple[Problem, ...]:
         verdict = self.guard.verifier.verdict
         is_awaited = verdict is not None and verdict.rule.outcome in {Outcome.WAIT, Outcome.SKIP}
-        return tuple(dict.fromkeys((*self.rpc.problems(is_awaited=is_awaited), *self.on_chain.stuck.values())))
+        return tuple(dict.fromkeys((*self.rpc.problems(is_awaited=is_awaited), *self.on_chain.unreliable.values())))
 
     @property
     def key_notice(self) -> Problem | None:
@@ -562,6 +565,11 @@ class Chain:
         self.on_chain.observe(sign_bytes, signature)
         if self.on_chain.is_confirming:
             self._is_due = True
+
+    def observe_included(self, height: int, sign_bytes: bytes) -> None:
+        """Handle a peer's report of a final commit, which counts only if it has a precommit that the cluster issued."""
+        if self.signatures.precommits.get(HRS(height, 0, Step.PRECOMMIT)) == sign_bytes:
+            self.rpc.skip(height)
 
     def export_key(self) -> None:
         """Stop signing, so that another signer can take over. No replica may be `serving` a node.

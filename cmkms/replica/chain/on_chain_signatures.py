@@ -11,24 +11,24 @@ from __future__ import annotations
 
 import math
 from collections import deque
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Iterable, Mapping
 from typing import Final, NamedTuple
 
 from msgspec.structs import replace
 
-from cmkms.cluster.peers.messages import ObservedPrecommit
+from cmkms.cluster.peers.messages import IncludedPrecommit, ObservedPrecommit
 from cmkms.core.guard.custody import NEVER_TRANSFERRED, Holder
 from cmkms.core.guard.roster import Roster, Watermark
 from cmkms.core.guard.roster_id import majority
 from cmkms.core.votes.errors import SignBytesError
-from cmkms.core.votes.hrs import HRS, chain_and_hrs_of
+from cmkms.core.votes.hrs import HRS, Step, chain_and_hrs_of
 from cmkms.core.votes.names import signs_for
 from cmkms.core.votes.signbytes import parse_sign_bytes
-from cmkms.monitoring.on_chain import OnChain
-from cmkms.monitoring.times import duration
+from cmkms.monitoring.on_chain import OnChain, Tip, is_reset
+from cmkms.monitoring.times import duration, unix
 from cmkms.nodes.rpc.validator import MAX_LAG_BLOCKS
 from cmkms.problems import Problem
-from cmkms.problems.network import ClockAheadOfChain, NodeStuck
+from cmkms.problems.network import ClockAheadOfChain, NodeContradicted, NodeStuck
 from cmkms.replica.home.key_lifecycle import voted_height
 from cmkms.replica.membership.guard_set import GuardSet
 from cmkms.replica.ports import Environment, Send
@@ -45,8 +45,6 @@ _MAX_UNCHECKED: Final = 64
 _JAIL_DELAY: Final = 2
 """A jailed validator stays in the set for one more block, so only a later vote proves it was unjailed."""
 _STUCK_BLOCKS: Final = 10
-_RESET_BLOCKS: Final = 10
-"""A node whose height falls by more than this is on a reset testnet. A load balancer's backends differ by less."""
 CONFLICTING_HEIGHTS_TO_STOP: Final = 2
 """Conflicting heights before we stop signing. Two tolerates a false alarm; a real signer soon conflicts again."""
 
@@ -101,12 +99,14 @@ class OnChainSignatures:
         self._send_to = send
         self._in_shares = in_shares
         self._reports: dict[str, OnChain] = {}
-        self._heights: dict[str, int] = {}
-        """Each node's height in its last good report."""
+        self._tips: dict[str, Tip] = {}
+        """Each node's tip in its last good report."""
         self._voted_then: dict[str, int] = {}
         """The height of our last vote when each node first reported its current height."""
         self.stuck: dict[str, Problem] = {}
         """The nodes whose height stayed the same while we voted on many more blocks. This is only for display."""
+        self._contradicted: Mapping[str, str] = {}
+        """The nodes that monitoring does not follow, each with one that contradicts it. Decisions ignore this."""
         self._last_record = OnChain()
         """The report with the highest block among those that included the validator's jail status."""
         self._unchecked: deque[_Sighting] = deque(maxlen=_MAX_UNCHECKED)
@@ -126,8 +126,13 @@ class OnChainSignatures:
 
     @property
     def monitored_report(self) -> OnChain | None:
-        """The report from the node with the highest block, or None if no node has been polled."""
-        return self._newest(self._reports.values())
+        """The report from the node with the highest uncontradicted block, or None if no node has been polled."""
+        return self._newest(report for node, report in self._reports.items() if node not in self._contradicted)
+
+    @property
+    def unreliable(self) -> dict[str, Problem]:
+        """The nodes that respond, but are stuck or contradicted."""
+        return self.stuck | {node: NodeContradicted(node, other) for node, other in self._contradicted.items()}
 
     @property
     def _voted_height(self) -> int:
@@ -162,20 +167,34 @@ class OnChainSignatures:
         self._reports[node] = reported
         self.stuck.pop(node, None)
         if not reported.trouble:
-            if reported.height != self._heights.get(node):
+            before, tip = self._tips.get(node), Tip(reported.height, unix(reported.block_time))
+            if before is None or tip.height != before.height:
                 self._voted_then[node] = self._voted_height
             elif self._voted_height > max(self._voted_then[node], reported.height) + _STUCK_BLOCKS:
                 self.stuck[node] = NodeStuck(node, reported.height)
-            if reported.height < self._heights.get(node, 0) - _RESET_BLOCKS:
+            if before is not None and is_reset(before, tip):
                 self._last_record = OnChain()
-            self._heights[node] = reported.height
-        if reported.has_record and reported.height >= self._last_record.height:
+            self._tips[node] = tip
+        if reported.has_record and reported.height >= self._last_record.height and node not in self._contradicted:
             self._last_record = reported
         for sign_bytes, signature in precommits:
             if self._guards.files.verify(sign_bytes, signature):
                 self._observe_verified(sign_bytes)
                 for other in self._others:
                     self._send_to(other.member, ObservedPrecommit(self._guards.key_id, sign_bytes, signature))
+
+    def disregard(self, contradicted: Mapping[str, str]) -> None:
+        """Stop following these nodes in the status. The last known jail status may have come from one of them."""
+        if contradicted.keys() - self._contradicted.keys():
+            self._last_record = OnChain()
+        self._contradicted = contradicted
+
+    def share_included(self, node: str, included: Mapping[int, bytes]) -> None:
+        """Tell the peers which final commits have this key's precommit, so that they need not read them too."""
+        for height, sign_bytes in () if node in self._contradicted else included.items():
+            if self._signatures.precommits.get(HRS(height, 0, Step.PRECOMMIT)) == sign_bytes:
+                for other in self._others:
+                    self._send_to(other.member, IncludedPrecommit(self._guards.key_id, height, sign_bytes))
 
     def observe(self, sign_bytes: bytes, signature: bytes) -> None:
         """Handle an on-chain precommit reported by a peer."""

@@ -20,12 +20,12 @@ from cmkms.config.model import Scheme, ValidatorAddress
 from cmkms.core.votes.names import ChainId
 from cmkms.keys.identity import Identity
 from cmkms.monitoring.events import ConnectionEvent
-from cmkms.monitoring.late_copies import REPORT_SECONDS, is_late_copy
 from cmkms.monitoring.logs import Log
 from cmkms.monitoring.recent_requests import RecentRequests
 from cmkms.monitoring.request_log import Journal
 from cmkms.monitoring.unhandled import end_jobs
 from cmkms.nodes.reconnect import NodeLink
+from cmkms.nodes.relay.late_copies import REPORT_SECONDS, is_late_copy
 from cmkms.nodes.signer_endpoint import ChainKeys, ConnectionContext, SigningContext
 from cmkms.problems import Problem, all_of, text_of
 from cmkms.problems.host import FormerNodesServed, NoiseIdentityMissing

@@ -15,8 +15,8 @@ from cmkms.core.errors import OperatorError, UnavailableError
 from cmkms.core.votes.names import ChainId, KeyId, number_of
 from cmkms.keys.consensus import ConsensusKey, KeyInShares, is_async, key_problem
 from cmkms.monitoring.missed_blocks import MissRun
-from cmkms.monitoring.on_chain_polling import TICK_SECONDS
 from cmkms.monitoring.unhandled import end_jobs
+from cmkms.nodes.rpc.schedule import TICK_SECONDS
 from cmkms.replica.assembly import Assembly, build_sharing
 from cmkms.replica.chain.chain import Chain
 from cmkms.replica.daemon.chain_nodes import ChainNodes, NodeServices
@@ -137,7 +137,8 @@ class ServedChains:
             for chain_id, watch in self._watches.items():
                 if keys := self._nodes[chain_id].served:
                     try:
-                        watch.tick(time.monotonic(), self._key_in_use(keys), keys, len(self._watches))
+                        links = self._nodes[chain_id].links
+                        watch.tick(time.monotonic(), self._key_in_use(keys), keys, links, len(self._watches))
                     except Exception as error:  # noqa: BLE001 - keep watching the other chains
                         self._services.faults.report(chain_id, error)
 

@@ -4,21 +4,26 @@ from __future__ import annotations
 
 import math
 import time
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Sequence
 from typing import Final
 
+from cmkms.common.reports import Stage, Stall
 from cmkms.core.votes.names import ChainId
 from cmkms.monitoring.missed_blocks import MissRun
-from cmkms.monitoring.on_chain import Block, OnChain, combine, combine_blocks
-from cmkms.monitoring.on_chain_polling import Activity, RefreshSchedule
+from cmkms.monitoring.on_chain import OnChain
 from cmkms.monitoring.recent_requests import RecentRequests
-from cmkms.monitoring.stalls import STALL_SECONDS
+from cmkms.monitoring.timeline import STALL_SECONDS
+from cmkms.monitoring.times import short_duration
+from cmkms.nodes.reconnect import NodeLink
+from cmkms.nodes.round_trip import PAUSES
+from cmkms.nodes.rpc.agreement import combine, combine_blocks, find_contradicted
+from cmkms.nodes.rpc.schedule import Activity, Pace, Poll, RefreshSchedule
 from cmkms.replica.chain.chain import Chain
 from cmkms.replica.daemon.stall_diagnosis import why_held, why_unserved
 from cmkms.replica.rotation.retirement import Retirement
 
-_UNSERVED_SECONDS: Final = 1.0
-"""How often a chain without a node is diagnosed."""
+_LINK_SECONDS: Final = 1.0
+"""How often the links to the nodes are measured, and a chain without a node is diagnosed."""
 
 
 def validator_report(in_use: Chain, keys: Sequence[Chain], retirement: Retirement) -> OnChain | None:
@@ -45,62 +50,100 @@ class ChainWatch:
     ) -> None:
         self._chain_id = chain_id
         self._recent = recent
-        self._votes = recent.votes[chain_id]
+        self._blocks = recent.blocks[chain_id]
         self._retirement = retirement
         self._on_miss = on_miss
         self._schedule = RefreshSchedule()
-        self._seen: tuple[OnChain | None, int] | None = None
-        self._read: list[Mapping[int, Block]] = []
-        self._diagnosed_at = -math.inf
+        self._seen: tuple[object, int] | None = None
+        self._followed: str | None = None
+        self._measured_at = -math.inf
+        self._was_unserved = self._has_blocks = False
         self._signed_at_start = 0
 
-    def tick(self, now: float, in_use: Chain, keys: Sequence[Chain], chains: int) -> None:
+    def tick(self, now: float, in_use: Chain, keys: Sequence[Chain], links: Sequence[NodeLink], chains: int) -> None:
         """Do whatever is due at the monotonic time `now`. The replica is watching `chains` chains in all."""
         report = validator_report(in_use, keys, self._retirement) if in_use.config.rpc else None
         height = max((last.hrs.height for key in keys if (last := key.signatures.last)), default=0)
         if self._seen is None:
             self._signed_at_start = height
+        elif height != self._seen[1]:
+            self._blocks.advanced_at = time.time()
         # Nothing changes on most ticks, and there may be a hundred chains.
-        has_changed, self._seen = self._seen != (report, height), (report, height)
-        self._note_stall(now, in_use, keys)
-        votes = self._votes
-        if has_changed or not votes.blocks.is_settled or self._recent.stall(self._chain_id):
-            self._note_misses(report, [in_use, *_other_keys(in_use, keys, self._retirement)])
-        is_urgent = not votes.blocks.is_settled and votes.blocks.missing(time.time(), votes.precommitted) is None
+        polls = report and (report, in_use.rpc.reports)
+        if polls and (self._seen is None or polls != self._seen[0]):
+            self._note_blocks([in_use, *_other_keys(in_use, keys, self._retirement)], chains)
+        has_changed, self._seen = self._seen != (polls, height), (polls, height)
+        self._note_stages(keys)
+        if now >= self._measured_at + _LINK_SECONDS:
+            self._note_links(now, in_use, links)
+        blocks = self._blocks
+        if has_changed or not blocks.is_settled or self._recent.quiet(self._chain_id) < 2 * _LINK_SECONDS:
+            self._note_misses(report)
+        is_urgent = not blocks.is_settled and blocks.missing(time.time()) is None
         if report is not None and (has_changed or is_urgent or now >= self._schedule.quiet_until):
-            missed, _ = votes.tally(None)
-            activity = Activity(in_use.key.address, in_use.is_active, in_use.is_served, height, missed)
-            if self._schedule.take_turn(now, activity, report):
+            missed, _ = blocks.tally(None)
+            activity = Activity(in_use.key.address, in_use.is_active, in_use.is_served, height, missed, is_urgent)
+            me, peers = in_use.guards.others.me, in_use.guards.others.names
+            pace = Pace(blocks.block_seconds, chains, sum(peer < me for peer in peers), len(peers) + 1)
+            if poll := self._schedule.take_poll(now, activity, report, pace):
+                in_use.rpc.poll(poll, height)
+            if Poll.STATISTICS in poll and len(keys) > 1:  # A rotation compares the keys' latest blocks.
                 for key in keys:
                     key.rpc.ask(0)
-            elif self._schedule.take_block_turn(now, chains, is_urgent=is_urgent):
-                in_use.rpc.ask(0)
 
-    def _note_stall(self, now: float, in_use: Chain, keys: Sequence[Chain]) -> None:
+    def _note_stages(self, keys: Sequence[Chain]) -> None:
         recent = self._recent
         for key in keys:
+            while key.signer.spans:
+                stage, start, end = key.signer.spans.popleft()
+                recent.spent(self._chain_id, Stall(stage), end - start, key.guards.others.clock() - end)
             if (held := key.signer.longest_held(STALL_SECONDS)) is not None:
                 pending, seconds = held
-                recent.stalled(self._chain_id, why_held(key, pending, recent.failed_disks), seconds, is_shared=True)
-                return
-        may_miss = self._votes.blocks.shown or recent.quiet(self._chain_id) < math.inf
-        if may_miss and now >= self._diagnosed_at + _UNSERVED_SECONDS and not in_use.is_served:
-            self._diagnosed_at = now
-            if (finding := why_unserved(in_use, recent.failed_disks)) is not None:
-                recent.stalled(self._chain_id, finding, _UNSERVED_SECONDS / 2, is_shared=False)
+                # The diagnosis is about the present, and the vote may have waited for something else before.
+                recent.spent(self._chain_id, why_held(key, pending, recent.failed_disks), min(seconds, _LINK_SECONDS))
 
-    def _note_misses(self, report: OnChain | None, keys: Sequence[Chain]) -> None:
-        votes, evidence = self._votes, self._recent.evidence(self._chain_id)
+    def _note_links(self, now: float, in_use: Chain, links: Sequence[NodeLink]) -> None:
+        recent, chain_id, stall = self._recent, self._chain_id, None
+        for report in filter(None, (link.measure() for link in links)):
+            before = recent.links[chain_id].get((in_use.guards.others.me, report.address))
+            if before is not None and before.round_trip < STALL_SECONDS <= report.round_trip:
+                # The link was already slow during the requests that it took to measure that.
+                slow = Stall(
+                    Stage.NODE_LINK, f"a round trip to {report.address} takes {short_duration(report.round_trip)}"
+                )
+                recent.spent(chain_id, slow, (PAUSES + 1) * report.round_trip + _LINK_SECONDS)
+            recent.measured(report)
+        if (self._blocks.shown or recent.quiet(chain_id) < math.inf) and not in_use.is_served:
+            stall = why_unserved(in_use, recent.failed_disks, recent.links[chain_id].values())
+        if stall is not None:
+            seconds = now - self._measured_at if self._was_unserved else _LINK_SECONDS / 2
+            recent.spent(chain_id, stall, seconds, share=False)
+        self._measured_at, self._was_unserved = now, stall is not None
+
+    def _note_blocks(self, keys: Sequence[Chain], chains: int) -> None:
+        node_height, followed = max(self._recent.heights[self._chain_id].values(), default=self._signed_at_start), []
+        for key in keys:
+            shown = key.rpc.blocks
+            contradicted = find_contradicted(shown, node_height)
+            key.on_chain.disregard(contradicted)
+            if self._followed in contradicted:
+                self._followed = None
+                self._blocks.forget_blocks()
+            if tips := {name: max(blocks) for name, blocks in shown.items() if blocks and name not in contradicted}:
+                self._followed = max(tips, key=tips.__getitem__)
+                followed.append(shown[self._followed])
+        blocks = combine_blocks(followed)
+        if blocks and not self._has_blocks:
+            # The key may have signed above the chain's height, and will then miss the blocks in between.
+            self._blocks.start_after(min(self._signed_at_start - 1, max(blocks)))
+            self._has_blocks = True
+        self._blocks.observe(blocks, time.time(), Pace(self._blocks.block_seconds, chains).max_age)
+
+    def _note_misses(self, report: OnChain | None) -> None:
+        blocks = self._blocks
         if report is not None and not report.trouble and report.is_outside:
-            votes.skip_unseen()
-        if report is not None and (read := [key.rpc.blocks for key in keys]) != self._read:
-            self._read, blocks = read, combine_blocks(read)
-            if blocks and self._signed_at_start:
-                # The key may have signed above the chain's height, and will then miss the blocks in between.
-                votes.blocks.start_after(min(self._signed_at_start, max(blocks)) - 1)
-                self._signed_at_start = 0
-            votes.blocks.observe(blocks, evidence.now)
-        votes.blocks.infer(votes.suspected if report is None or report.trouble else (), evidence.now)
-        if not votes.blocks.is_settled:
-            for miss in votes.blocks.settle(evidence):
+            blocks.skip_unseen()
+        blocks.infer(time.time(), is_blind=report is None or bool(report.trouble))
+        if not blocks.is_settled:
+            for miss in blocks.settle(self._recent.evidence(self._chain_id)):
                 self._on_miss(self._chain_id, miss)

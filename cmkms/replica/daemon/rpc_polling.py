@@ -17,12 +17,12 @@ from typing import Final
 
 from cmkms.core.guard.observation import VoteObservation
 from cmkms.monitoring.on_chain import Block, OnChain
-from cmkms.monitoring.on_chain_polling import IDLE_SECONDS, INACTIVE_SECONDS
 from cmkms.monitoring.times import duration
 from cmkms.nodes.rpc.client import NodeRpc
 from cmkms.nodes.rpc.endpoint import MAX_PAUSE_SECONDS
+from cmkms.nodes.rpc.schedule import IDLE_SECONDS, INACTIVE_SECONDS, Poll
 from cmkms.nodes.rpc.validator import ValidatorReader
-from cmkms.nodes.rpc_observer import RpcObserver
+from cmkms.nodes.rpc_observer import RpcObserver, Standstill
 from cmkms.problems import Problem, Verbatim
 from cmkms.problems.network import ClockAheadOfChain
 from cmkms.replica.home.key_loading import LoadedKey
@@ -43,9 +43,10 @@ _THROTTLED_POLL_SECONDS: Final = 10.0
 class _Worker:
     """A daemon thread that runs `job` repeatedly until stopped. The job is responsible for waiting on `wanted`."""
 
-    def __init__(self, job: Callable[[], None]) -> None:
+    def __init__(self, job: Callable[[], None], node: NodeRpc) -> None:
         self.wanted: Final = threading.Event()
         self._job = job
+        self._node = node
         self._thread: threading.Thread | None = None
         self.is_stopped = False
 
@@ -67,6 +68,7 @@ class _Worker:
         with suppress(RuntimeError):  # The replica has stopped and closed its event loop.
             while not self.is_stopped:
                 self._job()
+        self._node.endpoint.disconnect()
 
 
 class PolledNodes:
@@ -76,19 +78,26 @@ class PolledNodes:
         self._clock = clock
         self._key = key
         self._addresses = addresses
-        nodes = (NodeRpc(url, patience=2 * MAX_PAUSE_SECONDS) for url in key.config.rpc)
         # The number distinguishes two endpoints on the same host, since the URL path is never shown.
-        self._clients = {f"rpc {number} ({node.name})": node for number, node in enumerate(nodes, 1)}
-        self.names: Final = tuple(self._clients)
+        self._urls = {f"rpc {number} ({NodeRpc(url).name})": url for number, url in enumerate(key.config.rpc, 1)}
+        self.names: Final = tuple(self._urls)
         self._polled: list[_PolledNode] = []
 
     def start(self, listener: RpcListener) -> None:
-        for name, node in self._clients.items():
-            self._polled.append(_PolledNode(name, node, self._key, self._addresses, listener, self._clock))
+        for name, url in self._urls.items():
+            self._polled.append(_PolledNode(name, url, self._key, self._addresses, listener, self._clock))
 
     def ask(self, height: int, /) -> None:
         for node in self._polled:
             node.ask(height)
+
+    def poll(self, poll: Poll, voted: int, /) -> None:
+        for node in self._polled:
+            node.poll(poll, voted)
+
+    def skip(self, height: int, /) -> None:
+        for node in self._polled:
+            node.reader.blocks.read_by_peers.append(height)
 
     def watch(self) -> None:
         for node in self._polled:
@@ -102,8 +111,12 @@ class PolledNodes:
         return {node.name: node.report for node in self._polled if node.report is not None}
 
     @property
-    def blocks(self) -> Mapping[int, Block]:
-        return max((node.blocks for node in self._polled), key=lambda blocks: max(blocks, default=0), default={})
+    def blocks(self) -> Mapping[str, Mapping[int, Block]]:
+        return {node.name: node.blocks for node in self._polled}
+
+    @property
+    def standstills(self) -> Sequence[Standstill]:
+        return [standstill for node in self._polled if (standstill := node.standstill)]
 
     def close(self) -> None:
         for node in self._polled:
@@ -116,7 +129,7 @@ class _PolledNode:
     def __init__(
         self,
         name: str,
-        node: NodeRpc,
+        url: str,
         key: LoadedKey,
         addresses: Collection[str],
         listener: RpcListener,
@@ -124,22 +137,25 @@ class _PolledNode:
     ) -> None:
         self._clock = clock
         self.name: Final = name
-        self._node = node
+        self._node = node = NodeRpc(url, 2 * MAX_PAUSE_SECONDS)
+        self._persistent = NodeRpc(url, 2 * MAX_PAUSE_SECONDS, keep_alive=True)
         self._listener = listener
-        self._reader = ValidatorReader(node, key.config.id, key.key.address)
+        self.reader: Final = ValidatorReader(self._persistent, key.config.id, key.key.address)
         self._witness = RpcObserver(node, key.config.id, key.key.address, addresses)
         self._loop = asyncio.get_running_loop()
-        self._height = 0
+        self._height = self._voted = 0
         self._wanted_at = -math.inf
         self._recent_heights = deque[int](maxlen=_PROMPT_QUERIES)
         self.report: OnChain | None = None
         self.blocks: Mapping[int, Block] = {}
         """The blocks from the last poll, or none if it failed."""
+        self.standstill: Standstill | None = None
+        self._polls: set[Poll] = set()
         self._backoff = _PAUSE_SECONDS
         self._survey_at = 0.0
         self._is_surveyed = False
-        self._poller, self._observer = _Worker(self._poll), _Worker(self._observe)
-        self._poller.wake()
+        self._poller, self._observer = _Worker(self._poll, self._persistent), _Worker(self._observe, node)
+        self.poll(Poll.THOROUGH)
         self._observer.start()
 
     def problem(self, *, is_awaited: bool) -> Problem | None:
@@ -154,7 +170,14 @@ class _PolledNode:
         """Query the endpoint for the votes at `height`, or for its latest blocks if `height` is 0."""
         if height:
             self._height, self._wanted_at = height, self._clock()
-        (self._observer if height else self._poller).wake()
+            self._observer.wake()
+        else:
+            self.poll(Poll.THOROUGH)
+
+    def poll(self, poll: Poll, voted: int = 0) -> None:
+        self._voted = voted
+        self._polls.add(poll)
+        self._poller.wake()
 
     def watch(self) -> None:
         """Query the endpoint for its tip, unless a vote is doing so or the endpoint needs a rest."""
@@ -171,11 +194,20 @@ class _PolledNode:
     def _poll(self) -> None:
         self._poller.wanted.wait()
         self._poller.wanted.clear()
-        if self._poller.is_stopped:
+        poll = Poll(0)
+        while self._polls:
+            poll |= self._polls.pop()
+        if self._poller.is_stopped or not poll:
             return
-        reading = self._reader.read()
-        self.blocks, self.report = self._reader.read_blocks(reading.report), reading.report
-        self._deliver(self._listener.report, self.name, *reading)
+        report, precommits = self.reader.read(poll, self._voted)
+        (self.blocks, included), self.report = self.reader.read_blocks(report), report
+        is_responding = report.is_behind or not report.trouble
+        if self.standstill and not (is_responding and self.standstill.tip == report.height):
+            self.standstill = None
+        self._deliver(self._listener.report, self.name, report, precommits)
+        self._deliver(self._listener.included, self.name, included)
+        if Poll.STANDSTILL in poll and is_responding:
+            self.standstill = self._witness.explain_standstill(report.height)
         time.sleep(_THROTTLED_POLL_SECONDS if self._node.endpoint.was_throttled else _PAUSE_SECONDS)
 
     def _observe(self) -> None:

@@ -1,16 +1,17 @@
 """Find out why a chain's votes are not being signed right now, from what this replica can see.
 
-Only the leader knows what a vote is waiting for. Other replicas report what they can, and `Stalls` prefers the most
-specific cause.
+Only the leader knows what a vote is waiting for. Other replicas report what they can, and a timeline prefers the most
+specific stage.
 """
 
 from __future__ import annotations
 
-from collections.abc import Container, Mapping
+from collections.abc import Collection, Container, Mapping
 
-from cmkms.common.reports import MissCause, NodeSeen
+from cmkms.common.reports import LinkReport, NodeSeen, Stage, Stall
 from cmkms.monitoring.health import ChainView, Health, evaluate
-from cmkms.monitoring.stalls import Finding
+from cmkms.monitoring.times import short_duration
+from cmkms.nodes.relay.dispatch import STUCK_SECONDS
 from cmkms.problems import all_of, text_of
 from cmkms.problems.guards import Silent
 from cmkms.problems.signing import QuorumAwaitsProof
@@ -18,64 +19,67 @@ from cmkms.replica.chain.chain import Chain
 from cmkms.signing.pending_votes import PendingRequest
 
 
-def why_held(chain: Chain, pending: PendingRequest, failed_disks: Container[str]) -> Finding:
+def why_held(chain: Chain, pending: PendingRequest, failed_disks: Container[str]) -> Stall:
     """Return why a request is still pending. `failed_disks` names the replicas on which a guard's write has failed."""
     view, vote = chain.situation, pending.vote
     health = evaluate(view)
-    if stopped := chain.custody.problem or chain.rivals.why_stopped:
-        return Finding(MissCause.CONFLICT, str(stopped))
-    if chain.on_chain.is_confirming:
-        return Finding(MissCause.CONFLICT, "another signer may be using this key")
-    if vote is not None and chain.signer.awaits_key(vote) and chain.sharing is None:
-        return Finding(MissCause.KEY_STORE, text_of(chain.key_notice))
-    if vote is not None and (held := _held_by_guards(chain)):
-        return held
-    if (unable := _why_unable(view, health, failed_disks)) is not None:
-        return unable
+    if (stopped := chain.custody.problem or chain.rivals.why_stopped) or chain.on_chain.is_confirming:
+        return Stall(Stage.CUSTODY, text_of(stopped) or "another signer may be using this key")
+    if chain.guards.is_closed:
+        return Stall(Stage.MEMBERSHIP, text_of(view.first))
+    if pending.stage is Stage.KEY_STORE:
+        return Stall(Stage.KEY_STORE, text_of(chain.key_notice))
+    if stall := (vote is not None and _held_by_guards(chain)) or _why_unable(view, health, failed_disks):
+        return stall
     if vote is not None:
         silent = ", ".join(part.replica for part in view.parts if part.replica not in vote.accepted)
-        return Finding(MissCause.NO_QUORUM, f"the leader was waiting for {silent or 'the key shares'}")
-    return Finding(MissCause.UNKNOWN, "the leader did not respond in time")
+        return Stall(Stage.GUARDS, f"the leader was waiting for {silent or 'the key shares'}")
+    return Stall(pending.stage or Stage.PROCESSING)
 
 
-def why_unserved(chain: Chain, failed_disks: Container[str]) -> Finding | None:
+def why_unserved(chain: Chain, failed_disks: Container[str], links: Collection[LinkReport]) -> Stall | None:
     """Return why no replica is serving a node, or None if the node accepts connections but sends nothing."""
     if not chain.is_active or not chain.custody.own.is_ours:
-        return Finding(MissCause.UNKNOWN, "this cluster was not the key's signer, so the node may have used another")
+        return Stall(Stage.PROCESSING, "this cluster was not the key's signer, so the node may have used another")
     view, nodes = chain.situation, chain.nodes
     if sum(part.away for part in view.parts) >= view.needed:
         return _why_unable(view, evaluate(view), failed_disks)  # The node may be connected to one of the others.
+    if complaint := max((link.complaint for link in links), default=""):
+        return Stall(Stage.CHAIN_ID, complaint)
+    # A relay keeps disconnecting a replica that is too far away.
+    if (round_trip := min((link.round_trip for link in links if link.is_relay), default=0.0)) >= STUCK_SECONDS:
+        return Stall(Stage.NODE_LINK, f"a round trip to the relay takes {short_duration(round_trip)}")
     if not any(node.state == "waits" for seen in nodes.values() for node in seen):
-        return Finding(MissCause.NO_NODE, f"no replica could reach {_addresses(nodes)}")
+        return Stall(Stage.CONNECTION, f"no replica could reach {_addresses(nodes)}")
     gone = ", ".join(part.replica for part in view.parts if part.left or isinstance(part.guard, Silent))
-    return Finding(MissCause.NO_NODE, f"the node had yet to switch from {gone} to another replica") if gone else None
+    return Stall(Stage.CONNECTION, f"the node had yet to switch from {gone} to another replica") if gone else None
 
 
 def _addresses(nodes: Mapping[str, tuple[NodeSeen, ...]]) -> str:
     return ", ".join(dict.fromkeys(node.address for seen in nodes.values() for node in seen)) or "a node"
 
 
-def _held_by_guards(chain: Chain) -> Finding | None:
-    """Return a finding if there would be a quorum but for the guards that are verifying their watermarks."""
+def _held_by_guards(chain: Chain) -> Stall | None:
+    """Return a stall if there would be a quorum but for the guards that are verifying their watermarks."""
     quorum = chain.transport.quorum
-    if quorum is None or not quorum.is_held or chain.guards.is_closed:
+    if quorum is None or not quorum.is_held:
         return None
     holding = quorum.not_ready
     if (silent := chain.skipped_heights.waiting) is not None:
-        return Finding(MissCause.VERIFICATION, f"the guards were waiting for {', '.join(silent.nodes)}")
+        return Stall(Stage.VERIFICATION, f"the guards were waiting for {', '.join(silent.nodes)}")
     guards = f"{', '.join(sorted(holding))} {next(iter(holding.values()))}"
-    return Finding(MissCause.VERIFICATION, "; ".join(filter(None, (guards, text_of(all_of(chain.rpc_problems))))))
+    return Stall(Stage.VERIFICATION, "; ".join(filter(None, (guards, text_of(all_of(chain.rpc_problems))))))
 
 
-def _why_unable(view: ChainView, health: Health, failed_disks: Container[str]) -> Finding | None:
+def _why_unable(view: ChainView, health: Health, failed_disks: Container[str]) -> Stall | None:
     online = [part for part in view.parts if not part.away]
     if not view.shared and all(part.key for part in online):
-        return Finding(MissCause.KEY_STORE, text_of(next((part.key for part in online), None)))
+        return Stall(Stage.KEY_STORE, text_of(next((part.key for part in online), None)))
     if health.obstacle is None:
         return None
     if view.key:
-        return Finding(MissCause.KEY_STORE, str(health.obstacle))
+        return Stall(Stage.KEY_STORE, str(health.obstacle))
     if isinstance(view.first, QuorumAwaitsProof):
-        return Finding(MissCause.VERIFICATION, "the guards were waiting for a new block")
+        return Stall(Stage.VERIFICATION, "the guards were waiting for a new block")
     is_disk = sum(part.replica not in failed_disks for part in view.parts) < view.needed
-    return Finding(MissCause.DISK if is_disk else MissCause.NO_QUORUM, str(health.obstacle))
+    return Stall(Stage.FAILED_DISK if is_disk else Stage.QUORUM, str(health.obstacle))

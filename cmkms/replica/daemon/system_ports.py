@@ -122,12 +122,9 @@ def system_ports(  # noqa: PLR0913 - one argument per collaborator
         addresses[chain_id].add(key.key.address)
         return PolledNodes(key, addresses[chain_id], boottime)
 
-    def record_sync(chain_id: ChainId, seconds: float) -> None:
-        metrics.guard_fsync(chain_id, seconds)
-        services.recent.synced(seconds)
-
     def synced(chain_id: ChainId, seconds: float) -> None:
-        loop.call_soon(record_sync, chain_id, seconds)  # Deferred, so that the waiting vote is answered first.
+        services.recent.synced(chain_id, seconds)
+        loop.call_soon(metrics.guard_fsync, chain_id, seconds)  # Deferred, so that the waiting vote is answered first.
 
     return Ports(
         environment=Environment(boottime, time.time, loop.call_later, loop.call_soon, log),

@@ -12,8 +12,8 @@ from cmkms.core.votes.hrs import MAX_HEIGHT
 from cmkms.core.votes.names import signs_for
 from cmkms.monitoring.headline import headline, table
 from cmkms.monitoring.health import exclusion
-from cmkms.monitoring.on_chain import combine
 from cmkms.monitoring.status import NodeStatus, PeerStatus
+from cmkms.nodes.rpc.agreement import combine
 from cmkms.nodes.rpc.client import NodeRpc
 from cmkms.nodes.rpc.endpoint import RpcError
 from cmkms.nodes.rpc.validator import ValidatorReader
@@ -41,7 +41,8 @@ _SURVEY_SECONDS: Final = 3.0
 def diagnose_cluster(status: NodeStatus) -> Iterator[Finding]:
     summary, lacking = headline(status), {line for chain in status.chains for line in chain.lacking}
     verdict = f"{summary.verdict.lower()} {summary.count}".strip()
-    yield Finding(summary.tone, "signing", ", ".join(filter(None, (verdict, summary.prospects))), summary.code or "")
+    verdict = ", ".join(filter(None, (verdict, summary.prospects)))
+    yield Finding(summary.tone, "signing", "; ".join(filter(None, (verdict, summary.evidence))), summary.code or "")
     notes = {row.id: "; ".join(row.notes) for row in table(status)}
     found = [_diagnose_peer(peer, notes[peer.id]) for peer in status.peers]
     for chain in status.chains:

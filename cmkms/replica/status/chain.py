@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from base64 import b64encode
+from collections.abc import Iterator
 from typing import Final
 from weakref import WeakKeyDictionary
 
@@ -11,20 +12,31 @@ from msgspec.structs import asdict, replace
 from cmkms.core.guard.status import GuardPhase
 from cmkms.core.guard.trust import Unverified
 from cmkms.monitoring.health import ChainHealth, RefusedRequest, evaluate_chain
+from cmkms.monitoring.miss_causes import grace_seconds
 from cmkms.monitoring.on_chain import OnChain
 from cmkms.monitoring.recent_requests import RecentRequests
-from cmkms.monitoring.status import ChainStatus, LastSigned, PubKey, RpcStatus
-from cmkms.monitoring.times import rfc3339
+from cmkms.monitoring.status import ChainStatus, Inclusion, LastSigned, PubKey, RpcStatus, group_by_text
+from cmkms.monitoring.timeline import LATE_SECONDS, describe_stages
+from cmkms.monitoring.times import rfc3339, short_duration
+from cmkms.nodes.rpc.schedule import Pace
 from cmkms.nodes.rpc.validator import MAX_LAG_BLOCKS
-from cmkms.problems import text_of
+from cmkms.problems import Problem, text_of
+from cmkms.problems.inclusion import MissesShared, ProposalsLost, VotesSlow
 from cmkms.replica.chain.chain import Chain
 from cmkms.replica.home.guard_status import guard_status
 from cmkms.replica.membership.history import roster_status
 from cmkms.replica.ports import Environment
+from cmkms.replica.status.inclusion import Observations, evaluate_inclusion, unchecked
+from cmkms.replica.status.nodes import node_statuses, spare_node_problems
+from cmkms.replica.status.patterns import is_shared, persistent_refusal, typical_timeline
 
 _FIRST_BLOCK_SECONDS: Final = 20.0
 """How long `cmkms cluster wait --all` waits for the first block after startup, in case the chain is halted."""
 _SHOWN_RUNS: Final = 5
+_OVERDUE_BLOCKS, _OVERDUE_SECONDS = 7, 35.0
+"""How long signing may pause. This leaves Prometheus time to page within ten blocks or a minute."""
+_LOST_PROPOSALS: Final = 2
+"""Consecutive lost proposals that cause a warning. Any round can fail by chance."""
 
 
 class ChainStatuses:
@@ -36,11 +48,14 @@ class ChainStatuses:
         self._wall = environment.wall
         self._since = WeakKeyDictionary[Chain, tuple[bool, float]]()
         """Whether each chain could sign at its last evaluation, and when that last changed."""
+        self._excused_at = WeakKeyDictionary[Chain, float]()
+        """When each chain was last known to need no vote from this cluster."""
 
-    def evaluate(self, chain: Chain, on_chain: OnChain | None) -> ChainHealth:
+    def evaluate(self, chain: Chain, on_chain: OnChain | None, *, is_slow: bool = False) -> ChainHealth:
         """Evaluate whether the cluster can sign, and whether the nodes are requesting votes that it may sign."""
         recent, name = self._recent, chain.chain_id
-        refused, votes = recent.refused(name), recent.votes[name]
+        refused, blocks = persistent_refusal(recent.requests(name), self._wall()), recent.blocks[name]
+        missing = blocks.missing(self._wall())
         verdict = evaluate_chain(
             replace(
                 chain.situation,
@@ -52,12 +67,13 @@ class ChainStatuses:
                 skipped=chain.skipped_heights.blocking_height,
                 refused=refused and RefusedRequest(refused.chain_id, refused.height, refused.reason, refused.round),
                 unanswered_seconds=recent.unanswered_seconds(name),
-                nil_heights=votes.nil_heights,
+                nil_heights=0 if is_slow else blocks.nil_heights,  # A slow signer makes a healthy node vote nil.
                 standing=on_chain or OnChain(),
                 awaits_cut_over=_awaits_cut_over(chain),
                 quiet=recent.quiet(name),
                 stall=recent.stall(name),
-                missing=votes.blocks.missing(self._wall(), votes.precommitted),
+                missing=None if missing and is_shared(blocks, missing, on_chain) else missing,
+                was_reset=blocks.was_reset,
             )
         )
         now = self._wall()
@@ -71,8 +87,20 @@ class ChainStatuses:
             hrs = released.hrs
             signature = b64encode(released.signature).decode()
             last = LastSigned(hrs.height, hrs.round, int(hrs.step), signature, released.sign_bytes.hex().upper())
-        votes, signed_at = self._recent.votes[chain.chain_id], self._recent.signed_at(chain.chain_id)
-        missed, counted = votes.tally(on_chain)
+        blocks, signed_at = self._recent.blocks[chain.chain_id], self._recent.signed_at(chain.chain_id)
+        missed, counted = blocks.tally(on_chain)
+        seen, inclusion = chain.nodes, self._inclusion(chain, on_chain)
+        timeline = typical_timeline(self._recent.evidence(chain.chain_id))
+        is_slow = sum(timeline.values()) >= min(grace_seconds(blocks.block_seconds), LATE_SECONDS)
+        health = self.evaluate(chain, on_chain, is_slow=is_slow)
+        nodes = node_statuses(seen, self._recent.links[chain.chain_id], self._recent.heights[chain.chain_id])
+        problems = [*spare_node_problems(seen, nodes), *self._block_problems(chain, health)]
+        if is_slow:
+            problems.append(VotesSlow(short_duration(sum(timeline.values())), describe_stages(timeline)))
+        warnings = group_by_text((problem.code, str(problem)) for problem in problems)
+        if not health.code and health.served != 0:
+            code = inclusion.code or next(iter(warnings), "")
+            health = replace(health, code=code, cause=code)
         return ChainStatus(
             chain_id=chain.chain_id,
             address=chain.key.address,
@@ -82,16 +110,51 @@ class ChainStatuses:
             signed_at="" if signed_at is None else rfc3339(signed_at),
             heights_missed=missed,
             heights_counted=counted,
-            misses=tuple(votes.blocks.runs[-_SHOWN_RUNS:]),
-            nil_heights=votes.nil_heights,
+            misses=tuple(blocks.runs[-_SHOWN_RUNS:]),
+            nil_heights=blocks.nil_heights,
             on_chain=on_chain,
             rpc_problems=tuple(map(str, chain.rpc_problems)),
             awaits_block=self._awaits_block(chain),
             key_notice=text_of(chain.key_notice),
             key_silent_since="" if chain.key_silent_since is None else rfc3339(chain.key_silent_since),
             roster=None if chain.roster is None else roster_status(chain.roster, chain.roster_change.proofs[-1:]),
-            **asdict(self.evaluate(chain, on_chain)),
+            inclusion=inclusion,
+            nodes=nodes,
+            timeline=timeline,
+            warnings={code: "; ".join(texts) for code, texts in warnings.items()},
+            **asdict(health),
         )
+
+    def _inclusion(self, chain: Chain, report: OnChain | None) -> Inclusion:
+        recent, config, now = self._recent, chain.config, self._wall()
+        blocks, signed_at = recent.blocks[chain.chain_id], recent.signed_at(chain.chain_id)
+        if config.rpc:
+            # Of several nodes, the one that is furthest ahead counts.
+            latest = {
+                one.event.who: one.event for one in recent.requests(chain.chain_id) if one.event.kind != "proposal"
+            }
+            seen = Observations(
+                blocks,
+                report,
+                [one for one in chain.rpc.standstills if report is not None and one.tip == report.height],
+                max(latest.values(), key=lambda vote: (vote.height, vote.round, vote.step), default=None),
+                len(config.validator_addrs) + len(config.rpc),
+                Pace(blocks.block_seconds, len(recent.blocks)).max_age,
+            )
+            inclusion = evaluate_inclusion(seen, now)
+        else:
+            inclusion = unchecked(signed_at, now)
+        if inclusion.state == "not-due" or not chain.is_active:
+            self._excused_at[chain] = self._clock()
+        idle = min(self._clock() - self._excused_at.get(chain, chain.opened_at), abs(now - blocks.advanced_at))
+        return replace(inclusion, is_overdue=idle > max(_OVERDUE_BLOCKS * blocks.block_seconds, _OVERDUE_SECONDS))
+
+    def _block_problems(self, chain: Chain, health: ChainHealth) -> Iterator[Problem]:
+        blocks = self._recent.blocks[chain.chain_id]
+        if len(lost := blocks.lost_proposals) >= _LOST_PROPOSALS:
+            yield ProposalsLost(len(lost), max(lost))
+        if health.missing is None and (shared := blocks.missing(self._wall())):
+            yield MissesShared(shared.extent(None))
 
     def _awaits_block(self, chain: Chain) -> bool:
         """Return True if the guard was just opened, and would have to wait for a sentry before accepting a vote."""
@@ -108,7 +171,7 @@ def rpc_statuses(chain: Chain) -> tuple[RpcStatus, ...]:
         return report.is_behind and 0 < voted <= report.height + MAX_LAG_BLOCKS
 
     return tuple(
-        RpcStatus(name, is_halted(report) if report.trouble else name not in chain.on_chain.stuck)
+        RpcStatus(name, is_halted(report) if report.trouble else name not in chain.on_chain.unreliable)
         for name, report in chain.rpc.reports.items()
     )
 

@@ -37,6 +37,7 @@ def _peer(link: PeerLinkStatus, others: OtherReplicas) -> PeerStatus:
         page=_page(other) or "",
         reported_by=reported_by,
         turns_away=link.turns_away,
+        round_trip_seconds=link.round_trip,
     )
 
 

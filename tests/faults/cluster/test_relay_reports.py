@@ -7,7 +7,7 @@ from contextlib import contextmanager
 
 import pytest
 
-from cmkms.monitoring.late_copies import REPORT_SECONDS
+from cmkms.nodes.relay.late_copies import REPORT_SECONDS
 from judge.errors import RemoteSignerError
 from tests.support.network.fault_controls import FaultControls
 from tests.support.relay_process import Relay

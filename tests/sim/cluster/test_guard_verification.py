@@ -226,7 +226,7 @@ class TestFrequentPolls:
 
 
 class TestJail:
-    JAILED = OnChain(height=20, window=100, is_outside=True, is_jailed=True)
+    JAILED = OnChain(height=20, window=100, is_outside=True, is_jailed=True, block_time="2026-01-02T00:00:00Z")
 
     @pytest.mark.parametrize(
         ("then", "is_jailed"),
@@ -234,7 +234,8 @@ class TestJail:
             pytest.param(OnChain(trouble="no answer"), True, id="node fails"),
             pytest.param(OnChain(height=25, is_outside=True, incomplete="HTTP 403"), True, id="query fails"),
             pytest.param(OnChain(height=25, window=100, is_outside=True), False, id="unjailed"),
-            pytest.param(OnChain(height=3, is_outside=True), False, id="testnet reset"),
+            pytest.param(OnChain(height=3, is_outside=True, block_time="2026-01-03T00:00:00Z"), False, id="reset"),
+            pytest.param(OnChain(height=3, is_outside=True, block_time="2026-01-01T00:00:00Z"), True, id="lagging"),
         ],
     )
     def test_jailed_status_persists_until_node_reports_otherwise(self, tmp_path, then, is_jailed):

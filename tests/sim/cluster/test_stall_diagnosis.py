@@ -2,8 +2,8 @@
 
 import pytest
 
-from cmkms.common.reports import MissCause
-from cmkms.monitoring.stalls import STALL_SECONDS
+from cmkms.common.reports import Stage
+from cmkms.monitoring.timeline import STALL_SECONDS
 from cmkms.replica.daemon.stall_diagnosis import why_held, why_unserved
 from cmkms.signing.pending_votes import PendingRequest, hrs_and_sign_bytes
 from tests.sim.cluster.shorthands import signed_up_to, stop_node
@@ -23,19 +23,19 @@ def test_lost_quorum(tmp_path, threshold):
     cluster = signed_up_to(tmp_path, 10, threshold=threshold)
     cluster.kill(*(killed := cluster.others))
     cluster.run(2)
-    cause, detail = held_at(cluster, cluster.running[0])
-    assert (cause, all(name in detail for name in killed)) == (MissCause.NO_QUORUM, True)
+    stage, detail = held_at(cluster, cluster.running[0])
+    assert (stage, all(name in detail for name in killed)) == (Stage.QUORUM, True)
 
 
-@pytest.mark.parametrize(("failed", "cause"), [(2, MissCause.DISK), (1, MissCause.NO_QUORUM)])
-def test_failed_disks_are_blamed_only_if_they_alone_cost_the_quorum(tmp_path, failed, cause):
+@pytest.mark.parametrize(("failed", "stage"), [(2, Stage.FAILED_DISK), (1, Stage.QUORUM)])
+def test_failed_disks_are_blamed_only_if_they_alone_cost_the_quorum(tmp_path, failed, stage):
     cluster = signed_up_to(tmp_path, 10)
     leader, others = cluster.process(cluster.holder), cluster.others
     for process in map(cluster.process, others):
         process.host.besieged = True
         process.run(lambda guard=process.chain.guard: guard.disable("a write failed"))
     cluster.run(2)
-    assert held_at(cluster, leader, others[:failed]).cause is cause
+    assert held_at(cluster, leader, others[:failed]).stage is stage
 
 
 def test_suspected_second_signer(tmp_path):
@@ -44,13 +44,13 @@ def test_suspected_second_signer(tmp_path):
     for process in cluster.running:
         process.host.besieged = True
         process.run(lambda chain=process.chain: chain.observe_precommit(conflicting, KEY.sign(conflicting)))
-    assert held_at(cluster, cluster.process(cluster.holder)).cause is MissCause.CONFLICT
+    assert held_at(cluster, cluster.process(cluster.holder)).stage is Stage.CUSTODY
 
 
 def test_misses_of_another_signer_are_not_blamed_on_the_node(tmp_path):
     cluster = signed_up_to(tmp_path, 10)
     stop_node(cluster)
     leader = cluster.process(cluster.holder)
-    assert why_unserved(leader.chain, ()).cause is MissCause.NO_NODE
+    assert why_unserved(leader.chain, (), ()).stage is Stage.CONNECTION
     leader.run(leader.chain.export_key)
-    assert why_unserved(leader.chain, ()).cause is MissCause.UNKNOWN
+    assert why_unserved(leader.chain, (), ()).stage is Stage.PROCESSING

@@ -8,16 +8,18 @@ from cmkms.cluster.peers.messages import (
     Contact,
     Contacts,
     DelayReport,
+    IncludedPrecommit,
     LatencyWarning,
     NodeInfo,
     ObservedPrecommit,
     RelayedStatus,
     Report,
+    TimingReport,
     UnsignedHeight,
     WatermarkUpdate,
     encode,
 )
-from cmkms.common.reports import Delays, MissCause, NodeSeen, SignEvent, StallReport
+from cmkms.common.reports import Delays, LinkReport, NodeSeen, SignEvent, SpanReport, Stage, Timings
 from cmkms.core.votes.hrs import HRS, NEVER, Step
 from tests.support.votes import CHAIN
 
@@ -80,7 +82,9 @@ def samples(liar, others):
         *observed,
         ActivationProgress(CHAIN, others, NEVER),
         Contacts((Contact(others[-1], "127.0.0.1", 9, bytes(32)),)),
-        DelayReport(Delays((0.5,), (StallReport(CHAIN, MissCause.DISK, "why", 2.0, 0.25),), 0.75)),
+        DelayReport(Delays((0.5,), (SpanReport(CHAIN, Stage.FAILED_DISK, "why", 2.0, 0.25),), 0.75)),
+        TimingReport(Timings((SpanReport(CHAIN, Stage.DISK, "", 2.0, 0.25),), (LinkReport(CHAIN, "n", 0.5),))),
+        IncludedPrecommit(CHAIN, height, b"vote"),
         LatencyWarning(0.24),
         NodeInfo(nodes=(seen,), page="n:80"),
         RelayedStatus(others[-1], "0.1.0", status, NodeInfo(page="n:80")),

@@ -67,7 +67,10 @@ def test_warns_about_unoptimized_python(ready, monkeypatch):
 
 def test_reports_peers_and_version_mismatch(ready):
     found = findings_while_running(ready, replace(STATUS, peers=(peer("b", release="0.1.0"), peer("c"))))
-    assert found["signing"] == ("good", "can sign, and 1 more replica can fail")
+    assert found["signing"] == (
+        "good",
+        "can sign, and 1 more replica can fail; block 19 has this validator's precommit",
+    )
     assert found["b"] == ("doubt", "runs cmkms 0.1.0, while a runs 0.2.0; upgrade the older one")
     assert found["c"][0] == "good"
 

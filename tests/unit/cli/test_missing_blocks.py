@@ -3,13 +3,14 @@
 import pytest
 from msgspec.structs import replace
 
-from cmkms.common.reports import MissCause, NodeSeen
+from cmkms.common.reports import NodeSeen, Stage, Stall
+from cmkms.core.votes.hrs import HRS, Step
 from cmkms.monitoring.advice import advice
 from cmkms.monitoring.headline import headline, table
-from cmkms.monitoring.health import ChainView, Code, Participant, ReplicaHealth, evaluate_chain
+from cmkms.monitoring.health import ChainView, Code, Participant, RefusedRequest, ReplicaHealth, evaluate_chain
+from cmkms.monitoring.miss_causes import MissCause
 from cmkms.monitoring.on_chain import OnChain
-from cmkms.monitoring.stalls import Finding
-from cmkms.monitoring.status import PeerGuardStatus, ProblemStatus
+from cmkms.monitoring.status import Inclusion, PeerGuardStatus, ProblemStatus
 from cmkms.problems import Verbatim
 from cmkms.problems.manual import remedy_for
 from tests.support.statuses import CHAIN, MISSING, STATUS, peer
@@ -83,7 +84,7 @@ def test_peers_text_stays_text_on_the_page(served):
 @pytest.mark.parametrize("guard", [None, Verbatim("refused: guard not ready")], ids=["follower", "leader"])
 def test_vote_that_waits_for_a_sentry_is_not_blamed_on_the_quorum(guard):
     parts = tuple(Participant(name, guard) for name in "abc")
-    stall = Finding(MissCause.VERIFICATION, "rpc 1 is not responding")
+    stall = Stall(Stage.VERIFICATION, "rpc 1 is not responding")
     health = evaluate_chain(ChainView(parts, 2, holder="b", is_able=False, stall=stall))
     chain = replace(CHAIN, **{name: getattr(health, name) for name in health.__struct_fields__})
     unverified = (PeerGuardStatus("testnet-1", "armed", 1, 60, 20, 0, 2, may_have_lost_votes=True),)
@@ -98,3 +99,60 @@ def test_node_that_ignores_every_replica_is_hung_if_the_chain_shows_no_signature
     view = ChainView((Participant("a"),), 1, nodes=nodes, on_chain=0)
     assert evaluate_chain(view).code == Code.NODE_TAKEN
     assert evaluate_chain(replace(view, missing=MISSING.missing)).code == Code.NODE_HANGS
+
+
+@pytest.mark.parametrize("others", [(), (replace(CHAIN, chain_id="good-1"),)], ids=["one chain", "two chains"])
+@pytest.mark.parametrize(
+    ("inclusion", "verdict", "tone", "code"),
+    [
+        (CHAIN.inclusion, "CAN SIGN", "good", 0),
+        (Inclusion("unchecked", "inclusion is not checked"), "CAN SIGN", "doubt", 0),
+        (Inclusion("not-due", "halted", code="no-vote-due"), "CAN SIGN", "doubt", 0),
+        (Inclusion("unconfirmed", "no sentry", code="chain-unseen"), "VOTES UNCONFIRMED", "doubt", 1),
+        (Inclusion("unconfirmed", "left behind", code="left-behind", is_overdue=True), "VOTES UNCONFIRMED", "bad", 1),
+    ],
+)
+def test_only_a_vote_in_a_block_is_green(operator, served, others, inclusion, verdict, tone, code):
+    served.status = replace(STATUS, chains=(*others, replace(CHAIN, inclusion=inclusion)))
+    printed = status_of(operator, served).out.partition("\n\n")[0]
+    assert (printed.startswith(verdict), inclusion.text[:8] in printed) == (True, True)
+    assert f'id="verdict" class="{tone}"' in page(served, "/")[1]
+    assert (status_of(operator, served, "--check").code, page(served, "/readyz")[0]) == (code, 200)
+
+
+def test_nodes_round_trip_and_height_are_shown_everywhere(operator, served):
+    for text in (status_of(operator, served).out, page(served, "/")[1]):
+        assert "last requested height 20, round trip 12 ms" in text
+        assert "node link 12 ms, disk 1.0 ms" in text
+    labels = '{addr="tcp://10.0.0.20:26659",chain_id="testnet-1"}'
+    expected = {f"cmkms_node_round_trip_seconds{labels} 0.012", f"cmkms_node_last_requested_height{labels} 20.0"}
+    assert expected <= {*page(served, "/metrics")[1].splitlines()}
+
+
+@pytest.mark.parametrize(
+    ("cause", "changed", "entry"),
+    [
+        (MissCause.VERIFICATION, {}, "verification-pending"),
+        (MissCause.VERIFICATION, {"rpc_problems": ("it is down",)}, "missed-verification"),
+        (MissCause.NO_NODE, {}, "missed-no-node"),
+        (MissCause.NO_NODE, {"nodes": (replace(CHAIN.nodes[0], is_relay=True),)}, "no-relay"),
+    ],
+)
+def test_advice_names_a_sentry_or_a_relay_only_if_it_is_involved(cause, changed, entry):
+    status = replace(STATUS, chains=(replace(MISSING, missing=replace(MISSING.missing, cause=cause), **changed),))
+    assert advice(status, headline(status)) == [("", remedy_for(entry))]
+
+
+@pytest.mark.parametrize(
+    ("report", "code"),
+    [
+        (OnChain(height=30), Code.CHAIN_RESET),
+        (OnChain(height=4990), Code.NODE_BEHIND),
+        (OnChain(height=30, trouble="catching up", is_behind=True), Code.NODE_BEHIND),
+    ],
+)
+def test_reset_above_height_1_needs_a_current_sentry_far_below_the_watermark(report, code):
+    view = ChainView(
+        (Participant("a"),), 1, passed=HRS(5000, 0, Step.PRECOMMIT), refused=RefusedRequest("c-1", 31, "regression")
+    )
+    assert evaluate_chain(replace(view, standing=report, on_chain=report.newest_signed)).code == code

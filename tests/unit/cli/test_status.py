@@ -155,11 +155,17 @@ class TestOutput:
 def test_status_of_previous_release_is_parsed():
     body = json.loads(status_json(STATUS))
     for chain in body["chains"]:
-        for new in ChainHealth.__struct_fields__:
+        for new in (*ChainHealth.__struct_fields__, "inclusion"):
             if new not in {"can_sign", "waiting_for"}:
                 del chain[new]
     reported = read_status(json.dumps(body), "here")
-    assert headline(reported) == Headline("good", "Can sign", "as far as this replica can tell", (), "")
+    assert headline(reported) == Headline(
+        "doubt",
+        "Can sign",
+        "as far as this replica can tell",
+        (),
+        evidence="inclusion is not checked by this replica's release",
+    )
 
 
 class TestCheck:

@@ -3,13 +3,14 @@
 import pytest
 from msgspec.structs import replace
 
-from cmkms.common.reports import Maintenance, MissCause, SignEvent
+from cmkms.common.reports import Maintenance, SignEvent
 from cmkms.monitoring.history import MAX_FILE_BYTES, History, read_history
-from cmkms.monitoring.miss_causes import CompletedRequest
+from cmkms.monitoring.miss_causes import MissCause
 from cmkms.monitoring.missed_blocks import MissRun
 from cmkms.monitoring.on_chain import OnChain
 from cmkms.monitoring.recent_requests import RecentRequests
 from cmkms.monitoring.status import LeaseStatus
+from cmkms.monitoring.timeline import CompletedRequest
 from tests.support.statuses import CHAIN, STATUS, peer
 
 

@@ -7,9 +7,10 @@ import pytest
 from msgspec.structs import replace
 from prometheus_client.parser import text_string_to_metric_families
 
-from cmkms.common.reports import MissCause, SignEvent
+from cmkms.common.reports import SignEvent
 from cmkms.monitoring.events import ConnectionEvent, RawBytesEvent
 from cmkms.monitoring.metrics import Metrics
+from cmkms.monitoring.miss_causes import MissCause
 from cmkms.monitoring.on_chain import OnChain
 from cmkms.monitoring.status import NodeStatus
 from tests.support.statuses import CHAIN, MISSING, peer
@@ -23,7 +24,11 @@ ON_CHAIN = OnChain(height=100, signed=99, missed=12, window=10_000, may_miss=9_5
 RELAYED = replace(CHAIN.connections[0], relay="b")
 STATUS = replace(
     HEALTHY,
-    chains=(replace(MISSING, connections=(RELAYED,), on_chain=ON_CHAIN, held=MissCause.DISK),),
+    chains=(
+        replace(
+            MISSING, connections=(RELAYED,), on_chain=ON_CHAIN, held=MissCause.DISK, warnings={"spare-node": "down"}
+        ),
+    ),
     peers=(peer("b"), peer("c", connected=False)),
 )
 

@@ -2,13 +2,15 @@
 
 import pytest
 
-from cmkms.cluster.peers.messages import DelayReport, decode, encode
-from cmkms.common.reports import MAX_REPORTED, MissCause, SignEvent
-from cmkms.monitoring.miss_causes import code_of, describe
-from cmkms.monitoring.on_chain import Block, Presence, combine_blocks
+from cmkms.cluster.peers.messages import DelayReport, TimingReport, decode, encode
+from cmkms.common.reports import MAX_REPORTED, LinkReport, SignEvent, Stage, Stall
+from cmkms.monitoring.miss_causes import CAUSE_OF, CAUSES, MissCause, code_of, describe
+from cmkms.monitoring.on_chain import Block, OnChain, Presence
 from cmkms.monitoring.recent_requests import RecentRequests
-from cmkms.monitoring.stalls import Finding
+from cmkms.nodes.rpc.agreement import combine_blocks
 from cmkms.problems.manual import remedy_for, search
+from cmkms.replica.status.patterns import is_shared
+from cmkms.signing.answers import RejectedBecause
 
 CHAIN = "c-1"
 FIRST = 100
@@ -22,18 +24,18 @@ class World:
         self.a = RecentRequests("a", [CHAIN], lambda _request: None, lambda: self.now + clock_offset)
         self.b = RecentRequests("b", [CHAIN], lambda _request: None, lambda: self.now)
         self.blocks, self.counted = {}, []
-        self.votes = self.a.votes[CHAIN]
+        self.votes = self.a.blocks[CHAIN]
 
     def ask(self, height=None, result="signed", *, kind="precommit", seconds=0.002, reason=""):
         self.b.signed(SignEvent(CHAIN, kind, height or self.height, 0, 3, b"", "node", result, reason, "", seconds))
 
-    def stall(self, cause):
-        self.b.stalled(CHAIN, Finding(cause, "the specifics"), 1.0, is_shared=True)
+    def stall(self, stage):
+        self.b.spent(CHAIN, Stall(stage, "the specifics"), 1.0)
 
-    def block(self, presence, at_commit=lambda: None, each_second=lambda: None):
+    def block(self, presence, at_commit=lambda: None, each_second=lambda: None, **fields):
         """Commit a block, which becomes final with the next one."""
         self.height += 1
-        self.blocks[self.height] = Block(presence, 0, self.now)
+        self.blocks[self.height] = Block(presence, 0, self.now)._replace(**fields)
         at_commit()
         for _ in range(2):
             self.now += 0.9
@@ -42,16 +44,16 @@ class World:
             self.poll()
 
     def poll(self):
-        events, delays = self.b.take_unsent()
-        if delays is not None:
-            self.a.delayed("b", decode(encode(DelayReport(delays))).delays)
+        events, delays, timings = self.b.take_unsent()
+        self.a.timed("b", decode(encode(TimingReport(timings))).timings)
+        self.a.delayed("b", decode(encode(DelayReport(delays))).delays)
         self.a.heard("b", 0.0, events)
-        evidence, tip = self.a.evidence(CHAIN), self.blocks[self.height]
+        evidence = self.a.evidence(CHAIN)
         if self._has_sentry:
-            unfinished = tip._replace(presence=Presence.ABSENT) if tip.presence is Presence.MISSED else tip
-            self.votes.blocks.observe(self.blocks | {self.height: unfinished}, evidence.now)
-        self.votes.blocks.infer(self.votes.suspected, evidence.now)
-        self.counted += self.votes.blocks.settle(evidence)
+            final = {height: block for height, block in self.blocks.items() if height < self.height}
+            self.votes.observe(final, evidence.now, 12.0)
+        self.votes.infer(evidence.now, is_blind=not self._has_sentry)
+        self.counted += self.votes.settle(evidence)
 
     def sign(self, blocks):
         for _ in range(blocks):
@@ -65,16 +67,29 @@ class World:
 
     @property
     def missing(self):
-        return self.votes.blocks.missing(self.a.evidence(CHAIN).now, self.votes.precommitted)
+        return self.votes.missing(self.a.evidence(CHAIN).now)
 
     @property
     def runs(self):
-        return [(run.first - FIRST, run.count, run.cause) for run in self.votes.blocks.runs]
+        return [(run.first - FIRST, run.count, run.cause) for run in self.votes.runs]
 
 
 def slow_disk(world):
-    world.b.synced(0.9)
-    world.stall(MissCause.NO_QUORUM)
+    world.b.synced(CHAIN, 0.9)
+    world.stall(Stage.QUORUM)
+
+
+def slow_vote(world, *stages):
+    """Take 0.4 s for a precommit that was requested on time. That is well within a third of the block time."""
+    world.now += 0.4
+    for stage in stages:
+        world.b.spent(CHAIN, Stall(stage), 0.4)
+    world.ask(seconds=0.4)
+
+
+def slow_link(world):
+    world.b.measured(LinkReport(CHAIN, "node", 0.9))
+    world.ask()
 
 
 FAULTS = {
@@ -100,33 +115,49 @@ FAULTS = {
     ),
     "skip": (MissCause.VERIFICATION, lambda world: {"at_commit": lambda: world.ask(None, "refused", reason="sealed")}),
     "slow disk": (MissCause.DISK, lambda world: {"each_second": lambda: slow_disk(world)}),
-    "slow disk without a stall": (MissCause.NODE_SILENT, lambda world: {"each_second": lambda: world.b.synced(0.9)}),
+    "slow disk without a stall": (
+        MissCause.NODE_SILENT,
+        lambda world: {"each_second": lambda: world.b.synced(CHAIN, 0.9)},
+    ),
     "slow signature that nobody explains": (
         MissCause.UNKNOWN,
         lambda world: {"each_second": lambda: world.ask(seconds=0.9)},
     ),
     **{
-        f"stall for {cause}": (cause, lambda world, cause=cause: {"each_second": lambda: world.stall(cause)})
-        for cause in (MissCause.NO_NODE, MissCause.NO_QUORUM, MissCause.VERIFICATION, MissCause.KEY_STORE)
+        f"stall in {stage}": (CAUSE_OF[stage], lambda world, stage=stage: {"each_second": lambda: world.stall(stage)})
+        for stage in Stage
+        if stage is not Stage.DISK
+    },
+    "slow link": (MissCause.NODE_LINK, lambda world: {"each_second": lambda: slow_link(world)}),
+    **{
+        f"slow {stage} on the leader": (
+            cause,
+            lambda world, stage=stage: {"at_commit": lambda: slow_vote(world, Stage.LEADER, stage)},
+        )
+        for stage, cause in {Stage.KEY_STORE: "key-store", Stage.DISK: "disk", Stage.GUARDS: "slow-replicas"}.items()
+    },
+    **{
+        reason: (cause, lambda world, reason=reason: {"at_commit": lambda: world.ask(None, "refused", reason=reason)})
+        for reason, cause in {"ceiling": "too-high", "unknown_chain": "other-chain", "internal": "key-store"}.items()
     },
 }
 
 
 @pytest.mark.parametrize("clock_offset", [0.0, 180.0, -180.0])
 @pytest.mark.parametrize("fault", FAULTS)
-def test_third_miss_is_reported_with_its_cause_whatever_the_clock(fault, clock_offset):
+def test_third_final_miss_is_reported_with_its_cause_whatever_the_clock(fault, clock_offset):
     (cause, inject), world = FAULTS[fault], World(clock_offset).sign(5)
-    assert world.miss(2, **inject(world)).missing is None
-    assert (world.miss(1, **inject(world)).missing.cause, world.missing.blocks) == (cause, 2)
+    assert world.miss(3, **inject(world)).missing is None
+    assert (world.miss(1, **inject(world)).missing.cause, world.missing.blocks) == (cause, 3)
 
-    world.miss(4, **inject(world))
-    assert (world.sign(1).missing, world.sign(2).runs) == (None, [(5, 7, cause)])
+    world.miss(3, **inject(world))
+    assert (world.sign(2).missing, world.sign(2).runs) == (None, [(5, 7, cause)])
     assert [(miss.first - FIRST, miss.cause) for miss in world.counted] == [(height, cause) for height in range(5, 12)]
 
 
 def test_streak_spans_a_change_of_cause_and_names_the_latest():
     world = World().sign(5)
-    world.miss(4, each_second=lambda: world.stall(MissCause.NO_QUORUM)).miss(6)
+    world.miss(4, each_second=lambda: world.stall(Stage.QUORUM)).miss(6)
     assert (world.missing.blocks, world.missing.cause) == (9, MissCause.NODE_SILENT)
     assert [cause for _, _, cause in world.runs] == [MissCause.NO_QUORUM, MissCause.NODE_SILENT]
 
@@ -135,8 +166,8 @@ def test_root_cause_wins_over_what_a_follower_sees():
     world = World().sign(5)
 
     def stall():
-        world.a.stalled(CHAIN, Finding(MissCause.NO_QUORUM), 1.0, is_shared=True)
-        world.stall(MissCause.VERIFICATION)
+        world.a.spent(CHAIN, Stall(Stage.QUORUM), 1.0)
+        world.stall(Stage.VERIFICATION)
 
     assert world.miss(4, each_second=stall).missing.why == describe(MissCause.VERIFICATION, '"the specifics"')
 
@@ -163,6 +194,7 @@ def test_misses_from_before_the_replica_started_have_an_unknown_cause():
 def test_leaving_the_validator_set_ends_the_streak():
     world = World().sign(2).miss(5)
     world.block(Presence.OUTSIDE)
+    world.block(Presence.OUTSIDE)
     assert (world.missing, world.runs) == (None, [(2, 5, MissCause.NODE_SILENT)])
 
 
@@ -179,19 +211,19 @@ def test_reset_testnet_starts_a_new_record():
     world = World().sign(2).miss(5)
     world.blocks, world.height = {}, 0
     assert (world.sign(2).missing, world.runs) == (None, [])
-    assert world.miss(3).missing.blocks == 2
+    assert world.miss(4).missing.blocks == 3
 
 
 def test_sentry_that_falls_behind_does_not_cause_a_recount():
     world = World().sign(2).miss(5).sign(3)
-    world.votes.blocks.observe({height: world.blocks[height] for height in range(FIRST, FIRST + 5)}, world.now)
+    world.votes.observe({height: world.blocks[height] for height in range(FIRST, FIRST + 5)}, world.now, 12.0)
     assert (world.missing, len(world.sign(2).counted)) == (None, 5)
 
 
 @pytest.mark.parametrize("cause", [MissCause.NO_NODE, MissCause.NODE_SILENT])
 def test_without_a_sentry_a_gap_in_the_requests_is_attributed_afterward(cause):
     world = World(has_sentry=False).sign(3)
-    world.miss(4, each_second=lambda: cause is MissCause.NODE_SILENT or world.stall(cause))
+    world.miss(4, each_second=lambda: cause is MissCause.NODE_SILENT or world.stall(Stage.CONNECTION))
     assert (world.sign(3).missing, world.runs) == (None, [(3, 4, cause)])
 
 
@@ -214,4 +246,59 @@ def test_peer_hears_of_every_request_when_they_exceed_one_report():
         world.ask(height)
     while world.b.has_unsent:
         world.poll()
-    assert (world.votes.precommitted, world.votes.tally(None)) == (heights[-1], (0, 100))
+    assert (world.a.heights[CHAIN], world.votes.tally(None)) == ({"node": heights[-1]}, (0, 100))
+
+
+def test_every_stage_and_every_final_refusal_has_exactly_one_cause():
+    assert sorted(stage for row in CAUSES.values() for stage in row.stages) == sorted(Stage)
+    final = {reason.value for reason in RejectedBecause} - {"outage"}
+    assert sorted(reason for row in CAUSES.values() for reason in row.refusals) == sorted(final)
+
+
+def test_miss_that_no_stage_explains_says_so_and_shows_the_timeline():
+    world = World().sign(5)
+    assert world.miss(4, at_commit=world.ask).missing.detail == "no stage of signing explains it (processing 2.0 ms)"
+
+
+@pytest.mark.parametrize("has_sentry", [True, False])
+@pytest.mark.parametrize("stage", [Stage.CONNECTION, Stage.QUORUM])
+def test_short_stall_is_not_blamed_for_the_long_hang_before_it(stage, has_sentry):
+    world = World(has_sentry=has_sentry).sign(3).miss(30)
+    world.miss(2, each_second=lambda: world.stall(stage)).sign(4)
+    assert world.runs == [(3, 30, MissCause.NODE_SILENT), (33, 2, CAUSE_OF[stage])]
+
+
+FAR_FROM_JAIL = OnChain(missed=30, window=1000, may_miss=500)
+
+
+def rotating(height):
+    return sum(1 << (height + offset) % 10 for offset in (0, 3, 7))
+
+
+@pytest.mark.parametrize(
+    ("absent", "asks", "report", "is_excused"),
+    [
+        pytest.param(rotating, True, FAR_FROM_JAIL, True, id="everyone misses in turn"),
+        pytest.param(rotating, True, OnChain(missed=300, window=1000, may_miss=500), False, id="jail is near"),
+        pytest.param(rotating, True, OnChain(incomplete="denied"), False, id="jail may be near"),
+        pytest.param(rotating, False, FAR_FROM_JAIL, False, id="our node skips votes"),
+        pytest.param(lambda height: rotating(height) & 1 | 0b110, True, FAR_FROM_JAIL, False, id="others are offline"),
+        pytest.param(lambda height: rotating(height) | (height > 130), True, FAR_FROM_JAIL, False, id="our outage"),
+    ],
+)
+def test_misses_are_excused_only_if_healthy_validators_share_them(absent, asks, report, is_excused):
+    world = World()
+    for mask in map(absent, range(FIRST, FIRST + 40)):
+        ask = world.ask if asks or not mask & 1 else lambda: None
+        world.block(Presence.MISSED if mask & 1 else Presence.SIGNED, ask, absent=mask, validators=10)
+    assert is_shared(world.votes, world.missing, report) is is_excused
+
+
+def test_lost_proposals_are_remembered_until_one_is_committed():
+    world = World().sign(2)
+    world.block(Presence.SIGNED, round=1, lost_turn=True)
+    world.block(Presence.SIGNED, lambda: world.ask(kind="proposal"), round=1)
+    world.block(Presence.SIGNED, round=1)
+    assert world.sign(2).votes.lost_proposals == {FIRST + 2, FIRST + 3}
+    world.block(Presence.SIGNED, lambda: world.ask(kind="proposal"))
+    assert not world.sign(2).votes.lost_proposals

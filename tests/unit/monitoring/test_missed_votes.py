@@ -1,16 +1,16 @@
 """Counting the heights that this validator missed, from local signatures, peer reports and the chain."""
 
 from cmkms.common.reports import SignEvent
-from cmkms.monitoring.missed_votes import MissedVotes
+from cmkms.monitoring.missed_blocks import MissedBlocks
 from cmkms.monitoring.on_chain import Block, OnChain, Presence
 from cmkms.monitoring.recent_requests import RecentRequests
 
 
 def votes(*signed):
     """Return the missed and counted heights after these `(height, kind, seconds waited)` signatures."""
-    found = MissedVotes()
+    found = MissedBlocks()
     for height, kind, waited in signed:
-        found.signed(SignEvent("c-1", kind, height, 0, 3, b"", "node", "signed"), waited)
+        found.signed(SignEvent("c-1", kind, height, 0, 3, b"", "node", "signed"), waited, 0.0)
     return found.tally(None)
 
 
@@ -32,11 +32,11 @@ def test_count_restarts_after_testnet_reset():
 
 
 def test_nil_heights_are_counted_until_a_vote_for_a_block():
-    found = MissedVotes()
+    found = MissedBlocks()
     for height, round_, block in ((10, 0, b""), (11, 0, b""), (11, 1, b""), (12, 0, b"")):
-        found.signed(SignEvent("c-1", "precommit", height, round_, 3, block, "node", "signed"), 0.01)
+        found.signed(SignEvent("c-1", "precommit", height, round_, 3, block, "node", "signed"), 0.01, 0.0)
     assert (found.nil_heights, found.tally(None)[0]) == (3, 0)
-    found.signed(SignEvent("c-1", "precommit", 12, 1, 3, b"a block", "node", "signed"), 0.01)
+    found.signed(SignEvent("c-1", "precommit", 12, 1, 3, b"a block", "node", "signed"), 0.01, 0.0)
     assert found.nil_heights == 0
 
 
@@ -54,7 +54,7 @@ class Observer:
 
     @property
     def missed(self):
-        return self.recent.votes["c-1"].tally(None)[0]
+        return self.recent.blocks["c-1"].tally(None)[0]
 
 
 def test_gap_in_peer_reports_is_not_counted_as_missed():
@@ -100,7 +100,7 @@ def test_late_report_from_a_peer_counts():
 
 def sign(found, *heights):
     for height, kind, waited in in_time(*heights):
-        found.signed(SignEvent("c-1", kind, height, 0, 3, b"block", "node", "signed"), waited)
+        found.signed(SignEvent("c-1", kind, height, 0, 3, b"block", "node", "signed"), waited, 0.0)
 
 
 def shown(presence, *heights):
@@ -108,23 +108,23 @@ def shown(presence, *heights):
 
 
 def test_outage_without_requests_is_counted_from_the_chain():
-    found = MissedVotes()
+    found = MissedBlocks()
     sign(found, 10, 11, 12)
-    found.blocks.observe(shown(Presence.MISSED, *range(13, 26)), 0.0)
+    found.observe(shown(Presence.MISSED, *range(13, 26)), 0.0, 10.0)
     assert found.tally(None)[0] == 13
     sign(found, 20, 21, 27, 28)  # The node replays heights that the chain has passed.
     assert found.tally(None)[0] == 14
 
 
 def test_chain_overrides_a_gap_in_the_requests():
-    found = MissedVotes()
+    found = MissedBlocks()
     sign(found, 10, 11, 20, 21)
-    found.blocks.observe(shown(Presence.OUTSIDE, *range(12, 16)) | shown(Presence.SIGNED, *range(16, 21)), 0.0)
+    found.observe(shown(Presence.OUTSIDE, *range(12, 16)) | shown(Presence.SIGNED, *range(16, 21)), 0.0, 10.0)
     assert found.tally(None) == (0, 6)
 
 
 def test_tally_follows_the_chains_count_which_resets_on_jail():
-    found = MissedVotes()
+    found = MissedBlocks()
     sign(found, 10, 11, 31)
     assert found.tally(None) == (19, 20)
     assert found.tally(OnChain(window=10_000, missed=0)) == (0, 20)
@@ -132,7 +132,7 @@ def test_tally_follows_the_chains_count_which_resets_on_jail():
 
 
 def test_absurd_height_from_a_node_is_dropped_at_the_next_report():
-    found = MissedVotes()
-    found.blocks.observe(shown(Presence.MISSED, 10**15), 0.0)
-    found.blocks.observe(shown(Presence.SIGNED, 12), 1.0)
+    found = MissedBlocks()
+    found.observe(shown(Presence.MISSED, 10**15), 0.0, 10.0)
+    found.observe(shown(Presence.SIGNED, 12), 1.0, 10.0)
     assert found.tally(None)[0] == 0

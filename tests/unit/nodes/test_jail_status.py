@@ -13,8 +13,9 @@ from cmkms.keys.types import address_of
 from cmkms.monitoring.health import exclusion
 from cmkms.monitoring.history import History
 from cmkms.monitoring.metrics import Metrics
-from cmkms.monitoring.on_chain import OnChain, combine
+from cmkms.monitoring.on_chain import OnChain
 from cmkms.monitoring.times import rfc3339
+from cmkms.nodes.rpc.agreement import combine
 from cmkms.nodes.rpc.client import NodeRpc
 from cmkms.nodes.rpc.key_usage import Needed, Unknown, Unused, read_key_usage
 from cmkms.nodes.rpc.validator import ValidatorReader

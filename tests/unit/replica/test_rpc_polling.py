@@ -24,7 +24,10 @@ def polled():
         key = SimpleNamespace(config=SimpleNamespace(id="c-1", rpc=(url,)), key=SimpleNamespace(address=OURS))
         with closing(PolledNodes(key, {OURS}, lambda: scene.now)) as scene.nodes:
             listener = RpcListener(
-                lambda *report: scene.reports.append(report), lambda _, *shown: scene.shown.append(shown), lambda: True
+                lambda *report: scene.reports.append(report),
+                lambda _, *shown: scene.shown.append(shown),
+                lambda: True,
+                lambda *_: None,
             )
             scene.nodes.start(listener)
             yield scene

@@ -191,6 +191,7 @@ class SignerHarness:
             self.signatures,
             self.clock.later,
             ALONE,
+            clock=lambda: 0.0,
             on_repeat=lambda _: None,
             on_forwarded=lambda _: None,
             custody_problem=lambda: None,

@@ -70,6 +70,7 @@ class RoutedSigner:
             routing,
             refuse_after=refuse_after,
             first_rpc=100,
+            clock=lambda: 0.0,
             on_repeat=lambda _: None,
             on_forwarded=lambda _: None,
             custody_problem=lambda: None,

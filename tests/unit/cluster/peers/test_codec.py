@@ -15,11 +15,13 @@ from cmkms.cluster.peers.messages import (
     Declined,
     DelayReport,
     DisableGuard,
+    Echo,
     FailingKey,
     GiveUpGuard,
     Goodbye,
     Hello,
     HelloMember,
+    IncludedPrecommit,
     KeyReport,
     KeyRequest,
     KeyTable,
@@ -33,13 +35,24 @@ from cmkms.cluster.peers.messages import (
     Report,
     SignedSequence,
     Status,
+    TimingReport,
     UnsignedHeight,
     WatermarkUpdate,
     decode,
     encode,
 )
 from cmkms.cluster.replicated_state import LeaseTaken, View
-from cmkms.common.reports import Delays, KeyState, Maintenance, MissCause, NodeSeen, SignEvent, StallReport
+from cmkms.common.reports import (
+    Delays,
+    KeyState,
+    LinkReport,
+    Maintenance,
+    NodeSeen,
+    SignEvent,
+    SpanReport,
+    Stage,
+    Timings,
+)
 from cmkms.core.errors import PeerError
 from cmkms.core.guard.decide import Accepted, Blocked, Conflict, Held, Refused, RefusedBecause, Regression
 from cmkms.core.guard.initial_watermark import UNKNOWN, InitialWatermark, WatermarkKind
@@ -81,6 +94,7 @@ ANSWERS = (
 REPEATS = Accepted(advances=False)
 COMMITMENT = Commitment(b"h" * 32, b"b" * 32)
 SIGNATORIES = (Signatory(1, COMMITMENT), Signatory(3, COMMITMENT))
+RELEASED_STAGES = ("connection", "quorum", "verification", "key-store", "failed-disk", "custody", "processing")
 MESSAGES = (
     Hello(1, 1, "0.1.0", "node-1", NONCE, 400, tuple(HelloMember(name, "ab" * 32) for name in REPLICAS), (CLAIM,)),
     Declined("the peer lists differ"),
@@ -128,11 +142,19 @@ MESSAGES = (
     DelayReport(
         Delays(
             (0.5,),
-            tuple(StallReport(CHAIN, cause, "why", 2.0, 0.25) for cause in MissCause),
+            tuple(SpanReport(CHAIN, Stage(name), "why", 2.0, 0.25) for name in RELEASED_STAGES),
             0.75,
             has_disk_failed=True,
         )
     ),
+    TimingReport(
+        Timings(
+            tuple(SpanReport(CHAIN, stage, "", 2.0, 0.25) for stage in Stage),
+            (LinkReport(CHAIN, "tcp://n:1", 0.5, is_relay=True, complaint="why"),),
+        )
+    ),
+    Echo(is_response=True),
+    IncludedPrecommit(CHAIN, 9, SIGN_BYTES),
 )
 
 

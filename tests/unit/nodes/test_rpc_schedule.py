@@ -6,8 +6,9 @@ from statistics import median
 import pytest
 from msgspec.structs import replace
 
-from cmkms.monitoring.on_chain import OnChain, combine
-from cmkms.monitoring.on_chain_polling import TICK_SECONDS, Activity, RefreshSchedule
+from cmkms.monitoring.on_chain import OnChain
+from cmkms.nodes.rpc.agreement import combine
+from cmkms.nodes.rpc.schedule import TICK_SECONDS, Activity, Pace, Poll, RefreshSchedule
 
 BLOCK_SECONDS = 2
 HEALTHY = OnChain(height=100, signed=100, missed=3, window=10_000, may_miss=500)
@@ -18,25 +19,24 @@ class Replica:
     def __init__(self):
         self.now, self.report = 0.0, HEALTHY
         self.activity = Activity("A", is_active=True, is_served=True, height=100, missed=0)
-        self.chains = None
-        """The number of chains on the replica, if the polls for recent blocks count too."""
+        self.chains, self.rank = 1, 0
         self.block_seconds = BLOCK_SECONDS
         self._schedule, self._seen = RefreshSchedule(), None
         self.polls(30)
 
-    def polls(self, seconds, *, votes=True):
-        """Advance the clock, and return the offset in seconds of each poll that became due."""
+    def polls(self, seconds, *, votes=True, kind=Poll.STATISTICS):
+        """Advance the clock, and return the offset in seconds of each poll of this kind that became due."""
         start, due = self.now, []
         while self.now < start + seconds:
             self.now += TICK_SECONDS
             if votes and self.now % self.block_seconds < TICK_SECONDS:
                 self.activity = self.activity._replace(height=self.activity.height + 1)
+                self.report = replace(self.report, height=self.activity.height - 1)
             has_changed, self._seen = self._seen != (self.activity, self.report), (self.activity, self.report)
             if not has_changed and self.now < self._schedule.quiet_until:
                 continue
-            if self._schedule.take_turn(self.now, self.activity, self.report) or (
-                self.chains and self._schedule.take_block_turn(self.now, self.chains)
-            ):
+            pace = Pace(self.block_seconds, self.chains, self.rank, 3)
+            if kind in self._schedule.take_poll(self.now, self.activity, self.report, pace):
                 due.append(self.now - start)
         return due
 
@@ -45,11 +45,11 @@ def gaps(polls):
     return [later - earlier for earlier, later in pairwise(polls)]
 
 
-@pytest.mark.parametrize(("chains", "gap"), [(1, 2 * BLOCK_SECONDS), (100, 30)])
+@pytest.mark.parametrize(("chains", "gap"), [(1, 3 * BLOCK_SECONDS), (100, 30)])
 def test_blocks_of_a_voting_validator_are_read_as_often_as_the_number_of_chains_allows(chains, gap):
     replica = Replica()
     replica.chains = chains
-    assert median(found := gaps(replica.polls(600))) == max(found) == gap
+    assert median(found := gaps(replica.polls(600, kind=Poll.TURN))) == max(found) == gap
 
 
 @pytest.mark.parametrize("block_seconds", [1.05, 1.36, 1.7, 5.9])
@@ -57,7 +57,31 @@ def test_blocks_are_read_on_time_when_votes_fall_between_ticks(block_seconds):
     replica = Replica()
     replica.chains, replica.block_seconds = 1, block_seconds
     replica.polls(60)
-    assert max(gaps(replica.polls(600))) <= 2 * (block_seconds + TICK_SECONDS)
+    assert max(gaps(replica.polls(600, kind=Poll.TURN))) <= 3 * block_seconds + TICK_SECONDS
+
+
+def test_replicas_take_turns_so_that_one_polls_at_each_block():
+    polls = []
+    for rank in range(3):
+        replica = Replica()
+        replica.rank = rank
+        replica.polls(12)
+        polls += replica.polls(60, kind=Poll.TURN)
+    assert set(gaps(sorted(polls))) == {BLOCK_SECONDS}
+
+
+def test_standstill_is_examined_before_the_last_block_stops_counting_and_then_less_often():
+    replica = Replica()
+    replica.report = replace(HEALTHY, height=replica.activity.height)
+    polls = replica.polls(300, votes=False, kind=Poll.STANDSTILL)
+    assert (2 * BLOCK_SECONDS < polls[0] < Pace(BLOCK_SECONDS).max_age, gaps(polls)[-1]) == (True, 15)
+
+
+@pytest.mark.parametrize("change", [{"is_served": False}, {"is_active": False}], ids=str)
+def test_replica_reads_every_recent_commit_itself_when_another_signer_may_have_the_node(change):
+    replica = Replica()
+    replica.activity = replica.activity._replace(**change)
+    assert replica.polls(1, kind=Poll.THOROUGH) == [TICK_SECONDS]
 
 
 def test_healthy_validator_is_polled_once_a_minute():

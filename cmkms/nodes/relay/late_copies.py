@@ -11,7 +11,7 @@ from operator import attrgetter
 from typing import Final
 
 from cmkms.common.reports import SignEvent
-from cmkms.monitoring.miss_causes import CompletedRequest
+from cmkms.monitoring.timeline import CompletedRequest
 
 REPORT_SECONDS: Final = 1.5
 """How long to wait for the other replicas' reports of their requests, which are sent once a second."""

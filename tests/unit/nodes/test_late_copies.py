@@ -4,8 +4,8 @@ import pytest
 from msgspec.structs import replace
 
 from cmkms.common.reports import SignEvent
-from cmkms.monitoring.late_copies import is_late_copy
 from cmkms.monitoring.recent_requests import CompletedRequest
+from cmkms.nodes.relay.late_copies import is_late_copy
 
 SIGNED = SignEvent("testnet-1", "prevote", 21, 0, 2, b"a" * 32, "tcp://relay", "signed")
 REFUSED = replace(SIGNED, result="refused", reason="regression")

@@ -1,0 +1,134 @@
+"""Work out where a vote's time went, from the spans of time that the replicas have measured.
+
+A node waits for its signer before it does anything else, so one stalled vote also costs the blocks that the node never
+asks about. A timeline can therefore be drawn for any period, and not only for a request. All times are Unix times.
+"""
+
+from __future__ import annotations
+
+from collections import Counter, deque
+from collections.abc import Iterable, Iterator, Mapping, Sequence
+from typing import Final, NamedTuple
+
+from cmkms.common.reports import SignEvent, Stage
+from cmkms.monitoring.times import short_duration
+
+STALL_SECONDS: Final = 0.25
+"""The length from which a span counts as a stall. A signature normally takes a few milliseconds."""
+LATE_SECONDS: Final = 1.0
+"""The latency from which a signature is logged as a warning. CometBFT waits 1 s for a round's votes by default."""
+_JITTER_SECONDS: Final = 0.1
+_MAX_STALLS, _MAX_SPANS = 64, 256
+_STAGES: Final = tuple(Stage)
+_AWAIT_DISK: Final = frozenset({Stage.QUORUM, Stage.GUARDS, Stage.LEADER, Stage.PROCESSING})
+"""A write counts only while a vote is in one of these stages, because one slow disk need not delay anything."""
+
+
+class Span(NamedTuple):
+    """A period spent in one stage. `detail` names the replicas, node or sentry concerned."""
+
+    stage: Stage
+    start: float
+    end: float
+    detail: str = ""
+    is_local: bool = True
+
+
+class Spans:
+    """Recent spans from all replicas. Stalls are kept apart, so that quick votes cannot displace them."""
+
+    def __init__(self) -> None:
+        self.stalls: Final = deque[Span](maxlen=_MAX_STALLS)
+        self._others = deque[Span](maxlen=_MAX_SPANS)
+
+    def __iter__(self) -> Iterator[Span]:
+        return iter((*self._others, *self.stalls))
+
+    def record(self, span: Span) -> None:
+        """Record a span, or extend the stall that it continues."""
+        if span.end - span.start < STALL_SECONDS:
+            self._others.append(span)
+            return
+        for stall in reversed(self.stalls):
+            if stall.stage is span.stage and stall.start <= span.end and span.start <= stall.end + _JITTER_SECONDS:
+                self.stalls.remove(stall)
+                # A local detail is preferred, because a peer's text is shown as a quotation.
+                described = max(span, stall, key=lambda one: (bool(one.detail), one.is_local))
+                span = described._replace(start=min(span.start, stall.start), end=max(span.end, stall.end))
+                break
+        self.stalls.append(span)
+
+
+class CompletedRequest(NamedTuple):
+    """A completed sign request.
+
+    Attributes:
+        when: The time at which it was answered.
+        at: The replica that received it from the node.
+        waited: Seconds that the node waited for a signature, including earlier unanswered attempts.
+        round_trip: The round-trip time between that replica and the node.
+    """
+
+    when: float
+    at: str
+    event: SignEvent
+    waited: float
+    round_trip: float = 0.0
+
+    @property
+    def asked_at(self) -> float:
+        return self.when - self.event.seconds - self.round_trip / 2
+
+    @property
+    def received_at(self) -> float:
+        return self.when + self.round_trip / 2
+
+
+class Timeline(NamedTuple):
+    """The seconds that each stage took, longest first, and the details of the stages that have any."""
+
+    seconds: Mapping[Stage, float]
+    details: Mapping[Stage, str]
+
+
+def describe_stages(seconds: Mapping[Stage, float]) -> str:
+    return ", ".join(f"{stage.replace('-', ' ')} {short_duration(time)}" for stage, time in seconds.items())
+
+
+class Evidence(NamedTuple):
+    """What a replica knows about one chain's recent votes. It has heard of every request from `since` until `now`."""
+
+    requests: Sequence[CompletedRequest]
+    spans: Sequence[Span]
+    since: float
+    now: float
+
+    def timeline(self, start: float, end: float) -> Timeline:
+        """Divide a period among the stages. Where spans overlap, the stage that comes first in `Stage` counts."""
+        nearby = (one for one in self.requests if one.received_at > start)
+        spans = [span for span in (*self.spans, *_spans_of(nearby)) if span.start < end and span.end > start]
+        edges = [(max(span.start, start), 1, span.stage) for span in spans]
+        edges += [(min(span.end, end), -1, span.stage) for span in spans]
+        seconds, depth, reached = dict[Stage, float](), Counter[Stage](), start
+        for time, change, stage in sorted(edges):
+            active = [one for one in _STAGES if depth.get(one)]
+            if Stage.DISK in active and _AWAIT_DISK.isdisjoint(active):
+                active.remove(Stage.DISK)
+            if active and time > reached:
+                seconds[active[0]] = seconds.get(active[0], 0.0) + time - reached
+            depth[stage] += change
+            reached = time
+        longest_first = dict(sorted(seconds.items(), key=lambda item: -item[1]))
+        return Timeline(longest_first, {span.stage: span.detail for span in spans if span.detail})
+
+    def timeline_of(self, request: CompletedRequest) -> Timeline:
+        return self._replace(requests=(request,)).timeline(request.asked_at, request.received_at)
+
+
+def _spans_of(requests: Iterable[CompletedRequest]) -> Iterator[Span]:
+    for request in requests:
+        yield Span(Stage.PROCESSING, request.when - request.event.seconds, request.when)
+        # A node spends one more round trip at each height, to request the public key.
+        start = request.asked_at - request.round_trip * (request.event.kind == "prevote")
+        if request.round_trip:
+            yield Span(Stage.NODE_LINK, start, request.received_at)

@@ -1,0 +1,85 @@
+"""Estimate the round-trip time to a node or relay. The privval protocol does not let a signer send a ping.
+
+The kernel measures the path to the other end of the TCP connection, which is enough unless that is a proxy, a tunnel or
+a relay. A delay beyond it shows in the requests. A node sends one at a time, so the pause between a response and the
+next request is an upper bound. The link is blamed for that pause only on further evidence: votes are already old when
+they arrive, or all pauses are equal although the node does different work in each.
+"""
+
+from __future__ import annotations
+
+import socket
+import struct
+from collections import deque
+from typing import Final
+
+from cmkms.privval.messages import Request, SignVoteRequest
+
+_TCP_INFO: Final = struct.Struct("=68xI76xI")
+"""`tcpi_rtt` and `tcpi_min_rtt` in Linux's `struct tcp_info`, in microseconds."""
+_DELAYED_ACK_SECONDS: Final = 0.04
+"""How much the smoothed estimate can exceed the real time, because a node does not reply to a response."""
+_NOISE_SECONDS: Final = 0.1
+"""A smaller estimate from the requests may be only clock skew, or the node's own work."""
+PAUSES: Final = 4
+"""The number of requests that an estimate rests on, which covers a whole height."""
+_EQUAL_RATIO: Final = 1.1
+_HISTORY: Final = 256
+_VALID_SECONDS: Final = 30.0
+
+
+def kernel_round_trip(connection: socket.socket) -> float:
+    """Return the kernel's estimate in seconds, or 0 for a Unix socket or a closed one."""
+    try:
+        info = connection.getsockopt(socket.IPPROTO_TCP, socket.TCP_INFO, _TCP_INFO.size)
+    except OSError:
+        return 0.0
+    smoothed, least = _TCP_INFO.unpack(info.ljust(_TCP_INFO.size, b"\0"))
+    return float(max(min(least, smoothed) / 1e6, smoothed / 1e6 - _DELAYED_ACK_SECONDS))
+
+
+class RequestTiming:
+    """The timing of one connection's requests, excluding pings. All times are Unix times."""
+
+    def __init__(self) -> None:
+        self._responded_at: float | None = None
+        self._pauses = deque[float](maxlen=_HISTORY)
+        self._ages = deque[float](maxlen=_HISTORY)
+        """How old each vote was on arrival, which includes the skew between the two clocks."""
+        self._steps = deque[int | None](maxlen=PAUSES)
+        self._greeting = self._measured_at = 0.0
+
+    def responded(self, now: float) -> None:
+        self._responded_at = now
+
+    def greeted(self, now: float) -> None:
+        """Record a relay's first message, which it sends as soon as it has our part of the handshake."""
+        self._greeting, self._measured_at = now - (self._responded_at or now), now
+
+    def received(self, request: Request, now: float) -> None:
+        vote = request.vote if isinstance(request, SignVoteRequest) else None
+        if self._responded_at is not None:
+            self._pauses.append(now - self._responded_at)
+        if vote is not None and vote.timestamp.nanos:  # A timestamp in whole seconds is too coarse.
+            self._ages.append(now - vote.timestamp.seconds - vote.timestamp.nanos / 1e9)
+        self._steps.append(vote.type if vote else None)
+        self._measured_at = now
+
+    def round_trip(self, now: float) -> float:
+        """Return the round-trip time that the recent requests show, or 0 if they show none."""
+        pauses = [*self._pauses][-PAUSES:]
+        if len(pauses) < PAUSES:
+            seconds = min([self._greeting, *pauses])
+        elif len({*self._steps} - {None}) > 1 and max(pauses) <= _EQUAL_RATIO * min(pauses):
+            seconds = min(pauses)
+        else:
+            one_way = self._one_way()
+            # If one way seems to take longer than both, a clock has been set.
+            seconds = min(2 * one_way, *pauses) if one_way <= _EQUAL_RATIO * min(pauses) else 0.0
+        return seconds if seconds >= _NOISE_SECONDS and now - self._measured_at <= _VALID_SECONDS else 0.0
+
+    def _one_way(self) -> float:
+        """Return the age of the latest votes or, if the clocks evidently disagree, how much that age has grown."""
+        least = min(self._ages, default=0.0)
+        skew = 0.0 if 0 <= 2 * least <= _EQUAL_RATIO * min(self._pauses) else least
+        return min([*self._ages][-2:], default=0.0) - skew

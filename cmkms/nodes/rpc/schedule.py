@@ -1,0 +1,169 @@
+"""Decide when to poll RPC about a validator, and how much to read.
+
+While the statistics are likely to change, we poll once per block. While the validator is voting, the replicas take
+turns to see that its votes are being included. Otherwise, once a minute is enough.
+"""
+
+from __future__ import annotations
+
+import math
+from enum import Flag, auto
+from typing import Final, NamedTuple
+
+from cmkms.monitoring.on_chain import HEIGHTS, OnChain
+
+TICK_SECONDS: Final = 0.25
+"""How often the schedule is consulted."""
+_MIN_SECONDS: Final = 0.5
+"""Minimum interval between polls, however fast the chain is."""
+IDLE_SECONDS: Final = 60.0
+INACTIVE_SECONDS: Final = 6.0
+"""Maximum interval before activation. It is short because activation depends on the chain's current height."""
+_MAX_TURNS: Final = 3
+"""A replica reads at least every third commit itself, however many peers it has."""
+_ROUTINE_SECONDS: Final = 1.0
+_SECONDS_PER_CHAIN: Final = 0.3
+"""Lower bounds on the interval between routine polls. The last keeps many chains from delaying the votes."""
+_MAX_RETRY_SECONDS: Final = 15.0
+_RECENT_BLOCKS, _RECENT_SECONDS = 6, 10.0
+"""How long a precommit in a block counts as recent. This covers a replica's wait for its turn, and a failed round."""
+_MAX_STANDSTILL_SECONDS: Final = 15.0
+_SETTLING_BLOCKS: Final = 4
+"""Blocks to keep polling after an event, which reaches the validator set and slashing module within three."""
+_STALLED_BLOCKS: Final = 1.25
+"""Block times without a vote before we poll for the cause.
+
+A tombstoned validator votes for only one more block, so this must be short. A late block costs just one extra poll.
+"""
+
+
+class Poll(Flag):
+    """What a poll reads besides the node's status and the commits that no peer has read."""
+
+    TURN = auto()
+    """The latest final commit."""
+    STATISTICS = auto()
+    THOROUGH = auto()
+    """The statistics, the validator set and the last few commits up to the tip. Decisions rely on this kind."""
+    STANDSTILL = auto()
+    """The consensus state, which shows why there is no new block."""
+
+
+class Pace(NamedTuple):
+    """The chain's block time, the number of chains on this replica, and its position among the connected replicas."""
+
+    block_seconds: float
+    chains: int = 1
+    rank: int = 0
+    replicas: int = 1
+
+    @property
+    def max_age(self) -> float:
+        """For how many seconds a precommit in a block counts as evidence that the validator is signing."""
+        return max(_RECENT_BLOCKS * self.block_seconds, _RECENT_SECONDS) + (self.chains - 1) * _SECONDS_PER_CHAIN
+
+
+class Activity(NamedTuple):
+    """The validator activity that a replica can observe without querying the chain.
+
+    Attributes:
+        address: The address of the current key.
+        is_active: Whether that key has been activated.
+        is_served: Whether any replica is connected to a node.
+        height: The height of the last signature.
+        missed: The number of recent heights without a precommit.
+        is_urgent: Whether a block was just missed, so that the next ones decide whether to alert.
+    """
+
+    address: str
+    is_active: bool
+    is_served: bool
+    height: int
+    missed: int
+    is_urgent: bool = False
+
+
+class RefreshSchedule:
+    """The polling schedule for one chain. All times are monotonic seconds."""
+
+    def __init__(self) -> None:
+        self._polled_at = self._turn_at = self._probed_at = self._changed_at = self._voted_at = -math.inf
+        self._failing_since = math.inf
+        self.quiet_until = -math.inf
+        """Callers can skip their turns until this time, unless there is a new signature or report."""
+        self._state: object = None
+        self._was_served: bool | None = None
+        self._voted = self._turn = 0
+        self._tip = (-1, 0.0)
+        """The latest block, and when it was first seen."""
+
+    def take_poll(self, now: float, activity: Activity, report: OnChain, pace: Pace) -> Poll:
+        """Record the current state, and return the poll that is due. It is empty if there is none."""
+        turn = (activity.height + pace.rank) // min(pace.replicas, _MAX_TURNS)
+        due_at = {Poll.STATISTICS: self._polled_at + self._interval(now, activity, report, pace.block_seconds)}
+        if not report.trouble or report.is_behind:
+            if report.height != self._tip[0]:
+                self._tip = report.height, now
+            if turn != self._turn:
+                due_at[Poll.TURN] = self._turn_at + max(_ROUTINE_SECONDS, pace.chains * _SECONDS_PER_CHAIN)
+            if activity.is_active and not report.is_outside and self._voted_at <= self._polled_at:
+                due_at[Poll.STANDSTILL | Poll.THOROUGH] = self._next_probe(report, pace)
+        poll = Poll(sum(kind.value for kind, time in due_at.items() if now >= time - TICK_SECONDS / 2))
+        if Poll.STATISTICS in poll:
+            # Another signer may have the node, or may just have had it.
+            if not activity.is_active or activity.is_served != self._was_served:
+                poll |= Poll.THOROUGH
+            self._polled_at, self._was_served = now, activity.is_served
+        if Poll.TURN in poll:
+            self._turn, self._turn_at = turn, now
+        if Poll.STANDSTILL in poll:
+            self._probed_at = now
+        self.quiet_until = min(self.quiet_until, min(due_at.values()) - TICK_SECONDS / 2)
+        return poll
+
+    def _next_probe(self, report: OnChain, pace: Pace) -> float:
+        """Return when to ask why there is no new block: before the last one stops counting, and then less often."""
+        since = self._tip[1]
+        if self._probed_at < since:
+            return max(self._probed_at, -math.inf if report.is_behind else since) + pace.max_age / 2
+        return self._probed_at + min(max(self._probed_at - since, _RECENT_SECONDS) / 2, _MAX_STANDSTILL_SECONDS)
+
+    def _interval(self, now: float, activity: Activity, report: OnChain, block_seconds: float) -> float:
+        """Update the state, and return the interval at which to poll the statistics."""
+        if activity.height != self._voted:
+            self._voted, self._voted_at = activity.height, now
+        # We may see an on-time vote one tick late.
+        stalls_at = self._voted_at + max(_STALLED_BLOCKS * block_seconds, block_seconds + TICK_SECONDS)
+        is_voting, self.quiet_until = now <= stalls_at, stalls_at
+        has_returned = is_voting and not report.signed
+        state = (
+            activity._replace(height=0, is_urgent=False),
+            has_returned,
+            report.missed,
+            report.is_outside,
+            report.is_jailed,
+        )
+        if state != self._state:
+            self._state, self._changed_at = state, now
+        self._failing_since = min(self._failing_since, now) if report.trouble else math.inf
+        each_block = max(block_seconds, _ROUTINE_SECONDS)
+        intervals = [IDLE_SECONDS if activity.is_active else INACTIVE_SECONDS]
+        if now <= self._changed_at + _SETTLING_BLOCKS * each_block:
+            intervals.append(each_block)
+        if report.trouble:
+            # Exponential backoff: waiting as long as the failure has lasted doubles the interval each time.
+            intervals.append(min(max(self._polled_at - self._failing_since, 1.0), _MAX_RETRY_SECONDS))
+        elif activity.is_urgent:
+            intervals.append(block_seconds / 4)
+        elif _may_change(report, has_stalled=activity.is_active and not is_voting):
+            intervals.append(each_block)
+        return max(min(intervals), _MIN_SECONDS)
+
+
+def _may_change(report: OnChain, *, has_stalled: bool) -> bool:
+    """Return True if the next block may change the statistics without any event that the replica would see."""
+    if report.is_tombstoned or (report.is_outside and not report.is_jailed):
+        return False
+    # With a short slashing window, misses expire while the operator is still watching.
+    is_recovering = report.missed > 0 and report.window <= HEIGHTS
+    return report.is_jailed or has_stalled or not report.signed or is_recovering

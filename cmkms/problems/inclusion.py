@@ -1,0 +1,118 @@
+"""Reasons that a validator's votes are not known to reach the chain, and warnings that they may soon stop doing so."""
+
+from __future__ import annotations
+
+from cmkms.problems.problem import Problem
+
+
+class ChainUnseen(Problem, frozen=True):
+    code = "chain-unseen"
+    message = "no endpoint in `rpc` is showing the chain, so it is unknown whether the votes reach it"
+
+
+class SentryBehindNode(Problem, frozen=True):
+    code = "chain-unseen"
+    message = "`rpc` shows the chain only up to block {tip}, while the node is at height {height}"
+
+    tip: int
+    height: int
+
+
+class HaltUnproven(Problem, frozen=True):
+    code = "chain-unseen"
+    message = "there is no block after {tip}, and it is unknown whether the chain is halted: {cause}"
+
+    tip: int
+    cause: Problem
+
+
+class NoRecentVote(Problem, frozen=True):
+    code = "no-recent-vote"
+    message = "no recent final commit has this validator's precommit; the latest block is {tip}"
+
+    tip: int
+
+
+class SentryIsolated(Problem, frozen=True):
+    code = "sentry-isolated"
+    message = (
+        "the sentry has no block after {tip}, and too few peers at its height ({peers}) to show that the chain is "
+        "halted, so the chain may be going on without this validator"
+    )
+
+    tip: int
+    peers: int
+
+
+class LeftBehind(Problem, frozen=True):
+    code = "left-behind"
+    message = (
+        "the chain is going on without this validator: the sentry has stopped at block {tip}, but its peers are at "
+        "height {height}"
+    )
+
+    tip: int
+    height: int
+
+
+class AwaitsVote(Problem, frozen=True):
+    code = "vote-awaited"
+    message = "the chain is waiting at height {height}, and does not have this validator's vote"
+
+    height: int
+
+
+class AwaitsRefusedVote(Problem, frozen=True):
+    code = "refused-vote-awaited"
+    message = (
+        "the chain is waiting at height {height}, where cmkms refused the node's {kind} for round {round}: {reason}"
+    )
+
+    kind: str
+    height: int
+    round: int
+    reason: str
+
+
+class ChainHalted(Problem, frozen=True):
+    code = "no-vote-due"
+    message = "the chain is halted or idle after block {tip}, and is not waiting for this validator"
+
+    tip: int
+
+
+class SpareNodeDown(Problem, frozen=True):
+    code = "spare-node"
+    message = "no replica can reach the node at {address}, so it could not take over from another node"
+
+    address: str
+
+
+class SpareNodeIdle(Problem, frozen=True):
+    code = "spare-node"
+    message = "the node at {address} is not requesting current votes, so it could not take over from another node"
+
+    address: str
+
+
+class ProposalsLost(Problem, frozen=True):
+    code = "proposals-lost"
+    message = "this validator's last {count} turns to propose produced no block, most recently at height {height}"
+
+    count: int
+    height: int
+
+
+class VotesSlow(Problem, frozen=True):
+    code = "votes-slow"
+    message = "a typical recent vote took {total}: {stages}"
+
+    total: str
+    stages: str
+
+
+class MissesShared(Problem, frozen=True):
+    code = "misses-shared"
+    message = "this validator missed {extent}, but the other validators miss about as many blocks"
+
+    extent: str

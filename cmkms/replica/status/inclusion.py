@@ -1,0 +1,103 @@
+"""Decide what is known about a validator's votes reaching the chain.
+
+There are only two good answers, and each needs evidence that this replica has read itself: a recent final commit has
+the precommit, or no vote is due. Everything else is unconfirmed, including a replica that has seen nothing at all.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from typing import Final, NamedTuple
+
+from cmkms.common.reports import SignEvent
+from cmkms.monitoring.missed_blocks import MissedBlocks
+from cmkms.monitoring.on_chain import OnChain
+from cmkms.monitoring.status import Inclusion
+from cmkms.monitoring.times import duration
+from cmkms.nodes.rpc.validator import MAX_LAG_BLOCKS
+from cmkms.nodes.rpc_observer import Standstill
+from cmkms.problems import Problem
+from cmkms.problems.inclusion import (
+    AwaitsRefusedVote,
+    AwaitsVote,
+    ChainHalted,
+    ChainUnseen,
+    HaltUnproven,
+    LeftBehind,
+    NoRecentVote,
+    SentryBehindNode,
+    SentryIsolated,
+)
+
+_MAX_OWN_PEERS: Final = 2
+"""How many of a sentry's peers are assumed at most to be the operator's own nodes, which would be cut off with it."""
+_MAX_SENTRIES: Final = 4
+"""The same for the validator's own node, whose sentries `rpc` need not list."""
+
+
+class Observations(NamedTuple):
+    """What a replica has seen of one chain.
+
+    Attributes:
+        report: The validator's on-chain status, or None if no endpoint has been polled yet.
+        standstills: What the endpoints that are stuck at the report's height show about it.
+        last_vote: The latest request for a vote, on any replica.
+        own_nodes: The number of validator nodes and endpoints in the configuration.
+        max_age: For how many seconds a precommit in a block counts as recent.
+    """
+
+    blocks: MissedBlocks
+    report: OnChain | None
+    standstills: Sequence[Standstill]
+    last_vote: SignEvent | None
+    own_nodes: int
+    max_age: float
+
+
+def unchecked(signed_at: float | None, now: float) -> Inclusion:
+    """Return the result for a chain without `rpc`."""
+    last = "no vote has been signed since this replica started"
+    if signed_at is not None:
+        last = f"the last vote was signed {duration(max(0.0, now - signed_at))} ago"
+    return Inclusion("unchecked", f"{last}; inclusion is not checked, because `rpc` is not set")
+
+
+def evaluate_inclusion(seen: Observations, now: float) -> Inclusion:
+    height, time = seen.blocks.included
+    if seen.report is not None and seen.report.is_outside:
+        return Inclusion("not-due", "no vote is due outside the active set", height)
+    # A lagging sentry keeps showing blocks that are new to it, so their age is also measured in the node's heights.
+    lag = seen.last_vote.height - height - MAX_LAG_BLOCKS if seen.last_vote and seen.last_vote.is_signed else 0
+    if time is not None and max(abs(now - time), lag * seen.blocks.block_seconds) <= seen.max_age:
+        return Inclusion("included", f"block {height} has this validator's precommit", height)
+    problem = _why_absent(seen)
+    return Inclusion(
+        "not-due" if isinstance(problem, ChainHalted) else "unconfirmed", str(problem), height, problem.code
+    )
+
+
+def _why_absent(seen: Observations) -> Problem:
+    report, vote = seen.report, seen.last_vote
+    if report is None or (report.trouble and not report.is_behind):
+        return ChainUnseen()
+    if vote is not None and vote.height > report.height + (1 if seen.standstills else MAX_LAG_BLOCKS):
+        return SentryBehindNode(report.height, vote.height)
+    if shown := [one for one in seen.standstills if one.problem is None]:
+        return _why_stopped(report.height, shown, seen)
+    failures = (HaltUnproven(report.height, one.problem) for one in seen.standstills if one.problem)
+    return next(failures, NoRecentVote(report.height))
+
+
+def _why_stopped(tip: int, shown: Sequence[Standstill], seen: Observations) -> Problem:
+    if ahead := max(one.peers_height for one in shown):
+        return LeftBehind(tip, ahead)
+    vote, voted = seen.last_vote, max(one.voted for one in shown)
+    reached = max((voted.height, voted.round, int(voted.step)), (tip + 1, 0, 0))
+    if vote is not None and vote.result == "refused" and (vote.height, vote.round, vote.step) > reached:
+        return AwaitsRefusedVote(vote.kind, vote.height, vote.round, vote.detail)
+    # A chain that needs our votes cannot have gone on without us, however few peers a sentry has.
+    own_peers = min(seen.own_nodes - 1, _MAX_OWN_PEERS)
+    witnesses = [one for one in shown if one.needs_key or one.peers > (_MAX_SENTRIES if one.is_own else own_peers)]
+    if not witnesses:
+        return SentryIsolated(tip, max(one.peers for one in shown))
+    return AwaitsVote(tip + 1) if any(one.awaits_vote for one in witnesses) else ChainHalted(tip)

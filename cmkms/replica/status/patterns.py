@@ -1,0 +1,71 @@
+"""Tell a pattern in the recent votes from chance, so that one slow, refused or missed vote raises no alarm."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping, Sequence
+from functools import reduce
+from operator import and_
+from typing import Final
+
+from cmkms.common.reports import SignEvent, Stage
+from cmkms.monitoring.miss_causes import CAUSES
+from cmkms.monitoring.missed_blocks import RECENT_BLOCKS, STREAK, MissedBlocks, Missing
+from cmkms.monitoring.on_chain import OnChain, Presence
+from cmkms.monitoring.timeline import CompletedRequest, Evidence
+
+_TYPICAL_VOTES: Final = 7
+"""The number of recent votes whose median is shown, so that an election does not look like a slow signer."""
+_RECENT_SECONDS: Final = 20.0
+"""How far back we look for refusals. It spans a few blocks, because one of two nodes may be lagging."""
+_REFUSED_SECONDS: Final = 3.0
+"""How long refusals must persist to be reported. A restarting node briefly requests old votes, which we refuse."""
+_SHARED_RATIO, _SHARED_STREAK = 2.5, 7
+"""Up to this multiple of the other validators' misses, and this many in a row, can be put down to chance."""
+
+
+def typical_timeline(evidence: Evidence) -> Mapping[Stage, float]:
+    """Return the stages of the median recent vote, or none if there are too few votes."""
+    votes = sorted((one for one in evidence.requests if one.event.is_signed), key=lambda one: -one.received_at)
+    # Behind a relay several replicas answer, and the node gets the first response.
+    first = {(one.event.height, one.event.round, one.event.step): one for one in votes}
+    recent = sorted([*first.values()][:_TYPICAL_VOTES], key=lambda one: one.received_at - one.asked_at)
+    if len(recent) < _TYPICAL_VOTES // 2:
+        return {}
+    stages = evidence.timeline_of(recent[(len(recent) - 1) // 2]).seconds
+    return {stage: rounded for stage, seconds in stages.items() if (rounded := round(seconds, 5))}
+
+
+def persistent_refusal(requests: Sequence[CompletedRequest], now: float) -> SignEvent | None:
+    """Return the last refused request if nothing was signed recently or every node is persistently refused."""
+    recent = [request for request in requests if now - request.when <= _RECENT_SECONDS]
+    if not recent or recent[-1].event.result != "refused":
+        return None
+    since: dict[str, float | None] = {}
+    """When each node's run of refusals began, or None if its last vote was signed."""
+    for request in recent:
+        if request.event.is_signed:
+            since[request.event.who] = None
+        elif request.event.result == "refused" and since.get(request.event.who) is None:
+            since[request.event.who] = request.when
+    is_signed = any(request.event.is_signed for request in recent)
+    are_refused = all(begun is not None and recent[-1].when - begun >= _REFUSED_SECONDS for begun in since.values())
+    return recent[-1].event if are_refused or not is_signed else None
+
+
+def is_shared(blocks: MissedBlocks, missing: Missing, report: OnChain | None) -> bool:
+    """Return True if the other validators miss about as many blocks, and jail is known to be far away."""
+    recent = dict(sorted(blocks.shown.items())[-RECENT_BLOCKS:])
+    read = [block for block in recent.values() if block.validators > 1]
+    if not read or report is None or report.trouble or report.incomplete or report.missed > report.may_miss / 2:
+        return False
+    offline = reduce(and_, (block.absent for block in read))
+    others = sum(
+        ((block.absent & ~offline).bit_count() - (block.presence is Presence.MISSED)) / (block.validators - 1)
+        for block in read
+    )
+    ours = [CAUSES[run.cause] for run in blocks.runs for height in recent if run.first <= height <= run.last]
+    return (
+        len(ours) / len(recent) <= _SHARED_RATIO * others / len(read)
+        and sum(not cause.may_be_shared for cause in ours) < STREAK
+        and (missing.of_last is not None or missing.blocks <= _SHARED_STREAK)
+    )
