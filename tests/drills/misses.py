@@ -2,10 +2,12 @@
 
 import asyncio
 import re
+import time
 from contextlib import asynccontextmanager
 
 from tests.drills.checks import check_safety, check_signing
 from tests.drills.outcomes import DEADLINE_SECONDS, require, until
+from tests.drills.program import SLOW_DISK_MARKER
 from tests.drills.terminal import together
 
 _STREAK = 3
@@ -77,24 +79,64 @@ async def _quorum_is_lost(site, _network):
     await together(victim.start() for victim in site.machines[1:])
 
 
+def _link_is_slow(_site, network):
+    return network.node.distant(0.3)
+
+
+@asynccontextmanager
+async def _disks_are_slow(site, _network):
+    for marker in (markers := {machine.home.parent / SLOW_DISK_MARKER for machine in site.machines}):
+        marker.touch()
+    yield
+    for marker in markers:
+        marker.unlink()
+
+
+@asynccontextmanager
+async def _store_is_slow(site, _network):
+    site.aws_kms.server.fault = lambda _operation, _arguments: time.sleep(0.75)
+    yield
+    site.aws_kms.server.recover()
+
+
+@asynccontextmanager
+async def _sentries_are_isolated(_site, network):
+    async with network.node.hung():
+        for sentry in network.sentries:
+            sentry.stuck_at, sentry.peers = network.chain.height, 2  # Our node and the other sentry remain.
+        yield
+        for sentry in network.sentries:
+            sentry.recover()
+
+
 FAULTS = {
     "node-silent": _node_hangs,
     "no-node": _node_stops,
     "not-included": _votes_get_lost,
     "no-quorum": _quorum_is_lost,
+    "node-link": _link_is_slow,
+    "disk": _disks_are_slow,
+    "key-store": _store_is_slow,
+    "sentry-isolated": _sentries_are_isolated,
 }
 
 
 async def check_cause(site, random):
-    """Inject one fault, and check that every replica reports missing blocks with its cause, and then recovers."""
-    cause = random.choice([cause for cause in FAULTS if cause != "no-quorum" or len(site.machines) > 1])
+    """Inject one of the faults that are possible in the current layout."""
     network = random.choice(site.networks)
+    possible = {"no-quorum": len(site.machines) > 1, "key-store": site.layout.in_aws_kms and network is site.main}
+    await inject(site, network, random.choice([cause for cause in FAULTS if possible.get(cause, True)]))
+
+
+async def inject(site, network, cause):
+    """Inject a fault, and check that every replica reports its cause, and then finds our votes in the blocks again."""
     site.note(f"injecting {cause} on {network.id}")
 
     async def is_reported(expected):
         for machine in _reporting(site):
             status = await machine.chain_status(network.id) or {}
-            if (shown := (status.get("missing") or {}).get("cause")) != expected:
+            shown = (status.get("missing") or {}).get("cause") or (status.get("inclusion") or {}).get("code")
+            if (shown or None) != expected:
                 return f"{machine.name} gives the cause {shown}, not {expected}: {status.get('misses')}"
             if expected and await _is_green(machine, network):
                 return f"{machine.name} is green although it reports missing blocks"

@@ -9,6 +9,8 @@ from pathlib import Path
 
 from tests.support.fork_server import ForkServer
 
+SLOW_DISK_MARKER = "slow-disk"
+"""While this file exists in a process's working directory, its disk is slow."""
 _POLL_SECONDS = 0.01
 _FORMER_NAMES = {"activate": "begin", "reset-watermark": "lower", "--standalone": "--alone"}
 
@@ -28,7 +30,7 @@ class Program:
                 words = [re.sub("^--replica=", "--node=", word) for word in words]
         variables = {"PATH": os.environ["PATH"], "HOME": str(directory), "LANG": "C.UTF-8", "NO_COLOR": "1"}
         variables["AWS_EC2_METADATA_DISABLED"] = "true"
-        return self._server.start(words, out, errors, variables, directory)
+        return self._server.start(words, out, errors, variables, directory, {"slow_disk_marker": SLOW_DISK_MARKER})
 
     def options(self, command):
         """Return the options that `--help` lists for a command, or none if this version lacks the command."""

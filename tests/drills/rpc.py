@@ -29,6 +29,7 @@ class RpcNode:
         """Whether it closes connections without responding."""
         self.stuck_at = None
         """The height at which it stopped syncing, if any. It does not report that it is behind."""
+        self.peers = len(OTHER_VALIDATORS)
         self._chain = chain
         self._host = host
         self._is_validator = is_validator
@@ -43,6 +44,7 @@ class RpcNode:
 
     def recover(self):
         self.is_silent, self.is_down, self.stuck_at = False, False, None
+        self.peers = len(OTHER_VALIDATORS)
 
     async def _serve(self, reader, writer):
         ended = (OSError, asyncio.IncompleteReadError, asyncio.CancelledError)
@@ -115,7 +117,7 @@ class RpcNode:
             "signatures": signatures,
         }
         header = {"chain_id": self._chain.id, "height": str(height), "time": _rfc3339(block.time)}
-        return {"signed_header": {"header": header, "commit": commit}, "canonical": True}
+        return {"signed_header": {"header": header, "commit": commit}, "canonical": height < self._height - 1}
 
     def _consensus_state(self):
         height = self._height
@@ -135,7 +137,7 @@ class RpcNode:
             "proposal": position if has_proposed else None,
             "votes": [votes],
         }
-        return {"round_state": state, "peers": [{"peer_state": {"round_state": position}} for _ in OTHER_VALIDATORS]}
+        return {"round_state": state, "peers": [{"peer_state": {"round_state": position}}] * self.peers}
 
 
 def _signature(address, time, signature):

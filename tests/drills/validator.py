@@ -68,6 +68,21 @@ class Validator:
         yield
         self._task = asyncio.create_task(self._run())
 
+    @contextlib.asynccontextmanager
+    async def distant(self, seconds):
+        """Delay each request and each response by `seconds`, as a slow link to the signer would."""
+        endpoint, exchange = self._node.endpoint, self._node.endpoint.exchange_bytes
+
+        async def delayed(*arguments):
+            await asyncio.sleep(seconds)
+            result = await exchange(*arguments)
+            await asyncio.sleep(seconds)
+            return result
+
+        endpoint.exchange_bytes = delayed
+        yield
+        del endpoint.exchange_bytes
+
     async def next_signer(self):
         """Switch to the replica that has waited longest, which sees this as a node startup."""
         await self._end_task()

@@ -15,6 +15,7 @@ import socket
 import subprocess
 import sys
 import threading
+import time
 from contextlib import suppress
 from functools import cache
 from importlib import import_module
@@ -182,6 +183,7 @@ def _become(request, descriptors):
         )
     _shorten_life(request["harm"].get("dies_at", 0))
     _lose_writes(request["harm"].get("forgets_after", 0))
+    _slow_down_syncs(request["harm"].get("slow_disk_marker"))
     _skips_teardown[0] |= request["harm"].get("skips_teardown", False)
     sys.argv[:] = ["cmkms", *request["start"]]
     from cmkms.__main__ import main  # noqa: PLC0415 - only the fork server needs it
@@ -192,6 +194,19 @@ def _become(request, descriptors):
         _status.append(end.code)
         raise
     raise SystemExit(0)
+
+
+def _slow_down_syncs(marker):
+    """Make every sync slow for as long as the file `marker` exists."""
+    sync = os.fdatasync
+
+    def slow_sync(descriptor):
+        if os.access(marker, os.F_OK):
+            time.sleep(0.75)
+        sync(descriptor)
+
+    if marker:
+        os.fdatasync = slow_sync
 
 
 def _exit_without_teardown():
