@@ -112,7 +112,8 @@ def attribute(height: int, commit: Commit | None, evidence: Evidence) -> tuple[M
     if (commit := commit or _estimate_commit(height, own, evidence)) is None:
         return _UNRECORDED
     precommits = (one for one in own if one.event.kind == "precommit" and one.event.is_signed)
-    signed = next((one for one in precommits if commit.round in {None, one.event.round}), None)
+    in_round = (one for one in precommits if commit.round in {None, one.event.round})
+    signed = min(in_round, key=lambda one: one.received_at, default=None)
     deadline = commit.time + grace_seconds(commit.block_seconds)
     # Refusing a request that came too late anyway costs nothing.
     refused = [one.event for one in own if one.asked_at < deadline and one.event.reason in _REFUSALS]
@@ -142,6 +143,8 @@ def _find_delay(commit: Commit, signed: CompletedRequest | None, evidence: Evide
         signed.received_at if signed else evidence.now, commit.time + max(_CATCH_UP_SECONDS, commit.block_seconds)
     )
     quick = min(max(commit.block_seconds / 4, _QUICK_SECONDS), STALL_SECONDS)
+    if signed is not None:  # The link to a more distant node delayed nothing.
+        evidence = evidence._replace(requests=[one for one in evidence.requests if one.event.who == signed.event.who])
     seconds, details = evidence.timeline(start, end)
     if sum(seconds.values()) < max(quick, (end - commit.time) / 2):
         seconds, details = evidence.timeline(start - 2 * _CATCH_UP_SECONDS, start)

@@ -97,10 +97,10 @@ def test_fault_is_reported_with_its_cause(site, fault, cause, figure):
             site.wait_for("scattered misses", lambda: (site.status()["missing"] or {}).get("of_last"))
         _assert_shown_everywhere(site, cause)
         # A held vote can be reported before the next block makes the miss final.
-        site.wait_for("a missed block", lambda: site.missed(injected))
-        blocks = reported - max(site.missed(injected)[0] - 1, injected)
+        site.wait_for("a streak of misses", lambda: _first_streak(site.missed(injected)))
+        blocks = reported - max(_first_streak(missed := site.missed(injected)) - 1, injected)
         figure(f"{cause} on every replica after {blocks} blocks")
-        assert blocks <= _WITHIN_BLOCKS
+        assert blocks <= _WITHIN_BLOCKS, f"reported at {reported}, missed {missed}"
         elections = site.get("/status").json()["term"] - term
         figure(f"{elections} elections during the fault")
         # No other leader could do better, but a leader whose own disk or key is slow cannot know that.
@@ -110,6 +110,11 @@ def test_fault_is_reported_with_its_cause(site, fault, cause, figure):
     if fault is not faults.disks_fail:
         site.wait_until_healthy()
         _assert_recorded(site, cause, site.missed(start), during, figure)
+
+
+def _first_streak(missed):
+    """Return where three consecutive misses begin. Our own proposal includes our vote, and may end a shorter run."""
+    return next((height for height in missed if {height + 1, height + 2} <= {*missed}), None)
 
 
 def _height_when_reported(site, cause):

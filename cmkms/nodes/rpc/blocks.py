@@ -104,9 +104,11 @@ class BlockReader:
         heights = range(newest, max(newest - SEARCHED_COMMITS, 0), -1)
         for height in heights:
             self._read(height, may_skip=not (Poll.THOROUGH in poll or (Poll.TURN in poll and height == newest)))
-        signed = (height for height, entry in self._entries.items() if entry.block.presence is Presence.SIGNED)
-        precommits = filter(None, (self._entries[height].precommit for height in heights))
-        return max((one for one in signed if one > tip.height - SEARCHED_COMMITS), default=0), tuple(precommits)
+        signed = [height for height, entry in self._entries.items() if entry.block.presence is Presence.SIGNED]
+        is_voting = max(signed, default=0) > tip.height - SEARCHED_COMMITS
+        # Key rotation relies on this height, so it is always one that this replica has read.
+        latest = max((one for one in signed if is_voting and self._entries[one] is not _HEARSAY), default=0)
+        return latest, tuple(filter(None, (self._entries[height].precommit for height in heights)))
 
     def was_member(self, height: int) -> bool | None:
         """Return whether the key was in the validator set for a commit that has been read, or None if unknown."""

@@ -73,6 +73,7 @@ class Activity(NamedTuple):
         height: The height of the last signature.
         missed: The number of recent heights without a precommit.
         is_urgent: Whether a block was just missed, so that the next ones decide whether to alert.
+        read_by_peer: The last block in which a peer has found our precommit.
     """
 
     address: str
@@ -81,6 +82,7 @@ class Activity(NamedTuple):
     height: int
     missed: int
     is_urgent: bool = False
+    read_by_peer: int = 0
 
 
 class RefreshSchedule:
@@ -93,18 +95,17 @@ class RefreshSchedule:
         """Callers can skip their turns until this time, unless there is a new signature or report."""
         self._state: object = None
         self._was_served: bool | None = None
-        self._voted = self._turn = 0
+        self._voted = self._turn_height = 0
         self._tip = (-1, 0.0)
         """The latest block, and when it was first seen."""
 
     def take_poll(self, now: float, activity: Activity, report: OnChain, pace: Pace) -> Poll:
         """Record the current state, and return the poll that is due. It is empty if there is none."""
-        turn = (activity.height + pace.rank) // min(pace.replicas, _MAX_TURNS)
         due_at = {Poll.STATISTICS: self._polled_at + self._interval(now, activity, report, pace.block_seconds)}
         if not report.trouble or report.is_behind:
             if report.height != self._tip[0]:
                 self._tip = report.height, now
-            if turn != self._turn:
+            if self._is_our_turn(activity, pace):
                 due_at[Poll.TURN] = self._turn_at + max(_ROUTINE_SECONDS, pace.chains * _SECONDS_PER_CHAIN)
             if activity.is_active and not report.is_outside and self._voted_at <= self._polled_at:
                 due_at[Poll.STANDSTILL | Poll.THOROUGH] = self._next_probe(report, pace)
@@ -115,11 +116,17 @@ class RefreshSchedule:
                 poll |= Poll.THOROUGH
             self._polled_at, self._was_served = now, activity.is_served
         if Poll.TURN in poll:
-            self._turn, self._turn_at = turn, now
+            self._turn_height, self._turn_at = activity.height, now
         if Poll.STANDSTILL in poll:
             self._probed_at = now
         self.quiet_until = min(self.quiet_until, min(due_at.values()) - TICK_SECONDS / 2)
         return poll
+
+    def _is_our_turn(self, activity: Activity, pace: Pace) -> bool:
+        period, last = min(pace.replicas, _MAX_TURNS), self._turn_height
+        # A turn reads the commit two heights back. A peer that reported nothing in its turn may have found a miss.
+        is_peer_silent = activity.height > max(last, activity.read_by_peer + 2) + 1
+        return is_peer_silent or (activity.height + pace.rank) // period != (last + pace.rank) // period
 
     def _next_probe(self, report: OnChain, pace: Pace) -> float:
         """Return when to ask why there is no new block: before the last one stops counting, and then less often."""
@@ -137,7 +144,7 @@ class RefreshSchedule:
         is_voting, self.quiet_until = now <= stalls_at, stalls_at
         has_returned = is_voting and not report.signed
         state = (
-            activity._replace(height=0, is_urgent=False),
+            activity._replace(height=0, is_urgent=False, read_by_peer=0),
             has_returned,
             report.missed,
             report.is_outside,

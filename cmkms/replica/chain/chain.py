@@ -570,6 +570,7 @@ class Chain:
         """Handle a peer's report of a final commit, which counts only if it has a precommit that the cluster issued."""
         if self.signatures.precommits.get(HRS(height, 0, Step.PRECOMMIT)) == sign_bytes:
             self.rpc.skip(height)
+            self.on_chain.read_by_peer = height
 
     def export_key(self) -> None:
         """Stop signing, so that another signer can take over. No replica may be `serving` a node.

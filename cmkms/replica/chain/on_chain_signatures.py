@@ -105,6 +105,8 @@ class OnChainSignatures:
         """The height of our last vote when each node first reported its current height."""
         self.stuck: dict[str, Problem] = {}
         """The nodes whose height stayed the same while we voted on many more blocks. This is only for display."""
+        self.read_by_peer = 0
+        """The last block in which a peer has found our precommit. It affects only when monitoring polls."""
         self._contradicted: Mapping[str, str] = {}
         """The nodes that monitoring does not follow, each with one that contradicts it. Decisions ignore this."""
         self._last_record = OnChain()
@@ -191,7 +193,7 @@ class OnChainSignatures:
 
     def share_included(self, node: str, included: Mapping[int, bytes]) -> None:
         """Tell the peers which final commits have this key's precommit, so that they need not read them too."""
-        for height, sign_bytes in () if node in self._contradicted else included.items():
+        for height, sign_bytes in () if node in self._contradicted else sorted(included.items()):
             if self._signatures.precommits.get(HRS(height, 0, Step.PRECOMMIT)) == sign_bytes:
                 for other in self._others:
                     self._send_to(other.member, IncludedPrecommit(self._guards.key_id, height, sign_bytes))

@@ -82,7 +82,15 @@ class ChainWatch:
         is_urgent = not blocks.is_settled and blocks.missing(time.time()) is None
         if report is not None and (has_changed or is_urgent or now >= self._schedule.quiet_until):
             missed, _ = blocks.tally(None)
-            activity = Activity(in_use.key.address, in_use.is_active, in_use.is_served, height, missed, is_urgent)
+            activity = Activity(
+                in_use.key.address,
+                in_use.is_active,
+                in_use.is_served,
+                height,
+                missed,
+                is_urgent,
+                in_use.on_chain.read_by_peer,
+            )
             me, peers = in_use.guards.others.me, in_use.guards.others.names
             pace = Pace(blocks.block_seconds, chains, sum(peer < me for peer in peers), len(peers) + 1)
             if poll := self._schedule.take_poll(now, activity, report, pace):
@@ -108,10 +116,8 @@ class ChainWatch:
             before = recent.links[chain_id].get((in_use.guards.others.me, report.address))
             if before is not None and before.round_trip < STALL_SECONDS <= report.round_trip:
                 # The link was already slow during the requests that it took to measure that.
-                slow = Stall(
-                    Stage.NODE_LINK, f"a round trip to {report.address} takes {short_duration(report.round_trip)}"
-                )
-                recent.spent(chain_id, slow, (PAUSES + 1) * report.round_trip + _LINK_SECONDS)
+                detail = f"a round trip to {report.address} takes {short_duration(report.round_trip)}"
+                recent.spent(chain_id, Stall(Stage.NODE_LINK, detail), (PAUSES + 1) * report.round_trip + _LINK_SECONDS)
             recent.measured(report)
         if (self._blocks.shown or recent.quiet(chain_id) < math.inf) and not in_use.is_served:
             stall = why_unserved(in_use, recent.failed_disks, recent.links[chain_id].values())

@@ -58,10 +58,11 @@ class LedgerKey(Ed25519Key):
 class LedgerRpc:
     """A fake `RpcNodes` that answers polls from the ledger, if there is one, and never reports votes."""
 
-    names = ()
+    names = standstills = ()
 
     def __init__(self, process, key):
         self._address, self._ledger = key.key.address, process.host.keyring.ledger
+        self.skipped = []
 
     def start(self, listener):
         self._listener = listener
@@ -70,6 +71,9 @@ class LedgerRpc:
     def ask(self, height):
         if self._ledger is not None and not height:
             self._listener.report("node", self._ledger.report(self._address), ())
+
+    def skip(self, height):
+        self.skipped.append(height)
 
     def watch(self):
         pass

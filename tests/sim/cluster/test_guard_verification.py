@@ -225,6 +225,18 @@ class TestFrequentPolls:
         assert not cut_off.chain.on_chain.signed_elsewhere
 
 
+def test_commit_is_skipped_only_if_a_peer_found_the_clusters_own_precommit_in_it(tmp_path):
+    cluster = signed_up_to(tmp_path, 10, 3)
+    cluster.run(1)
+    reader, peer = cluster.running[:2]
+    for height, vote in ((10, precommit(10, block=BLOCK_B)), (11, precommit(11)), (11, precommit(10))):
+        peer.chain.observe_included(height, hrs_and_sign_bytes(vote)[1])
+    assert peer.chain.rpc.skipped == []
+    reader.run(lambda: reader.chain.on_chain.share_included("node", {10: reader.chain.signatures.last.sign_bytes}))
+    cluster.run(1)
+    assert peer.chain.rpc.skipped == [10]
+
+
 class TestJail:
     JAILED = OnChain(height=20, window=100, is_outside=True, is_jailed=True, block_time="2026-01-02T00:00:00Z")
 

@@ -268,6 +268,17 @@ def test_short_stall_is_not_blamed_for_the_long_hang_before_it(stage, has_sentry
     assert world.runs == [(3, 30, MissCause.NODE_SILENT), (33, 2, CAUSE_OF[stage])]
 
 
+def test_distant_spare_node_is_not_blamed_for_a_vote_that_the_other_node_had_in_time():
+    world = World().sign(5)
+    world.b.measured(LinkReport(CHAIN, "spare", 0.9))
+
+    def both_ask():
+        world.b.signed(SignEvent(CHAIN, "precommit", world.height, 0, 3, b"", "spare", "signed"))
+        world.ask(result="replayed")
+
+    assert world.miss(4, at_commit=both_ask).missing.cause is MissCause.NOT_INCLUDED
+
+
 FAR_FROM_JAIL = OnChain(missed=30, window=1000, may_miss=500)
 
 

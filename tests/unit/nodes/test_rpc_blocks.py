@@ -59,7 +59,7 @@ class Node:
         """Add blocks, and return a letter for each final commit that the reader knows."""
         self.blocks += more
         self.calls.clear()
-        self.reader.read_latest("c-1", Tip(len(self.blocks), time.monotonic()), poll)
+        self.signed, _ = self.reader.read_latest("c-1", Tip(len(self.blocks), time.monotonic()), poll)
         blocks = self.reader.find_misses(is_outside=self.blocks.endswith("o")).final
         return "".join(LETTERS[block.presence] for _, block in sorted(blocks.items()))
 
@@ -135,6 +135,7 @@ def test_peers_cannot_keep_a_replica_from_reading_commits_itself(node, poll, rea
     node.reader.read_by_peers.extend(range(3, 7))
     node.poll("sss", poll)
     assert node.calls == [("/commit", height) for height in read]
+    assert node.signed == max(read, default=2)
 
 
 @pytest.mark.parametrize(("round_", "is_lost"), [(0, False), (1, False), (2, True)])

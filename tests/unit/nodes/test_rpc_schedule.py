@@ -19,7 +19,7 @@ class Replica:
     def __init__(self):
         self.now, self.report = 0.0, HEALTHY
         self.activity = Activity("A", is_active=True, is_served=True, height=100, missed=0)
-        self.chains, self.rank = 1, 0
+        self.chains, self.rank, self.peers_report = 1, 0, True
         self.block_seconds = BLOCK_SECONDS
         self._schedule, self._seen = RefreshSchedule(), None
         self.polls(30)
@@ -31,6 +31,7 @@ class Replica:
             self.now += TICK_SECONDS
             if votes and self.now % self.block_seconds < TICK_SECONDS:
                 self.activity = self.activity._replace(height=self.activity.height + 1)
+                self.activity = self.activity._replace(read_by_peer=(self.activity.height - 3) * self.peers_report)
                 self.report = replace(self.report, height=self.activity.height - 1)
             has_changed, self._seen = self._seen != (self.activity, self.report), (self.activity, self.report)
             if not has_changed and self.now < self._schedule.quiet_until:
@@ -68,6 +69,12 @@ def test_replicas_take_turns_so_that_one_polls_at_each_block():
         replica.polls(12)
         polls += replica.polls(60, kind=Poll.TURN)
     assert set(gaps(sorted(polls))) == {BLOCK_SECONDS}
+
+
+def test_replica_does_not_wait_for_its_turn_if_a_peer_reports_nothing():
+    replica = Replica()
+    replica.peers_report = False
+    assert max(gaps(replica.polls(60, kind=Poll.TURN))) == 2 * BLOCK_SECONDS
 
 
 def test_standstill_is_examined_before_the_last_block_stops_counting_and_then_less_often():
