@@ -90,4 +90,4 @@ def test_go_client_decrypts_example_despite_dishonest_server(tmp_path):
         done = subprocess.run(command, capture_output=True, text=True, check=False, timeout=60)
         assert (done.stdout, done.stderr) == (EXAMPLE["its content"], "")
         started = subprocess.run([*command, "true"], capture_output=True, text=True, check=False, timeout=60)
-    assert (started.returncode, "is not NAME=VALUE" in started.stderr) == (1, True)  # The plaintext is not a .env file.
+    assert (started.returncode, "NAME=VALUE form" in started.stderr) == (1, True)  # The plaintext is not a .env file.
