@@ -128,7 +128,7 @@ def _many_chains_headline(status: NodeStatus) -> Headline:
     verdicts = {summary.verdict for summary in by_chain.values()}
     if verdict != Outcome.DANGER and Outcome.MISSING_BLOCKS in verdicts:
         verdict = Outcome.MISSING_BLOCKS
-    elif Outcome.UNCONFIRMED in verdicts and verdict in _COUNTS:
+    elif Outcome.UNCONFIRMED in verdicts and verdict not in {Outcome.DANGER, Outcome.TOMBSTONED, Outcome.JAILED}:
         verdict = Outcome.UNCONFIRMED
     troubles = [(chain.chain_id, line) for chain, summary in all_headlines for line in _own_lines(chain, summary)]
     total = len(by_chain)

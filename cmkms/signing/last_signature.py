@@ -45,6 +45,10 @@ class Signatures:
         if self.last is None or signed.order > self.last.order:
             self.keep(signed)
 
+    def has_first_round_precommit(self, height: int, sign_bytes: bytes) -> bool:
+        """Return True if the cluster issued exactly this precommit in round 0 of `height`."""
+        return self.precommits.get(HRS(height, 0, Step.PRECOMMIT)) == sign_bytes
+
     def signature_over(self, sign_bytes: bytes) -> bytes:
         """Return the last signature if it is over these bytes, and empty bytes otherwise."""
         last = self.last

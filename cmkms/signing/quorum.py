@@ -135,9 +135,6 @@ class MajorityQuorum:
             if vote.begun:
                 self.refresh_watermarks()
 
-    def is_deciding(self, vote: PendingVote) -> bool:
-        return self._votes.get(vote.hrs) is vote
-
     @property
     def order(self) -> tuple[str, ...]:
         """The guards in the order in which they are asked, fastest first."""

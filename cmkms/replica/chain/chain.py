@@ -38,7 +38,7 @@ from cmkms.core.guard.trust_transitions import NodeFound, NodeLost
 from cmkms.core.guard.verdict import Outcome
 from cmkms.core.membership.files import roster_of
 from cmkms.core.membership.signed_statements import Sign
-from cmkms.core.votes.hrs import HRS, NEVER, Step
+from cmkms.core.votes.hrs import HRS, NEVER
 from cmkms.core.votes.names import ChainId, KeyId
 from cmkms.keys.consensus import is_async, key_problem
 from cmkms.keys.guard_files import home_state, roster_to_join
@@ -568,7 +568,7 @@ class Chain:
 
     def observe_included(self, height: int, sign_bytes: bytes) -> None:
         """Handle a peer's report of a final commit, which counts only if it has a precommit that the cluster issued."""
-        if self.signatures.precommits.get(HRS(height, 0, Step.PRECOMMIT)) == sign_bytes:
+        if self.signatures.has_first_round_precommit(height, sign_bytes):
             self.rpc.skip(height)
             self.on_chain.read_by_peer = height
 

@@ -21,7 +21,7 @@ from cmkms.core.guard.custody import NEVER_TRANSFERRED, Holder
 from cmkms.core.guard.roster import Roster, Watermark
 from cmkms.core.guard.roster_id import majority
 from cmkms.core.votes.errors import SignBytesError
-from cmkms.core.votes.hrs import HRS, Step, chain_and_hrs_of
+from cmkms.core.votes.hrs import HRS, chain_and_hrs_of
 from cmkms.core.votes.names import signs_for
 from cmkms.core.votes.signbytes import parse_sign_bytes
 from cmkms.monitoring.on_chain import OnChain, Tip, is_reset
@@ -103,7 +103,7 @@ class OnChainSignatures:
         """Each node's tip in its last good report."""
         self._voted_then: dict[str, int] = {}
         """The height of our last vote when each node first reported its current height."""
-        self.stuck: dict[str, Problem] = {}
+        self._stuck: dict[str, Problem] = {}
         """The nodes whose height stayed the same while we voted on many more blocks. This is only for display."""
         self.read_by_peer = 0
         """The last block in which a peer has found our precommit. It affects only when monitoring polls."""
@@ -134,7 +134,7 @@ class OnChainSignatures:
     @property
     def unreliable(self) -> dict[str, Problem]:
         """The nodes that respond, but are stuck or contradicted."""
-        return self.stuck | {node: NodeContradicted(node, other) for node, other in self._contradicted.items()}
+        return self._stuck | {node: NodeContradicted(node, other) for node, other in self._contradicted.items()}
 
     @property
     def _voted_height(self) -> int:
@@ -167,13 +167,13 @@ class OnChainSignatures:
         if reported.clock_ahead and self._voted_height > reported.height + MAX_LAG_BLOCKS:
             reported = _as_behind(node, reported)  # Our own votes show that the node is at fault, not the clock.
         self._reports[node] = reported
-        self.stuck.pop(node, None)
+        self._stuck.pop(node, None)
         if not reported.trouble:
             before, tip = self._tips.get(node), Tip(reported.height, unix(reported.block_time))
             if before is None or tip.height != before.height:
                 self._voted_then[node] = self._voted_height
             elif self._voted_height > max(self._voted_then[node], reported.height) + _STUCK_BLOCKS:
-                self.stuck[node] = NodeStuck(node, reported.height)
+                self._stuck[node] = NodeStuck(node, reported.height)
             if before is not None and is_reset(before, tip):
                 self._last_record = OnChain()
             self._tips[node] = tip
@@ -194,7 +194,7 @@ class OnChainSignatures:
     def share_included(self, node: str, included: Mapping[int, bytes]) -> None:
         """Tell the peers which final commits have this key's precommit, so that they need not read them too."""
         for height, sign_bytes in () if node in self._contradicted else sorted(included.items()):
-            if self._signatures.precommits.get(HRS(height, 0, Step.PRECOMMIT)) == sign_bytes:
+            if self._signatures.has_first_round_precommit(height, sign_bytes):
                 for other in self._others:
                     self._send_to(other.member, IncludedPrecommit(self._guards.key_id, height, sign_bytes))
 
