@@ -6,7 +6,6 @@ After a partial failure, the operator is told which directories were left behind
 
 from __future__ import annotations
 
-import asyncio
 import base64
 import os
 import shlex
@@ -23,14 +22,13 @@ from msgspec.structs import replace
 from cmkms.cli.options import parse_given
 from cmkms.cli.terminal import print_steps
 from cmkms.cluster.peers.trust_on_first_use import TrustOnFirstUse
-from cmkms.cluster.timing import fitting_ttl
 from cmkms.config.files import is_missing
 from cmkms.config.home import Home
 from cmkms.config.home_detection import DirectoryKind, classify_folder
 from cmkms.config.ids import key_named
 from cmkms.config.load import list_faults
 from cmkms.config.model import ChainConfig, HostPort, NodeConfig, Peer, Scheme, ValidatorAddress
-from cmkms.config.settings import DEFAULT_TTL, HTTP_ADDR, KEY, NODE, RECOVERY, RELAY_PORT, SHARES_TABLE, USUAL_NODE_PORT
+from cmkms.config.settings import HTTP_ADDR, KEY, NODE, RECOVERY, RELAY_PORT, SHARES_TABLE, USUAL_NODE_PORT
 from cmkms.config.syntax import parse_listen_addr, parse_peer, parse_validator_addr
 from cmkms.config.value_sources import SERVICE_HOME, Flags, split_list, toml_string
 from cmkms.config.writing import ChainTable, render_sample, with_values
@@ -40,7 +38,6 @@ from cmkms.keys.file import load_key_file, write_key_file
 from cmkms.keys.identity import Identity, create_identity, load_identity, write_identity
 from cmkms.keys.types import KEY_TYPES, WholeKey
 from cmkms.monitoring.status import name_some
-from cmkms.replica.doctor.network import distance
 from cmkms.replica.home.key_lifecycle import stored_key_in_use
 from cmkms.replica.home.stored_members import stored_members
 from cmkms.signing.shares.epoch import Epoch, split_key
@@ -142,16 +139,6 @@ def _parse_node(text: str) -> Peer:
     if node.id in {".", ".."}:
         raise ConfigError(f"{where}: this ID is not valid as a directory name")
     return node
-
-
-def fit_ttl(flags: Flags, nodes: Sequence[Peer]) -> Flags:
-    """Tune `default_ttl` to the round-trip time to the replicas, if it can be measured from here."""
-    if flags.default_ttl is not None or (seconds := asyncio.run(distance(nodes))) <= 0:
-        return flags
-    if (ttl := fitting_ttl(seconds)) == DEFAULT_TTL.default:
-        return flags
-    typer.echo(f"The round-trip time to the replicas is {seconds:.2g} s, so default_ttl has been set to {ttl}.")
-    return replace(flags, default_ttl=ttl)
 
 
 def make_homes(plan: HomeSet) -> tuple[Peer, ...]:

@@ -14,7 +14,7 @@ A leader holds the **lease** while a majority, including itself, has acknowledge
 *sent* less than one lease duration ago. Safety does not depend on the lease; it keeps two leaders from splitting the
 guards' votes.
 
-These rules also prevent overlapping leases:
+These rules also prevent overlapping leases, unless the leader's lease is longer than its followers' (see `timing.py`):
 
 1. A member grants no votes or pre-votes until the minimum election timeout has passed since it last heard from the
    leader. This timeout outlasts any lease that its last acknowledgment could have granted.
@@ -44,17 +44,14 @@ _VOTE_STEPS: Final = 2
 _CANDIDACY_STEPS: Final = 2
 """Stagger steps between one candidacy and the next attempt, plus random jitter of up to the same amount."""
 
-_HANDED_OVER_STEPS: Final = 34
-"""Stagger steps (1 s with a 400 ms lease) during which a member does not campaign after a leadership transfer."""
+_HANDED_OVER_LEASES: Final = 2.55
+"""Lease durations (1 s by default) during which a member does not campaign after a leadership transfer."""
 
-_PROMPT: Final = 1 / 4
-"""The longest acceptable round trip, as a fraction of the lease. A slower follower would struggle to keep a lease."""
-
-_SHORTEST_GROWTH: Final = 1.1
-"""How fast the tracked minimum delay may grow per acknowledgment, so a load spike is not mistaken for latency."""
+_PROMPT: Final = 1 / 2
+"""The longest acceptable round trip, as a fraction of the lease. A slower follower is far from the majority."""
 
 _LONGEST_DECAY: Final = 0.8
-"""How fast the tracked maximum delay decays per acknowledgment. There are four acknowledgments per lease."""
+"""How fast the tracked maximum delay decays per acknowledgment. There is one acknowledgment per tick."""
 
 _MAX_UNSTEADY_LEASES: Final = 2.5
 """How many lease durations a leader may go without a steady lease. This outlasts an election or a brief outage."""
@@ -119,7 +116,7 @@ class Election:
         self._me = me
         self._members = tuple(sorted(members))
         self._majority = majority(len(members))
-        self._timing = timing
+        self.timing = timing
         self._chance = chance
         self._linked: set[str] = set()
         self._refused: set[str] = set()
@@ -133,7 +130,6 @@ class Election:
         self._successor: str | None = None
         self._slow_until = 0.0
         self._longest_delays: dict[str, float] = {}
-        self._shortest_delays: dict[str, float] = {}
         if self._connected():
             self._schedule_first(now)
 
@@ -156,7 +152,7 @@ class Election:
     def set_voters(self, members: Iterable[str], now: float, *, is_new: bool = False) -> None:
         """Replace the set of voters, which includes this member. Set `is_new` if it was not a voter before."""
         if is_new:
-            self._quiet_until = now + self._timing.election_min
+            self._quiet_until = now + self.timing.election_min
         before, self._members = self._members, tuple(sorted(members))
         self._majority = majority(len(self._members))
         self._linked.intersection_update(self._members)
@@ -203,7 +199,7 @@ class Election:
         self._refused.discard(leader)
         self._quiet_until = now
         self._granted.clear()
-        self._due_at = now + self._random_between(self._timing.election_min, self._timing.election_max)
+        self._due_at = now + self._random_between(self.timing.election_min, self.timing.election_max)
         return not isinstance(before, Follower) or (before.leader, before.term) != (leader, term)
 
     def leader_resigned(self) -> None:
@@ -233,8 +229,8 @@ class Election:
     def handed_over(self, successor: str, now: float) -> None:
         """Record a leadership transfer, and temporarily suspend campaigning unless the successor disconnects."""
         self._successor = successor
-        self._not_before = now + _HANDED_OVER_STEPS * self._timing.stagger
-        self._due_at = now + self._random_between(self._timing.election_min, self._timing.election_max)
+        self._not_before = now + _HANDED_OVER_LEASES * self.timing.lease
+        self._due_at = now + self._random_between(self.timing.election_min, self.timing.election_max)
 
     # ------------------------------------------------------------------------------------------------------------ lease
 
@@ -246,7 +242,6 @@ class Election:
         role.acknowledged[member] = max(sent, role.acknowledged.get(member, sent))
         self._confirm(role)
         self._longest_delays[member] = max(delay, self._longest_delays.get(member, 0.0) * _LONGEST_DECAY)
-        self._shortest_delays[member] = min(delay, self._shortest_delays.get(member, delay) * _SHORTEST_GROWTH)
 
     def _confirm(self, role: Leader) -> None:
         sent = [inf, *sorted(role.acknowledged.values(), reverse=True)]  # the leader acknowledges instantly
@@ -254,22 +249,22 @@ class Election:
 
     def leads(self, now: float) -> bool:
         """Return True if this member holds the lease."""
-        return isinstance(self.role, Leader) and now < self.role.confirmed + self._timing.lease
+        return isinstance(self.role, Leader) and now < self.role.confirmed + self.timing.lease
 
     def lease(self, now: float) -> Lease | None:
         """Return the lease held by this member or by the leader that it follows, or None if there is none."""
         match self.role:
             case Leader(term=term, confirmed=confirmed) if self.leads(now):
-                return Lease(self._me, term, min(confirmed, now) + self._timing.lease)
-            case Follower(leader, term, heard_at, has_resigned=False) if now < heard_at + self._timing.lease:
-                return Lease(leader, term, heard_at + self._timing.lease)
+                return Lease(self._me, term, min(confirmed, now) + self.timing.lease)
+            case Follower(leader, term, heard_at, has_resigned=False) if now < heard_at + self.timing.lease:
+                return Lease(leader, term, heard_at + self.timing.lease)
             case _:
                 return None
 
     def defends_lease(self, now: float) -> bool:
         """Return True if this leader must deny votes to others: it holds the lease or may be about to acquire it."""
         role = self.role
-        return isinstance(role, Leader) and now < max(role.since, role.confirmed) + self._timing.lease
+        return isinstance(role, Leader) and now < max(role.since, role.confirmed) + self.timing.lease
 
     def check_lease(self, now: float) -> bool:
         """Return False if this leader cannot keep its lease and should step down. Called on every tick.
@@ -277,7 +272,7 @@ class Election:
         If acknowledgments arrive too late, the leader has no lease, yet its heartbeats still keep the other replicas
         from campaigning.
         """
-        role, timing = self.role, self._timing
+        role, timing = self.role, self.timing
         if not isinstance(role, Leader):
             return True
         if not self.leads(now):
@@ -285,7 +280,7 @@ class Election:
         elif now >= role.lapsed_at + timing.lease:
             role.steady_at = now
         is_slow = now > max(role.steady_at + _MAX_UNSTEADY_LEASES * timing.lease, self._slow_until)
-        if is_slow or now > max(role.since, role.confirmed) + timing.election_max:
+        if is_slow or now > max(role.since, role.confirmed + timing.tick) + timing.election_max:
             self._slow_until = now + _TOO_SLOW_SECONDS
             return False
         return True
@@ -298,13 +293,12 @@ class Election:
 
     def is_prompt(self, member: str) -> bool:
         """Return True if a follower has been acknowledging quickly enough to make a good leader."""
-        return self._longest_delays.get(member, self._timing.lease) <= self._timing.lease * _PROMPT
+        return self._longest_delays.get(member, self.timing.lease) <= self.timing.lease * _PROMPT
 
-    @property
-    def too_far(self) -> float:
-        """The longest round trip to a follower in seconds if it is too long for the lease, and 0 otherwise."""
-        longest = max((self._shortest_delays.get(member, 0.0) for member in self.followers), default=0.0)
-        return longest if longest > self._timing.lease * _PROMPT else 0.0
+    def delay_of(self, member: str) -> float:
+        """Return how long a follower's latest acknowledgments to this leader took, or 0 if there were none."""
+        is_following = isinstance(self.role, Leader) and member in self.role.acknowledged
+        return self._longest_delays.get(member, 0.0) if is_following else 0.0
 
     # ------------------------------------------------------------------------------------------------------------ votes
 
@@ -329,7 +323,7 @@ class Election:
             return False
         # If two members campaign at once, the lower ID wins. Log length is irrelevant, because the log holds nothing
         # that is not also in the view.
-        if now < self._asked_at + self._timing.stagger and candidate > self._me:
+        if now < self._asked_at + self.timing.stagger and candidate > self._me:
             return False
         self._defer(now, 1)
         return True
@@ -356,12 +350,12 @@ class Election:
         return self._has_won(now)
 
     def _has_won(self, now: float) -> bool:
-        fresh = {member for member, at in self._granted.items() if now < at + self._timing.election_min}
+        fresh = {member for member, at in self._granted.items() if now < at + self.timing.election_min}
         if len(fresh - {self._me}) + 1 < self._majority:
             return False
         self._granted.clear()
         self._asked_term = 0
-        self._due_at = now + _CANDIDACY_STEPS * self._timing.stagger * (1 + self._chance())
+        self._due_at = now + _CANDIDACY_STEPS * self.timing.stagger * (1 + self._chance())
         return True
 
     # ----------------------------------------------------------------------------------------------------------- timing
@@ -369,14 +363,14 @@ class Election:
     def _heard_until(self, candidate: str = "") -> float:
         role = self.role
         if isinstance(role, Follower) and role.leader != candidate:
-            return max(self._quiet_until, role.heard_at + self._timing.election_min)
+            return max(self._quiet_until, role.heard_at + self.timing.election_min)
         return self._quiet_until
 
     def _connected(self) -> bool:
         return len(self._linked) + 1 >= self._majority
 
     def _schedule_first(self, now: float) -> None:
-        self._due_at = max(now, self._quiet_until) + self._members.index(self._me) * self._timing.stagger
+        self._due_at = max(now, self._quiet_until) + self._members.index(self._me) * self.timing.stagger
 
     def _check_leader_gone(self, now: float) -> None:
         leader = self._followed
@@ -384,13 +378,13 @@ class Election:
             return
         self.role = Leaderless(gone=leader)
         rank = [member for member in self._members if member != leader].index(self._me)
-        self._due_at = min(self._due_at, now + rank * self._timing.stagger)
+        self._due_at = min(self._due_at, now + rank * self.timing.stagger)
 
     def _defer(self, now: float, steps: int) -> None:
-        self._not_before = max(self._not_before, now + steps * self._timing.stagger)
+        self._not_before = max(self._not_before, now + steps * self.timing.stagger)
 
     def _retry_delay(self) -> float:
-        return self._random_between(self._timing.stagger, 3 * self._timing.stagger)
+        return self._random_between(self.timing.stagger, 3 * self.timing.stagger)
 
     def _random_between(self, least: float, most: float) -> float:
         return least + (most - least) * self._chance()

@@ -95,7 +95,7 @@ class Leadership:
         """The voting members."""
         self._connected: set[str] = set()
         """All connected replicas, including non-voters."""
-        self._me, self._timing, self._clock, self._timer, self._send = me, timing, clock, timer, send
+        self._me, self._clock, self._timer, self._send = me, clock, timer, send
         self._changed = changed
         self.view: Final = view
         self.yields_leadership = False
@@ -299,7 +299,7 @@ class Leadership:
             return
         now, due_at = self._clock(), self.election.due_at
         if due_at > now:
-            if due_at < now + self._timing.tick and not now < self._wakes_at <= due_at:
+            if due_at < now + self.election.timing.tick and not now < self._wakes_at <= due_at:
                 self._wakes_at = due_at
                 self._timer(due_at - now, lambda: self._run(self._campaign_when_due))
             return

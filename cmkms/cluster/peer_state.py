@@ -27,6 +27,8 @@ from cmkms.signing.routing import LocalLeader, NoLeader, Route, ViaPeer
 _COUNTED: Final = {GuardPhase.BOUND, GuardPhase.ARMED}
 """The phases in which a guard counts toward an activation or a membership change."""
 
+SILENT_SECONDS: Final = 0.5
+"""Minimum silence before a peer counts as unresponsive. A healthy peer sends something at least every 300 ms."""
 
 _RELAYED_SECONDS: Final = 3.0
 """How long a relayed status stays valid. Statuses are relayed every second."""
@@ -50,8 +52,8 @@ class OtherReplica(Struct):
     """The peer's view of its nodes, by chain."""
     served: frozenset[ChainId] = frozenset()
     """The chains for which it is serving a node."""
-    too_far: float = 0.0
-    """The round-trip time from its latest `LatencyWarning`."""
+    ttl: float = 0.0
+    """Its `default_ttl`."""
     accepts_watermark_updates: bool = False
     listed: dict[str, bytes] = field(default_factory=dict)
     """Its peer list when it connected, mapping each ID to an identity (empty if there is no fingerprint)."""
@@ -76,17 +78,12 @@ class OtherReplica(Struct):
 
 
 class OtherReplicas(Struct):
-    """The set of all peers.
-
-    `members` is the local peer list. `quiet` is the number of seconds without a message after which a connected peer
-    counts as silent.
-    """
+    """The set of all peers. `members` is the local peer list."""
 
     me: str
     members: tuple[str, ...]
     leadership: Leadership
     clock: Callable[[], float]
-    quiet: float
     trusts: Callable[[str, KeyId, bytes], bool]
     """Returns True if the guard file with the given nonce has never been seen to roll back."""
     identities: Mapping[str, frozenset[bytes]] = field(default_factory=dict)
@@ -115,7 +112,9 @@ class OtherReplicas(Struct):
     def up(self, member: str, identity: bytes, hello: Hello) -> OtherReplica:
         guards = {claim.chain_id: claim for claim in hello.guards}
         listed = {line.id: line.identity for line in hello.members}
-        other = OtherReplica(member, identity, hello.release, self.clock(), guards, listed=listed)
+        other = OtherReplica(
+            member, identity, hello.release, self.clock(), guards, ttl=hello.ttl_ms / 1000, listed=listed
+        )
         self._connected[member] = other
         self._seen.add(member)
         return other
@@ -144,14 +143,33 @@ class OtherReplicas(Struct):
         return {member: "no longer connected" if member in self._seen else "never seen" for member in missing}
 
     def is_silent(self, other: OtherReplica) -> bool:
-        """Return True if a connected peer has sent nothing for longer than `quiet`."""
-        return self.clock() - other.heard > self.quiet
+        """Return True if a connected peer has sent nothing for longer than a lease."""
+        return self.clock() - other.heard > max(SILENT_SECONDS, self.leadership.election.timing.lease)
+
+    @property
+    def voters(self) -> list[OtherReplica]:
+        """The connected peers that vote in elections."""
+        return [other for other in self if other.member in self.leadership.members and self.is_member(other)]
 
     @property
     def heard(self) -> int:
         """The number of voters heard from recently, including this replica."""
-        voters = self.leadership.members
-        return 1 + sum(not self.is_silent(other) for other in self if other.member in voters and self.is_member(other))
+        return 1 + sum(not self.is_silent(other) for other in self.voters)
+
+    def majority_round_trip(self, echoes: Mapping[str, float]) -> float:
+        """Return the round-trip time to the nearest majority, or 0 if no majority is connected.
+
+        A slow peer counts only if there is no majority without it. Peers that have fallen silent are the last resort,
+        because their measurements are out of date. A leader notices a slowdown in its acknowledgments before `echoes`
+        shows it.
+        """
+        now, delay_of = self.clock(), self.leadership.election.delay_of
+        ranked = sorted(
+            (now - other.heard > SILENT_SECONDS, max(echoes.get(other.member, 0.0), delay_of(other.member)))
+            for other in self.voters
+        )
+        needed = len(self.leadership.members) // 2
+        return max(seconds for _, seconds in ranked[:needed]) if 0 < needed <= len(ranked) else 0.0
 
     @property
     def cut_off(self) -> bool:

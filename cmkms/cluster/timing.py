@@ -1,14 +1,28 @@
-"""Election timeouts, the heartbeat interval and the leader lease duration, all derived from `default_ttl`.
+"""The leader lease, the election timeouts and the heartbeat interval.
 
-The ordering is essential: tick < lease < minimum election timeout.
+`default_ttl` is the minimum lease. Each replica stretches its own timeouts to cover the delays that it has measured,
+so replicas need not agree on them. The ordering is essential: tick < lease < minimum election timeout.
 """
 
 from __future__ import annotations
 
-from math import ceil
+from collections import deque
+from collections.abc import Callable
 from typing import Final
 
 from msgspec import Struct
+
+MAX_ROUND_TRIP_SECONDS: Final = 1.0
+"""The longest supported round trip between replicas. The timeouts stretch no further."""
+
+STANDARD_TTL_SECONDS: Final = 0.4
+"""The default lease. A longer one does not slow the heartbeats down, because a follower's may be shorter."""
+
+_ROUND_TRIPS: Final = 4
+"""How many round trips fit in a lease. An acknowledgment takes one, and the rest absorb jitter and retransmissions."""
+
+_WRITES: Final = 3
+"""How many disk writes fit in a lease. A write blocks its replica, and the leader's may delay a follower's."""
 
 _TICK: Final = 1 / 4
 """The heartbeat interval as a fraction of the lease. Two heartbeats can be late before the lease expires."""
@@ -20,50 +34,70 @@ _ELECTION_MAX: Final = 1.75
 """The maximum election timeout in leases. Followers rarely time out together, yet failover takes under a second."""
 
 _STAGGER: Final = 3 / 40
-"""The stagger step as a fraction of the lease: 30 ms at the default of 400 ms, or several round trips."""
+"""The minimum stagger step as a fraction of `default_ttl`: 30 ms by default."""
 
-
-_ROUND_TRIPS: Final = 10
-"""How many round trips should fit in a lease, so that acknowledgments arrive in time and candidates rarely collide."""
-_USUAL_TTL: Final = 0.4
-
-
-def fitting_ttl(round_trip: float) -> str:
-    """Return a suitable `default_ttl` setting for replicas with the given round-trip time in seconds."""
-    ttl = _ROUND_TRIPS * round_trip
-    return "400ms" if ttl <= _USUAL_TTL else f"{ceil(ttl)}s"
-
-
-def too_short(ttl: float, round_trip: float) -> str:
-    """Return the warning that `default_ttl` is too short for a round-trip time. Both arguments are in seconds."""
-    return (
-        f"default_ttl ({ttl:g} s) is too short for a round-trip time of {round_trip:.2g} s between replicas, so votes "
-        f'may take two round trips; set default_ttl = "{fitting_ttl(round_trip)}" on all replicas and restart them '
-        "together"
-    )
+_PEAK_SECONDS: Final = 30.0
+"""How long a slow write is remembered. Writes happen only when the node votes, so this must span several blocks."""
 
 
 class Timing(Struct, frozen=True):
-    """Election timings in seconds. `stagger` separates the campaigns of members that detect a dead leader together."""
+    """Election timings in seconds.
+
+    Attributes:
+        stagger: Separates the campaigns of members that detect a dead leader together.
+        stretch: The lease that the measured delays call for, which may be less than `lease`.
+    """
 
     lease: float
     election_min: float
     election_max: float
     tick: float
     stagger: float
+    stretch: float
 
     def __post_init__(self) -> None:
         if not 0 < self.tick < self.lease < self.election_min < self.election_max:
             raise ValueError("expected 0 < tick < lease < election_min < election_max")
 
     @classmethod
-    def of(cls, default_ttl_seconds: float) -> Timing:
-        """Return the timings for a lease of the given duration."""
-        ttl = default_ttl_seconds
+    def of(cls, ttl: float, round_trip: float = 0.0, write: float = 0.0) -> Timing:
+        """Return the timings for a minimum lease, a round-trip time to a majority, and the duration of a disk write."""
+        stretch = min(max(_ROUND_TRIPS * round_trip, _WRITES * write), _ROUND_TRIPS * MAX_ROUND_TRIP_SECONDS)
+        lease = max(ttl, stretch)
         return cls(
-            lease=ttl,
-            election_min=ttl * _ELECTION_MIN,
-            election_max=ttl * _ELECTION_MAX,
-            tick=ttl * _TICK,
-            stagger=ttl * _STAGGER,
+            lease=lease,
+            election_min=lease * _ELECTION_MIN,
+            election_max=lease * _ELECTION_MAX,
+            tick=min(ttl, STANDARD_TTL_SECONDS) * _TICK,
+            stagger=max(ttl * _STAGGER, stretch / _ROUND_TRIPS),
+            stretch=stretch,
         )
+
+
+class RecentPeak:
+    """The longest of the durations that were recorded within `_PEAK_SECONDS`."""
+
+    def __init__(self, clock: Callable[[], float]) -> None:
+        self._clock = clock
+        self._candidates = deque[tuple[float, float]]()
+        """Each duration that no later one has reached, with its expiry time. The longest comes first."""
+
+    def record(self, seconds: float) -> None:
+        while self._candidates and self._candidates[-1][0] <= seconds:
+            self._candidates.pop()
+        self._candidates.append((seconds, self._clock() + _PEAK_SECONDS))
+
+    def longest(self) -> float:
+        while self._candidates and self._candidates[0][1] <= self._clock():
+            self._candidates.popleft()
+        return self._candidates[0][0] if self._candidates else 0.0
+
+
+def latency_advice(round_trip: float) -> str:
+    """Return a warning if the round-trip time to a majority, in seconds, is longer than is supported."""
+    if round_trip <= MAX_ROUND_TRIP_SECONDS:
+        return ""
+    return (
+        f"A round trip to the other replicas takes {round_trip:.2g} s, but at most {MAX_ROUND_TRIP_SECONDS:g} s is "
+        "supported. Check the network between the replicas, and their CPU load."
+    )

@@ -91,12 +91,12 @@ HTTP_ADDR: Final = Setting(
 )
 DEFAULT_TTL: Final = Setting(
     "default_ttl",
-    "The leader lease duration: how long the leader may keep signing without hearing from a majority. Use the "
-    "same value on all replicas.",
+    "The minimum leader lease: how long the leader may keep signing without hearing from a majority. It is "
+    "extended automatically on slow links.",
     "1s",
     "400ms",
     metavar="TIME",
-    hint="Leader lease duration, such as 400ms or 1s.",
+    hint="Minimum leader lease, such as 400ms or 1s.",
 )
 PEER: Final = Setting(
     "peer",

@@ -47,6 +47,10 @@ class AsyncKey(ConsensusKey, Protocol):
     def warning(self) -> Problem | None:
         """A problem despite which the key still signs: a recently rejected message, or a failed credential renewal."""
 
+    @property
+    def is_slow(self) -> bool:
+        """Whether a request has timed out, and none has been signed promptly since."""
+
     def begin(self) -> None:
         """Prepare for calls to `sign_soon` on the current event loop. Calling this again has no effect."""
 

@@ -92,7 +92,7 @@ def build_replica(
     network: PeerNetwork = ports.network(
         NetworkSetup(replica, boot, _authorities(config, replica), partial(_has_shares, replica))
     )
-    ports.every(Timing.of(config.default_ttl_seconds).tick, replica.tick)
+    ports.every(Timing.of(config.default_ttl_seconds).tick, partial(_tick, replica, network))
     ports.every(HEARTBEAT_SECONDS, replica.run_periodic)
     ports.every(REPORT_SECONDS, partial(_report_requests, replica, network, ports))
     return Assembly(replica, network)
@@ -134,6 +134,11 @@ def _authorities(config: NodeConfig, replica: Replica) -> tuple[Identity, ...]:
 
 def _has_shares(replica: Replica) -> bool:
     return any(not sharing.is_whole for sharing in replica.sharings.values())
+
+
+def _tick(replica: Replica, network: PeerNetwork) -> None:
+    network.patience = replica.adapt_timing(network.round_trips()).stretch
+    replica.tick()
 
 
 def _report_requests(replica: Replica, network: PeerNetwork, ports: Ports) -> None:

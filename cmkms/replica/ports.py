@@ -242,6 +242,7 @@ class Ports(Struct, frozen=True, kw_only=True):
         metrics: The Prometheus counters and histograms.
         recent: The recent requests on all replicas.
         synced: Called with the duration of each guard write.
+        slowest_write: Returns the longest of those durations in the recent past.
     """
 
     environment: Environment
@@ -258,3 +259,4 @@ class Ports(Struct, frozen=True, kw_only=True):
     metrics: Metrics
     recent: RecentRequests
     synced: Callable[[ChainId, float], None]
+    slowest_write: Callable[[], float]

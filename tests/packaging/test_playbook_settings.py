@@ -147,7 +147,7 @@ def test_replacement_gets_its_chains_settings_but_no_credentials():
         ('rpc = "https://u:secret@a/secret"', {"rpc": "u:secret@b?secret"}, "rpc is https://...@a/..., but"),
         ('rpc = "https://a/old-secret"', {"rpc": "https://a/secret"}, "the inventory has other credentials"),
         ("", {"init_options": "--http-addr :8080"}, "http_addr is 127.0.0.1:8080, but the inventory has :8080."),
-        ("", {"init_options": "--default-ttl 1s"}, "on all replicas at once"),
+        ("", {"init_options": "--default-ttl 1s"}, "on one host at a time"),
         ("", {"peer_port": 9431}, "the replica is kms0=10.0.0.10:9430, but the inventory has kms0=10.0.0.10:9431."),
         ("", {"id": "first"}, "the inventory has first="),
     ],

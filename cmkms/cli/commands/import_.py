@@ -24,7 +24,6 @@ from cmkms.cli.home_setup import (
     HomeSet,
     begin_step,
     command_for_home,
-    fit_ttl,
     make_homes,
     parse_replicas,
     print_next,
@@ -314,7 +313,7 @@ def _home_set(flags: Flags, node: list[str], out: Path, chains: list[_Imported],
         )
     if in_shares and usable[0].place:
         raise OperatorError(f"--shares: the key is in {usable[0].place} and cannot be exported")
-    stores, flags = _store_tables(chains), fit_ttl(flags, nodes)
+    stores = _store_tables(chains)
     flags, http_addrs = _keep_settings(flags, nodes, chains[0].found)
     for chain in usable:
         single = replace(flags, chain_id=chain.id, validator_addr=chain.validator_addr, rpc=chain.rpc)

@@ -1,8 +1,7 @@
 """The peer handshake: compare two `Hello` messages, and decline the session if the replicas are incompatible.
 
-We compare protocol versions, IDs and `default_ttl` and, until the guards are activated, peer lists and fingerprints. A
-difference in a single chain does not prevent a session. The operators of both replicas see the reason, so it names
-both.
+We compare protocol versions and IDs and, until the guards are activated, peer lists and fingerprints. A difference in a
+single chain does not prevent a session. The operators of both replicas see the reason, so it names both.
 """
 
 from __future__ import annotations
@@ -31,7 +30,6 @@ def check_hello(ours: Hello, theirs: Hello, member: str) -> None:
     """Raise `SessionDeclinedError` if the two hellos disagree. `member` is the ID that TLS authenticated."""
     _check_id(ours, theirs, member)
     _check_members(ours, theirs)
-    _check_ttl(ours, theirs)
 
 
 def _check_id(ours: Hello, theirs: Hello, member: str) -> None:
@@ -74,15 +72,6 @@ def _check_members(ours: Hello, theirs: Hello) -> None:
                 f"the fingerprints for {member.id} differ: {theirs.member_id} has {member.pin}, but {ours.member_id} "
                 f"has {pin}; run `cmkms identity show` on {member.id} to get the correct one"
             )
-
-
-def _check_ttl(ours: Hello, theirs: Hello) -> None:
-    if ours.ttl_ms == theirs.ttl_ms:
-        return
-    raise SessionDeclinedError(
-        f"default_ttl differs: {theirs.member_id} has {theirs.ttl_ms} ms, but {ours.member_id} has {ours.ttl_ms} ms; "
-        "use the same value on every replica"
-    )
 
 
 def _range(oldest: int, newest: int) -> str:

@@ -396,7 +396,7 @@ class Echo(OwnMessage, frozen=True):
 
 
 class LatencyWarning(OwnMessage, frozen=True):
-    """The leader's longest round trip if `default_ttl` is too short for it, and 0 otherwise. For display."""
+    """An earlier release's report that `default_ttl` is too short for its round-trip time. It is ignored."""
 
     seconds: Seconds
 
@@ -411,8 +411,8 @@ class FailingKey(Struct, frozen=True):
 class NodeInfo(OwnMessage, frozen=True):
     """The state of the sender's keys and nodes. Sent every second, for display and health checks.
 
-    `page` is the `host:port` of its status page, or empty if that is on loopback. `left` is set if an operator has
-    transferred leadership away from the sender.
+    `page` is the `host:port` of its status page, or empty if that is on loopback. `left` is set if the sender
+    would rather not lead, because an operator has transferred leadership away from it or its disk or key store is slow.
     """
 
     silent: Annotated[tuple[FailingKey, ...], Many("H", MAX_GUARDS, Record(FailingKey))] = ()

@@ -11,6 +11,7 @@ import hashlib
 import ipaddress
 import random
 import ssl
+import time
 from collections.abc import Callable, Coroutine, Iterable, Mapping
 from contextlib import suppress
 from functools import partial
@@ -120,6 +121,8 @@ class PeerNetwork:
         self._boot = boot
         self._handlers = handlers
         self.journal = journal
+        self.patience = 0.0
+        """See `SessionOwner.patience`."""
         self._credentials = Credentials(identity, identity_store.authorities if identity_store else ())
         self._own, self._removed, self._all_typed = peers, removed, all_typed
         self._links = {peer.id: PeerLink(peer, dials=me < peer.id) for peer in peers if peer.id != me}
@@ -200,6 +203,11 @@ class PeerNetwork:
         now = asyncio.get_running_loop().time()
         return tuple(link.status(now) for link in self._links.values())
 
+    def round_trips(self) -> dict[str, float]:
+        """Return the round-trip time in seconds to each connected peer, if it is known."""
+        sessions = (link.session for link in self._links.values() if link.session is not None)
+        return {session.member: session.round_trip for session in sessions if session.round_trip is not None}
+
     @property
     def older_releases(self) -> list[str]:
         """The connected peers that announce no contacts, because their release uses only its own peer list."""
@@ -223,6 +231,9 @@ class PeerNetwork:
         return None if cause is None else PeerPortUnusable(cause)
 
     # ------------------------------------------------------------------------------------------- called by the sessions
+
+    def clock(self) -> float:
+        return time.perf_counter()
 
     def hello(self) -> Hello:
         return self._handlers.hello()

@@ -8,8 +8,10 @@ to `fatal`, because the event loop would merely log them.
 from __future__ import annotations
 
 import asyncio
-import time
+from collections import deque
 from collections.abc import Callable
+from math import inf
+from statistics import median_low
 from typing import Final, Protocol, TypeVar, cast
 
 from cmkms.cluster.peers.frames import FrameReader, with_length
@@ -39,20 +41,21 @@ from cmkms.core.guard.status import GuardPhase
 HELLO_SECONDS: Final = 3.0
 """The time allowed from the end of the TLS handshake to a complete hello, which normally takes milliseconds."""
 SILENCE_SECONDS: Final = 1.0
-"""How long a peer may be silent before its session ends. A healthy peer sends a message at least every 300 ms."""
+"""The minimum silence after which a session ends. A healthy peer sends a message at least every 300 ms."""
 MAX_UNSENT_BYTES: Final = 4 * 1024 * 1024
 """Upper bound on the send buffer, enough for three maximum-size messages. A peer that falls further behind is stuck.
 """
 CLOSE_SECONDS: Final = 0.5
 """How long to wait for the final message to be sent."""
 
-_TICKS: Final = 5
-_TICK_SECONDS: Final = SILENCE_SECONDS / _TICKS
+_TICK_SECONDS: Final = 0.2
 _KEEPALIVE_SECONDS: Final = 0.1
 """The idle time after which the next tick sends a heartbeat."""
 
-_ECHO_SECONDS: Final = 2.0
+_ECHO_SECONDS: Final = 1.0
 """How often the round-trip time is measured."""
+_ECHOES_KEPT: Final = 3
+"""Enough measurements for their median to ignore a single pause of either process."""
 
 _Input = TypeVar("_Input")
 
@@ -67,6 +70,11 @@ class SessionOwner(Protocol):
     """The callbacks that a session needs from its owner."""
 
     journal: PeerJournal
+    patience: float
+    """How long a peer may be silent, if that is more than `SILENCE_SECONDS`."""
+
+    def clock(self) -> float:
+        """Return monotonic time in seconds, more precisely than the event loop does."""
 
     def hello(self) -> Hello:
         """Return this replica's hello."""
@@ -127,9 +135,10 @@ class Session(asyncio.Protocol):
         self.accepts_updates = False
         """Whether the peer supports `WatermarkUpdate`, which is the smallest heartbeat."""
         self.received_at = self._last_sent_at = loop.time()
-        self._awaits_echo, self._echo_sent_at = False, time.perf_counter()
+        self._awaits_echo, self._echo_sent_at = False, -inf
+        self._echoes = deque[float](maxlen=_ECHOES_KEPT)
         self.round_trip: float | None = None
-        """The latest round-trip time in seconds. Earlier releases do not respond, so it stays None."""
+        """The current round-trip time in seconds. Earlier releases do not respond, so it stays None."""
         self.hello_done: asyncio.Future[None] = loop.create_future()
         """Resolves when the hellos have been exchanged or the session ends."""
         self.over: asyncio.Future[None] = loop.create_future()
@@ -249,7 +258,8 @@ class Session(asyncio.Protocol):
                 self._send_echo(is_response=True)
             case Echo():
                 if self._awaits_echo:
-                    self._awaits_echo, self.round_trip = False, time.perf_counter() - self._echo_sent_at
+                    self._echoes.append(self._owner.clock() - self._echo_sent_at)
+                    self._awaits_echo, self.round_trip = False, median_low(self._echoes)
             case _:
                 kind = type(message)
                 self.departing |= kind is Goodbye
@@ -324,14 +334,14 @@ class Session(asyncio.Protocol):
         We count ticks rather than seconds, so that a pause in this process is not mistaken for the peer's silence.
         """
         self._silent_ticks += 1
-        if self._silent_ticks > _TICKS:
-            self.end(f"silent: nothing received for {SILENCE_SECONDS:.1f} s")
+        if self._silent_ticks * _TICK_SECONDS > (limit := max(SILENCE_SECONDS, self._owner.patience)):
+            self.end(f"silent: nothing received for {limit:.1f} s")
             return
         now = self._loop.time()
         if now - self._last_sent_at > _KEEPALIVE_SECONDS:
             self._owner.keep_alive(self)
-        if not self._awaits_echo and time.perf_counter() >= self._echo_sent_at + _ECHO_SECONDS:
-            self._awaits_echo, self._echo_sent_at = True, time.perf_counter()
+        if not self._awaits_echo and self._owner.clock() >= self._echo_sent_at + _ECHO_SECONDS:
+            self._awaits_echo, self._echo_sent_at = True, self._owner.clock()
             self._send_echo(is_response=False)
         self._timer = self._loop.call_later(until_next(_TICK_SECONDS, now), self._run_callback, self._watch_silence)
 

@@ -32,6 +32,11 @@ Sign = Callable[[bytes], bytes]
 
 SIGN_SECONDS: Final = 1.0
 """The signing latency above which leadership moves to another replica. A YubiHSM takes about 0.1 s."""
+_SLOW_TIMEOUTS: Final = 4
+"""The timeout for a store that is known to be slow, in `SIGN_SECONDS`. It is still within a node's 5 s.
+
+Without it, a store that is slow for all replicas would seem to fail on whichever one is leading.
+"""
 _FIRST_PAUSE_SECONDS: Final = 0.025
 """The initial backoff. It doubles after each attempt."""
 _MAX_PAUSE_SECONDS: Final = 2.0
@@ -69,6 +74,7 @@ class DeferredKey:
         """The problem that currently prevents the key from signing, if known."""
         self.problem_since = time.time()
         """When `problem` last started or ended (Unix time)."""
+        self.is_slow = False
         self._sign = sign
         self._credentials = credentials
         self._logged_renewal: Problem | None = None
@@ -115,7 +121,8 @@ class DeferredKey:
         if len(waiting) == 1:
             # Queue each message only once, because a node repeats a request that goes unanswered.
             self._jobs.put(sign_bytes)
-            asyncio.get_running_loop().call_later(SIGN_SECONDS, self._check_timeout, sign_bytes)
+            timeout = SIGN_SECONDS * (_SLOW_TIMEOUTS if self.is_slow else 1)
+            asyncio.get_running_loop().call_later(timeout, self._check_timeout, sign_bytes, timeout)
 
     def sign(self, sign_bytes: bytes) -> bytes:
         """Sign synchronously, for use by commands and the worker thread. Raises the same errors as `Sign`."""
@@ -138,11 +145,12 @@ class DeferredKey:
 
     def _attempt(self, message: bytes) -> Problem | None:
         """Sign a message and deliver the result, or return the problem that prevented it."""
+        began = time.monotonic()
         try:
             result = self._sign_or_reject(message)
         except Exception as error:  # noqa: BLE001 - if this thread died, nothing would be signed or reported
             return KeyStoreFails(_describe(error))
-        self._in_loop(self._deliver, message, result)
+        self._in_loop(self._deliver, message, result, time.monotonic() - began)
         return None
 
     def _sign_or_reject(self, message: bytes) -> bytes | Unsignable:
@@ -179,8 +187,9 @@ class DeferredKey:
         self._has_signed = False
         asyncio.get_running_loop().call_later(PROBE_SECONDS, self._probe, jobs)
 
-    def _deliver(self, sign_bytes: bytes, signature: bytes | Unsignable) -> None:
+    def _deliver(self, sign_bytes: bytes, signature: bytes | Unsignable, seconds: float) -> None:
         self._set_problem(None)
+        self.is_slow &= seconds >= SIGN_SECONDS / 2
         self._has_signed |= sign_bytes != PROBE
         if isinstance(signature, Unsignable):
             self._record_rejection(signature)
@@ -202,9 +211,10 @@ class DeferredKey:
         )
         return unsignable
 
-    def _check_timeout(self, sign_bytes: bytes) -> None:
+    def _check_timeout(self, sign_bytes: bytes, timeout: float) -> None:
         if sign_bytes in self._pending and not self.problem:
-            self._set_problem(KeyTimesOut(SIGN_SECONDS))
+            self.is_slow = True
+            self._set_problem(KeyTimesOut(timeout))
 
     def _set_problem(self, problem: Problem | None) -> None:
         if problem and problem != self.problem:

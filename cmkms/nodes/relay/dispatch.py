@@ -11,9 +11,10 @@ The validator's key may be rotated (`cmkms key rotate`), so the configured key i
 establishes the node's key before it forwards a request (`node_key.py`), and verifies the signature against it. It adds
 the key's address to every proposal, because not every replica was asked for the key.
 
-A replica responds in order, so a hung request also delays the next one. If a response is still pending
-`STUCK_SECONDS` after the node got one, the relay disconnects the replica, which then reconnects. For a response that
-is still needed, the limit is `HELD_SECONDS`, the node's own timeout.
+A replica responds in order, so a hung request also delays the next one. The relay therefore disconnects a replica that
+is still holding a request long after the node got a response, and the replica reconnects. That interrupts its guards,
+so the limit grows with the measured delays, up to `HELD_SECONDS`. A ping, or a response that is still needed, always
+gets that long.
 """
 
 from __future__ import annotations
@@ -53,7 +54,9 @@ signature simply repeat it.
 LONE_REFUSAL_SECONDS: Final = 3.0
 """How long to hold a refusal from a minority of replicas. A node waits 5 s for a response."""
 STUCK_SECONDS: Final = 1.0
-"""The timeout for a ping (one round trip) or a request that was already answered elsewhere (two round trips)."""
+"""The minimum timeout for a request that was already answered elsewhere."""
+_SLOWER: Final = 2
+"""How often a request's duration or a replica's round trip is added to that timeout. A follower needs two hops."""
 KEY_SECONDS: Final = 1.0
 """How long to wait for the replicas to agree on a key before assuming that it has not changed."""
 HELD_SECONDS: Final = 5.0
@@ -104,6 +107,8 @@ class _Call:
     since: float
     respond: Respond | None
     answer: bytes = b""
+    seconds: float = 0.0
+    """How long the node waited for the response."""
     asked: set[ReplicaConnection] = field(default_factory=set)
     refusals: dict[str, ReplicaRefusal] = field(default_factory=dict)
     reports: KeyReports = field(default_factory=dict)
@@ -143,6 +148,8 @@ class Dispatcher:
         self._observer = observer
         self._connections: dict[ReplicaConnection, deque[_PendingAnswer]] = {}
         """The connections and their pending responses. The replica that responded last comes first."""
+        self._round_trips: dict[str, float] = {}
+        """How long each replica took to respond to its latest ping."""
         self._call: _Call | None = None
         self._chain_state = b""
         self._refresh_chain_state = refresh_chain_state
@@ -247,8 +254,10 @@ class Dispatcher:
         if not pending:
             self._hang_up(connection, "it sent an unsolicited response")
             return
-        call = pending.popleft().call
-        if call is not None and not self._is_open(call):
+        oldest = pending.popleft()
+        if (call := oldest.call) is None:
+            self._round_trips[connection.name] = self._clock() - oldest.since
+        elif not self._is_open(call):
             return
         try:
             if call is not None and self._awaits_confirmation(call, connection, message):
@@ -353,6 +362,7 @@ class Dispatcher:
 
     def _finish(self, call: _Call, answer: bytes) -> None:
         call.cancel_timers()
+        call.seconds = self._clock() - call.since
         if len(call.asked) > 1 and not isinstance(call.request, PubKeyRequest):
             self._restart_timeouts(call)
         if call.respond is not None:
@@ -376,8 +386,11 @@ class Dispatcher:
         oldest = next(iter(self._connections.get(connection, ())), None)
         if oldest is None:
             return False
-        is_needed = oldest.call is not None and self._is_open(oldest.call)
-        return self._clock() - oldest.since >= (HELD_SECONDS if is_needed else STUCK_SECONDS)
+        limit = HELD_SECONDS
+        if oldest.call is not None and not self._is_open(oldest.call):
+            delay = max(oldest.call.seconds, self._round_trips.get(connection.name, 0.0))
+            limit = min(limit, STUCK_SECONDS + _SLOWER * delay)
+        return self._clock() - oldest.since >= limit
 
     def _hang_up(self, connection: ReplicaConnection, why: str) -> None:
         connection.hang_up(why)

@@ -10,8 +10,6 @@ from collections.abc import Collection, Container, Mapping
 
 from cmkms.common.reports import LinkReport, NodeSeen, Stage, Stall
 from cmkms.monitoring.health import ChainView, Health, evaluate
-from cmkms.monitoring.times import short_duration
-from cmkms.nodes.relay.dispatch import STUCK_SECONDS
 from cmkms.problems import all_of, text_of
 from cmkms.problems.guards import Silent
 from cmkms.problems.signing import QuorumAwaitsProof
@@ -46,9 +44,6 @@ def why_unserved(chain: Chain, failed_disks: Container[str], links: Collection[L
         return _why_unable(view, evaluate(view), failed_disks)  # The node may be connected to one of the others.
     if complaint := max((link.complaint for link in links), default=""):
         return Stall(Stage.CHAIN_ID, complaint)
-    # A relay keeps disconnecting a replica that is too far away.
-    if (round_trip := min((link.round_trip for link in links if link.is_relay), default=0.0)) >= STUCK_SECONDS:
-        return Stall(Stage.NODE_LINK, f"a round trip to the relay takes {short_duration(round_trip)}")
     if not any(node.state == "waits" for seen in nodes.values() for node in seen):
         return Stall(Stage.CONNECTION, f"no replica could reach {_addresses(nodes)}")
     gone = ", ".join(part.replica for part in view.parts if part.left or isinstance(part.guard, Silent))

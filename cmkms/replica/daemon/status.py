@@ -8,7 +8,7 @@ from collections.abc import Callable, Sequence
 from msgspec.structs import replace
 
 from cmkms import __version__
-from cmkms.cluster.timing import too_short
+from cmkms.cluster.timing import latency_advice
 from cmkms.common.binary import quoted
 from cmkms.common.reports import KeyState
 from cmkms.core.errors import CmkmsError
@@ -103,7 +103,7 @@ class StatusReporter:
             term=replica.leadership.term,
             lease=lease,
             peers=tuple(map(self._by_chain, peer_statuses(shown, replica.others))),
-            advice=too_short(config.default_ttl_seconds, replica.too_far) if replica.too_far else "",
+            advice=latency_advice(replica.round_trip),
         )
 
     def log_reminders(self) -> None:

@@ -6,10 +6,7 @@ The checks only open and close connections; they never send any data.
 from __future__ import annotations
 
 import asyncio
-import socket
-import time
-from collections.abc import Iterable, Sequence
-from contextlib import suppress
+from collections.abc import Iterable
 from typing import Final
 
 from cmkms.cluster.peers.dialing import explain_dial_error
@@ -25,10 +22,6 @@ from cmkms.replica.doctor import Finding
 from cmkms.replica.home.stored_members import stored_members
 
 _DIAL_SECONDS: Final = 3.0
-_DISTANCE_SECONDS: Final = 2.0
-"""Time limit for measuring latency, enough for three intercontinental connections."""
-_DIALS: Final = 3
-"""Connection attempts per peer. We use the fastest attempt, since the peer may be busy at times."""
 _FIRST_BYTES_SECONDS: Final = 1.0
 """How long to wait for a node's handshake, which starts immediately if the node has no signer."""
 
@@ -43,35 +36,6 @@ async def diagnose_network(config: NodeConfig) -> list[Finding]:
         *map(_check_peer, others),
         *map(_check_node, nodes),
     )
-
-
-async def distance(peers: Sequence[Peer]) -> float:
-    """Return the longest round-trip time to a peer in seconds, or 0 if none responds."""
-    here = next((peer for peer in peers if _is_local(peer.addr.host)), None)
-    times = [_round_trip(peer.addr) for peer in peers if here is not None and peer is not here]
-    return max(await asyncio.gather(*times), default=0.0)
-
-
-def _is_local(host: str) -> bool:
-    """Return True if `host` is an IP address of this host. Hostnames are not resolved."""
-    with suppress(OSError), socket.socket(socket.AF_INET6 if ":" in host else socket.AF_INET) as sock:
-        socket.inet_pton(sock.family, host)
-        sock.bind((host, 0))
-        return True
-    return False
-
-
-async def _round_trip(address: HostPort) -> float:
-    """Return the time it takes for a connection to be accepted or refused, or 0 if there is no response."""
-    times = list[float]()
-    with suppress(OSError, UnicodeError):  # Includes TimeoutError.
-        async with asyncio.timeout(_DISTANCE_SECONDS):
-            for _ in range(_DIALS):
-                started = time.perf_counter()
-                with suppress(ConnectionRefusedError):
-                    (await Host(address.host).dial(lambda host: connect(host, address.port))).close()
-                times.append(time.perf_counter() - started)
-    return min(times, default=0.0)
 
 
 async def _check_port(name: str, address: HostPort, others: Iterable[Peer] = ()) -> Finding:

@@ -9,9 +9,11 @@ from __future__ import annotations
 from collections.abc import Callable, Collection
 from dataclasses import dataclass, field
 from math import inf
+from statistics import median_low
 from typing import Final
 
 from cmkms.common.binary import quoted
+from cmkms.config.syntax import MIN_TTL_SECONDS
 from cmkms.core.guard.roster import Roster
 from cmkms.core.membership.rules import MAX_BALLOT_INCREMENT, OLD_BALLOT, Choice, RosterError, may_follow
 from cmkms.core.membership.signed_statements import (
@@ -45,11 +47,10 @@ from cmkms.signing.last_signature import Signatures
 
 _TURN_LEASES: Final = 2.0
 """Base length of a member's turn as leader, in lease durations. A ballot takes a few round trips and disk writes."""
-_TURNS_PER_CYCLE: Final = 1 + 2 + 4 + 8
+_LONGEST_TURN: Final = 8
+_TURNS_PER_CYCLE: Final = 1 + 2 + 4 + _LONGEST_TURN
 """Base turns per member in one cycle of doubling turn lengths, after which the lengths reset."""
 _MAX_WAIT_SECONDS: Final = 30.0
-_BALLOT_LEASES: Final = 1.0
-"""Minimum ballot timeout, in lease durations. The timeout grows over time, in case the disks or network are slow."""
 _STRAGGLE_SECONDS: Final = 0.02
 """How long the leader waits for stragglers once a quorum has closed.
 
@@ -130,8 +131,8 @@ class RosterElection:
     _promised: dict[str, int] = field(default_factory=dict)
     """The ballot that each member reports having promised."""
 
-    def leads(self, member: str) -> bool:
-        """Return True if it is `member`'s turn to lead, by this replica's count.
+    def leads(self, member: str, after: float = 0.0) -> bool:
+        """Return True if it is `member`'s turn to lead in `after` seconds, by this replica's count.
 
         Turns are counted from the time of the approval, so that all replicas agree on them. Turns get longer over time,
         which tolerates a few seconds of clock skew. Without a recent approval, each replica counts from when it started
@@ -141,8 +142,20 @@ class RosterElection:
         own = self._environment.clock() - self._started_at
         waited = own if since is None else max(0.0, self._environment.wall() - since)
         ids = tuple(member.id for member in self._roster.members)
-        turn = int(waited / (_TURN_LEASES * self._info.ttl_seconds))
+        turn = int((waited + after) / self._turn_seconds)
         return leader(ids, turn % (_TURNS_PER_CYCLE * len(ids))) == member
+
+    @property
+    def _turn_seconds(self) -> float:
+        """The base length of a turn. Members agree on the median `default_ttl` even while it is being changed."""
+        ttls = [self._info.ttl_seconds, *(other.ttl for other in self._guards.others.voters)]
+        return _TURN_LEASES * max(median_low(ttls), float(MIN_TTL_SECONDS))
+
+    @property
+    def _has_time_for_ballot(self) -> bool:
+        """Whether it is our turn for long enough to finish a ballot. An unfinished one would leave guards closed."""
+        needed = min(self._guards.others.leadership.election.timing.stretch, _LONGEST_TURN / 2 * self._turn_seconds)
+        return all(self.leads(self._info.me, after) for after in (0.0, needed / 2, needed))
 
     def step(self, approved: ApprovedPlan | None, available: Collection[str]) -> None:
         """Advance our ballot, or start a new ballot if it is our turn.
@@ -158,15 +171,16 @@ class RosterElection:
                     self._choose(ballot, ballot.step.closes)
                 return
             self._ballot = None
-            if self.leads(self._info.me) and self._guards.claim.phase not in UNUSABLE:
+            if self._has_time_for_ballot and self._guards.claim.phase not in UNUSABLE:
                 self._start_ballot(approved or (self.offered if closed is None else closed.approved), available, now)
         except RosterError as error:
             self.why = problem_of(error)
 
     def _may_succeed(self, ballot: _Ballot, now: float) -> bool:
         members, waited = self._roster.members, min(now - self._started_at, _MAX_WAIT_SECONDS)
+        timing = self._guards.others.leadership.election.timing
         # A turn lasts about as long as all earlier turns combined, divided by the number of members.
-        timeout = max(_BALLOT_LEASES * self._info.ttl_seconds, waited / len(members) / 2)
+        timeout = max(timing.lease + timing.stretch, waited / len(members) / 2)
         ahead = sum(self._promised.get(member.id, 0) > ballot.number for member in members)
         return ahead <= len(members) - self._roster.needed and now < ballot.started_at + timeout
 

@@ -9,7 +9,7 @@ from typing import Final
 from msgspec.structs import replace
 
 from cmkms.cluster.peer_state import OtherReplicas
-from cmkms.cluster.peers.messages import ActivationProgress, FailingKey, LatencyWarning, Status, WatermarkUpdate
+from cmkms.cluster.peers.messages import ActivationProgress, FailingKey, Status, WatermarkUpdate
 from cmkms.core.votes.names import KeyId
 from cmkms.keys.consensus import key_problem
 from cmkms.replica.chain.chain import Chain
@@ -48,7 +48,6 @@ class StatusBroadcast:
         self._broadcast_at = -inf
         self._activations: set[ActivationProgress] = set()
         """The progress that the peers have already received."""
-        self._warned_of_latency = False
         self._last_broadcast: Status | None = None
         self.nodes = 0
         """The number of node connections in use at the last count."""
@@ -141,14 +140,10 @@ class StatusBroadcast:
         reported = replace(
             self._node_view.node_info(),
             silent=tuple(FailingKey(key_id, str(why)) for key_id, why in silent if why),
-            left=self._placement.has_handed_over,
+            left=self._placement.is_reluctant,
         )
-        too_far = self._others.leadership.election.too_far
         for member in self._others.names:
             self._send(member, reported)
-            if too_far or self._warned_of_latency:
-                self._send(member, LatencyWarning(too_far))
-        self._warned_of_latency = too_far > 0
         for member, passed_on in self._others.statuses_to_relay():
             self._send(member, passed_on)
 

@@ -39,11 +39,14 @@ class LeaderPlacement:
         clock: Callable[[], float],
         nodes: Callable[[], int],
         unserved: Collection[KeyId],
+        is_slow: Callable[[], bool],
     ) -> None:
         """Initialize the placement.
 
-        `nodes` counts the locally served nodes, and `unserved` lists keys that failed to open.
+        `nodes` counts the locally served nodes, and `unserved` lists keys that failed to open. `is_slow` tells whether
+        the local disk or a key store is slow.
         """
+        self._is_slow = is_slow
         self._unserved = unserved
         self._chains = chains
         self._others = others
@@ -93,10 +96,10 @@ class LeaderPlacement:
         self._left = True
 
     @property
-    def has_handed_over(self) -> bool:
-        """Whether this replica deliberately gave up leadership and has not regained it."""
+    def is_reluctant(self) -> bool:
+        """Whether leadership should not follow a node here: this replica is slow, or gave it up deliberately."""
         self._left = self._left and not self._others.leadership.leads
-        return self._left or self._resigned
+        return self._left or self._resigned or self._is_slow()
 
     def yield_leadership(self) -> None:
         """Offer leadership to a better candidate, if there is one."""
@@ -133,8 +136,8 @@ class LeaderPlacement:
     def better_leader(self) -> str | None:
         """Return a better leader than the local replica, or None if no peer ranks higher.
 
-        Replicas are ranked first by the number of chains for which they can reach a quorum, and then by whether their
-        own guards work.
+        Replicas are ranked first by the number of chains for which they can reach a quorum, then by whether their own
+        guards work, and last by whether they are slow.
         """
         heard = [other for other in self._others if not self._others.is_silent(other)]
         wanted = self._without_replaced(self._signed_for(heard))
@@ -142,9 +145,9 @@ class LeaderPlacement:
         # Only the leader hears the guards' refusals, so a held vote would make every follower look like a better one.
         able = sum(chain.was_able or (chain.was_held and self._reaches_all()) for chain in chains)
         sound = wanted <= self._chains.keys() and all(chain.healthy for chain in chains)
-        ranks = {other.member: (_able(other, wanted), _is_sound(other, wanted)) for other in heard}
+        ranks = {other.member: (_able(other, wanted), _is_sound(other, wanted), _is_willing(other)) for other in heard}
         best = max(ranks, key=lambda member: ranks[member], default="")
-        return best if best and ranks[best] > (able, sound) else None
+        return best if best and ranks[best] > (able, sound, not self._is_slow()) else None
 
     def _reaches_all(self) -> bool:
         """Return True if no peer can query a guard that this replica cannot."""
@@ -199,7 +202,7 @@ class LeaderPlacement:
             other
             for other in self._others
             if self._others.leadership.election.is_prompt(other.member)
-            if other.node_info is None or not other.node_info.left
+            if _is_willing(other)
             if other.member in serving or not serving
         )
         sound = (other.member for other in prompt if (_able(other, own), _is_sound(other, own)) == fit)
@@ -209,6 +212,10 @@ class LeaderPlacement:
 
 def _able(other: OtherReplica, chains: Collection[KeyId]) -> int:
     return 0 if other.status is None else len({*other.status.able}.intersection(chains))
+
+
+def _is_willing(other: OtherReplica) -> bool:
+    return other.node_info is None or not other.node_info.left
 
 
 def _is_sound(other: OtherReplica, chains: Iterable[KeyId]) -> bool:

@@ -15,6 +15,7 @@ import msgspec
 from cmkms.cluster.peers.messages import Goodbye, NodeInfo
 from cmkms.cluster.peers.network import PeerNetwork
 from cmkms.cluster.peers.session import Session
+from cmkms.cluster.timing import RecentPeak
 from cmkms.common.reports import NodeSeen
 from cmkms.config.key_reference import FILE, KeyReference
 from cmkms.config.model import ChainConfig, HostPort, OnOutage, Peer
@@ -82,6 +83,9 @@ class PeerLinks(PeerNetwork):
     def transmit(self, member, message):
         """Send a message that the simulated network has let through."""
         return super().send(member, message)
+
+    def clock(self):
+        return self._process.host.clock()
 
     def talks_to(self, member):
         return member in self._links
@@ -202,7 +206,7 @@ class Process:
         self.supervisor = Supervisor()
         self.error = None
         self._backlog = []
-        host.lag = 0.0
+        host.lag, host.writes = 0.0, RecentPeak(host.clock)
         self.ports = self._ports()
         self.replica, self.network = self._build()
         self.effects = EffectChecker(self)
@@ -310,6 +314,7 @@ class Process:
             metrics=self.measured,
             recent=RecentRequests(host.name, [CHAIN], lambda _request: None, host.wall),
             synced=lambda _chain_id, _seconds: None,
+            slowest_write=host.writes.longest,
         )
 
     def _save_signatures(self):

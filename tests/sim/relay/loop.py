@@ -81,6 +81,8 @@ class Network:
         self.loop = loop
         self.listeners = {}
         self.held = {}
+        self.delays = {}
+        """The extra one-way delay of each distant host, in seconds."""
         self._last = {}
 
     def hold(self, machine):
@@ -95,8 +97,9 @@ class Network:
             if machine in self.held:
                 self.held[machine].append((end, data))
                 return
+        delay = 0.0002 + self.delays.get(end.machine, 0.0) + self.delays.get(end.far.machine, 0.0)
         # Preserve the order within each stream. Timers with the same deadline may fire in any order.
-        at = max(self.loop.time() + 0.0002, self._last.get(end, 0.0) + 1e-7)
+        at = max(self.loop.time() + delay, self._last.get(end, 0.0) + 1e-7)
         self._last[end] = at
         if data is None:
             del self._last[end]

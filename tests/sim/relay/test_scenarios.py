@@ -81,6 +81,30 @@ async def test_replicas_stay_connected_after_they_all_held_a_vote(world):
     assert not world.log.events["connection closed"]
 
 
+@pytest.mark.parametrize("idle", [0, 5], ids=["during a block", "between blocks"])
+@pytest.mark.parametrize("delay", [0.3, 0.7, 1.2])
+@simulated
+async def test_replicas_stay_connected_when_their_links_slow_down(world, delay, idle):
+    await up(world)
+    world.network.delays = dict.fromkeys(world.order, delay)
+    await asyncio.sleep(idle)
+    for height in range(2, 10):
+        assert max(await world.node.play(height)) < 2 * delay + HEDGE_SECONDS + SIGNED
+        await asyncio.sleep(1)
+    assert not world.log.events["connection closed"]
+
+
+@simulated
+async def test_distant_replica_does_not_extend_the_timeout_of_a_hung_one(world):
+    await up(world)
+    world.network.delays[world.order[-1]] = 0.7
+    await asyncio.sleep(5)
+    world.first.answer = hold
+    await world.node.play(2)
+    await asyncio.sleep(2.1)
+    assert world.log.events["connection closed"] == 1
+
+
 @pytest.mark.parametrize(("answer", "seconds", "refreshes"), [(sign, 0.001, 0), (sign, 0.1, 1), (refuse, 0.001, 1)])
 @simulated
 async def test_node_is_queried_whenever_a_guard_may_be_looking_for_a_new_block(world, answer, seconds, refreshes):
@@ -108,7 +132,7 @@ async def test_single_refusal_waits_for_signature_from_another_replica(world):
     await up(world)
     world.let_all_answer(sign, seconds=2.0)
     world.first.answer, world.first.seconds = refuse, 0.001
-    assert 2.0 < (await world.node.play(2))[1] < LONE_REFUSAL_SECONDS
+    assert 2.0 < (await world.node.ask_vote(2))[1] < LONE_REFUSAL_SECONDS
 
 
 @simulated

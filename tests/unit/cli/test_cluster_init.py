@@ -1,8 +1,6 @@
 """`cmkms cluster init`: generating a ready-to-copy home directory for each replica."""
 
 import json
-import tomllib
-from types import SimpleNamespace
 
 import pytest
 
@@ -122,31 +120,3 @@ class TestRefusals:
         (tmp_path / "state.json").write_bytes(render_state(signed(precommit(7, chain=CHAIN), OTHER_KEY)))
         words = ("--key", str(key_file), "--state", str(tmp_path / "state.json"))
         assert "its signature was not made by this chain's key" in self.refused(operator, out, *SETTINGS, *words)
-
-
-@pytest.mark.parametrize(
-    ("nodes", "seconds", "given", "written"),
-    [
-        (("a=127.0.0.1:1", "b=10.0.0.11:9430"), 0.12, (), "2s"),
-        (("a=127.0.0.1:1", "b=10.0.0.11:9430"), 0.12, ("--default-ttl", "700ms"), "700ms"),
-        (("a=127.0.0.1:1", "b=10.0.0.11:9430"), 0.01, (), None),
-        (("a=10.0.0.10:9430", "b=10.0.0.11:9430"), 0.12, (), None),
-    ],
-    ids=["far apart", "given by a flag", "near", "made on a machine of its own"],
-)
-def test_default_ttl_is_scaled_to_measured_round_trip_time(
-    operator, tmp_path, monkeypatch, nodes, seconds, given, written
-):
-    now = [0.0]
-
-    async def connect(_host, _port):
-        """Simulate a refused connection that takes `seconds` on a fake clock."""
-        now[0] += seconds
-        raise ConnectionRefusedError
-
-    monkeypatch.setattr("cmkms.replica.doctor.network.connect", connect)
-    monkeypatch.setattr("cmkms.replica.doctor.network.time", SimpleNamespace(perf_counter=lambda: now[0]))
-    words = [word for node in nodes for word in ("--node", node)]
-    assert operator.run("cluster", "init", *words, *given, "--out", str(tmp_path / "homes")).code == 0
-    table = tomllib.loads((tmp_path / "homes" / "b" / "config.toml").read_text())
-    assert table.get("default_ttl") == written

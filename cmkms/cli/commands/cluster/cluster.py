@@ -28,7 +28,6 @@ from cmkms.cli.home_setup import (
     HomeSet,
     begin_step,
     command_for_home,
-    fit_ttl,
     make_homes,
     parse_replicas,
     print_next,
@@ -112,7 +111,6 @@ def init(
         if not threshold:
             raise OperatorError("--recovery requires --shares")
     content, last = (None, "") if state is None else _read_state(state, flags.chain_id, None if new_key else whole)
-    flags = fit_ttl(flags, nodes)
     chains = (HomeChain(flags.chain_id or "", flags.validator_addr, whole),)
     homes = HomeSet(out.absolute(), nodes, flags, chains, content, threshold, recovery_key=recovery or "")
     members = make_homes(homes)

@@ -12,11 +12,6 @@ from tests.support.timeouts import eventually
 from tests.unit.cluster.peers.caller import Caller
 
 DIFFERENCES = {
-    "ttl_ms": (
-        lambda _: 150,
-        "default_ttl differs: node-1 has 150 ms, but node-0 has 400 ms",
-        "default_ttl differs: node-0 has 400 ms, but node-1 has 150 ms",
-    ),
     "peers": (
         lambda peers: (*peers, replace(peers[1], id="node-2", pin="ab" * 32)),
         "the peer lists differ: node-1 has node-0, node-1, node-2, but node-0 has node-0, node-1",

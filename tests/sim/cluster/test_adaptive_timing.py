@@ -1,0 +1,150 @@
+"""Slow links and disks cost time, not votes, because the lease and the election timeouts follow the measured delays."""
+
+from statistics import median
+
+import pytest
+
+from cmkms.cluster.timing import latency_advice
+from tests.sim.cluster.cluster import Cluster
+from tests.sim.cluster.operators import begin_change, renew_guard
+from tests.support.votes import precommit, prevote
+
+
+def slow_down(cluster, round_trip, ways=None):
+    ways = ways or [way for name in cluster.hosts for way in cluster.links.around(name)]
+    cluster.links.slow.update(dict.fromkeys(ways, (round_trip / 2, round_trip / 2)))
+
+
+def vote(cluster, heights):
+    """Get both votes signed at each height, and return how long each took."""
+    took = []
+    for height in heights:
+        for request in (prevote(height), precommit(height)):
+            asked = cluster.ask(request)
+            assert asked.signed, asked
+            took.append(asked.took)
+        cluster.run(1)
+    return took
+
+
+def term(cluster):
+    return max(process.replica.leadership.term for process in cluster.running)
+
+
+def leases(cluster, names=()):
+    return {cluster.process(name).replica.leadership.election.timing.lease for name in names or cluster.hosts}
+
+
+def signing(folder, size=3, **options):
+    """Return a cluster whose node is connected to the leader."""
+    cluster = Cluster(folder, size, **options).up()
+    cluster.sentries[0].connect(cluster.holder)
+    vote(cluster, [1])
+    return cluster
+
+
+@pytest.mark.parametrize(("size", "threshold"), [(3, 0), (5, 0), (3, 2)])
+@pytest.mark.parametrize("round_trip", [0.3, 0.6])
+def test_sudden_latency_costs_one_round_trip_per_vote_and_no_election(tmp_path, round_trip, size, threshold):
+    cluster = signing(tmp_path, size, threshold=threshold)
+    before = term(cluster)
+    slow_down(cluster, round_trip)
+    took = vote(cluster, range(2, 8))
+    assert max(took) < 4 * round_trip
+    assert median(took) < round_trip + 0.015
+    cluster.links.slow.clear()
+    vote(cluster, range(8, 13))
+    assert (term(cluster), leases(cluster)) == (before, {0.4})
+
+
+@pytest.mark.parametrize("machine", [False, True], ids=["crash", "power failure"])
+@pytest.mark.parametrize("round_trip", [0.15, 0.6, 0.95])
+def test_distant_replicas_start_and_fail_over(tmp_path, round_trip, machine):
+    cluster = Cluster(tmp_path)
+    slow_down(cluster, round_trip)
+    cluster.start()
+    assert cluster.run(20, until=lambda: cluster.activated and cluster.holder)
+    vote(cluster, range(1, 4))
+    cluster.kill(cluster.holder, machine=machine)
+    assert cluster.run(1 + (12 if machine else 7) * round_trip, until=lambda: cluster.holder)
+
+
+@pytest.mark.parametrize("size", [3, 5])
+@pytest.mark.parametrize("leads", [False, True], ids=["follower", "leader"])
+def test_one_slow_replica_does_not_stretch_the_others(tmp_path, size, leads):
+    cluster = signing(tmp_path, size)
+    slow = cluster.holder if leads else cluster.others[0]
+    slow_down(cluster, 0.6, cluster.links.around(slow))
+    assert not cluster.run(8, until=lambda: leases(cluster, cluster.others_than(slow)) != {0.4})
+    assert min(leases(cluster, [slow])) > 2
+
+
+def test_distant_replica_completes_the_majority_when_the_near_one_fails(tmp_path):
+    cluster = signing(tmp_path)
+    (near, far), before = cluster.others, term(cluster)
+    slow_down(cluster, 0.6, cluster.links.around(far))
+    vote(cluster, range(2, 6))
+    cluster.kill(near, machine=True)
+    assert median(vote(cluster, range(6, 10))) < 0.615
+    assert term(cluster) == before
+
+
+def test_lease_is_bounded_and_status_names_the_latency(tmp_path):
+    cluster = signing(tmp_path)
+    for round_trip, is_named in ((0.9, False), (1.6, True)):
+        slow_down(cluster, round_trip)
+        cluster.run(10)
+        assert {bool(latency_advice(process.replica.round_trip)) for process in cluster.running} == {is_named}
+    assert leases(cluster) == {4.0}
+
+
+@pytest.mark.parametrize("seconds", [0.5, 0.8, 1.3])
+@pytest.mark.parametrize("everywhere", [False, True], ids=["leader", "all"])
+def test_slow_disks_do_not_move_leadership_back_and_forth(tmp_path, seconds, everywhere):
+    cluster = signing(tmp_path)
+    first, before = cluster.holder, term(cluster)
+    for name in cluster.hosts if everywhere else [first]:
+        cluster.hosts[name].sync_seconds = seconds, seconds
+    vote(cluster, range(2, 5))
+    settled = term(cluster)
+    vote(cluster, range(5, 20))
+    assert term(cluster) == settled <= before + 4
+    assert everywhere or cluster.holder != first
+    for host in cluster.hosts.values():
+        host.sync_seconds = 0.0, 0.0
+    cluster.run(30)
+    vote(cluster, range(20, 23))
+    assert (cluster.holder, leases(cluster)) == (cluster.sentries[0].connected, {0.4})
+
+
+@pytest.mark.parametrize("ttl", [0.05, 5.0])
+def test_default_ttl_changes_one_replica_at_a_time(tmp_path, ttl):
+    cluster, heights = signing(tmp_path), iter(range(2, 100))
+    for name, host in cluster.hosts.items():
+        host.ttl = ttl
+        cluster.leave(name)
+        cluster.start(name)
+        cluster.run(1.2 * ttl + 1)
+        for leader in cluster.hosts:
+            cluster.sentries[0].give_up()
+            cluster.sentries[0].connect(leader)
+            vote(cluster, [next(heights), next(heights)])
+            before = term(cluster)
+            assert max(vote(cluster, [next(heights)])) < 0.01
+            assert (cluster.holder, term(cluster)) == (leader, before)
+
+
+@pytest.mark.parametrize(("round_trip", "ttls"), [(0.6, (0.4, 0.4, 0.4)), (0.0, (0.1, 0.4, 3.0))])
+def test_membership_changes_in_one_ballot(tmp_path, round_trip, ttls):
+    cluster = Cluster(tmp_path)
+    for host, ttl in zip(cluster.hosts.values(), ttls, strict=True):
+        host.ttl = ttl
+    vote(cluster.up(), [1])
+    renew_guard(cluster, "node-2")
+    slow_down(cluster, round_trip)
+    cluster.run(5)
+    chains = [process.chain for process in cluster.running]
+    before = chains[0].roster.number
+    begin_change(cluster, "node-0")
+    assert cluster.run(15, until=lambda: any(chain.guards.is_closed for chain in chains))
+    assert cluster.run(0.3 + 5 * round_trip, until=lambda: all(chain.roster.number > before for chain in chains))
