@@ -3,11 +3,14 @@
 from __future__ import annotations
 
 import re
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from copy import copy
+from functools import partial
 from typing import TYPE_CHECKING, Any, Final
 
 from msgspec.structs import replace
+from typer import BadParameter
+from typer.core import TyperOption
 
 from cmkms.config.settings import CHAIN_TABLE, RPC
 
@@ -43,6 +46,18 @@ def add_aliases(command: Any, name: str) -> None:
             alias.opts, alias.secondary_opts = [old], [flag.replace(new[2:], old[2:]) for flag in alias.secondary_opts]
             alias.hidden, alias.required, alias.expose_value = True, False, False
             command.params.append(alias)
+    # Some commands used to take their chain as --chain-id. Accepting it everywhere keeps them all alike.
+    if chain := next((item.name for item in command.params if item.metavar == "[CHAIN]"), None):
+        command.params.append(TyperOption(param_decls=["--chain-id", "chain_flag"], hidden=True))
+        command.callback = partial(_run_with_chain, command.callback, chain)
+
+
+def _run_with_chain(run: Callable[..., object], argument: str, /, chain_flag: str | None, **values: object) -> object:
+    if chain_flag is not None:
+        if values[argument] not in {None, chain_flag}:
+            raise BadParameter("the command already names a different chain", param_hint="--chain-id")
+        values[argument] = chain_flag
+    return run(**values)
 
 
 def upgrade_arguments(command: str, words: list[str]) -> list[str]:

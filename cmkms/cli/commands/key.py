@@ -21,7 +21,7 @@ from msgspec.structs import replace
 
 from cmkms.cli.commands.key_retirement import delete_retired
 from cmkms.cli.commands.key_rotation import rotate
-from cmkms.cli.options import HomeDir, Output, OutputFormat, flag, parse_given
+from cmkms.cli.options import HomeDir, MaybeChain, OnlyChain, Output, OutputFormat, flag, parse_given
 from cmkms.cli.terminal import print_json, printable
 from cmkms.common.hardening import harden_process
 from cmkms.common.reports import KeyState
@@ -65,9 +65,6 @@ A discarded key is never offered again, but will still sign if its transaction r
 the transaction was not sent, run `cmkms key delete-retired --discarded` on every replica."""
 
 _Forms = dict[str, str | dict[str, str]]
-_WhichChain = Annotated[
-    str | None, flag("--chain-id CHAIN", "Chain that the key belongs to, if several are configured.")
-]
 KeyTypeName = Annotated[
     str, flag("--type TYPE", f"Type of key to generate, as required by the chain: {' or '.join(KEY_TYPES)}.")
 ]
@@ -81,7 +78,7 @@ def make_key(key_type: str) -> WholeKey:
 
 
 @app.command()
-def generate(home: HomeDir = None, chain_id: _WhichChain = None, key_type: KeyTypeName = ED25519.name) -> None:
+def generate(chain_id: OnlyChain = None, home: HomeDir = None, key_type: KeyTypeName = ED25519.name) -> None:
     """Generate a consensus key for a new validator.
 
     An existing key is never overwritten.
@@ -105,8 +102,8 @@ def generate(home: HomeDir = None, chain_id: _WhichChain = None, key_type: KeyTy
 
 @app.command()
 def show(
+    chain_id: MaybeChain = None,
     home: HomeDir = None,
-    chain_id: _WhichChain = None,
     prefix: Annotated[
         str, flag("--prefix PREFIX", "The chain's Bech32 prefix, used for the valcons address.")
     ] = "cosmos",
@@ -198,8 +195,8 @@ def move(
     to: Annotated[
         str, flag("--to STORE:NAME", "Destination, such as encrypted-file:priv/key.sealed (see docs/KEYS.md).")
     ],
+    chain_id: OnlyChain = None,
     home: HomeDir = None,
-    chain_id: _WhichChain = None,
 ) -> None:
     """Move the key to an HSM, a key store or an encrypted file.
 
@@ -323,7 +320,7 @@ def _keys_named(config: NodeConfig, chain_id: str | None, *, every_chain: bool =
         return list(config.chains)
     keys = [] if chain_id is None else config.keys_of(chain_named(chain_id))
     if not (named := [key for key in keys if chain_id in {key.chain_id, key.id}]):
-        raise OperatorError(f"specify the chain with --chain-id: one of {', '.join(chains)}")
+        raise OperatorError(f"specify the chain: one of {', '.join(chains)}")
     return named
 
 

@@ -20,6 +20,7 @@ from cmkms.replica.home.key_loading import load_key
 from cmkms.signing.shares.epoch import split_key
 from cmkms.signing.shares.group import ED25519
 from cmkms.signing.shares.store import KeyMarker, ShareStore, read_key_marker
+from tests.support.command_tree import tree
 from tests.support.guard_homes import open_alone
 from tests.support.operator import CHAIN, config_of, replace_in
 from tests.support.votes import prevote
@@ -205,3 +206,22 @@ def test_rename_moves_the_key_in_use_and_its_successor(operator, shared):
     replace_in(home.config_file, CHAIN, "testnet-2")
     keys = {key.id: read_key_marker(home, key.id).key for key in config_of(home.path).chains}
     assert keys == {"testnet-2": public[NEXT], "testnet-2#2": public[f"{CHAIN}#3"]}
+
+
+@pytest.mark.parametrize("group", ["key", "guard", "state"])
+def test_chain_can_be_an_argument_or_a_flag(home, group):
+    run = home.operator.at_home
+    selected = run(group, "show", NEXT)
+    assert selected.code == 0
+    assert selected == run(group, "show", "--chain-id", NEXT) != run(group, "show")
+    assert "a different chain" in run(group, "show", NEXT, "--chain-id", "other-1").refused
+
+
+def test_every_command_that_selects_a_chain_takes_it_as_an_argument():
+    only_flag = set()
+    for name, command, _ in tree():
+        flags = {flag for item in command.params for flag in item.opts}
+        is_setting = "--validator-addr" in flags or name.startswith("kms-")
+        if "--chain-id" in flags and not is_setting and all(item.metavar != "[CHAIN]" for item in command.params):
+            only_flag.add(name)
+    assert only_flag == {"shares combine"}  # Its arguments are homes.
