@@ -38,7 +38,7 @@ EXAMPLES: Final = {
         # With `rpc` configured:
         cmkms cluster activate
         # From the previous signer's state:
-        cmkms cluster activate testnet-1 --from priv_validator_state.json
+        cmkms cluster activate testnet-1 --from /run/priv_validator_state.json
         # For a new validator:
         cmkms cluster activate testnet-1 --never-signed
     """,
@@ -65,7 +65,7 @@ EXAMPLES: Final = {
             --validator-addr tcp://10.0.0.20:26659
     """,
     "chain add": """
-        cmkms chain add testnet-2 --key priv_validator_key.json \\
+        cmkms chain add testnet-2 --key /run/priv_validator_key.json \\
             --validator-addr tcp://10.0.0.21:26659 --rpc http://10.0.0.31:26657
     """,
     "chain allow-height": "cmkms chain allow-height testnet-1 1042318",
@@ -92,8 +92,8 @@ EXAMPLES: Final = {
     "shares seal": "cmkms shares seal --by vault:secret/kms-0",
     "shares rename": "cmkms shares rename testnet-1 testnet-2",
     "shares combine": "cmkms shares combine homes/kms-0 homes/kms-1 --out consensus.key",
-    "state import": "cmkms state import testnet-1 priv_validator_state.json",
-    "state export": "cmkms state export --to tmkms --out testnet-1-state.json",
+    "state import": "cmkms state import testnet-1 /run/priv_validator_state.json",
+    "state export": "cmkms state export --to tmkms --out /var/lib/cmkms/testnet-1-state.json",
     "guard replace": "cmkms guard replace testnet-1 --above 1042400",
     "kms-server dev": "cmkms kms-server dev .env --app-id shop",
     "kms-client run": "cmkms kms-client run --config kms.toml --app-id shop --key-file app.pem ./shop",

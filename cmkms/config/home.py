@@ -26,6 +26,7 @@ from cmkms.config.redaction import redact
 from cmkms.core.errors import DiskError, OperatorError, SecretFileError, UnavailableError
 from cmkms.core.files import (
     OPEN_FOR_READING,
+    is_in_home,
     make_private_dir,
     read_at_most,
     too_long,
@@ -302,6 +303,9 @@ def _remedy_for_owner(path: Path, status: os.stat_result) -> str:
     if os.geteuid() != 0 and path.parent.stat().st_uid == os.geteuid():
         # This usually means that the file was copied into the home as root.
         return f"run: sudo chown {shlex.quote(user_name(os.geteuid()))} {_shell(path)}"
+    if os.geteuid() != 0 and not is_in_home(path):
+        # The file's owner could read it, but could not then open the service's home.
+        return f"use a copy of the file: sudo install -o {shlex.quote(user_name(os.geteuid()))} -m 600 FILE /run/"
     return f"run {as_user(status.st_uid)}"
 
 

@@ -172,13 +172,20 @@ def user_name(number: int) -> str:
         return f"#{number}"
 
 
-def why_denied(error: OSError) -> str:
-    """Return a message suffix for `error`. For a permission error, it names the current user and the fix."""
+def is_in_home(path: Path) -> bool:
+    """Return whether `path` is a home directory or is inside one. A home is recognized by its `priv/`."""
+    return any(os.path.lexists(parent / "priv") for parent in (path, *Path(os.path.realpath(path)).parents))
+
+
+def why_denied(error: OSError, path: Path | None = None) -> str:
+    """Return a message suffix for `error`, with the fix if access to `path` (by default, its file) was denied."""
     if (hint := explain_limit(error)) or not isinstance(error, PermissionError):
         return f": {error.strerror}{hint}"
-    return (
-        f" by user {user_name(os.geteuid())}: {error.strerror}. Everything in the home directory must be owned by the "
-        "user that cmkms runs as: run the command as that user, or run `sudo chown -R USER HOME`"
+    return f" by user {user_name(os.geteuid())}: {error.strerror}. " + (
+        "Everything in the home directory must be owned by the user that cmkms runs as: run the command as that user, "
+        "or run `sudo chown -R USER HOME`"
+        if is_in_home(path or Path(str(error.filename)))
+        else "That user needs access to both the file and its directory; use a directory and a file that it owns"
     )
 
 
@@ -191,7 +198,7 @@ def why_unreadable(path: Path, error: OSError) -> str:
             f"{path} is a symbolic link, but secrets are read only from regular files; replace the link with the "
             "file itself"
         )
-    return f"{path} cannot be read{why_denied(error)}"
+    return f"{path} cannot be read{why_denied(error, path)}"
 
 
 def too_long(path: Path, found: os.stat_result, max_bytes: int) -> str:

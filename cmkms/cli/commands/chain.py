@@ -169,10 +169,10 @@ def _choose_key(home: Home, key_id: KeyId, key: str | None, *, new_key: bool) ->
             )
         return reference, None
     file = Path(key).expanduser()
-    if is_missing(file):
-        if ":" not in key:
-            raise OperatorError(f"--key {key}: no such file")
+    if ":" in key and not os.path.lexists(file):  # The working directory may be unreadable.
         return key, None
+    if is_missing(file):
+        raise OperatorError(f"--key {key}: no such file")
     whole = load_key_file(file)
     if is_missing(own):
         return reference, whole

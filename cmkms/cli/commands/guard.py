@@ -5,6 +5,8 @@ Any operation that makes a guard forget a vote requires the operator's confirmat
 
 from __future__ import annotations
 
+import os
+import secrets
 from base64 import b64decode
 from collections.abc import Iterator, Sequence
 from difflib import get_close_matches
@@ -33,8 +35,8 @@ from cmkms.cli.replica_client import ReplicaClient, ask_status, open_skipped
 from cmkms.cli.terminal import EXIT_FAILED, confirm_by_chain_id, print_json, printable
 from cmkms.cli.waiting import Deadline, NotYetError
 from cmkms.config.home import HomeLockedError
-from cmkms.core.errors import OperatorError, UnavailableError
-from cmkms.core.files import create_durably
+from cmkms.core.errors import AlreadyThereError, DiskError, OperatorError, UnavailableError
+from cmkms.core.files import create_durably, remove_durably
 from cmkms.core.guard.custody import Holder
 from cmkms.core.guard.decide import MAX_HEIGHT_JUMP
 from cmkms.core.guard.disk_operations import Disk
@@ -467,16 +469,26 @@ def export(
     keys = [in_use, *(key for key in others if guard_recovery.may_have_been_active(key.files))]
     for key in keys:
         guard_recovery.refuse_export(key.files)
-    running = False
+    if out is not None:
+        _require_creatable(out)
+    chain_id, running = in_use.config.chain_id, False
     try:
         last = _stop_signing_here(keys)
     except HomeLockedError:
-        last, running = _stop_signing_everywhere(home, in_use.config.chain_id), True
+        last, running = _stop_signing_everywhere(home, chain_id), True
     content = render_for(signer, last)
     if out is None:
         typer.echo(content.decode(), nl=False)
     else:
-        create_durably(out, content)
+        try:
+            create_durably(out, content)
+        except (AlreadyThereError, DiskError):
+            stopped = (
+                "Signing has stopped, but the file was not written. Run this command again with another --out, or "
+                f"reclaim the key with `cmkms cluster activate {quote(chain_id)}`."
+            )
+            typer.echo(printable(stopped), err=True)
+            raise
         typer.echo(f"Wrote {out}", err=True)
     if not running and not in_use.files.alone:
         typer.echo(
@@ -498,6 +510,19 @@ def export(
     typer.echo(
         f"Copy it {WHERE_TO[signer]}. Before you start that signer, stop every replica and delete its key.", err=True
     )
+
+
+def _require_creatable(out: Path) -> None:
+    """Raise the error that creating `out` would, so that a bad path is reported before signing stops."""
+    if os.path.lexists(out):
+        raise AlreadyThereError(out)
+    # Use another name, so that an interruption cannot leave something that passes for the exported state.
+    probe = out.with_name(f".{out.name}.{secrets.token_hex(4)}")
+    try:
+        create_durably(probe, b"\n")
+        remove_durably(probe)
+    except DiskError as error:
+        raise DiskError(f"{str(error).replace(probe.name, out.name)}. Nothing was exported") from error.__cause__
 
 
 def _stop_signing_here(keys: Sequence[LoadedKey]) -> SignState:

@@ -225,3 +225,12 @@ def test_every_command_that_selects_a_chain_takes_it_as_an_argument():
         if "--chain-id" in flags and not is_setting and all(item.metavar != "[CHAIN]" for item in command.params):
             only_flag.add(name)
     assert only_flag == {"shares combine"}  # Its arguments are homes.
+
+
+@pytest.mark.parametrize("out", ["config.toml", "priv", "missing/state.json", "config.toml/state.json"])
+def test_export_to_an_unusable_path_does_not_stop_signing(home, out):
+    path = home.operator.home / out
+    ran = home.operator.at_home("state", "export", "--out", str(path))
+    assert ran.code != 0
+    assert f"{path} " in ran.err
+    assert [record.is_exported for record in home.records] == [False, False]

@@ -73,9 +73,17 @@ def test_denied_socket_in_a_hidden_directory_names_the_unit(monkeypatch):
     assert "ProtectHome" in from_os_error(PermissionError(), node).detail
 
 
-@pytest.mark.parametrize(("path", "advice"), [("/home/no-such-user/key", "ProtectHome"), ("/srv/key", "chown")])
+@pytest.mark.parametrize(("path", "advice"), [("/home/no-such-user/key", "ProtectHome"), ("/srv/key", "needs access")])
 def test_denied_file_blames_the_unit_only_in_a_hidden_directory(monkeypatch, path, advice):
     error = OSError(errno.EACCES, "Permission denied", path)
-    assert "chown" in why_denied(error)
+    assert "needs access" in why_denied(error)
     monkeypatch.setenv("INVOCATION_ID", "1")
     assert advice in why_denied(error)
+
+
+@pytest.mark.parametrize(
+    ("path", "is_inside"), [("home", True), ("home/data/guard", True), ("key", False), ("home/../key", False)]
+)
+def test_chown_is_advised_only_inside_a_home(tmp_path, path, is_inside):
+    (tmp_path / "home/priv").mkdir(parents=True)
+    assert ("chown" in why_denied(OSError(errno.EACCES, "Permission denied", tmp_path / path))) == is_inside
