@@ -513,8 +513,10 @@ def _resume_active_chain(replica: ReplicaClient, history: KeyHistory, given: _Op
             "another signer has used the key since, pass its state with --from"
         )
     if state is None or state.hrs <= last:
-        # Confirming a reclaim says nothing about the heights that the other signer has signed.
-        if history.skipped_height and above is None and not is_reclaim:
+        # Confirming a reclaim says nothing about the heights that the other signer has signed, so it opens none.
+        if is_reclaim:
+            typer.echo(printable(f"done: reclaimed the key for {chain}"))
+        elif history.skipped_height and above is None:
             _warn_about_rpc([history])
             narrower = f"`cmkms chain allow-height {quote(chain)} {history.skipped_height}`"
             notice = f"chain {chain} is already active, so this does the same as {narrower}"
