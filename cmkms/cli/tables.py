@@ -31,7 +31,7 @@ def aligned(names: tuple[str, ...], rows: Iterable[tuple[str, ...]]) -> Iterator
 def most_common(troubles: Mapping[KeyId, str]) -> str:
     """Return the most common problem, without listing the affected chains, since that list changes constantly."""
     text, chains = max(group_by_message(troubles.items()).items(), key=lambda one: len(one[1]), default=("", [""]))
-    return text.replace("CHAIN", chains[0]) if len(troubles) == 1 else text
+    return text.replace("CHAIN", chains[0]) if len(chains) == 1 else text
 
 
 def worst_first(findings: Iterable[Finding], chains: Sequence[str]) -> Iterator[Finding]:

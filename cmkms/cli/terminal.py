@@ -7,6 +7,7 @@ import re
 import time
 from collections.abc import Generator, Iterable
 from contextlib import contextmanager
+from shlex import quote
 from typing import TYPE_CHECKING, Final
 
 import typer
@@ -119,7 +120,7 @@ def confirm_by_chain_id(key_id: KeyId, confirmed: str | None, what: str, *, yes:
 
     typed = key_id if yes and confirmed is None else confirmed
     if typed is None:
-        with _prompting("--confirm CHAIN"):
+        with _prompting(f"--confirm {quote(chain_of(key_id))}"):
             typed = typer.prompt(f"Type the chain ID to {what}", err=True)
     if not signs_for(key_id, typed):
         raise OperatorError(f"{typed!r} does not match the chain ID {chain_of(key_id)!r}; nothing was changed")

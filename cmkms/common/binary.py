@@ -172,6 +172,7 @@ def one_line(text: str) -> str:
 
 
 _WORD: Final = re.compile(r"[\w:/.@%+#\[\]-]*")
+_QUOTED: Final = re.compile(r'"[^"`]*"')
 _MARKS: Final = str.maketrans('"`', "''")
 
 
@@ -181,7 +182,7 @@ def quoted(text: str) -> str:
     Backticks are replaced, because they mark the commands that cmkms recommends and completes.
     """
     line = one_line(text)
-    return line if _WORD.fullmatch(line) else '"{}"'.format(line.strip('"').translate(_MARKS))
+    return line if _WORD.fullmatch(line) or _QUOTED.fullmatch(line) else f'"{line.translate(_MARKS)}"'
 
 
 def sentence(limit: int) -> Sized[str]:

@@ -508,7 +508,9 @@ def export(
             err=True,
         )
     typer.echo(
-        f"Copy it {WHERE_TO[signer]}. Before you start that signer, stop every replica and delete its key.", err=True
+        f"Copy it {WHERE_TO[signer].format(chain=quote(chain_id))}. Before you start that signer, stop every replica "
+        "and delete its key.",
+        err=True,
     )
 
 

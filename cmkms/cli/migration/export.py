@@ -26,8 +26,8 @@ class ExportFormat(StrEnum):
 
 WHERE_TO: Final = {
     ExportFormat.TMKMS: "to the path set as state_file in tmkms.toml",
-    ExportFormat.HORCRUX: "to every Horcrux cosigner and run: horcrux state import CHAIN < FILE",
-    ExportFormat.COSMOS_KMS: "to state/CHAIN.json in the cosmos/kms home directory",
+    ExportFormat.HORCRUX: "to every Horcrux cosigner and run: horcrux state import {chain} < FILE",
+    ExportFormat.COSMOS_KMS: "to state/{chain}.json in the cosmos/kms home directory",
     ExportFormat.COMETBFT: "to data/priv_validator_state.json in the node's home directory",
 }
 

@@ -82,7 +82,7 @@ async def test_skipped_height_is_opened_by_the_command_that_the_refusal_names(re
     await node.sign_vote(vote(1))
     await replica.stop()
     await replica.start()
-    with pytest.raises(RemoteSignerError, match="`cmkms chain allow-height CHAIN 5`"):
+    with pytest.raises(RemoteSignerError, match=f"`cmkms chain allow-height {CHAIN} 5`"):
         await node.sign_vote(vote(5))
     other_height = await replica.invoke("chain", "allow-height", CHAIN, "60000000", "--confirm", CHAIN)
     assert (other_height.exit_code, "the last vote is at height 1" in other_height.stderr) == (2, True)

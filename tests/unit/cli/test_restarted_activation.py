@@ -47,7 +47,7 @@ def test_non_interactive_run_suggests_confirm_option(begun):
     ran = begun.at_home("cluster", "birth", "--restart")
     assert (ran.code, ran.err.splitlines()[-1]) == (
         1,
-        ("nothing was changed; to run this non-interactively, pass --confirm CHAIN"),
+        ("nothing was changed; to run this non-interactively, pass --confirm testnet-1"),
     )
     assert guard_file(begun).exists()
 
