@@ -1,6 +1,8 @@
 """Inventory mistakes that the playbook reports before it connects to any host."""
 
 import re
+import subprocess
+import sys
 
 import pytest
 import yaml
@@ -35,3 +37,16 @@ def test_mistake_is_reported(tmp_path, variables, options, message):
     run = site.play(*options, check=False)
     assert (run.code, run.changed) == (2, set())
     assert message in run.output
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("content", [None, "cmkms_replicas:", "replicas: {hosts: {kms-0: {}}}", "{not yaml"])
+def test_inventory_without_replicas_fails(tmp_path, content):
+    inventory = tmp_path / "inventory.yaml"
+    if content is not None:
+        inventory.write_text(content)
+    command = [sys.executable, "-m", "ansible", "playbook", "-i", inventory, ANSIBLE / "cmkms.yaml"]
+    environment = {"HOME": str(tmp_path), "LC_ALL": "C.UTF-8"}
+    done = subprocess.run(command, env=environment, input="", capture_output=True, text=True, check=False)
+    assert done.returncode == 2
+    assert "no hosts in the cmkms_replicas group" in done.stdout
