@@ -35,6 +35,8 @@ from cmkms.cli.replica_client import ReplicaClient, ask_status, open_skipped
 from cmkms.cli.terminal import EXIT_FAILED, confirm_by_chain_id, print_json, printable
 from cmkms.cli.waiting import Deadline, NotYetError
 from cmkms.config.home import HomeLockedError
+from cmkms.config.load import load_config
+from cmkms.config.value_sources import Flags
 from cmkms.core.errors import AlreadyThereError, DiskError, OperatorError, UnavailableError
 from cmkms.core.files import create_durably, remove_durably
 from cmkms.core.guard.custody import Holder
@@ -454,9 +456,10 @@ def export(
 ) -> None:
     """Export the last sign state and stop signing, to move to another signer.
 
-    Stop the node first. If the replicas are running, the exported state reflects a majority of the guards, so one file
-    covers the whole cluster. The replicas sign nothing after an export, and you should stop them permanently. Only if
-    the other signer is permanently stopped or was never started, run `cmkms cluster activate` to reclaim the key.
+    First check that the other signer can use the key; with key shares, run `cmkms shares combine`. Then stop the node.
+    If the replicas are running, the exported state reflects a majority of the guards, so one file covers the whole
+    cluster. After an export, the replicas sign nothing for this chain, but keep signing for any others. Only if the
+    other signer is permanently stopped or was never started, run `cmkms cluster activate` to reclaim the key.
     """
     signer = ExportFormat(to) if to in tuple(ExportFormat) else ExportFormat.COMETBFT
     if to is not None and to != signer:
@@ -507,11 +510,13 @@ def export(
             printable("The key has been rotated. Give the new signer the key that `cmkms key show` lists as signing."),
             err=True,
         )
-    typer.echo(
-        f"Copy it {WHERE_TO[signer].format(chain=quote(chain_id))}. Before you start that signer, stop every replica "
-        "and delete its key.",
-        err=True,
+    where = WHERE_TO[signer].format(chain=quote(chain_id))
+    retire = (
+        f"run `cmkms chain remove {quote(chain_id)}` on every replica, and leave them running for the other chains"
+        if len(load_config(Flags(home=str(in_use.files.home.path)), os.environ).chain_ids) > 1
+        else "stop every replica and delete its key"
     )
+    typer.echo(printable(f"Copy it {where}. Before you start that signer, {retire}."), err=True)
 
 
 def _require_creatable(out: Path) -> None:

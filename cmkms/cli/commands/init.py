@@ -13,6 +13,7 @@ import typer
 from msgspec.structs import replace
 
 from cmkms.cli.home_setup import FROM_STATE, begin_step, command_for_home, displacement_warning, make_home
+from cmkms.cli.migration.export import EXPORT_WARNING
 from cmkms.cli.options import flag, parse_given, takes_settings
 from cmkms.cli.terminal import print_steps
 from cmkms.config.files import is_missing
@@ -76,6 +77,8 @@ def init(
     typer.echo("  config.toml  all settings, with comments")
     typer.echo("  data/        the guard's record of what was signed; never copy or restore it")
     typer.echo("  priv/        private keys, including the replica's identity key")
+    if shares and not key:
+        typer.echo(EXPORT_WARNING, err=True)
     line = Peer(own.id, own.addr, identity.public_key.hex()) if own is not None else "LINE"
     print_steps(_steps(home, flags, f"cmkms cluster add {line}", in_shares=shares))
 

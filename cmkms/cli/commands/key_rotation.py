@@ -12,6 +12,7 @@ from typing import Annotated, Final
 import typer
 from msgspec.structs import replace
 
+from cmkms.cli.migration.export import EXPORT_WARNING
 from cmkms.cli.open_chains import require_unambiguous
 from cmkms.cli.options import HomeDir, OnlyChain, Output, OutputFormat, Timeout, Yes, flag
 from cmkms.cli.replica_client import ReplicaClient, ask_status
@@ -43,10 +44,15 @@ _GRACE_SECONDS: Final = 5.0
 """How long a problem must persist before the command gives up. This allows for a reconnect or a store retry."""
 _BEFORE: Final = """\
 Before you send the transaction:
-- Back up the new key, as you did the old one. The chain allows one rotation per unbonding period and it cannot be
-  undone, so a validator that loses its new key cannot sign for weeks.
+- {backup}
+  The chain allows one rotation per unbonding period and it cannot be undone, so a validator that loses its new key
+  cannot sign for weeks.
 - Keep the old key on every host. It signs until the chain switches keys, two blocks after the transaction.
 """
+_BACK_UP_KEY: Final = "Back up the new key, as you did the old one."
+_BACK_UP_SHARES: Final = (
+    "The new key exists only as shares, so set up a recovery key if you have none (see docs/KEYS.md)."
+)
 
 
 def rotate(
@@ -80,6 +86,8 @@ def rotate(
         replica.call(CheckApprovals())
     _check_chain(plan)
     _check_relays(ask_status(home).only(chain_of(plan.key_id)).chains[0])
+    if plan.in_shares and plan.key_id not in plan.states:
+        typer.echo(EXPORT_WARNING, err=True)
     confirm_further_key(plan, yes=yes)
     pub_key = _wait_until_ready(replica, plan, deadline, shares=shares)
     address, registered = address_of(pub_key), sdk_pub_key(pub_key)
@@ -87,7 +95,9 @@ def rotate(
         print_json({"name": plan.key_id, "address": address, "pub_key": registered})
         return
     typer.echo(printable(f"The new key for {chain_of(plan.key_id)} is ready on all replicas: validator {address}\n"))
-    typer.echo(_BEFORE)
+    # A resumed rotation may have been started with other flags, so the plan does not say how its key is stored.
+    in_shares = any(key.in_shares for key in replica.served_keys() if key.id == plan.key_id)
+    typer.echo(_BEFORE.format(backup=_BACK_UP_SHARES if in_shares else _BACK_UP_KEY))
     typer.echo(f"simd tx staking rotate-cons-pub-key '{json.dumps(registered)}' --from OPERATOR")
 
 

@@ -18,7 +18,7 @@ from nacl.public import PrivateKey
 from cmkms.cli.chain_keys import select_keys
 from cmkms.cli.commands.cluster.approval import approve
 from cmkms.cli.commands.cluster.change_and_reset import show_plan
-from cmkms.cli.migration.export import key_for_tmkms
+from cmkms.cli.migration.export import EXPORT_NOTE, key_for_tmkms
 from cmkms.cli.open_chains import open_chain
 from cmkms.cli.options import HomeDir, OnlyChain, Output, OutputFormat, Timeout, argument, flag, parse_given
 from cmkms.cli.replica_client import ReplicaClient
@@ -307,9 +307,11 @@ def _plan_move(config: NodeConfig, stores: KeyStores, old: KeyId, new: KeyId) ->
     return _Move(old, new, source, target)
 
 
-def _open_store(config: NodeConfig, stores: KeyStores, key_id: KeyId, marker: KeyMarker) -> ShareStore:
+def _open_store(
+    config: NodeConfig, stores: KeyStores, key_id: KeyId, marker: KeyMarker, *, is_owner: bool = True
+) -> ShareStore:
     sealer = stores.share_sealer(Owner(config.id, key_id), config.shares_sealed_by)
-    return ShareStore(config.home, key_id, marker, sealer=sealer)
+    return ShareStore(config.home, key_id, marker, sealer=sealer, is_owner=is_owner)
 
 
 def _show_all(keys: Sequence[SharesReply]) -> None:
@@ -325,6 +327,7 @@ def _show(info: SharesReply) -> None:
     if info.is_whole:
         typer.echo("shares      none; every replica has the whole key")
         return
+    typer.echo(f"export      {EXPORT_NOTE}")
     why = f" ({printable(info.threshold_reason)})" if info.threshold_reason else ""
     if info.epoch:
         since = f"since {_local_time(info.dealt_at)}" if info.dealt_at else "dealt by a single host"
@@ -372,7 +375,7 @@ def recovery_key(out: Annotated[Path, flag("--out FILE", "File for the private k
 @app.command()
 def combine(
     homes: Annotated[
-        list[Path], argument("HOME...", "Home directories of enough replicas to meet the threshold. Stop them first.")
+        list[Path], argument("HOME...", "Homes, or copies of them, of enough replicas to meet the threshold.")
     ],
     out: Annotated[Path, flag("--out FILE", "File to write the key to.")],
     chain: Annotated[
@@ -388,8 +391,9 @@ def combine(
 ) -> None:
     """Reconstruct the whole key from its shares.
 
-    Use this to migrate away from cmkms. By default, the output is a tmkms softsign key. Anyone who obtains the file can
-    sign as the validator.
+    To migrate away from cmkms, run this before `cmkms state export`, while the cluster is still signing. By default,
+    the output is a tmkms softsign key, but half of the keys that were generated as shares do not fit that format.
+    Anyone who obtains the file can sign as the validator.
     """
     harden_process()
     epochs: dict[tuple[int, bytes], dict[int, Epoch]] = {}
@@ -416,11 +420,15 @@ def combine(
     else:
         raise OperatorError(
             "tmkms cannot use this key: it was generated as shares, and half of all such keys cannot be represented "
-            "in tmkms's format. Nothing was written. Add --cmkms to write a whole key for cmkms instead"
+            "in tmkms's format. Nothing was written. Add --cmkms to write a whole key for cmkms instead. To move to "
+            "another signer, rotate to a new key (see docs/MIGRATING.md)"
         )
     reader = "cmkms (set it as `key` in config.toml)" if cmkms else "the softsign provider of tmkms 0.15"
     typer.echo(f"Wrote the key of validator {key.address} to {out}, for use with {reader}.")
-    typer.echo("Never start these replicas again: two signers with the same key will double-sign.")
+    typer.echo(
+        "Do not start a signer with this key until the replicas have permanently stopped signing with it (see "
+        "docs/MIGRATING.md): two signers with the same key will double-sign."
+    )
     for other in others:
         typer.echo(f"This chain has another key in shares. To rebuild it, add `--chain-id {shlex.quote(other)}`.")
 
@@ -444,14 +452,13 @@ def _keys_to_combine(configs: Sequence[NodeConfig], chain: str | None) -> list[K
 def _shares_in(config: NodeConfig, key_id: KeyId, recovery: Path | None) -> list[Epoch]:
     """Return a home's shares, including any recovery copies of its peers' shares.
 
-    Raises UnavailableError if the replica is running.
+    This writes nothing and takes no lock, so the replica may be running.
     """
-    with HomeLock(config.home, "cmkms shares combine"):
-        marker = read_key_marker(config.home, key_id)
-        store = _open_store(config, KeyStores(config.home.path, config.key_stores), key_id, marker or KeyMarker())
-        for damage in store.damage:
-            typer.echo(printable(damage), err=True)
-        opened = open_kept(store, ED25519, recovery) if recovery else []
-        if recovery and store.sealed() and not opened:
-            raise OperatorError(f"{recovery} is not the recovery key for these shares")
+    marker = read_key_marker(config.home, key_id) or KeyMarker()
+    store = _open_store(config, KeyStores(config.home.path, config.key_stores), key_id, marker, is_owner=False)
+    for damage in store.damage:
+        typer.echo(printable(damage), err=True)
+    opened = open_kept(store, ED25519, recovery) if recovery else []
+    if recovery and store.sealed() and not opened:
+        raise OperatorError(f"{recovery} is not the recovery key for these shares")
     return [*store.epochs, *opened]

@@ -31,6 +31,16 @@ WHERE_TO: Final = {
     ExportFormat.COMETBFT: "to data/priv_validator_state.json in the node's home directory",
 }
 
+EXPORT_WARNING: Final = (
+    "Warning: a key that is generated as shares may never be able to leave cmkms. Only half of such keys fit tmkms "
+    "0.15, and none fits the priv_validator_key.json of CometBFT and other signers. To keep those options, split a "
+    "whole key instead (see docs/KEYS.md)."
+)
+"""Whether a key fits tmkms depends on the secret itself (see `key_for_tmkms`), so no replica can know."""
+EXPORT_NOTE: Final = (
+    "if this key was generated as shares, only cmkms is sure to accept it; tmkms accepts half of such keys"
+)
+
 
 def key_for_tmkms(key: Ed25519ScalarKey) -> bytes | None:
     """Encode a key as a seedless softsign key (base64 of scalar and prefix), or return None if that is impossible.

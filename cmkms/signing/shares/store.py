@@ -86,11 +86,14 @@ class ShareStore:
         marker: KeyMarker,
         whole: Epoch | None = None,
         sealer: _Sealer | None = None,
+        *,
+        is_owner: bool = True,
     ) -> None:
         """Load all epochs. A corrupt share counts as lost, and the next resharing replaces it.
 
         `whole` is the key as epoch 0 if it has not been split yet. `sealer` encrypts the epochs. Raises `OperatorError`
-        or `UnavailableError` if an encrypted epoch cannot be decrypted.
+        or `UnavailableError` if an encrypted epoch cannot be decrypted. Without `is_owner`, partly written files are
+        left alone, because a running replica may still be writing them.
         """
         self._home, self._key_id = home, key_id
         self._folder = home.chain_dir(key_id)
@@ -103,7 +106,7 @@ class ShareStore:
         self.damage: list[str] = []
         """Human-readable descriptions of the files that could not be read."""
         self._paths: dict[bytes, Path] = {}
-        for unfinished in self._folder.glob(".share-*"):
+        for unfinished in self._folder.glob(".share-*") if is_owner else ():
             overwrite(unfinished)  # left by a process that was killed while writing a share
         for path in sorted(self._folder.glob("share-*")):
             try:

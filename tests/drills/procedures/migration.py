@@ -151,9 +151,9 @@ async def _combine(site, machines, *flags):
 )
 async def leave_shares(site):
     """Reconstruct the whole key from a threshold of homes, and continue with it in new homes."""
+    key = await _combine(site, site.random.sample(site.machines, site.layout.quorum))
     path = await _export(site, "cometbft")
     await site.stop_all()
-    key = await _combine(site, site.random.sample(site.machines, site.layout.quorum))
     await _move_to_new_homes(site, key, "--from", path)
 
 

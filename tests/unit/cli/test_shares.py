@@ -8,11 +8,11 @@ from msgspec.structs import asdict
 from nacl.public import PrivateKey, SealedBox
 
 from cmkms.cli.migration.export import key_for_tmkms
-from cmkms.config.home import Home
+from cmkms.config.home import Home, HomeLock
 from cmkms.core.errors import OperatorError
 from cmkms.core.files import create_durably
 from cmkms.keys.ed25519_scalar import Ed25519ScalarKey
-from cmkms.keys.file import load_key_file
+from cmkms.keys.file import generate_key, load_key_file, write_key_file
 from cmkms.monitoring.logs import Log
 from cmkms.replica.control.codec import decode_reply
 from cmkms.replica.control.replies import (
@@ -272,3 +272,26 @@ def test_split_key_is_not_treated_as_never_signed(tmp_path):
     sharing = by_itself(store)
     sharing.current = first
     assert not sharing.is_new
+
+
+def test_setup_warns_only_if_the_key_will_be_generated_as_shares(operator, tmp_path):
+    write_key_file(key := tmp_path / "key.json", generate_key())
+    cases = [
+        (("cluster", "init", *NODES, "--out"), True),
+        (("cluster", "init", *NODES, "--key", str(key), "--out"), False),
+        (("init", "--home"), True),
+        (("init", "--public-key", GOLDEN_PUB_KEY.hex(), "--home"), False),
+    ]
+    for number, (words, warns) in enumerate(cases):
+        ran = operator.run(*words, str(tmp_path / str(number)), "--shares", "--chain-id", CHAIN)
+        assert (ran.code, "tmkms" in ran.err) == (0, warns), words
+
+
+def test_combine_leaves_the_home_of_a_running_replica_untouched(operator, homes, tmp_path):
+    home = Home(homes / "a")
+    create_durably(home.chain_dir("golden-1") / ".share-2.tmp", b"being written")
+    with HomeLock(home, "cmkms start"):
+        before = tree(home.path)
+        ran = operator.run("shares", "combine", str(home.path), str(homes / "b"), "--out", str(tmp_path / "key"))
+    assert ADDRESS in ran.out
+    assert tree(home.path) == before

@@ -32,6 +32,7 @@ from cmkms.cli.home_setup import (
     parse_replicas,
     print_next,
 )
+from cmkms.cli.migration.export import EXPORT_WARNING
 from cmkms.cli.options import HomeDir, StatusAddr, Timeout, argument, flag, parse_given, takes_settings
 from cmkms.cli.replica_client import ReplicaClient, ask_status
 from cmkms.cli.terminal import printable
@@ -123,6 +124,8 @@ def init(
     if threshold:
         typer.echo(f"The key is split into shares: {threshold} of {len(members)} replicas are needed to sign.")
         typer.echo(_if_homes_are_lost(len(members) - threshold, key, recovery))
+        if whole is None:
+            typer.echo(EXPORT_WARNING, err=True)
     if last:
         typer.echo(
             f"Each contains the last sign state, {last} (height/round/step), which `cmkms cluster activate` will use."
