@@ -48,7 +48,7 @@ def add_aliases(command: Any, name: str) -> None:
             command.params.append(alias)
     # Some commands used to take their chain as --chain-id. Accepting it everywhere keeps them all alike.
     if chain := next((item.name for item in command.params if item.metavar == "[CHAIN]"), None):
-        command.params.append(TyperOption(param_decls=["--chain-id", "chain_flag"], hidden=True))
+        command.params.append(TyperOption(param_decls=["--chain-id", "chain_flag"], hidden=True, help="Chain ID."))
         command.callback = partial(_run_with_chain, command.callback, chain)
 
 

@@ -129,7 +129,7 @@ def test_every_command_uses_the_flags_of_a_running_replica(tmp_path):
     given = {"here": tmp_path, "home": place.home, "chain": states.CHAIN, "port": free_port()}
     refused = {}
     for command in every_command():
-        if command.name not in {*SERVE, "shares combine"}:  # needs several stopped replicas
+        if command.name not in {*SERVE, "shares combine"}:  # needs several homes
             code, text = place.type([word.format(**given) for word in next(iter(command.ways))])
             if "is missing; add" in text:
                 refused[command.name] = (code, text)

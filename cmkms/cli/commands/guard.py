@@ -483,16 +483,7 @@ def export(
     if out is None:
         typer.echo(content.decode(), nl=False)
     else:
-        try:
-            create_durably(out, content)
-        except (AlreadyThereError, DiskError):
-            stopped = (
-                "Signing has stopped, but the file was not written. Run this command again with another --out, or "
-                f"reclaim the key with `cmkms cluster activate {quote(chain_id)}`."
-            )
-            typer.echo(printable(stopped), err=True)
-            raise
-        typer.echo(f"Wrote {out}", err=True)
+        _write_exported(out, content, chain_id)
     if not running and not in_use.files.alone:
         typer.echo(
             f"This is the state of only ONE of {len(member_ids(in_use.files))} guards. To export the state of a "
@@ -530,6 +521,19 @@ def _require_creatable(out: Path) -> None:
         remove_durably(probe)
     except DiskError as error:
         raise DiskError(f"{str(error).replace(probe.name, out.name)}. Nothing was exported") from error.__cause__
+
+
+def _write_exported(out: Path, content: bytes, chain_id: str) -> None:
+    try:
+        create_durably(out, content)
+    except (AlreadyThereError, DiskError):
+        stopped = (
+            "Signing has stopped, but the file was not written. Run this command again with another --out, or "
+            f"reclaim the key with `cmkms cluster activate {quote(chain_id)}`."
+        )
+        typer.echo(printable(stopped), err=True)
+        raise
+    typer.echo(f"Wrote {out}", err=True)
 
 
 def _stop_signing_here(keys: Sequence[LoadedKey]) -> SignState:

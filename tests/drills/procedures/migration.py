@@ -1,7 +1,9 @@
 """Procedures that move the key to another signer or to new homes, mostly from MIGRATING.md."""
 
+import asyncio
 import json
 import re
+import shutil
 from dataclasses import replace
 
 from judge.chain import block_id
@@ -132,8 +134,14 @@ async def foreign_key(site):
     await _move_to_new_homes(site, key, "--never-signed")
 
 
-async def _combine(site, machines, *flags):
-    path, homes = site.new_path("combined.json"), [machine.home for machine in machines]
+async def _copy_home(site, machine):
+    """Copy the home of a running replica, without its socket and temporary files."""
+    skipped = shutil.ignore_patterns("@control", ".*")
+    return await asyncio.to_thread(shutil.copytree, machine.home, site.new_path("copy"), ignore=skipped)
+
+
+async def _combine(site, homes, *flags):
+    path = site.new_path("combined.json")
     words = ("shares", "combine", *homes, *site.chain_option, *flags, "--cmkms", "--out", path)
     await site.terminal.run(None, *words, done="exists")
     key = keep_offline(site.directory, json.loads(path.read_text()))
@@ -151,7 +159,8 @@ async def _combine(site, machines, *flags):
 )
 async def leave_shares(site):
     """Reconstruct the whole key from a threshold of homes, and continue with it in new homes."""
-    key = await _combine(site, site.random.sample(site.machines, site.layout.quorum))
+    copies = [await _copy_home(site, machine) for machine in site.random.sample(site.machines, site.layout.quorum)]
+    key = await _combine(site, copies)
     path = await _export(site, "cometbft")
     await site.stop_all()
     await _move_to_new_homes(site, key, "--from", path)
@@ -179,4 +188,4 @@ async def recover(site):
     await renew(site)
     await settle(site)
     await site.stop_all()
-    await _move_to_new_homes(site, await _combine(site, [site.any_machine()], "--recovery", path))
+    await _move_to_new_homes(site, await _combine(site, [site.any_machine().home], "--recovery", path))

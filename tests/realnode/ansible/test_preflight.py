@@ -96,6 +96,13 @@ def test_second_validator_is_refused(bare_site):
     assert "cmkms_rpc has no effect on validator" in output
 
 
+def test_preview_warns_before_a_key_is_generated_as_shares(bare_site):
+    del bare_site.variables["cmkms_key_file"]
+    bare_site.variables["cmkms_shares"] = True
+    [warning] = bare_site.play("--check").warnings
+    assert "tmkms" in warning
+
+
 @pytest.mark.parametrize(("shares", "warnings"), [(3, []), (True, ["`shares: true`"])])
 def test_inventory_and_strategy_meant_for_other_roles_are_accepted(bare_site, shares, warnings):
     del bare_site.variables["cmkms_shares"]

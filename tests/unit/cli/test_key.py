@@ -106,7 +106,7 @@ def test_move_requires_chain_id_with_several_chains(ready):
         f'[[chain]]\nid = "{chain_id}"\nvalidator_addr = "unix:///{chain_id}"\n' for chain_id in ("one", "two")
     )
     ready.config_file.write_text(f'id = "a"\npeer = "a=10.0.0.10:1"\n{tables}')
-    assert "--chain-id: one of one, two" in ready.refused("key", "move", "--to", "file:moved.json")
+    assert "specify the chain: one of one, two" in ready.refused("key", "move", "--to", "file:moved.json")
     assert re.findall("chain (.*)\n", ready.at_home("key", "show").out) == ["one", "two"]
     assert ready.at_home("key", "show", "--chain-id", "two").code == 0
 

@@ -222,6 +222,7 @@ def test_rename_moves_shares_to_a_new_chain_id(operator, homes, tmp_path):
     left = share.with_name(".share-2.staged.0123.tmp")
     left.write_bytes(share.read_bytes())
     assert ADDRESS in operator.run("shares", "combine", str(homes / "a"), str(homes / "b"), "--out", str(out)).out
+    ShareStore(Home(homes / "a"), "golden-2", KeyMarker())
     assert not left.exists()
 
 

@@ -513,17 +513,16 @@ def _resume_active_chain(replica: ReplicaClient, history: KeyHistory, given: _Op
             "another signer has used the key since, pass its state with --from"
         )
     if state is None or state.hrs <= last:
-        # Confirming a reclaim says nothing about the heights that the other signer has signed, so it opens none.
-        if is_reclaim:
-            typer.echo(printable(f"done: reclaimed the key for {chain}"))
-        elif history.skipped_height and above is None:
+        # Confirming a reclaim says nothing about the heights that the other signer has signed.
+        if history.skipped_height and above is None and not is_reclaim:
             _warn_about_rpc([history])
             narrower = f"`cmkms chain allow-height {quote(chain)} {history.skipped_height}`"
             notice = f"chain {chain} is already active, so this does the same as {narrower}"
             typer.echo(printable(f"{notice}. Continue only if the chain is waiting for this validator"), err=True)
             open_skipped(replica, history.key_id, history.skipped_height, given.confirm)
         else:
-            typer.echo(f"chain {chain} is already active, at {last.words}; nothing was changed")
+            unchanged = f"chain {chain} is already active, at {last.words}; nothing was changed"
+            typer.echo(f"done: reclaimed the key for {chain}" if is_reclaim else unchanged)
         return
     since = f"this cluster last signed {last.words}, but another signer has signed {state.hrs.words}"
     if state.signature is None:

@@ -122,10 +122,7 @@ def init(
         what = "a share of the" if threshold else "the new" if new_key else "the"
         typer.echo(f"Each contains {what} key for validator {whole.address}.")
     if threshold:
-        typer.echo(f"The key is split into shares: {threshold} of {len(members)} replicas are needed to sign.")
-        typer.echo(_if_homes_are_lost(len(members) - threshold, key, recovery))
-        if whole is None:
-            typer.echo(EXPORT_WARNING, err=True)
+        _describe_shares(threshold, len(members), key, recovery)
     if last:
         typer.echo(
             f"Each contains the last sign state, {last} (height/round/step), which `cmkms cluster activate` will use."
@@ -134,6 +131,13 @@ def init(
         for warning in load_config(Flags(home=str(homes.path(nodes[0]))), {}).warnings:
             typer.echo(f"Warning: {warning}", err=True)
     _print_next_steps(homes, new_key=new_key)
+
+
+def _describe_shares(threshold: int, count: int, key: Path | None, recovery: str | None) -> None:
+    typer.echo(f"The key is split into shares: {threshold} of {count} replicas are needed to sign.")
+    typer.echo(_if_homes_are_lost(count - threshold, key, recovery))
+    if key is None:
+        typer.echo(EXPORT_WARNING, err=True)
 
 
 def _if_homes_are_lost(spare: int, key: Path | None, recovery: str | None) -> str:
