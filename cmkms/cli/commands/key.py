@@ -64,7 +64,6 @@ instead, back up that file, and then import it with: cmkms key move"""
 _DISCARDED: Final = """
 A discarded key is never offered again, but will still sign if its transaction reaches the chain. Once you are sure that
 the transaction was not sent, run `cmkms key delete-retired --discarded` on every replica."""
-_IN_SHARES: Final = "none: in shares"
 
 _Forms = dict[str, str | dict[str, str]]
 KeyTypeName = Annotated[
@@ -131,7 +130,8 @@ def show(
         return
     for key, forms in zip(keys, found, strict=True):
         heading = printable(f"\nchain {key.chain_id}\n") if len(keys) > 1 else ""
-        typer.echo(heading + _format_forms(forms | ({"export": EXPORT_NOTE} if forms["file"] == _IN_SHARES else {})))
+        in_shares = not is_missing(config.home.shares_marker(key.id or key_named(chain_id or "")))
+        typer.echo(heading + _format_forms(forms | ({"export": EXPORT_NOTE} if in_shares else {})))
     if KeyState.DISCARDED in {states[key.id] for key in keys}:
         typer.echo(_DISCARDED)
 
@@ -158,7 +158,7 @@ def _look_up(config: NodeConfig, chain: ChainConfig, chain_id: str | None, prefi
         )
     marker = read_key_marker(config.home, owner.key_id) if owner.key_id else None
     key = stores.load(chain.key, owner) if marker is None else KeyInShares(marker.key)
-    return _forms(config.home, owner.key_id, chain.key.place if marker is None else _IN_SHARES, key, prefix)
+    return _forms(config.home, owner.key_id, chain.key.place if marker is None else "none: in shares", key, prefix)
 
 
 @app.command()

@@ -296,3 +296,8 @@ def test_combine_leaves_the_home_of_a_running_replica_untouched(operator, homes,
         ran = operator.run("shares", "combine", str(home.path), str(homes / "b"), "--out", str(tmp_path / "key"))
     assert ADDRESS in ran.out
     assert tree(home.path) == before
+
+
+def test_key_show_mentions_the_export_limit_only_for_shares(ready, homes):
+    assert "tmkms" in ready.run("key", "show", "--home", str(homes / "a")).out
+    assert "tmkms" not in ready.at_home("key", "show").out

@@ -45,6 +45,12 @@ class TestRefusals:
         far.answer(Rejected(because, "so the guards say"))
         assert asked.answer == Rejected(because, "so the guards say")
 
+    def test_follower_explains_an_export_without_quoting_the_leader(self):
+        far = RoutedSigner(FAR, custody_problem="the key was exported")
+        asked = far.ask(prevote(10))
+        far.answer(Rejected(RejectedBecause.SEALED, '"text from the leader"'))
+        assert asked.answer.description == "height 10 is skipped because the key was exported"
+
 
 class TestRepeats:
     """Requests that repeat the last signature known to this replica."""

@@ -50,7 +50,7 @@ class FixedRoutes:
 class RoutedSigner:
     """The signer of node-0. `sent` records its outgoing messages, oldest first."""
 
-    def __init__(self, to, *, refuse_after=None):
+    def __init__(self, to, *, refuse_after=None, custody_problem=None):
         self.routes = FixedRoutes(to)
         self.quorum = DelayedQuorum(waiting_for="node-1 is not connected")
         self.key = CountingKey()
@@ -73,7 +73,7 @@ class RoutedSigner:
             clock=lambda: 0.0,
             on_repeat=lambda _: None,
             on_forwarded=lambda _: None,
-            custody_problem=lambda: None,
+            custody_problem=lambda: custody_problem,
         )
         self.signer.majority = self.quorum
 
