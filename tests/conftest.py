@@ -47,6 +47,7 @@ _SPREAD_OVER_TURNS = {
     "test_guard_verification.py",
     "test_routine_work.py",
     "test_cosmos_sdk.py",
+    "test_chain_upgrades.py",
     "test_missed_blocks.py",
 }
 """Files that are too slow for a single CI run and whose programs are quick to build or never built on demand."""

@@ -23,6 +23,7 @@ from cmkms.core.votes.hrs import HRS
 from cmkms.core.votes.names import ChainId, KeyId, chain_of
 from cmkms.problems.signing import CutOff, Electing
 from cmkms.signing.routing import LocalLeader, NoLeader, Route, ViaPeer
+from cmkms.signing.shares.messages import LatestReports
 
 _COUNTED: Final = {GuardPhase.BOUND, GuardPhase.ARMED}
 """The phases in which a guard counts toward an activation or a membership change."""
@@ -56,9 +57,10 @@ class OtherReplica(Struct):
     """Its `default_ttl`."""
     accepts_watermark_updates: bool = False
     listed: dict[str, bytes] = field(default_factory=dict)
-    """Its peer list when it connected, mapping each ID to an identity (empty if there is no fingerprint)."""
+    """Its peer list, mapping each ID to an identity (empty if there is no fingerprint)."""
     key_tables: dict[ChainId, KeyTable] = field(default_factory=dict)
     """Its key tables by chain. Empty if its release does not send them."""
+    share_reports: LatestReports = field(default_factory=LatestReports)
     distrusts: dict[KeyId, bytes] = field(default_factory=dict)
     """For each key, the ID of the local guard file that the peer claims to have seen roll back."""
 

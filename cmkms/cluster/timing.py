@@ -91,13 +91,3 @@ class RecentPeak:
         while self._candidates and self._candidates[0][1] <= self._clock():
             self._candidates.popleft()
         return self._candidates[0][0] if self._candidates else 0.0
-
-
-def latency_advice(round_trip: float) -> str:
-    """Return a warning if the round-trip time to a majority, in seconds, is longer than is supported."""
-    if round_trip <= MAX_ROUND_TRIP_SECONDS:
-        return ""
-    return (
-        f"A round trip to the other replicas takes {round_trip:.2g} s, but at most {MAX_ROUND_TRIP_SECONDS:g} s is "
-        "supported. Check the network between the replicas, and their CPU load."
-    )

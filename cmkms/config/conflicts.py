@@ -1,4 +1,4 @@
-"""Detect chains that conflict because they share an ID, state file or node, or exceed the key limit."""
+"""Detect chains that share an ID or state file, disagree about a node, or exceed the key limit."""
 
 from __future__ import annotations
 
@@ -95,13 +95,13 @@ class _Owners:
         self._config = config
         self._first_keys: dict[ChainId, ChainConfig] = {}
         self._state_files: dict[str, KeyId] = {}
-        self._nodes: dict[str, ChainId] = {}
+        self._nodes: dict[str, tuple[ChainId, ValidatorAddress]] = {}
 
     def add(self, chain: ChainConfig) -> None:
         self._first_keys.setdefault(chain.chain_id, chain)
         self._state_files.setdefault(_state_file(chain), chain.id)
         for addr in chain.validator_addrs:
-            self._nodes.setdefault(_node(addr), chain.chain_id)
+            self._nodes.setdefault(_node(addr), (chain.chain_id, addr))
 
     def conflicts(self, chain: ChainConfig) -> list[str]:
         """Return a key's conflicts with the keys added so far and within its own settings."""
@@ -119,9 +119,10 @@ class _Owners:
         nodes: set[str] = set()
         for addr in chain.validator_addrs:
             node = _node(addr)
-            if (owner := self._nodes.get(node, chain.chain_id)) != chain.chain_id:
+            owner, written = self._nodes.get(node, (chain.chain_id, addr))
+            if owner != chain.chain_id and written != addr:
                 message = f"chains {toml_string(owner)} and {chain_id} share the validator {addr}"
-                found.append(f"{message}; a node serves only one chain")
+                found.append(f"{message}; if one is a hard fork of the other, write it as {written} for both")
             elif node in nodes:
                 # A node accepts only one signer connection, so a second one would wait forever.
                 found.append(f"validator_addr lists {addr} twice; expected each node once")

@@ -248,6 +248,18 @@ class NodeConfig:
         by_id = {key.id: key for key in self.chains}
         return {chain: [by_id[key_id] for key_id in key_ids] for chain, key_ids in keys_by_chain(by_id).items()}
 
+    def chains_at(self, addr: ValidatorAddress) -> tuple[ChainId, ...]:
+        """Return the chains that list exactly this address. There are several around a hard fork."""
+        return tuple(self._chains_by_node.get(addr, ()))
+
+    @cached_property
+    def _chains_by_node(self) -> dict[ValidatorAddress, dict[ChainId, None]]:
+        found: dict[ValidatorAddress, dict[ChainId, None]] = {}
+        for key in self.chains:
+            for addr in key.validator_addrs:
+                found.setdefault(addr, {})[key.chain_id] = None
+        return found
+
     def has_node_at(self, addr: ValidatorAddress) -> bool:
         """Return whether any chain lists this address, regardless of transport and node ID."""
         return (addr.host, addr.port, addr.path) in self._node_addresses

@@ -38,8 +38,12 @@ def identity_for_nodes(home: Home, key_id: KeyId, key: ConsensusKey) -> Identity
 
     All replicas must share it, because a node accepts only one. Raises `SecretFileError` if a file is unusable.
     """
-    provisional = home.provisional_noise_key_file(key_id)
-    return settled_noise_identity(home, key_id) or _stored(provisional) or _derive(key, _FOR_NODES)
+    return stored_noise_identity(home, key_id) or _derive(key, _FOR_NODES)
+
+
+def stored_noise_identity(home: Home, key_id: KeyId) -> Identity | None:
+    """Return the identity for `noise://` connections if it is on disk. May raise `SecretFileError`."""
+    return settled_noise_identity(home, key_id) or _stored(home.provisional_noise_key_file(key_id))
 
 
 def settled_noise_identity(home: Home, key_id: KeyId) -> Identity | None:

@@ -160,7 +160,8 @@ def _many_chains_evidence(chains: list[ChainStatus]) -> str:
     blocks = name_some([f"block {one.height} of {name}" for name, one in known.items() if one.state == "included"])
     unchecked = name_some([name for name, one in known.items() if one.state == "unchecked"])
     parts = (blocks and f"precommits found in {blocks}", unchecked and f"inclusion is not checked for {unchecked}")
-    return "; ".join(filter(None, parts))
+    standby = (f"{name} is {one.text}" for name, one in known.items() if one.state == "standby")
+    return "; ".join(filter(None, (*parts, *standby)))
 
 
 def _own_lines(chain: ChainStatus, summary: Headline) -> tuple[str, ...]:
@@ -230,7 +231,7 @@ def _signing_headline(chain: ChainStatus, lines: tuple[str, ...], codes: dict[st
     if chain.is_unconfirmed:
         ready = "although the replicas can sign"
         return Headline("bad" if known.is_overdue else "doubt", Outcome.UNCONFIRMED, ready, lines, "", codes)
-    is_good = known.state == "included" and not lines and (len(chain.parts) <= 1 or chain.spare)
+    is_good = known.state in {"included", "standby"} and not lines and (len(chain.parts) <= 1 or chain.spare)
     summary = Headline("good" if is_good else "doubt", Outcome.CAN_SIGN, chain.prospects, lines, chain.since, codes)
     return summary if known.code else replace(summary, evidence=known.text)
 
@@ -264,7 +265,7 @@ def _jailed_headline(status: NodeStatus, chain: ChainStatus, lines: tuple[str, .
 
 
 class ChainRow(Struct, frozen=True):
-    """A row of the chain table. `state` is "signs", or the problem with its `Code`."""
+    """A row of the chain table. `state` is "signs", "standby", or the problem with its `Code`."""
 
     id: str
     tone: Tone
@@ -285,7 +286,8 @@ def _chain_row(chain: ChainStatus, summary: Headline, now: float) -> ChainRow:
     missed = f"{chain.heights_missed}/{chain.heights_counted}" if chain.heights_missed else ""
     if on_chain is not None and on_chain.missed:
         missed = ", ".join(filter(None, (f"{on_chain.missed}/{on_chain.window}", on_chain.describe_age(now))))
-    state = {Outcome.CAN_SIGN: "signs", Outcome.NO_NODE: "NO NODE"}.get(summary.verdict, summary.verdict.upper())
+    able = "standby" if chain.is_on_standby else "signs"
+    state = {Outcome.CAN_SIGN: able, Outcome.NO_NODE: "NO NODE"}.get(summary.verdict, summary.verdict.upper())
     code = "" if summary.code in {Code.NO_NODE, summary.verdict.lower()} else summary.code
     if summary.verdict == Outcome.MISSING_BLOCKS and chain.missing is not None:
         code = chain.missing.cause

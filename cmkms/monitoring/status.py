@@ -213,7 +213,7 @@ class Inclusion(Struct, frozen=True):
         is_overdue: Whether no new height has been signed for several blocks, although a vote may be due.
     """
 
-    state: Literal["included", "not-due", "unconfirmed", "unchecked"]
+    state: Literal["included", "not-due", "standby", "unconfirmed", "unchecked"]
     text: str
     height: int = 0
     code: str = ""
@@ -282,6 +282,11 @@ class ChainStatus(ChainHealth, frozen=True):
     """The seconds that a typical recent vote spent in each stage, longest first."""
     warnings: Mapping[str, str] = {}
     """The problems that do not keep the votes out of the blocks, by code."""
+
+    @property
+    def is_on_standby(self) -> bool:
+        """Whether its nodes are running the other side of a hard fork."""
+        return self.inclusion is not None and self.inclusion.state == "standby"
 
     @property
     def is_unconfirmed(self) -> bool:
@@ -482,14 +487,14 @@ class NodeStatus(Struct, frozen=True):
                 )
                 for chain_id, guard in guards
             ),
-            nodes=sum(link.state == "connected" for chain in self.chains for link in chain.connections),
+            nodes=len({link.address for one in self.chains for link in one.connections if link.state == "connected"}),
         )
         return (own, *self.peers)
 
     @property
     def nodes(self) -> int:
         """The number of node connections in use across all connected replicas."""
-        counts = [chain.served for chain in self.chains if chain.served is not None]
+        counts = [0 if chain.is_on_standby else chain.served for chain in self.chains if chain.served is not None]
         if counts and len(counts) == len(self.chains):
             return sum(counts)
         return sum(replica.nodes for replica in self.replicas if replica.connected or replica.reported_by)

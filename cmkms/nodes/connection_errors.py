@@ -12,6 +12,7 @@ from msgspec import Struct
 from cmkms.config.model import HostPort, ValidatorAddress
 from cmkms.core.files import user_name
 from cmkms.core.sandbox_hints import explain_limit, hint_if_hidden, is_contained, is_service
+from cmkms.nodes.stale_socket import is_stale
 
 
 class ConnectionProblemKind(Enum):
@@ -45,7 +46,8 @@ _WHAT_TO_CHECK: Final = {
     "unix": "Check that the node is running with this priv_validator_laddr",
     "relay": (
         "The relay listens only while the node does. Check that the node is running with "
-        "priv_validator_laddr set, and that the relay is running: `systemctl status cmkms-relay`"
+        "priv_validator_laddr set, and that the relay is running: `systemctl status cmkms-relay`. Its log also shows "
+        "whether a stale socket keeps the node from starting"
     ),
     "tcp": "Check that the node is running with priv_validator_laddr set, or that its relay is running if it has one",
 }
@@ -64,17 +66,7 @@ def from_os_error(error: OSError, address: ValidatorAddress) -> ConnectionProble
             "no response: the address is wrong, a firewall is blocking it, or the host is down",
         )
     if isinstance(error, ConnectionRefusedError):
-        where = (
-            ("the socket exists, but nothing is listening on it")
-            if unix
-            else ("the host is up, but nothing is listening on that port")
-        )
-        if HostPort(address.host, address.port).is_loopback and is_contained():
-            check += (
-                f". If it runs outside this container, use its external address, because {address.host} is the "
-                "container itself"
-            )
-        return ConnectionProblem(ConnectionProblemKind.REFUSED, f"{where}. {check}")
+        return ConnectionProblem(ConnectionProblemKind.REFUSED, _why_refused(address, check))
     if isinstance(error, FileNotFoundError):
         return ConnectionProblem(
             ConnectionProblemKind.ABSENT, f"no such socket. {check}{hint_if_hidden(address.path or '')}"
@@ -103,6 +95,22 @@ def from_os_error(error: OSError, address: ValidatorAddress) -> ConnectionProble
     if type(error).__name__ == "gaierror":
         return ConnectionProblem(ConnectionProblemKind.UNRESOLVED, f"cannot resolve {address.host}: {error.strerror}")
     return ConnectionProblem(ConnectionProblemKind.UNREACHABLE, (error.strerror or str(error)) + explain_limit(error))
+
+
+def _why_refused(address: ValidatorAddress, check: str) -> str:
+    if address.scheme == "unix":
+        if is_stale(address.path):
+            check = (
+                'This stale socket makes the node exit with "address already in use". Remove '
+                f"{address.path} before the node starts, or give cmkms write access to its directory"
+            )
+        return f"the socket exists, but nothing is listening on it. {check}"
+    if HostPort(address.host, address.port).is_loopback and is_contained():
+        check += (
+            f". If it runs outside this container, use its external address, because {address.host} is the "
+            "container itself"
+        )
+    return f"the host is up, but nothing is listening on that port. {check}"
 
 
 def from_lost_connection(error: Exception | None, *, has_sent: bool) -> ConnectionProblem:

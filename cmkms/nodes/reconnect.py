@@ -17,11 +17,13 @@ from typing import Final
 from cmkms.common.reports import LinkReport, NodeSeen, NodeState
 from cmkms.common.tcp import Host, connect, connect_unix
 from cmkms.config.model import Scheme, ValidatorAddress
+from cmkms.core.votes.names import ChainId
 from cmkms.monitoring.events import ConnectionEvent
 from cmkms.monitoring.status import ConnectionStatus
 from cmkms.monitoring.times import rfc3339
 from cmkms.nodes.connection import Connector, NodeConnection
 from cmkms.nodes.connection_errors import ConnectionProblem, ConnectionProblemKind, from_os_error
+from cmkms.nodes.stale_socket import remove_if_stale, watch_for_exit
 
 REDIAL_SECONDS: Final = (0.1, 0.4)
 """The range of the random redial delay, so that replicas that lose a node do not all reconnect at once."""
@@ -59,11 +61,11 @@ class NodeLink:
 
     def __init__(self, address: ValidatorAddress, caller: Connector, down: set[str]) -> None:
         """Create the link. `down` holds the addresses that are down, and is shared by all links of a process."""
-        self._address, self._name = address, str(address)
+        self.address, self._name = address, str(address)
         self._down = down
-        self._caller = caller
+        self.caller = caller
         self._host = Host(address.host)
-        self._connection: NodeConnection | None = None
+        self.connection: NodeConnection | None = None
         self._trouble: ConnectionProblem | None = None
         self._dial_error: tuple[type[OSError], int | None] | None = None
         """The class and errno of the failed dial that `_trouble` describes, if any."""
@@ -88,43 +90,49 @@ class NodeLink:
                 if event is None or trouble is not self._trouble:
                     self._trouble = trouble
                     event = ConnectionEvent(
-                        self._caller.chain_id, self._name, "dialling", trouble.kind.value, trouble.detail
+                        self.caller.chain_id, self._name, "dialling", trouble.kind.value, trouble.detail
                     )
-                self._caller.observer.connection(event)
+                self.caller.observer.connection(event)
                 if time.time() - self._dialling_since >= DOWN_SECONDS:
                     down.add(self._name)
                 is_slow = len(down) > MANY_DOWN and self._name in down
                 bounds = SLOW_REDIAL_SECONDS if is_slow else REDIAL_SECONDS
-                await asyncio.sleep(redial_delay(loop.time(), self._random.random(), bounds))
+                await self._pause(redial_delay(loop.time(), self._random.random(), bounds))
         finally:
             down.discard(self._name)
-            if self._connection is not None:
-                self._connection.hang_up()
+            if self.connection is not None:
+                self.connection.hang_up()
+
+    async def _pause(self, seconds: float) -> None:
+        has_just_ended = self._dial_error is None
+        if self.address.scheme is Scheme.UNIX and has_just_ended:
+            await watch_for_exit(self.address.path, seconds)
+        else:
+            await asyncio.sleep(seconds)
 
     @property
     def is_served(self) -> bool:
-        return self._connection is not None and self._state == "connected"
+        return self.connection is not None and self._state == "connected"
 
-    @property
-    def seen(self) -> NodeSeen:
+    def seen(self, chain_id: ChainId) -> NodeSeen:
         """The node's state, as reported to other replicas."""
-        connection = self._connection
+        connection = self.connection
         since = self._dialling_since if connection is None else connection.since
         state = _SEEN.get(self._state, "waits")
         # Each attempt would otherwise restart the count, and look like a standby connection until it is rejected.
         if self._rejected_since is not None and (connection is None or not _is_usable(connection)):
             state, since = "away", self._rejected_since
-        return NodeSeen(self._caller.chain_id, self._name, state, int(max(0.0, time.time() - since)))
+        return NodeSeen(chain_id, self._name, state, int(max(0.0, time.time() - since)))
 
-    def measure(self) -> LinkReport | None:
+    def measure(self, chain_id: ChainId) -> LinkReport | None:
         """Describe the latest connection that carried requests, if any has."""
-        used = self._connection if self._connection and self._connection.requests else self._former
+        used = self.connection if self.connection and self.connection.requests else self._former
         if used is None:
             return None
-        return LinkReport(self._caller.chain_id, self._name, used.round_trip, bool(used.relay), used.complaint)
+        return LinkReport(chain_id, self._name, used.round_trip, bool(used.relay), used.complaint)
 
     def status(self) -> ConnectionStatus:
-        connection = self._connection
+        connection = self.connection
         if connection is None:
             detail = (self._former.complaint if self._former else "") or (self._trouble.detail if self._trouble else "")
             since = rfc3339(self._dialling_since)
@@ -138,9 +146,9 @@ class NodeLink:
 
     @property
     def _state(self) -> str:
-        if self._connection is None:
+        if self.connection is None:
             return "dialling"
-        return "refused" if self._connection.complaint else self._connection.state
+        return "refused" if self.connection.complaint else self.connection.state
 
     async def _connect_once(self) -> ConnectionProblem:
         try:
@@ -152,14 +160,14 @@ class NodeLink:
             # Python's IDNA codec fails before any lookup, for example on a label longer than 63 characters.
             return ConnectionProblem(
                 ConnectionProblemKind.UNRESOLVED,
-                f"{self._address.host} is not a valid host name, because one of its labels is empty or longer "
+                f"{self.address.host} is not a valid host name, because one of its labels is empty or longer "
                 "than 63 characters; correct validator_addr, or use an IP address",
             )
-        self._connection, self._dial_error = connection, None
+        self.connection, self._dial_error = connection, None
         self._down.discard(self._name)
         # If this is canceled, `run` closes `_connection`.
         trouble = await connection.ended
-        self._connection = None
+        self.connection = None
         self._requests += connection.requests
         if connection.requests or (_is_usable(connection) and self._former and self._former.complaint):
             self._former = connection
@@ -172,18 +180,19 @@ class NodeLink:
         former, self._dial_error = self._dial_error, (type(error), error.errno)
         if self._trouble is not None and error.errno is not None and former == self._dial_error:
             return self._trouble
-        return from_os_error(error, self._address)
+        return from_os_error(error, self.address)
 
     async def _dial(self) -> NodeConnection:
         # Connect the socket first, so that a failed dial does not pay for a transport and a protocol.
-        loop, address = asyncio.get_running_loop(), self._address
+        loop, address = asyncio.get_running_loop(), self.address
         if address.scheme is Scheme.UNIX:
+            remove_if_stale(address.path)
             sock = await connect_unix(address.path)
-            _, connection = await loop.create_unix_connection(partial(self._caller.connect, address), sock=sock)
+            _, connection = await loop.create_unix_connection(partial(self.caller.connect, address), sock=sock)
         else:
             sock = await self._host.dial(self._connect_tcp)
-            _, connection = await loop.create_connection(partial(self._caller.connect, address), sock=sock)
+            _, connection = await loop.create_connection(partial(self.caller.connect, address), sock=sock)
         return connection
 
     def _connect_tcp(self, host: str) -> Awaitable[socket.socket]:
-        return connect(host, self._address.port, DIAL_SECONDS)
+        return connect(host, self.address.port, DIAL_SECONDS)

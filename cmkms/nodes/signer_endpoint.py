@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import time
-from collections.abc import Callable, Iterable, Sequence
+from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
 from typing import Protocol
 
 from msgspec import Struct
@@ -28,6 +28,7 @@ from cmkms.nodes.validator_sets import KeyQuery, ValidatorSets
 from cmkms.nodes.voting_key import KeyChoice, KeyStanding, named_key
 from cmkms.privval.errors import RequestKind
 from cmkms.privval.messages import (
+    PingRequest,
     PubKeyRequest,
     Request,
     SignProposalRequest,
@@ -88,9 +89,12 @@ class ChainKeys:
 
 
 class ConnectionContext(Connector, frozen=True):
-    """The settings for a replica's connections to one chain's nodes."""
+    """The settings for a replica's connections to one node. They start out serving `chain_id`."""
 
-    keys: ChainKeys
+    served: Mapping[ChainId, ChainKeys]
+    """The chains that this replica currently serves at the node's address."""
+    listed: Callable[[], Collection[ChainId]]
+    """Returns the chains that are configured for that address."""
 
     def connect(self, address: ValidatorAddress) -> NodeConnection:
         return SignerEndpoint(address, self)
@@ -105,14 +109,18 @@ class SignerEndpoint(NodeConnection):
 
     def __init__(self, address: ValidatorAddress, context: ConnectionContext) -> None:
         super().__init__(address, context)
-        self._chain_id = context.chain_id
-        self._keys = context.keys
+        self.chain_id = context.chain_id
+        """The chain that the node is running, as far as its requests have shown."""
+        self._context = context
+        self._keys = context.served[context.chain_id]
         self._choice = KeyChoice()
-        self._signing = context.keys.all[0]
+        self._signing = self._keys.all[0]
         """The key that signs the pending request."""
         self._progress = NodeProgress()
 
     def _serve(self, request: Request) -> None:
+        if not isinstance(request, PingRequest) and not self._select_chain(ChainId(request.chain_id)):
+            return
         self._progress.follow(request)
         if named := named_key(request):
             self._choice.address = named.hex().upper()
@@ -128,6 +136,19 @@ class SignerEndpoint(NodeConnection):
                 self._with_node_key(request, lambda: self._submit(request))
             case SignRawBytesRequest():
                 self._with_node_key(request, lambda: self._sign_raw_bytes(request))
+
+    def _select_chain(self, chain_id: ChainId) -> bool:
+        """Follow the node to another of its chains. Return False if it has to use another replica for that."""
+        if chain_id == self.chain_id:
+            return True
+        if chain_id in self._context.served:
+            self.chain_id, self._keys = chain_id, self._context.served[chain_id]
+            self._choice, self._progress = KeyChoice(), NodeProgress()
+        elif chain_id in self._context.listed():  # The node would treat a refusal as final.
+            why = f"the node is running chain {chain_id}, which this replica cannot serve at the moment"
+            self._end(ConnectionProblem(ConnectionProblemKind.CLOSED, why))
+            return False
+        return True
 
     def _with_node_key(self, request: SignProposalRequest | SignRawBytesRequest, proceed: Callable[[], None]) -> None:
         if self._choice.address:
@@ -153,7 +174,7 @@ class SignerEndpoint(NodeConnection):
     def _choose_key(
         self, request: PubKeyRequest | SignProposalRequest | SignRawBytesRequest, proceed: Callable[[], None]
     ) -> None:
-        if len(self._keys.all) == 1 or request.chain_id != self._chain_id:
+        if len(self._keys.all) == 1 or request.chain_id != self.chain_id:
             self._choice.address = ""
             proceed()
             return
@@ -172,11 +193,14 @@ class SignerEndpoint(NodeConnection):
         self._key_lookup = begin_job(choose(), self._caller.fatal)
 
     def _handle_chain_state(self, packed: bytes) -> None:
-        if (reported := unpack(packed)) is not None and reported.chain_id in self._signing.signer.chain_ids:
-            if not self.requests:  # A relay greets us with its previous report, which may be many blocks old.
-                reported = replace(reported, is_lagging=True)
-            for signing in self._keys.all:
-                signing.on_chain_state(self._name, reported)
+        if (reported := unpack(packed)) is None:
+            return
+        if not self.requests:  # A relay greets us with its previous report, which may be many blocks old.
+            reported = replace(reported, is_lagging=True)
+        for keys in self._context.served.values():
+            for signing in keys.all:
+                if reported.chain_id in signing.signer.chain_ids:
+                    signing.on_chain_state(self._name, reported)
 
     def _drop_pending(self) -> None:
         pending, self._pending = self._pending, None
@@ -198,7 +222,7 @@ class SignerEndpoint(NodeConnection):
     def _check_chain(self, chain_id: str) -> None:
         """Update `complaint`. Votes are checked too, because a node that already has the key may not request it."""
         is_ours = chain_id in self._signing.signer.chain_ids
-        self.complaint = "" if is_ours else describe_wrong_chain(chain_id, self._chain_id)
+        self.complaint = "" if is_ours else describe_wrong_chain(chain_id, self.chain_id)
 
     def _send_pub_key(self, chain_id: str) -> None:
         self._check_chain(chain_id)
@@ -209,7 +233,7 @@ class SignerEndpoint(NodeConnection):
             )
         else:
             answer = encode_pub_key_response(self._signing.key.type_name, self._signing.key.pub_key)
-            self._keys.log_if_changed(self._chain_id, self._name, self._signing.key.address)
+            self._keys.log_if_changed(self.chain_id, self._name, self._signing.key.address)
         self._send_message(answer)
 
     def _send_answer(self, pending: PendingRequest, answer: Answer) -> None:
@@ -244,9 +268,9 @@ class SignerEndpoint(NodeConnection):
     def _report_raw_bytes(self, request: SignRawBytesRequest, result: RawBytesResult, detail: str = "") -> None:
         seconds = time.perf_counter() - self._received_at
         unique_id = request.unique_id if request.unique_id in self._signing.raw_bytes.ids else ""
-        event = RawBytesEvent(self._chain_id, unique_id, len(request.raw_bytes), self._name, result, detail, seconds)
+        event = RawBytesEvent(self.chain_id, unique_id, len(request.raw_bytes), self._name, result, detail, seconds)
         self._loop.call_soon(self._signing.observer.raw_bytes, event)
 
     def _sign_event(self, pending: PendingRequest, answer: Answer | None) -> SignEvent:
         seconds = time.perf_counter() - self._received_at
-        return sign_event(pending.request, answer, self._chain_id, self._name, seconds)
+        return sign_event(pending.request, answer, self.chain_id, self._name, seconds)

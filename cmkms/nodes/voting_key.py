@@ -31,7 +31,7 @@ class KeyStanding(NamedTuple):
 
     Attributes:
         height: The height of its last vote, or 0.
-        is_replaced: Whether its successor has appeared in a block, after which no node is given this key again.
+        is_replaced: Whether the chain or the other members show that it has a successor. No node is given such a key.
         is_foreign: Whether someone else signs with it, so that finding it in the validator set proves nothing.
     """
 

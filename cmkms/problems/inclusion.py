@@ -116,3 +116,10 @@ class MissesShared(Problem, frozen=True):
     message = "this validator missed {extent}, but the other validators miss about as many blocks"
 
     extent: str
+
+
+class ForkHasOtherKey(Problem, frozen=True):
+    code = "fork-key"
+    message = "it shares its node with chain {other}, but has a different key"
+
+    other: str

@@ -95,3 +95,14 @@ class TooFewGuards(Problem, frozen=True):
     needed: int
     members: int
     unavailable: tuple[GuardUnavailable, ...]
+
+
+class ReplicasTooFar(Problem, frozen=True):
+    code = "replicas-too-far"
+    message = (
+        "a round trip to the other replicas takes {seconds:.2g} s, but at most {limit:g} s is supported; check the "
+        "network between the replicas, and their CPU load"
+    )
+
+    seconds: float
+    limit: float

@@ -64,9 +64,8 @@ def build_replica(
 
     Each key is opened inside `isolate(key_id)`, which may suppress an error so that the other chains can still start.
     """
-    members = tuple(HelloMember(peer.id, peer.pin or "") for peer in config.peers)
     identity, boot = hashlib.sha256(keys.identity.public_key).digest(), ports.random.randbytes(_BOOT_BYTES)
-    info = ReplicaInfo(config.id, identity, members, config.default_ttl_seconds, boot, __version__)
+    info = ReplicaInfo(config.id, identity, peer_list(config), config.default_ttl_seconds, boot, __version__)
 
     # The network delivers messages to the replica, so it is created last. Until then there are no peers to send to.
     def send(member: str, message: Message) -> bool:
@@ -79,8 +78,7 @@ def build_replica(
     replica = Replica(info, ports, PeerLinks(send, set_members, lambda: network.contacts), signs(keys.identity.seed))
     for key_id, store in keys.shares.items():
         with isolate(key_id):
-            on_key = partial(_key_generated, ports, key_id)
-            replica.add_sharing(build_sharing(config, key_id, store, ports, send, on_key))
+            replica.add_sharing(build_sharing(config, key_id, store, ports, send))
     for loaded in keys.loaded:
         if (key_id := loaded.config.id) in replica.sharings or key_id not in keys.shares:
             with isolate(key_id):
@@ -98,13 +96,20 @@ def build_replica(
     return Assembly(replica, network)
 
 
-def build_sharing(
-    config: NodeConfig, key_id: KeyId, store: ShareStore, ports: Ports, send: Send, on_key: Callable[[bool], None]
-) -> Sharing:
-    """Build the key share manager for one key, using the peer list in `config`.
+def peer_list(config: NodeConfig) -> tuple[HelloMember, ...]:
+    return tuple(HelloMember(peer.id, peer.pin or "") for peer in config.peers)
 
-    See `SharingPorts` for the meaning of `on_key`.
-    """
+
+def build_sharing(config: NodeConfig, key_id: KeyId, store: ShareStore, ports: Ports, send: Send) -> Sharing:
+    """Build the key share manager for one key, using the peer list in `config`."""
+    is_whole = any(epoch.number == 0 for epoch in store.epochs)
+
+    def on_key(is_new: bool) -> None:
+        if is_whole:
+            ports.supervisor.key_split()
+        else:
+            ports.supervisor.key_generated(key_id, is_new=is_new)
+
     sharing_ports = SharingPorts(
         send=lambda member, data: send(member, Shares(key_id, data)),
         clock=ports.environment.clock,
@@ -119,10 +124,6 @@ def build_sharing(
     sharing = Sharing(key_id, listed, store, sharing_ports, config.renew_seconds)
     sharing.recovery_key = config.recovery_key
     return sharing
-
-
-def _key_generated(ports: Ports, key_id: KeyId, is_new: bool) -> None:
-    ports.supervisor.key_generated(key_id, is_new=is_new)
 
 
 def _authorities(config: NodeConfig, replica: Replica) -> tuple[Identity, ...]:

@@ -40,8 +40,8 @@ NewKeyMaterial = WholeKey | KeyInShares | KeyInStore | None
 """A whole key, the public key of one that exists as shares or in a signing store, or None if it still needs a DKG."""
 
 
-class ReplicaInfo(Struct, frozen=True):
-    """Static facts about this replica.
+class ReplicaInfo(Struct):
+    """Facts about this replica. Only `members`, its peer list, can change.
 
     Attributes:
         identity: The SHA-256 of its public identity key.
@@ -216,6 +216,9 @@ class Supervisor(Protocol):
 
     def key_generated(self, key_id: KeyId, *, is_new: bool) -> None:
         """Start signing with a threshold key once its public key is known. `is_new` means that DKG created it."""
+
+    def key_split(self) -> None:
+        """Restart the replica with its share of a key that was whole, dropping everything derived from that key."""
 
     def renew_guard(self, key_id: KeyId, roster: Roster | None) -> None:
         """Set a lost guard aside and create a new guard that waits to join `roster`."""

@@ -82,6 +82,16 @@ class SdkNode:
     def logs(self):
         return self._child.tail()
 
+    @property
+    def log(self):
+        return self._child.log.read_text(errors="replace")
+
+    def is_up(self):
+        try:
+            return self.ask("health") == {}
+        except httpx.TransportError:
+            return False
+
     def ask(self, method, **parameters):
         answer = httpx.post(self.rpc, json={"jsonrpc": "2.0", "id": 1, "method": method, "params": parameters}).json()
         assert "result" in answer, f"RPC {method}: {answer.get('error')}"
@@ -132,10 +142,12 @@ def create_genesis(nodes, validators, *, window):
 
 
 class SdkChain:
-    """The two nodes, initially stopped. cmkms signs for `ours`."""
+    """The nodes, initially stopped. cmkms signs for `ours`. With `has_sentry`, the sentry is a third node."""
 
-    def __init__(self, directory, ended):
-        self.other, self.ours = nodes = SdkNode(directory / "other"), SdkNode(directory / "ours")
+    def __init__(self, directory, ended, *, has_sentry=False):
+        self.other, self.ours = SdkNode(directory / "other"), SdkNode(directory / "ours")
+        self.sentry = SdkNode(directory / "sentry") if has_sentry else self.other
+        self.nodes = nodes = tuple(dict.fromkeys((self.other, self.ours, self.sentry)))
         for node in nodes:
             ended.callback(node.close)
         connect(nodes)
@@ -143,7 +155,7 @@ class SdkChain:
 
     def create_genesis(self, *gentx_flags, window=30, is_validator=True):
         stakes = {self.other: (4, ())} | ({self.ours: (1, gentx_flags)} if is_validator else {})
-        create_genesis((self.other, self.ours), stakes, window=window)
+        create_genesis(self.nodes, stakes, window=window)
 
     def start(self):
         self.other.start()

@@ -92,9 +92,9 @@ def test_fault_is_reported_with_its_cause(site, fault, cause, figure):
         injected = chain.height()
         term = site.get("/status").json()["term"]
         reported = _height_when_reported(site, cause)
-        if cause is MissCause.NOT_INCLUDED:
+        if fault in {faults.votes_leave_late, faults.disks_slow, faults.key_store_slow}:
             # Each of our own proposals includes our vote and ends the streak, so only the scattered misses last.
-            site.wait_for("scattered misses", lambda: (site.status()["missing"] or {}).get("of_last"))
+            site.wait_for("scattered misses", lambda: _is_lasting(site.status()["missing"]))
         _assert_shown_everywhere(site, cause)
         # A held vote can be reported before the next block makes the miss final.
         site.wait_for("a streak of misses", lambda: _first_streak(site.missed(injected)))
@@ -103,13 +103,17 @@ def test_fault_is_reported_with_its_cause(site, fault, cause, figure):
         assert blocks <= _WITHIN_BLOCKS, f"reported at {reported}, missed {missed}"
         elections = site.get("/status").json()["term"] - term
         figure(f"{elections} elections during the fault")
-        # No other leader could do better, but a leader whose own disk or key is slow cannot know that.
-        assert elections <= _ELECTIONS or fault in {faults.disks_slow, faults.key_store_slow}
+        assert elections <= _ELECTIONS
         during = range(injected + 1, max(chain.height(), injected + 3))
 
     if fault is not faults.disks_fail:
         site.wait_until_healthy()
         _assert_recorded(site, cause, site.missed(start), during, figure)
+
+
+def _is_lasting(missing):
+    """Return True for scattered misses, or for a streak that our proposals, every fifth block, have not ended."""
+    return missing and (missing["of_last"] or missing["blocks"] > 10)
 
 
 def _first_streak(missed):

@@ -33,9 +33,9 @@ class Relay:
         self.noise_id = None
         """The ID by which a `noise://` node knows the relay, set by `initialise`."""
 
-    def initialise(self, homes):
+    def initialise(self, homes, key_file=None):
         """Create the relay's home. `homes` maps each replica ID to that replica's home."""
-        key = json.loads((next(iter(homes.values())) / "priv" / "priv_validator_key.json").read_text())
+        key = json.loads((key_file or next(iter(homes.values())) / "priv" / "priv_validator_key.json").read_text())
         said = run_cmkms(
             *("relay", "--save", "--home", str(self.home), "--node", self._node, "--listen", self._listen),
             *("--pub-key", key["pub_key"]["value"], "--http-addr", self._http, *_replica_options(homes)),

@@ -7,27 +7,31 @@ from __future__ import annotations
 
 import os
 import shlex
+from contextlib import suppress
 from pathlib import Path
 from typing import Annotated, Final
 
 import typer
 
 from cmkms.cli.commands.guard import allow_height
+from cmkms.cli.hard_fork import HardFork
 from cmkms.cli.home_setup import displacement_warning
 from cmkms.cli.options import Chain, HomeDir, Output, OutputFormat, Yes, flag, parse_given
 from cmkms.cli.replica_client import ReplicaClient, ask_status, home_at
 from cmkms.cli.terminal import confirm, print_json, printable
 from cmkms.cli.waiting import Deadline, NotYetError
+from cmkms.common.hardening import harden_process
 from cmkms.config.files import is_missing
 from cmkms.config.home import Home
 from cmkms.config.ids import chain_named, key_named
 from cmkms.config.load import load_running_config
-from cmkms.config.rotation import RotatedKey, read_rotated_keys
+from cmkms.config.model import NodeConfig
+from cmkms.config.rotation import read_rotated_keys
 from cmkms.config.settings import CHAIN_ID
 from cmkms.config.syntax import parse_chain_id, parse_rpc, parse_validator_addr
 from cmkms.config.value_sources import Flags, given_outside_file, read_config_text
 from cmkms.config.writing import check_new_ids, with_chain, without_chain, write_config
-from cmkms.core.errors import CmkmsError, OperatorError, UnavailableError
+from cmkms.core.errors import CmkmsError, ConfigError, OperatorError, UnavailableError
 from cmkms.core.files import make_private_dir
 from cmkms.core.votes.names import ChainId, KeyId, chain_of, keys_of
 from cmkms.keys.file import generate_key, load_key_file, write_key_file
@@ -36,6 +40,7 @@ from cmkms.monitoring.status import ChainStatus
 from cmkms.replica.control.requests import (
     Reload,
 )
+from cmkms.signing.shares.store import share_files
 
 LOADING_SECONDS: Final = 30.0
 """How long to wait for the replica to load a chain.
@@ -68,21 +73,32 @@ def add(
 
     A running replica dials the node at once. If another signer still serves the node at that address, stop it first, or
     pass the address of a relay.
+
+    To prepare a hard fork, pass the address that the old chain uses, and no key. The new chain gets the old one's key
+    and settings, and the replica signs for whichever of the two the node is running.
     """
     at = home_at(home)
     key_id = key_named(parse_given("CHAIN", chain, parse_chain_id))
     check_new_ids(key_id)
-    nodes = [str(parse_given("--validator-addr", addr, parse_validator_addr)) for addr in validator_addr]
-    reference, whole = _choose_key(at, key_id, key, new_key=new_key)
-    values: dict[str, str | list[str]] = {"id": chain, "validator_addr": nodes, "key": reference}
+    addresses = [parse_given("--validator-addr", addr, parse_validator_addr) for addr in validator_addr]
+    before, config = _read_config(at), _current_config(at)
+    fork = config and HardFork.find(config, key_id, addresses)
+    inherits_key = key is None and not new_key and not _has_later_key(at, key_id)
+    if fork and inherits_key:
+        reference, whole = fork.key.written(at.path), None
+    else:
+        reference, whole = _choose_key(at, key_id, key, new_key=new_key)
+    values: dict[str, str | list[str]] = {"id": chain, "validator_addr": [*map(str, addresses)], "key": reference}
+    values |= fork.settings if fork else {}
     if rpc:
         urls = [parse_given("--rpc", url, parse_rpc) for url in rpc]
         values["rpc"] = urls[0] if len(urls) == 1 else urls
-    before = _read_config(at)
     content, lines = with_chain(before, values)
     # Ignore errors in other chains' settings, which this change did not cause.
     if why := load_running_config(Flags(home=str(at.path)), os.environ, content).faulty.get(key_id):
         raise OperatorError(why)
+    if fork:
+        _prepare_fork(fork, chain, whole, inherits_key=inherits_key)
     if whole is not None:
         make_private_dir((own := at.chain_key_file(key_id)).parent)
         write_key_file(own, whole)
@@ -90,7 +106,8 @@ def add(
             typer.echo(
                 f"Generated {own}. Back it up offline, and pass it to this command on the other hosts with --key."
             )
-    for warning in displacement_warning(nodes):
+    new_nodes = [str(addr) for addr in addresses if not (config and config.chains_at(addr))]
+    for warning in displacement_warning(new_nodes) if new_nodes else ():
         undo = f"cmkms chain remove {shlex.quote(chain)}"
         typer.echo(f"{warning}\nA running replica dials the node from now on. To undo that, run: {undo}", err=True)
     _write_config(
@@ -99,6 +116,24 @@ def add(
     if rpc and len(rpc) > 1:
         typer.echo("Earlier releases of cmkms accept only one URL in rpc. Remove the others before you downgrade.")
     _reload(home, chain, is_served=True)
+
+
+def _current_config(home: Home) -> NodeConfig | None:
+    """Return the configuration, or None if it is not valid without the chain that is being added."""
+    with suppress(ConfigError):
+        return load_running_config(Flags(home=str(home.path)), os.environ)
+    return None
+
+
+def _prepare_fork(fork: HardFork, chain: str, given: WholeKey | None, *, inherits_key: bool) -> None:
+    harden_process()
+    if inherits_key:
+        fork.copy_key()
+    elif given is not None:
+        fork.require_same_key(given.pub_key)
+    fork.copy_noise_identity()
+    typer.echo(f"{chain} shares its node with {fork.old.chain_id}. This replica signs for whichever the node runs.")
+    typer.echo(f"If {chain} has not started yet, add it on every host, and then activate it with --never-signed.")
 
 
 @app.command()
@@ -118,12 +153,21 @@ def remove(chain: Chain, home: HomeDir = None, yes: Yes = False) -> None:
         raise OperatorError(
             f"cannot remove chain {chain} from {at.config_file}; the configured chains are {', '.join(ids)}"
         )
+    if content is not None and ids == (chain,) and not config.faulty:
+        raise OperatorError(
+            f"{chain} is the only chain on this host. To stop signing, stop the replica. If a hard fork changes the "
+            "chain ID, first run `cmkms chain add CHAIN --validator-addr ADDR` with the new ID and "
+            "the same address"
+        )
     if content is not None:
         load_running_config(Flags(home=str(at.path)), os.environ, content)
     confirm(f"Stop signing for {chain} on this host?", yes=yes)
     if content is not None:
         _write_config(at, content, f"Remove the settings for {chain} from config.toml, then run this command again")
     _reload(home, chain, is_served=False)
+    if shares := [str(path) for key in config.keys_of(chain_named(chain)) for path in share_files(at, key.id)]:
+        typer.echo("Its key shares are no longer renewed. If another chain has the same key, and this one will never")
+        typer.echo(f"be resumed, delete them: shred -u {shlex.join(shares)}")
 
 
 def _served(home: str | None) -> tuple[str, ...]:
@@ -149,6 +193,8 @@ def list_chains(home: HomeDir = None, output: Output = OutputFormat.TEXT) -> Non
 def _state(chain: ChainStatus) -> str:
     if chain.jail:
         return chain.notice
+    if chain.can_sign and chain.inclusion and chain.is_on_standby:
+        return f"can sign; {chain.inclusion.text}"
     return "can sign" if chain.can_sign else chain.waiting_for
 
 
@@ -161,8 +207,7 @@ def _choose_key(home: Home, key_id: KeyId, key: str | None, *, new_key: bool) ->
             raise OperatorError(f"--generate-key: {key or own} already exists; omit this option to use that key")
         return reference, generate_key(ED25519)
     if key is None:
-        has_later_key = any(key.key and not key.has_ended for key in _rotated_keys(home, chain_of(key_id)))
-        if is_missing(own) and is_missing(home.shares_marker(key_id)) and not has_later_key:
+        if is_missing(own) and is_missing(home.shares_marker(key_id)) and not _has_later_key(home, key_id):
             raise OperatorError(
                 f"no key for {key_id}; pass the same key on every host with --key FILE. For a new validator, use "
                 "--generate-key on the first host"
@@ -183,9 +228,9 @@ def _choose_key(home: Home, key_id: KeyId, key: str | None, *, new_key: bool) ->
     return reference, None
 
 
-def _rotated_keys(home: Home, chain: ChainId) -> list[RotatedKey]:
+def _has_later_key(home: Home, key_id: KeyId) -> bool:
     stored = read_rotated_keys(home)
-    return [stored[key_id] for key_id in keys_of(chain, stored)]
+    return any(stored[later].key and not stored[later].has_ended for later in keys_of(chain_of(key_id), stored))
 
 
 def _read_config(home: Home) -> str:

@@ -236,6 +236,15 @@ class Hello(OwnMessage, frozen=True):
     guards: Claims
 
 
+class PeerList(OwnMessage, frozen=True):
+    """The sender's peer list, which replaces the one in its hello. Optional.
+
+    It is sent whenever the list changes, and at the start of a session to show that the sender supports it.
+    """
+
+    members: Annotated[tuple[HelloMember, ...], Many("B", MAX_MEMBERS, Record(HelloMember))]
+
+
 class Status(OwnMessage, frozen=True):
     """The heartbeat, sent every 200 ms and immediately after a change.
 
@@ -743,6 +752,7 @@ MESSAGES: Final = OneOf[Message](
         162: Record(TimingReport),
         163: Record(Echo),
         164: Record(IncludedPrecommit),
+        165: Record(PeerList),
     },
     optional_from=_FIRST_OPTIONAL,
 )

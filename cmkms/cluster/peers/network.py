@@ -12,7 +12,7 @@ import ipaddress
 import random
 import ssl
 import time
-from collections.abc import Callable, Coroutine, Iterable, Mapping
+from collections.abc import Callable, Container, Coroutine, Iterable, Mapping
 from contextlib import suppress
 from functools import partial
 from typing import Any, Final, Protocol
@@ -54,6 +54,10 @@ PROBE_AFTER_SECONDS: Final = (0.0, 0.01, 0.04)
 """The delays between port probes after a session ends. A killed process may close its listening socket last."""
 LISTEN_AGAIN_SECONDS: Final = 1.0
 """How often to retry listening. A DNS name or tunnel may come up later, or another process may release the port."""
+RECONNECT_SECONDS: Final = 5.0
+"""How long a new peer list waits for one peer to reconnect before it is shown to the next."""
+SETTLE_SECONDS: Final = 0.2
+"""How long a new session takes to carry a heartbeat and its acknowledgment, apart from the round trip."""
 STOP_SECONDS: Final = 0.15
 """How long to wait at shutdown for the goodbyes to be sent."""
 
@@ -89,7 +93,7 @@ class PeerHandlers(Protocol):
 class PeerNetwork:
     """All of a replica's peer connections.
 
-    Apart from `start` and `stop`, all methods are called on the event loop and do not block.
+    Apart from `start`, `stop` and `set_peers`, all methods are called on the event loop and do not block.
     """
 
     def __init__(  # noqa: PLR0913, PLR0917 - one argument per collaborator
@@ -132,14 +136,9 @@ class PeerNetwork:
         self._announced = {} if identity_store is None else {"": identity_store.contacts.known}
         """The contacts announced by each peer. Contacts from the previous run are keyed by the empty string."""
         self._contacts = Contacts(())
-        unpinned = [link for link in self._links.values() if not link.pinned]
-        is_open = unpinned or not self._links
-        self._trust_on_first_use = identity_store if is_open and identity_store and identity_store.authorities else None
+        self._trust_on_first_use: TrustOnFirstUse | None = None
         """The TOFU store, or None if every peer needs a fingerprint."""
-        if identity_store is not None:
-            for link in unpinned:
-                # Load the stored key even if the consensus key is in a device or has not been loaded yet.
-                link.first_use_key = identity_store.known(link.id)
+        self._load_first_use_keys()
         self._accept_context: ssl.SSLContext | None = None
         self._listener: Listener | None = None
         self._listen_error: Problem | None = None
@@ -181,6 +180,29 @@ class PeerNetwork:
             await asyncio.wait(waiting, timeout=STOP_SECONDS)
         for session in ending:
             session.abort()
+
+    async def set_peers(self, peers: tuple[Peer, ...], removed: frozenset[str]) -> None:
+        """Switch to another peer list.
+
+        A session is replaced if it needs another handshake: its peer is no longer known by that identity, takes the
+        list only from a hello, or has to compare lists because no key is active. That happens one peer at a time, to
+        keep a majority connected.
+        """
+        self._own, self._removed = peers, removed
+        for peer in peers:
+            if peer.id not in {self._me, *self._links}:
+                self._links[peer.id] = PeerLink(peer, dials=self._me < peer.id)
+                self._dial_forever(self._links[peer.id])
+        known = self._refresh_peers()
+        self._load_first_use_keys()
+        for link, session in [(link, link.session) for link in self._links.values() if link.session is not None]:
+            if link.id in known and link.is_known_by(session.key) and session.accepts_peer_list and self._signing:
+                continue
+            session.end("the peer list has changed")
+            deadline = self.clock() + RECONNECT_SECONDS
+            while link.session is None and link.is_in_roster(session.key) and self.clock() < deadline:  # noqa: ASYNC110
+                await asyncio.sleep(REDIAL_SECONDS[0])
+            await asyncio.sleep(SETTLE_SECONDS + (session.round_trip or 0.0))
 
     def set_signers(self, identities: Mapping[str, frozenset[bytes]]) -> None:
         """Also connect to these roster members. `identities` maps each ID to the SHA-256 of its identity keys."""
@@ -326,8 +348,8 @@ class PeerNetwork:
 
     # --------------------------------------------------------------------------------------------------------- contacts
 
-    def _refresh_peers(self, arriving: str = "") -> None:
-        """Add links to new peers, and remove links to peers that are neither known nor connected."""
+    def _refresh_peers(self, arriving: str = "") -> Container[str]:
+        """Add links to new peers, remove those that are neither known nor connected, and return the known IDs."""
         announcers = sorted(self._announced, key=lambda announcer: announcer not in self._signing)
         # Accept a non-member only from a connected announcer, because it may have been removed in the meantime.
         connected = {link.id for link in self._links.values() if link.session is not None} | {arriving} - {""}
@@ -350,6 +372,7 @@ class PeerNetwork:
             self._links[known.id].update(known)
         self._accept_context = None
         self._broadcast_contacts()
+        return peers.keys()
 
     def write_contacts(self) -> None:
         """Retry storing the contacts if an earlier write failed."""
@@ -377,6 +400,15 @@ class PeerNetwork:
         return True
 
     # ------------------------------------------------------------------------------------------------------- identities
+
+    def _load_first_use_keys(self) -> None:
+        store, listed = self._identity_store, [peer for peer in self._own if peer.id != self._me]
+        is_open = not listed or any(peer.pin is None for peer in listed)
+        self._trust_on_first_use = store if is_open and store and store.authorities else None
+        for link in self._links.values():
+            # Load the stored key even if the consensus key is in a device or has not been loaded yet.
+            link.first_use_key = None if store is None or link.pinned else store.known(link.id)
+            link.tls_context = None
 
     def identify(self, session: Session, member: str, *, signs: bool = False) -> None:
         """Associate a session's identity with a member, or raise `SessionDeclinedError`.

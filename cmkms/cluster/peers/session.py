@@ -26,6 +26,7 @@ from cmkms.cluster.peers.messages import (
     Goodbye,
     Hello,
     Message,
+    PeerList,
     SignedSequence,
     Status,
     WatermarkUpdate,
@@ -134,6 +135,7 @@ class Session(asyncio.Protocol):
         """Whether the peer has sent a `Goodbye`."""
         self.accepts_updates = False
         """Whether the peer supports `WatermarkUpdate`, which is the smallest heartbeat."""
+        self.accepts_peer_list = False
         self.received_at = self._last_sent_at = loop.time()
         self._awaits_echo, self._echo_sent_at = False, -inf
         self._echoes = deque[float](maxlen=_ECHOES_KEPT)
@@ -264,6 +266,7 @@ class Session(asyncio.Protocol):
                 kind = type(message)
                 self.departing |= kind is Goodbye
                 self.accepts_updates |= kind is WatermarkUpdate
+                self.accepts_peer_list |= kind is PeerList
                 self._owner.received(self, message)
 
     def _decode(self, frame: bytes) -> Message | None:

@@ -32,7 +32,7 @@ class Process(Protocol):
 
     @property
     def config(self) -> NodeConfig:
-        """The configuration that the replica was started with."""
+        """The configuration that the replica was started with, and its current peer list."""
 
     @property
     def network(self) -> PeerNetwork: ...

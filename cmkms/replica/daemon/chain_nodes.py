@@ -12,7 +12,7 @@ from collections.abc import Callable, Sequence
 from functools import partial
 from typing import Final
 
-from msgspec import Struct, field
+from msgspec import Struct
 from msgspec.structs import replace
 
 from cmkms.common.reports import SignEvent
@@ -26,11 +26,12 @@ from cmkms.monitoring.request_log import Journal
 from cmkms.monitoring.unhandled import end_jobs
 from cmkms.nodes.reconnect import NodeLink
 from cmkms.nodes.relay.late_copies import REPORT_SECONDS, is_late_copy
-from cmkms.nodes.signer_endpoint import ChainKeys, ConnectionContext, SigningContext
+from cmkms.nodes.signer_endpoint import ChainKeys, SigningContext
 from cmkms.problems import Problem, all_of, text_of
 from cmkms.problems.host import FormerNodesServed, NoiseIdentityMissing
 from cmkms.replica.chain.chain import Chain
 from cmkms.replica.daemon.fault_isolation import Faults
+from cmkms.replica.daemon.shared_links import LinkUser, SharedLinks
 from cmkms.replica.home.key_loading import noise_identity
 from cmkms.replica.rotation.rotation import KeyRotation
 from cmkms.signing.answers import RejectedBecause
@@ -47,8 +48,7 @@ class NodeServices(Struct, frozen=True):
     recent: RecentRequests
     log: Log
     faults: Faults
-    down: set[str] = field(default_factory=set)
-    """The node addresses that are down, which `NodeLink` maintains."""
+    links: SharedLinks
 
 
 class _RequestRecorder:
@@ -96,7 +96,7 @@ class ChainNodes:
         """The chain's keys, oldest first."""
         self._recorders: dict[Chain, _RequestRecorder] = {}
         self._job: asyncio.Task[None] | None = None
-        self._former: list[asyncio.Task[None]] = []
+        self._former: tuple[NodeLink, ...] = ()
         self._is_serving = False
         self.links: tuple[NodeLink, ...] = ()
         self.why_no_noise: Problem | None = None
@@ -139,30 +139,40 @@ class ChainNodes:
         """Whether the cluster signs without this replica, which may soon lose its peers and stall the nodes."""
         return self._chain_id in self._rotation.ineligible or all(chain.is_left_out for chain in self.served)
 
+    @property
+    def _may_dial(self) -> bool:
+        return not self._is_left_out and self._chain_id not in self._rotation.unconfirmed
+
     async def _keep(self) -> None:
-        """Maintain a connection to each node, except while the cluster signs the chain without this replica."""
+        """Maintain a connection to each node, except while this replica could only mislead or stall them."""
         while True:
-            left_out, noise = self._is_left_out, self._noise_identity()
-            jobs = [] if left_out else self._dial(noise)
-            if left_out:
-                self._services.log.warning(
-                    "this replica is not a member, so it serves no node",
-                    chain=self._chain_id,
-                )
+            left_out, may_dial, noise = state = self._dial_state()
+            if may_dial:
+                self._dial(noise)
+            elif left_out:
+                self._services.log.warning("this replica is not a member, so it serves no node", chain=self._chain_id)
             try:
-                while self._is_left_out == left_out and self._noise_identity() == noise:
+                while self._dial_state() == state:
                     await self.roster_changed.wait()
                     self.roster_changed.clear()
             finally:
-                await end_jobs(jobs)
-                self.links, self.why_no_noise = (), None
+                self.why_no_noise = None
+                await end_jobs(self._leave(self.links))
+
+    def _dial_state(self) -> tuple[bool, bool, Identity | None]:
+        return self._is_left_out, self._may_dial, self._noise_identity()
+
+    def _leave(self, links: Sequence[NodeLink]) -> list[asyncio.Task[None]]:
+        """Stop using these links, which include all former ones. Return the jobs that are no longer needed."""
+        self.links, self._former = tuple(link for link in self.links if link not in links), ()
+        return [job for link in links for job in self._services.links.leave(link, self._chain_id)]
 
     def _noise_identity(self) -> Identity | None:
         first = self.served[0]
         addresses = (*first.config.validator_addrs, *first.loaded.former_nodes)
         return noise_identity(replace(first.config, validator_addrs=addresses), first.files.home, first.key)
 
-    def _dial(self, noise: Identity | None) -> list[asyncio.Task[None]]:
+    def _dial(self, noise: Identity | None) -> None:
         def dialable(addresses: Sequence[ValidatorAddress]) -> list[ValidatorAddress]:
             return [address for address in addresses if noise is not None or address.scheme is not Scheme.NOISE]
 
@@ -171,12 +181,10 @@ class ChainNodes:
         if noise is None and first.config.has_noise_node:
             self.why_no_noise = NoiseIdentityMissing(self._chain_id, first.files.home.noise_key_file(first.key_id))
             self._services.log.warning(str(self.why_no_noise))
-        report = self._services.faults.reporter(self._chain_id)
-        context = ConnectionContext(self._chain_id, self, self._services.identity.seed, noise, report, self._keys)
-        self.links = tuple(NodeLink(address, context, self._services.down) for address in (*listed, *former))
-        jobs = [self._services.faults.start(self._chain_id, link.run) for link in self.links]
-        self._former = jobs[len(listed) :]
-        return jobs
+        user = LinkUser(self._chain_id, self._keys, self, noise)
+        self.links = tuple(self._services.links.join(address, user) for address in dict.fromkeys((*listed, *former)))
+        self._former = self.links[len(listed) :]
+        self._is_serving |= any(link.is_served for link in self.links)
 
     def connection(self, event: ConnectionEvent) -> None:
         """Implement `ConnectionObserver.connection`."""
@@ -212,12 +220,11 @@ class ChainNodes:
 
         A connection that is merely waiting counts as reachable, because a node serves only one signer at a time.
         """
-        own = [link.seen for link in self.links[: len(self.links) - len(self._former)]]
+        own = [link.seen(self._chain_id) for link in self.links if link not in self._former]
         if self._former and any(
             node.state == "served" or (node.state == "waits" and node.seconds >= REACHED_SECONDS) for node in own
         ):
-            for job in self._former:
+            for job in self._leave(self._former):
                 job.cancel()
-            self.links, self._former = self.links[: len(own)], []
             for served in self.served:
                 served.loaded = replace(served.loaded, former_nodes=())

@@ -12,21 +12,22 @@ from typing import Final
 
 from cmkms.config.model import ChainConfig, NodeConfig
 from cmkms.core.errors import OperatorError, UnavailableError
+from cmkms.core.guard.status import GuardPhase
 from cmkms.core.votes.names import ChainId, KeyId, number_of
-from cmkms.keys.consensus import ConsensusKey, KeyInShares, is_async, key_problem
+from cmkms.keys.consensus import ConsensusKey, is_async, key_problem
 from cmkms.monitoring.missed_blocks import MissRun
 from cmkms.monitoring.unhandled import end_jobs
 from cmkms.nodes.rpc.schedule import TICK_SECONDS
-from cmkms.replica.assembly import Assembly, build_sharing
+from cmkms.replica.assembly import Assembly, build_sharing, peer_list
 from cmkms.replica.chain.chain import Chain
 from cmkms.replica.daemon.chain_nodes import ChainNodes, NodeServices
 from cmkms.replica.daemon.fault_isolation import ChainErrors
-from cmkms.replica.daemon.live_config import LiveConfig
+from cmkms.replica.daemon.live_config import LiveConfig, with_chains
 from cmkms.replica.daemon.load_errors import LoadErrors
 from cmkms.replica.daemon.node_connections import NodeConnections
 from cmkms.replica.daemon.on_chain_stats import ChainWatch
 from cmkms.replica.daemon.reload_plan import ReloadPlan, Running
-from cmkms.replica.home.key_loading import KeyNotGeneratedError, LoadedKey, load_key, open_shares
+from cmkms.replica.home.key_loading import LoadedKey, load_key, open_shares, with_peer_list
 from cmkms.replica.ports import Ports
 from cmkms.replica.rotation.keys import ValidatorKeys
 
@@ -155,12 +156,20 @@ class ServedChains:
             failing={key_id for key_id, chain in chains.items() if key_problem(chain.key)},
         )
 
-    async def apply(self, plan: ReloadPlan, *, retry_all: bool) -> bool:
-        """Apply a reload plan. With `retry_all`, also retry keys that are backing off after a failure.
+    async def apply_peer_list(self) -> None:
+        """Switch to the saved peer list. An active guard follows its roster instead, so its key keeps signing."""
+        config, errors = self._config.current, ChainErrors({**self._errors.refused, **self._errors.outdated})
+        self._replica.set_peer_list(peer_list(config))
+        for chain in tuple(self._replica.chains.values()):
+            chain.loaded = with_peer_list(chain.loaded, config)
+            if chain.guard.phase in {GuardPhase.UNBOUND, GuardPhase.BOUND, GuardPhase.REFUSED}:
+                await self._replace(chain.loaded, errors)
+        self._errors.update(errors, self._replica.chains)
+        await self._network.set_peers(config.peers, config.removed)
+        self._config.started = with_chains(config, self._config.started)
 
-        Returns:
-            True if the replica must restart instead, for example because a key that is split into shares has changed.
-        """
+    async def apply(self, plan: ReloadPlan, *, retry_all: bool) -> None:
+        """Apply a reload plan. With `retry_all`, also retry keys that are backing off after a failure."""
         chains, sharings = self._replica.chains, self._replica.sharings
         self.unlisted = plan.unlisted
         errors = ChainErrors({key_id: OperatorError(why) for key_id, why in plan.config.faulty.items()})
@@ -170,21 +179,13 @@ class ServedChains:
                 errors[chain.id] = error
                 continue
             with errors.catching(chain.id):
+                await self._open_shares(plan.config, chain.id)
                 loaded.append(await asyncio.to_thread(self._load, plan.config, chain))
         self._config.use_chains(plan.in_effect(key.config for key in loaded))
-        to_come = [
-            one for one, error in errors.items() if isinstance(error, KeyNotGeneratedError) and one not in sharings
-        ]
-        if 1 in map(number_of, to_come) or self._changes_shares(plan, loaded):
-            return True
-        for key_id in to_come:
-            pending = errors.pop(key_id)
-            with errors.catching(key_id):
-                await self._generate_in_shares(plan.config, key_id)
-            errors.setdefault(key_id, pending)
         for key_id in plan.drop:
             await self._close(chains[key_id])
-            sharings.pop(key_id, None)
+        for key_id in sharings.keys() - chains.keys() - {key.id for key in plan.config.chains}:
+            del sharings[key_id]
         for key in loaded:
             await asyncio.sleep(0)  # Yield to the other chains' votes.
             await self._replace(key, errors)
@@ -195,18 +196,9 @@ class ServedChains:
         # Do not keep closing a working guard just to see whether it opens with the new settings.
         for key_id in {key.config.id for key in loaded} & errors.keys() & plan.old.served.keys():
             self._errors.stop_retrying(key_id)
-        return False
-
-    def _changes_shares(self, plan: ReloadPlan, loaded: Iterable[LoadedKey]) -> bool:
-        sharings = self._replica.sharings
-        changed = {chain.id for chain in {*self._config.current.chains} ^ {*plan.old.config.chains}} - plan.drop
-        is_first = any(isinstance(key.key, KeyInShares) and key.config.id not in sharings for key in loaded)
-        return is_first or any(key_id in sharings and not sharings[key_id].is_whole for key_id in changed)
 
     def _load(self, config: NodeConfig, chain: ChainConfig) -> LoadedKey:
         """Load a key while its previous version keeps signing. Raises if only the previous version can sign."""
-        if chain.id not in self._replica.sharings:
-            open_shares(config, chain.id)  # Serving shares reopens all chains, so check first that they load.
         served = self._replica.chains.get(chain.id)
         signs = served is not None and not key_problem(served.key)
         loaded = load_key(config, chain, self._services.log, waits=False, former=served.loaded if served else None)
@@ -214,15 +206,11 @@ class ServedChains:
             raise UnavailableError(problem)
         return loaded
 
-    async def _generate_in_shares(self, config: NodeConfig, key_id: KeyId) -> None:
-        """Start the DKG for a chain's next key, while the current key keeps signing."""
-        if (store := await asyncio.to_thread(open_shares, config, key_id)) is not None:
-            live = self._config  # Its peer list may have changed since startup.
-            self._replica.add_sharing(
-                build_sharing(
-                    live.current, key_id, store, self._ports, self._network.send, lambda _: live.reload_wanted.set()
-                )
-            )
+    async def _open_shares(self, config: NodeConfig, key_id: KeyId) -> None:
+        """Start managing a key's shares, if it has any or is about to be generated as shares."""
+        if key_id not in self._replica.sharings and (store := await asyncio.to_thread(open_shares, config, key_id)):
+            current = self._config.current  # Its peer list may have changed in the meantime.
+            self._replica.add_sharing(build_sharing(current, key_id, store, self._ports, self._network.send))
 
     async def _replace(self, loaded: LoadedKey, errors: ChainErrors) -> None:
         """Replace the served version of a key. On failure, record the error and restore the previous version."""
@@ -233,7 +221,7 @@ class ServedChains:
         else:
             self._ports.metrics.begin_at_zero(chain_id)
             self._ports.recent.begin_chain(chain_id)
-        never_signed = served is not None and served.never_signed and not served.is_active
+        never_signed = served.never_signed and not served.is_active if served else key_id in self._config.generated
         for version in (loaded, *([served.loaded] if served is not None else [])):
             with errors.catching(key_id):
                 # Not run in a thread, because a restart in the meantime would leave the guard open and locked.

@@ -7,6 +7,7 @@ from collections.abc import Callable, Mapping, Sequence
 from msgspec import Struct
 
 from cmkms.config.ids import chain_named
+from cmkms.config.model import NodeConfig
 from cmkms.core.errors import CmkmsError
 from cmkms.core.votes.names import ChainId, KeyId
 from cmkms.monitoring.history import History
@@ -43,7 +44,6 @@ class Commands:
         faults: Faults,
         status: Callable[[], NodeStatus],
     ) -> None:
-        self.config = config.started
         self.history = history
         self._replica, self.network = assembly
         self._live = config
@@ -54,6 +54,10 @@ class Commands:
         self._lifecycle = lifecycle
         self._faults = faults
         self._status = status
+
+    @property
+    def config(self) -> NodeConfig:
+        return self._live.started
 
     def answer(self, request: AnyRequest) -> Struct:
         return dispatch(Context(self._replica, self), request)
@@ -86,8 +90,14 @@ class Commands:
         self._lifecycle.restart_soon()
 
     def save_peers(self, lines: Sequence[str]) -> bool:
-        has_changed = self._live.save_peer_lines([*lines])
-        if has_changed:
-            self._log.warning("this replica is loading the new peer list", peers=", ".join(lines))
+        live = self._live
+        if not live.save_peer_lines([*lines]):
+            return False
+        self._log.warning("this replica is loading the new peer list", peers=", ".join(lines))
+        # A standalone replica opens its guards under different rules.
+        if must_restart := 1 in {len(live.started.peers), len(live.current.peers)}:
             self._lifecycle.restart_soon()
-        return has_changed
+        else:
+            live.has_new_peers = True
+            live.reload_wanted.set()
+        return must_restart

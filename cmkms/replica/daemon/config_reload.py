@@ -1,7 +1,8 @@
 """Config reload: watch `config.toml` so that chains can be added and removed without a restart.
 
 The file is polled for changes. SIGHUP does not trigger a reload: it stops the replica, unless the signal is ignored, as
-it is under `nohup`. An invalid file leaves the running configuration unchanged.
+it is under `nohup`. An invalid file leaves the running configuration unchanged. A reload never restarts the replica,
+because the same edit may reach all hosts at once.
 """
 
 from __future__ import annotations
@@ -22,7 +23,6 @@ from cmkms.replica.daemon.chains import ServedChains
 from cmkms.replica.daemon.live_config import LiveConfig
 from cmkms.replica.daemon.load_errors import LoadErrors
 from cmkms.replica.daemon.reload_plan import plan_reload
-from cmkms.replica.daemon.shutdown import Lifecycle
 from cmkms.replica.replica import Replica
 
 CONFIG_SECONDS: Final = 2.0
@@ -38,14 +38,12 @@ class Reloader:
         replica: Replica,
         chains: ServedChains,
         errors: LoadErrors,
-        lifecycle: Lifecycle,
         log: Log,
     ) -> None:
         self._config = config
         self._open = replica.chains
         self._chains = chains
         self._errors = errors
-        self._lifecycle = lifecycle
         self._log = log
         self._error: CmkmsError | None = None
         self._needs_restart = False
@@ -65,6 +63,9 @@ class Reloader:
                     await wanted.wait()
             is_asked = wanted.is_set()
             wanted.clear()
+            if self._config.has_new_peers:
+                self._config.has_new_peers = False
+                await self._chains.apply_peer_list()
             now = await asyncio.to_thread(file_state, file)
             is_new = now != seen or is_asked
             if not is_new and not self._errors.is_retry_due:
@@ -86,7 +87,6 @@ class Reloader:
         self._needs_restart = plan.needs_restart and (is_new or self._needs_restart)
         if plan.needs_restart and is_new:
             self._log.warning("config.toml has changes that require a restart; restart one replica at a time")
-        if await self._chains.apply(plan, retry_all=is_new):
-            self._lifecycle.restart()
-        elif before != self._open:
+        await self._chains.apply(plan, retry_all=is_new)
+        if before != self._open:
             self._log.info("config.toml has changed", chains=", ".join(self._open))

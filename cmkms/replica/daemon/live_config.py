@@ -8,7 +8,8 @@ from collections.abc import Callable, Sequence
 from typing import Final
 
 from cmkms.config.load import save_peer_list
-from cmkms.config.model import NodeConfig
+from cmkms.config.model import NodeConfig, ValidatorAddress
+from cmkms.core.votes.names import ChainId, KeyId
 
 
 def with_chains(config: NodeConfig, other: NodeConfig) -> NodeConfig:
@@ -20,19 +21,26 @@ class LiveConfig:
     """The effective configuration and its reload hooks.
 
     Attributes:
-        started: The configuration at the start of this run. The network uses its peer list.
-        current: `started`, updated with the chains being served and any peer list saved for the next run.
+        started: The configuration at the start of this run, with the peer list that the replica is using.
+        current: `started`, updated with the chains being served and the last peer list that was saved.
         read: Reads the configuration from disk. It blocks and may raise `CmkmsError`.
         reload_wanted: Set to request an immediate reload.
         removed: The chains that an operator has removed since the last reload.
+        generated: The keys that the cluster generated during this run, which have never signed.
+        has_new_peers: Whether the next reload must switch to the peer list in `current`.
     """
 
     def __init__(self, config: NodeConfig, read: Callable[[], NodeConfig]) -> None:
-        self.started: Final = config
+        self.started = config
         self.current = config
         self.read: Final = read
         self.reload_wanted: Final = asyncio.Event()
         self.removed: Final[set[str]] = set()
+        self.generated: Final[set[KeyId]] = set()
+        self.has_new_peers = False
+
+    def chains_at(self, address: ValidatorAddress) -> tuple[ChainId, ...]:
+        return self.current.chains_at(address)
 
     def use_chains(self, config: NodeConfig) -> None:
         self.current = with_chains(self.current, config)
@@ -42,7 +50,7 @@ class LiveConfig:
         return with_chains(self.current, self.read())
 
     def save_peer_lines(self, lines: Sequence[str]) -> bool:
-        """Save a peer list, and return True if it needs a restart to take effect. May raise `CmkmsError`."""
+        """Save a peer list, and return True if it differs from the one in use. May raise `CmkmsError`."""
         self.current = save_peer_list(self.current, lines)
         return self.current.peers != self.started.peers
 

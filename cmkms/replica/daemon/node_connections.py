@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator
 from typing import Final
 
 from cmkms.cluster.peers.messages import MAX_NODES, NodeInfo
@@ -10,7 +9,6 @@ from cmkms.common.reports import NodeSeen
 from cmkms.config.model import HostPort, NodeConfig
 from cmkms.core.votes.names import ChainId
 from cmkms.monitoring.history import History
-from cmkms.nodes.reconnect import NodeLink
 from cmkms.replica.daemon.chain_nodes import ChainNodes
 
 
@@ -26,18 +24,15 @@ class NodeConnections:
         self._page = "" if address.is_loopback else str(address)
         """The address of the status page, or empty if other hosts cannot reach it."""
 
-    def _links(self) -> Iterator[NodeLink]:
-        return (link for nodes in self.by_chain.values() for link in nodes.links)
-
     def count_served(self) -> int:
-        return sum(link.is_served for link in self._links())
+        return len({link for nodes in self.by_chain.values() for link in nodes.links if link.is_served})
 
     def seen(self, chain_id: ChainId) -> tuple[NodeSeen, ...]:
         nodes = self.by_chain.get(chain_id)
-        return () if nodes is None else tuple(link.seen for link in nodes.links)
+        return () if nodes is None else tuple(link.seen(chain_id) for link in nodes.links)
 
     def node_info(self) -> NodeInfo:
-        nodes = tuple(link.seen for link in self._links())
+        nodes = tuple(node for chain_id in self.by_chain for node in self.seen(chain_id))
         return NodeInfo(nodes=nodes[:MAX_NODES], page=self._page, maintenance=self._history.maintenance)
 
     def membership_changed(self) -> None:

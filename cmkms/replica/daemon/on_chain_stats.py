@@ -112,7 +112,7 @@ class ChainWatch:
 
     def _note_links(self, now: float, in_use: Chain, links: Sequence[NodeLink]) -> None:
         recent, chain_id, stall = self._recent, self._chain_id, None
-        for report in filter(None, (link.measure() for link in links)):
+        for report in filter(None, (link.measure(chain_id) for link in links)):
             before = recent.links[chain_id].get((in_use.guards.others.me, report.address))
             if before is not None and before.round_trip < STALL_SECONDS <= report.round_trip:
                 # The link was already slow during the requests that it took to measure that.

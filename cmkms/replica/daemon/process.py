@@ -47,6 +47,7 @@ from cmkms.replica.daemon.load_errors import LoadErrors
 from cmkms.replica.daemon.node_connections import NodeConnections
 from cmkms.replica.daemon.rotated_key_writer import KeyKeeper
 from cmkms.replica.daemon.servers import Servers
+from cmkms.replica.daemon.shared_links import SharedLinks
 from cmkms.replica.daemon.shutdown import Lifecycle
 from cmkms.replica.daemon.startup import load_keys, remove_unfinished_writes, require_a_chain, starting
 from cmkms.replica.daemon.status import StatusReporter
@@ -112,15 +113,16 @@ def run(config: NodeConfig, never_signed: frozenset[str], load: Callable[[], Nod
         remove_unfinished_writes(config.home)
         while True:
             keys, errors = load_keys(config, never_signed, log, served)
+            live = LiveConfig(config, load)
             with asyncio.Runner(loop_factory=uvloop.new_event_loop) as runner:
-                end, config, served = runner.run(_run_once(LiveConfig(config, load), keys, errors, log))
+                end, config, served = runner.run(_run_once(live, keys, errors, log))
             # asyncio has removed its signal handlers, and PID 1 in a container ignores signals that have none.
             for number, handler in handlers.items():
                 signal.signal(number, handler)
             if end.exit_code or not end.is_restarting:
                 return end.exit_code
             suspend_watchdog()  # Loading the keys may wait for a key store.
-            never_signed |= end.generated_keys
+            never_signed |= live.generated
             for key_id in end.lost_guards.keys() & served.keys():
                 _give_up_guard(served[key_id], end.lost_guards[key_id], log)
     except RefusedError:
@@ -155,7 +157,8 @@ class _Daemon:
         self._history = history = History(config.home.history_file)
         metrics, load_errors = Metrics(config.chain_ids), LoadErrors(log)
         recent = RecentRequests(config.id, config.chain_ids, history.request)
-        services = NodeServices(keys.identity, Journal(Log(), metrics), recent, log, faults)
+        links = SharedLinks(keys.identity, faults, live.chains_at)
+        services = NodeServices(keys.identity, Journal(Log(), metrics), recent, log, faults, links)
         nodes, key_home = NodeConnections(config, history), KeyKeeper(live, load_errors, log, history, faults)
         self._schedule = Schedule()
         self._ports = ports = system_ports(
@@ -174,7 +177,7 @@ class _Daemon:
         require_a_chain(assembly.replica.chains, errors)
 
         self._chains = chains = ServedChains(live, assembly, ports, nodes, load_errors, services, self._missed)
-        self._reloader = reloader = Reloader(live, assembly.replica, chains, load_errors, lifecycle, log)
+        self._reloader = reloader = Reloader(live, assembly.replica, chains, load_errors, log)
         self._servers = servers = Servers(config, lifecycle, log)
         self._reporter = reporter = StatusReporter(
             live,

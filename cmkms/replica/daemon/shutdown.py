@@ -21,9 +21,8 @@ class Lifecycle:
         ended: Set when the run must stop.
         started: Set when startup no longer needs to wait.
         exit_code: 0 after a signal, 1 after a bug.
-        is_restarting: Whether everything must be reopened, for example for a new key or peer list.
+        is_restarting: Whether everything must be reopened, for example after a key was split.
         lost_guards: The keys for which an operator requested a new guard, each with the roster it should join.
-        generated_keys: The keys that the cluster generated during this run, which have never signed.
     """
 
     def __init__(self, log: Log) -> None:
@@ -33,7 +32,6 @@ class Lifecycle:
         self.exit_code = 0
         self.is_restarting = False
         self.lost_guards: Final[dict[KeyId, Roster | None]] = {}
-        self.generated_keys: Final[set[KeyId]] = set()
 
     def stop(self) -> None:
         self.is_restarting = False

@@ -17,7 +17,7 @@ from cmkms.cluster.timing import RecentPeak
 from cmkms.core.guard.disk_operations import Disk
 from cmkms.core.guard.liveness import LivenessMarker
 from cmkms.core.guard.roster import Roster
-from cmkms.core.votes.names import ChainId, KeyId
+from cmkms.core.votes.names import ChainId, KeyId, number_of
 from cmkms.monitoring.history import History
 from cmkms.monitoring.metrics import Metrics
 from cmkms.replica.daemon.chain_nodes import NodeServices
@@ -68,13 +68,17 @@ class ProcessSupervisor:
     """The daemon's `Supervisor` implementation."""
 
     def __init__(self, config: LiveConfig, lifecycle: Lifecycle, history: History) -> None:
+        self._config = config
         self._lifecycle = lifecycle
         self._history = history
         self.save_peers: Final = config.save_members
 
     def key_generated(self, key_id: KeyId, *, is_new: bool) -> None:
-        if is_new:
-            self._lifecycle.generated_keys.add(key_id)
+        if is_new and number_of(key_id) == 1:  # A rotation activates its key only after asking the chain about it.
+            self._config.generated.add(key_id)
+        self._config.reload_wanted.set()
+
+    def key_split(self) -> None:
         self._lifecycle.restart()
 
     def renew_guard(self, key_id: KeyId, roster: Roster | None) -> None:

@@ -13,6 +13,7 @@ from shlex import quote
 from typing import TYPE_CHECKING, Final
 
 from msgspec import Struct
+from msgspec.structs import replace
 
 from cmkms.config.files import is_missing
 from cmkms.config.home import Home
@@ -132,9 +133,19 @@ def load_key(
         state_file=chain.state_file,
         members=tuple(peer.id for peer in config.peers),
         needs_state=chain.names_state and chain.state_file != usual,
-        typed=frozenset(peer.identity for peer in config.peers if peer.pin and peer.id != config.id),
+        typed=_pinned_identities(config),
     )
     return LoadedKey(chain, key, files, notice, () if former is None else _former_nodes(config, former))
+
+
+def with_peer_list(loaded: LoadedKey, config: NodeConfig) -> LoadedKey:
+    """Return the key as if it had been loaded with the peer list in `config`."""
+    members = tuple(peer.id for peer in config.peers)
+    return replace(loaded, files=replace(loaded.files, members=members, typed=_pinned_identities(config)))
+
+
+def _pinned_identities(config: NodeConfig) -> frozenset[bytes]:
+    return frozenset(peer.identity for peer in config.peers if peer.pin and peer.id != config.id)
 
 
 def public_key_of(config: NodeConfig, chain: ChainConfig) -> bytes | None:

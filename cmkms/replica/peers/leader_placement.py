@@ -196,14 +196,18 @@ class LeaderPlacement:
             return None  # The node tries another replica every five seconds, and none of them would do better.
         # A slow request is also sent through a third replica, which is no closer to the node.
         serving = {other.member for other in self._others if other.status is not None and other.status.nodes}
+        if not serving:  # That is, unless the node's replica can be reached only through it.
+            relayed = filter(None, map(self._others.reported, self._others.leadership.members))
+            serving = {by for by, distant in relayed if _is_willing(distant)}
         own = self._without_replaced(self._chains)
         fit = (len(own), True)
+        # A slow leader has found no replica that is not, and then the one next to the node is still the best.
         prompt = (
             other
             for other in self._others
             if self._others.leadership.election.is_prompt(other.member)
-            if _is_willing(other)
-            if other.member in serving or not serving
+            if _is_willing(other) or self._is_slow()
+            if other.member in serving
         )
         sound = (other.member for other in prompt if (_able(other, own), _is_sound(other, own)) == fit)
         most = max(sound, key=lambda member: asked[member], default="")

@@ -16,7 +16,7 @@ from typing import Final
 
 from cmkms.common.reports import KeyState
 from cmkms.core.errors import DiskError
-from cmkms.core.votes.names import KeyId
+from cmkms.core.votes.names import KeyId, number_of
 from cmkms.nodes.voting_key import KeyStanding
 from cmkms.problems.keys import ForeignKey
 from cmkms.replica.chain.chain import Chain
@@ -35,6 +35,8 @@ class Retirement:
     def __init__(self, home: KeyHome) -> None:
         self._home = home
         self._replaced: set[KeyId] = set()
+        self._dropped: set[KeyId] = set()
+        """The keys that the other members have retired. That alone only keeps them from being offered to a node."""
 
     def is_replaced(self, key_id: KeyId) -> bool:
         """Return True if the key's successor has signed a block."""
@@ -44,7 +46,14 @@ class Retirement:
         entry = self._home.stored.get(key.key_id)
         is_foreign = entry is not None and entry.is_foreign
         height = 0 if is_foreign else last_vote(key)
-        return KeyStanding(key.key.address, height, self.is_replaced(key.key_id), is_foreign)
+        is_withheld = self.is_replaced(key.key_id) or key.key_id in self._dropped
+        return KeyStanding(key.key.address, height, is_withheld, is_foreign)
+
+    def follow_members(self, keys: ValidatorKeys) -> None:
+        """Note which of a chain's older keys the other members have retired."""
+        older = (key_id for key_id in keys.served if number_of(key_id) < number_of(keys.in_use.key_id))
+        self._dropped -= keys.served.keys()
+        self._dropped |= {key_id for key_id in older if _members_have_retired(keys, key_id)}
 
     def step(self, keys: ValidatorKeys) -> None:
         self._find_foreign(keys)

@@ -20,6 +20,7 @@ from cmkms.core.errors import OperatorError
 from cmkms.core.guard.guard import Guard
 from cmkms.core.guard.initial_watermark import NEVER_SIGNED
 from cmkms.core.guard.record_format import MAX_CHAIN_ID_BYTES
+from cmkms.core.guard.roster_id import majority
 from cmkms.core.votes.hrs import chain_and_hrs_of
 from cmkms.core.votes.names import ChainId, KeyId, chain_of, key_id_of, number_of
 from cmkms.keys.file import generate_key
@@ -49,6 +50,9 @@ from cmkms.replica.rotation.noise_keys import NoiseKeyExchange, needs_noise_key
 from cmkms.replica.rotation.retirement import Retirement
 from cmkms.signing.shares.resharing import Sharing
 
+CONFIRM_SECONDS: Final = 2.0
+"""How long a starting replica waits for its peers before it dials the nodes anyway. A starting node waits 3 s."""
+
 
 class Obstacle(Struct, frozen=True):
     """Why a new key is not ready. Unless `needs_operator` is set, the replicas are still working on it."""
@@ -73,12 +77,15 @@ class KeyRotation:
         """Initialize the coordinator.
 
         `keys_of` returns a chain's keys, oldest first. `on_eligibility` is called when the nodes that this replica can
-        serve may have changed, because of `ineligible` or its Noise identity.
+        serve may have changed, because of `ineligible`, `unconfirmed` or its Noise identity.
         """
         home = ports.keys
         self._on_eligibility = on_eligibility
         self.ineligible: Final = set[ChainId]()
         """The chains whose nodes this replica must not serve, because it is missing a key or is not a member."""
+        self.unconfirmed = set[ChainId]()
+        """The chains whose nodes this replica must not serve for now, because its keys may have been retired."""
+        self._started_at = others.clock()
         self._chains = chains
         self._keys_of = keys_of
         self._sharings = sharings
@@ -112,12 +119,36 @@ class KeyRotation:
             if (keys := self.keys(chain)) is not None:
                 self._noise_keys.step(keys)
 
+    def confirm_keys(self) -> None:
+        """Update `unconfirmed`. Call this at startup, when a peer connects, and periodically."""
+        chains = {key.chain_id for key in self._chains.values()}
+        chains -= {key.chain_id for key in self._chains.values() if _is_held_by_majority(key)}
+        unconfirmed = {chain for chain in chains if (keys := self.keys(chain)) and self._may_be_retired(keys)}
+        if unconfirmed != self.unconfirmed:
+            self.unconfirmed = unconfirmed
+            self._on_eligibility()
+
+    def _may_be_retired(self, keys: ValidatorKeys) -> bool:
+        """Return True if there is reason to doubt keys that no majority has confirmed, as after a restore.
+
+        A node that is given a retired key requests no votes, so it never moves on to another replica. Without a
+        majority, this replica could not sign for it anyway, so a single source is enough.
+        """
+        shown = (key.on_chain.newest_report for key in keys.served.values())
+        signing = (report.key_id for _, report in self.exchange.reports(keys) if report.state is KeyState.SIGNING)
+        return (
+            self._others.clock() < self._started_at + CONFIRM_SECONDS
+            or all(report is not None and report.is_outside for report in shown)
+            or any(number_of(key_id) > number_of(keys.newest) for key_id in signing)
+        )
+
     def synchronise(self, chain: ChainId) -> None:
         """Compare a chain's keys with those of the other members, and act on any differences."""
         if (keys := self.keys(chain)) is None:
             self.exchange.withdraw(chain)
             self.ineligible.discard(chain)
             return
+        self.retirement.follow_members(keys)
         self.exchange.step(keys)
         if (keys.in_use.is_left_out or bool(self.exchange.missing(keys))) != (keys.chain in self.ineligible):
             self.ineligible.symmetric_difference_update({keys.chain})
@@ -255,6 +286,15 @@ class KeyRotation:
         problems = [AtReplica(member, Verbatim(text)) for member, text in reported if text]
         problem = all_of([local and AtReplica(self._others.me, local), *problems])
         return None if problem is None else Obstacle(problem)
+
+
+def _is_held_by_majority(key: Chain) -> bool:
+    """Return True if a majority of the key's members still have it, or if it has no members yet."""
+    if key.roster is None:
+        return True
+    others = key.guards.others
+    holders = {others.me, *(other.member for other in others if key.key_id in other.guards)}
+    return sum(member.id in holders for member in key.roster.members) >= majority(len(key.roster.members))
 
 
 def _why_degraded(key: Chain) -> Obstacle | None:

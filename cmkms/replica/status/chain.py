@@ -125,6 +125,10 @@ class ChainStatuses:
             **asdict(health),
         )
 
+    def excuse(self, chain: Chain) -> None:
+        """Record that the chain needs no vote from this cluster at the moment."""
+        self._excused_at[chain] = self._clock()
+
     def _inclusion(self, chain: Chain, report: OnChain | None) -> Inclusion:
         recent, config, now = self._recent, chain.config, self._wall()
         blocks, signed_at = recent.blocks[chain.chain_id], recent.signed_at(chain.chain_id)
@@ -145,7 +149,7 @@ class ChainStatuses:
         else:
             inclusion = unchecked(signed_at, now)
         if inclusion.state == "not-due" or not chain.is_active:
-            self._excused_at[chain] = self._clock()
+            self.excuse(chain)
         idle = min(self._clock() - self._excused_at.get(chain, chain.opened_at), abs(now - blocks.advanced_at))
         return replace(inclusion, is_overdue=idle > max(_OVERDUE_BLOCKS * blocks.block_seconds, _OVERDUE_SECONDS))
 

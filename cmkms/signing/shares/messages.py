@@ -7,6 +7,8 @@ from typing import Annotated, Final
 from msgspec import Struct
 
 from cmkms.common.binary import FLAG, U8, U64, Many, OneOf, Record, Rest, Sized, exactly, plain, sentence
+from cmkms.config.model import MAX_CLUSTER_KEYS
+from cmkms.core.votes.names import KeyId
 from cmkms.signing.shares.dkg import PLAN, DealingPlan
 from cmkms.signing.shares.holdings import MAX_ANNOUNCED, StoredEpoch
 
@@ -95,3 +97,25 @@ MESSAGES: Final = OneOf[Message | None](
     },
     optional_from=128,
 )
+
+
+class LatestReports:
+    """One peer's latest `State`, `Listed` and `ThresholdAnnouncement` for each key, still encoded.
+
+    A peer sends them only when it connects or they change, and this replica may open the key later.
+    """
+
+    _TAGS: Final = frozenset(MESSAGES.write(one)[:1] for one in (State(b"", ()), Listed(()), ThresholdAnnouncement(0)))
+    _MAX_BYTES: Final = 4096
+
+    def __init__(self) -> None:
+        self._by_key: dict[KeyId, dict[bytes, bytes]] = {}
+
+    def note(self, key_id: KeyId, data: bytes) -> None:
+        """Keep a message if it is a report, within limits that no honest peer reaches."""
+        has_room = key_id in self._by_key or len(self._by_key) < 2 * MAX_CLUSTER_KEYS
+        if data[:1] in self._TAGS and len(data) <= self._MAX_BYTES and has_room:
+            self._by_key.setdefault(key_id, {})[data[:1]] = data
+
+    def about(self, key_id: KeyId) -> tuple[bytes, ...]:
+        return tuple(self._by_key.get(key_id, {}).values())

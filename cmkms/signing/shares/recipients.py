@@ -1,8 +1,8 @@
 """Decide which replicas receive key shares in a DKG or resharing.
 
 Each host decides independently, based on its own peer list, its threshold and the public key, if known. A plan from
-another replica must be consistent with this local state. Only `hand_to` changes the list, and only the control socket
-calls it, because any other replica may be compromised.
+another replica must be consistent with this local state. Only a command on the control socket changes the list,
+because any other replica may be compromised.
 
 1. New shares go to the whole list. During a membership change, replicas that are offline or have a different list may
    be omitted, as long as at least threshold + 1 remain. They get their shares at the next resharing.

@@ -324,9 +324,17 @@ class Sharing(DealingPolicy):
         before = self.listed.typed, self.listed.needed
         super().hand_to(machines, needed)
         if (self.listed.typed, self.listed.needed) != before:
-            self._send_list(self._connected)
-            if self._session is not None and self.under_way and self.objection(self._session.plan):
-                self._abandon(ListChanged())  # a removed replica must not delay the change
+            self._list_changed()
+
+    def set_list(self, typed: Mapping[str, bytes]) -> None:
+        """Follow a peer list that a command on this host has already saved."""
+        self.listed.change(typed)
+        self._list_changed()
+
+    def _list_changed(self) -> None:
+        self._send_list(self._connected)
+        if self._session is not None and self.under_way and self.objection(self._session.plan):
+            self._abandon(ListChanged())  # a removed replica must not delay the change
 
     def set_threshold(self, threshold: int, why: str) -> None:
         """Set the threshold for future epochs, or 0 for the default. Raises `OperatorError` on failure."""

@@ -1,6 +1,6 @@
-"""Procedures from OPERATING.md: adding a second chain, testnet resets, lost guards and height jumps."""
+"""Procedures from OPERATING.md: adding a second chain, hard forks, testnet resets, lost guards and height jumps."""
 
-from tests.drills.checks import check_safety
+from tests.drills.checks import check_safety, check_signing, settle
 from tests.drills.homes import activate, add_chain_to
 from tests.drills.keys import generate_key
 from tests.drills.outcomes import until
@@ -52,6 +52,53 @@ async def readd_chain(site):
     machine, network = site.any_machine(), site.networks[1]
     await site.terminal.run(machine, "chain", "remove", network.id, "--yes", done="cannot remove chain|has no chain")
     await add_chain_to(site, [machine], network)
+
+
+_SETTLED_KEY = Need(lambda layout: not (layout.pending or layout.discarded), "a rotation may still take effect")
+
+
+async def _prepare_fork(site):
+    """Add and activate the next chain ID while the old chain keeps signing, and return that ID."""
+    fork = f"fork-{100 * (site.layout.steps_taken + 1)}"
+    words = ("chain", "add", fork, "--validator-addr", site.signer_address)
+    await site.terminal.run_on(site.machines, *words, done="has two")
+    await site.terminal.run(site.any_machine(), "cluster", "activate", fork, "--never-signed", "--yes")
+    await check_signing(site, "while a fork is prepared")
+    await settle(site)
+    return fork
+
+
+async def _switch_chain(site, chain_id, last_vote=None):
+    """Restart the node on another chain, and return its last vote on the one that it has left."""
+    main = site.main
+    await main.node.stop()
+    main.chain.halt()
+    main.chain.id, left, main.node.last_vote = chain_id, main.node.last_vote, last_vote
+    main.chain.reset(main.key.address, main.chain.height + 1)
+    main.chain.start()
+    await main.node.start()
+    await check_signing(site, f"on {chain_id}")
+    await settle(site)
+    return left
+
+
+_FORK = {"needs": (_SETTLED_KEY, UPGRADED), "is_rare": True, "reconfigures": True}
+
+
+@step("chain add", "cluster activate", "chain remove", **_FORK)
+async def hard_fork(site):
+    """Follow a hard fork that changes the chain ID, and then remove the old chain."""
+    old = site.main.id
+    await _switch_chain(site, await _prepare_fork(site))
+    await site.terminal.run_on(site.machines, "chain", "remove", old, "--yes")
+
+
+@step("chain add", "cluster activate", "chain remove", **_FORK)
+async def abandon_fork(site):
+    """Sign on a hard fork, and then return to the old chain, whose guards must still refuse a conflicting vote."""
+    old, fork = site.main.id, await _prepare_fork(site)
+    await _switch_chain(site, old, last_vote=await _switch_chain(site, fork))
+    await site.terminal.run_on(site.machines, "chain", "remove", fork, "--yes")
 
 
 async def _restart_chain(site, lower_guards):

@@ -33,7 +33,7 @@ def _ignoring_removal(program):
     source = Path(mkdtemp(dir=program.source.parent))
     shutil.copytree(program.source / "cmkms", source / "cmkms")
     with (source / "cmkms/replica/daemon/chain_nodes.py").open("a") as module:
-        module.write("\nassert ChainNodes._is_left_out\nChainNodes._is_left_out = False\n")
+        module.write("\nassert ChainNodes._may_dial\nChainNodes._may_dial = True\n")
     return Program(source)
 
 

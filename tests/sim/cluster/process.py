@@ -163,7 +163,7 @@ class _Nodes:
 
     def membership_changed(self):
         """Disconnect the nodes from a replica that is not a member, as `ChainNodes` does."""
-        if all(chain.is_left_out for chain in self.process.replica.chains.values()):
+        if self.process.hang_ups and all(chain.is_left_out for chain in self.process.replica.chains.values()):
             for hang_up in self.process.hang_ups.values():
                 self.process.later(0.0, hang_up)
 

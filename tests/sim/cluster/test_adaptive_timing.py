@@ -4,7 +4,6 @@ from statistics import median
 
 import pytest
 
-from cmkms.cluster.timing import latency_advice
 from tests.sim.cluster.cluster import Cluster
 from tests.sim.cluster.operators import begin_change, renew_guard
 from tests.support.votes import precommit, prevote
@@ -57,6 +56,14 @@ def test_sudden_latency_costs_one_round_trip_per_vote_and_no_election(tmp_path, 
     assert (term(cluster), leases(cluster)) == (before, {0.4})
 
 
+def test_congestion_with_jitter_causes_no_repeated_elections(tmp_path):
+    cluster = signing(tmp_path)
+    before = term(cluster)
+    cluster.links.slow.update({way: (0.0, 0.4) for name in cluster.hosts for way in cluster.links.around(name)})
+    assert median(vote(cluster, range(2, 25))) < 0.8
+    assert term(cluster) <= before + 1
+
+
 @pytest.mark.parametrize("machine", [False, True], ids=["crash", "power failure"])
 @pytest.mark.parametrize("round_trip", [0.15, 0.6, 0.95])
 def test_distant_replicas_start_and_fail_over(tmp_path, round_trip, machine):
@@ -94,7 +101,7 @@ def test_lease_is_bounded_and_status_names_the_latency(tmp_path):
     for round_trip, is_named in ((0.9, False), (1.6, True)):
         slow_down(cluster, round_trip)
         cluster.run(10)
-        assert {bool(latency_advice(process.replica.round_trip)) for process in cluster.running} == {is_named}
+        assert {bool(process.replica.latency_problem) for process in cluster.running} == {is_named}
     assert leases(cluster) == {4.0}
 
 
@@ -109,7 +116,7 @@ def test_slow_disks_do_not_move_leadership_back_and_forth(tmp_path, seconds, eve
     settled = term(cluster)
     vote(cluster, range(5, 20))
     assert term(cluster) == settled <= before + 4
-    assert everywhere or cluster.holder != first
+    assert (cluster.holder == first) == everywhere
     for host in cluster.hosts.values():
         host.sync_seconds = 0.0, 0.0
     cluster.run(30)

@@ -215,11 +215,53 @@ def test_replica_serves_no_node_until_it_has_fetched_signing_key(prepared):
     assert prepared.sign(NEXT, 42, 43, 44) == 3
 
 
+def restore_after_rotation(site):
+    """Start a replica from before a rotation, cut off from its peers, which no longer have the old key."""
+    site.lose_key(name := site.names[2], NEXT)
+    site.apply_transaction(NEXT)
+    site.cluster.run(3)
+    for process in site.cluster.running:
+        process.run(lambda replica=process.replica: replica.remove_chain(CHAIN))
+    site.cluster.run(1.5)
+    site.cluster.isolate(name)
+    site.cluster.start(name)
+    return site.cluster.process(name).replica
+
+
+def test_restored_replica_serves_no_node_if_the_chain_says_that_its_key_is_retired(prepared):
+    rotation = restore_after_rotation(prepared).key_rotation
+    assert not prepared.cluster.run(6, until=lambda: CHAIN not in rotation.unconfirmed)
+
+
+@pytest.mark.parametrize("peers", [1, 2])
+def test_restored_replica_never_offers_a_key_that_its_peers_have_retired(prepared, peers):
+    replica, links = restore_after_rotation(prepared), prepared.cluster.links
+    rotation, old = replica.key_rotation, replica.chains[CHAIN]
+    prepared.ledger.validators.add(KEY.address)  # Its endpoint lags.
+    old.rpc.ask(0)
+    links.unblock(way for peer in prepared.names[:peers] for way in links.ways(peer, prepared.names[2]))
+
+    def serves():
+        return CHAIN not in rotation.unconfirmed | rotation.ineligible
+
+    assert not prepared.cluster.run(6, until=lambda: serves() and not rotation.retirement.standing(old).is_replaced)
+    assert serves() == (peers == 2)
+
+
+def test_lone_replica_lets_its_node_start_if_nothing_contradicts_its_key(site):
+    site.cluster.kill(*site.names)
+    site.cluster.start(site.names[0])
+    rotation = site.cluster.running[0].replica.key_rotation
+    assert rotation.unconfirmed == {CHAIN}
+    assert site.cluster.run(2.5, until=lambda: not rotation.unconfirmed)
+
+
 def test_invented_key_does_not_make_other_members_ineligible(site):
     invented = KeyReport(NEXT, KeyState.SIGNING, PLANTED.pub_key, is_active=True)
     site.send(site.names[2], KeyTable(CHAIN, (invented,)))
     site.cluster.run(2)
     assert not any(process.replica.key_rotation.ineligible for process in site.cluster.running)
+    assert not any(process.replica.key_rotation.unconfirmed for process in site.cluster.running)
 
 
 @pytest.mark.parametrize("pub_key", [b"", bytes(33)])

@@ -2,9 +2,8 @@
 
 import asyncio
 
-from cmkms.nodes.relay.dispatch import HEDGE_SECONDS
+from cmkms.nodes.relay.dispatch import HEDGE_SECONDS, HELD_SECONDS
 from cmkms.privval.messages import PubKeyRequest as ForwardedKeyRequest
-from cmkms.nodes.relay.dispatch import HELD_SECONDS
 from judge.wire import PubKeyRequest
 from tests.sim.relay.world import CHAIN, KEY, OTHER_KEY, hold, sign, simulated
 

@@ -7,12 +7,14 @@ signatures have to wait, but no invalid response reaches the node and the relay 
 import asyncio
 import random
 from collections import Counter
+from functools import partial
 
 import pytest
 
+from cmkms.keys.ed25519 import Ed25519Key
 from cmkms.nodes.relay.dispatch import HEDGE_SECONDS
 from tests.sim.relay.loop import on
-from tests.sim.relay.world import LIES, LISTEN, Replica, hold, run, sign
+from tests.sim.relay.world import LIES, LISTEN, Replica, hold, run, sign, sign_by_another_key
 from tests.support.provenance import record_result
 
 PROMPT = HEDGE_SECONDS + 0.05
@@ -98,7 +100,10 @@ class Day:
         await self.behave(replica, seconds=self.random.uniform(0.005, 6))
 
     async def lie(self, replica):
-        await self.behave(replica, self.random.choice(LIES))
+        if (lie := self.random.choice(LIES)) is sign_by_another_key:
+            # Each liar has its own key, because a majority that agrees on another one is a key rotation.
+            lie = partial(sign, key=Ed25519Key(replica.identity.seed))
+        await self.behave(replica, lie)
 
     async def restart_relay(self, _):
         self.world.kill_relay()

@@ -185,7 +185,10 @@ class TestChains:
         found = problem(tmp_path, TWO_CHAINS.replace('id = "two"', 'id = "one"'))
         assert found == 'chain "one" has two [[chain]] tables; expected one per chain'
 
-    def test_two_chains_with_the_same_node_are_refused(self, tmp_path):
+    def test_two_chains_that_disagree_about_a_node_are_refused(self, tmp_path):
         pinned = f"tcp://{'ab' * 20}@10.0.0.20:26659"
         found = problem(tmp_path, TWO_CHAINS.replace("tcp://10.0.0.30:26659", pinned))
-        assert found == f'chains "one" and "two" share the validator {pinned}; a node serves only one chain'
+        assert found == (
+            f'chains "one" and "two" share the validator {pinned}; if one is a hard fork of the other, write it as '
+            "tcp://10.0.0.20:26659 for both"
+        )

@@ -153,3 +153,26 @@ def test_signs_again_after_chain_or_event_loop_restart():
     asyncio.run(life())
     asyncio.run(life())
     assert asked == ["the store"]
+
+
+async def test_store_that_is_known_to_be_slow_gets_longer_until_it_is_prompt_again(monkeypatch):
+    monkeypatch.setattr(async_key, "SIGN_SECONDS", 0.05)
+    responses = threading.Semaphore(0)
+
+    def sign(sign_bytes):
+        responses.acquire()
+        return KEY.sign(sign_bytes)
+
+    key = DeferredKey(KEY.pub_key, sign, SILENT)
+    for timeout in (0.05, 0.2):
+        signed = signature_of(key, f"vote {timeout}".encode())
+        await eventually(lambda: key.problem)
+        assert key.problem == KeyTimesOut(timeout)
+        await asyncio.sleep(0.05)
+        responses.release()
+        await signed
+        assert (key.problem, key.is_slow) == (None, True)
+    monkeypatch.setattr(async_key, "SIGN_SECONDS", 60.0)
+    responses.release()
+    await signature_of(key, b"prompt")
+    assert not key.is_slow

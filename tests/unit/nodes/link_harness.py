@@ -35,6 +35,7 @@ class LinkHarness(SignerHarness):
         self.bugs = []
         self.chain_states = []
         self.keys = None
+        self.listed = [CHAIN]
         self.log = Log()
 
     def close(self):
@@ -48,7 +49,7 @@ class LinkHarness(SignerHarness):
             self, KEY, self.signer, raw_bytes, self.on_chain_state, lambda: KeyStanding(KEY.address)
         )
         keys = self.keys or ChainKeys(self.log, signing)
-        return ConnectionContext(CHAIN, self, IDENTITY_SEED, None, self.bugs.append, keys)
+        return ConnectionContext(CHAIN, self, IDENTITY_SEED, None, self.bugs.append, {CHAIN: keys}, lambda: self.listed)
 
     @asynccontextmanager
     async def dialling(self, *addresses):

@@ -111,7 +111,7 @@ class TestStatus:
         async with seat.dialling(address_of(node.address)) as dialler:
             with pytest.raises(RemoteSignerError):
                 await node.boot()
-            assert (dialler.status().state, dialler.seen.state) == ("refused", "away")
+            assert (dialler.status().state, dialler.seen("c-1").state) == ("refused", "away")
             await node.stop()
             await seat.trouble(ConnectionProblemKind.REFUSED)
             assert "the node is asking for chain 'other-9'" in dialler.status().detail

@@ -30,7 +30,7 @@ CHANGED = 12
 @pytest.fixture
 def keys(seat):
     """Return a function that installs both keys. They share a signer, since votes are not verified."""
-    seat.keys = keys = seat.context.keys
+    seat.keys = keys = seat.context.served[CHAIN]
     (signing,) = keys.all
 
     def use(*rpcs, old=None, new=None):
@@ -254,3 +254,10 @@ async def test_relay_gets_the_key_that_a_vote_names_whatever_the_rpc_shows(keys,
         keys(wrong)
         request = messages.PubKeyRequest(CHAIN, bytes.fromhex(NEW.address), CHANGED, unvoted=0)
         assert (await exchange(peer, request, RequestKind.PUB_KEY)).pub_key == NEW.pub_key
+
+
+async def test_node_on_a_listed_chain_that_is_not_open_is_left_to_another_replica(seat, peer):
+    seat.listed.append("fork-1")
+    await peer.ask(PubKeyRequest("fork-1"))
+    await eventually(lambda: seat.troubles)
+    assert seat.troubles == ["closed"]

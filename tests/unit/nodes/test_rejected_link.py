@@ -28,10 +28,10 @@ def test_link_that_is_rejected_on_every_attempt_stays_away():
             events, states = Events(), set()
             link = NodeLink(address, Dialer("c-1", events, bytes(32), None, events.append), set())
             job = asyncio.create_task(link.run())
-            while link.seen.seconds < 2:
+            while link.seen("c-1").seconds < 2:
                 await asyncio.sleep(0.01)
                 if any(event.state == "dialling" for event in events):
-                    states.add(link.seen.state)
+                    states.add(link.seen("c-1").state)
             job.cancel()
             return states
 

@@ -6,13 +6,13 @@ from cmkms.core.guard.status import GuardPhase
 from cmkms.replica.peers.leader_placement import LeaderPlacement
 
 
-def other(member, *armed, able=None):
+def other(member, *armed, able=None, is_slow=False):
     status = SimpleNamespace(able=armed if able is None else able)
     guards = {chain_id: SimpleNamespace(phase=GuardPhase.ARMED) for chain_id in armed}
-    return SimpleNamespace(member=member, status=status, guards=guards)
+    return SimpleNamespace(member=member, status=status, guards=guards, node_info=SimpleNamespace(left=is_slow))
 
 
-def fitter(own, *others, healthy=True, unserved=()):
+def fitter(own, *others, healthy=True, unserved=(), is_slow=False):
     """Return the replica to which a leader that signs for `own` would transfer leadership, or None."""
 
     class Known(list):
@@ -22,11 +22,18 @@ def fitter(own, *others, healthy=True, unserved=()):
             return False
 
     chains = {one: SimpleNamespace(key_id=one, was_able=True, healthy=healthy) for one in own}
-    return LeaderPlacement(chains, Known(others), lambda: 0.0, lambda: 0, frozenset(unserved)).better_leader()
+    return LeaderPlacement(chains, Known(others), lambda: 0.0, lambda: 0, unserved, lambda: is_slow).better_leader()
 
 
 def test_leader_stays_among_equals():
     assert fitter(("a",), other("node-1", "a"), other("node-2", "a")) is None
+
+
+def test_slow_leader_gives_way_only_to_a_replica_that_is_able_and_not_slow():
+    slow = other("node-1", "a", is_slow=True)
+    assert fitter(("a",), slow, other("node-2", "a"), is_slow=True) == "node-2"
+    assert fitter(("a",), slow, other("node-2", "a", able=()), is_slow=True) is None
+    assert fitter(("a",), slow, healthy=False) == "node-1"
 
 
 def test_replica_with_disabled_guard_gives_up_leadership():

@@ -13,6 +13,7 @@ from cmkms.monitoring.metrics import Metrics
 from cmkms.monitoring.request_log import Journal
 from cmkms.replica.daemon.chain_nodes import ChainNodes, NodeServices
 from cmkms.replica.daemon.fault_isolation import Faults
+from cmkms.replica.daemon.shared_links import SharedLinks
 from tests.support.votes import CHAIN
 from tests.unit.replica.homes import activated_home
 from tests.unit.replica.isolated_replica import IDS
@@ -50,7 +51,9 @@ def has_node(lone):
 )
 def test_losing_the_last_node_interrupts_the_guard_whatever_the_peers_report(lone, served, is_lost):
     log, identity = lone.log, Identity.from_seed(bytes(32))
-    services = NodeServices(identity, Journal(log, Metrics([CHAIN])), lone.ports.recent, log, Faults(log, pytest.fail))
+    faults = Faults(log, pytest.fail)
+    shared = SharedLinks(identity, faults, lambda _address: (CHAIN,))
+    services = NodeServices(identity, Journal(log, Metrics([CHAIN])), lone.ports.recent, log, faults, shared)
     nodes = ChainNodes(CHAIN, lone.replica.key_rotation, services)
     nodes.use([lone.replica.chains[CHAIN]])
     for links in served:

@@ -65,9 +65,10 @@ def test_chain_with_a_config_error_keeps_its_settings():
     assert (plan.load, plan.config.faulty, plan.in_effect([]).chains) == ((), {"b-1": "a mistake"}, (A, B))
 
 
-def test_new_chain_cannot_take_the_node_of_one_that_is_still_served():
-    plan = plan_reload(running(A), config(replace(C, validator_addrs=A.validator_addrs)))
-    assert (plan.load, [*plan.config.faulty], plan.in_effect([]).chains) == ((), ["c-1"], (A,))
+def test_new_chain_does_not_displace_one_that_is_still_served_at_its_node():
+    fork = replace(C, validator_addrs=A.validator_addrs)
+    plan = plan_reload(running(A), config(fork))
+    assert (plan.load, plan.drop, plan.in_effect([]).chains) == ((fork,), set(), (A, fork))
 
 
 def test_chain_that_could_not_be_opened_is_loaded_again():

@@ -310,7 +310,7 @@ def _save_peers(
 ) -> None:
     """Set the replica's peer list to the current members plus `new` and minus `removed`.
 
-    The replica restarts internally to load the list, and this function waits until it has.
+    This waits until the replica has loaded the list and shown it to its peers.
     """
     members = {cluster.me, *(member for members in cluster.members.values() for member in members)} - {*removed}
     lines = {name: cluster.lines[name] for name in members} | {name: str(peer) for name, peer in new.items()}

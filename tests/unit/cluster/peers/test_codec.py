@@ -30,6 +30,7 @@ from cmkms.cluster.peers.messages import (
     NodeInfo,
     NoiseKey,
     ObservedPrecommit,
+    PeerList,
     RaftMessage,
     RelayedStatus,
     Report,
@@ -155,6 +156,7 @@ MESSAGES = (
     ),
     Echo(is_response=True),
     IncludedPrecommit(CHAIN, 9, SIGN_BYTES),
+    PeerList((HelloMember("node-0", ""),)),
 )
 
 

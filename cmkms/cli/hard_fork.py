@@ -1,0 +1,128 @@
+"""Prepare a hard fork: give a new chain the key and settings of the chain whose node it will take over.
+
+The old chain keeps its key and its guards. The chain ID is part of everything that is signed, so the two chains
+cannot conflict.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Collection
+from shlex import quote
+
+from cmkms.config.files import is_missing
+from cmkms.config.key_reference import FILE, KeyReference
+from cmkms.config.model import ChainConfig, NodeConfig, OnOutage, ValidatorAddress
+from cmkms.config.rotation import RotatedKey, read_rotated_keys
+from cmkms.core.errors import OperatorError
+from cmkms.core.files import make_private_dir
+from cmkms.core.guard.record_file import readable_record
+from cmkms.core.votes.names import KeyId, chain_of, key_id_of, number_of
+from cmkms.keys.derived_identities import settle_noise_identity, settled_noise_identity, stored_noise_identity
+from cmkms.keys.loading import KeyStores, Owner
+from cmkms.keys.types import WholeKey
+from cmkms.replica.home.key_lifecycle import stored_key_in_use
+from cmkms.replica.home.key_loading import load_key, public_key_of
+from cmkms.signing.shares.store import KeyMarker, ShareStore, read_key_marker
+
+
+class HardFork:
+    """The addition of the key `new` to the nodes for which the key `old` signs."""
+
+    def __init__(self, config: NodeConfig, old: ChainConfig, new: KeyId) -> None:
+        self._config, self._home = config, config.home
+        self._stores = KeyStores(config.home.path, config.key_stores)
+        self._marker = read_key_marker(config.home, old.id)
+        self.old, self._new = old, new
+
+    @classmethod
+    def find(cls, config: NodeConfig, new: KeyId, nodes: Collection[ValidatorAddress]) -> HardFork | None:
+        """Return the fork that adding a chain with these nodes amounts to, or None if no other chain has them."""
+        chains = [chain for node in nodes for chain in config.chains_at(node) if chain != chain_of(new)]
+        return cls(config, stored_key_in_use(config, chains[-1]), new) if chains else None
+
+    @property
+    def settings(self) -> dict[str, str | list[str]]:
+        """The old chain's settings that are not defaults, as values for config.toml."""
+        old = self.old
+        values: dict[str, str | list[str]] = {
+            "rpc": old.rpc[0] if len(old.rpc) == 1 else [*old.rpc],
+            "raw_bytes": sorted(old.raw_bytes),
+            "on_outage": "" if old.on_outage is OnOutage.HOLD else old.on_outage.value,
+        }
+        return {key: value for key, value in values.items() if value}
+
+    @property
+    def key(self) -> KeyReference:
+        """The new chain's key. A file is copied, because it may be bound to its chain or be deleted with it."""
+        old, own = self.old.key, str(self._home.chain_key_file(self._new))
+        if self._marker is not None:
+            return KeyReference(FILE, own)
+        return old if old.path is None else KeyReference(old.store, own, old.pub_key)
+
+    def require_same_key(self, pub_key: bytes) -> None:
+        """Raise `OperatorError` for another key, which suggests a mistyped address rather than a fork."""
+        if pub_key != public_key_of(self._config, self.old):
+            raise OperatorError(
+                f"chains {self.old.chain_id} and {self._new} would share the validator address, but not the key. "
+                "Correct --validator-addr or, to prepare a hard fork, omit --key and --generate-key"
+            )
+
+    def copy_key(self) -> None:
+        """Copy the key or this host's share of it. This is safe to repeat. May raise `CmkmsError`."""
+        self._require_no_rotation()
+        self._require_no_other_guard()
+        if self._marker is not None:
+            self._copy_share(self._marker)
+        elif (path := self.key.path) is not None:
+            key = self._stores.load(self.old.key, self._owner(self.old.id))
+            if isinstance(key, WholeKey):
+                make_private_dir(path.parent)
+                self._stores.create(self.key, self._owner(self._new), key)
+
+    def copy_noise_identity(self) -> None:
+        """Keep the identity that `noise://` nodes admit, which cannot be derived from a rotated or split key."""
+        identity = stored_noise_identity(self._home, self.old.id)
+        if identity is not None and settled_noise_identity(self._home, self._new) is None:
+            settle_noise_identity(self._home, self._new, identity)
+
+    def _require_no_rotation(self) -> None:
+        chain, stored = self.old.chain_id, read_rotated_keys(self._home)
+        later = (key.id for key in self._config.keys_of(chain) if number_of(key.id) > number_of(self.old.id))
+        if not all(stored.get(key_id, RotatedKey()).is_discarded for key_id in later):
+            raise OperatorError(
+                f"chain {chain} has a pending key, so it is unknown which key the fork will use. Finish the rotation, "
+                f"or run `cmkms key rotate {quote(chain)} --abort`"
+            )
+
+    def _require_no_other_guard(self) -> None:
+        path = self._home.guard_file(self._new)
+        if is_missing(path) or (record := readable_record(path)) is None:
+            return
+        if record.key_hash != load_key(self._config, self.old, ask=False).files.key_hash:
+            following = key_id_of(chain_of(self._new), number_of(self._new) + 1)
+            raise OperatorError(
+                f"{self._new} already has a guard for another key than the one that {self.old.chain_id} uses now. To "
+                f"give it the current key, add it as {quote(following)} on every host"
+            )
+
+    def _copy_share(self, marker: KeyMarker) -> None:
+        target = self._shares(self._new, marker)
+        if target.epochs and not is_missing(self._home.activation_marker(self._new)):
+            return  # The chain has been renewing its own shares since.
+        source = self._shares(self.old.id, marker)
+        if not (complete := [epoch for epoch in source.epochs if epoch.id not in source.staged]):
+            chain = self.old.chain_id
+            raise OperatorError(f"this replica has no share for chain {chain}; see `cmkms shares show {quote(chain)}`")
+        for epoch in target.epochs:
+            target.wipe(epoch.id)
+        # An older share may have a lower threshold, which the new chain would adopt.
+        target.stage(complete[-1])
+        target.use(complete[-1].id)
+        target.mark(marker)
+
+    def _shares(self, key_id: KeyId, marker: KeyMarker) -> ShareStore:
+        sealer = self._stores.share_sealer(self._owner(key_id), self._config.shares_sealed_by)
+        return ShareStore(self._home, key_id, marker, sealer=sealer, is_owner=False)
+
+    def _owner(self, key_id: KeyId) -> Owner:
+        return Owner(self._config.id, key_id)

@@ -1,0 +1,53 @@
+"""The status of a chain that shares its nodes with another one, as the two sides of a hard fork do."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+
+from msgspec.structs import replace
+
+from cmkms.monitoring.health import evaluate_chain
+from cmkms.monitoring.recent_requests import RecentRequests
+from cmkms.monitoring.status import ChainStatus, Inclusion
+from cmkms.problems.inclusion import ForkHasOtherKey
+from cmkms.replica.chain.chain import Chain
+
+
+def running_instead(chain: Chain, siblings: Iterable[Chain], recent: RecentRequests) -> Chain | None:
+    """Return the chain that this chain's nodes are running instead, if there is evidence of one.
+
+    That is the chain for which they last requested a vote or, if they have requested none, the one that `rpc` shows. A
+    chain that `rpc` shows to be producing blocks is never on standby, because the nodes may have missed the fork.
+    """
+    if (report := chain.on_chain.monitored_report) is not None and not report.trouble:
+        return None
+
+    def evidence(candidate: Chain) -> tuple[float, bool]:
+        shown = candidate.on_chain.monitored_report
+        return -recent.quiet(candidate.chain_id), shown is not None and (shown.is_behind or not shown.trouble)
+
+    running = max((chain, *siblings), key=evidence)
+    return None if running is chain else running
+
+
+def on_standby(status: ChainStatus, chain: Chain, running: Chain) -> ChainStatus:
+    """Reduce a status to whether the chain could sign, because no vote is due and no endpoint can show it."""
+    health = evaluate_chain(chain.situation)
+    problem = None if chain.key.address == running.key.address else ForkHasOtherKey(running.chain_id)
+    return replace(
+        status,
+        can_sign=health.can_sign,
+        waiting_for=health.waiting_for,
+        spare=health.spare,
+        code=health.code,
+        cause=health.cause,
+        remedy=health.remedy,
+        notice="",
+        missing=None,
+        on_chain=None,
+        rpc=(),
+        rpc_problems=(),
+        awaits_block=False,
+        inclusion=Inclusion("standby", f"on standby, because its node is running {running.chain_id}"),
+        warnings={} if problem is None else {problem.code: str(problem)},
+    )
