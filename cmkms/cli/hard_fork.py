@@ -7,6 +7,8 @@ cannot conflict.
 from __future__ import annotations
 
 from collections.abc import Collection
+from contextlib import suppress
+from pathlib import Path
 from shlex import quote
 
 from cmkms.config.files import is_missing
@@ -16,13 +18,13 @@ from cmkms.config.rotation import RotatedKey, read_rotated_keys
 from cmkms.core.errors import OperatorError
 from cmkms.core.files import make_private_dir
 from cmkms.core.guard.record_file import readable_record
-from cmkms.core.votes.names import KeyId, chain_of, key_id_of, number_of
+from cmkms.core.votes.names import ChainId, KeyId, chain_of, key_id_of, number_of
 from cmkms.keys.derived_identities import settle_noise_identity, settled_noise_identity, stored_noise_identity
 from cmkms.keys.loading import KeyStores, Owner
 from cmkms.keys.types import WholeKey
 from cmkms.replica.home.key_lifecycle import stored_key_in_use
 from cmkms.replica.home.key_loading import load_key, public_key_of
-from cmkms.signing.shares.store import KeyMarker, ShareStore, read_key_marker
+from cmkms.signing.shares.store import KeyMarker, ShareStore, read_key_marker, share_files
 
 
 class HardFork:
@@ -106,18 +108,21 @@ class HardFork:
             )
 
     def _copy_share(self, marker: KeyMarker) -> None:
-        target = self._shares(self._new, marker)
-        if target.epochs and not is_missing(self._home.activation_marker(self._new)):
+        known = read_key_marker(self._home, self._new)
+        if not marker.key or (known is not None and known.key != marker.key):
+            raise OperatorError(
+                f"{self._new} cannot use the key of {self.old.chain_id}: either it has shares of another key, or that "
+                "key has not been generated yet. Check --validator-addr"
+            )
+        if not is_missing(self._home.activation_marker(self._new)):
             return  # The chain has been renewing its own shares since.
-        source = self._shares(self.old.id, marker)
-        if not (complete := [epoch for epoch in source.epochs if epoch.id not in source.staged]):
-            chain = self.old.chain_id
-            raise OperatorError(f"this replica has no share for chain {chain}; see `cmkms shares show {quote(chain)}`")
-        for epoch in target.epochs:
-            target.wipe(epoch.id)
-        # An older share may have a lower threshold, which the new chain would adopt.
-        target.stage(complete[-1])
-        target.use(complete[-1].id)
+        source, target = self._shares(self.old.id, marker), self._shares(self._new, marker)
+        # An older share may have a lower threshold, which the new chain would adopt. A new host has none yet.
+        if complete := [epoch for epoch in source.epochs if epoch.id not in source.staged]:
+            for epoch in target.epochs:
+                target.wipe(epoch.id)
+            target.stage(complete[-1])
+            target.use(complete[-1].id)
         target.mark(marker)
 
     def _shares(self, key_id: KeyId, marker: KeyMarker) -> ShareStore:
@@ -126,3 +131,16 @@ class HardFork:
 
     def _owner(self, key_id: KeyId) -> Owner:
         return Owner(self._config.id, key_id)
+
+
+def duplicate_shares(config: NodeConfig, chain: ChainId) -> list[Path]:
+    """Return a chain's share files for the keys of which another active chain has shares too."""
+    home, in_shares = config.home, dict[KeyId, bytes]()
+    for key in config.chains:
+        with suppress(OperatorError):
+            if (marker := read_key_marker(home, key.id)) is not None and share_files(home, key.id):
+                in_shares[key.id] = marker.key
+    others = (key_id for key_id in in_shares if chain_of(key_id) != chain)
+    elsewhere = {in_shares[key_id] for key_id in others if not is_missing(home.activation_marker(key_id))}
+    duplicated = (key.id for key in config.keys_of(chain) if in_shares.get(key.id) in elsewhere)
+    return [path for key_id in duplicated for path in share_files(home, key_id)]

@@ -88,7 +88,7 @@ def build_replica(
     replica.start(chain.id for chain in config.chains)
 
     network: PeerNetwork = ports.network(
-        NetworkSetup(replica, boot, _authorities(config, replica), partial(_has_shares, replica))
+        NetworkSetup(replica, boot, authorities_of(config, replica), partial(_has_shares, replica))
     )
     ports.every(Timing.of(config.default_ttl_seconds).tick, partial(_tick, replica, network))
     ports.every(HEARTBEAT_SECONDS, replica.run_periodic)
@@ -126,7 +126,7 @@ def build_sharing(config: NodeConfig, key_id: KeyId, store: ShareStore, ports: P
     return sharing
 
 
-def _authorities(config: NodeConfig, replica: Replica) -> tuple[Identity, ...]:
+def authorities_of(config: NodeConfig, replica: Replica) -> tuple[Identity, ...]:
     # A newly added host has only the current key, so that key's authority must come first and certify this replica.
     in_use = [keys.in_use for chain in config.chain_ids if (keys := replica.key_rotation.keys(chain))]
     authorities = (authority_of(chain.key) for chain in dict.fromkeys([*in_use, *replica.chains.values()]))

@@ -128,6 +128,8 @@ async def prepare_joining(site, new, sponsor):
         await move_key(site, new, await place_of(site, sponsor, key), chain_option=[])
     for network in site.networks[1:]:
         await add_chain_to(site, new, network)
+    if site.fork:
+        await site.terminal.run_on(new, "chain", "add", site.fork, "--validator-addr", site.signer_address)
     await together(machine.start() for machine in new)
     if layout.threshold and len(site.machines) + len(new) == layout.replicas:
         await site.terminal.run_on(new, "shares", "threshold", layout.threshold, *site.chain_argument)

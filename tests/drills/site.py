@@ -65,6 +65,8 @@ class Site(Workspace):
         """The replicas in service."""
         self.pending = None
         self.discarded = None
+        self.fork = None
+        """The ID of a hard fork that is prepared, which a new host must add as well."""
         self.used_addresses = set()
         """The address of every key that has signed or that `key rotate` has offered."""
         self._services = []

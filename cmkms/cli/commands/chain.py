@@ -14,7 +14,7 @@ from typing import Annotated, Final
 import typer
 
 from cmkms.cli.commands.guard import allow_height
-from cmkms.cli.hard_fork import HardFork
+from cmkms.cli.hard_fork import HardFork, duplicate_shares
 from cmkms.cli.home_setup import displacement_warning
 from cmkms.cli.options import Chain, HomeDir, Output, OutputFormat, Yes, flag, parse_given
 from cmkms.cli.replica_client import ReplicaClient, ask_status, home_at
@@ -40,7 +40,6 @@ from cmkms.monitoring.status import ChainStatus
 from cmkms.replica.control.requests import (
     Reload,
 )
-from cmkms.signing.shares.store import share_files
 
 LOADING_SECONDS: Final = 30.0
 """How long to wait for the replica to load a chain.
@@ -156,8 +155,7 @@ def remove(chain: Chain, home: HomeDir = None, yes: Yes = False) -> None:
     if content is not None and ids == (chain,) and not config.faulty:
         raise OperatorError(
             f"{chain} is the only chain on this host. To stop signing, stop the replica. If a hard fork changes the "
-            "chain ID, first run `cmkms chain add CHAIN --validator-addr ADDR` with the new ID and "
-            "the same address"
+            "chain ID, first run `cmkms chain add CHAIN --validator-addr ADDR` with the new ID and the same address"
         )
     if content is not None:
         load_running_config(Flags(home=str(at.path)), os.environ, content)
@@ -165,9 +163,9 @@ def remove(chain: Chain, home: HomeDir = None, yes: Yes = False) -> None:
     if content is not None:
         _write_config(at, content, f"Remove the settings for {chain} from config.toml, then run this command again")
     _reload(home, chain, is_served=False)
-    if shares := [str(path) for key in config.keys_of(chain_named(chain)) for path in share_files(at, key.id)]:
-        typer.echo("Its key shares are no longer renewed. If another chain has the same key, and this one will never")
-        typer.echo(f"be resumed, delete them: shred -u {shlex.join(shares)}")
+    if shares := duplicate_shares(config, chain_named(chain)):
+        typer.echo("Another chain has the same key, and this chain's shares of it are no longer renewed.")
+        typer.echo(f"If you will never resume {chain}, delete them: shred -u {shlex.join(map(str, shares))}")
 
 
 def _served(home: str | None) -> tuple[str, ...]:

@@ -120,7 +120,7 @@ class PeerNetwork:
             OperatorError: If a file in `identity_store` is corrupt.
         """
         self._me = me
-        self._own_key = identity.public_key
+        self._identity, self._own_key = identity, identity.public_key
         self._address = listen
         self._boot = boot
         self._handlers = handlers
@@ -181,14 +181,18 @@ class PeerNetwork:
         for session in ending:
             session.abort()
 
-    async def set_peers(self, peers: tuple[Peer, ...], removed: frozenset[str]) -> None:
-        """Switch to another peer list.
+    async def set_peers(
+        self, peers: tuple[Peer, ...], removed: frozenset[str], authorities: tuple[Identity, ...]
+    ) -> None:
+        """Switch to another peer list, and to the current `authorities`, since a new host has only the current key.
 
         A session is replaced if it needs another handshake: its peer is no longer known by that identity, takes the
         list only from a hello, or has to compare lists because no key is active. That happens one peer at a time, to
         keep a majority connected.
         """
         self._own, self._removed = peers, removed
+        if self._identity_store is not None:
+            self._identity_store.authorities, self._credentials = authorities, Credentials(self._identity, authorities)
         for peer in peers:
             if peer.id not in {self._me, *self._links}:
                 self._links[peer.id] = PeerLink(peer, dials=self._me < peer.id)

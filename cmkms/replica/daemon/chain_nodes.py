@@ -158,6 +158,7 @@ class ChainNodes:
             finally:
                 self.why_no_noise = None
                 await end_jobs(self._leave(self.links))
+            self._check_serving()
 
     def _dial_state(self) -> tuple[bool, bool, Identity | None]:
         return self._is_left_out, self._may_dial, self._noise_identity()
@@ -189,6 +190,10 @@ class ChainNodes:
     def connection(self, event: ConnectionEvent) -> None:
         """Implement `ConnectionObserver.connection`."""
         self._services.journal.connection(event)
+        self._check_serving()
+
+    def _check_serving(self) -> None:
+        """Interrupt the guards if this replica has just lost its last node."""
         was_serving, self._is_serving = self._is_serving, any(link.is_served for link in self.links)
         if was_serving and not self._is_serving:
             for served in self.served:

@@ -18,7 +18,7 @@ from cmkms.keys.consensus import ConsensusKey, is_async, key_problem
 from cmkms.monitoring.missed_blocks import MissRun
 from cmkms.monitoring.unhandled import end_jobs
 from cmkms.nodes.rpc.schedule import TICK_SECONDS
-from cmkms.replica.assembly import Assembly, build_sharing, peer_list
+from cmkms.replica.assembly import Assembly, authorities_of, build_sharing, peer_list
 from cmkms.replica.chain.chain import Chain
 from cmkms.replica.daemon.chain_nodes import ChainNodes, NodeServices
 from cmkms.replica.daemon.fault_isolation import ChainErrors
@@ -165,7 +165,7 @@ class ServedChains:
             if chain.guard.phase in {GuardPhase.UNBOUND, GuardPhase.BOUND, GuardPhase.REFUSED}:
                 await self._replace(chain.loaded, errors)
         self._errors.update(errors, self._replica.chains)
-        await self._network.set_peers(config.peers, config.removed)
+        await self._network.set_peers(config.peers, config.removed, authorities_of(config, self._replica))
         self._config.started = with_chains(config, self._config.started)
 
     async def apply(self, plan: ReloadPlan, *, retry_all: bool) -> None:

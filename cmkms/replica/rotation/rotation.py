@@ -120,7 +120,7 @@ class KeyRotation:
                 self._noise_keys.step(keys)
 
     def confirm_keys(self) -> None:
-        """Update `unconfirmed`. Call this at startup, when a peer connects, and periodically."""
+        """Update `unconfirmed`. Call this at startup, after a peer's first status, and periodically."""
         chains = {key.chain_id for key in self._chains.values()}
         chains -= {key.chain_id for key in self._chains.values() if _is_held_by_majority(key)}
         unconfirmed = {chain for chain in chains if (keys := self.keys(chain)) and self._may_be_retired(keys)}
@@ -289,12 +289,19 @@ class KeyRotation:
 
 
 def _is_held_by_majority(key: Chain) -> bool:
-    """Return True if a majority of the key's members still have it, or if it has no members yet."""
+    """Return True if a majority of the key's members confirm it, or if it has no members yet."""
     if key.roster is None:
         return True
     others = key.guards.others
-    holders = {others.me, *(other.member for other in others if key.key_id in other.guards)}
+    holders = {others.me, *(other.member for other in others if _holds(other, key))}
     return sum(member.id in holders for member in key.roster.members) >= majority(len(key.roster.members))
+
+
+def _holds(other: OtherReplica, key: Chain) -> bool:
+    """Return True if a peer has this key, and signs with no later one. Its key tables precede its first status."""
+    later = (one for one in other.key_table(key.chain_id).keys if number_of(one.key_id) > number_of(key.key_id))
+    is_replaced = any(report.state is KeyState.SIGNING for report in later)
+    return other.status is not None and key.key_id in other.guards and not is_replaced
 
 
 def _why_degraded(key: Chain) -> Obstacle | None:

@@ -4,8 +4,9 @@ from tests.drills.checks import check_safety, check_signing, settle
 from tests.drills.homes import activate, add_chain_to
 from tests.drills.keys import generate_key
 from tests.drills.outcomes import until
+from tests.drills.procedures import membership
 from tests.drills.site import Network
-from tests.drills.steps import SECOND_KEY, UPGRADED, WHOLE_KEY, Need, sets, step
+from tests.drills.steps import SECOND_KEY, STEPS, UPGRADED, WHOLE_KEY, Need, sets, step
 
 _ONE_CHAIN = Need(lambda layout: not layout.second_chain, "a second chain has been added already")
 _BEYOND_THE_LIMIT = 20_000_000
@@ -99,6 +100,19 @@ async def abandon_fork(site):
     old, fork = site.main.id, await _prepare_fork(site)
     await _switch_chain(site, old, last_vote=await _switch_chain(site, fork))
     await site.terminal.run_on(site.machines, "chain", "remove", fork, "--yes")
+
+
+_REPLACE = STEPS["replace"]
+
+
+@step("chain add", "cluster add", then=_REPLACE.then, **_FORK | {"needs": (*_FORK["needs"], *_REPLACE.needs)})
+async def replace_before_fork(site):
+    """Replace a host between the preparation of a hard fork and the halt."""
+    old, site.fork = site.main.id, await _prepare_fork(site)
+    await membership.replace(site)
+    await _switch_chain(site, site.fork)
+    await site.terminal.run_on(site.machines, "chain", "remove", old, "--yes")
+    site.fork = None
 
 
 async def _restart_chain(site, lower_guards):

@@ -79,6 +79,7 @@ async def test_fork_shares_the_connection_but_not_the_guards(shared, node, name)
             await forked.sign_vote(vote(2, block=1), chain_id=CHAIN)
         await forked.sign_vote(vote(2, block=1))
         for member in shared.members:
-            await run(shared, "chain", "remove", CHAIN, "--yes", member=member)
+            advice = await run(shared, "chain", "remove", CHAIN, "--yes", member=member)
+            assert f"shred -u {shared.homes[member]}/data/{CHAIN}/share-" in advice
         await forked.sign_vote(vote(3))
         assert forked.endpoint.accepted == 1

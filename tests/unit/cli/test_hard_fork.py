@@ -9,6 +9,7 @@ from cmkms.keys.derived_identities import settle_noise_identity, stored_noise_id
 from cmkms.keys.file import generate_key, write_key_file
 from cmkms.keys.identity import Identity
 from cmkms.replica.home.key_loading import load_key, open_shares
+from cmkms.signing.shares.store import KeyMarker, write_key_marker
 from tests.support.guard_homes import open_alone
 from tests.support.operator import CHAIN, Operator
 from tests.unit.cli.samples import NODES
@@ -51,14 +52,24 @@ def test_encrypted_key_stays_encrypted(ready):
     assert b"priv_key" not in new.config.key.path.read_bytes()
 
 
-def test_both_chains_have_the_share_until_the_operator_deletes_one(ready, tmp_path):
+@pytest.fixture
+def host(ready, tmp_path):
+    """One of three hosts with key shares."""
     flags = f"--chain-id={CHAIN}", f"--validator-addr={NODE}", f"--key={ready.key_file}", f"--out={tmp_path}/homes"
     assert ready.run("cluster", "init", "--shares", *NODES, *flags).code == 0
-    host = Operator(min(path for path in (tmp_path / "homes").iterdir() if path.is_dir()))
+    return Operator(min(path for path in (tmp_path / "homes").iterdir() if path.is_dir()))
+
+
+def test_both_chains_have_the_share(host):
     assert add(host).code == 0
     old, new = (open_shares(host.config(), chain) for chain in (CHAIN, FORK))
     assert (new.epochs, new.marker, len(old.epochs), new.staged) == (old.epochs, old.marker, 1, set())
-    assert f"shred -u {host.home}/data/{CHAIN}/share-1\n" in host.at_home("chain", "remove", CHAIN, "--yes").out
+    assert "shred" not in host.at_home("chain", "remove", CHAIN, "--yes").out, "the fork is not active yet"
+
+
+def test_shares_of_another_key_are_never_replaced(host):
+    write_key_marker(Home(host.home), FORK, KeyMarker(generate_key().pub_key))
+    assert "shares of another key" in add(host).refused
 
 
 @pytest.mark.parametrize("option", ["--generate-key", "--key"])

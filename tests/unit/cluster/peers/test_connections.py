@@ -86,7 +86,7 @@ async def test_silent_peer_is_disconnected(monkeypatch):
     one, two = cluster()
     async with meshed(one, two):
         before = time.monotonic()
-        monkeypatch.setattr(two.net, "keep_alive", lambda _session: None)
+        monkeypatch.setattr(two.net._links["node-0"].session, "write", lambda _frame: True)
         await eventually(lambda: one.count("down", "node-1"))
         assert 0.5 < time.monotonic() - before < within(2.0)
         assert one.has_reported("silent: nothing received for 1.0 s")
