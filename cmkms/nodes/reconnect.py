@@ -165,7 +165,7 @@ class NodeLink:
             )
         self.connection, self._dial_error = connection, None
         self._down.discard(self._name)
-        # If this is canceled, `run` closes `_connection`.
+        # If this is canceled, `run` closes `self.connection`.
         trouble = await connection.ended
         self.connection = None
         self._requests += connection.requests
