@@ -31,6 +31,9 @@ _SETTLE_SECONDS: Final = 1.5
 """How long a cause stays provisional. Peers report their requests and stalls once a second."""
 _INFERRED_SETTLE_SECONDS: Final = 3.0
 """The same for a miss that only the requests suggest, which also leaves time for a node to contradict it."""
+_NOT_ASKED: Final = frozenset({MissCause.NODE_SILENT, MissCause.NODE_LATE})
+"""The causes that rest on the absence of a timely request. Until a miss is settled, a peer may have yet to report one,
+so the miss keeps the cause of the block before it."""
 _STALE_BLOCKS: Final = 5
 _STALE_SECONDS: Final = 10.0
 """After this long without a new miss, the chain has halted or cannot be seen, and a later signature ends the streak."""
@@ -244,15 +247,20 @@ class MissedBlocks:
     def settle(self, evidence: Evidence) -> list[MissRun]:
         """Reconsider each provisional cause, and return the blocks whose causes are now final, lowest first."""
         offset, now, settled = self._clock_offset(evidence), evidence.now, []
+        previous = self._settled[-1] if self._settled else None
         for height, (seen_at, _) in sorted(self._provisional.items()):
             block, commit = self.shown.get(height), None
             if block is not None and block.time is not None and offset is not None:
                 commit = Commit(block.round, block.time + offset, self.block_seconds)
             run = MissRun(height, height, *attribute(height, commit, evidence), rfc3339(commit.time if commit else now))
-            self._provisional[height] = _Provisional(seen_at, run)
             if abs(now - seen_at) >= (_SETTLE_SECONDS if height <= self._confirmed else _INFERRED_SETTLE_SECONDS):
                 del self._provisional[height]
                 settled.append(run)
+            else:
+                if run.cause in _NOT_ASKED and previous is not None and previous.last == height - 1:
+                    run = replace(run, cause=previous.cause, detail=previous.detail)
+                self._provisional[height] = _Provisional(seen_at, run)
+            previous = run
         runs = _joined([*self._settled, *settled])
         self._forgotten = max([self._forgotten, *(run.last for run in runs[:-_MAX_RUNS])])
         self._settled = runs[-_MAX_RUNS:]

@@ -48,6 +48,9 @@ class World:
         self.a.timed("b", decode(encode(TimingReport(timings))).timings)
         self.a.delayed("b", decode(encode(DelayReport(delays))).delays)
         self.a.heard("b", 0.0, events)
+        self.read_chain()
+
+    def read_chain(self):
         evidence = self.a.evidence(CHAIN)
         if self._has_sentry:
             final = {height: block for height, block in self.blocks.items() if height < self.height}
@@ -160,6 +163,19 @@ def test_streak_spans_a_change_of_cause_and_names_the_latest():
     world.miss(4, each_second=lambda: world.stall(Stage.QUORUM)).miss(6)
     assert (world.missing.blocks, world.missing.cause) == (9, MissCause.NODE_SILENT)
     assert [cause for _, _, cause in world.runs] == [MissCause.NO_QUORUM, MissCause.NODE_SILENT]
+
+
+def test_cause_holds_on_a_chain_whose_blocks_are_final_before_the_peers_report():
+    world, causes = World().sign(5).miss(4), []
+    world.miss(3, at_commit=world.ask)
+    for number in range(1, 17):
+        world.height += 1
+        world.blocks[world.height] = Block(Presence.MISSED, 0, world.now)
+        world.ask()
+        world.now += 0.25
+        (world.read_chain if number % 4 else world.poll)()
+        causes.append(world.missing.cause)
+    assert causes == [MissCause.NOT_INCLUDED] * 16
 
 
 def test_root_cause_wins_over_what_a_follower_sees():
