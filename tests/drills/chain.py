@@ -98,7 +98,8 @@ class Chain:
             self.messages.setdefault(message.type, message)
 
     def node_finished(self, height):
-        if height == self.height:
+        """Stop waiting for our votes. The other validators cannot tell a lost vote from a late one, so they wait."""
+        if height == self.height and not self.loses_votes:
             self._node_done.set()
 
     async def reach(self, height):
