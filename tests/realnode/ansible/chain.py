@@ -19,6 +19,8 @@ _KEY = f"{_HOME}/config/priv_validator_key.json"
 _GENESIS = f"{_HOME}/config/genesis.json"
 _RPC_SOCKET = f"{_HOME}/rpc.sock"
 """The RPC endpoint for the test, which is outside the servers' network."""
+_NODE_PIDS = f"{_HOME}/pids"
+_UNIT = "/etc/systemd/system/cometbft.service"
 _SETTINGS = f"--proxy_app=persistent_kvstore --p2p.pex=false --rpc.laddr=tcp://0.0.0.0:26657,unix://{_RPC_SOCKET}"
 
 
@@ -51,7 +53,7 @@ class Chain:
             peers.append(f"{server.run('cometbft', 'show-node-id', '--home', _HOME).strip()}@{server.address}:26656")
             server.path(_GENESIS).write_text(json.dumps(self._genesis))
             server.run("chown", "-R", "cometbft:", _HOME)
-            server.path("/etc/systemd/system/cometbft.service").write_text(
+            server.path(_UNIT).write_text(
                 "[Unit]\nStartLimitIntervalSec=0\n[Service]\nUser=cometbft\nRestart=always\nTimeoutStopSec=3\n"
                 f"ExecStartPre=-/bin/rm -f {_RPC_SOCKET}\n"
                 f"ExecStart=/usr/local/bin/cometbft node --home {_HOME} {options}\n"
@@ -84,17 +86,37 @@ class Chain:
         self._remove_key('priv_validator_laddr = "tcp://0.0.0.0:26659"')
 
     def restart_node(self):
-        """Restart the validator's node, and return how often it exited before it voted again.
+        """Restart the validator's node, and return how often it exited before it voted again."""
+        self._while_waiting("systemctl stop cometbft; systemctl start cometbft")
+        return int(self._node.run("systemctl", "show", "--value", "--property=NRestarts", "cometbft"))
+
+    def supervise_node(self):
+        """Run the validator's node under a parent that restarts it within the same unit, as Cosmovisor does."""
+        self._node.path("/usr/local/bin/supervise").write_text(
+            f'while :; do rm -f {_RPC_SOCKET}; "$@" & echo $! >>{_NODE_PIDS}; wait; done'
+        )
+        unit = self._node.path(_UNIT)
+        unit.write_text(unit.read_text().replace("ExecStart=", "ExecStart=/bin/sh /usr/local/bin/supervise "))
+        self._node.run("systemctl", "daemon-reload")
+        self.restart_node()
+
+    def kill_supervised_node(self):
+        """Kill the node, and return how often its parent had to start it before it voted again."""
+        before = self._node.path(_NODE_PIDS).read_text().split()
+        self._while_waiting(f"kill -KILL {before[-1]}")
+        return len(self._node.path(_NODE_PIDS).read_text().split()) - len(before)
+
+    def _while_waiting(self, script):
+        """Run a script on the validator's host, and wait until the validator votes.
 
         Another validator is paused meanwhile, so the chain waits for ours, however long this machine takes to start it.
         """
         paused = self._servers[-1]
         paused.run("systemctl", "kill", "--signal=STOP", "cometbft")
         self._wait_for_blocks(2)
-        self._node.run("sh", "-ec", "systemctl stop cometbft; systemctl start cometbft")
+        self._node.run("sh", "-ec", script)
         self._wait_for_blocks(2)
         paused.run("systemctl", "kill", "--signal=CONT", "cometbft")
-        return int(self._node.run("systemctl", "show", "--value", "--property=NRestarts", "cometbft"))
 
     def _wait_for_blocks(self, count):
         last = self.height() + count
@@ -109,7 +131,7 @@ class Chain:
         """Stop the node, remove its key, add these lines to its configuration and its unit, and start it again."""
         self._node.run("systemctl", "stop", "cometbft")
         self._remove_key(laddr)
-        with self._node.path("/etc/systemd/system/cometbft.service").open("a") as unit:
+        with self._node.path(_UNIT).open("a") as unit:
             unit.write("\n".join(unit_lines))
         self._node.run("systemctl", "daemon-reload")
         self._node.run("systemctl", "start", "cometbft")

@@ -99,6 +99,15 @@ def test_deployment_beside_tmkms_misses_no_block_while_the_node_restarts(site, c
 
 
 @pytest.mark.proof
+def test_sandboxed_relay_removes_the_socket_before_a_supervisor_restarts_the_node(site, chain):
+    deploy_and_sign(site, chain)
+    chain.supervise_node()  # This also replaces the socket's directory while the relay is running.
+    first = chain.wait_for_vote()
+    assert [chain.kill_supervised_node() for _ in range(5)] == [1] * 5
+    assert chain.missed(first, chain.wait_for_vote()) == []
+
+
+@pytest.mark.proof
 def test_watchdog_restarts_only_the_processes_that_hang(site, chain):
     deploy_and_sign(site, chain)
     before, hung = site.pids(), {"kms-1", "validator"}
