@@ -87,6 +87,13 @@ class PeerLink:
         """Return True if the process with this boot nonce has been replaced by a later one."""
         return boot in self._superseded
 
+    def is_current(self, boot: bytes) -> bool:
+        return boot == self._boot
+
+    def is_crossed_by(self, session: Session) -> bool:
+        """Return True for a connection in the opposite direction from the usual one, while the peer is connected."""
+        return self.session is not None and session.dialled != self.dials
+
     def connected(self, session: Session, boot: bytes, release: str) -> None:
         """Record a new session with the peer's process that has the boot nonce `boot`."""
         if self._boot not in {b"", boot}:

@@ -277,7 +277,7 @@ class PeerNetwork:
         raise PeerError(f"the identity {key.hex()} does not match the fingerprint of any other member of this cluster")
 
     def admit(self, session: Session, hello: Hello) -> None:
-        """Raise `SessionDeclinedError` if this process or another one is already using the member's identity."""
+        """Raise `PeerError` if this process or another one is already using the member's identity."""
         if (link := self._links.get(session.member)) is None:
             raise SessionDeclinedError(
                 f"{session.member} is no longer known, because the replica that announced it has disconnected"
@@ -291,6 +291,9 @@ class PeerNetwork:
             raise SessionDeclinedError(
                 f"{link.id} has this replica's own identity; its fingerprint in the peer list is wrong"
             )
+        if link.is_crossed_by(session) and link.is_current(hello.boot):
+            # Both sides must keep the same connection. Otherwise each closes one, and on a slow link they cross again.
+            raise PeerError(f"{link.id} is already connected")
         if not link.is_superseded(hello.boot):
             return
         why = (
@@ -337,6 +340,8 @@ class PeerNetwork:
             self.journal.stranger(session.address, session.why)
             return
         if link.session is not session:
+            if link.is_crossed_by(session) and not session.declined:
+                return
             link.turns_away = session.declined or not session.was_established
             self._report_failure(link, LinkState.REFUSED if session.declined else LinkState.UNREACHABLE, session.why)
             return

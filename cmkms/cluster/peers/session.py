@@ -87,7 +87,7 @@ class SessionOwner(Protocol):
         """Associate the session with a member, or raise `SessionDeclinedError`."""
 
     def admit(self, session: Session, hello: Hello) -> None:
-        """Raise `SessionDeclinedError` unless the identified member may open this session."""
+        """Raise `PeerError` unless the identified member may open this session."""
 
     def established(self, session: Session, hello: Hello) -> None:
         """Handle the completion of the hello exchange."""

@@ -3,15 +3,19 @@
 import hashlib
 import socket
 import time
+from contextlib import closing
 from functools import partial
 
 import pytest
+from msgspec.structs import replace
 
 from cmkms.cluster.peers import network
 from cmkms.cluster.peers.link_status import LinkState
 from cmkms.cluster.peers.messages import Goodbye, RaftMessage
+from cmkms.config.syntax import parse_listen_addr
 from cmkms.core.errors import PeerError
 from tests.support.peer_replica import cluster, meshed, running
+from tests.support.tcp_proxy import TcpProxy
 from tests.support.timeouts import eventually, within
 
 
@@ -80,6 +84,24 @@ async def test_restarted_peer_reconnects(leaver):
         async with running(back):
             await eventually(lambda: back.connected() and left.connected())
             assert left.hellos[-1][2].boot == back.boot
+
+
+@pytest.mark.parametrize("call_back_after", [0.1, 0.18])
+async def test_crossed_connections_on_a_slow_link_leave_one_session(monkeypatch, call_back_after):
+    """A handshake takes longer than the second replica waits before it dials the first."""
+    monkeypatch.setattr(network, "CALL_BACK_SECONDS", call_back_after)
+    replicas = one, two = cluster()
+    signers = {replica.me: frozenset({hashlib.sha256(replica.identity.public_key).digest()}) for replica in replicas}
+    with closing(TcpProxy(str(one.address))) as to_one, closing(TcpProxy(str(two.address))) as to_two:
+        to_one.to_target = to_one.from_target = to_two.to_target = to_two.from_target = 0.1
+        one.peers = (one.peers[0], replace(one.peers[1], addr=parse_listen_addr(to_two.address)))
+        two.peers = (replace(two.peers[0], addr=parse_listen_addr(to_one.address)), two.peers[1])
+        async with running(two, one):
+            for replica in replicas:
+                replica.net.set_signers(signers)
+            await eventually(lambda: one.net.round_trips() and two.net.round_trips())
+            # The call back may be complete first, and is then replaced.
+            assert max(one.count("down", two.me), two.count("down", one.me)) <= 1
 
 
 async def test_silent_peer_is_disconnected(monkeypatch):
