@@ -49,7 +49,7 @@ class AsyncKey(ConsensusKey, Protocol):
 
     @property
     def is_slow(self) -> bool:
-        """Whether a request has timed out, and none has been signed promptly since."""
+        """Whether a request has timed out, and the store has not been consistently prompt since."""
 
     def begin(self) -> None:
         """Prepare for calls to `sign_soon` on the current event loop. Calling this again has no effect."""

@@ -16,6 +16,7 @@ import queue
 import threading
 import time
 from collections.abc import Callable
+from math import inf
 from typing import Any, Final
 
 from cmkms.core.errors import CredentialError, UnavailableError
@@ -37,6 +38,9 @@ _SLOW_TIMEOUTS: Final = 4
 
 Without it, a store that is slow for all replicas would seem to fail on whichever one is leading.
 """
+SLOW_FOR_SECONDS: Final = 300.0
+"""How long a store must be prompt before it no longer counts as slow. That is ten probes, so an erratic store does not
+attract the leadership whenever one request happens to be quick."""
 _FIRST_PAUSE_SECONDS: Final = 0.025
 """The initial backoff. It doubles after each attempt."""
 _MAX_PAUSE_SECONDS: Final = 2.0
@@ -74,7 +78,7 @@ class DeferredKey:
         """The problem that currently prevents the key from signing, if known."""
         self.problem_since = time.time()
         """When `problem` last started or ended (Unix time)."""
-        self.is_slow = False
+        self._slow_at = -inf
         self._sign = sign
         self._credentials = credentials
         self._logged_renewal: Problem | None = None
@@ -90,6 +94,10 @@ class DeferredKey:
         """Whether the key has signed a request since the last probe interval."""
         self._rejection: Problem | None = None
         self._rejected_at = 0.0
+
+    @property
+    def is_slow(self) -> bool:
+        return time.monotonic() < self._slow_at + SLOW_FOR_SECONDS
 
     @property
     def warning(self) -> Problem | None:
@@ -189,7 +197,8 @@ class DeferredKey:
 
     def _deliver(self, sign_bytes: bytes, signature: bytes | Unsignable, seconds: float) -> None:
         self._set_problem(None)
-        self.is_slow &= seconds >= SIGN_SECONDS / 2
+        if self.is_slow and seconds >= SIGN_SECONDS / 2:
+            self._slow_at = time.monotonic()
         self._has_signed |= sign_bytes != PROBE
         if isinstance(signature, Unsignable):
             self._record_rejection(signature)
@@ -213,7 +222,7 @@ class DeferredKey:
 
     def _check_timeout(self, sign_bytes: bytes, timeout: float) -> None:
         if sign_bytes in self._pending and not self.problem:
-            self.is_slow = True
+            self._slow_at = time.monotonic()
             self._set_problem(KeyTimesOut(timeout))
 
     def _set_problem(self, problem: Problem | None) -> None:

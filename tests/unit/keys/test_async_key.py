@@ -155,7 +155,7 @@ def test_signs_again_after_chain_or_event_loop_restart():
     assert asked == ["the store"]
 
 
-async def test_store_that_is_known_to_be_slow_gets_longer_until_it_is_prompt_again(monkeypatch):
+async def test_store_that_is_known_to_be_slow_gets_longer_until_it_has_been_prompt_for_a_while(monkeypatch):
     monkeypatch.setattr(async_key, "SIGN_SECONDS", 0.05)
     responses = threading.Semaphore(0)
 
@@ -175,4 +175,6 @@ async def test_store_that_is_known_to_be_slow_gets_longer_until_it_is_prompt_aga
     monkeypatch.setattr(async_key, "SIGN_SECONDS", 60.0)
     responses.release()
     await signature_of(key, b"prompt")
+    assert key.is_slow
+    monkeypatch.setattr(async_key, "SLOW_FOR_SECONDS", 0.0)
     assert not key.is_slow
