@@ -161,15 +161,13 @@ class OtherReplicas(Struct):
     def majority_round_trip(self, echoes: Mapping[str, float]) -> float:
         """Return the round-trip time to the nearest majority, or 0 if no majority is connected.
 
-        A slow peer counts only if there is no majority without it. Peers that have fallen silent are the last resort,
-        because their measurements are out of date. A leader notices a slowdown in its acknowledgments before `echoes`
-        shows it.
+        A slow peer counts only if there is no majority without it. The last resort is a peer that has not been measured
+        yet or has fallen silent, because nothing shows that it is near. A leader notices a slowdown in its
+        acknowledgments before `echoes` shows it.
         """
         now, delay_of = self.clock(), self.leadership.election.delay_of
-        ranked = sorted(
-            (now - other.heard > SILENT_SECONDS, max(echoes.get(other.member, 0.0), delay_of(other.member)))
-            for other in self.voters
-        )
+        measured = ((other, max(echoes.get(other.member, 0.0), delay_of(other.member))) for other in self.voters)
+        ranked = sorted((not seconds or now - other.heard > SILENT_SECONDS, seconds) for other, seconds in measured)
         needed = len(self.leadership.members) // 2
         return max(seconds for _, seconds in ranked[:needed]) if 0 < needed <= len(ranked) else 0.0
 

@@ -15,18 +15,20 @@ from cmkms.cluster.peer_state import OtherReplica, OtherReplicas
 from cmkms.core.errors import OperatorError
 from cmkms.core.guard.roster_id import majority
 from cmkms.core.guard.status import GuardPhase
-from cmkms.core.votes.hrs import NEVER
+from cmkms.core.votes.hrs import NEVER, Step
 from cmkms.core.votes.names import KeyId, chain_of, number_of
 from cmkms.replica.chain.chain import Chain
 
 LOOK_SECONDS: Final = 0.4
-"""How often a leader without a node checks where requests come from. A transfer takes one or two round trips."""
+"""How often a leader without a node checks where requests come from."""
 LOOK_BESIDE_A_NODE_SECONDS: Final = 10.0
 """The check interval for a leader with a node. It is longer because one of two voting nodes may pause briefly."""
 LOOK_AFTER_REQUEST_SECONDS: Final = 2.0
 """How long the check is delayed after an operator has chosen the leader."""
 MIN_ASKED: Final = 4
 """Requests via a single peer, with none from the local node, after which we assume that our node is not voting."""
+_VOTING_STRETCHES: Final = 2
+"""How long a transfer waits for a precommit, in units of `Timing.stretch`. That covers three forwarded requests."""
 
 
 class LeaderPlacement:
@@ -183,9 +185,12 @@ class LeaderPlacement:
     def handover_target(self) -> str | None:
         """Return the replica that should take over, or None if the local replica is best or it is too early to tell."""
         now = self._clock()
-        if now - self._looked < LOOK_SECONDS or (now - self._looked < LOOK_BESIDE_A_NODE_SECONDS and self._nodes()):
+        if now < self._looked + LOOK_SECONDS:
             return None
         serves = self._nodes() > 0
+        overdue = now - self._looked - (LOOK_BESIDE_A_NODE_SECONDS if serves else LOOK_SECONDS)
+        if overdue < 0 or self._awaits_precommit(overdue):
+            return None
         self._looked = now
         asked = Counter[str]()
         for chain in self._chains.values():
@@ -212,6 +217,20 @@ class LeaderPlacement:
         sound = (other.member for other in prompt if (_able(other, own), _is_sound(other, own)) == fit)
         most = max(sound, key=lambda member: asked[member], default="")
         return most if asked[most] >= (MIN_ASKED if serves else 1) else None
+
+    def _awaits_precommit(self, waited: float) -> bool:
+        """Return True while a transfer would delay a vote. It takes several round trips, which fit between blocks."""
+        leadership = self._others.leadership
+        return (
+            waited < _VOTING_STRETCHES * leadership.election.timing.stretch
+            and leadership.leads
+            and any(map(_is_voting, self._chains.values()))
+        )
+
+
+def _is_voting(chain: Chain) -> bool:
+    last = chain.signatures.last
+    return chain.signer.signing > 0 or (last is not None and last.hrs.step is not Step.PRECOMMIT)
 
 
 def _able(other: OtherReplica, chains: Collection[KeyId]) -> int:

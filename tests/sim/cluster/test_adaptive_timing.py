@@ -96,6 +96,32 @@ def test_distant_replica_completes_the_majority_when_the_near_one_fails(tmp_path
     assert term(cluster) == before
 
 
+@pytest.mark.parametrize("restarted", [0, 1])
+def test_returning_replica_is_not_presumed_to_be_near(tmp_path, restarted):
+    cluster = signing(tmp_path)
+    slow_down(cluster, 0.6)
+    vote(cluster, range(2, 6))
+    name, before = cluster.others[restarted], term(cluster)
+    cluster.leave(name)
+    cluster.start(name)
+    assert not cluster.run(8, until=lambda: min(leases(cluster, cluster.others_than(name))) < 2)
+    assert term(cluster) == before
+
+
+@pytest.mark.parametrize("delay", [0.0, 0.13, 0.26])
+def test_leadership_follows_a_distant_node_between_two_blocks(tmp_path, delay):
+    cluster = signing(tmp_path)
+    slow_down(cluster, 0.6)
+    vote(cluster, range(2, 6))
+    cluster.sentries[0].give_up()
+    cluster.sentries[0].connect(follower := cluster.others[0])
+    cluster.run(1 + delay)
+    assert max(vote(cluster, [6])) < 2 * 0.6 + 0.015
+    cluster.run(1)
+    assert cluster.holder == follower
+    assert max(vote(cluster, [7])) < 0.6 + 0.015
+
+
 def test_lease_is_bounded_and_status_names_the_latency(tmp_path):
     cluster = signing(tmp_path)
     for round_trip, is_named in ((0.9, False), (1.6, True)):
