@@ -30,6 +30,12 @@ class NodeNotStarted(CommandWaits, frozen=True):
     message = "no node is connected; start the node so that its first request reveals the chain's height"
 
 
+class NodeRunsOtherChain(CommandWaits, frozen=True):
+    message = "the node is still running {chain}, so it has requested no vote for this chain"
+
+    chain: str
+
+
 class NodeRequestsNothing(CommandWaits, frozen=True):
     message = (
         "the node is connected but is not requesting signatures: it is still catching up, or its validator is jailed "

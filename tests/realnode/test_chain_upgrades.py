@@ -104,6 +104,7 @@ def test_prepared_hard_fork_is_signed_from_its_first_block_and_can_be_abandoned(
         site.run("chain", "add", FORK, "--validator-addr", site.validator_addr, member=member)
     site.run("cluster", "activate", FORK, "--never-signed", "--yes")
     site.wait_for_inclusion({CHAIN_ID: "included", FORK: "standby"})
+    assert f"is on chain {CHAIN_ID}" not in site.run("doctor")
     assert site.missed(first) == []
 
     for node in site.nodes:

@@ -95,6 +95,7 @@ def doctor(
 
 def _diagnose(config: NodeConfig, rpc: str | None) -> Iterator[Finding]:
     chains: list[LoadedKey] = []
+    on_standby: set[str] = set()
     yield from (Finding("bad", chain, why) for chain, why in config.faulty.items())
     yield from diagnose_home(config)
     yield from diagnose_chains(config, chains)
@@ -111,8 +112,9 @@ def _diagnose(config: NodeConfig, rpc: str | None) -> Iterator[Finding]:
         yield from diagnose_cluster(running)
         disabled = {chain.chain_id for chain in running.chains if chain.guard.fuse and not running.peers}
         yield from (diagnose_guard(chain) for chain in chains if chain.config.chain_id in disabled)
+        on_standby = {chain.chain_id for chain in running.chains if chain.is_on_standby}
     for chain in chains:
-        if chain.config == stored_key_in_use(config, chain.config.chain_id):
+        if (name := chain.config.chain_id) not in on_standby and chain.config == stored_key_in_use(config, name):
             yield from diagnose_witnesses(chain)
     given = dict.fromkeys(url for chain in config.chains for url in chain.rpc)
     for url in given if rpc is None else filter(None, [parse_given("--rpc", rpc, parse_rpc)]):

@@ -92,4 +92,5 @@ def _key_history(context: Context, chain: Chain) -> KeyHistory:
         is_taken=any(key.custody.is_taken for key in current),
         node_problems=problems.connections,
         rpc_problems=problems.rpc,
+        running_instead=problems.running_instead,
     )

@@ -25,6 +25,8 @@ class NodeProblems(NamedTuple):
 
     connections: tuple[str, ...] = ()
     rpc: tuple[str, ...] = ()
+    running_instead: str = ""
+    """The other side of a hard fork, if the nodes are running it."""
 
 
 class Process(Protocol):

@@ -132,6 +132,7 @@ class KeyHistory(Struct, frozen=True, kw_only=True):
         is_taken: Whether that signer was detected, as opposed to given the key by an operator.
         node_problems: Why this replica is not connected, for each of this chain's disconnected nodes.
         rpc_problems: The cause and remedy for each failing RPC endpoint.
+        running_instead: The other side of a hard fork, if the chain's nodes are running it.
     """
 
     key_id: KeyId = field(name="chain")
@@ -162,6 +163,7 @@ class KeyHistory(Struct, frozen=True, kw_only=True):
     is_taken: bool = False
     node_problems: tuple[str, ...] = field(name="node_troubles")
     rpc_problems: tuple[str, ...]
+    running_instead: str = ""
 
     @property
     def chain_id(self) -> ChainId:

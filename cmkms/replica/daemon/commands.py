@@ -23,6 +23,7 @@ from cmkms.replica.daemon.load_errors import LoadErrors
 from cmkms.replica.daemon.node_connections import NodeConnections
 from cmkms.replica.daemon.shutdown import Lifecycle
 from cmkms.replica.ports import Ports
+from cmkms.replica.status.standby import running_instead, siblings_of
 
 COMMANDS = "serving commands"
 
@@ -48,6 +49,7 @@ class Commands:
         self._replica, self.network = assembly
         self._live = config
         self._log = ports.environment.log
+        self._recent = ports.recent
         self._chains = chains
         self._nodes = nodes.by_chain
         self._errors = errors
@@ -79,7 +81,11 @@ class Commands:
     def node_problems(self, chain_id: ChainId) -> NodeProblems:
         if (nodes := self._nodes.get(chain_id)) is None:
             return NodeProblems()
-        return NodeProblems(tuple(map(str, nodes.problems)), tuple(map(str, nodes.rpc_problems)))
+        connections, chain = tuple(map(str, nodes.problems)), nodes.served[-1]
+        siblings = siblings_of(chain, self._live.current, self._replica.key_rotation)
+        if running := running_instead(chain, siblings, self._recent):  # The sentries are expected to run it too.
+            return NodeProblems(connections, running_instead=running.chain_id)
+        return NodeProblems(connections, tuple(map(str, nodes.rpc_problems)))
 
     def reload(self, removed: str | None) -> None:
         if removed is not None:

@@ -40,7 +40,7 @@ from cmkms.replica.rotation.keys import ValidatorKeys
 from cmkms.replica.status.chain import ChainStatuses, rpc_statuses
 from cmkms.replica.status.peers import peer_statuses
 from cmkms.replica.status.rotation import key_statuses, missing_key, rotation_note
-from cmkms.replica.status.standby import on_standby, running_instead
+from cmkms.replica.status.standby import on_standby, running_instead, siblings_of
 
 
 class StatusReporter:
@@ -174,7 +174,7 @@ class StatusReporter:
             rotation=rotation_note(rotation, keys, self._replica.chains.values()),
             keys=key_statuses(keys),
         )
-        if running := running_instead(chain, self._siblings(chain), self._ports.recent):
+        if running := running_instead(chain, siblings_of(chain, self._config.current, rotation), self._ports.recent):
             self._statuses.excuse(chain)
             status = on_standby(status, chain, running)
         if any(report.state is KeyState.SIGNING for report in rotation.exchange.missing(keys)):
@@ -185,12 +185,6 @@ class StatusReporter:
             return status
         status = replace(status, can_sign=False, spare=0, waiting_for=text_of(reason))
         return explained_by(status, NotReady(reason or Starting()))
-
-    def _siblings(self, chain: Chain) -> list[Chain]:
-        """Return the current keys of the other chains that list all of this chain's nodes."""
-        listing = [{*self._config.current.chains_at(address)} for address in chain.config.validator_addrs]
-        others = set.intersection(*listing) - {chain.chain_id} if listing else set()
-        return [keys.in_use for other in sorted(others) if (keys := self._replica.key_rotation.keys(other))]
 
     def _by_chain(self, peer: PeerStatus) -> PeerStatus:
         """Return a peer's status with only the current key's guard for each chain.

@@ -6,11 +6,20 @@ from collections.abc import Iterable
 
 from msgspec.structs import replace
 
+from cmkms.config.model import NodeConfig
 from cmkms.monitoring.health import evaluate_chain
 from cmkms.monitoring.recent_requests import RecentRequests
 from cmkms.monitoring.status import ChainStatus, Inclusion
 from cmkms.problems.inclusion import ForkHasOtherKey
 from cmkms.replica.chain.chain import Chain
+from cmkms.replica.rotation.rotation import KeyRotation
+
+
+def siblings_of(chain: Chain, config: NodeConfig, rotation: KeyRotation) -> list[Chain]:
+    """Return the current keys of the other chains that list all of this chain's nodes."""
+    listing = [{*config.chains_at(address)} for address in chain.config.validator_addrs]
+    others = set.intersection(*listing) - {chain.chain_id} if listing else set()
+    return [keys.in_use for other in sorted(others) if (keys := rotation.keys(other))]
 
 
 def running_instead(chain: Chain, siblings: Iterable[Chain], recent: RecentRequests) -> Chain | None:

@@ -5,7 +5,10 @@ import json
 
 import pytest
 
+from cmkms.cli.commands.cluster.pending_chains import ask_history
+from cmkms.cli.commands.cluster.starting_point import missing_request
 from cmkms.cli.replica_client import ReplicaClient
+from cmkms.problems.commands import NodeRunsOtherChain
 from cmkms.replica.control.requests import GetMachines, SetPeers
 from judge.errors import RemoteSignerError
 from judge.node import SimulatedNode
@@ -70,6 +73,8 @@ async def test_fork_shares_the_connection_but_not_the_guards(shared, node, name)
     await node.sign_vote(vote(2))
     assert node.endpoint.accepted == connections
     assert f"{FORK}  can sign; on standby, because its node is running {CHAIN}" in await run(shared, "chain", "list")
+    history = ask_history(ReplicaClient(str(shared.homes["node-0"]), FORK), FORK)
+    assert missing_request(history) == NodeRunsOtherChain(CHAIN)
     await node.stop()
 
     async with SimulatedNode(address, FORK) as forked:

@@ -24,7 +24,13 @@ from cmkms.core.guard.initial_watermark import NEVER_SIGNED, UNKNOWN, InitialWat
 from cmkms.core.votes.hrs import HRS, MAX_HEIGHT, NEVER, Step, end_of
 from cmkms.keys.state_file import initial_watermark
 from cmkms.problems import Problem, Verbatim
-from cmkms.problems.commands import NodeNotStarted, NodeRequestsNothing, NodesUnreachable, NodeUsesOtherSigner
+from cmkms.problems.commands import (
+    NodeNotStarted,
+    NodeRequestsNothing,
+    NodeRunsOtherChain,
+    NodesUnreachable,
+    NodeUsesOtherSigner,
+)
 from cmkms.replica.control.replies import KeyHistory
 
 NOW: Final = "now"
@@ -180,6 +186,8 @@ def other_signer(history: KeyHistory) -> Problem | None:
 
 def missing_request(history: KeyHistory) -> Problem:
     """Explain why no node has sent a request that reveals the chain's height."""
+    if history.running_instead:
+        return NodeRunsOtherChain(history.running_instead)
     if history.node_count and history.chain_node_count:
         return NodeRequestsNothing(MARGIN)
     return NodesUnreachable(tuple(map(Verbatim, history.node_problems))) if history.node_problems else NodeNotStarted()
