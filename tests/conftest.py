@@ -9,6 +9,7 @@ from contextlib import closing
 import pytest
 from hypothesis import settings
 
+from cmkms.keys.stores.connections import CONNECTIONS
 from judge import signer_process
 from tests.support import aws_kms, child_processes, fork_server
 from tests.support.packaging import dockerfile_steps
@@ -57,6 +58,13 @@ _SPREAD_OVER_TURNS = {
 def usual_umask():
     """Reset the umask, which key-handling commands tighten when a test runs them in this process."""
     os.umask(0o022)
+
+
+@pytest.fixture(autouse=True)
+def own_store_connections():
+    """Close the connections to key stores after each test, as the end of a process would."""
+    yield
+    CONNECTIONS.close()
 
 
 @pytest.fixture

@@ -31,6 +31,7 @@ from cmkms.config.redaction import REDACTED, is_key
 from cmkms.config.settings import HOME
 from cmkms.config.shortening import shorten_lines
 from cmkms.core.errors import BrokenInvariantError, CmkmsError, OperatorError, needs_operator
+from cmkms.keys.stores.connections import CONNECTIONS
 
 _COMMANDS: Final = {
     "cluster": ("commands.cluster.cluster.app", "Create, activate and manage a cluster of replicas."),
@@ -120,6 +121,8 @@ class _Commands(SectionedGroup):
                 raise
             _report(str(translated))
             sys.exit(EXIT_FAILED if error.errno in _TRANSIENT_ERRORS else EXIT_OPERATOR)
+        finally:
+            CONNECTIONS.close()
 
     def parse_args(self, ctx: Any, args: list[str]) -> list[str]:
         plain = [_SWITCH.sub(_plain_switch, _DASH.sub("--", word)) for word in args]

@@ -29,6 +29,11 @@ def start_command(home: Path) -> str:
     return f"cmkms start --home {quote(str(home))}"
 
 
+def extend_startup() -> None:
+    """Give the startup another 30 s before systemd times it out."""
+    notify("EXTEND_TIMEOUT_USEC=30000000")
+
+
 def start_watchdog(call_later: Callable[[float, Callable[[], None]], object]) -> None:
     """Ping systemd's watchdog, if it is enabled, for as long as the event loop behind `call_later` runs."""
     if not (microseconds := _watchdog_microseconds()):

@@ -133,6 +133,10 @@ class Home(Struct, frozen=True):
         """Return the identity key that this replica derived for `noise://` nodes, which the members' may replace."""
         return self.priv_dir / "born" / f"{_file_name(chain_of(key_id))}.noise-derived"
 
+    def rejected_logins_file(self, store: str) -> Path:
+        """Return the file that keeps a replica from presenting a rejected credential to a key store again."""
+        return self.data_dir / f"@rejected-{store}"
+
     def known_peer_file(self, member: str) -> Path:
         """Return the file that pins a peer's fingerprint on first use.
 

@@ -8,6 +8,7 @@ from __future__ import annotations
 import os
 import re
 import sys
+import threading
 from functools import cache
 from pathlib import Path
 from typing import Final
@@ -24,6 +25,8 @@ _SOURCE: Final = re.compile(r"(file|credential):.+|fd:[0-9]+|prompt")
 _MAX_BYTES: Final = 4096
 _LINE_END: Final = b"\r\n"
 """Trailing characters to strip, because `echo` and editors append them."""
+_READ_ONCE: Final = threading.Lock()
+"""Keys are loaded concurrently, but a descriptor or a prompt can be read only once."""
 
 
 def is_source(text: str) -> bool:
@@ -49,11 +52,13 @@ def read_source(source: str, home: Path, what: str, *, again: bool = False) -> b
         case "file":
             found = read_secret(home / name, _MAX_BYTES)
         case "fd":
-            found = _read_descriptor(int(name), what)
+            with _READ_ONCE:
+                found = _read_descriptor(int(name), what)
         case "credential":
             found = _read_credential(name, what)
         case _:
-            found = _ask(what, again=again)
+            with _READ_ONCE:
+                found = _ask(what, again=again)
     if not (secret := normalize_utf8(found).rstrip(_LINE_END)):
         raise SecretFileError(f"{what}: {source} is empty")
     return secret

@@ -9,6 +9,7 @@ from __future__ import annotations
 
 import codecs
 import json
+import threading
 from base64 import b64decode, b64encode
 from collections.abc import Callable, Iterator, Mapping
 from contextlib import suppress
@@ -42,6 +43,8 @@ _MEMORY_BYTES: Final = 64 * 1024 * 1024
 _MAX_PASSES: Final = 64
 _MAX_MEMORY_BYTES: Final = 2**30
 """Upper bounds on a file's parameters, so that it cannot make startup take minutes or exhaust the host's memory."""
+_DERIVING: Final = threading.Lock()
+"""Keys are loaded concurrently, and each derivation needs `_MEMORY_BYTES`."""
 _SALT_BYTES: Final = 16
 _KEY_BYTES: Final = 32
 _NONCE_BYTES: Final = 12
@@ -97,9 +100,10 @@ class Sealer(Unpicklable):
 
     def _key(self, derivation: _Derivation, passphrase: bytes) -> bytes:
         if (derivation, passphrase) not in self._keys:
-            self._keys[derivation, passphrase] = argon2id.kdf(
-                _KEY_BYTES, passphrase, derivation.salt, derivation.passes, derivation.memory
-            )
+            with _DERIVING:
+                self._keys[derivation, passphrase] = argon2id.kdf(
+                    _KEY_BYTES, passphrase, derivation.salt, derivation.passes, derivation.memory
+                )
         return self._keys[derivation, passphrase]
 
 

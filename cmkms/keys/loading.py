@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import json
 import secrets
+import threading
 import time
 from collections.abc import Mapping
 from contextlib import suppress
@@ -38,6 +39,7 @@ from cmkms.core.votes.names import KeyId
 from cmkms.keys.amino_json import MAX_KEY_FILE_BYTES
 from cmkms.keys.consensus import ConsensusKey
 from cmkms.keys.file import encode_key, parse_key
+from cmkms.keys.stores.connections import CONNECTIONS
 from cmkms.keys.stores.store import (
     PROBE,
     SILENT,
@@ -66,6 +68,8 @@ _PASSPHRASE_BYTES: Final = 32
 """The entropy of a generated passphrase, which makes it as strong as the derived key."""
 _START_TIMEOUT_SECONDS: Final = 15.0
 """How long to retry at startup if the public key is unknown. Then cmkms exits, within systemd's 30 s timeout."""
+_CACHING: Final = threading.Lock()
+"""Keys are loaded concurrently, and their public keys are cached in one file."""
 
 
 class Owner(Struct, frozen=True):
@@ -163,13 +167,14 @@ class KeyStores:
 
     def _cache_pub_key(self, reference: KeyReference, owner: Owner) -> None:
         """Cache the public key, so that the replica can start while the store is unreachable."""
-        cached = self._read_cache()
-        if cached.get(owner.key_id) != (written := reference.written(self._home)):
-            try:
-                make_private_dir(self._public_keys_file.parent)
-                write_durably(self._public_keys_file, json.dumps(cached | {owner.key_id: written}).encode())
-            except CmkmsError as error:
-                self._log.warning("cannot cache the public key", chain=owner.key_id, reason=str(error))
+        try:
+            with _CACHING:
+                cached = self._read_cache()
+                if cached.get(owner.key_id) != (written := reference.written(self._home)):
+                    make_private_dir(self._public_keys_file.parent)
+                    write_durably(self._public_keys_file, json.dumps(cached | {owner.key_id: written}).encode())
+        except CmkmsError as error:
+            self._log.warning("cannot cache the public key", chain=owner.key_id, reason=str(error))
 
     def _retry_while_unavailable(self, reference: KeyReference, owner: Owner, seconds: float) -> ConsensusKey:
         """Load a key as `load` does, retrying for up to `seconds` while its store is unreachable."""
@@ -302,7 +307,7 @@ class KeyStores:
         return store.load(reference.name, reference.pub_key, self._log)
 
     def _open(self, store: str, owner: Owner) -> TextStore | SigningStore:
-        """Open a store and cache it, because opening may involve a login or a passphrase prompt."""
+        """Open a store and cache it, because opening an encrypted file derives its key."""
         if (store, owner) not in self._opened:
             self._opened[store, owner] = self._make(store, owner)
         return self._opened[store, owner]
@@ -331,11 +336,11 @@ class KeyStores:
             case "pkcs11":
                 from cmkms.keys.stores.pkcs11_hsm import Device  # noqa: PLC0415 - as above
 
-                return Device(table)
+                return CONNECTIONS.get(table, Device)
             case "aws-kms":
                 from cmkms.keys.stores.aws_kms import AwsKms  # noqa: PLC0415 - as above
 
-                return AwsKms(table)
+                return CONNECTIONS.get(table, AwsKms)
             case _:
                 from cmkms.keys.encrypted_file import OwnSealer, SealedFile  # noqa: PLC0415 - as above
 

@@ -6,4 +6,5 @@ class Config:
         read_timeout: float,
         retries: dict[str, object],
         proxies: dict[str, str] | None = None,
+        max_pool_connections: int = 10,
     ) -> None: ...

@@ -35,21 +35,22 @@ class Gate:
 
     def __init__(self):
         self.count = 0
-        self._fault, self._is_once = None, False
+        self._fault, self._is_once, self._key = None, False, ""
         self._healed = threading.Event()
 
-    def fail(self, fault, *, once=False):
+    def fail(self, fault, *, once=False, key=""):
+        """Apply `fault` to all requests, or only to those that name `key`."""
         self._healed = threading.Event()
-        self._fault, self._is_once = fault, once
+        self._fault, self._is_once, self._key = fault, once, key
 
     def heal(self):
         self._fault = None
         self._healed.set()
 
-    def enter(self):
+    def enter(self, request=""):
         """Return the fault to respond with, or None to serve the request."""
         self.count += 1
-        fault = self._fault
+        fault = self._fault if self._key in request else None
         if self._is_once:
             self._fault = None
         if fault in {"slow", "hung"}:
@@ -60,17 +61,27 @@ class Gate:
 
 @dataclass
 class FaultyStore:
-    """A store's location and settings. `expire` invalidates every credential or session that it has issued."""
+    """A store's location and settings.
+
+    Attributes:
+        expire: Invalidates every credential or session that the store has issued.
+        sessions: Counts the sessions that the store holds for its clients.
+        sockets: The open TCP connections to the store.
+        credential: The setting that holds the secret, if wrong ones lock the account.
+    """
 
     reference: str = ""
     tables: dict = field(default_factory=dict)
     expire: object = None
+    sessions: object = int
+    sockets: set = field(default_factory=set)
+    credential: str = ""
     requests: Gate = field(default_factory=Gate)
     logins: Gate = field(default_factory=Gate)
 
 
 @contextmanager
-def _proxy(respond):
+def _proxy(store, respond):
     """Serve `respond(method, path, headers, body)`, which returns a status and a body, or None to hang up."""
 
     class Handler(BaseHTTPRequestHandler):
@@ -84,6 +95,14 @@ def _proxy(respond):
             with suppress(ConnectionError, urllib3.exceptions.HTTPError):  # The client or the test has moved on.
                 super().handle()
 
+        def setup(self):
+            super().setup()
+            store.sockets.add(self)
+
+        def finish(self):
+            store.sockets.discard(self)
+            super().finish()
+
         def do_GET(self):
             body = self.rfile.read(int(self.headers.get("Content-Length", 0)))
             if (response := respond(self.command, self.path, dict(self.headers), body)) is None:
@@ -96,7 +115,10 @@ def _proxy(respond):
 
         do_POST = do_GET  # noqa: N815 - name required by the base class
 
-    with ThreadingHTTPServer(("127.0.0.1", 0), Handler) as server:
+    class Server(ThreadingHTTPServer):
+        request_queue_size = 256
+
+    with Server(("127.0.0.1", 0), Handler) as server:
         threading.Thread(target=server.serve_forever, args=(0.01,), daemon=True).start()
         try:
             yield f"http://127.0.0.1:{server.server_port}"
@@ -111,33 +133,42 @@ def _forward(url, method, headers, body):
 
 
 def _http_store(store, url, denied_login):
-    """Return a proxy for Vault or Infisical. `denied_login` is the status with which the store rejects a secret."""
+    """Return a proxy for Vault or Infisical. `denied_login` is the store's response if the account is locked."""
 
     def respond(method, path, headers, body):
         is_login = path.endswith("/login")
-        fault = (store.logins if is_login else store.requests).enter()
+        is_logout = "/token/revoke" in path
+        fault = None if is_logout else (store.logins if is_login else store.requests).enter(path)
         if fault is None:
             return _forward(url + path, method, headers, body)
-        statuses = {"error": 503, "missing": 404, "denied": denied_login if is_login else 403}
+        if is_login and fault == "denied":
+            return denied_login
+        statuses = {"error": 503, "missing": 404, "denied": 403}
         return None if fault == "down" else (statuses[fault], b"{}")
 
-    return _proxy(respond)
+    return _proxy(store, respond)
 
 
 @contextmanager
 def vault(bao, place):
     """Yield a store in OpenBao, in the KV or Transit engine according to `place`."""
-    store = FaultyStore(f"{place}-{secrets.token_hex(4)}")
+    store = FaultyStore(f"{place}-{secrets.token_hex(4)}", credential="secret_id")
+    bao.add_role(role := secrets.token_hex(4), SECRET)
+    store.sessions = lambda: len(
+        bao.ask("LIST", "sys/leases/lookup/auth/approle/login")[1].get("data", {}).get("keys", ())
+    )
     store.expire = lambda: bao.do("PUT", "sys/leases/revoke-prefix/auth/approle", {"sync": True})
-    with _http_store(store, bao.url, 403) as url:
-        store.tables = {"vault": {"addr": url, "role_id": "cmkms", "secret_id": SECRET}}
+    with _http_store(store, bao.url, (403, b"{}")) as url:
+        store.tables = {"vault": {"addr": url, "role_id": role, "secret_id": SECRET}}
         yield store
 
 
 @contextmanager
 def infisical():
-    store = FaultyStore("infisical:validator")
-    with closing(InfisicalStandIn()) as server, _http_store(store, server.url, 401) as url:
+    store = FaultyStore("infisical:validator", credential="client_secret")
+    locked = 401, b'{"message": "This identity auth method is temporarily locked"}'
+    with closing(InfisicalStandIn()) as server, _http_store(store, server.url, locked) as url:
+        store.sessions = server.tokens.__len__
         server.identities["cmkms"], store.expire = SECRET, server.tokens.clear
         identity = {"client_id": "cmkms", "client_secret": SECRET}
         store.tables = {"infisical": {"site_url": url, "project_id": server.PROJECT, **identity}}
@@ -152,7 +183,7 @@ def aws(monkeypatch, folder):
 
     def respond(method, _path, headers, body):
         is_login = body.startswith(b"Action=AssumeRole")
-        fault = (store.logins if is_login else store.requests).enter()
+        fault = (store.logins if is_login else store.requests).enter(body.decode())
         if fault in {"down", "error"}:
             return None if fault == "down" else (503, b"")
         if is_login and fault:
@@ -167,7 +198,7 @@ def aws(monkeypatch, folder):
         return (400, json.dumps({"__type": code}).encode()) if code else _forward(kms.url, method, headers, body)
 
     aws_kms.isolate(monkeypatch, folder)
-    with closing(aws_kms.KmsEmulator()) as kms, _proxy(respond) as url:
+    with closing(aws_kms.KmsEmulator()) as kms, _proxy(store, respond) as url:
         monkeypatch.setenv("AWS_ENDPOINT_URL", url)
         role = f"role_arn = arn:aws:iam::{kms.account}:role/cmkms\nsource_profile = default"
         keys = "aws_access_key_id = DUMMY\naws_secret_access_key = dummy"
@@ -186,13 +217,16 @@ class _Wrapped(SimpleNamespace):
         return self.real[attribute]
 
 
-def _wrap_module(store, real):
-    """Return a PKCS#11 module whose logins, searches and signatures pass through the store's gates."""
+def _wrap_module(store, real, logged_in):
+    """Return a PKCS#11 module whose logins, searches and signatures pass through the store's gates.
+
+    As on a YubiHSM, a session stays in `logged_in` until it is closed, even if the module is reinitialized.
+    """
     errors = {"down": pkcs11.DeviceRemoved, "error": pkcs11.DeviceError}
 
     def gated(gate, method, wrap=lambda result: result, **more_errors):
         def call(*arguments, **options):
-            if fault := gate.enter():
+            if fault := gate.enter(str(arguments)):
                 raise (errors | more_errors)[fault]
             return wrap(method(*arguments, **options))
 
@@ -206,8 +240,13 @@ def _wrap_module(store, real):
         ]
 
     def session(opened):
+        def close():
+            logged_in.remove(close)
+            opened.close()
+
+        logged_in.add(close)
         faults = {"missing": pkcs11.NoSuchKey, "denied": pkcs11.UserNotLoggedIn}
-        return _Wrapped(real=opened, get_objects=gated(store.requests, opened.get_objects, keys, **faults))
+        return _Wrapped(real=opened, get_objects=gated(store.requests, opened.get_objects, keys, **faults), close=close)
 
     def get_token(**wanted):
         token = real.get_token(**wanted)
@@ -223,8 +262,9 @@ def softhsm(monkeypatch, folder):
     module = pkcs11.lib(str(SOFTHSM))
     module.reinitialize()  # SoftHSM reads its configuration when it is initialized.
     table = {"module": str(SOFTHSM), "token": "cmkms", "pin": SECRET}
-    store = FaultyStore("pkcs11:validator", {"pkcs11": table}, module.reinitialize)
-    monkeypatch.setattr(pkcs11, "lib", lambda _path: _wrap_module(store, module))
+    logged_in = set()
+    store = FaultyStore("pkcs11:validator", {"pkcs11": table}, module.reinitialize, logged_in.__len__, credential="pin")
+    monkeypatch.setattr(pkcs11, "lib", lambda _path: _wrap_module(store, module, logged_in))
     try:
         yield store
     finally:

@@ -264,6 +264,9 @@ class InfisicalStandIn:
                 return 401, {"error": "Unauthorized", "message": "Invalid credentials"}
             login = {"expiresIn": 3600, "accessTokenMaxTTL": 3600, "tokenType": "Bearer"}
             return 200, {"accessToken": self.grant(), **login}
+        if request.path == "/api/v1/auth/token/revoke":
+            self.tokens.pop(request.body.get("accessToken"), None)
+            return 200, {"message": "Successfully revoked access token"}
         token = request.headers.get("authorization", "").removeprefix("Bearer ")
         if token not in self.tokens:
             return 401, {"error": "Unauthorized", "message": "Token missing or unknown"}

@@ -48,7 +48,7 @@ from cmkms.privval.noise import peer_id
 from cmkms.replica.home.guard_opening import inspect_guard
 from cmkms.replica.home.key_deletion import delete_key, is_key_file_in_use, spare_copies
 from cmkms.replica.home.key_lifecycle import key_states, stored_heights, stored_key_in_use
-from cmkms.replica.home.key_loading import check_size_limit, load_key
+from cmkms.replica.home.key_loading import check_size_limit, load_all_keys
 from cmkms.replica.rotation.files import place_beside
 from cmkms.signing.shares.store import read_key_marker
 
@@ -168,10 +168,10 @@ def check(home: HomeDir = None) -> None:
     config = load_config(Flags(home=home), os.environ)
     faults: list[str] = []
     temporary = 0
-    for chain in config.chains:
+    for chain, loading in load_all_keys(config):
         name = chain.chain_id
         try:
-            loaded = load_key(config, chain)
+            loaded = loading.result()
         except (OperatorError, UnavailableError) as error:
             faults.append(f"{name}: {error}")
             temporary += not needs_operator(error)

@@ -191,8 +191,7 @@ class PeerNetwork:
         keep a majority connected.
         """
         self._own, self._removed = peers, removed
-        if self._identity_store is not None:
-            self._identity_store.authorities, self._credentials = authorities, Credentials(self._identity, authorities)
+        self.set_authorities(authorities)
         for peer in peers:
             if peer.id not in {self._me, *self._links}:
                 self._links[peer.id] = PeerLink(peer, dials=self._me < peer.id)
@@ -207,6 +206,14 @@ class PeerNetwork:
             while link.session is None and link.is_in_roster(session.key) and self.clock() < deadline:  # noqa: ASYNC110
                 await asyncio.sleep(REDIAL_SECONDS[0])
             await asyncio.sleep(SETTLE_SECONDS + (session.round_trip or 0.0))
+
+    def set_authorities(self, authorities: tuple[Identity, ...]) -> None:
+        """Use these CAs for future handshakes."""
+        if self._identity_store is not None:
+            self._identity_store.authorities, self._credentials = authorities, Credentials(self._identity, authorities)
+        self._accept_context = None
+        for link in self._links.values():
+            link.tls_context = None
 
     def set_signers(self, identities: Mapping[str, frozenset[bytes]]) -> None:
         """Also connect to these roster members. `identities` maps each ID to the SHA-256 of its identity keys."""

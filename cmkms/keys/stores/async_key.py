@@ -19,7 +19,7 @@ from collections.abc import Callable
 from math import inf
 from typing import Any, Final
 
-from cmkms.core.errors import CredentialError, UnavailableError
+from cmkms.core.errors import UnavailableError
 from cmkms.core.key import OnSignature, Unsignable
 from cmkms.keys.consensus import ConsensusKey
 from cmkms.keys.stores.credentials import Credentials
@@ -113,7 +113,8 @@ class DeferredKey:
         if self.problem:
             self.sign_soon(PROBE, lambda _signature: None)
         threading.Thread(target=self._work, args=(self._jobs,), name="consensus key", daemon=True).start()
-        loop.call_later(PROBE_SECONDS, self._probe, self._jobs)
+        # Spread out the probes of a store's keys, so that no vote has to queue behind all of them.
+        loop.call_later(PROBE_SECONDS * (0.5 + self.pub_key[1] / 256), self._probe, self._jobs)
 
     def end(self) -> None:
         self._loop = None
@@ -157,7 +158,7 @@ class DeferredKey:
         try:
             result = self._sign_or_reject(message)
         except Exception as error:  # noqa: BLE001 - if this thread died, nothing would be signed or reported
-            return KeyStoreFails(_describe(error))
+            return KeyStoreFails(str(as_store_error(error)))
         self._in_loop(self._deliver, message, result, time.monotonic() - began)
         return None
 
@@ -210,7 +211,7 @@ class DeferredKey:
 
     def _renewal_problem(self) -> CredentialsNotRenewed | None:
         error = self._credentials and self._credentials.error
-        return CredentialsNotRenewed(_describe(error)) if error else None
+        return CredentialsNotRenewed(str(error)) if error else None
 
     def _record_rejection(self, unsignable: Unsignable) -> Unsignable:
         self._rejected_at = time.monotonic()
@@ -255,8 +256,3 @@ class UnloadedKey(DeferredKey):
 
 def _unsignable(message: bytes, why: str) -> Unsignable:
     return Unsignable(f"the key store rejected a message of {len(message):,} bytes: {why}")
-
-
-def _describe(error: Exception) -> str:
-    hint = ". Restart this replica once that is fixed" if isinstance(error, CredentialError) else ""
-    return f"{as_store_error(error)}{hint}"

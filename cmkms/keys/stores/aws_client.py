@@ -10,6 +10,7 @@ from __future__ import annotations
 import logging
 import os
 import re
+import threading
 import time
 from http import HTTPStatus
 from typing import Any, Final, TypeVar
@@ -19,13 +20,13 @@ from msgspec import convert
 from cmkms.core.errors import CmkmsError, ConfigError, OperatorError, UnavailableError
 from cmkms.keys.stores.credentials import Credentials, Issued
 from cmkms.keys.stores.http_client import check_url
-from cmkms.keys.stores.store import REQUEST_SECONDS, BusyError, MissingKeyError, StoreTable
+from cmkms.keys.stores.store import POOL_SIZE, REQUEST_SECONDS, BusyError, MissingKeyError, StoreTable
 
 try:
     from botocore import exceptions
     from botocore.config import Config
 
-    from cmkms.keys.stores.aws_credentials import AccessKey, fetch, new_session
+    from cmkms.keys.stores.aws_credentials import AccessKey, ThreadAccessKey, fetch, new_session
 except ImportError:
     raise OperatorError("a key in AWS KMS requires an optional dependency: pip install 'cmkms[aws]'") from None
 
@@ -57,72 +58,100 @@ class _DeniedError(UnavailableError):
     """AWS did not accept the credentials for a request. Revoked credentials look like a missing permission."""
 
 
-class KmsClient:
-    """Calls AWS KMS on behalf of the key `name`. An empty `region` is taken from the settings or the environment."""
+class Region:
+    """The login and the connections that all keys in a region share.
 
-    def __init__(self, table: StoreTable, name: str, region: str, timeout: float) -> None:
+    An empty `name` is taken from the settings or the environment.
+    """
+
+    def __init__(self, table: StoreTable, name: str) -> None:
         self._table = table
-        self._name = name
         # Unlike the other AWS SDKs, botocore does not read AWS_REGION.
-        self._region = region or table.get("region") or os.environ.get("AWS_REGION", "")
-        self.credentials = Credentials(f"aws-kms:{name}", self._log_in, _DeniedError)
-        try:
-            self._client, self._access_key = self._connect(timeout)
-        except Exception as error:  # noqa: BLE001 - botocore also raises built-in exceptions
-            raise self._explain(error) from None
+        self.name = name or table.get("region") or os.environ.get("AWS_REGION", "")
+        self.credentials = Credentials("aws-kms", self._log_in, _DeniedError)
+        self.signing_key = ThreadAccessKey()
+        self._lock = threading.Lock()
+        self._clients: dict[float, Any] = {}
 
-    def call(self, method: str, reply: type[_Reply], **arguments: object) -> _Reply:
-        """Call an API method, briefly retrying temporary errors. Raises `OperatorError` or `UnavailableError`."""
+    def client(self, timeout: float) -> Any:
+        """Return the botocore client that waits `timeout` seconds for a response. It signs with `signing_key`."""
+        with self._lock:
+            if timeout not in self._clients:
+                self._clients[timeout] = self._connect(timeout)
+            return self._clients[timeout]
 
-        def request(key: AccessKey) -> _Reply:
-            self._access_key.access_key, self._access_key.secret_key, self._access_key.token = key
-            pauses = iter(_PAUSES)
-            while True:
-                try:
-                    return convert(getattr(self._client, method)(**arguments), reply)
-                except Exception as error:  # noqa: BLE001 - botocore also raises built-in exceptions
-                    if not (_may_retry(method, error) and (pause := next(pauses, None))):
-                        raise self._explain(error, str(arguments.get("KeyId", ""))) from None
-                    time.sleep(pause)
-
-        return self.credentials.use(request)
+    def close(self) -> None:
+        for client in tuple(self._clients.values()):
+            client.close()
 
     def _log_in(self) -> Issued[AccessKey]:
         try:
-            return fetch(self._table, self._region)
+            return fetch(self._table, self.name)
         except Exception as error:  # noqa: BLE001 - credential providers also raise built-in exceptions
-            raise self._explain(error) from None
+            raise _explain(error, "aws-kms", self.name, "") from None
 
-    def _connect(self, timeout: float) -> tuple[Any, Any]:
-        """Return a botocore client, and the credentials object from which it signs each request."""
+    def _connect(self, timeout: float) -> Any:
         table, endpoint = self._table, self._table.get("endpoint")
         is_local = bool(endpoint) and check_url(table, "endpoint", endpoint)
         session = new_session(table)
-        session.set_credentials("", "")  # Keep botocore from looking for credentials itself.
-        self._region = self._region or session.get_config_variable("region") or ""
-        if not self._region:
+        self.signing_key.use_in(session)
+        self.name = self.name or session.get_config_variable("region") or ""
+        if not self.name:
             raise ConfigError(
-                f'aws-kms:{self._name}: no AWS region is set; add region = "us-east-1", or whichever region has the '
-                "key, under [aws-kms] in config.toml"
+                'aws-kms: no AWS region is set; add region = "us-east-1", or whichever region has the key, under '
+                "[aws-kms] in config.toml"
             )
         config = Config(
             connect_timeout=REQUEST_SECONDS,
             read_timeout=timeout,
             retries={"mode": "standard", "total_max_attempts": 1},
             proxies={} if is_local else None,
+            max_pool_connections=POOL_SIZE,
         )
-        client = session.create_client("kms", region_name=self._region, endpoint_url=endpoint or None, config=config)
+        client = session.create_client("kms", region_name=self.name, endpoint_url=endpoint or None, config=config)
         check_url(table, "endpoint", client.meta.endpoint_url)  # It may have come from AWS_ENDPOINT_URL.
-        return client, session.get_credentials()
+        return client
 
-    def _explain(self, error: Exception, key_id: str = "") -> CmkmsError:
-        if isinstance(error, CmkmsError):
-            return error
-        if isinstance(error, exceptions.ClientError):
-            kind, why = _explain_response(error, f"--region {self._region}", key_id or self._name)
-        else:
-            kind, why = _explain_failure(error)
-        return kind(f"aws-kms:{self._name}: {why}")
+
+class KmsClient:
+    """Calls AWS KMS on behalf of the key `name`, waiting `timeout` seconds for each response."""
+
+    def __init__(self, region: Region, name: str, timeout: float) -> None:
+        self._region = region
+        self._name = name
+        try:
+            self._client = region.client(timeout)
+        except Exception as error:  # noqa: BLE001 - botocore also raises built-in exceptions
+            raise self._explain(error, name) from None
+
+    def call(self, method: str, reply: type[_Reply], **arguments: object) -> _Reply:
+        """Call an API method, briefly retrying temporary errors. Raises `OperatorError` or `UnavailableError`."""
+
+        def request(key: AccessKey) -> _Reply:
+            self._region.signing_key.set(key)
+            pauses = iter(_PAUSES)
+            while True:
+                try:
+                    return convert(getattr(self._client, method)(**arguments), reply)
+                except Exception as error:  # noqa: BLE001 - botocore also raises built-in exceptions
+                    if not (_may_retry(method, error) and (pause := next(pauses, None))):
+                        raise self._explain(error, str(arguments.get("KeyId", self._name))) from None
+                    time.sleep(pause)
+
+        return self._region.credentials.use(request)
+
+    def _explain(self, error: Exception, key_id: str) -> CmkmsError:
+        return _explain(error, f"aws-kms:{self._name}", self._region.name, key_id)
+
+
+def _explain(error: Exception, place: str, region: str, key_id: str) -> CmkmsError:
+    if isinstance(error, CmkmsError):
+        return error
+    if isinstance(error, exceptions.ClientError):
+        kind, why = _explain_response(error, f"--region {region}", key_id)
+    else:
+        kind, why = _explain_failure(error)
+    return kind(f"{place}: {why}")
 
 
 def _code_of(error: Exception) -> str | None:

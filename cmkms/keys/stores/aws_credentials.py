@@ -7,11 +7,12 @@ in the last 10. We therefore take a snapshot, and leave the renewal to `Credenti
 from __future__ import annotations
 
 import shutil
+import threading
 from bisect import bisect_left
-from typing import Final, NamedTuple
+from typing import Final, NamedTuple, Self
 
 from botocore.config import Config
-from botocore.credentials import RefreshableCredentials
+from botocore.credentials import CredentialResolver, Credentials, RefreshableCredentials
 from botocore.exceptions import NoCredentialsError
 from botocore.loaders import Loader
 from botocore.session import Session
@@ -36,6 +37,25 @@ class AccessKey(NamedTuple):
 
     def __repr__(self) -> str:
         return f"AccessKey({self.id})"
+
+
+class ThreadAccessKey(threading.local, Credentials):
+    """The credentials with which a botocore client signs this thread's requests, and their provider."""
+
+    METHOD: Final = "cmkms"
+
+    def __init__(self) -> None:
+        Credentials.__init__(self, "", "")
+
+    def use_in(self, session: Session) -> None:
+        """Keep `session` from looking for credentials itself."""
+        session.register_component("credential_provider", CredentialResolver([self]))
+
+    def set(self, key: AccessKey) -> None:
+        self.access_key, self.secret_key, self.token = key
+
+    def load(self) -> Self:
+        return self
 
 
 def new_session(table: StoreTable) -> Session:

@@ -22,7 +22,7 @@ from msgspec import Struct
 from cmkms.core.errors import AlreadyThereError, CmkmsError, OperatorError, UnavailableError
 from cmkms.keys.ed25519 import SEED_BYTES
 from cmkms.keys.stores.async_key import DeferredKey
-from cmkms.keys.stores.aws_client import AliasTakenError, KmsClient
+from cmkms.keys.stores.aws_client import AliasTakenError, KmsClient, Region
 from cmkms.keys.stores.store import (
     PROBE,
     REQUEST_SECONDS,
@@ -81,7 +81,7 @@ class _ImportParameters(Struct, rename="pascal"):
 
 
 _RESOLVED: Final[dict[tuple[str, ...], _PublicKey]] = {}
-"""The keys that this process has looked up, by name and location. A reload opens the store again, but keeps these."""
+"""The keys that this process has looked up, by name and location. They survive a change of credentials."""
 
 
 class AwsKms(SigningStore):
@@ -89,14 +89,22 @@ class AwsKms(SigningStore):
 
     def __init__(self, table: StoreTable) -> None:
         self._table = table
-        self._clients: dict[str, KmsClient] = {}
+        self._regions: dict[str, Region] = {}
+
+    def close(self) -> None:
+        for region in tuple(self._regions.values()):
+            region.close()
+
+    def _region_of(self, name: str) -> Region:
+        wanted = Region(self._table, _parse(name)["region"] or "")
+        return self._regions.setdefault(wanted.name, wanted)
 
     def load(self, name: str, pub_key: str, log: KeyLog) -> DeferredKey:
-        if (client := self._clients.get(name)) is None:
-            client = self._clients[name] = KmsClient(self._table, name, _parse(name)["region"] or "", REQUEST_SECONDS)
+        region = self._region_of(name)
+        client = KmsClient(region, name, REQUEST_SECONDS)
         found = self._resolve(client, name, pub_key)
         sign, limit = partial(_sign, client, found.key_id), size_limit(self._table)
-        key = DeferredKey(found.public_key[-SEED_BYTES:], sign, log, limit=limit, credentials=client.credentials)
+        key = DeferredKey(found.public_key[-SEED_BYTES:], sign, log, limit=limit, credentials=region.credentials)
         key.sign(PROBE)  # Permission to read the public key does not imply permission to sign.
         return key
 
@@ -121,7 +129,7 @@ class AwsKms(SigningStore):
         therefore leave an empty key behind, but never a copy of the validator's key that nobody knows about.
         """
         pkcs8, parsed = pkcs8_of(key, f"aws-kms:{name}"), _parse(name)
-        client = KmsClient(self._table, name, parsed["region"] or "", _IMPORT_SECONDS)
+        client = KmsClient(self._region_of(name), name, _IMPORT_SECONDS)
         description = f"cmkms validator {key.address}"
         try:
             found = client.call("describe_key", _Described, KeyId=name).key_metadata

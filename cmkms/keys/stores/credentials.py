@@ -11,12 +11,14 @@ from __future__ import annotations
 import math
 import threading
 import time
-from collections.abc import Callable, Iterator
-from dataclasses import dataclass
+from collections.abc import Callable, Iterable, Iterator
+from contextlib import suppress
+from copy import copy
+from dataclasses import dataclass, field
 from typing import Final, Generic, TypeVar
 
-from cmkms.core.errors import CmkmsError, CredentialError, UnavailableError
-from cmkms.keys.stores.store import LOCKOUT_SECONDS, LockoutError, as_store_error
+from cmkms.core.errors import CmkmsError, UnavailableError
+from cmkms.keys.stores.store import RECONNECT_SECONDS, LockoutError, as_store_error
 
 _Secret = TypeVar("_Secret")
 _Result = TypeVar("_Result")
@@ -26,23 +28,30 @@ LOGIN_SECONDS: Final = 15.0
 _RENEW_AFTER: Final = 2 / 3
 """The fraction of their lifetime after which credentials are renewed."""
 _RETRY_SECONDS: Final = 5.0
-"""The delay before a failed renewal is repeated, and before credentials that have never worked are replaced."""
+"""The delay before a failed renewal is repeated, and before a rejection causes yet another login."""
 _REPLACEMENT_SECONDS: Final = 0.5
 """How long a rejected request waits for new credentials. It then fails, so that a retry can use the old ones again."""
 _FIRST_LOCKOUT_SECONDS: Final = 30.0
-"""The delay after a login that may count toward a lockout. It doubles up to `LOCKOUT_SECONDS`."""
+"""The delay after a login at a locked account. It doubles up to `_MAX_LOCKOUT_SECONDS`."""
+_MAX_LOCKOUT_SECONDS: Final = 600.0
 
 
 @dataclass(frozen=True, slots=True, repr=False)
 class Issued(Generic[_Secret]):
-    """The result of a login. `lifetime` is in seconds, and None if the issuer does not state it."""
+    """The result of a login.
+
+    Attributes:
+        lifetime: In seconds, and None if the issuer does not state it.
+        log_out: Revokes the secret, if the login created a session in the store.
+    """
 
     secret: _Secret
     lifetime: float | None
+    log_out: Callable[[], object] | None = field(default=None, compare=False)
 
 
 class Credentials(Generic[_Secret]):
-    """The credentials for one store. Any thread may use them.
+    """The credentials for one store, which all of its keys share. Any thread may use them.
 
     Attributes:
         error: Why the latest login failed, or None if it succeeded.
@@ -58,7 +67,11 @@ class Credentials(Generic[_Secret]):
         self._newest: Issued[_Secret] | None = None
         self._accepted: Issued[_Secret] | None = None
         """The credentials that last worked. New ones can take a while to reach every server."""
+        self._sessions: list[Issued[_Secret]] = []
+        """The credentials that have yet to be logged out."""
         self._login: threading.Thread | None = None
+        self._replaced_at = -math.inf
+        """When a rejection last caused a login."""
         self._began = 0.0
         self._renew_at = math.inf
         self._blocked_until = 0.0
@@ -75,8 +88,8 @@ class Credentials(Generic[_Secret]):
             else:
                 self._accepted = issued
                 return result
-        # Clear the traceback, which would otherwise grow each time that the same error is raised.
-        raise (self.error or rejection or self._timeout()).with_traceback(None)
+        # Raise a copy, because the traceback of a shared error would grow each time that it is raised.
+        raise copy(self.error) or rejection or self._timeout()
 
     def _candidates(self) -> Iterator[Issued[_Secret]]:
         """Yield the credentials to try, in order: the newest, those that last worked, and those from a new login."""
@@ -89,15 +102,16 @@ class Credentials(Generic[_Secret]):
             yield newest
             if accepted is not None and accepted != newest:
                 yield accepted
-            # If the credentials were rejected from the start, a policy is probably missing. Do not flood the issuer.
-            is_early = newest != accepted and newest.lifetime and time.monotonic() < self._began + _RETRY_SECONDS
-            if self._newest is newest and not is_early:
+            # If new credentials are rejected too, a policy is probably missing. Do not flood the issuer.
+            since, now = self._replaced_at if newest == accepted else self._began, time.monotonic()
+            if self._newest is newest and (self._login or not newest.lifetime or now >= since + _RETRY_SECONDS):
+                self._replaced_at = now
                 self._renew(_REPLACEMENT_SECONDS)
         if self._newest is not None and self._newest != newest:
             yield self._newest
 
     def _renew(self, wait: float) -> None:
-        """Start a login, unless one is in progress or could cause a lockout, and wait up to `wait` seconds for it."""
+        """Start a login, unless one is in progress or has just failed, and wait up to `wait` seconds for it."""
         with self._lock:
             now = time.monotonic()
             if self._login is not None and now >= self._began + LOGIN_SECONDS:
@@ -120,20 +134,30 @@ class Credentials(Generic[_Secret]):
             with self._lock:
                 self._newest, self._login, self.error, self._lockout_pause = issued, None, None, 0.0
                 self._renew_at = began + _RENEW_AFTER * issued.lifetime if issued.lifetime else math.inf
+                superseded = [one for one in self._sessions if one != self._accepted]
+                self._sessions = [one for one in (*self._sessions, issued) if one.log_out and one not in superseded]
+            if superseded:
+                threading.Thread(target=_log_out, args=(superseded,), name="key store logout", daemon=True).start()
 
     def _record_failure(self, error: CmkmsError) -> None:
         now = time.monotonic()
-        if isinstance(error, CredentialError):
-            self._blocked_until = math.inf
-        elif isinstance(error, LockoutError):
-            self._lockout_pause = min(max(2 * self._lockout_pause, _FIRST_LOCKOUT_SECONDS), LOCKOUT_SECONDS)
+        if isinstance(error, LockoutError):
+            self._lockout_pause = min(max(2 * self._lockout_pause, _FIRST_LOCKOUT_SECONDS), _MAX_LOCKOUT_SECONDS)
             self._blocked_until = now + self._lockout_pause
         elif self._login is not threading.current_thread():
             return  # This login missed its deadline, and has been superseded.
         self._login, self.error, self._renew_at = None, error, now + _RETRY_SECONDS
+        self._blocked_until = max(self._blocked_until, now + RECONNECT_SECONDS)
 
     def _timeout(self) -> CmkmsError:
         return UnavailableError(
             f"{self._store}: no credentials were issued within {LOGIN_SECONDS:g} s; check the service or program that "
             "issues them"
         )
+
+
+def _log_out(sessions: Iterable[Issued[_Secret]]) -> None:
+    for session in sessions:
+        with suppress(CmkmsError):  # It expires by itself.
+            if session.log_out:
+                session.log_out()

@@ -8,9 +8,11 @@ from __future__ import annotations
 
 import ipaddress
 import json
+import logging
 import re
 import socket
 import ssl
+import threading
 import time
 from collections.abc import Callable, Mapping
 from contextlib import suppress
@@ -25,11 +27,15 @@ from urllib3.exceptions import HTTPError
 
 from cmkms.common import http
 from cmkms.config.model import HostPort
-from cmkms.core.errors import ConfigError, RefusedError, UnavailableError
+from cmkms.core.errors import CmkmsError, ConfigError, RefusedError, UnavailableError
 from cmkms.core.json_text import read_json
 from cmkms.core.sandbox_hints import hint_if_hidden, is_service
 from cmkms.keys.stores.credentials import Credentials, Issued
-from cmkms.keys.stores.store import BusyError, StoreTable
+from cmkms.keys.stores.rejections import Rejections
+from cmkms.keys.stores.store import POOL_SIZE, BusyError, StoreTable
+
+# It warns whenever more than `POOL_SIZE` requests were in flight, as they are while many keys are loaded.
+logging.getLogger("urllib3").setLevel(logging.ERROR)
 
 Login = Issued[Mapping[str, str]]
 """The headers that authenticate requests, and their lifetime."""
@@ -39,8 +45,7 @@ _TIMEOUT_SECONDS: Final = 5.0
 _ANSWER_SECONDS: Final = 15.0
 """The timeout for a complete response."""
 _MAX_ANSWER_BYTES: Final = 1024 * 1024
-_POOL: Final[Mapping[str, Any]] = {"retries": False, "maxsize": 2}
-"""The options of a connection pool. It keeps one connection for requests, and one for a concurrent login."""
+_POOL: Final[Mapping[str, Any]] = {"retries": False, "maxsize": POOL_SIZE}
 _TEMPORARY: Final = frozenset({408, 412, 429, 472, 473})
 """The statuses, besides 5xx, that indicate a temporary failure.
 
@@ -60,8 +65,14 @@ _TLS_REMEDIES: Final = http.TlsRemedies(
 class StoreClient:
     """Sends requests to the addresses in a store's `addr` setting, honoring `ca_file` and `plain_http`."""
 
-    def __init__(self, table: StoreTable, addr: str, root: str, log_in: Callable[[StoreClient], Login]) -> None:
-        """`root` is the prefix of all API paths, which an address may already include."""
+    def __init__(
+        self, table: StoreTable, addr: str, root: str, log_in: Callable[[StoreClient], Login], wrong: type[CmkmsError]
+    ) -> None:
+        """`root` is the prefix of all API paths, which an address may already include.
+
+        `wrong` is the kind of error that reports a rejected credential.
+        """
+        self.rejections = Rejections(table, wrong)
         self._table = table
         self._root = root
         self.credentials = Credentials(table.store, lambda: log_in(self), RefusedError)
@@ -70,6 +81,7 @@ class StoreClient:
         self._urls = {url: url.startswith(f"{_SOCKET}/") or check_url(table, addr, url, _OR_SOCKET) for url in urls}
         """Maps each address to whether it is on this host. The last working address comes first."""
         self._pools: dict[str, urllib3.PoolManager | urllib3.HTTPConnectionPool] = {}
+        self._pools_lock = threading.Lock()
         self.refusal_hint = "the token has expired"
         """The most likely reason for a request to be denied after a login."""
 
@@ -77,6 +89,10 @@ class StoreClient:
     def name(self) -> str:
         """A human-readable name for the store and its address."""
         return f"{self._table.store} at {next(iter(self._urls))}"
+
+    def close(self) -> None:
+        """Drop the TCP connections, each of which closes once its request has ended."""
+        self._pools.clear()
 
     def ask(
         self,
@@ -141,8 +157,9 @@ class StoreClient:
     ) -> tuple[int, str, bytes]:
         """Send a request and return the status, the `Location` header and the body."""
         try:
-            if (pool := self._pools.get(url)) is None:
-                pool = self._pools[url] = self._pool(url)
+            with self._pools_lock:
+                if (pool := self._pools.get(url)) is None:
+                    pool = self._pools[url] = self._pool(url)
             response = pool.request(
                 method,
                 target if url.startswith(_SOCKET) else f"{url}{target}",

@@ -6,11 +6,13 @@ endpoint as deprecated (`backend/src/server/routes/v3/deprecated-secret-router.t
 
 from __future__ import annotations
 
+from functools import partial
 from http import HTTPStatus
 from typing import Any
 from urllib.parse import quote
 
-from cmkms.core.errors import AlreadyThereError, OperatorError
+from cmkms.core.errors import AlreadyThereError, OperatorError, RefusedError
+from cmkms.keys.stores.connections import CONNECTIONS
 from cmkms.keys.stores.credentials import Issued
 from cmkms.keys.stores.http_client import Login, StoreClient, lifetime_of
 from cmkms.keys.stores.store import LockoutError, MissingKeyError, StoreTable, TextStore
@@ -21,7 +23,9 @@ class Infisical(TextStore):
 
     def __init__(self, table: StoreTable) -> None:
         self._table = table
-        self._client = StoreClient(table, "site_url", "/api", self._log_in)
+        self._client = CONNECTIONS.get(
+            table, lambda _: StoreClient(table, "site_url", "/api", self._log_in, RefusedError)
+        )
         self._location = {
             "workspaceId": table.needed("project_id"),
             "environment": table.needed("environment"),
@@ -75,7 +79,9 @@ class Infisical(TextStore):
     def _log_in(self, client: StoreClient) -> Login:
         if given := self._table.secret("token"):
             return Issued({"Authorization": f"Bearer {given}"}, None)
-        identity = {"clientId": self._table.needed("client_id"), "clientSecret": self._table.secret("client_secret")}
+        client_id, secret = self._table.needed("client_id"), self._table.secret("client_secret")
+        client.rejections.check(secret)
+        identity = {"clientId": client_id, "clientSecret": secret}
         status, answer = client.call("POST", "/v1/auth/universal-auth/login", headers={}, body=identity)
         if status == HTTPStatus.NOT_FOUND:
             raise OperatorError(
@@ -83,8 +89,14 @@ class Infisical(TextStore):
             )
         token = answer.get("accessToken")
         if status != HTTPStatus.OK or not isinstance(token, str):
-            # An identity that is locked out after three wrong secrets gets the same status (see `login` in Infisical's
-            # `backend/src/services/identity-ua/identity-ua-service.ts`).
-            message = f"{client.name}: access denied: the identity was rejected (status {status})"
-            raise LockoutError(f"{message}; check client_id and client_secret, and whether the identity is locked out")
-        return Issued({"Authorization": f"Bearer {token}"}, lifetime_of(answer.get("expiresIn")))
+            reason = (
+                f"{client.name}: access denied: the identity was rejected (status {status}); check client_id and "
+                "client_secret, and whether the identity is locked out"
+            )
+            # A wrong secret and a locked identity get the same status, so only the message tells them apart (see
+            # `login` in Infisical's `backend/src/services/identity-ua/identity-ua-service.ts`).
+            is_wrong = status == HTTPStatus.UNAUTHORIZED and "temporarily locked" not in str(answer.get("message"))
+            raise client.rejections.reject(secret, reason) if is_wrong else LockoutError(reason)
+        client.rejections.clear()
+        log_out = partial(client.call, "POST", "/v1/auth/token/revoke", headers={}, body={"accessToken": token})
+        return Issued({"Authorization": f"Bearer {token}"}, lifetime_of(answer.get("expiresIn")), log_out)

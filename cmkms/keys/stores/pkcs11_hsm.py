@@ -1,26 +1,23 @@
 """Keys in a PKCS#11 device, such as an HSM or SoftHSM, which signs (`CKM_EDDSA`, PKCS#11 3.0) but never reveals them.
 
-Requires the `cmkms[pkcs11]` extra. We never retry a PIN that was rejected. A session survives a single error, because a
-new one needs a login and ends the sessions of all other chains.
+Requires the `cmkms[pkcs11]` extra.
 """
 
 from __future__ import annotations
 
-import os
 import threading
-from collections.abc import Generator, Sequence
-from concurrent.futures import Future
-from contextlib import contextmanager, suppress
-from pathlib import Path
+from collections.abc import Sequence
+from contextlib import suppress
+from functools import partial
 from typing import Any, Final
 from urllib.parse import unquote_to_bytes
 
-from cmkms.core.errors import AlreadyThereError, ConfigError, CredentialError, OperatorError, UnavailableError
+from cmkms.common.background import in_background
+from cmkms.core.errors import AlreadyThereError, OperatorError
 from cmkms.keys.ed25519 import SEED_BYTES
 from cmkms.keys.stores.async_key import DeferredKey, Sign
 from cmkms.keys.stores.store import (
     PROBE,
-    InputRejectedError,
     KeyLog,
     MissingKeyError,
     SigningStore,
@@ -33,6 +30,8 @@ from cmkms.keys.types import WholeKey, signed_by
 try:
     import pkcs11
     from pkcs11 import Attribute, KeyType, Mechanism, ObjectClass
+
+    from cmkms.keys.stores.pkcs11_token import DEADLINE_SECONDS, Token
 except ImportError:
     raise OperatorError(
         "a key in a PKCS#11 device requires an optional dependency: pip install 'cmkms[pkcs11]'"
@@ -48,57 +47,30 @@ a DER BIT STRING header (PKCS#11 3.0, section 2.3.5).
 """
 _BY_ID: Final = "id="
 """The prefix that marks a key name as an ID rather than a label."""
-_DEADLINE_SECONDS: Final = 10.0
-"""How long to wait for a key to load, or for another call to return. A PKCS#11 call cannot be canceled."""
-_MODULE_LOCK: Final = threading.Lock()
-"""Serializes calls, because modules are initialized without locking (`C_Initialize`) and may serve several chains."""
-_restarts: Final[dict[str, int]] = {}
-"""How many times each module has been reinitialized. A reconnect requires this, but it closes all sessions."""
-_PIN_REFUSED: Final = (pkcs11.PinIncorrect, pkcs11.PinLocked, pkcs11.PinExpired, pkcs11.PinInvalid, pkcs11.PinLenRange)
 
 
 class Device(SigningStore):
-    """One PKCS#11 token, configured by the `[pkcs11]` table. Names are key labels."""
+    """The keys in one PKCS#11 token. Names are key labels."""
 
     def __init__(self, table: StoreTable) -> None:
-        self._module = table.needed("module")
-        if not Path(self._module).is_file():
-            raise ConfigError(
-                f"[pkcs11] module: {self._module} is not a file; expected the path of the device vendor's PKCS#11 "
-                "library"
-            )
-        self._token = table.needed("token")
-        self._serial = table.get("serial").encode() or None
-        # Require a PIN, because an empty one would count as a failed attempt.
-        table.needed("pin")
-        self._pin = table.secret("pin")
+        self._token = Token(table)
         self._limit = size_limit(table)
-        self._session: Any = None
-        self._restarts = 0
-        """The module's count in `_restarts` when the last session was opened."""
-        self._failures = 0
-        """The number of consecutive errors."""
-        self._pin_error: type[Exception] | None = None
-        """The device's reason for rejecting the PIN, if it has."""
+        self._loading = threading.Lock()
+        """Lets one key load at a time, so that a vote never queues behind all of them."""
+
+    def close(self) -> None:
+        self._token.close()
 
     def load(self, name: str, pub_key: str, log: KeyLog) -> DeferredKey:
         """Open a key on another thread, so that a hung device cannot keep the replica from starting."""
-        loaded = Future[DeferredKey]()
-
-        def run() -> None:
+        with self._loading:
             try:
-                loaded.set_result(self._load(name, pub_key, log))
-            except Exception as error:  # noqa: BLE001 - raised again in the calling thread
-                loaded.set_exception(error)
-
-        threading.Thread(target=run, name="PKCS#11 load", daemon=True).start()
-        try:
-            return loaded.result(_DEADLINE_SECONDS)
-        except TimeoutError:
-            raise self._hung(name) from None
+                return in_background("PKCS#11 load", partial(self._load, name, pub_key, log)).result(DEADLINE_SECONDS)
+            except TimeoutError:
+                raise self._token.hung(name) from None
 
     def _load(self, name: str, pub_key: str, log: KeyLog) -> DeferredKey:
-        with self._use_session(name) as session:
+        with self._token.session(name) as session:
             privates, publics = _find_key_objects(session, name)
             found = {_public_key(bytes(half[Attribute.EC_POINT])): _id_of(half) for half in publics}
             if not found and pub_key:
@@ -140,10 +112,10 @@ class Device(SigningStore):
             return private
 
         def sign(sign_bytes: bytes) -> bytes:
-            with self._use_session(name) as session:
+            with self._token.session(name) as session:
                 return bytes(find(session).sign(sign_bytes, mechanism=Mechanism.EDDSA))
 
-        with self._use_session(name) as session:
+        with self._token.session(name) as session:
             find(session)
         return sign
 
@@ -160,7 +132,8 @@ class Device(SigningStore):
         private |= {Attribute.SENSITIVE: True, Attribute.EXTRACTABLE: False}
         public = {Attribute.CLASS: ObjectClass.PUBLIC_KEY, Attribute.VERIFY: True}
         points = [header + key.pub_key for header in _POINT_FORMS]
-        with self._use_session(name, writes=True) as session:
+        # The shared session is read-only, but its login applies to this one too.
+        with self._token.session(name) as shared, shared.token.open(rw=True) as session:
             if list(session.get_objects({Attribute.LABEL: name})):
                 raise AlreadyThereError(f"pkcs11:{name}")
             curve, written = _create(session, common | private, Attribute.EC_PARAMS, _ED25519)
@@ -171,89 +144,6 @@ class Device(SigningStore):
             except pkcs11.PKCS11Error:
                 written.destroy()
                 raise
-
-    @contextmanager
-    def _use_session(self, name: str, *, writes: bool = False) -> Generator[Any]:
-        """Yield a session, translating the device's errors into ours."""
-        where = self._where(name)
-        if not _MODULE_LOCK.acquire(timeout=_DEADLINE_SECONDS):
-            raise self._hung(name)
-        try:
-            yield self._open(writes=writes)
-            self._failures = 0
-        except _PIN_REFUSED as error:
-            self._pin_error = type(error)
-            why = f"access denied: the PIN was rejected ({type(error).__name__})"
-            raise CredentialError(f"{where}: {why}; a few more failed attempts may lock the device") from None
-        except pkcs11.NoSuchKey:
-            raise MissingKeyError(f"{where}: no such key; list the labels with `pkcs11-tool --list-objects`") from None
-        except pkcs11.MultipleTokensReturned:
-            raise ConfigError(
-                f"{where}: several tokens have this label; select one with serial = {self._list_tokens('serial')}"
-            ) from None
-        except (pkcs11.DataLenRange, pkcs11.DataInvalid) as error:
-            # The session is still intact, and reinitializing the module would also close other chains' sessions.
-            raise InputRejectedError(f"{where}: {type(error).__name__}") from None
-        except pkcs11.PKCS11Error as error:
-            self._failures += 1
-            why = f"{type(error).__name__} {error}".rstrip()
-            raise UnavailableError(f"{where}: currently unavailable: {why}{self._hint(error)}") from None
-        finally:
-            _MODULE_LOCK.release()
-
-    def _where(self, name: str) -> str:
-        return f"pkcs11:{name}: token {self._token!r} of {self._module}"
-
-    def _hung(self, name: str) -> UnavailableError:
-        return UnavailableError(
-            f"{self._where(name)}: currently unavailable: no response within {_DEADLINE_SECONDS:g} s; check the device "
-            "and its connection"
-        )
-
-    def _hint(self, error: pkcs11.PKCS11Error) -> str:
-        """Return the most likely cause of an error that comes without a message."""
-        match error:
-            case pkcs11.NoSuchToken():
-                tokens = self._list_tokens("label")
-                return (
-                    f"; the tokens visible to user {os.geteuid()} are: {tokens} (tokens created by other users "
-                    "are not visible)"
-                )
-            case pkcs11.GeneralError():
-                return (
-                    f"; check that user {os.geteuid()} can read the module's configuration (for SoftHSM, "
-                    "SOFTHSM2_CONF sets its path)"
-                )
-            case _:
-                return ""
-
-    def _list_tokens(self, attribute: str) -> str:
-        """List the labels or serial numbers of the module's tokens."""
-        tokens = pkcs11.lib(self._module).get_tokens()
-        names = [getattr(token, attribute) for token in tokens if attribute == "label" or token.label == self._token]
-        shown = [repr(name.decode(errors="replace") if isinstance(name, bytes) else name) for name in names if name]
-        return " or ".join(shown) or "none"
-
-    def _open(self, *, writes: bool) -> Any:
-        """Return the current session, or log in if there is none or it has failed twice in a row."""
-        if self._pin_error is not None:
-            raise self._pin_error
-        is_current = self._restarts == _restarts.get(self._module, 0)
-        is_broken = self._failures > (0 if self._session is None else 1)
-        if self._session is not None and is_current and not is_broken and not writes:
-            return self._session
-        module, self._session = pkcs11.lib(self._module), None
-        if is_current and is_broken:
-            _restarts[self._module] = self._restarts + 1
-            module.reinitialize()
-        self._restarts, self._failures = _restarts.get(self._module, 0), 0
-        token = module.get_token(token_label=self._token, token_serial=self._serial)
-        try:
-            self._session = token.open(rw=writes, user_pin=self._pin)
-        except pkcs11.UserAlreadyLoggedIn:
-            # A login applies to all of a process's sessions.
-            self._session = token.open(rw=writes)
-        return self._session
 
 
 def _find_key_objects(session: Any, name: str) -> tuple[list[Any], list[Any]]:

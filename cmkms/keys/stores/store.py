@@ -20,8 +20,10 @@ PROBE: Final = b"cmkms: does this key sign?"
 """A test message. It cannot be a vote or proposal, because it is shorter than the length in its first byte."""
 REQUEST_SECONDS: Final = 2.0
 """The timeout for a remote signature, which leaves time for another attempt before the node gives up after 5 s."""
-LOCKOUT_SECONDS: Final = 600.0
-"""The longest delay between logins at a store that locks accounts."""
+RECONNECT_SECONDS: Final = 0.5
+"""How long a failed login or reconnection stands for all of a store's keys, each of which retries by itself."""
+POOL_SIZE: Final = 16
+"""How many idle TCP connections to keep to a store. Each key has at most one request in flight."""
 _PKCS8_HEADER: Final = bytes.fromhex("302e020100300506032b657004220420")
 """The DER that precedes the seed in an Ed25519 private key (RFC 8410, section 7)."""
 _AWS_KMS_BYTES: Final = 4096
@@ -39,7 +41,7 @@ class BusyError(UnavailableError):
 
 
 class LockoutError(RefusedError):
-    """A store that locks an account after a few failed logins has rejected one. Only this error delays retries."""
+    """A store has locked the account, so it has not judged the credential. Logins are retried slowly."""
 
 
 class MissingKeyError(OperatorError):

@@ -9,6 +9,7 @@ from __future__ import annotations
 import json
 import time
 from collections.abc import Mapping
+from contextlib import suppress
 from functools import partial
 from http import HTTPStatus
 from typing import Any, Final
@@ -24,6 +25,7 @@ from cmkms.core.errors import (
 )
 from cmkms.core.files import read_bounded
 from cmkms.keys.file import encode_key
+from cmkms.keys.stores.connections import CONNECTIONS
 from cmkms.keys.stores.credentials import Issued
 from cmkms.keys.stores.http_client import Login, StoreClient, lifetime_of
 from cmkms.keys.stores.store import LockoutError, MissingKeyError, StoreTable, TextStore
@@ -35,8 +37,8 @@ _MAX_JWT_BYTES: Final = 16 * 1024
 
 
 def vault_client(table: StoreTable) -> StoreClient:
-    """Return a Vault client that logs in as configured in the `[vault]` table."""
-    return StoreClient(table, "addr", "/v1", partial(_log_in, table))
+    """Return the client that both engines share, which logs in as configured in the `[vault]` table."""
+    return CONNECTIONS.get(table, lambda _: StoreClient(table, "addr", "/v1", partial(_log_in, table), CredentialError))
 
 
 class Vault(TextStore):
@@ -144,21 +146,26 @@ def _log_in(table: StoreTable, client: StoreClient) -> Login:
     headers = {"X-Vault-Request": "true"}
     if namespace := table.get("namespace"):
         headers["X-Vault-Namespace"] = namespace
-    if token := _find_token(table, client, headers):
-        return Issued(headers | {"X-Vault-Token": token.secret}, token.lifetime)
+    if given := _given_token(table):
+        return Issued(headers | {"X-Vault-Token": given}, None)
+    if token := _new_token(table, client, headers):
+        headers["X-Vault-Token"] = token.secret
+        return Issued(headers, token.lifetime, partial(client.call, "POST", "/auth/token/revoke-self", headers=headers))
     # Vault Agent and Vault Proxy can add their own token to a request that has none. See `use_auto_auth_token` at
     # https://developer.hashicorp.com/vault/docs/agent-and-proxy/proxy/apiproxy.
     client.refusal_hint = "[vault] has no token, role or role_id and no agent at that address provides auto-auth"
     return Issued(headers, None)
 
 
-def _find_token(table: StoreTable, client: StoreClient, headers: Mapping[str, str]) -> Issued[str] | None:
-    """Return the configured token, or log in with the first configured method. Return None if there is neither."""
+def _given_token(table: StoreTable) -> str:
     try:
-        if token := table.secret("token"):
-            return Issued(token, None)
+        return table.secret("token")
     except SecretFileError as error:
         raise SecretFileError(f"{error}. If an agent writes this file, set mode = 0600 in its sink's config") from None
+
+
+def _new_token(table: StoreTable, client: StoreClient, headers: Mapping[str, str]) -> Issued[str] | None:
+    """Log in with the first configured method, or return None if there is none."""
     if role := table.get("role"):
         return _log_in_by_jwt(table, client, headers, role)
     if table.get("role_id") or table.get("secret_id"):
@@ -167,20 +174,30 @@ def _find_token(table: StoreTable, client: StoreClient, headers: Mapping[str, st
 
 
 def _log_in_by_approle(table: StoreTable, client: StoreClient, headers: Mapping[str, str]) -> Issued[str]:
-    path = f"/auth/{_mount(table, 'approle')}/login"
-    body = {"role_id": table.needed("role_id"), "secret_id": table.secret("secret_id")}
-    status, answer = client.call("POST", path, headers=headers, body=body)
-    if status == HTTPStatus.BAD_REQUEST:
-        # Retry only once, because five failures lock the role for all of its users for 15 minutes. See
-        # https://developer.hashicorp.com/vault/docs/concepts/user-lockout.
-        time.sleep(_REPLICATION_SECONDS)
-        status, answer = client.call("POST", path, headers=headers, body=body)
+    """Log in with a secret ID. Five failures lock the role for all of its users for 15 minutes.
+
+    See https://developer.hashicorp.com/vault/docs/concepts/user-lockout.
+    """
+    path, role, secret = f"/auth/{_mount(table, 'approle')}/login", table.needed("role_id"), table.secret("secret_id")
+    client.rejections.check(secret)
+    _let_replicate(table)
+    status, answer = client.call("POST", path, headers=headers, body={"role_id": role, "secret_id": secret})
     if status == HTTPStatus.BAD_REQUEST:
         why = f"access denied: the AppRole login was rejected (status {status})"
-        raise CredentialError(f"{client.name}: {why}; check role_id, and whether secret_id is still valid")
+        reason = f"{client.name}: {why}; check role_id, and whether secret_id is still valid"
+        raise client.rejections.reject(secret, reason)
     if token := _token(answer):
+        client.rejections.clear()
         return token
     raise LockoutError(_denial(client, path, status, "the role is temporarily locked out"))
+
+
+def _let_replicate(table: StoreTable) -> None:
+    """Wait until a secret ID that has just been saved is known to the standbys, because it gets only one attempt."""
+    form, _, name = table.get("secret_id").partition(":")
+    with suppress(OSError):
+        if form == "file" and 0 <= (age := time.time() - (table.home / name).stat().st_mtime) < _REPLICATION_SECONDS:
+            time.sleep(_REPLICATION_SECONDS - age)
 
 
 def _log_in_by_certificate(table: StoreTable, client: StoreClient, headers: Mapping[str, str]) -> Issued[str] | None:

@@ -3,10 +3,10 @@
 from __future__ import annotations
 
 import asyncio
-import threading
 from collections.abc import Callable
-from concurrent.futures import Future
 from typing import TypeVar
+
+from cmkms.common.background import in_background
 
 _Result = TypeVar("_Result")
 
@@ -17,14 +17,4 @@ def run_detached(call: Callable[[], _Result]) -> asyncio.Future[_Result]:
     `asyncio.to_thread` is unsuitable because name resolution has no timeout. A hung call would occupy the small thread
     pool that reloads the configuration and stores keys, and a shutdown or restart would have to wait for it.
     """
-    future = Future[_Result]()
-    future.set_running_or_notify_cancel()
-
-    def run() -> None:
-        try:
-            future.set_result(call())
-        except Exception as error:  # noqa: BLE001 - raised again by the future
-            future.set_exception(error)
-
-    threading.Thread(target=run, name="rpc", daemon=True).start()
-    return asyncio.wrap_future(future)
+    return asyncio.wrap_future(in_background("rpc", call))

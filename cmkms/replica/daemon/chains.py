@@ -7,11 +7,10 @@ from __future__ import annotations
 
 import asyncio
 import time
-from collections.abc import Callable, Iterable, Sequence
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from typing import Final
 
-from cmkms.config.model import ChainConfig, NodeConfig
-from cmkms.core.errors import OperatorError, UnavailableError
+from cmkms.core.errors import CmkmsError, OperatorError, UnavailableError
 from cmkms.core.guard.status import GuardPhase
 from cmkms.core.votes.names import ChainId, KeyId, number_of
 from cmkms.keys.consensus import ConsensusKey, is_async, key_problem
@@ -22,12 +21,13 @@ from cmkms.replica.assembly import Assembly, authorities_of, build_sharing, peer
 from cmkms.replica.chain.chain import Chain
 from cmkms.replica.daemon.chain_nodes import ChainNodes, NodeServices
 from cmkms.replica.daemon.fault_isolation import ChainErrors
+from cmkms.replica.daemon.key_loader import Load
 from cmkms.replica.daemon.live_config import LiveConfig, with_chains
 from cmkms.replica.daemon.load_errors import LoadErrors
 from cmkms.replica.daemon.node_connections import NodeConnections
 from cmkms.replica.daemon.on_chain_stats import ChainWatch
 from cmkms.replica.daemon.reload_plan import ReloadPlan, Running
-from cmkms.replica.home.key_loading import LoadedKey, load_key, open_shares, with_peer_list
+from cmkms.replica.home.key_loading import LoadedKey, with_peer_list
 from cmkms.replica.ports import Ports
 from cmkms.replica.rotation.keys import ValidatorKeys
 
@@ -145,8 +145,8 @@ class ServedChains:
 
     # ----------------------------------------------------------------------------------------------------------- reload
 
-    def running(self, removed: Iterable[str]) -> Running:
-        """Return the state that a reload starts from. `removed` lists the chains that an operator removed."""
+    def running(self, removed: Iterable[str], stale: Iterable[KeyId]) -> Running:
+        """Return the state that a reload starts from. The arguments are as in `Running`."""
         chains = self._replica.chains
         return Running(
             self._config.current,
@@ -154,6 +154,7 @@ class ServedChains:
             frozenset(removed),
             ended={key_id for key_id, entry in self._ports.keys.stored.items() if entry.has_ended},
             failing={key_id for key_id, chain in chains.items() if key_problem(chain.key)},
+            stale=frozenset(stale),
         )
 
     async def apply_peer_list(self) -> None:
@@ -168,19 +169,12 @@ class ServedChains:
         await self._network.set_peers(config.peers, config.removed, authorities_of(config, self._replica))
         self._config.started = with_chains(config, self._config.started)
 
-    async def apply(self, plan: ReloadPlan, *, retry_all: bool) -> None:
-        """Apply a reload plan. With `retry_all`, also retry keys that are backing off after a failure."""
+    async def apply(self, plan: ReloadPlan, loads: Mapping[KeyId, Load]) -> None:
+        """Apply a reload plan. A key that is not among the finished `loads` stays as it is."""
         chains, sharings = self._replica.chains, self._replica.sharings
         self.unlisted = plan.unlisted
         errors = ChainErrors({key_id: OperatorError(why) for key_id, why in plan.config.faulty.items()})
-        loaded: list[LoadedKey] = []
-        for chain in plan.load:
-            if not retry_all and (error := self._errors.backing_off(chain.id)) is not None:
-                errors[chain.id] = error
-                continue
-            with errors.catching(chain.id):
-                await self._open_shares(plan.config, chain.id)
-                loaded.append(await asyncio.to_thread(self._load, plan.config, chain))
+        loaded = self._usable(plan, loads, errors)
         self._config.use_chains(plan.in_effect(key.config for key in loaded))
         for key_id in plan.drop:
             await self._close(chains[key_id])
@@ -188,32 +182,48 @@ class ServedChains:
             del sharings[key_id]
         for key in loaded:
             await asyncio.sleep(0)  # Yield to the other chains' votes.
-            await self._replace(key, errors)
+            await self._replace(key, errors, is_unused=loads[key.config.id].never_signed)
         self._config.use_chains(
             plan.in_effect([*(key.config for key in loaded), *(one.config for one in chains.values())])
         )
+        if any(load.began_at_startup for load in loads.values()):
+            # Peers without a fingerprint recognize each other by their consensus keys.
+            self._network.set_authorities(authorities_of(self._config.current, self._replica))
         self._errors.update(errors, chains)
         # Do not keep closing a working guard just to see whether it opens with the new settings.
         for key_id in {key.config.id for key in loaded} & errors.keys() & plan.old.served.keys():
             self._errors.stop_retrying(key_id)
 
-    def _load(self, config: NodeConfig, chain: ChainConfig) -> LoadedKey:
-        """Load a key while its previous version keeps signing. Raises if only the previous version can sign."""
-        served = self._replica.chains.get(chain.id)
-        signs = served is not None and not key_problem(served.key)
-        loaded = load_key(config, chain, self._services.log, waits=False, former=served.loaded if served else None)
-        if signs and (problem := key_problem(loaded.key)):
+    def _usable(self, plan: ReloadPlan, loads: Mapping[KeyId, Load], errors: ChainErrors) -> list[LoadedKey]:
+        """Start managing the shares that were opened, and return the keys to serve. Record the others' errors."""
+        usable: list[LoadedKey] = []
+        for chain in plan.load:
+            if (load := loads.get(chain.id)) is None:
+                if (error := self._errors.of_key(chain.id)) is not None:
+                    errors[chain.id] = error
+                continue
+            with errors.catching(chain.id):
+                if load.shares is not None and chain.id not in self._replica.sharings:
+                    current = self._config.current  # Its peer list may have changed in the meantime.
+                    sharing = build_sharing(current, chain.id, load.shares, self._ports, self._network.send)
+                    self._replica.add_sharing(sharing)
+                usable.append(self._replacement(load.key))
+        return usable
+
+    def _replacement(self, loaded: LoadedKey | CmkmsError) -> LoadedKey:
+        """Return a key that should be served. Raises if it failed to load, or is no better than the served version."""
+        if isinstance(loaded, CmkmsError):
+            raise loaded
+        served, problem = self._replica.chains.get(loaded.config.id), key_problem(loaded.key)
+        if served is not None and problem and (served.config == loaded.config or not key_problem(served.key)):
             raise UnavailableError(problem)
         return loaded
 
-    async def _open_shares(self, config: NodeConfig, key_id: KeyId) -> None:
-        """Start managing a key's shares, if it has any or is about to be generated as shares."""
-        if key_id not in self._replica.sharings and (store := await asyncio.to_thread(open_shares, config, key_id)):
-            current = self._config.current  # Its peer list may have changed in the meantime.
-            self._replica.add_sharing(build_sharing(current, key_id, store, self._ports, self._network.send))
+    async def _replace(self, loaded: LoadedKey, errors: ChainErrors, *, is_unused: bool = False) -> None:
+        """Replace the served version of a key. On failure, record the error and restore the previous version.
 
-    async def _replace(self, loaded: LoadedKey, errors: ChainErrors) -> None:
-        """Replace the served version of a key. On failure, record the error and restore the previous version."""
+        `is_unused` means that, according to the operator, the key has never signed.
+        """
         key_id, chain_id = loaded.config.id, loaded.config.chain_id
         served = self._replica.chains.get(key_id)
         if served is not None:
@@ -221,7 +231,8 @@ class ServedChains:
         else:
             self._ports.metrics.begin_at_zero(chain_id)
             self._ports.recent.begin_chain(chain_id)
-        never_signed = served.never_signed and not served.is_active if served else key_id in self._config.generated
+        is_unused |= key_id in self._config.generated
+        never_signed = served.never_signed and not served.is_active if served else is_unused
         for version in (loaded, *([served.loaded] if served is not None else [])):
             with errors.catching(key_id):
                 # Not run in a thread, because a restart in the meantime would leave the guard open and locked.

@@ -15,38 +15,47 @@ from typing import Final
 from cmkms.config.files import file_state
 from cmkms.config.model import NodeConfig
 from cmkms.core.errors import CmkmsError
+from cmkms.core.votes.names import KeyId
+from cmkms.keys.consensus import ConsensusKey, key_problem
 from cmkms.monitoring.logs import Log
 from cmkms.monitoring.rate_limit import RepeatFilter
 from cmkms.problems import Problem, problem_of
 from cmkms.problems.host import ConfigUnreadable, RestartNeeded
 from cmkms.replica.daemon.chains import ServedChains
+from cmkms.replica.daemon.key_loader import KeyLoader, Load
 from cmkms.replica.daemon.live_config import LiveConfig
 from cmkms.replica.daemon.load_errors import LoadErrors
-from cmkms.replica.daemon.reload_plan import plan_reload
+from cmkms.replica.daemon.reload_plan import ReloadPlan, plan_reload
 from cmkms.replica.replica import Replica
 
 CONFIG_SECONDS: Final = 2.0
 """How often `config.toml` is polled for changes. Commands that edit it trigger a reload immediately."""
+_LOADING_SECONDS: Final = 0.1
+"""How often to poll while a key is loading in the background."""
 
 
 class Reloader:
-    """Reloads the configuration when the file changes, a command requests it or a failed chain needs a retry."""
+    """Reloads the configuration when the file changes, a command requests it or a key has to be opened or retried."""
 
     def __init__(
         self,
         config: LiveConfig,
         replica: Replica,
         chains: ServedChains,
+        loader: KeyLoader,
         errors: LoadErrors,
         log: Log,
     ) -> None:
         self._config = config
-        self._open = replica.chains
+        self._open, self._sharings = replica.chains, replica.sharings
+        self._loader = loader
         self._chains = chains
         self._errors = errors
         self._log = log
         self._error: CmkmsError | None = None
         self._needs_restart = False
+        self._stale: dict[KeyId, ConsensusKey] = {}
+        """The keys that were loaded with earlier key store settings, and keep them for as long as they work."""
 
     @property
     def problems(self) -> list[Problem]:
@@ -58,8 +67,9 @@ class Reloader:
         file, wanted, reported = self._config.started.home.config_file, self._config.reload_wanted, RepeatFilter()
         seen: tuple[int, ...] | None = None
         while True:
+            is_loading = self._loader.pending and self._error is None
             with contextlib.suppress(TimeoutError):
-                async with asyncio.timeout(CONFIG_SECONDS):
+                async with asyncio.timeout(_LOADING_SECONDS if is_loading else CONFIG_SECONDS):
                     await wanted.wait()
             is_asked = wanted.is_set()
             wanted.clear()
@@ -68,7 +78,7 @@ class Reloader:
                 await self._chains.apply_peer_list()
             now = await asyncio.to_thread(file_state, file)
             is_new = now != seen or is_asked
-            if not is_new and not self._errors.is_retry_due:
+            if not is_new and not self._has_keys_to_open():
                 continue
             seen = now
             try:
@@ -81,12 +91,30 @@ class Reloader:
             self._error = None
             await self._reload(config, is_new=is_new)
 
+    def _has_keys_to_open(self) -> bool:
+        """Return True if a retry is due, a load has finished, or a key fails that has newer settings to try."""
+        untried = (
+            key for one, key in self._stale.items() if not (one in self._loader.pending or self._errors.of_key(one))
+        )
+        return self._errors.is_retry_due or self._loader.has_finished_loads or any(map(key_problem, untried))
+
     async def _reload(self, config: NodeConfig, *, is_new: bool) -> None:
-        plan, before = plan_reload(self._chains.running(self._config.removed), config), self._open.copy()
+        plan, before = plan_reload(self._chains.running(self._config.removed, self._stale), config), self._open.copy()
         self._config.removed.clear()
         self._needs_restart = plan.needs_restart and (is_new or self._needs_restart)
         if plan.needs_restart and is_new:
             self._log.warning("config.toml has changes that require a restart; restart one replica at a time")
-        await self._chains.apply(plan, retry_all=is_new)
+        if config.key_stores != plan.old.config.key_stores:
+            self._stale = {key_id: chain.key for key_id, chain in before.items()}
+        await self._chains.apply(plan, await self._load(plan, retry_all=is_new))
+        self._stale = {
+            key_id: chain.key for key_id, chain in self._open.items() if chain.key is self._stale.get(key_id)
+        }
         if before != self._open:
             self._log.info("config.toml has changed", chains=", ".join(self._open))
+
+    async def _load(self, plan: ReloadPlan, *, retry_all: bool) -> dict[KeyId, Load]:
+        """Load the plan's keys while their previous versions keep signing, and return the loads that have finished."""
+        pending, served = self._loader.pending, {key_id: chain.loaded for key_id, chain in self._open.items()}
+        due = [one for one in plan.load if retry_all or one.id in pending or not self._errors.is_backing_off(one.id)]
+        return await asyncio.to_thread(self._loader.load, plan.config, due, served, {*self._sharings})

@@ -1,4 +1,4 @@
-"""Track chains that failed to load or to apply new settings, and schedule retries with backoff."""
+"""Track chains that failed to load or to apply new settings, and schedule retries."""
 
 from __future__ import annotations
 
@@ -7,16 +7,16 @@ import time
 from collections.abc import Container, Mapping
 from typing import Final
 
-from cmkms.core.errors import CmkmsError, CredentialError
+from cmkms.core.errors import CmkmsError
 from cmkms.core.votes.names import ChainId, KeyId, keys_of
-from cmkms.keys.stores.store import LOCKOUT_SECONDS, LockoutError
 from cmkms.monitoring.logs import Log
 from cmkms.problems import Problem, problem_of
 from cmkms.replica.daemon.fault_isolation import InternalError
+from cmkms.replica.daemon.key_loader import StillLoadingError
 from cmkms.replica.home.key_loading import KeyNotGeneratedError
 
 RETRY_SECONDS: Final = 5.0
-"""Retry delay for a chain that failed to load or to apply new settings."""
+"""Retry delay for a chain that failed to load or to apply new settings. Each key store limits its own logins."""
 NOT_SERVED: Final = "cannot load this chain, so this replica does not sign for it"
 _FORMER_USED: Final = "cannot apply this chain's new settings; still signing with the previous ones"
 
@@ -41,12 +41,12 @@ class LoadErrors:
         self.refused = {key_id: error for key_id, error in errors.items() if key_id not in served}
         self.outdated = {key_id: error for key_id, error in errors.items() if key_id in served}
         self._retry_at = {
-            key_id: self._retry_at[key_id] if self._retry_at.get(key_id, 0.0) > now else now + _pause_after(error)
-            for key_id, error in errors.items()
+            key_id: self._retry_at[key_id] if self._retry_at.get(key_id, 0.0) > now else now + RETRY_SECONDS
+            for key_id in errors
         }
         for key_id, error in errors.items():
             if key_id not in before or before[key_id].args != error.args:
-                log = self._log.info if isinstance(error, KeyNotGeneratedError) else self._log.error
+                log = self._log.info if isinstance(error, KeyNotGeneratedError | StillLoadingError) else self._log.error
                 cause = error.__cause__ if isinstance(error, InternalError) else None
                 log(_FORMER_USED if key_id in served else NOT_SERVED, chain=key_id, reason=str(error), exc_info=cause)
 
@@ -54,10 +54,12 @@ class LoadErrors:
         """Stop retrying this key until the configuration changes."""
         self._retry_at[key_id] = math.inf
 
-    def backing_off(self, key_id: KeyId) -> CmkmsError | None:
-        """Return a key's last error if it is too early to retry, otherwise None."""
-        is_early = self._retry_at.get(key_id, 0.0) > time.monotonic()
-        return (self.refused.get(key_id) or self.outdated.get(key_id)) if is_early else None
+    def of_key(self, key_id: KeyId) -> CmkmsError | None:
+        return self.refused.get(key_id) or self.outdated.get(key_id)
+
+    def is_backing_off(self, key_id: KeyId) -> bool:
+        """Return True if a key has failed, and it is too early to retry."""
+        return self._retry_at.get(key_id, 0.0) > time.monotonic()
 
     @property
     def is_retry_due(self) -> bool:
@@ -67,10 +69,3 @@ class LoadErrors:
         """Return the reason, if any, why one of a chain's keys cannot be loaded. Keys awaiting a DKG are ignored."""
         errors = (self.refused[key_id] for key_id in keys_of(chain, self.refused))
         return next((problem_of(error) for error in errors if not isinstance(error, KeyNotGeneratedError)), None)
-
-
-def _pause_after(error: CmkmsError) -> float:
-    """Return the retry delay in seconds. Some key stores lock an account after a few failed logins."""
-    if isinstance(error, CredentialError):
-        return math.inf
-    return LOCKOUT_SECONDS if isinstance(error, LockoutError) else RETRY_SECONDS

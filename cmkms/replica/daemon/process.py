@@ -27,6 +27,7 @@ from cmkms.core.files import make_private_dir
 from cmkms.core.guard.disk_operations import Disk
 from cmkms.core.guard.roster import Roster
 from cmkms.core.votes.names import ChainId, KeyId
+from cmkms.keys.stores.connections import CONNECTIONS
 from cmkms.monitoring.history import History
 from cmkms.monitoring.logs import ChainsLog, Log, configure_logging
 from cmkms.monitoring.metrics import Metrics
@@ -42,6 +43,7 @@ from cmkms.replica.daemon.commands import COMMANDS, Commands
 from cmkms.replica.daemon.config_reload import Reloader
 from cmkms.replica.daemon.fault_isolation import ChainErrors, Faults
 from cmkms.replica.daemon.history_writer import HistoryKeeper
+from cmkms.replica.daemon.key_loader import KeyLoader
 from cmkms.replica.daemon.live_config import LiveConfig
 from cmkms.replica.daemon.load_errors import LoadErrors
 from cmkms.replica.daemon.node_connections import NodeConnections
@@ -97,6 +99,7 @@ def run(config: NodeConfig, never_signed: frozenset[str], load: Callable[[], Nod
         UnavailableError, DiskError: If the failure may be transient.
     """
     harden_process()
+    CONNECTIONS.is_unattended = True
     configure_logging(config.log_level, config.log_format)
     log: Log = ChainsLog()
     log_unraisable(log)
@@ -112,10 +115,11 @@ def run(config: NodeConfig, never_signed: frozenset[str], load: Callable[[], Nod
     try:
         remove_unfinished_writes(config.home)
         while True:
-            keys, errors = load_keys(config, never_signed, log, served)
+            loader = KeyLoader(log, never_signed)
+            keys, errors = load_keys(config, loader, served)
             live = LiveConfig(config, load)
             with asyncio.Runner(loop_factory=uvloop.new_event_loop) as runner:
-                end, config, served = runner.run(_run_once(live, keys, errors, log))
+                end, config, served = runner.run(_run_once(live, keys, errors, loader, log))
             # asyncio has removed its signal handlers, and PID 1 in a container ignores signals that have none.
             for number, handler in handlers.items():
                 signal.signal(number, handler)
@@ -141,14 +145,14 @@ def _give_up_guard(chain: LoadedKey, roster: Roster | None, log: Log) -> None:
     log.warning("replacing the lost guard at an operator's request", chain=chain.files.key_id, what=what)
 
 
-async def _run_once(config: LiveConfig, keys: Keys, errors: ChainErrors, log: Log) -> _Outcome:
-    return await _Daemon(config, keys, errors, log).run()
+async def _run_once(config: LiveConfig, keys: Keys, errors: ChainErrors, loader: KeyLoader, log: Log) -> _Outcome:
+    return await _Daemon(config, keys, errors, loader, log).run()
 
 
 class _Daemon:
     """One run of a replica on the event loop. Each component is fully built before it is passed to the next."""
 
-    def __init__(self, live: LiveConfig, keys: Keys, errors: ChainErrors, log: Log) -> None:
+    def __init__(self, live: LiveConfig, keys: Keys, errors: ChainErrors, loader: KeyLoader, log: Log) -> None:
         """Wire up the components. `errors` holds the chains that failed to load; those that fail to open are added."""
         config = live.started
         self._live, self._errors, self._log = live, errors, log
@@ -177,7 +181,7 @@ class _Daemon:
         require_a_chain(assembly.replica.chains, errors)
 
         self._chains = chains = ServedChains(live, assembly, ports, nodes, load_errors, services, self._missed)
-        self._reloader = reloader = Reloader(live, assembly.replica, chains, load_errors, log)
+        self._reloader = reloader = Reloader(live, assembly.replica, chains, loader, load_errors, log)
         self._servers = servers = Servers(config, lifecycle, log)
         self._reporter = reporter = StatusReporter(
             live,

@@ -28,6 +28,7 @@ class Running(Struct, frozen=True):
         removed: The chains and keys that an operator has removed.
         ended: The keys that have been retired or deleted.
         failing: The served keys that currently cannot sign.
+        stale: The served keys that were loaded with earlier key store settings.
     """
 
     config: NodeConfig
@@ -35,6 +36,7 @@ class Running(Struct, frozen=True):
     removed: AbstractSet[str] = frozenset()
     ended: AbstractSet[KeyId] = frozenset()
     failing: AbstractSet[KeyId] = frozenset()
+    stale: AbstractSet[KeyId] = frozenset()
 
 
 class ReloadPlan(Struct, frozen=True):
@@ -75,6 +77,6 @@ def plan_reload(old: Running, new: NodeConfig) -> ReloadPlan:
     config = without_faulty(replace(with_chains(old.config, new), chains=wanted), dict(new.faulty))
     config = within_key_limit(config, served.keys() - drop)
     # New key store settings may fix a failing key, so retry it.
-    retry = old.failing if new.key_stores != old.config.key_stores else frozenset()
+    retry = old.failing if new.key_stores != old.config.key_stores else old.failing & old.stale
     load = tuple(chain for chain in config.chains if served.get(chain.id) != chain or chain.id in retry)
     return ReloadPlan(old, config, load, drop, unlisted, needs_restart=with_chains(new, old.config) != old.config)

@@ -11,7 +11,7 @@ from typing import Final, NamedTuple
 
 from cmkms.config.files import file_state
 from cmkms.config.rotation import RotatedKey, read_rotated_keys, update_rotated_key
-from cmkms.core.errors import CmkmsError, ConfigError, CredentialError
+from cmkms.core.errors import CmkmsError, ConfigError
 from cmkms.core.votes.names import ChainId, KeyId, chain_of
 from cmkms.monitoring.history import History
 from cmkms.monitoring.logs import Log
@@ -26,8 +26,6 @@ from cmkms.replica.ports import NewKeyMaterial
 from cmkms.replica.rotation.files import store_key, store_renamed_key, store_retirement
 
 _RETRY_SECONDS: Final = 2.0
-_CREDENTIAL_RETRY_SECONDS: Final = 600.0
-"""Retry delay after a credential error. Key stores lock out clients that keep presenting a bad credential."""
 _LOAD_SECONDS: Final = 5.0
 _SHOWN_SECONDS: Final = 5.0
 """How long a failure is reported past its retry time. By then the write has failed again or is not needed."""
@@ -111,8 +109,7 @@ class KeyKeeper:
         except CmkmsError as error:
             if key_id not in self._failures or self._failures[key_id].reason != problem_of(error):
                 self._log.error("cannot store the new key on this replica", chain=key_id, reason=str(error))
-            pause = _CREDENTIAL_RETRY_SECONDS if isinstance(error, CredentialError) else _RETRY_SECONDS
-            self._failures[key_id] = _Failure(problem_of(error), time.monotonic() + pause)
+            self._failures[key_id] = _Failure(problem_of(error), time.monotonic() + _RETRY_SECONDS)
         else:
             self._failures.pop(key_id, None)
             if self.stored.get(key_id) != before:

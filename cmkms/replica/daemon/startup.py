@@ -3,30 +3,21 @@
 from __future__ import annotations
 
 import time
-from collections.abc import Container, Mapping, Sized
+from collections.abc import Mapping, Sized
 from contextlib import AbstractContextManager, suppress
 from typing import Final
 
-from cmkms.common.systemd import notify
+from cmkms.common.systemd import extend_startup
 from cmkms.config.home import Home
 from cmkms.config.model import NodeConfig
 from cmkms.core.errors import CmkmsError, OperatorError, RefusedError, UnavailableError, needs_operator
 from cmkms.core.votes.names import KeyId
 from cmkms.keys.identity import load_identity
-from cmkms.monitoring.logs import Log
 from cmkms.replica.assembly import Keys
 from cmkms.replica.daemon.fault_isolation import ChainErrors, InternalError
-from cmkms.replica.home.key_loading import (
-    KeyNotGeneratedError,
-    LoadedKey,
-    load_key,
-    open_shares,
-    unsplit_shares,
-)
-from cmkms.signing.shares.store import ShareStore
+from cmkms.replica.daemon.key_loader import KeyLoader, Load, StillLoadingError
+from cmkms.replica.home.key_loading import KeyNotGeneratedError, LoadedKey, unsplit_shares
 
-_MORE_TIME: Final = "EXTEND_TIMEOUT_USEC=30000000"
-"""Extends systemd's startup timeout by 30 s. Sent per chain, since an unresponsive key store can take 20 s."""
 _SHARES_RETRY_SECONDS: Final = 2.0
 
 
@@ -37,62 +28,58 @@ def remove_unfinished_writes(home: Home) -> None:
             path.unlink()
 
 
-def load_keys(
-    config: NodeConfig, never_signed: Container[str], log: Log, former: Mapping[KeyId, LoadedKey]
-) -> tuple[Keys, ChainErrors]:
-    """Load every key that can be loaded, and return the keys along with the errors for the rest.
+def load_keys(config: NodeConfig, loader: KeyLoader, former: Mapping[KeyId, LoadedKey]) -> tuple[Keys, ChainErrors]:
+    """Load every key that can be loaded promptly, and return the keys along with the errors for the rest.
 
     `former` holds the keys that were being served before an in-process restart. If no chain is usable, this raises the
     same errors as `require_a_chain`.
     """
-    loaded: list[LoadedKey] = []
-    shares, errors = _open_all_shares(config, log)
-    for chain in [chain for chain in config.chains if chain.id not in errors]:
-        with starting(errors, chain.id):
-            key = load_key(config, chain, log, former=former.get(chain.id))
-            if (unsplit := unsplit_shares(config, key)) is not None:
-                shares[chain.id] = unsplit
-            loaded.append(key)
+    loads = _load_despite_outage(config, loader, former)
+    loaded, errors = list[LoadedKey](), ChainErrors({key_id: StillLoadingError() for key_id in loader.pending})
+    shares = {key_id: load.shares for key_id, load in loads.items() if load.shares is not None}
+    for key_id, load in loads.items():
+        if isinstance(load.key, CmkmsError):
+            errors[key_id] = load.key
+            continue
+        with errors.catching(key_id):
+            if (unsplit := unsplit_shares(config, load.key)) is not None:
+                shares[key_id] = unsplit
+            loaded.append(load.key)
     errors.update({name: OperatorError(why) for name, why in config.faulty.items()})
     require_a_chain(loaded, errors)
-    return Keys(load_identity(config.home.identity_file), loaded, shares, never_signed), errors
+    return Keys(load_identity(config.home.identity_file), loaded, shares, loader.never_signed), errors
 
 
 def starting(errors: ChainErrors, key_id: KeyId) -> AbstractContextManager[None]:
     """Return a context manager for one step of a chain's startup that records errors. Extends systemd's timeout."""
-    notify(_MORE_TIME)
+    extend_startup()
     return errors.catching(key_id)
 
 
 def require_a_chain(usable: Sized, errors: ChainErrors) -> None:
     """Raise the chains' combined errors if no chain is usable or about to become usable."""
-    if not len(usable) and not any(isinstance(error, KeyNotGeneratedError) for error in errors.values()):
+    is_expected = any(isinstance(error, KeyNotGeneratedError | StillLoadingError) for error in errors.values())
+    if not len(usable) and not is_expected:
         raise _combined(list(errors.values()))
 
 
-def _open_all_shares(config: NodeConfig, log: Log) -> tuple[dict[KeyId, ShareStore], ChainErrors]:
-    """Open the key shares of all chains.
+def _load_despite_outage(config: NodeConfig, loader: KeyLoader, former: Mapping[KeyId, LoadedKey]) -> dict[KeyId, Load]:
+    """Load the keys.
 
-    If no chain can start and at least one is waiting for a passphrase from an offline key store, keep retrying. Exiting
-    instead would trigger the supervisor's increasing restart backoff.
+    If no chain can start and at least one is waiting for its shares' passphrase from an offline key store, keep
+    retrying. Exiting instead would trigger the supervisor's increasing restart backoff.
     """
     while True:
-        shares, errors = dict[KeyId, ShareStore](), ChainErrors()
-        for chain in config.chains:
-            with errors.catching(chain.id):
-                if (store := open_shares(config, chain.id)) is not None:
-                    shares[chain.id] = store
-            if chain.id in shares or chain.id in errors:
-                notify(_MORE_TIME)
-        offline = [key_id for key_id, error in errors.items() if _is_outage(error)]
-        if not offline or len(errors) < len(config.chains):
-            return shares, errors
-        for key_id in offline:
-            log.warning("the consensus key cannot be read yet", chain=key_id, reason=str(errors[key_id]))
+        loads = loader.load_at_startup(config, former)
+        offline = {key_id: load.key for key_id, load in loads.items() if load.lacks_shares and _is_outage(load.key)}
+        if not offline or any(load.is_usable for load in loads.values()):
+            return loads
+        for key_id, error in offline.items():
+            loader.log.warning("the consensus key cannot be read yet", chain=key_id, reason=str(error))
         time.sleep(_SHARES_RETRY_SECONDS)
 
 
-def _is_outage(error: CmkmsError) -> bool:
+def _is_outage(error: object) -> bool:
     """Return True for a transient error, except a bug or denied access (fast retries could cause a lockout)."""
     return isinstance(error, UnavailableError) and not isinstance(error, RefusedError | InternalError)
 
@@ -104,4 +91,4 @@ def _combined(errors: list[CmkmsError]) -> BaseException:
             return error.__cause__ or error  # Show the traceback.
     transient = RefusedError if any(isinstance(error, RefusedError) for error in errors) else UnavailableError
     kind = OperatorError if all(map(needs_operator, errors)) else transient
-    return kind("\n".join(map(str, errors)) or "no chains are configured")
+    return kind("\n".join(dict.fromkeys(map(str, errors))) or "no chains are configured")

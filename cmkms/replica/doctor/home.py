@@ -23,7 +23,7 @@ from cmkms.replica.doctor import Finding
 from cmkms.replica.home.guard_opening import inspect_guard
 from cmkms.replica.home.guard_recovery import may_have_been_active
 from cmkms.replica.home.key_deletion import is_key_file_in_use
-from cmkms.replica.home.key_loading import KeyNotGeneratedError, LoadedKey, check_size_limit, load_key
+from cmkms.replica.home.key_loading import KeyNotGeneratedError, LoadedKey, check_size_limit, load_all_keys
 from cmkms.replica.home.stored_members import stored_members
 
 
@@ -73,9 +73,9 @@ def check_own_pin(config: NodeConfig) -> None:
 
 def diagnose_chains(config: NodeConfig, loaded: list[LoadedKey]) -> Iterator[Finding]:
     """Try to load each chain's key, appending those that succeed to `loaded`."""
-    for chain in config.chains:
+    for chain, loading in load_all_keys(config):
         try:
-            loaded.append(opened := load_key(config, chain))
+            loaded.append(opened := loading.result())
             missing = None if may_have_been_active(opened.files) else missing_state(opened.files)
         except KeyNotGeneratedError as error:
             yield Finding("doubt", chain.chain_id, str(error))

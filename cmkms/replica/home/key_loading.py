@@ -6,20 +6,25 @@ The daemon and all commands share this code, so that they all apply exactly the 
 from __future__ import annotations
 
 import hashlib
+import os
+from collections.abc import Callable
+from concurrent.futures import Future
 from contextlib import suppress
 from functools import partial
 from pathlib import Path
 from shlex import quote
-from typing import TYPE_CHECKING, Final
+from typing import TYPE_CHECKING, Final, TypeVar
 
 from msgspec import Struct
 from msgspec.structs import replace
 
+from cmkms.common.background import in_background, in_foreground
 from cmkms.config.files import is_missing
 from cmkms.config.home import Home
-from cmkms.config.key_reference import KeyReference
+from cmkms.config.key_reference import FILE, KeyReference
 from cmkms.config.load import default_state_file
 from cmkms.config.model import ChainConfig, NodeConfig, ValidatorAddress
+from cmkms.config.secret_sources import is_source
 from cmkms.core.errors import OperatorError, SecretFileError, UnavailableError
 from cmkms.core.files import make_private_dir
 from cmkms.core.sandbox_hints import hint_if_hidden, is_service
@@ -36,6 +41,8 @@ from cmkms.signing.shares.store import KeyMarker, ShareStore, read_key_marker
 
 if TYPE_CHECKING:
     from cmkms.keys.encrypted_file import OwnSealer
+
+_Result = TypeVar("_Result")
 
 _SEALERS: Final[dict[tuple[Path, str, str, str], OwnSealer]] = {}
 """Cached passphrases for the shares this process has opened, in case the key store is offline when we reopen them."""
@@ -136,6 +143,25 @@ def load_key(
         typed=_pinned_identities(config),
     )
     return LoadedKey(chain, key, files, notice, () if former is None else _former_nodes(config, former))
+
+
+def begin_loading(config: NodeConfig, chain: ChainConfig, load: Callable[[], _Result]) -> Future[_Result]:
+    """Run `load` on its own thread if this chain's key or passphrase is in a store, which may not respond.
+
+    Otherwise, or if a prompt may need the terminal, it runs on this thread.
+    """
+    passphrase = config.key_stores.get("encrypted-file", {}).get("passphrase", "")
+    if os.path.lexists(config.home.shares_marker(chain.id)):
+        source = config.shares_sealed_by or passphrase
+    else:
+        source = {FILE: "", "encrypted-file": passphrase}.get(chain.key.store, chain.key.place)
+    may_prompt = any("prompt" in table.values() for table in config.key_stores.values())
+    return in_background("key load", load) if source and not (is_source(source) or may_prompt) else in_foreground(load)
+
+
+def load_all_keys(config: NodeConfig) -> list[tuple[ChainConfig, Future[LoadedKey]]]:
+    """Begin to load every key for a command, so that it waits for a hung store only once."""
+    return [(chain, begin_loading(config, chain, partial(load_key, config, chain))) for chain in config.chains]
 
 
 def with_peer_list(loaded: LoadedKey, config: NodeConfig) -> LoadedKey:

@@ -1,25 +1,46 @@
 """The contract that every key store must meet, at startup and while signing.
 
-Only the signing request is on the signing path, whatever still works is kept, and only a login that could lock an
-account is retried slowly. A store that holds key files meets the second half by never being asked again.
+Only the signing request is on the signing path, whatever still works is kept, and a credential that could lock an
+account is presented once. All of a store's keys share one login, but no key's failure affects another. A store that
+holds key files meets the part about signing by never being asked again.
 """
 
 import asyncio
+import json
+import os
+import threading
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing, contextmanager
 
 import pytest
 
+from cmkms.common.background import in_background
 from cmkms.config.key_reference import parse_key_reference
-from cmkms.core.errors import OperatorError
+from cmkms.core.errors import CmkmsError, OperatorError
 from cmkms.keys.consensus import is_async, key_problem, signs_of
 from cmkms.keys.file import generate_key
 from cmkms.keys.loading import KeyStores, Owner
-from cmkms.keys.stores import async_key, credentials, http_client, pkcs11_hsm, vault_transit
+from cmkms.keys.stores import (
+    async_key,
+    aws_client,
+    aws_kms,
+    credentials,
+    http_client,
+    pkcs11_hsm,
+    pkcs11_token,
+    vault_transit,
+)
+from cmkms.keys.stores.connections import CONNECTIONS
+from cmkms.keys.stores.store import POOL_SIZE
+from cmkms.monitoring.logs import Log
 from cmkms.problems.keys import KeyStoreFails
+from cmkms.replica.daemon import key_loader
+from cmkms.replica.daemon.startup import load_keys
 from tests.support import faulty_stores
 from tests.support.faulty_stores import SECRET
 from tests.support.key_stores import OpenBao
-from tests.support.timeouts import eventually, within
+from tests.support.operator import Operator
+from tests.support.timeouts import eventually, wait_until, within
 
 STORES = ("vault", "infisical", "vault-transit", "aws-kms", "pkcs11")
 OUTAGES = ("hung", "down", "error", "missing", "denied")
@@ -33,7 +54,14 @@ def only(*stores):
 
 every_store = only(*STORES)
 signing_stores = only("vault-transit", "aws-kms", "pkcs11")
+locking_stores = only("vault", "infisical", "vault-transit", "pkcs11")
 expiring_credentials = only("vault-transit", "aws-kms")
+
+
+def new_process():
+    """Forget everything that a replica keeps in memory."""
+    CONNECTIONS.close()
+    CONNECTIONS.is_unattended = True
 
 
 class Replica:
@@ -45,6 +73,7 @@ class Replica:
         self._owner, self._whole, self._started = Owner("kms-0", "testnet-1"), generate_key(), []
         self._reference = parse_key_reference(f"{store.reference}#{self._whole.pub_key.hex()}", home)
         KeyStores(home, store.tables).create(self._reference, self._owner, self._whole)
+        new_process()
 
     def info(self, _event, **_fields):
         """Ignore the event."""
@@ -77,7 +106,6 @@ class Replica:
 def bao():
     with closing(OpenBao()) as server:
         server.allow(server.mount_transit() | {"secret/data/*": ["create", "read"]})
-        server.add_role("cmkms", SECRET)
         yield server
 
 
@@ -99,8 +127,11 @@ def store(request, monkeypatch, tmp_path):
         yield store
         store.requests.heal()
         store.logins.heal()
-        with pkcs11_hsm._MODULE_LOCK:  # Let a call that was hung return before the module is unloaded.
-            pass
+        # Let a call that was hung return before the module is unloaded.
+        wait_until(
+            lambda: not {"key load", "PKCS#11 load", "consensus key"} & {one.name for one in threading.enumerate()}
+        )
+        CONNECTIONS.close()
 
 
 @pytest.fixture
@@ -116,7 +147,8 @@ def short_timeouts():
     """Shorten the waits for a hung store."""
     timeouts = {
         http_client: "_TIMEOUT_SECONDS",
-        pkcs11_hsm: "_DEADLINE_SECONDS",
+        pkcs11_hsm: "DEADLINE_SECONDS",
+        pkcs11_token: "DEADLINE_SECONDS",
         credentials: "LOGIN_SECONDS",
         vault_transit: "REQUEST_SECONDS",
     }
@@ -148,6 +180,7 @@ async def running(replica, store):
 async def test_replica_starts_during_an_outage_and_signs_promptly_after_it(replica, store, fault):
     await replica.start()
     replica.stop()
+    new_process()
     store.requests.fail(fault)
     with short_timeouts():
         await replica.start()
@@ -195,7 +228,7 @@ async def test_key_that_this_replica_has_never_read_is_an_operator_error_if_miss
 
 
 @only("vault", "infisical", "vault-transit")
-async def test_login_that_could_lock_the_account_is_not_repeated_promptly(replica, store, monkeypatch):
+async def test_login_at_a_locked_account_is_not_repeated_promptly(replica, store, monkeypatch):
     monkeypatch.setattr(async_key, "_MAX_PAUSE_SECONDS", 0.01)
     counts(store)
     store.logins.fail("denied")
@@ -317,13 +350,13 @@ async def test_failing_renewal_is_reported_while_votes_are_still_signed(replica,
 
 
 @only("pkcs11")
-async def test_rejected_pin_is_never_sent_again(replica, store, monkeypatch):
+async def test_pin_that_is_rejected_at_a_reconnection_is_not_sent_again(replica, store, monkeypatch):
     monkeypatch.setattr(async_key, "_MAX_PAUSE_SECONDS", 0.01)
     await running(replica, store)
     store.logins.fail("denied")
     store.expire()
     replica.request()
-    await eventually(lambda: "Restart this replica" in str(replica.key.problem))
+    await eventually(lambda: "the PIN was rejected" in str(replica.key.problem))
     with pytest.raises(OperatorError, match="the PIN was rejected"):
         replica.key.sign(b"another vote")
     assert counts(store)[1] == 1
@@ -337,3 +370,206 @@ async def test_another_chain_signs_at_its_first_attempt_after_the_module_was_rei
     store.expire()
     assert await replica.signs()
     assert other.sign(b"vote") == replica.key.sign(b"vote")
+
+
+# ---------------------------------------------------------------------------------------------- many keys in one store
+
+
+class Chains:
+    """A home with one chain whose key is in a file, and `count` chains whose keys are in the store."""
+
+    def __init__(self, folder, store, count):
+        self.operator, self._store = Operator(folder / "home"), store
+        assert self.operator.init("--standalone").code == 0
+        assert self.operator.at_home("key", "generate").code == 0
+        self.keys = {f"chain-{number}": generate_key() for number in range(count)}
+        [(name, table)] = store.tables.items()
+        if store.credential:
+            self.set_credential(SECRET)
+            table = table | {store.credential: "file:priv/credential"}
+        lines = ['id = "kms-0"', 'peer = "kms-0=127.0.0.1:1"', f"[{name}]"]
+        lines += [f"{setting} = {json.dumps(value)}" for setting, value in table.items()]
+        places = {chain: f"{store.reference}-{chain}-key#{key.pub_key.hex()}" for chain, key in self.keys.items()}
+        for chain, place in (places | {"in-file": str(self.operator.key_file)}).items():
+            lines += ["[[chain]]", f'id = "{chain}"', f'key = "{place}"', f'validator_addr = "unix:///{chain}"']
+        self.operator.config_file.write_text("\n".join(lines))
+        self.config = self.operator.config()
+        self.config.home.data_dir.mkdir(0o700, exist_ok=True)
+        self._stores = lambda: KeyStores(self.config.home.path, self.config.key_stores)
+        self._references = {chain.id: chain.key for chain in self.config.chains}
+        for chain, key in self.keys.items():
+            self._stores().create(self._references[chain], Owner("kms-0", chain), key)
+        store.expire()
+        aws_kms._RESOLVED.clear()
+        new_process()
+        counts(store)
+
+    def set_credential(self, text):
+        os.utime(self.operator.write_secret("credential", text), (0, 0))
+
+    def signs(self, chain="chain-0"):
+        """Load a key and sign with it once. Return False if the store fails."""
+        try:
+            key = self._stores().load(self._references[chain], Owner("kms-0", chain))
+            return key.sign(b"vote") == self.keys[chain].sign(b"vote")
+        except CmkmsError:
+            return False
+
+    def start(self):
+        """Load all keys as a replica that starts, and return those in the store that can sign."""
+        loads = key_loader.KeyLoader(Log()).load_at_startup(self.config, {})
+        assert loads.keys() == {*self.keys, "in-file"}
+        keys = {chain: load.key if isinstance(load.key, CmkmsError) else load.key.key for chain, load in loads.items()}
+        del keys["in-file"]
+        return {chain: key for chain, key in keys.items() if not isinstance(key, CmkmsError) and not key_problem(key)}
+
+
+@pytest.fixture
+def chains(store, tmp_path, monkeypatch):
+    """Return a function that creates `Chains`, whose startup waits for every key."""
+    monkeypatch.setattr(key_loader, "GRACE_SECONDS", within(60))
+    return lambda count: Chains(tmp_path, store, count)
+
+
+@pytest.fixture
+def no_pauses(monkeypatch):
+    """Allow a login whenever a key asks for one."""
+    for module in (credentials, pkcs11_token):
+        monkeypatch.setattr(module, "RECONNECT_SECONDS", 0.0)
+    monkeypatch.setattr(credentials, "_RETRY_SECONDS", 0.0)
+
+
+@every_store
+@pytest.mark.parametrize("count", [3, pytest.param(100, marks=[pytest.mark.slow, pytest.mark.timeout(300)])])
+def test_all_keys_share_one_login(chains, store, count):
+    home = chains(count)
+    loaded = home.start()
+    with ThreadPoolExecutor(count) as pool:
+        signatures = [*pool.map(lambda key: key.sign(b"vote"), loaded.values())]
+    assert signatures == [key.sign(b"vote") for key in home.keys.values()]
+    assert (counts(store)[1], store.sessions() <= 1) == (1, True)
+    assert json.loads(home.config.home.public_keys_file.read_text()).keys() == home.keys.keys()
+    wait_until(lambda: len(store.sockets) <= POOL_SIZE + 1)
+
+
+@every_store
+def test_failed_login_stands_for_all_keys(chains, store, monkeypatch):
+    for module in (credentials, pkcs11_token):
+        monkeypatch.setattr(module, "RECONNECT_SECONDS", within(60))
+    home = chains(1)
+    store.logins.fail("down")
+    assert not any(home.signs() for _ in range(2))
+    counts(store)
+    assert not any(home.signs() for _ in range(20))
+    assert counts(store) == (0, 0)
+
+
+@locking_stores
+def test_wrong_credential_is_presented_once_despite_retries_and_restarts(chains, store, no_pauses):
+    home = chains(6)
+    home.set_credential("mistyped-credential")
+    for _ in range(3):
+        assert (home.start(), home.start(), home.signs()) == ({}, {}, False)
+        new_process()
+    assert counts(store) == (0, 1)
+    [record] = home.config.home.data_dir.glob("@rejected-*")
+    assert "mistyped" not in record.read_text()
+
+
+@locking_stores
+def test_rejected_credential_is_tried_again_once_it_changes_or_the_record_is_deleted(chains, store, no_pauses):
+    home = chains(1)
+    for wrong in ("first-typo", "second-typo", "first-typo"):
+        home.set_credential(wrong)
+        assert not home.signs()
+    assert counts(store)[1] == 2
+    [record] = home.config.home.data_dir.glob("@rejected-*")
+    record.unlink()
+    assert (home.signs(), home.signs(), counts(store)[1]) == (False, False, 1)
+    home.set_credential(SECRET)
+    assert (home.signs(), counts(store)[1], record.exists()) == (True, 1, False)
+
+
+@locking_stores
+def test_wrong_credential_is_presented_once_if_the_rejection_cannot_be_saved(chains, store, no_pauses):
+    home = chains(1)
+    home.config.home.data_dir.rmdir()
+    home.set_credential("mistyped")
+    assert (home.signs(), home.signs(), counts(store)[1]) == (False, False, 1)
+
+
+@locking_stores
+@pytest.mark.parametrize("command", [("key", "check"), ("doctor",)], ids=" ".join)
+def test_command_presents_a_wrong_credential_once_for_all_chains(chains, store, no_pauses, command):
+    home = chains(6)
+    home.set_credential("mistyped")
+    assert not home.signs()
+    CONNECTIONS.close()
+    counts(store)
+    ran = home.operator.at_home(*command)
+    assert (ran.code != 0, "was rejected" in ran.out + ran.err, counts(store)) == (True, True, (0, 1))
+
+
+@every_store
+def test_twenty_reconnections_leave_no_sessions_behind(chains, store, no_pauses):
+    home = chains(1)
+    assert home.signs()
+    for _ in range(20):
+        logins = store.logins.count
+        store.requests.fail("denied")
+        wait_until(lambda: not home.signs() and store.logins.count > logins)  # noqa: B023 - called at once
+        store.requests.heal()
+        wait_until(home.signs)
+    # Vault and Infisical also keep the previous token, in case a server does not know the new one yet.
+    wait_until(lambda: store.sessions() <= (1 if store.credential == "pin" else 2) and len(store.sockets) <= 4)
+
+
+@only("pkcs11")
+def test_command_logs_out_of_the_device(chains, store):
+    assert (chains(2).operator.at_home("key", "check").code, store.sessions()) == (0, 0)
+
+
+@every_store
+def test_hung_store_delays_no_other_chain_and_its_keys_arrive_later(chains, store, monkeypatch):
+    home, loader = chains(2), key_loader.KeyLoader(Log())
+    monkeypatch.setattr(key_loader, "GRACE_SECONDS", 0.05)
+    store.requests.fail("hung")
+    keys, errors = load_keys(home.config, loader, {})
+    assert [key.config.id for key in keys.loaded] == ["in-file"]
+    assert {*map(type, errors.values())} == {key_loader.StillLoadingError}
+    store.requests.heal()
+    arrived = {}
+
+    def collect():
+        waiting = [chain for chain in home.config.chains if chain.id in loader.pending]
+        arrived.update(loader.load(home.config, waiting, {}, ()))
+        return not loader.pending
+
+    wait_until(collect)
+    assert {chain: load.key.key.pub_key for chain, load in arrived.items()} == {
+        chain: key.pub_key for chain, key in home.keys.items()
+    }
+
+
+@every_store
+@pytest.mark.parametrize("fault", ["error", "missing", "denied"])
+def test_failing_key_does_not_disturb_the_other_keys_in_its_store(chains, store, fault, monkeypatch):
+    monkeypatch.setattr(credentials, "_RETRY_SECONDS", within(60))
+    monkeypatch.setattr(pkcs11_token, "RECONNECT_SECONDS", 0.0)
+    monkeypatch.setattr(aws_client, "_PAUSES", ())
+    home = chains(2)
+    store.requests.fail(fault, key="chain-1-key")
+    for _ in range(8):
+        assert home.signs("chain-0")
+        assert not any(home.signs("chain-1") for _ in range(3))
+    assert counts(store)[1] <= 2
+
+
+@only("vault", "infisical", "vault-transit", "aws-kms")
+def test_hung_request_does_not_delay_the_other_keys_in_its_store(chains, store):
+    """A PKCS#11 module is exempt, because it takes one call at a time."""
+    home = chains(2)
+    store.requests.fail("hung", key="chain-1-key")
+    hung = in_background("key load", lambda: home.signs("chain-1"))
+    wait_until(lambda: store.requests.count)
+    assert (home.signs("chain-0"), hung.done()) == (True, False)

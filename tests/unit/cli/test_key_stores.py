@@ -29,6 +29,7 @@ from cmkms.keys.stores.vault import Vault
 from cmkms.keys.stores.vault_transit import Transit
 from cmkms.keys.types import signed_by
 from cmkms.monitoring.logs import Log
+from cmkms.replica.daemon.key_loader import KeyLoader
 from cmkms.replica.daemon.startup import load_keys
 from cmkms.replica.home.key_loading import open_shares
 from tests.support.guard_records import SIGNERS
@@ -526,7 +527,7 @@ def test_shares_are_encrypted_with_a_per_replica_secret(operator, bao, tmp_path)
     unsealing = Timer(1.0, bao.unseal)
     unsealing.start()
     loaded = replica.config()
-    keys, errors = load_keys(loaded, frozenset(), Log(), {})
+    keys, errors = load_keys(loaded, KeyLoader(Log()), {})
     assert not errors
     assert keys.shares["golden-1"].epochs
     unsealing.join()

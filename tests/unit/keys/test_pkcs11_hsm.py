@@ -43,6 +43,16 @@ class PickyDevice:
     def open(self, **_):
         return self
 
+    @property
+    def token(self):
+        return self
+
+    def __enter__(self):
+        return self
+
+    def __exit__(self, *_):
+        """Keep the objects, as a token does when a session ends."""
+
     def get_objects(self, wanted):
         return (found for found in self.objects if wanted.items() <= found.items())
 

@@ -18,6 +18,7 @@ from cmkms.keys.identity import Identity
 from cmkms.monitoring.history import History
 from cmkms.monitoring.recent_requests import RecentRequests
 from cmkms.replica.assembly import Keys, build_replica
+from cmkms.replica.daemon.key_loader import KeyLoader
 from cmkms.replica.daemon.node_connections import NodeConnections
 from cmkms.replica.daemon.rpc_polling import PolledNodes
 from cmkms.replica.daemon.startup import load_keys
@@ -66,7 +67,7 @@ class IsolatedReplica:
         if config is None:
             config, keys = config_of(Home(Path("/nowhere"))), Keys(Identity.from_seed(bytes(32)), (), {}, ())
         else:
-            keys, _ = load_keys(config, (), self.log, {})
+            keys, _ = load_keys(config, KeyLoader(self.log), {})
         network = SimpleNamespace(send=self._send, set_signers=lambda _identities: None)
         self.ports = ports = Ports(
             environment=Environment(

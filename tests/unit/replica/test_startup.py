@@ -8,7 +8,7 @@ from cmkms.common.http import LimitError
 from cmkms.core.errors import CredentialError, RefusedError, UnavailableError
 from cmkms.keys.stores.store import BusyError
 from cmkms.monitoring.logs import Log
-from cmkms.replica.daemon import startup
+from cmkms.replica.daemon import key_loader, startup
 from tests.support.operator import CHAIN, Operator
 
 
@@ -21,8 +21,8 @@ def start_after(tmp_path, monkeypatch):
     monkeypatch.setattr(startup, "_SHARES_RETRY_SECONDS", 0)
 
     def start(error):
-        monkeypatch.setattr(startup, "open_shares", Mock(side_effect=[error, None]))
-        return startup.load_keys(operator.config(), frozenset(), Log(), {})
+        monkeypatch.setattr(key_loader, "open_shares", Mock(side_effect=[error, None]))
+        return startup.load_keys(operator.config(), key_loader.KeyLoader(Log()), {})
 
     return start
 

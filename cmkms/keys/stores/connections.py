@@ -1,0 +1,57 @@
+"""The process's connections to key stores: one for each store, which all of its keys share.
+
+A store counts logins, failed logins and sessions for each user, not for each key. A connection therefore outlives the
+keys that were loaded through it, as well as reloads and in-process restarts.
+
+Every command imports this module, so it must not import the stores.
+"""
+
+from __future__ import annotations
+
+import threading
+from collections.abc import Callable, Hashable
+from typing import TYPE_CHECKING, Final, Protocol, TypeVar, cast
+
+if TYPE_CHECKING:
+    from cmkms.keys.stores.store import StoreTable
+
+
+class Connection(Protocol):
+    """A connection that any thread may use."""
+
+    def close(self) -> None:
+        """Release what the store holds for this connection, without waiting long for a store that is hung."""
+
+
+_Connection = TypeVar("_Connection", bound=Connection)
+
+
+class _Connections:
+    """The open connections, by their settings.
+
+    Attributes:
+        is_unattended: Whether this process is a replica, whose logins no operator has asked for.
+    """
+
+    def __init__(self) -> None:
+        self.is_unattended = False
+        self._lock = threading.Lock()
+        self._open: dict[Hashable, Connection] = {}
+
+    def get(self, table: StoreTable, connect: Callable[[StoreTable], _Connection]) -> _Connection:
+        """Return the connection with these settings. `connect` creates it, and must not contact the store."""
+        settings = table.store, table.home, frozenset(table.values.items())
+        with self._lock:
+            if settings not in self._open:
+                self._open[settings] = connect(table)
+            return cast("_Connection", self._open[settings])
+
+    def close(self) -> None:
+        """Close all connections, because the command has ended."""
+        with self._lock:
+            closing, self._open, self.is_unattended = self._open, {}, False
+        for connection in closing.values():
+            connection.close()
+
+
+CONNECTIONS: Final = _Connections()

@@ -1,0 +1,201 @@
+"""The connection to a PKCS#11 token: one session and one login, which all of its keys share.
+
+A session survives a single error, because a new one interrupts every chain. It is always logged out before it is
+dropped. Finalizing the module is not enough: a YubiHSM 2 would keep each of its 16 sessions reserved for another 30 s.
+"""
+
+from __future__ import annotations
+
+import math
+import os
+import threading
+import time
+from collections.abc import Generator
+from concurrent.futures import wait
+from contextlib import contextmanager, suppress
+from pathlib import Path
+from typing import Any, Final
+
+import pkcs11
+
+from cmkms.common.background import in_background
+from cmkms.core.errors import ConfigError, CredentialError, UnavailableError
+from cmkms.keys.stores.async_key import PROBE_SECONDS
+from cmkms.keys.stores.rejections import Rejections
+from cmkms.keys.stores.store import RECONNECT_SECONDS, InputRejectedError, MissingKeyError, StoreTable
+
+DEADLINE_SECONDS: Final = 10.0
+"""How long to wait for a key to load, or for another call to return. A PKCS#11 call cannot be canceled."""
+_LOGOUT_SECONDS: Final = 1.0
+"""How long the process waits for the logout when it exits."""
+_PIN_REJECTED: Final = (pkcs11.PinIncorrect, pkcs11.PinLocked, pkcs11.PinExpired, pkcs11.PinInvalid, pkcs11.PinLenRange)
+_WORKING_SECONDS: Final = 2 * PROBE_SECONDS
+"""How long one key's success shows that the session works. A key that is being served is used at least that often."""
+
+
+class _Module:
+    """A loaded PKCS#11 library. It can serve several tokens, or one token under its old and its new settings.
+
+    Attributes:
+        sessions: The logged-in session of each token, by label and serial number.
+    """
+
+    def __init__(self) -> None:
+        self.sessions: dict[tuple[str, str], Any] = {}
+        self._lock = threading.Lock()
+        """Serializes calls, because modules are initialized without locking (`C_Initialize`)."""
+        self._busy_since = math.inf
+
+    @contextmanager
+    def calling(self, hung: UnavailableError) -> Generator[None]:
+        """Reserve the module, or raise `hung`. Once a call has missed its deadline, nobody else waits for it."""
+        if not self._lock.acquire(timeout=max(0.0, DEADLINE_SECONDS - max(0.0, time.monotonic() - self._busy_since))):
+            raise hung
+        self._busy_since = time.monotonic()
+        try:
+            yield
+        finally:
+            self._busy_since = math.inf
+            self._lock.release()
+
+    def log_out(self) -> None:
+        while self.sessions:
+            with suppress(pkcs11.PKCS11Error):  # The device has gone, or has already ended the session.
+                self.sessions.popitem()[1].close()
+
+
+_MODULES: Final[dict[Path, _Module]] = {}
+
+
+class Token:
+    """One token, configured by the `[pkcs11]` table."""
+
+    def __init__(self, table: StoreTable) -> None:
+        self._table = table
+        self._path = table.needed("module")
+        if not Path(self._path).is_file():
+            raise ConfigError(
+                f"[pkcs11] module: {self._path} is not a file; expected the path of the device vendor's PKCS#11 library"
+            )
+        self._module = _MODULES.setdefault(Path(self._path).resolve(), _Module())
+        self._label, self._serial = table.needed("token"), table.get("serial")
+        self._name = f"token {self._label!r} of {self._path}"
+        # Require a PIN, because an empty one would count as a failed attempt.
+        table.needed("pin")
+        self._pin = ""
+        """The PIN that last worked. Its source is read again only if the token rejects it."""
+        self._rejections = Rejections(table, CredentialError)
+        self._failures = 0
+        """The number of consecutive errors."""
+        self._last_failure = ""
+        self._reconnected_at = -math.inf
+        self._reconnected_for: set[str] = set()
+        """The keys that have caused a reconnection, and have not worked since."""
+        self._worked_at = -math.inf
+        """When an operation last succeeded in the current session."""
+
+    def close(self) -> None:
+        def log_out() -> None:
+            with self._module.calling(self.hung("")):
+                self._module.log_out()
+
+        wait([in_background("PKCS#11 logout", log_out)], _LOGOUT_SECONDS)
+
+    @contextmanager
+    def session(self, key: str) -> Generator[Any]:
+        """Yield the session for an operation on the key named `key`, translating the device's errors into ours."""
+        where = f"pkcs11:{key}: {self._name}"
+        with self._module.calling(self.hung(key)):
+            try:
+                yield self._connect(key)
+                self._failures, self._worked_at = 0, time.monotonic()
+                self._reconnected_for.discard(key)
+            except pkcs11.NoSuchKey:
+                listing = "list the labels with `pkcs11-tool --list-objects`"
+                raise MissingKeyError(f"{where}: no such key; {listing}") from None
+            except pkcs11.MultipleTokensReturned:
+                raise ConfigError(
+                    f"{where}: several tokens have this label; select one with serial = {self._list_tokens('serial')}"
+                ) from None
+            except (pkcs11.DataLenRange, pkcs11.DataInvalid) as error:
+                raise InputRejectedError(f"{where}: {type(error).__name__}") from None
+            except pkcs11.PKCS11Error as error:
+                why = f"{type(error).__name__} {error}".rstrip() + self._hint(error)
+                # If a new session has not helped this key although it serves others, do not keep interrupting them.
+                if key not in self._reconnected_for or time.monotonic() > self._worked_at + _WORKING_SECONDS:
+                    self._failures, self._last_failure = self._failures + 1, why
+                raise self._unavailable(key, why) from None
+
+    def hung(self, key: str) -> UnavailableError:
+        """Return the error for an operation on `key` that has missed its deadline."""
+        return self._unavailable(key, f"no response within {DEADLINE_SECONDS:g} s; check the device and its connection")
+
+    def _unavailable(self, key: str, why: str) -> UnavailableError:
+        return UnavailableError(f"pkcs11:{key}: {self._name}: currently unavailable: {why}")
+
+    def _connect(self, key: str) -> Any:
+        """Return the current session, or log in if there is none or it has failed twice in a row."""
+        sessions, token, now = self._module.sessions, (self._label, self._serial), time.monotonic()
+        may_reconnect = now >= self._reconnected_at + RECONNECT_SECONDS
+        if token in sessions and (self._failures <= 1 or not may_reconnect):
+            return sessions[token]
+        pin = self._pin or self._table.secret("pin")
+        self._rejections.check(pin)
+        if self._failures and not may_reconnect:
+            raise self._unavailable(key, self._last_failure)
+        if self._failures:
+            self._reconnected_at, self._failures = now, 0
+            self._reconnected_for.add(key)
+            self._module.log_out()
+            pkcs11.lib(self._path).reinitialize()  # Many modules notice only then that a device is back.
+        self._worked_at = -math.inf
+        sessions[token] = self._log_in(pin)
+        return sessions[token]
+
+    def _log_in(self, pin: str) -> Any:
+        token = pkcs11.lib(self._path).get_token(token_label=self._label, token_serial=self._serial.encode() or None)
+        try:
+            session = token.open(user_pin=pin)
+        except pkcs11.UserAlreadyLoggedIn:
+            return token.open()  # A login applies to all of a process's sessions.
+        except _PIN_REJECTED as error:
+            # Only reinitializing the module releases the session that was opened for this login.
+            self._pin, self._failures, self._last_failure = "", 1, type(error).__name__
+            reason = f"pkcs11: {self._name}: access denied: the PIN was rejected ({type(error).__name__})"
+            raise self._rejections.reject(pin, f"{reason}; a few more failed attempts may lock the device") from None
+        self._pin = pin
+        self._rejections.clear()
+        return session
+
+    def _hint(self, error: pkcs11.PKCS11Error) -> str:
+        """Return the most likely cause of an error that comes without a message."""
+        is_yubihsm = "yubihsm" in f"{self._label} {Path(self._path).name}".lower()
+        match error:
+            case pkcs11.NoSuchToken() | pkcs11.TokenNotPresent() if is_yubihsm:
+                return "; check that yubihsm-connector is running at the address in the module's configuration file"
+            case pkcs11.NoSuchToken():
+                tokens = self._list_tokens("label")
+                return (
+                    f"; the tokens visible to user {os.geteuid()} are: {tokens} (tokens created by other users "
+                    "are not visible)"
+                )
+            case pkcs11.ArgumentsBad() | pkcs11.FunctionFailed() if is_yubihsm:
+                # Yubico's module reports both mistakes in these ways.
+                return (
+                    f"; check that YUBIHSM_PKCS11_CONF names a file with a `connector` line that user {os.geteuid()} "
+                    "can read, and that the PIN starts with the four hex digits of the authentication key's ID"
+                )
+            case pkcs11.GeneralError() | pkcs11.ArgumentsBad():
+                return (
+                    f"; check that user {os.geteuid()} can read the module's configuration (for SoftHSM, "
+                    "SOFTHSM2_CONF sets its path)"
+                )
+            case _:
+                return ""
+
+    def _list_tokens(self, attribute: str) -> str:
+        """List the labels or serial numbers of the module's tokens."""
+        tokens = pkcs11.lib(self._path).get_tokens()
+        names = [getattr(token, attribute) for token in tokens if attribute == "label" or token.label == self._label]
+        shown = [repr(name.decode(errors="replace") if isinstance(name, bytes) else name) for name in names if name]
+        return " or ".join(shown) or "none"
