@@ -182,7 +182,8 @@ def _tmkms(path: Path, document: Document) -> list[ForeignChain]:
         nodes = [node for node in document.get("validator", ()) if node["chain_id"] == name]
         left_out = [f"max_height {node['max_height']} of {node['addr']}" for node in nodes if "max_height" in node]
         left_out += _left_out(chain, "id state_file sign_extensions")
-        left_out += [f"{one.reached_by}: set it in yubihsm_pkcs11.conf" for one in devices if one.reached_by]
+        module_config = "set `connector` in the file that YUBIHSM_PKCS11_CONF names (docs/KEYS.md#yubihsm-2)"
+        left_out += [f"{one.reached_by or 'the USB adapter'}: {module_config}" for one in devices]
         left_out += [
             text for node in nodes for text in _left_out(node, "addr chain_id max_height", f" of {node['addr']}")
         ]
