@@ -158,7 +158,8 @@ def make_homes(plan: HomeSet) -> tuple[Peer, ...]:
     if plan.threshold and plan.key is not None and not shares:
         if why := KEY_TYPES[plan.key.type_name].why_not_in_shares:
             raise OperatorError(f"{why}. Nothing was written; omit --shares")
-        shares = split_key(ED25519, plan.key.scalar(), plan.threshold, [node.id for node in plan.nodes])
+        secret = ED25519.decode_scalar(plan.key.scalar())
+        shares = split_key(ED25519, secret, plan.threshold, [node.id for node in plan.nodes])
     make_private_dir(plan.out, parents=True)
     with _explain_unfinished([home.path for home in homes.values()]):
         members = [replace(node, pin=make_home(home).public_key.hex()) for node, home in homes.items()]

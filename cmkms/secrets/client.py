@@ -496,13 +496,11 @@ def _refusal(few: str, polling: Polling[Any]) -> CmkmsError:
 
 def _master_key(text: str) -> bytes:
     try:
-        key = from_hex(text)
-        G2.check_element(key)
+        return G2.decode_element(from_hex(text))
     except ValueError:
         raise OperatorError(
             f"expected a master public key of {MASTER_KEY_BYTES} hex-encoded bytes, as printed by `get-pubkey`"
         ) from None
-    return key
 
 
 def confidential_space(audience: str, socket: str = _LAUNCHER) -> Callable[[str], str]:

@@ -12,8 +12,10 @@ from functools import reduce
 from operator import add
 from typing import Final
 
-from py_arkworks_bls12381 import GT, G1Point, G2Point, Scalar
+from py_arkworks_bls12381 import GT, G1Point, G2Point
+from py_arkworks_bls12381 import Scalar as FieldElement
 
+from cmkms.signing.shares.group import INVALID_ELEMENT, INVALID_SCALAR, Element, Scalar
 from cmkms.signing.shares.shamir import weight
 
 MASTER_KEY_BYTES: Final = 96
@@ -33,43 +35,50 @@ class Bls12381:
 
     scalar_bytes: Final = 32
 
-    def random_scalar(self) -> bytes:
-        return (secrets.randbelow(_ORDER - 1) + 1).to_bytes(self.scalar_bytes, "big")
+    def decode_scalar(self, data: bytes) -> Scalar:
+        if len(data) != self.scalar_bytes or not 0 < int.from_bytes(data, "big") < _ORDER:
+            raise ValueError(INVALID_SCALAR)
+        return Scalar(data)
 
-    def scalar(self, number: int) -> bytes:
-        return number.to_bytes(self.scalar_bytes, "big")
+    def decode_element(self, data: bytes) -> Element:
+        if data in _points:
+            return Element(data)
+        try:
+            # The library accepts several encodings only for the identity, which `_element` rejects.
+            return _element(G2Point.from_compressed_bytes(data))
+        except ValueError:
+            raise ValueError(INVALID_ELEMENT) from None
 
-    def hash_to_scalar(self, data: bytes) -> bytes:
-        return Scalar.from_be_bytes_mod_order(hashlib.sha512(data).digest()).to_be_bytes()
+    def random_scalar(self) -> Scalar:
+        return self.scalar(secrets.randbelow(_ORDER - 1) + 1)
 
-    def check_scalar(self, scalar: bytes) -> None:
-        _scalar(scalar)
+    def scalar(self, number: int) -> Scalar:
+        return Scalar(number.to_bytes(self.scalar_bytes, "big"))
 
-    def check_element(self, element: bytes) -> None:
-        if _point(element) == G2Point.identity():
-            raise ValueError("not an element of the group")
+    def hash_to_scalar(self, data: bytes) -> Scalar:
+        return Scalar(FieldElement.from_be_bytes_mod_order(hashlib.sha512(data).digest()).to_be_bytes())
 
-    def add(self, one: bytes, other: bytes) -> bytes:
-        return (_scalar(one) + _scalar(other)).to_be_bytes()
+    def add(self, one: Scalar, other: Scalar) -> Scalar:
+        return Scalar((_scalar(one) + _scalar(other)).to_be_bytes())
 
-    def subtract(self, one: bytes, other: bytes) -> bytes:
-        return (_scalar(one) - _scalar(other)).to_be_bytes()
+    def subtract(self, one: Scalar, other: Scalar) -> Scalar:
+        return Scalar((_scalar(one) - _scalar(other)).to_be_bytes())
 
-    def multiply(self, one: bytes, other: bytes) -> bytes:
-        return (_scalar(one) * _scalar(other)).to_be_bytes()
+    def multiply(self, one: Scalar, other: Scalar) -> Scalar:
+        return Scalar((_scalar(one) * _scalar(other)).to_be_bytes())
 
-    def invert(self, scalar: bytes) -> bytes:
+    def invert(self, scalar: Scalar) -> Scalar:
         if not any(scalar):
             raise ValueError("zero has no inverse")
-        return _scalar(scalar).inverse().to_be_bytes()
+        return Scalar(_scalar(scalar).inverse().to_be_bytes())
 
-    def base(self, scalar: bytes) -> bytes:
+    def base(self, scalar: Scalar) -> Element:
         return _element(G2Point() * _scalar(scalar))
 
-    def scale(self, scalar: bytes, element: bytes) -> bytes:
+    def scale(self, scalar: Scalar, element: Element) -> Element:
         return _element(_point(element) * _scalar(scalar))
 
-    def combine(self, one: bytes, other: bytes) -> bytes:
+    def combine(self, one: Element, other: Element) -> Element:
         return _element(_point(one) + _point(other))
 
 
@@ -79,7 +88,7 @@ G2: Final = Bls12381()
 # ------------------------------------------------------------------------------------------------ application keys (G1)
 
 
-def key_part(share: bytes, app_id: str) -> bytes:
+def key_part(share: Scalar, app_id: str) -> bytes:
     """Return a share's partial key for an application. Given the master key itself, return the whole key."""
     return (_point_of(app_id) * _scalar(share)).to_compressed_bytes()
 
@@ -87,7 +96,9 @@ def key_part(share: bytes, app_id: str) -> bytes:
 def fits(part: bytes, app_id: str, public: bytes) -> bool:
     """Return True if `part` was derived from the secret behind `public` (a public share or the master key)."""
     try:
-        return GT.pairing_check([_point_of_g1(part), -_point_of(app_id)], [G2Point(), _point(public)])
+        return GT.pairing_check(
+            [_point_of_g1(part), -_point_of(app_id)], [G2Point(), _point(G2.decode_element(public))]
+        )
     except ValueError:
         return False
 
@@ -103,39 +114,35 @@ def agree(app_id: str, master_key: bytes) -> tuple[bytes, bytes]:
 
     The application recovers the secret with `agreed`. Raises `ValueError` if the master public key is invalid.
     """
-    G2.check_element(master_key)
     chosen = _scalar(G2.random_scalar())
-    secret = GT.pairing(_point_of(app_id) * chosen, _point(master_key))
+    secret = GT.pairing(_point_of(app_id) * chosen, _point(G2.decode_element(master_key)))
     return _element(G2Point() * chosen), bytes.fromhex(str(secret))
 
 
 def agreed(app_key: bytes, public: bytes) -> bytes:
     """Recover the shared secret created by `agree`. Raises `ValueError` for invalid input."""
-    G2.check_element(public)
-    return bytes.fromhex(str(GT.pairing(_point_of_g1(app_key), _point(public))))
+    return bytes.fromhex(str(GT.pairing(_point_of_g1(app_key), _point(G2.decode_element(public)))))
 
 
 # ------------------------------------------------------------------------------------------------ encoding and decoding
 
 
-def _point(element: bytes) -> G2Point:
+def _point(element: Element) -> G2Point:
     point = _points.get(element)
     if point is None:
-        try:
-            point = G2Point.from_compressed_bytes(element)
-        except ValueError:
-            raise ValueError("not an element of the group") from None
-        _cache(element, point)
+        _cache(element, point := G2Point.from_compressed_bytes(element))
     return point
 
 
-def _element(point: G2Point) -> bytes:
-    element = point.to_compressed_bytes()
+def _element(point: G2Point) -> Element:
+    if point == G2Point.identity():
+        raise ValueError(INVALID_ELEMENT)
+    element = Element(point.to_compressed_bytes())
     _cache(element, point)
     return element
 
 
-def _cache(element: bytes, point: G2Point) -> None:
+def _cache(element: Element, point: G2Point) -> None:
     if len(_points) >= _MAX_CACHED:
         _points.clear()
     _points[element] = point
@@ -151,12 +158,8 @@ def _point_of_g1(element: bytes) -> G1Point:
     return point
 
 
-def _scalar(scalar: bytes) -> Scalar:
-    try:
-        return Scalar.from_be_bytes(scalar)
-    except ValueError:
-        # Drop the library's error, which may contain the secret.
-        raise ValueError("not a scalar") from None
+def _scalar(scalar: Scalar) -> FieldElement:
+    return FieldElement.from_be_bytes(scalar)
 
 
 def _point_of(app_id: str) -> G1Point:

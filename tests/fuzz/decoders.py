@@ -556,8 +556,8 @@ def session_messages():
 
 
 def share_file(data):
-    epoch = decode_epoch(data)
-    assert decode_epoch(encode_epoch(epoch)) == epoch
+    epoch = decode_epoch(ED25519, data)
+    assert decode_epoch(ED25519, encode_epoch(epoch)) == epoch
 
 
 STATE = render_state(signed(prevote(9)))

@@ -41,7 +41,7 @@ class FakeKeyServer:
 
     def __init__(self, folder, epoch, node_id, config=None, chain_id=DEV_CHAIN):
         home = make_home(folder / f"node-{node_id}")
-        store = ShareStore(home, KEY_NAME, KeyMarker())
+        store = ShareStore(home, KEY_NAME, KeyMarker(), group=G2)
         store.stage(epoch)
         store.use(epoch.id)
         self.id, self.chain_id, self.key = str(node_id), chain_id, SigningKey(trial_seed(node_id))

@@ -2,12 +2,7 @@
 
 from cmkms.secrets.server.link import Link
 from cmkms.secrets.server.master_key import KEY_NAME, MasterKey
-from cmkms.signing.shares.group import ED25519
 from tests.support.sharing_cluster import BEAT, SharingCluster
-
-
-class QuickKey(MasterKey):
-    group = ED25519
 
 
 class Operators(SharingCluster):
@@ -39,7 +34,7 @@ class Operators(SharingCluster):
 
     def _open(self, server, store, ports):
         self.links = {ends: link for ends, link in self.links.items() if ends[0] != server}
-        master = QuickKey(
+        master = MasterKey(
             server, dict.fromkeys(self.listed), store, ports, self.renew, threshold_override=self.override
         )
         master.recovery_key = self.recovery

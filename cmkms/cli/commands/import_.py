@@ -392,7 +392,8 @@ def _in_shares(homes: HomeSet, found: tuple[ForeignChain, ...]) -> HomeSet:
     if not shares or len(shares) != count or homes.key is None:
         return replace(homes, threshold=usual_threshold(count))
     given = {node.id: share for node, share in zip(homes.nodes, shares.items(), strict=True)}
-    return replace(homes, threshold=threshold, shares=take_shares(ED25519, homes.key.pub_key, threshold, given))
+    public = ED25519.decode_element(homes.key.pub_key)
+    return replace(homes, threshold=threshold, shares=take_shares(ED25519, public, threshold, given))
 
 
 def _node_step(homes: HomeSet) -> list[str]:

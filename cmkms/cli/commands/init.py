@@ -85,11 +85,9 @@ def init(
 
 def _parse_public_key(text: str) -> bytes:
     try:
-        key = bytes.fromhex(text)
-        ED25519.check_element(key)
+        return ED25519.decode_element(bytes.fromhex(text))
     except ValueError:
         raise ValueError("expected the 64 hex digits that `cmkms key show` prints as public_key") from None
-    return key
 
 
 def _set_public_key(home: Home, name: str, key: bytes) -> None:

@@ -458,7 +458,11 @@ def _shares_in(config: NodeConfig, key_id: KeyId, recovery: Path | None) -> list
     store = _open_store(config, KeyStores(config.home.path, config.key_stores), key_id, marker, is_owner=False)
     for damage in store.damage:
         typer.echo(printable(damage), err=True)
-    opened = open_kept(store, ED25519, recovery) if recovery else []
+    opened = open_kept(store, recovery) if recovery else []
     if recovery and store.sealed() and not opened:
-        raise OperatorError(f"{recovery} is not the recovery key for these shares")
+        # This is not fatal, because one malicious peer may have sent the only copy here, and other homes may suffice.
+        warning = (
+            f"{recovery} is not the recovery key for these shares, or the copies in {config.home.path} are invalid"
+        )
+        typer.echo(printable(warning), err=True)
     return [*store.epochs, *opened]

@@ -17,11 +17,11 @@ from cmkms.cli.migration.locations import Files
 from cmkms.cli.migration.signers import ForeignChain
 from cmkms.cli.migration.sources import explain_denied, parse_document, read_text
 from cmkms.core.errors import OperatorError
-from cmkms.keys.ed25519 import GROUP_ORDER, SEED_BYTES
+from cmkms.keys.ed25519 import SEED_BYTES
 from cmkms.keys.ed25519_scalar import Ed25519ScalarKey
 from cmkms.keys.file import parse_key
 from cmkms.keys.types import KEY_TYPES, KeyType, WholeKey, address_of
-from cmkms.signing.shares.group import ED25519
+from cmkms.signing.shares.group import ED25519, Scalar
 from cmkms.signing.shares.shamir import interpolate
 
 _MAX_COSIGNERS: Final = 255
@@ -33,7 +33,7 @@ class Share:
     """A Shamir share: the value at `number` of a polynomial whose value at 0 is the secret scalar."""
 
     number: int
-    value: bytes = field(repr=False)
+    value: Scalar = field(repr=False)
     pub_key: bytes
 
 
@@ -104,7 +104,7 @@ def _overridden(chain: ForeignChain, pub_key: bytes) -> ForeignChain:
     return replace(chain, files=files, devices=(), left_out=(*chain.left_out, *left_out))
 
 
-def read_shares(found: list[ForeignChain]) -> tuple[int, dict[int, bytes]]:
+def read_shares(found: list[ForeignChain]) -> tuple[int, dict[int, Scalar]]:
     """Return a split key's threshold and its shares by number. The threshold is 0 for a whole key."""
     shares = [key for key in _read_all(found) if isinstance(key, Share)]
     enough = next((count for count in range(1, len(shares) + 1) if _join(shares[:count]) is not None), 0)
@@ -132,11 +132,9 @@ def _read(path: Path, bare: KeyType) -> WholeKey | Share:
     if "privateShard" not in document:
         return parse_key(text.encode(), path, bare)
     number: Any = document.get("id")
-    value, public = b"", b""
     with suppress(LookupError, TypeError, ValueError):
         value, public = (b64decode(document[name], validate=True) for name in ("privateShard", "pubKey"))
-    is_scalar = len(value) == SEED_BYTES and 0 < int.from_bytes(value, "little") < GROUP_ORDER
-    if not is_scalar or isinstance(number, bool) or number not in range(1, _MAX_COSIGNERS + 1):
-        raise OperatorError(f"{path} is corrupt: expected a complete Horcrux share")
-    # The raw key is at the end of both the protobuf and the older Amino encoding.
-    return Share(int(number), value, public[-SEED_BYTES:])
+        if not isinstance(number, bool) and number in range(1, _MAX_COSIGNERS + 1):
+            # The raw key is at the end of both the protobuf and the older Amino encoding.
+            return Share(int(number), ED25519.decode_scalar(value), public[-SEED_BYTES:])
+    raise OperatorError(f"{path} is corrupt: expected a complete Horcrux share")

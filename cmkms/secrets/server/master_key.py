@@ -31,7 +31,7 @@ from cmkms.problems.key_server import (
 from cmkms.problems.shares import KeyExistsElsewhere
 from cmkms.secrets.answers import ShareState, needed_answers
 from cmkms.secrets.config import Operator
-from cmkms.secrets.curve import G2, key_part
+from cmkms.secrets.curve import key_part
 from cmkms.signing.shares.dkg import DealingPlan, Failed, Made
 from cmkms.signing.shares.epoch import Epoch
 from cmkms.signing.shares.recipients import SharingPorts
@@ -59,7 +59,7 @@ class Answers:
             "version": epoch.number,
             "threshold": epoch.threshold,
             "holders": {
-                holder: {"index": index, "public_share": epoch.public_shares[index].hex()}
+                holder: {"index": index, "public_share": epoch.public_shares.get(index, b"").hex()}
                 for holder, index in epoch.holders.items()
             },
         }
@@ -123,7 +123,6 @@ class MasterKeyStatus(SharesStatus, frozen=True, kw_only=True):
 class MasterKey(Sharing):
     """One key server's view of the master key."""
 
-    group = G2
     session_seconds = 30.0
     """Time limit for a DKG or resharing. With twenty key servers, each needs about four seconds on this curve."""
     change_seconds = 0.0

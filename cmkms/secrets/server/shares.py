@@ -20,7 +20,7 @@ from cmkms.signing.shares.group import Group
 from cmkms.signing.shares.store import KeyMarker, ShareStore, open_kept, read_key_marker
 
 
-def open_shares(home: Home, operator: str, passphrase: str) -> ShareStore:
+def open_shares(home: Home, operator: str, passphrase: str, group: Group = G2) -> ShareStore:
     """Open the shares in a home directory. `passphrase` is a passphrase source, or empty for none.
 
     May raise `OperatorError`.
@@ -34,7 +34,7 @@ def open_shares(home: Home, operator: str, passphrase: str) -> ShareStore:
             return read_source(passphrase, home.path, "passphrase for the shares", again=again) or b""
 
         sealer = OwnSealer("share", operator, KEY_NAME, read)
-    store = ShareStore(home, KEY_NAME, read_key_marker(home, KEY_NAME) or KeyMarker(), sealer=sealer)
+    store = ShareStore(home, KEY_NAME, read_key_marker(home, KEY_NAME) or KeyMarker(), sealer=sealer, group=group)
     if sealer is not None:
         # Do this after opening the store. A passphrase that decrypted a share is known to be correct, so the user need
         # not type it twice.
@@ -55,11 +55,11 @@ def recover_shares(
     """
     if left.is_dir():
         check_private_dir(left)
-    store = open_shares(Home(left), operator, passphrase)
+    store = open_shares(Home(left), operator, passphrase, group)
     if not store.epochs:
         raise OperatorError(f"{left} contains no share; expected the --home of key server {operator}")
     found = dict[str, Epoch]()
-    for share in open_kept(store, group, key_file):
+    for share in open_kept(store, key_file):
         [owner] = [operator for operator, index in share.holders.items() if index == share.index]
         found[owner] = max(share, found.get(owner, share), key=attrgetter("number"))
     if not found:
@@ -67,16 +67,16 @@ def recover_shares(
             f"{left} contains no share for the recovery key {key_file}; check that `recovery` was set in the "
             "configuration file"
         )
-    return {owner: _write(out / f"node-{owner}", epoch, Home(left)) for owner, epoch in found.items()}
+    return {owner: _write(out / f"node-{owner}", epoch, Home(left), group) for owner, epoch in found.items()}
 
 
-def _write(path: Path, epoch: Epoch, survivor: Home) -> Path:
+def _write(path: Path, epoch: Epoch, survivor: Home, group: Group) -> Path:
     home = open_home(path)
     # The new servers would not take one peer's word for these.
     for file in (survivor.developers_file, survivor.releases_file):
         if not is_missing(file):
             write_durably(home.data_dir / file.name, file.read_bytes())
-    store = ShareStore(home, KEY_NAME, KeyMarker())
+    store = ShareStore(home, KEY_NAME, KeyMarker(), group=group)
     store.stage(epoch)
     store.use(epoch.id)
     if is_missing(home.identity_file):

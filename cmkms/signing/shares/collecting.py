@@ -15,6 +15,7 @@ from msgspec import Struct, field
 
 from cmkms.signing.shares.epoch import Epoch
 from cmkms.signing.shares.frost import Commitment, Signatories, Signatory, Signing, check_ahead, signing_of
+from cmkms.signing.shares.group import ED25519, Scalar
 from cmkms.signing.shares.nonces import DEALT
 
 
@@ -65,7 +66,7 @@ class Attempt(Struct, eq=False):
     messages: tuple[bytes, ...]
     group_key: bytes
     roster: bytes
-    shares: dict[str, tuple[bytes, ...]] = field(default_factory=dict)
+    shares: dict[str, tuple[Scalar, ...]] = field(default_factory=dict)
     failed: bool = False
     """Whether the attempt can no longer succeed."""
 
@@ -128,16 +129,22 @@ class ShareCollection:
         """Add a replica's shares, which may be empty. Return the replicas whose shares or commitments were invalid."""
         if member not in attempt.silent or attempt.failed:
             return ()
-        if len(shares) == len(self.messages):
-            attempt.shares[member] = shares
+        try:
+            decoded = tuple(map(ED25519.decode_scalar, shares))
+        except ValueError:
+            return self._fail(attempt, (member,))
+        if len(decoded) == len(self.messages):
+            attempt.shares[member] = decoded
             if attempt.silent or self.signatures:
                 return ()
             self.signatures = self._combine(attempt)
             if self.signatures:
                 return ()
-        attempt.failed = True
         # Check everyone, because an honest replica withholds its share if another's commitment is invalid.
-        wrong = tuple(member for member in attempt.members if not self._is_right(attempt, member))
+        return self._fail(attempt, tuple(member for member in attempt.members if not self._is_right(attempt, member)))
+
+    def _fail(self, attempt: Attempt, wrong: tuple[str, ...]) -> tuple[str, ...]:
+        attempt.failed = True
         self._stock.liars.update(wrong)
         return wrong
 

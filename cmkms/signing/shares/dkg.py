@@ -27,7 +27,7 @@ from nacl.public import PrivateKey, PublicKey, SealedBox
 
 from cmkms.common.binary import U8, U32, U64, Many, OneOf, PeerProtocolError, Record, Sized, exactly, plain, sentence
 from cmkms.signing.shares.epoch import Epoch
-from cmkms.signing.shares.group import Group
+from cmkms.signing.shares.group import Element, Group, Scalar
 from cmkms.signing.shares.shamir import commitment_at, interpolate_public, polynomial, value_at, weight
 
 MAX_PARTIES: Final = 64
@@ -39,8 +39,9 @@ _BOX_KEY_BYTES: Final = 32
 _T = TypeVar("_T")
 _Replica = Annotated[str, plain(64)]
 _Index = Annotated[int, U32]
-_ELEMENT: Final = Sized[bytes]("B", MAX_ELEMENT_BYTES)
-_Element = Annotated[bytes, _ELEMENT]
+_ENCODED: Final = Sized[bytes]("B", MAX_ELEMENT_BYTES)
+_Encoded = Annotated[bytes, _ENCODED]
+"""A scalar or an element as it was sent. Only the session knows the group, and decodes the value when it needs it."""
 _DIGEST: Final = exactly(_DIGEST_BYTES)
 _Digest = Annotated[bytes, _DIGEST]
 
@@ -57,7 +58,7 @@ class Dealer(Struct, frozen=True):
 
     id: _Replica
     index: _Index
-    public_share: _Element
+    public_share: _Encoded
     """Its public share in the old epoch, or empty if unknown."""
 
 
@@ -75,7 +76,7 @@ class DealingPlan(Struct, frozen=True):
     threshold: Annotated[int, U8]
     members: Annotated[tuple[Receiver, ...], Many("B", MAX_PARTIES, Record(Receiver))]
     dealers: Annotated[tuple[Dealer, ...], Many("B", MAX_PARTIES, Record(Dealer))]
-    group_key: _Element
+    group_key: _Encoded
     """The public key, or empty when generating a new key."""
     last_index: _Index
 
@@ -144,14 +145,14 @@ class _Box(Struct, frozen=True):
 class _Proof(Struct, frozen=True):
     """A Schnorr proof of knowledge of an element's discrete logarithm."""
 
-    commitment: _Element
-    response: _Element
+    commitment: _Encoded
+    response: _Encoded
 
 
 class _Deal(Struct, frozen=True):
     """Step 2: a dealer's message to one member."""
 
-    commitments: Annotated[tuple[bytes, ...], Many("B", MAX_PARTIES, _ELEMENT)]
+    commitments: Annotated[tuple[bytes, ...], Many("B", MAX_PARTIES, _ENCODED)]
     proof: Annotated[_Proof, Record(_Proof)]
     box: _BoxKey
     """The member's encryption key that the dealer used."""
@@ -217,12 +218,12 @@ class DealingSession:
         self._dealt: dict[str, _Dealt] = {}
         self._box: PrivateKey | None = PrivateKey.generate()
         self._box_key = bytes(self._box.public_key)
-        self._coefficients: list[bytes] = []
+        self._coefficients: list[Scalar] = []
         if me in self._dealers:
             secret = group.random_scalar() if old is None else old.secret_share
             self._coefficients = polynomial(group, secret, plan.threshold)
-        self._share = self._key = b""
-        self._public: dict[int, bytes] = {}
+        self._epoch: Epoch | None = None
+        """The new epoch, from step 3 until the session ends."""
         if me in self._index:
             self._send(self._dealers, _Box(self._box_key))
 
@@ -296,8 +297,8 @@ class DealingSession:
         for dealer in plan.dealers:
             deal = self._deals[dealer.id]
             try:
-                share = self._open(dealer, deal)
-                public = {index: commitment_at(group, deal.commitments, index) for index in self._index.values()}
+                share, commitments = self._open(dealer, deal)
+                public = {index: commitment_at(group, commitments, index) for index in self._index.values()}
                 if group.base(share) != public[mine]:
                     raise ValueError("the share that it sent does not match its commitments")  # noqa: TRY301
             except ValueError as error:
@@ -309,35 +310,44 @@ class DealingSession:
                 public = {index: group.scale(factor, share) for index, share in public.items()}
             shares.append(share)
             publics.append(public)
-        self._share = reduce(group.add, shares)
         try:
-            self._public = {index: reduce(group.combine, [public[index] for public in publics]) for index in publics[0]}
-            self._key = interpolate_public(group, self._public)
+            public = {index: reduce(group.combine, [public[index] for public in publics]) for index in publics[0]}
+            key = interpolate_public(group, public)
+            if key != (plan.group_key or key):
+                raise ValueError  # noqa: TRY301 - handled like a sum that is the identity
         except ValueError:
-            self._key = b""
-        if not self._key or self._key != (plan.group_key or self._key):
             # Each part is valid on its own, so the last dealer must have chosen its part based on the others.
             self._blame("", "the new shares do not belong to this key")
             return
+        self._epoch = epoch = Epoch(
+            id=self.id,
+            number=plan.number,
+            since=plan.since,
+            threshold=plan.threshold,
+            group_key=key,
+            holders=self._index,
+            public_shares=public,
+            last_index=plan.last_index,
+            index=mine,
+            secret_share=reduce(group.add, shares),
+        )
         digests = tuple(hashlib.sha256(b"".join(self._deals[dealer].commitments)).digest() for dealer in self._dealers)
-        self._send(self._parties, _Dealt(digests, self._prove(self._share, self._public[mine], b"member")))
+        self._send(self._parties, _Dealt(digests, self._prove(epoch.secret_share, public[mine], b"member")))
 
-    def _open(self, dealer: Dealer, deal: _Deal) -> bytes:
-        """Decrypt and return a dealer's share. Raises `ValueError` if any part of its message is invalid."""
+    def _open(self, dealer: Dealer, deal: _Deal) -> tuple[Scalar, list[Element]]:
+        """Return a dealer's decrypted share and its commitments. Raises `ValueError` if its message is invalid."""
         group, threshold = self._group, self.plan.threshold
         if len(deal.commitments) != threshold:
             raise ValueError(f"it sent {len(deal.commitments)} commitments for a threshold of {threshold}")
-        for commitment in deal.commitments:
-            group.check_element(commitment)
-        if dealer.public_share and deal.commitments[0] != dealer.public_share:
+        commitments = [group.decode_element(commitment) for commitment in deal.commitments]
+        if dealer.public_share and commitments[0] != dealer.public_share:
             raise ValueError("it did not use its current share")
-        self._check(deal.proof, deal.commitments[0], dealer.id, b"dealer")
+        self._check(deal.proof, commitments[0], dealer.id, b"dealer")
         try:
             share = SealedBox(self._box).decrypt(deal.sealed) if self._box is not None else b""
         except CryptoError:
             raise ValueError("the share that it sent cannot be decrypted") from None
-        group.check_scalar(share)
-        return share
+        return group.decode_scalar(share), commitments
 
     def _compare(self) -> None:
         """Compare the members' digests, and complete the session if they all match."""
@@ -350,29 +360,16 @@ class DealingSession:
                 if one != other:
                     self._blame(dealer, f"{member} and {first} received different messages from it")
                     return
-        plan, share = self.plan, self._share
-        if self._me not in self._index:
+        epoch = self._epoch
+        if epoch is None:  # This replica only dealt.
             self._end(Made(None))
             return
         for member, dealt in self._dealt.items():
             try:
-                self._check(dealt.proof, self._public[self._index[member]], member, b"member")
+                self._check(dealt.proof, epoch.public_shares[self._index[member]], member, b"member")
             except ValueError as error:
                 self._blame(member, str(error))
                 return
-        mine = self._index[self._me]
-        epoch = Epoch(
-            id=self.id,
-            number=plan.number,
-            since=plan.since,
-            threshold=plan.threshold,
-            group_key=self._key,
-            holders=self._index,
-            public_shares=self._public,
-            last_index=plan.last_index,
-            index=mine,
-            secret_share=share,
-        )
         self._end(Made(epoch))
 
     # -------------------------------------------------------------------------------------------------------- internals
@@ -390,22 +387,21 @@ class DealingSession:
 
     def _end(self, outcome: Made | Failed) -> None:
         self.outcome = outcome
-        self._coefficients, self._share, self._box = [], b"", None
+        self._coefficients, self._epoch, self._box = [], None, None
 
-    def _prove(self, secret: bytes, public: bytes, role: bytes) -> _Proof:
+    def _prove(self, secret: Scalar, public: Element, role: bytes) -> _Proof:
         group, nonce = self._group, self._group.random_scalar()
         commitment = group.base(nonce)
         challenge = self._challenge(public, commitment, self._me, role)
         return _Proof(commitment, group.add(nonce, group.multiply(challenge, secret)))
 
-    def _check(self, proof: _Proof, public: bytes, prover: str, role: bytes) -> None:
+    def _check(self, proof: _Proof, public: Element, prover: str, role: bytes) -> None:
         group = self._group
-        group.check_element(proof.commitment)
-        group.check_scalar(proof.response)
-        challenge = self._challenge(public, proof.commitment, prover, role)
-        if group.base(proof.response) != group.combine(proof.commitment, group.scale(challenge, public)):
+        commitment, response = group.decode_element(proof.commitment), group.decode_scalar(proof.response)
+        challenge = self._challenge(public, commitment, prover, role)
+        if group.base(response) != group.combine(commitment, group.scale(challenge, public)):
             raise ValueError("it failed to prove that it knows its share")
 
-    def _challenge(self, public: bytes, commitment: bytes, prover: str, role: bytes) -> bytes:
+    def _challenge(self, public: Element, commitment: Element, prover: str, role: bytes) -> Scalar:
         parts = [b"cmkms knows v1", role, self.id, prover.encode(), public, commitment]
         return self._group.hash_to_scalar(b"".join(len(part).to_bytes(2, "big") + part for part in parts))

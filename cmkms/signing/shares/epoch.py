@@ -8,15 +8,15 @@ from __future__ import annotations
 import hashlib
 import json
 from collections.abc import Iterable, Mapping, Sequence
+from contextlib import suppress
 from dataclasses import dataclass, field, replace
-from typing import Any, Final
+from typing import Any
 
 from msgspec import Struct, ValidationError, convert
-from msgspec.structs import asdict
 
 from cmkms.common.unpicklable import Unpicklable
 from cmkms.core.json_text import read_json
-from cmkms.signing.shares.group import Group
+from cmkms.signing.shares.group import ED25519, Element, Group, Scalar
 from cmkms.signing.shares.shamir import polynomial, value_at
 
 
@@ -34,15 +34,15 @@ class Epoch(Unpicklable):
     since: int
     """When it was stored here (Unix time). It is 0 if one host had the whole key, so that a resharing is due."""
     threshold: int
-    group_key: bytes
+    group_key: Element
     """The public key, which is the same in every epoch."""
     holders: Mapping[str, int]
-    public_shares: Mapping[int, bytes]
-    """Each holder's public share, by index."""
+    public_shares: Mapping[int, Element]
+    """Each holder's public share, by index, if it is known."""
     last_index: int
     """The highest index ever assigned. The next new holder gets the following index."""
     index: int
-    secret_share: bytes = field(repr=False)
+    secret_share: Scalar = field(repr=False)
 
     def is_of(self, group: Group, holder: str) -> bool:
         """Return True if the secret share belongs to this holder and matches its public share."""
@@ -61,7 +61,7 @@ def share_of_another(group: Group, known: Iterable[Epoch], theirs: Epoch) -> Epo
     return replace(own, index=theirs.index, secret_share=theirs.secret_share)
 
 
-def split_key(group: Group, secret: bytes, threshold: int, replicas: Sequence[str]) -> dict[str, Epoch]:
+def split_key(group: Group, secret: Scalar, threshold: int, replicas: Sequence[str]) -> dict[str, Epoch]:
     """Split a whole key, given as its scalar, and return each replica's copy of epoch 1."""
     coefficients = polynomial(group, secret, threshold)
     shares = {replica: (index, value_at(group, coefficients, index)) for index, replica in enumerate(replicas, 1)}
@@ -69,24 +69,25 @@ def split_key(group: Group, secret: bytes, threshold: int, replicas: Sequence[st
 
 
 def whole_key(group_key: bytes, secret: bytes, replicas: Sequence[str], me: str) -> Epoch:
-    """Return epoch 0, in which every replica holds the whole key and the threshold is 1."""
+    """Return epoch 0, in which every replica holds the whole Ed25519 key and the threshold is 1."""
+    public = ED25519.decode_element(group_key)
     holders = {replica: index for index, replica in enumerate(sorted(replicas), 1)}
     return Epoch(
         id=hashlib.sha256(b"cmkms whole key" + group_key).digest(),
         number=0,
         since=0,
         threshold=1,
-        group_key=group_key,
+        group_key=public,
         holders=holders,
-        public_shares=dict.fromkeys(holders.values(), group_key),
+        public_shares=dict.fromkeys(holders.values(), public),
         last_index=len(holders),
         index=holders[me],
-        secret_share=secret,
+        secret_share=ED25519.decode_scalar(secret),
     )
 
 
 def take_shares(
-    group: Group, group_key: bytes, threshold: int, shares: Mapping[str, tuple[int, bytes]]
+    group: Group, group_key: Element, threshold: int, shares: Mapping[str, tuple[int, Scalar]]
 ) -> dict[str, Epoch]:
     """Return each replica's copy of epoch 1 for an imported key. `shares` maps each replica to its index and share."""
     holders = {replica: index for replica, (index, _) in shares.items()}
@@ -124,9 +125,6 @@ class _Body(Struct, forbid_unknown_fields=True):
     secret_share: str
 
 
-_BYTES: Final = ("id", "group_key", "secret_share")
-
-
 def encode_epoch(epoch: Epoch) -> bytes:
     """Encode an epoch as JSON with a checksum. The result contains the secret share."""
     body = {
@@ -144,21 +142,41 @@ def encode_epoch(epoch: Epoch) -> bytes:
     return json.dumps({"epoch": body, "sha256": _checksum(body)}, indent=1).encode() + b"\n"
 
 
-def decode_epoch(data: bytes) -> Epoch:
+def decode_epoch(group: Group, data: bytes) -> Epoch:
     """Decode an epoch file. If it is corrupt, raise a `ValueError` that reveals none of its contents."""
     try:
         document = read_json(data)
         if document["sha256"] != _checksum(document["epoch"]):
             raise ValueError  # noqa: TRY301 - handled like any other corruption
-        # Validate the types too, because another replica may have written this with a correct checksum.
-        body = asdict(convert(document["epoch"], _Body, str_keys=True))
+        # Validate the values too, because another replica may have written this with a correct checksum.
+        body = convert(document["epoch"], _Body, str_keys=True)
         return Epoch(
-            **body
-            | {name: bytes.fromhex(body[name]) for name in _BYTES}
-            | {"public_shares": {at: bytes.fromhex(share) for at, share in body["public_shares"].items()}}
+            id=bytes.fromhex(body.id),
+            number=body.number,
+            since=body.since,
+            threshold=body.threshold,
+            group_key=group.decode_element(bytes.fromhex(body.group_key)),
+            holders=body.holders,
+            secret_share=group.decode_scalar(bytes.fromhex(body.secret_share)),
+            index=body.index,
+            public_shares=_decode_public_shares(group, body.public_shares),
+            last_index=body.last_index,
         )
     except (ValueError, KeyError, TypeError, ValidationError):
         raise ValueError("corrupt: checksum mismatch") from None
+
+
+def _decode_public_shares(group: Group, encoded: Mapping[int, str]) -> dict[int, Element]:
+    """Decode the valid public shares, and treat the others as unknown.
+
+    In earlier releases, a key server could make the identity its own public share. That must not cost the other servers
+    their shares.
+    """
+    decoded = {}
+    for index, text in encoded.items():
+        with suppress(ValueError):
+            decoded[index] = group.decode_element(bytes.fromhex(text))
+    return decoded
 
 
 def _checksum(body: Any) -> str:

@@ -15,7 +15,7 @@ from typing import Final, NamedTuple
 from nacl.bindings import randombytes
 
 from cmkms.common.unpicklable import Unpicklable
-from cmkms.signing.shares.group import ED25519
+from cmkms.signing.shares.group import ED25519, Element, Scalar
 from cmkms.signing.shares.shamir import weight
 
 _CONTEXT: Final = b"FROST-ED25519-SHA512-v1"
@@ -23,22 +23,19 @@ _RANDOM_BYTES: Final = 32
 
 
 class Commitment(NamedTuple):
-    """The public commitment to a pair of nonces."""
+    """The public commitment to a pair of nonces, still encoded, because decoding a point is expensive."""
 
     hiding: bytes
     binding: bytes
 
 
-@lru_cache(maxsize=256)
-def _check(element: bytes) -> None:
-    """Raise `ValueError` unless the element has prime order, as RFC 9591 requires. Successes are cached."""
-    ED25519.check_element(element)
+_decode: Final = lru_cache(maxsize=256)(ED25519.decode_element)
 
 
 def check_ahead(commitment: Commitment) -> None:
-    """Validate the hiding commitment ahead of time. `Signing` validates the binding commitment when it uses it."""
+    """Decode the hiding commitment ahead of time. The binding commitment is decoded as part of a multiplication."""
     with suppress(ValueError):
-        _check(commitment.hiding)
+        _decode(commitment.hiding)
 
 
 class Signatory(NamedTuple):
@@ -57,7 +54,7 @@ class Nonces(Unpicklable):
 
     __slots__ = ("binding", "commitment", "hiding")
 
-    def __init__(self, hiding: bytes, binding: bytes) -> None:
+    def __init__(self, hiding: Scalar, binding: Scalar) -> None:
         self.hiding: Final = hiding
         self.binding: Final = binding
         self.commitment: Final = Commitment(ED25519.base(hiding), ED25519.base(binding))
@@ -67,17 +64,17 @@ class Nonces(Unpicklable):
         return "Nonces()"
 
 
-def draw_nonces(secret_share: bytes, random: Callable[[int], bytes] = randombytes) -> Nonces:
+def draw_nonces(secret_share: Scalar, random: Callable[[int], bytes] = randombytes) -> Nonces:
     """Generate a pair of nonces. The key share is mixed in, so that weak randomness alone does not reveal them."""
 
-    def draw() -> bytes:
+    def draw() -> Scalar:
         return ED25519.hash_to_scalar(_CONTEXT + b"nonce" + random(_RANDOM_BYTES) + secret_share)
 
     return Nonces(draw(), draw())
 
 
 @lru_cache(maxsize=1024)
-def _weight(index: int, indices: tuple[int, ...]) -> bytes:
+def _weight(index: int, indices: tuple[int, ...]) -> Scalar:
     return weight(ED25519, index, indices)
 
 
@@ -106,7 +103,7 @@ class Signing:
         """Return the commitment of the signer with this index, or None."""
         return self._commitments.get(index)
 
-    def share(self, index: int, nonces: Nonces, secret_share: bytes) -> bytes:
+    def share(self, index: int, nonces: Nonces, secret_share: Scalar) -> Scalar:
         """Return the signature share of the signer with this index. Raises `ValueError` for an invalid commitment."""
         nonce = ED25519.add(nonces.hiding, ED25519.multiply(nonces.binding, self._factors[index]))
         if "_nonce" not in self.__dict__:
@@ -115,10 +112,9 @@ class Signing:
             self._nonce = reduce(ED25519.combine, others, ED25519.base(nonce))
         return ED25519.add(nonce, ED25519.multiply(self._weighted(index), secret_share))
 
-    def is_share(self, index: int, share: bytes, public_share: bytes) -> bool:
+    def is_share(self, index: int, share: Scalar, public_share: Element) -> bool:
         """Return True if `share` is valid for this signer and its public share."""
         try:
-            ED25519.check_scalar(share)
             expected = ED25519.combine(self._part(index), ED25519.scale(self._weighted(index), public_share))
             return ED25519.base(share) == expected
         except ValueError:
@@ -128,31 +124,30 @@ class Signing:
         """Return True if this signer's commitment is valid."""
         try:
             for element in self._commitments[index]:
-                _check(element)
+                _decode(element)
         except ValueError:
             return False
         return True
 
-    def signature(self, shares: Iterable[bytes]) -> bytes:
+    def signature(self, shares: Iterable[Scalar]) -> bytes:
         """Aggregate the shares of all signers. The signature is valid if every share is."""
         return self._nonce + reduce(ED25519.add, shares)
 
     @cached_property
-    def _nonce(self) -> bytes:
+    def _nonce(self) -> Element:
         """The group commitment R, which is the sum of all public nonces and the first half of the signature."""
         return reduce(ED25519.combine, [self._part(at) for at in self._indices])
 
     @cached_property
-    def _challenge(self) -> bytes:
+    def _challenge(self) -> Scalar:
         return ED25519.hash_to_scalar(self._nonce + self._group_key + self._message)
 
-    def _part(self, index: int) -> bytes:
+    def _part(self, index: int) -> Element:
         """Return a signer's public nonce. Raises `ValueError` unless both commitments have prime order (RFC 9591)."""
         hiding, binding = self._commitments[index]
-        _check(hiding)  # `scale` checks the binding commitment
-        return ED25519.combine(hiding, ED25519.scale(self._factors[index], binding))
+        return ED25519.combine(_decode(hiding), ED25519.decode_and_scale(self._factors[index], binding))
 
-    def _weighted(self, index: int) -> bytes:
+    def _weighted(self, index: int) -> Scalar:
         return ED25519.multiply(self._challenge, _weight(index, self._indices))
 
 

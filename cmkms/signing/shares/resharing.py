@@ -37,7 +37,6 @@ from cmkms.problems.shares import (
 )
 from cmkms.signing.shares.dkg import DealingPlan, DealingSession, Failed, Made
 from cmkms.signing.shares.epoch import Epoch, encode_epoch
-from cmkms.signing.shares.group import ED25519, Group
 from cmkms.signing.shares.messages import (
     BUSY,
     FINISHED,
@@ -77,7 +76,6 @@ _TRANSIENT_REFUSALS: Final = {quoted(BUSY), quoted(FINISHED)}
 class Sharing(DealingPolicy):
     """Manages one key's shares. Signatures use `for_signing`, or the epoch whose number the leader specifies."""
 
-    group: Group = ED25519
     session_seconds = 10.0
     """The timeout for a session, which needs three round trips."""
     change_seconds = CHANGE_SECONDS
@@ -87,7 +85,7 @@ class Sharing(DealingPolicy):
     ) -> None:
         """Load the shares. A `renew_seconds` of 0 disables scheduled resharing."""
         for epoch in store.epochs:
-            if epoch.number and not epoch.is_of(self.group, listed.me):
+            if epoch.number and not epoch.is_of(store.group, listed.me):
                 store.disown(epoch)
         for damage in store.damage:
             ports.log.error("a key share is lost; the next renewal will replace it", chain=key_id, reason=damage)
@@ -486,7 +484,7 @@ class Sharing(DealingPolicy):
         self._open(plan)
 
     def _open(self, plan: DealingPlan) -> None:
-        self._session = DealingSession(self.group, plan, self._me, self._dealt_from(plan))
+        self._session = DealingSession(self._store.group, plan, self._me, self._dealt_from(plan))
         self._times_out_at = self._ports.clock() + self.session_seconds
         self._sent = dict.fromkeys([party for party in plan.parties if party != self._me], 0)
         self._flush()

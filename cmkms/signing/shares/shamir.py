@@ -9,27 +9,27 @@ from __future__ import annotations
 from collections.abc import Collection, Mapping, Sequence
 from functools import reduce
 
-from cmkms.signing.shares.group import Group
+from cmkms.signing.shares.group import Element, Group, Scalar
 
 
-def polynomial(group: Group, secret: bytes, threshold: int) -> list[bytes]:
+def polynomial(group: Group, secret: Scalar, threshold: int) -> list[Scalar]:
     """Return a random polynomial such that `threshold` shares reveal the secret and fewer reveal nothing."""
     return [secret, *(group.random_scalar() for _ in range(threshold - 1))]
 
 
-def value_at(group: Group, coefficients: Sequence[bytes], index: int) -> bytes:
+def value_at(group: Group, coefficients: Sequence[Scalar], index: int) -> Scalar:
     """Return the share of the holder with this index."""
     at = group.scalar(index)
     return reduce(lambda value, coefficient: group.add(group.multiply(value, at), coefficient), reversed(coefficients))
 
 
-def commitment_at(group: Group, commitments: Sequence[bytes], index: int) -> bytes:
-    """Return the public share for this index. Raises `ValueError` for invalid commitments."""
+def commitment_at(group: Group, commitments: Sequence[Element], index: int) -> Element:
+    """Return the public share for this index. Raises `ValueError` if the share would be zero."""
     at = group.scalar(index)
     return reduce(lambda value, commitment: group.combine(group.scale(at, value), commitment), reversed(commitments))
 
 
-def weight(group: Group, index: int, indices: Collection[int]) -> bytes:
+def weight(group: Group, index: int, indices: Collection[int]) -> Scalar:
     """Return the Lagrange coefficient at 0 for `index` within the set `indices`."""
     above = below = group.scalar(1)
     for other in indices:
@@ -39,12 +39,12 @@ def weight(group: Group, index: int, indices: Collection[int]) -> bytes:
     return group.multiply(above, group.invert(below))
 
 
-def interpolate(group: Group, shares: Mapping[int, bytes]) -> bytes:
+def interpolate(group: Group, shares: Mapping[int, Scalar]) -> Scalar:
     """Reconstruct the secret from shares keyed by index. With too few shares, the result is silently wrong."""
     return reduce(group.add, [group.multiply(weight(group, at, shares), share) for at, share in shares.items()])
 
 
-def interpolate_public(group: Group, shares: Mapping[int, bytes]) -> bytes:
+def interpolate_public(group: Group, shares: Mapping[int, Element]) -> Element:
     """Reconstruct the public key from public shares keyed by index."""
     return reduce(group.combine, [group.scale(weight(group, at, shares), share) for at, share in shares.items()])
 

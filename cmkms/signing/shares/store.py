@@ -23,7 +23,7 @@ from cmkms.core.files import make_private_dir, read_bounded, remove_durably, ren
 from cmkms.core.json_text import read_json
 from cmkms.core.votes.names import KeyId
 from cmkms.signing.shares.epoch import Epoch, decode_epoch, encode_epoch, share_of_another
-from cmkms.signing.shares.group import Group
+from cmkms.signing.shares.group import ED25519, Group
 
 if TYPE_CHECKING:  # shares may be stored unencrypted, so avoid the import at runtime
     from cmkms.keys.encrypted_file import EitherSealer, OwnSealer
@@ -87,6 +87,7 @@ class ShareStore:
         whole: Epoch | None = None,
         sealer: _Sealer | None = None,
         *,
+        group: Group = ED25519,
         is_owner: bool = True,
     ) -> None:
         """Load all epochs. A corrupt share counts as lost, and the next resharing replaces it.
@@ -97,6 +98,7 @@ class ShareStore:
         """
         self._home, self._key_id = home, key_id
         self._folder = home.chain_dir(key_id)
+        self.group: Final = group
         self.marker = marker
         self._sealer = sealer
         self.epochs: tuple[Epoch, ...] = () if whole is None else (whole,)
@@ -117,7 +119,7 @@ class ShareStore:
             if content.startswith(_ENCRYPTED):
                 content = self._unsealed(content, path)
             try:
-                epoch = decode_epoch(content)
+                epoch = decode_epoch(group, content)
             except ValueError as error:
                 self.damage.append(f"{path}: {error}")
                 continue
@@ -228,7 +230,7 @@ class ShareStore:
         self.staged |= {epoch.id} if staged else set()
 
 
-def open_kept(store: ShareStore, group: Group, key_file: Path) -> list[Epoch]:
+def open_kept(store: ShareStore, key_file: Path) -> list[Epoch]:
     """Return the other replicas' shares that the recovery key decrypts. Raises `OperatorError` or `DiskError`."""
     try:
         box = SealedBox(PrivateKey(bytes.fromhex(read_secret(key_file, _MAX_KEY_BYTES).decode())))
@@ -239,7 +241,7 @@ def open_kept(store: ShareStore, group: Group, key_file: Path) -> list[Epoch]:
     found = list[Epoch | None]()
     for sealed in store.sealed():
         with suppress(ValueError, CryptoError):  # another holder could have sent anything
-            found.append(share_of_another(group, store.epochs, decode_epoch(box.decrypt(sealed))))
+            found.append(share_of_another(store.group, store.epochs, decode_epoch(store.group, box.decrypt(sealed))))
     return [share for share in found if share is not None]
 
 

@@ -69,11 +69,11 @@ def test_tampered_share_aborts_the_session_and_blames_the_dealer(at):
 def test_corrupt_epoch_is_rejected():
     epoch = split_key(ED25519, ED25519.random_scalar(), 2, ["a", "b", "c"])["b"]
     data = encode_epoch(epoch)
-    assert decode_epoch(data) == epoch
+    assert decode_epoch(ED25519, data) == epoch
     assert epoch.secret_share.hex() not in repr(epoch)
     for damaged in (data[:-9], data.replace(b'"threshold": 2', b'"threshold": 1'), b"[]", b"", b"[" * 100_000):
         with pytest.raises(ValueError, match="corrupt"):
-            decode_epoch(damaged)
+            decode_epoch(ED25519, damaged)
 
 
 def test_invalid_plan_is_rejected():
@@ -120,7 +120,7 @@ def test_share_of_another_replica_is_validated():
     random, epoch = Random(1), split_key(ED25519, ED25519.random_scalar(), 2, ["a", "b", "c"])["b"]
     for _ in range(300):
         try:
-            found = share_of_another(ED25519, [epoch], decode_epoch(distorted_file(epoch, random)))
+            found = share_of_another(ED25519, [epoch], decode_epoch(ED25519, distorted_file(epoch, random)))
         except ValueError:
             continue
         assert found is None or (found == epoch and type(found.index) is int)
