@@ -1,17 +1,17 @@
 """The cluster's event history as seen by this replica: leader changes, missed votes and guard changes.
 
 We compare each status with the previous one, and keep human-readable entries in a small file. Signing never waits for
-this.
+this. Each entry gets a topic according to who can cause it, and `history_log.py` limits each topic separately.
 """
 
 from __future__ import annotations
 
 import time
-from collections import defaultdict, deque
+from collections import defaultdict
 from collections.abc import Callable, Iterator, Mapping
 from contextlib import suppress
 from pathlib import Path
-from typing import Final, Literal, NamedTuple
+from typing import Final, NamedTuple
 
 from msgspec import Struct, json
 from msgspec.structs import replace
@@ -20,6 +20,23 @@ from cmkms.common.reports import Maintenance
 from cmkms.core.errors import OperatorError
 from cmkms.core.files import PRIVATE_FILE_MODE, read_bounded
 from cmkms.core.json_text import read_json_as
+from cmkms.monitoring.history_log import (
+    BLOCKS,
+    HEALTH,
+    LEADERSHIP,
+    LOCAL,
+    MAINTENANCE,
+    MAX_ENTRIES,
+    MEMBERSHIP,
+    REQUESTS,
+    HistoryEntry,
+    HistoryLog,
+    Kind,
+    Topic,
+    WriteBudget,
+    connection_to,
+    reports_of,
+)
 from cmkms.monitoring.missed_blocks import STREAK, MissRun
 from cmkms.monitoring.rate_limit import RepeatFilter
 from cmkms.monitoring.recent_requests import SLOW_SYNC_SECONDS
@@ -34,19 +51,16 @@ from cmkms.monitoring.status import (
 from cmkms.monitoring.timeline import LATE_SECONDS, CompletedRequest
 from cmkms.monitoring.times import duration, rfc3339, short_duration, to_minute, unix
 
-Kind = Literal["good", "note", "doubt", "bad"]
-"""An entry's severity. "bad" means that signing failed or was impossible, and "doubt" is a warning."""
-
-_MAX_ENTRIES: Final = 1000
-"""Entries kept in the file, enough for years in a quiet cluster or days in an unstable cluster."""
-
 _SHOWN: Final = 12
 """Entries shown on the status page."""
+_SHOWN_SECONDS: Final = 24 * 3600
+"""How long a topic's latest entry stays on the status page, however busy the other topics are."""
 
 _MAX_CHARS: Final = 1000
 """Maximum length of an entry, which may quote a peer."""
 
-MAX_FILE_BYTES: Final = 4 * _MAX_ENTRIES * _MAX_CHARS
+MAX_FILE_BYTES: Final = MAX_ENTRIES * (6 * _MAX_CHARS + 256)
+"""A size that no text can make the file exceed, since JSON needs at most six bytes per character."""
 
 _KINDS: Final[dict[str, Kind]] = {"armed": "good", "bound": "note"}
 """The severity of an entry about a guard's new state. Any other state is a warning."""
@@ -61,7 +75,7 @@ _LAG_REPEAT_SECONDS: Final = 600.0
 """Minimum time without a refusal before a lagging node gets a new entry."""
 
 _MAX_MERGED: Final = 100
-"""The number of recent entries that remain open for merging events from other chains."""
+"""The number of a topic's recent entries that remain open for merging events from other chains."""
 _MERGE_SECONDS: Final = 10.0
 """Window for merging entries. An event that affects all chains reaches them within this time."""
 
@@ -82,19 +96,11 @@ _REFUSALS: Final = {
 }
 
 
-class HistoryEntry(Struct, frozen=True):
-    """One event. `time` is an RFC 3339 timestamp, and `until` is the Unix time at which maintenance ends."""
-
-    time: str
-    kind: Kind
-    text: str
-    until: int = 0
-
-
 class _MergedEntry(Struct):
     """An entry that covers the same event on several chains. `subjects` holds each chain's text."""
 
     when: float
+    position: int
     entry: HistoryEntry
     subjects: dict[str, str]
     after: str
@@ -106,7 +112,7 @@ class _Misses(NamedTuple):
     when: float
     blocks: int
     run: MissRun
-    entry: HistoryEntry
+    position: int
 
 
 class History:
@@ -117,9 +123,9 @@ class History:
         self.path: Final = path
         self._clock = clock
         self._before: NodeStatus | None = None
-        self._requests: defaultdict[str, RepeatFilter] = defaultdict(RepeatFilter)
-        self._merged: dict[tuple[Kind, str, str], _MergedEntry] = {}
-        self._entries: deque[HistoryEntry] = deque(maxlen=_MAX_ENTRIES)
+        self._requests = defaultdict[tuple[Topic, str], RepeatFilter](RepeatFilter)
+        self._merged = defaultdict[Topic, dict[tuple[Kind, str, str], _MergedEntry]](dict)
+        self._log = HistoryLog()
         self._misses: dict[str, _Misses] = {}
         self._slow: set[str] = set()
         self._jails: dict[str, str] = {}
@@ -127,11 +133,16 @@ class History:
         """The number of consecutive checks without a connected node, by chain."""
         self._unable: dict[str, int] = {}
         """The number of consecutive checks at which the cluster could not sign, by chain."""
-        self._last_regression: dict[str, float] = {}
-        """When a lagging node was last refused, by chain."""
-        self.is_written = True
-        """Whether all entries have been written to the file."""
+        self._last_regression: dict[tuple[Topic, str], float] = {}
+        """When a lagging node was last refused, by topic and chain."""
+        self._unwritten: set[Topic] = set()
+        self._writes = WriteBudget()
         self._announced = Maintenance()
+
+    @property
+    def is_written(self) -> bool:
+        """Whether the file has all entries, apart from those whose topic must wait for its next write."""
+        return not self._writes.allows(tuple(self._unwritten), self._clock())
 
     @property
     def maintenance(self) -> Maintenance:
@@ -143,48 +154,59 @@ class History:
 
     @property
     def latest(self) -> tuple[HistoryEntry, ...]:
-        return tuple(self._entries)[: -_SHOWN - 1 : -1]
+        return self._log.latest(_SHOWN, rfc3339(self._clock() - _SHOWN_SECONDS))
 
-    def note(self, kind: Kind, text: str, when: float | None = None, until: int = 0) -> None:
-        self._entries.append(
-            HistoryEntry(rfc3339(self._clock() if when is None else when), kind, text[:_MAX_CHARS], until)
-        )
-        self.is_written = False
+    def note(self, kind: Kind, text: str, topic: Topic = LOCAL) -> None:
+        """Add an entry. An event that a peer can cause needs a topic other than the default."""
+        self._add(HistoryEntry(rfc3339(self._clock()), kind, text[:_MAX_CHARS], topic=topic))
 
-    def _note_chain(self, chain_id: str, kind: Kind, before: str, after: str = "", *, what: str = "") -> None:
+    def _add(self, entry: HistoryEntry) -> int:
+        position = self._log.add(entry)
+        self._unwritten.add(entry.topic)
+        return position
+
+    def _revise(self, position: int, entry: HistoryEntry) -> bool:
+        is_kept = self._log.revise(position, entry)
+        self._unwritten.add(entry.topic)
+        return is_kept
+
+    def _note_chain(
+        self, topic: Topic, chain_id: str, kind: Kind, before: str, after: str = "", *, what: str = ""
+    ) -> None:
         """Add an entry about one chain, or merge the chain into a recent entry for the same event."""
-        what, now = what or chain_id, self._clock()
+        what, now, recent = what or chain_id, self._clock(), self._merged[topic]
         of_any_chain = mask_chain_id(chain_id, after)
         key = kind, before, mask_variable_parts(of_any_chain)
-        merged = self._merged.get(key)
-        is_over = merged is None or now - merged.when > _MERGE_SECONDS or chain_id in merged.subjects
-        if merged is None or is_over or merged.entry not in self._entries:
-            self.note(kind, before + what + after)
-            if len(self._merged) >= _MAX_MERGED:  # Peers can report any number of events.
-                del self._merged[next(iter(self._merged))]
-            self._merged.pop(key, None)
-            self._merged[key] = _MergedEntry(now, self._entries[-1], {chain_id: what}, of_any_chain)
-            return
-        merged.subjects[chain_id] = what
-        if merged.after != of_any_chain:
-            merged.after = mask_variable_parts(of_any_chain)
-        text = f"{before}{name_some([*merged.subjects.values()])}{merged.after}"
-        index = self._entries.index(merged.entry)
-        merged.entry = self._entries[index] = replace(merged.entry, text=text[:_MAX_CHARS])
-        self.is_written = False
+        merged = recent.get(key)
+        if merged is not None and now - merged.when <= _MERGE_SECONDS and chain_id not in merged.subjects:
+            merged.subjects[chain_id] = what
+            if merged.after != of_any_chain:
+                merged.after = mask_variable_parts(of_any_chain)
+            text = f"{before}{name_some([*merged.subjects.values()])}{merged.after}"
+            if self._revise(merged.position, replace(merged.entry, text=text[:_MAX_CHARS])):
+                return
+        entry = HistoryEntry(rfc3339(now), kind, (before + what + after)[:_MAX_CHARS], topic=topic)
+        recent.pop(key, None)
+        recent[key] = _MergedEntry(now, self._add(entry), entry, {chain_id: what}, of_any_chain)
+        if len(recent) > _MAX_MERGED:  # Peers can report any number of events.
+            del recent[next(iter(recent))]
+
+    def _topic_of(self, member: str, if_local: Topic) -> Topic:
+        """Return the topic of an event that we know about only from the replica on which it happened."""
+        return if_local if self._before is not None and member == self._before.id else reports_of(member)
 
     def announce(self, seconds: int) -> None:
         """Announce a maintenance window that starts now, or end the current window if `seconds` is 0."""
         announced_at = max(int(self._clock()), self.maintenance.said + 1)
-        self.maintain(Maintenance(announced_at, announced_at + seconds))
+        self.maintain(Maintenance(announced_at, announced_at + seconds), LOCAL)
 
-    def maintain(self, window: Maintenance) -> None:
+    def maintain(self, window: Maintenance, topic: Topic = MAINTENANCE) -> None:
         """Apply a maintenance announcement from any replica, if it is the newest one."""
         if window <= self.maintenance or self._is_future(window) or window.until > window.said + MAINTENANCE_SECONDS:
             return
         self._announced = window
         ends = f"until {to_minute(rfc3339(window.until))} UTC" if window.until > window.said else "ended"
-        self.note("note", f"Maintenance {ends}", window.said, window.until)
+        self._add(HistoryEntry(rfc3339(window.said), "note", f"Maintenance {ends}", window.until, topic))
 
     @property
     def maintained_until(self) -> str:
@@ -201,20 +223,21 @@ class History:
     def check_disks(self, disks: Mapping[str, float]) -> None:
         """Add an entry when a disk becomes slow or recovers. `disks` maps replicas to write latency in seconds."""
         for member, seconds in disks.items():
+            topic = self._topic_of(member, LOCAL)
             if seconds >= SLOW_SYNC_SECONDS and member not in self._slow:
                 self._slow.add(member)
-                self.note("doubt", f"The disk on {member} is slow: writes take {short_duration(seconds)}")
+                self.note("doubt", f"The disk on {member} is slow: writes take {short_duration(seconds)}", topic)
             elif seconds < SLOW_SYNC_SECONDS / 2 and member in self._slow:
                 self._slow.remove(member)
-                self.note("good", f"The disk on {member} has recovered: writes take {short_duration(seconds)}")
+                self.note("good", f"The disk on {member} has recovered: writes take {short_duration(seconds)}", topic)
 
     def record_changes(self, status: NodeStatus, disks: Mapping[str, float]) -> None:
         """Record the differences from the previous status. `disks` is as for `check_disks`."""
-        self.check_disks(disks)
         before, self._before = self._before, status
+        self.check_disks(disks)
         if before is not None:
-            for kind, text in _changes(before, status):
-                self.note(kind, text)
+            for kind, text, topic in _changes(before, status):
+                self.note(kind, text, topic)
             self._compare_chains(before, status)
             if not status.leader_id:
                 # During an election, remember the last leader so that the next status is compared with it.
@@ -230,37 +253,40 @@ class History:
             return
         self._jails[name] = chain.jail
         if chain.jail:
-            self._note_chain(name, "bad", f"{chain.jail.upper()} on ", f": {chain.notice}")
+            self._note_chain(LOCAL, name, "bad", f"{chain.jail.upper()} on ", f": {chain.notice}")
         else:
-            self._note_chain(name, "good", "Unjailed on ")
+            self._note_chain(LOCAL, name, "good", "Unjailed on ")
 
     def _check_chain(self, chain: ChainStatus, *, served: int) -> None:
         """Add an entry when a signing outage or the lack of a node persists for several checks, and when it ends."""
         name = chain.chain_id
         checks = 0 if chain.can_sign else self._unable.get(name, 0) + 1
         if checks == _UNABLE_CHECKS:
-            self._note_chain(name, "bad", "Cannot sign for ", f": {chain.waiting_for}")
+            self._note_chain(HEALTH, name, "bad", "Cannot sign for ", f": {chain.waiting_for}")
         elif not checks and self._unable.get(name, 0) >= _UNABLE_CHECKS:
-            self._note_chain(name, "good", "Signing resumed for ")
+            self._note_chain(HEALTH, name, "good", "Signing resumed for ")
         self._unable[name] = checks
         # A partitioned replica cannot sign or see its peers' nodes, so do not report a missing node as well.
         without_node = 0 if served or not chain.can_sign else self._no_node.get(name, 0) + 1
         if without_node == _NO_NODE_CHECKS:
-            self._note_chain(name, "doubt", "No node is connected, so nothing is being signed for ")
+            self._note_chain(HEALTH, name, "doubt", "No node is connected, so nothing is being signed for ")
         elif served and self._no_node.get(name, 0) >= _NO_NODE_CHECKS:
-            self._note_chain(name, "good", "A node is connected for ")
+            self._note_chain(HEALTH, name, "good", "A node is connected for ")
         self._no_node[name] = without_node
 
     def _compare_chains(self, before: NodeStatus, after: NodeStatus) -> None:
         replicas = {replica.id: replica for replica in before.replicas}
+        configured = {chain.chain_id for chain in after.chains}
         for replica in after.replicas:
             states = {guard.chain_id: guard.state for guard in replicas.get(replica.id, replica).guards}
             for guard in replica.guards if replica.connected else ():
-                if guard.state != states.get(guard.chain_id, guard.state):
+                if guard.chain_id in configured and guard.state != states.get(guard.chain_id, guard.state):
                     why = f": {guard.reason}" if guard.reason else ""
                     state = describe_guard(guard.state)
                     kind = _KINDS.get(guard.state, "doubt")
-                    self._note_chain(guard.chain_id, kind, f"Guard on {replica.id} for ", f": {state}{why}")
+                    # A peer cannot disable the local guard, but its membership changes cause the other states.
+                    topic = self._topic_of(replica.id, LOCAL if guard.state == "fused" else MEMBERSHIP)
+                    self._note_chain(topic, guard.chain_id, kind, f"Guard on {replica.id} for ", f": {state}{why}")
         chains = {chain.chain_id: chain for chain in before.chains}
         for chain in after.chains:
             self._compare_chain(chains.get(chain.chain_id, chain), chain)
@@ -270,16 +296,18 @@ class History:
         if before.jail or after.jail:
             pass  # `_check_jail` records these.
         elif after.notice and not before.notice:
-            self._note_chain(name, "doubt", "", f": {after.notice}")
+            self._note_chain(HEALTH, name, "doubt", "", f": {after.notice}")
         elif before.notice and not after.notice and not _lost_sight_of_set(before, after):
-            self._note_chain(name, "good", "", f": resolved: {before.notice}")
+            self._note_chain(HEALTH, name, "good", "", f": resolved: {before.notice}")
         old, new = _warnings(before), _warnings(after)
         for code in sorted(old.keys() ^ new.keys()):
             kind: Kind = "doubt" if code in new else "note"
-            self._note_chain(name, kind, "", f": {new[code]}" if code in new else f": no longer reported: {old[code]}")
+            self._note_chain(
+                HEALTH, name, kind, "", f": {new[code]}" if code in new else f": no longer reported: {old[code]}"
+            )
         if after.guard.generation > before.guard.generation:
             signers = f"{', '.join(after.guard.members)} (membership version {after.guard.generation})"
-            self._note_chain(name, "note", "", f": the members are now {signers}")
+            self._note_chain(MEMBERSHIP, name, "note", "", f": the members are now {signers}")
 
     def request(self, request: CompletedRequest) -> None:
         """Add an entry for a request, on any replica, that was refused, answered late or not answered."""
@@ -287,6 +315,7 @@ class History:
         if event.label == "proposal" or (event.is_signed and request.waited < LATE_SECONDS):
             return
         name, what = event.chain_id, f"{event.kind} {event.height}/{event.round} on {event.chain_id}"
+        topic = self._topic_of(request.at, REQUESTS)
         kind: Kind = "bad"
         if event.result == "refused" and event.reason == "sealed":
             # The operator has blocked these heights.
@@ -295,7 +324,8 @@ class History:
             before, after = "Refused: ", f": {_REFUSALS.get(event.reason, event.detail or event.reason)}"
             if event.reason == "regression":
                 # One of two nodes may lag permanently, which is harmless.
-                last, self._last_regression[name] = self._last_regression.get(name, 0.0), request.when
+                last = self._last_regression.get((topic, name), 0.0)
+                self._last_regression[topic, name] = request.when
                 if request.when - last < _LAG_REPEAT_SECONDS:
                     return
                 kind = "doubt"
@@ -307,8 +337,8 @@ class History:
             what += f" was signed after {duration(request.waited)}"
         # A node retries unanswered requests, so record each one only once.
         place = None if event.reason == "sealed" else (event.kind, event.height, event.round)
-        if self._requests[name].should_log((event.result, event.reason, place), request.when) == 1:
-            self._note_chain(name, kind, before, after, what=what)
+        if self._requests[topic, name].should_log((event.result, event.reason, place), request.when) == 1:
+            self._note_chain(topic, name, kind, before, after, what=what)
 
     def missed(self, chain_id: str, miss: MissRun) -> None:
         """Add a missed block to the chain's latest entry if that is recent and has the same cause, or start one."""
@@ -319,19 +349,16 @@ class History:
             and before.run.last < miss.first
             and (before.run.last + 1 == miss.first or now - before.when < _MISSES_MERGE_SECONDS)
         )
-        count, run, index = 1, miss, None
+        count, run, position = 1, miss, None
         if before is not None and is_continued:
             count, run = before.blocks + 1, replace(before.run, last=miss.last, detail=miss.detail or before.run.detail)
-            with suppress(ValueError):
-                index = self._entries.index(before.entry)
+            position = before.position
         heights = run.heights if count == run.count else f"{count} of the blocks from {run.first} to {run.last}"
         text = f"Missed {heights} on {chain_id}: {run.why}"
-        entry = HistoryEntry(run.since, "bad" if count >= STREAK else "doubt", text[:_MAX_CHARS])
-        if index is None:
-            self._entries.append(entry)
-        else:
-            self._entries[index] = entry
-        self._misses[chain_id], self.is_written = _Misses(now, count, run, entry), False
+        entry = HistoryEntry(run.since, "bad" if count >= STREAK else "doubt", text[:_MAX_CHARS], topic=BLOCKS)
+        if position is None or not self._revise(position, entry):
+            position = self._add(entry)
+        self._misses[chain_id] = _Misses(now, count, run, position)
 
     def load(self) -> None:
         """Load the history file. This call blocks."""
@@ -339,21 +366,22 @@ class History:
         kept: list[HistoryEntry] = []
         with suppress(OperatorError):
             kept = read_history(self.path)
-        self._entries = deque([*kept, *self._entries], maxlen=_MAX_ENTRIES)
+        self._log.prepend(kept)
         windows = (Maintenance(int(unix(entry.time) or 0), entry.until) for entry in kept if entry.until)
         self._announced = max([self.maintenance, *(window for window in windows if not self._is_future(window))])
 
     def write(self) -> None:
         """Write the history file. This call blocks, and may raise `OSError`."""
-        self.is_written = True
+        changed, self._unwritten = self._unwritten, set()
         temporary = self.path.with_name(f"{self.path.name}.new")
         try:
-            temporary.write_bytes(b"".join(json.encode(entry) + b"\n" for entry in tuple(self._entries)))
+            temporary.write_bytes(b"".join(json.encode(entry) + b"\n" for entry in self._log.entries()))
             temporary.chmod(PRIVATE_FILE_MODE)
             temporary.replace(self.path)
         except OSError:
-            self.is_written = False
+            self._unwritten.update(changed)
             raise
+        self._writes.spend(tuple(changed), self._clock())
 
 
 def read_history(path: Path) -> list[HistoryEntry]:
@@ -374,15 +402,16 @@ def read_history(path: Path) -> list[HistoryEntry]:
 # -------------------------------------------------------------------------------------------------------------- changes
 
 
-def _changes(before: NodeStatus, after: NodeStatus) -> Iterator[tuple[Kind, str]]:
-    yield from _leader_change(before, after)
+def _changes(before: NodeStatus, after: NodeStatus) -> Iterator[tuple[Kind, str, Topic]]:
+    for kind, text in _leader_change(before, after):
+        yield kind, text, LEADERSHIP
     replicas = {replica.id: replica for replica in before.replicas}
     for replica in after.replicas:
-        was_connected = replicas.get(replica.id, replica).connected
+        was_connected, topic = replicas.get(replica.id, replica).connected, connection_to(replica.id)
         if was_connected and not replica.connected:
-            yield "doubt", f"{replica.id} is offline: {replica.detail or 'the connection was closed'}"
+            yield "doubt", f"{replica.id} is offline: {replica.detail or 'the connection was closed'}", topic
         elif replica.connected and not was_connected:
-            yield "good", f"{replica.id} is connected"
+            yield "good", f"{replica.id} is connected", topic
 
 
 def _warnings(chain: ChainStatus) -> Mapping[str, str]:

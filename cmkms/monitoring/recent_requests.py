@@ -7,7 +7,8 @@ from collections import defaultdict, deque
 from collections.abc import Callable, Iterable, Mapping
 from itertools import chain, repeat
 from math import inf
-from typing import Final, TypeVar
+from operator import attrgetter, itemgetter
+from typing import Final
 
 from cmkms.common.reports import (
     MAX_REPORTED,
@@ -21,6 +22,7 @@ from cmkms.common.reports import (
     Timings,
 )
 from cmkms.core.votes.names import ChainId
+from cmkms.monitoring.eviction import to_evict
 from cmkms.monitoring.missed_blocks import MissedBlocks
 from cmkms.monitoring.timeline import STALL_SECONDS, CompletedRequest, Evidence, Span, Spans
 from cmkms.monitoring.times import short_duration
@@ -30,6 +32,8 @@ SLOW_SYNC_SECONDS: Final = 0.05
 
 _MAX_REQUESTS: Final = 120
 """Requests kept per chain, enough for over a dozen blocks even if a relay sends each to three replicas."""
+_PROTECTED_SECONDS: Final = 300.0
+"""How long a replica's requests cannot be crowded out by another's. After that, the oldest request is evicted first."""
 
 _MAX_SYNCS: Final = 15
 """The number of recent writes used for the median latency, about five blocks' worth."""
@@ -50,19 +54,11 @@ _REPORTED_SECONDS: Final = 0.001
 _MAX_LINKS: Final = 64
 """Upper bound on the links and nodes of one chain, because a peer can report any address."""
 _ALL_CHAINS: Final = ChainId("")
-_Key = TypeVar("_Key")
-_Value = TypeVar("_Value")
 
 
 def _age(now: float, when: float) -> float:
     """Return the seconds since `when`, within bounds that hold even if the clock was set in between."""
     return min(max(now - when, 0.0), _NODE_RETRY_SECONDS)
-
-
-def _remember(latest: dict[_Key, _Value], key: _Key, value: _Value) -> None:
-    latest[key] = value
-    if len(latest) > _MAX_LINKS:
-        del latest[next(iter(latest))]
 
 
 class RecentRequests:
@@ -78,17 +74,21 @@ class RecentRequests:
         """Initialize the tracker. Only requests for `chains` are kept, and `clock` returns the Unix time."""
         self._me = me
         self._clock = clock
-        self._requests = {chain_id: deque[CompletedRequest](maxlen=_MAX_REQUESTS) for chain_id in chains}
+        self._requests = {chain_id: deque[CompletedRequest]() for chain_id in chains}
         self.blocks: Final = {chain_id: MissedBlocks() for chain_id in self._requests}
         self._spans = defaultdict[ChainId, Spans](Spans)
         self.links: Final = defaultdict[ChainId, dict[tuple[str, str], LinkReport]](dict)
         """The latest measurement of each chain's links, by replica and address."""
         self.heights: Final = defaultdict[ChainId, dict[str, int]](dict)
         """The height that each of a chain's nodes last requested."""
+        self._height_sources = defaultdict[ChainId, dict[str, str]](dict)
+        """The replica that reported each of `heights`."""
         self.failed_disks: Final[set[str]] = set()
         """The replicas on which a guard's write has failed."""
         self._complete_since = clock()
         """The Unix time since which this replica has heard of every request."""
+        self._evicted_until: dict[ChainId, float] = {}
+        """The Unix time up to which a chain's requests may have been evicted."""
         self._unsent: deque[tuple[SignEvent, float]] = deque()
         self._unsent_spans = deque[tuple[ChainId, Span]](maxlen=MAX_TIMINGS)
         self._unsent_links = deque[LinkReport](maxlen=MAX_TIMINGS)
@@ -102,7 +102,7 @@ class RecentRequests:
         """Called with every request that is recorded."""
 
     def begin_chain(self, chain_id: ChainId) -> None:
-        self._requests.setdefault(chain_id, deque(maxlen=_MAX_REQUESTS))
+        self._requests.setdefault(chain_id, deque())
         self.blocks.setdefault(chain_id, MissedBlocks())
 
     def signed(self, event: SignEvent) -> None:
@@ -125,7 +125,7 @@ class RecentRequests:
             self.spent(_ALL_CHAINS, Stall(Stage.DISK, f"a write on {self._me} took {short_duration(seconds)}"), seconds)
 
     def measured(self, link: LinkReport) -> None:
-        _remember(self.links[link.chain_id], (self._me, link.address), link)
+        self._keep_link(self._me, link)
         self._unsent_links.append(link)
 
     def timed(self, member: str, timings: Timings) -> None:
@@ -138,7 +138,7 @@ class RecentRequests:
                 )
         for link in timings.links:
             if link.chain_id in self._requests:
-                _remember(self.links[link.chain_id], (member, link.address), link)
+                self._keep_link(member, link)
 
     def delayed(self, member: str, delays: Delays) -> None:
         """Handle a peer's report of its delays, which precedes the report of its requests."""
@@ -189,9 +189,9 @@ class RecentRequests:
         return bool(self._unsent)
 
     def evidence(self, chain_id: ChainId) -> Evidence:
-        requests = self.requests(chain_id)
-        since = max(self._complete_since, requests[0].when) if len(requests) == _MAX_REQUESTS else self._complete_since
-        return Evidence(requests, (*self._spans[chain_id], *self._spans[_ALL_CHAINS]), since, self._clock())
+        since = max(self._complete_since, self._evicted_until.get(chain_id, 0.0))
+        spans = *self._spans[chain_id], *self._spans[_ALL_CHAINS]
+        return Evidence(self.requests(chain_id), spans, since, self._clock())
 
     def stall(self, chain_id: ChainId) -> Stall | None:
         """Return the root cause of the stall that is going on, if any."""
@@ -229,7 +229,7 @@ class RecentRequests:
         """Record a request that ended at the Unix time `now`."""
         if event.chain_id not in self._requests:
             return
-        _remember(self.heights[event.chain_id], event.who, event.height)
+        self._keep_height(member, event)
         since = min(now - event.seconds, self._unanswered.get(event.chain_id, (now, now))[0])
         if event.result == "gone":
             self._unanswered[event.chain_id] = since, now
@@ -241,5 +241,28 @@ class RecentRequests:
             self.blocks[event.chain_id].signed(event, now - since, now)
         link = self.links[event.chain_id].get((member, event.who))
         request = CompletedRequest(now, member, event, now - since, link.round_trip if link else 0.0)
-        self._requests[event.chain_id].append(request)
+        self._keep_request(event.chain_id, request)
         self._noticed(request)
+
+    def _keep_request(self, chain_id: ChainId, request: CompletedRequest) -> None:
+        requests = self._requests[chain_id]
+        requests.append(request)
+        if len(requests) > _MAX_REQUESTS:
+            now = self._clock()  # A peer chooses the time of the requests that it reports.
+            is_expired = abs(now - requests[0].when) > _PROTECTED_SECONDS
+            evicted = requests[0] if is_expired else to_evict(requests, attrgetter("at"))
+            requests.remove(evicted)
+            self._evicted_until[chain_id] = min(now, max(evicted.when, self._evicted_until.get(chain_id, 0.0)))
+
+    def _keep_link(self, member: str, link: LinkReport) -> None:
+        links = self.links[link.chain_id]
+        links[member, link.address] = link
+        if len(links) > _MAX_LINKS:
+            del links[to_evict(links, itemgetter(0))]
+
+    def _keep_height(self, member: str, event: SignEvent) -> None:
+        heights, sources = self.heights[event.chain_id], self._height_sources[event.chain_id]
+        heights[event.who], sources[event.who] = event.height, member
+        if len(heights) > _MAX_LINKS:
+            node = to_evict(sources, sources.get)
+            del heights[node], sources[node]

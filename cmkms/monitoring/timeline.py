@@ -8,9 +8,11 @@ from __future__ import annotations
 
 from collections import Counter, deque
 from collections.abc import Iterable, Iterator, Mapping, Sequence
+from operator import attrgetter
 from typing import Final, NamedTuple
 
 from cmkms.common.reports import SignEvent, Stage
+from cmkms.monitoring.eviction import to_evict
 from cmkms.monitoring.times import short_duration
 
 STALL_SECONDS: Final = 0.25
@@ -35,19 +37,23 @@ class Span(NamedTuple):
 
 
 class Spans:
-    """Recent spans from all replicas. Stalls are kept apart, so that quick votes cannot displace them."""
+    """Recent spans from all replicas. Stalls are kept apart, so that quick votes cannot displace them.
+
+    A peer's reports cannot displace the local spans either.
+    """
 
     def __init__(self) -> None:
-        self.stalls: Final = deque[Span](maxlen=_MAX_STALLS)
-        self._others = deque[Span](maxlen=_MAX_SPANS)
+        self.stalls: Final = deque[Span]()
+        self._local = deque[Span](maxlen=_MAX_SPANS)
+        self._reported = deque[Span](maxlen=_MAX_SPANS)
 
     def __iter__(self) -> Iterator[Span]:
-        return iter((*self._others, *self.stalls))
+        return iter((*self._reported, *self._local, *self.stalls))
 
     def record(self, span: Span) -> None:
         """Record a span, or extend the stall that it continues."""
         if span.end - span.start < STALL_SECONDS:
-            self._others.append(span)
+            (self._local if span.is_local else self._reported).append(span)
             return
         for stall in reversed(self.stalls):
             if stall.stage is span.stage and stall.start <= span.end and span.start <= stall.end + _JITTER_SECONDS:
@@ -57,6 +63,8 @@ class Spans:
                 span = described._replace(start=min(span.start, stall.start), end=max(span.end, stall.end))
                 break
         self.stalls.append(span)
+        if len(self.stalls) > _MAX_STALLS:
+            self.stalls.remove(to_evict(self.stalls, attrgetter("is_local")))
 
 
 class CompletedRequest(NamedTuple):
