@@ -167,11 +167,12 @@ class MissedBlocks:
             del self._in_time[old]
         self._newest, self._has_no_gap = height, True
 
-    def signed(self, event: SignEvent, waited: float, now: float) -> None:
-        """Record a signature for which a node waited `waited` seconds."""
+    def signed(self, event: SignEvent, waited: float, now: float, *, is_hearsay: bool = False) -> None:
+        """Record a signature for which a node waited `waited` seconds. `is_hearsay` means that a peer reported it."""
         if is_reset(Tip(self._newest), Tip(event.height)):
             self._forget_requests()
-            self.forget_blocks()
+            if not (is_hearsay and self._tip.height):  # A peer cannot overrule the blocks, which show a real reset.
+                self.forget_blocks()
         self.was_reset = False
         self.requested(event.height)
         if event.kind == "proposal":

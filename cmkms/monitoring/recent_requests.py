@@ -238,7 +238,7 @@ class RecentRequests:
             self.blocks[event.chain_id].requested(event.height)
         elif event.is_signed:
             self._unanswered.pop(event.chain_id, None)
-            self.blocks[event.chain_id].signed(event, now - since, now)
+            self.blocks[event.chain_id].signed(event, now - since, now, is_hearsay=member != self._me)
         link = self.links[event.chain_id].get((member, event.who))
         request = CompletedRequest(now, member, event, now - since, link.round_trip if link else 0.0)
         self._keep_request(event.chain_id, request)

@@ -14,6 +14,7 @@ from cmkms.config.rotation import RotatedKey, read_rotated_keys, update_rotated_
 from cmkms.core.errors import CmkmsError, ConfigError
 from cmkms.core.votes.names import ChainId, KeyId, chain_of
 from cmkms.monitoring.history import History
+from cmkms.monitoring.history_log import KEYS
 from cmkms.monitoring.logs import Log
 from cmkms.monitoring.unhandled import begin_job
 from cmkms.problems import Problem, problem_of
@@ -114,7 +115,7 @@ class KeyKeeper:
             self._failures.pop(key_id, None)
             if self.stored.get(key_id) != before:
                 self._log.info(event, chain=key_id)
-                self._history.note("note", f"{chain_of(key_id)}: {event}")
+                self._history.note("note", f"{chain_of(key_id)}: {event}", KEYS)
             self._config.reload_wanted.set()
         finally:
             del self._writes[key_id]

@@ -19,6 +19,7 @@ from cmkms.core.guard.liveness import LivenessMarker
 from cmkms.core.guard.roster import Roster
 from cmkms.core.votes.names import ChainId, KeyId, number_of
 from cmkms.monitoring.history import History
+from cmkms.monitoring.history_log import KEYS
 from cmkms.monitoring.metrics import Metrics
 from cmkms.replica.daemon.chain_nodes import NodeServices
 from cmkms.replica.daemon.live_config import LiveConfig
@@ -86,7 +87,7 @@ class ProcessSupervisor:
         self._lifecycle.restart()
 
     def note(self, text: str) -> None:
-        self._history.note("note", text)
+        self._history.note("note", text, KEYS)
 
 
 def system_ports(  # noqa: PLR0913 - one argument per collaborator

@@ -12,6 +12,7 @@ from cmkms.common.reports import Delays, LinkReport, Maintenance, SignEvent, Spa
 from cmkms.monitoring.history import History, read_history
 from cmkms.monitoring.miss_causes import MissCause
 from cmkms.monitoring.missed_blocks import MissRun
+from cmkms.monitoring.on_chain import Block, Presence
 from cmkms.monitoring.recent_requests import RecentRequests
 from cmkms.monitoring.status import PeerGuardStatus
 from cmkms.monitoring.times import rfc3339
@@ -225,3 +226,13 @@ def test_reports_do_not_crowd_out_local_requests_and_measurements(observer):
     assert {*before.spans} <= {*after.spans}
     assert (recent.links[NAME]["a", "node"], recent.heights[NAME]["node"]) == (link, 21)
     assert (len(after.requests), len(recent.links[NAME]), len(recent.heights[NAME])) == (120, 64, 64)
+
+
+def test_invented_chain_reset_does_not_erase_the_misses_that_the_blocks_showed(observer):
+    recent, blocks = observer.recent, observer.recent.blocks[NAME]
+    blocks.observe({1_000_000: Block(Presence.MISSED, 0, observer.now)}, observer.now, 10.0)
+    blocks.settle(recent.evidence(NAME))
+    [missed] = blocks.runs
+    signed = (replace(refusal(height), result="signed", reason="") for height in (1_000_001, 1))
+    recent.heard("c", 0.0, tuple(signed))
+    assert blocks.runs == [missed]
