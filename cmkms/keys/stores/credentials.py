@@ -70,8 +70,10 @@ class Credentials(Generic[_Secret]):
         self._sessions: list[Issued[_Secret]] = []
         """The credentials that have yet to be logged out."""
         self._login: threading.Thread | None = None
-        self._replaced_at = -math.inf
-        """When a rejection last caused a login."""
+        self._is_rejected = False
+        """Whether a request has been rejected since `_newest` was issued."""
+        self._settles_at = -math.inf
+        """If `_newest` replaced rejected credentials, the time from which another rejection may cause a login."""
         self._began = 0.0
         self._renew_at = math.inf
         self._blocked_until = 0.0
@@ -103,9 +105,10 @@ class Credentials(Generic[_Secret]):
             if accepted is not None and accepted != newest:
                 yield accepted
             # If new credentials are rejected too, a policy is probably missing. Do not flood the issuer.
-            since, now = self._replaced_at if newest == accepted else self._began, time.monotonic()
-            if self._newest is newest and (self._login or not newest.lifetime or now >= since + _RETRY_SECONDS):
-                self._replaced_at = now
+            not_before = self._settles_at if newest == accepted else self._began + _RETRY_SECONDS
+            is_early = (newest.lifetime or newest.log_out) and time.monotonic() < not_before
+            if self._newest is newest and not is_early:
+                self._is_rejected = True
                 self._renew(_REPLACEMENT_SECONDS)
         if self._newest is not None and self._newest != newest:
             yield self._newest
@@ -134,6 +137,7 @@ class Credentials(Generic[_Secret]):
             with self._lock:
                 self._newest, self._login, self.error, self._lockout_pause = issued, None, None, 0.0
                 self._renew_at = began + _RENEW_AFTER * issued.lifetime if issued.lifetime else math.inf
+                self._settles_at, self._is_rejected = began + _RETRY_SECONDS if self._is_rejected else -math.inf, False
                 superseded = [one for one in self._sessions if one != self._accepted]
                 self._sessions = [one for one in (*self._sessions, issued) if one.log_out and one not in superseded]
             if superseded:

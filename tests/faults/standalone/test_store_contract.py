@@ -296,6 +296,18 @@ async def test_expired_credentials_are_replaced(replica, store):
     assert counts(store)[1] == (1 if store.signs else 0)
 
 
+@expiring_credentials
+async def test_failed_replacement_of_credentials_is_repeated_promptly(replica, store, monkeypatch):
+    monkeypatch.setattr(credentials, "_RETRY_SECONDS", 10 * PROMPTLY)
+    await running(replica, store)
+    store.expire()
+    store.logins.fail("down")
+    held = replica.request()
+    await eventually(lambda: replica.key.problem)
+    store.logins.heal()
+    assert await asyncio.wait_for(held, PROMPTLY)
+
+
 @only("vault", "infisical")
 async def test_credentials_that_expired_during_an_outage_at_startup_are_replaced(replica, store, monkeypatch):
     monkeypatch.setattr(credentials, "_RETRY_SECONDS", 0.1)
