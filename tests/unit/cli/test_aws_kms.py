@@ -17,6 +17,7 @@ from cmkms.keys import loading
 from cmkms.keys.consensus import KeyInStore
 from cmkms.keys.file import encode_key, generate_key, load_key_file
 from cmkms.keys.stores import aws_client, aws_credentials, aws_kms, credentials
+from cmkms.keys.stores.connections import CONNECTIONS
 from cmkms.keys.types import signed_by
 from cmkms.monitoring.logs import Log
 from cmkms.replica.home.key_loading import load_key
@@ -327,6 +328,7 @@ def test_credential_process_runs_in_the_background_and_is_killed_if_it_hangs(use
     assert ([signs(key) for _ in range(3)], pids.exists()) == ([True] * 3, False)
 
     monkeypatch.setattr(credentials, "_RENEW_AFTER", 0.0)
+    CONNECTIONS.close()
     key = user.loaded().key
     hang.touch()
     monkeypatch.setattr(aws_credentials, "LOGIN_SECONDS", 0.5)
