@@ -144,7 +144,7 @@ def _tick(replica: Replica, network: PeerNetwork) -> None:
 
 def _report_requests(replica: Replica, network: PeerNetwork, ports: Ports) -> None:
     """Send the peers every request since the last call. They would count an omitted precommit as a missed block."""
-    network.write_contacts()
+    network.settle_contacts()
     events, delays, timings = ports.recent.take_unsent()
     messages = (
         TimingReport(timings) if timings != Timings() else None,

@@ -29,6 +29,11 @@ class FrameReader:
         self._offset = 0
         """The number of bytes of `_stream` that have already been consumed."""
 
+    @property
+    def unread(self) -> int:
+        """The number of bytes that have been fed but not returned yet."""
+        return self._size - self._offset
+
     def feed(self, data: bytes) -> None:
         if self._offset < self._size:
             # Append in place, because a large frame arrives in many pieces.

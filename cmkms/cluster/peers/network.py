@@ -38,6 +38,8 @@ from cmkms.cluster.peers.messages import (
 from cmkms.cluster.peers.session import Session
 from cmkms.cluster.peers.tls import Credentials
 from cmkms.cluster.peers.trust_on_first_use import TrustOnFirstUse
+from cmkms.cluster.peers.turns import Turns
+from cmkms.common.allowance import Allowance
 from cmkms.common.tcp import listen, loopback_problem
 from cmkms.config.model import HostPort, Peer
 from cmkms.core.errors import DiskError, OperatorError, PeerError, UnavailableError
@@ -135,6 +137,11 @@ class PeerNetwork:
         self._identity_store = identity_store
         self._announced = {} if identity_store is None else {"": identity_store.contacts.known}
         """The contacts announced by each peer. Contacts from the previous run are keyed by the empty string."""
+        self._deferred: dict[str, Contacts] = {}
+        """Each peer's latest announcement, while it is waiting for `_announcements`."""
+        self._announcements = Allowance(burst=2 * MAX_MEMBERS, per_second=1)
+        """Limits changes to a peer's contacts, each of which may be written to disk and have new addresses dialed."""
+        self._turns: dict[str | None, Turns] = {}
         self._contacts = Contacts(())
         self._trust_on_first_use: TrustOnFirstUse | None = None
         """The TOFU store, or None if every peer needs a fingerprint."""
@@ -271,6 +278,16 @@ class PeerNetwork:
     def hello(self) -> Hello:
         return self._handlers.hello()
 
+    def turns_of(self, member: str) -> Turns:
+        account = self._account_of(member)
+        if account not in self._turns:
+            self._turns[account] = Turns(self.clock)
+        return self._turns[account]
+
+    def _account_of(self, member: str) -> str | None:
+        """Return the ID that a peer's work is charged to. Unlisted non-members can be invented, so they share None."""
+        return member if member in self._signing or any(peer.id == member for peer in self._own) else None
+
     def member_with(self, key: bytes) -> str | None:
         """Return the member with this public key, or None for a new identity that the consensus key has certified.
 
@@ -331,9 +348,9 @@ class PeerNetwork:
     def received(self, session: Session, message: Message) -> None:
         if not isinstance(message, Contacts):
             self._handlers.received(session.member, message)
-        elif message.known != self._announced.get(session.member):
-            self._announced[session.member] = message.known
-            self._refresh_peers()
+        else:
+            self._deferred[session.member] = message
+            self._apply_contacts(session.member)
 
     def keep_alive(self, session: Session) -> None:
         # A session that is still being established has not replaced the link's current one yet. On that session, the
@@ -353,6 +370,7 @@ class PeerNetwork:
             self._report_failure(link, LinkState.REFUSED if session.declined else LinkState.UNREACHABLE, session.why)
             return
         link.disconnected(session.why)
+        self._deferred.pop(link.id, None)
         state = LinkState.LEFT if session.departing or self._stopping else LinkState.ENDED
         self.journal.connection(link.id, LinkState.REFUSED if session.declined else state, session.why)
         self._handlers.peer_down(link.id, session.why)
@@ -390,8 +408,20 @@ class PeerNetwork:
         self._broadcast_contacts()
         return peers.keys()
 
-    def write_contacts(self) -> None:
-        """Retry storing the contacts if an earlier write failed."""
+    def _apply_contacts(self, member: str) -> None:
+        """Act on a peer's latest announcement, unless it has changed its contacts too often."""
+        known = self._deferred[member].known
+        if known == self._announced.get(member):
+            del self._deferred[member]
+        elif self._announcements.take(self._account_of(member), self.clock()):
+            del self._deferred[member]
+            self._announced[member] = known
+            self._refresh_peers()
+
+    def settle_contacts(self) -> None:
+        """Apply the deferred announcements, and retry storing the contacts if a write failed. Call once a second."""
+        for member in [*self._deferred]:
+            self._apply_contacts(member)
         if self._identity_store is not None:
             self._identity_store.write_contacts()
 

@@ -3,6 +3,8 @@
 An invalid message is ignored, but invalid framing closes the connection because nothing after it can be parsed. A
 message that triggers a bug is dropped and logged (see `_handle`). Errors inside a guard and all other bugs are passed
 to `fatal`, because the event loop would merely log them.
+
+Everything that the peer causes, including its hello and its disconnection, runs in that peer's turns (`turns.py`).
 """
 
 from __future__ import annotations
@@ -35,6 +37,7 @@ from cmkms.cluster.peers.messages import (
     versions_of,
 )
 from cmkms.cluster.peers.tls import proven_key
+from cmkms.cluster.peers.turns import Turns
 from cmkms.common.binary import PeerProtocolError
 from cmkms.core.errors import GuardBugError, PeerError
 from cmkms.core.guard.status import GuardPhase
@@ -46,6 +49,8 @@ SILENCE_SECONDS: Final = 1.0
 MAX_UNSENT_BYTES: Final = 4 * 1024 * 1024
 """Upper bound on the send buffer, enough for three maximum-size messages. A peer that falls further behind is stuck.
 """
+MAX_BACKLOG_FRAMES: Final = 16
+"""Upper bound on the data that awaits a peer's turn, in maximum-size frames. Only a flood gets this far ahead."""
 CLOSE_SECONDS: Final = 0.5
 """How long to wait for the final message to be sent."""
 
@@ -79,6 +84,9 @@ class SessionOwner(Protocol):
 
     def hello(self) -> Hello:
         """Return this replica's hello."""
+
+    def turns_of(self, member: str) -> Turns:
+        """Return the scheduler for a member's work, which outlasts its sessions."""
 
     def member_with(self, key: bytes) -> str | None:
         """Return the member with this public key, or None for a new identity. Raises `PeerError` to reject it."""
@@ -120,6 +128,8 @@ class Session(asyncio.Protocol):
         self._own_hello: Hello | None = None
         self._last_heartbeat: tuple[bytes, Status] | None = None
         self._silent_ticks = 0
+        self._is_lost = False
+        self._lost_to: Exception | None = None
         self._timer: asyncio.TimerHandle | None = None
         self.address = address
         self.dialled = dialled
@@ -144,7 +154,7 @@ class Session(asyncio.Protocol):
         self.hello_done: asyncio.Future[None] = loop.create_future()
         """Resolves when the hellos have been exchanged or the session ends."""
         self.over: asyncio.Future[None] = loop.create_future()
-        """Resolves when the connection is closed."""
+        """Resolves when the connection is closed and its last message has been handled."""
 
     # ----------------------------------------------------------------------------------------------- called by the loop
 
@@ -158,16 +168,19 @@ class Session(asyncio.Protocol):
             return
         self._silent_ticks = 0
         self.received_at = self._loop.time()
-        self._run_callback(self._receive, data)
+        self._frames.feed(data)
+        self._work()
+        if self._frames.unread > MAX_BACKLOG_FRAMES * self._frames.limit:
+            self.end("it sends messages faster than this replica can handle them")
 
     def pause_writing(self) -> None:
         """End the session of a peer that has stopped reading. This is deferred because `write` is on the stack."""
         self._loop.call_soon(self._run_callback, self.end, "it has stopped reading from the connection")
 
     def connection_lost(self, exc: Exception | None) -> None:
-        if not self.over.done():
-            self.over.set_result(None)
-        self._run_callback(self.end, self._why_ended(exc))
+        """End the session after the messages that have arrived, or when the silence timer expires."""
+        self._transport, self._is_lost, self._lost_to = None, True, exc
+        self._work()
 
     # ---------------------------------------------------------------------------------------------- called by the owner
 
@@ -223,9 +236,24 @@ class Session(asyncio.Protocol):
             self.send(self._own_hello)
         return self._own_hello
 
-    def _receive(self, data: bytes) -> None:
-        self._frames.feed(data)
-        while not self.why and (frame := self._frames.next_frame()) is not None:
+    def _work(self) -> None:
+        self._owner.turns_of(self.member).run(self._step, self._loop.call_soon)
+
+    def _step(self) -> bool:
+        """Handle the next frame or, after the last one, the loss of the connection. Implements `turns.Step`."""
+        unread = self._frames.unread
+        if unread and not self.why:
+            self._run_callback(self._handle_next_frame)
+        if self._frames.unread < unread:
+            return self._is_lost or self._frames.unread > 0
+        if self._is_lost:
+            if not self.over.done():
+                self.over.set_result(None)
+            self._run_callback(self.end, self._why_ended(self._lost_to))
+        return False
+
+    def _handle_next_frame(self) -> None:
+        if (frame := self._frames.next_frame()) is not None:
             self._handle(self._handle_message if self.up else self._handle_hello, frame)
 
     def _handle(self, handler: Callable[[_Input], None], argument: _Input) -> None:

@@ -54,10 +54,17 @@ class TrustOnFirstUse:
     def bind(self, member: str, key: bytes, *, overwrite: bool = False) -> None:
         """Store a member's identity key, replacing an existing one only if `overwrite` is set. Raises `DiskError`."""
         path = self._home.known_peer_file(member)
-        if not overwrite and not is_missing(path):
+        if not is_missing(path) and (not overwrite or self._is_bound(member, key)):
             return
         make_private_dir(path.parent)
         write_durably(path, key.hex().encode() + b"\n")
+
+    def _is_bound(self, member: str, key: bytes) -> bool:
+        """Return True if this key is stored already, in which case a reconnection must not cost a write."""
+        try:
+            return self.known(member) == key
+        except CmkmsError:
+            return False
 
     def set_contacts(self, contacts: Contacts) -> None:
         """Store the roster members' addresses, so that they are available at startup before any peer connects."""
