@@ -35,6 +35,7 @@ from cmkms.cluster.raft import Raft
 from cmkms.cluster.replicated_state import LeaseTaken, LocalView, View
 from cmkms.cluster.terms import TermStore
 from cmkms.cluster.timing import Timing
+from cmkms.common.allowance import Allowance
 from cmkms.common.timer import Timer
 from cmkms.core.errors import BrokenInvariantError, PeerError
 from cmkms.core.votes.names import KeyId
@@ -112,6 +113,8 @@ class Leadership:
         """Called on the leader when an operator asks for another member to lead."""
         self._calls: deque[Callable[[], None]] = deque()
         self._running = False
+        self._new_terms = Allowance(burst=32, per_second=4)
+        """Limits how often each member starts a term here, because every term and vote costs a synced write."""
         self._reported = self._current_state()
 
     # ------------------------------------------------------------------------------------------------------------ state
@@ -167,7 +170,12 @@ class Leadership:
         if member not in self.members:
             return  # replicas can briefly disagree about who is a voter
         self._check(member, message)
+        term, now = self.term, self._clock()
+        if not self._new_terms.permits(member, now):
+            return  # Raft tolerates lost messages
         self._run(lambda: self._handle(member, message))
+        if self.term != term:
+            self._new_terms.take(member, now)
 
     def tick(self) -> None:
         """Process timeouts. Call this every `Timing.tick` seconds; any exception terminates the process."""

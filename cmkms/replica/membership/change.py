@@ -19,6 +19,7 @@ import msgspec
 from msgspec.structs import replace
 
 from cmkms.cluster.peers.messages import RosterMessage
+from cmkms.common.allowance import Allowance
 from cmkms.core.errors import DiskError, OperatorError, PeerError
 from cmkms.core.guard.disk_operations import Disk
 from cmkms.core.guard.roster import Roster
@@ -100,6 +101,8 @@ class RosterChange:
         """The proofs of all past and current rosters, oldest first."""
         self.approvals: Final = Approvals(guards, signatures, sharing, info, environment, sign)
         self._rejected_rosters: Final = RepeatFilter()
+        self._requests: Final = Allowance(burst=32, per_second=4)
+        """Limits each leader's requests, which cost up to two synced writes. A ballot takes four requests."""
         self._peer_rosters: dict[str, Roster | None] = {}
         """The roster reported by each connected peer. Earlier releases do not report one."""
         self._state: RosterElection | Problem | None = None
@@ -307,6 +310,8 @@ class RosterChange:
         promised = 0 if guard.closed is None else guard.closed.promised
         if guard.record is None or guard.disabled or roster is None:
             return BallotRejected(promised, "its guard is unusable")
+        if member != self._info.me and not self._requests.take(member, self._environment.clock()):
+            return BallotRejected(promised, "it has received too many requests from this leader")
         try:
             match message:
                 case Prepare(ballot=ballot):

@@ -20,6 +20,7 @@ from typing import Final
 
 from cmkms.cluster.peer_state import OtherReplica, OtherReplicas
 from cmkms.cluster.peers.messages import MAX_GUARDS, KeyReport, KeyRequest, KeyTable, NewKey
+from cmkms.common.allowance import Allowance
 from cmkms.common.reports import KeyState
 from cmkms.config.rotation import RotatedKey
 from cmkms.core.errors import CmkmsError
@@ -40,7 +41,7 @@ from cmkms.problems.keys import (
     RpcUnusable,
 )
 from cmkms.replica.ports import KeyHome, Send
-from cmkms.replica.rotation.keys import ValidatorKeys
+from cmkms.replica.rotation.keys import MAX_LIVE_KEYS, ValidatorKeys
 from cmkms.replica.rotation.retirement import Retirement
 from cmkms.signing.shares.resharing import Sharing
 
@@ -68,6 +69,11 @@ class KeyExchange:
         self._send = send
         self._tables: dict[ChainId, KeyTable] = {}
         """The table last sent to the peers for each chain."""
+        self._fetches = Allowance(burst=2 * MAX_LIVE_KEYS, per_second=2)
+        """Limits each chain's fetches, which use the key store.
+
+        Discarded keys are counted separately, because a single member can report any number of them.
+        """
 
     # --------------------------------------------------------------------------------------------------- member reports
 
@@ -121,7 +127,8 @@ class KeyExchange:
             if not keys.entry(key_id).is_discarded and (reason := self._why_discarded(keys, key_id)):
                 self._home.discard(key_id, reason)
         for report in self._wanted(keys) if keys.has_room else ():
-            self._fetch(keys, report)
+            if self._fetches.take((keys.chain, report.state is KeyState.DISCARDED), self._others.clock()):
+                self._fetch(keys, report)
         if keys.pending is not None:
             self._push(keys, keys.pending)
         self._publish(self._table(keys))

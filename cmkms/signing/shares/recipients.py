@@ -14,6 +14,8 @@ because any other replica may be compromised.
    entered the public key.
 5. A new key is generated only if every listed replica is connected and reports that it has never had a key.
 6. Epoch numbers increase by a bounded step, and new shares are dated by the local clock.
+7. A plan touches the disk only once it has passed every other check, and the same parties cannot start sessions without
+   limit.
 """
 
 from __future__ import annotations
@@ -24,6 +26,7 @@ from typing import Final
 from msgspec import Struct
 from msgspec.structs import replace
 
+from cmkms.common.allowance import Allowance
 from cmkms.core.errors import DiskError, OperatorError
 from cmkms.core.votes.names import KeyId, chain_of
 from cmkms.monitoring.logs import Log
@@ -105,6 +108,12 @@ class DealingPolicy:
         self._counted_from = 0
         """Only epochs above this number count toward `MAX_INCOMPLETE_EPOCHS`."""
         self._make_room()
+        self._sessions_joined = Allowance(burst=16, per_second=1)
+        """Limits the sessions that other replicas start, by their recipients and by whether anyone else deals.
+
+        Every party repeats a plan to the others, so its sender may not be its author. But a peer cannot use up the
+        allowance for a session that it is not a party to, such as the one that removes it.
+        """
         self.leaves_whole_key = False
         """Whether an operator has told this replica to split the whole key since the process started."""
 
@@ -206,6 +215,15 @@ class DealingPolicy:
 
     def objection(self, plan: DealingPlan) -> Problem | None:
         """Return the reason this replica will not take part in a session, or None if it will."""
+        if problem := self._objection_to_plan(plan):
+            return problem
+        members = frozenset(member.id for member in plan.members)
+        if not self._sessions_joined.take((members, members.issuperset(plan.parties)), self._ports.clock()):
+            return Verbatim(BUSY)
+        return self._write(self._store.check_disk)
+
+    def _objection_to_plan(self, plan: DealingPlan) -> Problem | None:
+        """Validate a plan against the state in memory."""
         members = tuple(member.id for member in plan.members)
         dealers = tuple(dealer.id for dealer in plan.dealers)
         if self._me not in (*members, *dealers):
@@ -213,7 +231,7 @@ class DealingPolicy:
         epochs = self._store.epochs
         if problem := self._objection_to_key(plan, self.key or next((epoch.group_key for epoch in epochs), b"")):
             return problem
-        if problem := self.listed.objection_to(members, plan.threshold) or self._write(self._store.check_disk):
+        if problem := self.listed.objection_to(members, plan.threshold):
             return problem
         if left_out := tuple(member for member in self._takers() if member not in members):
             return RecipientsLeftOut(left_out)
@@ -244,6 +262,11 @@ class DealingPolicy:
         self, plan: DealingPlan, members: tuple[str, ...], dealers: tuple[str, ...]
     ) -> Problem | None:
         source = self._dealt_from(plan)
+        # The sender chooses the source, so also consult ours. Otherwise a leaving holder could keep this replica in
+        # sessions for shares that only it claims to have.
+        for epoch in filter(None, (source, self._held.source)):
+            if isinstance(own := self._dealers(epoch), list) and {*dealers} - {*members, *own}:
+                return LeavingDealers()
         if source is None and plan.group_key:
             return SourceSharesMissing() if self._me in dealers else None
         try:
@@ -253,8 +276,6 @@ class DealingPolicy:
                 expected = plan_next(plan.context, plan.since, source, plan.number, dealers, members, plan.threshold)
         except ValueError as error:
             return Verbatim(str(error))
-        if source is not None and isinstance(own := self._dealers(source), list) and {*dealers} - {*members, *own}:
-            return LeavingDealers()
         fits = not self._store.epochs if source is None else plan.number <= self._highest_number + 1
         return None if fits and plan == expected else UnexpectedPlan()
 
