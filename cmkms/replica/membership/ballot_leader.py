@@ -201,7 +201,9 @@ class RosterElection:
         # Pick the lowest ballot that a quorum can accept. A single member may be far ahead because it is lying or was
         # lied to.
         promised = sorted(self._promised.get(member, OLD_BALLOT) for member in asked)
-        self._last_ballot = max(self._last_ballot, promised[roster.needed - 1]) + 1
+        # That quorum may count on a member that never responds, so a retry is also high enough for the local guard.
+        own = self._promised[self._info.me] if self._last_ballot > OLD_BALLOT else OLD_BALLOT
+        self._last_ballot = max(self._last_ballot, own, promised[roster.needed - 1]) + 1
         self._ballot = _Ballot(self._last_ballot, approved, now)
         for member in asked:
             self._send(member, Prepare(roster.id.hash, self._last_ballot, approved))

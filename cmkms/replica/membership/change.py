@@ -310,7 +310,9 @@ class RosterChange:
         promised = 0 if guard.closed is None else guard.closed.promised
         if guard.record is None or guard.disabled or roster is None:
             return BallotRejected(promised, "its guard is unusable")
-        if member != self._info.me and not self._requests.take(member, self._environment.clock()):
+        # A leader that our operator is keeping must be able to overtake the ballots of one that is being removed.
+        is_trusted = member == self._info.me or self.approvals.keeps(member, roster)
+        if not is_trusted and not self._requests.take(member, self._environment.clock()):
             return BallotRejected(promised, "it has received too many requests from this leader")
         try:
             match message:

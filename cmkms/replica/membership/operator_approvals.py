@@ -100,6 +100,11 @@ class Approvals:
         approvals = {} if roster is None else self._recent_approvals(roster)
         return [member for member, approval in approvals.items() if approval.change == wanted.change]
 
+    def keeps(self, member: str, roster: Roster) -> bool:
+        """Return True if the local operator has approved a change whose new members include `member`."""
+        own = self._recent_approvals(roster).get(self._info.me)
+        return own is not None and any(machine.id == member for machine in own.machines)
+
     def needed_for(self, machines: tuple[Machine, ...]) -> int:
         """Return the quorum size for these members: a majority or, with key shares, the chosen threshold."""
         roster, sharing, count = self._guards.roster, self._sharing, len(machines)

@@ -216,10 +216,9 @@ def recovery_deposits(siege, number):
 
 def _approved_renewal(siege):
     """Return the current roster's hash and a plan to keep its members, which needs only the attacker's approval."""
-    chain = siege.attacker.chain
-    roster = chain.roster
+    roster = siege.cluster.process(HONEST[0]).chain.roster
     machines = tuple(Machine(member.id, member.identity) for member in roster.members)
-    approval = chain.roster_change._sign(Approval(roster.id.hash, machines, roster.needed, 0))
+    approval = siege.attacker.chain.roster_change._sign(Approval(roster.id.hash, machines, roster.needed, 0))
     return roster.id.hash, ApprovedPlan(Plan(roster.members, roster.needed, roster.epoch), (approval,))
 
 
@@ -231,6 +230,17 @@ def prepared_ballots(siege, number):
 def closing_ballots(siege, number):
     roster, approved = _approved_renewal(siege)
     return [RosterMessage(CHAIN, msgpack.encode(AskToClose(roster, 2 + number, approved)))]
+
+
+def inflated_ballots(siege, _number):
+    """Requests that raise one replica's promise far above the other's, from an attacker that answers no ballot."""
+    own, victim = siege.attacker.chain.roster_change, siege.cluster.process(HONEST[0]).chain.roster_change
+    own.received = own.step = lambda *_: None
+    if not victim.under_way or victim._state.leads(ATTACKER):  # Save the allowance for its own turn.
+        roster, approved = _approved_renewal(siege)
+        request = RosterMessage(CHAIN, msgpack.encode(AskToClose(roster, 2**40, approved)))
+        siege.cluster.links.send(siege.attacker, HONEST[0], request)
+    return []
 
 
 # ---------------------------------------------------------------------------------------------------- votes and leaders

@@ -89,6 +89,14 @@ def test_flooding_replica_is_removed_despite_slow_disks(tmp_path, monkeypatch, a
     assert siege.cluster.ask(prevote(SIGNED_HEIGHT + 1)).signed
 
 
+@pytest.mark.parametrize("threshold", [WHOLE_KEY, pytest.param(SHARES, marks=pytest.mark.slow)])
+def test_flood_of_inflated_ballots_does_not_block_removal(tmp_path, monkeypatch, threshold):
+    siege = Siege(tmp_path, monkeypatch, threshold=threshold)
+    siege.flood(floods.inflated_ballots, per_second=100)
+    siege.cluster.run(2.5)
+    assert siege.remove_attacker(seconds=10)
+
+
 def test_backlog_of_one_replica_delays_neither_commands_nor_votes(tmp_path, monkeypatch):
     """Votes cannot be rate limited, so this relies on the peers taking turns."""
     siege = Siege(tmp_path, monkeypatch, threshold=WHOLE_KEY, sync_seconds=SLOW_SYNC_SECONDS)
