@@ -16,6 +16,7 @@ from typing import Final
 from msgspec.structs import replace
 from nacl.public import PublicKey, SealedBox
 
+from cmkms.common.allowance import Allowance
 from cmkms.common.binary import quoted
 from cmkms.core.errors import OperatorError
 from cmkms.core.guard.roster import Roster
@@ -112,6 +113,7 @@ class Sharing(DealingPolicy):
         self._warned: Problem | None = None
         self._started_by = ("", b"", "")
         """The replica that started the latest session, the session ID and the reason."""
+        self._backups = Allowance(burst=8, per_second=1)
         self._dealings = RepeatFilter()
         self._dealt_at = 0.0
         self.current: Epoch | None = self._held.current
@@ -250,13 +252,15 @@ class Sharing(DealingPolicy):
                 self._flush()
             case SessionRefused(session=name, why=why) if self._session is not None and self._session.id == name:
                 self._handle_refusal(member, why)
-            # Accept backups only for known epochs, which bounds the disk space that they use.
-            case EncryptedShare(number=number, data=sealed) if any(
-                epoch.number == number for epoch in self._store.epochs
-            ):
+            case EncryptedShare(number=number, data=sealed) if self._takes_backup(member, number):
                 self._write(lambda: self._store.keep_sealed(member, number, sealed))
             case _:
                 pass  # possibly from a newer release
+
+    def _takes_backup(self, member: str, number: int) -> bool:
+        """Accept backups only from the holders of a known epoch, which bounds their disk space, and limit rewrites."""
+        is_holder = any(epoch.number == number and member in epoch.holders for epoch in self._store.epochs)
+        return is_holder and self._backups.take((member, number), self._ports.clock())
 
     def _handle_refusal(self, member: str, why: str) -> None:
         if not self.under_way or member not in self._sent:

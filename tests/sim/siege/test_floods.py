@@ -52,6 +52,7 @@ def test_repeating_any_message_causes_bounded_work(tmp_path, monkeypatch):
 
 @attacks(
     (floods.abandoned_plans, SHARES),
+    (floods.recovery_deposits, SHARES),
     (floods.prepared_ballots, WHOLE_KEY),
     (floods.closing_ballots, WHOLE_KEY),
     (floods.new_terms, WHOLE_KEY),
