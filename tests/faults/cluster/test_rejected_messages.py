@@ -12,7 +12,7 @@ from cmkms.keys.file import load_key_file
 from cmkms.keys.identity import load_identity
 from judge.errors import RemoteSignerError
 from judge.values import MessageType
-from tests.support.replica_processes import READY, eventually, signed, vote
+from tests.support.replica_processes import READY, signed, vote
 from tests.support.web_server import web
 
 LIMIT = 2019
@@ -52,11 +52,15 @@ async def test_oversized_extension_fails_on_leader_and_follower_but_next_vote_is
         await signed(node, vote(1))
         serving = cluster.replica(cluster.connected_to(node.address))
         home = ("--home", str(serving.home))
-        await eventually(lambda: cluster.holder() == serving.id, cluster.logs)  # Leadership follows the node.
-        await reject_then_sign(node, 2)
+        # Leadership follows the node's votes. The first one may arrive before the leader knows who has a node.
+        height = 1
+        async with asyncio.timeout(READY):
+            while await asyncio.to_thread(cluster.holder) != serving.id:
+                await signed(node, vote(height := height + 1))
+        await reject_then_sign(node, height + 1)
         await asyncio.to_thread(serving.command, "cluster", "handover", *home)
         await asyncio.to_thread(cluster.wait_holder, READY, other_than=serving.id)
-        await reject_then_sign(node, 4)
+        await reject_then_sign(node, height + 3)
         status = await asyncio.to_thread(serving.command, "status", *home)
     assert status.startswith("CAN SIGN")
     assert "rejected a message of 2,525 bytes" in status
