@@ -45,7 +45,7 @@ from tests.support.votes import CHAIN, KEY, precommit, prevote
 ATTACKER, HONEST = "node-2", ("node-0", "node-1")
 SIGNED_HEIGHT = 10
 _APPROVALS = 3
-"""How often `cmkms cluster remove` approves a change before it gives up."""
+"""How many approvals a removal may need, since a renewal of the roster voids them."""
 
 
 class Siege:

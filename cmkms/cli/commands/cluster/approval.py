@@ -173,12 +173,16 @@ class _KeyChange:
         if progress.generation == plan.generation:
             raise NotYetError(progress.waiting_for or "the members are voting")
         if ({*progress.members}, progress.quorum_size) != ({*plan.members}, plan.quorum_size):
-            if not self._retries:
+            # A member could otherwise outlast its removal by having the roster renewed, which voids the approvals.
+            is_stalled_removal = {*plan.members} < {*plan.former_members} == {*progress.members} and not self._confirmed
+            if not is_stalled_removal:
+                self._retries -= 1
+            if self._retries < 0:
                 raise WaitAbortedError(
                     f"nothing was changed: the members are {', '.join(progress.members)}, with a quorum of "
                     f"{progress.quorum_size}. A new member may have been offline; run the command again"
                 )
-            self._approved, self._retries = None, self._retries - 1
+            self._approved = None
             raise NotYetError("another change took effect first")
         self._follow_until = self._follow_until or time.monotonic() + _FOLLOW_SECONDS
         if progress.lagging and time.monotonic() < self._follow_until:
