@@ -13,7 +13,7 @@ import platform
 import re
 import sys
 from collections.abc import Generator
-from contextlib import contextmanager
+from contextlib import closing, contextmanager
 from functools import partial
 from importlib import import_module
 from shlex import quote
@@ -31,7 +31,6 @@ from cmkms.config.redaction import REDACTED, is_key
 from cmkms.config.settings import HOME
 from cmkms.config.shortening import shorten_lines
 from cmkms.core.errors import BrokenInvariantError, CmkmsError, OperatorError, needs_operator
-from cmkms.keys.stores.connections import CONNECTIONS
 
 _COMMANDS: Final = {
     "cluster": ("commands.cluster.cluster.app", "Create, activate and manage a cluster of replicas."),
@@ -121,8 +120,6 @@ class _Commands(SectionedGroup):
                 raise
             _report(str(translated))
             sys.exit(EXIT_FAILED if error.errno in _TRANSIENT_ERRORS else EXIT_OPERATOR)
-        finally:
-            CONNECTIONS.close()
 
     def parse_args(self, ctx: Any, args: list[str]) -> list[str]:
         plain = [_SWITCH.sub(_plain_switch, _DASH.sub("--", word)) for word in args]
@@ -145,8 +142,10 @@ class _Commands(SectionedGroup):
 
         A broken invariant is a bug, so it keeps its traceback.
         """
+        from cmkms.keys.stores.connections import CONNECTIONS  # noqa: PLC0415 - `--help` does not need it
+
         try:
-            with _short_usage_errors():
+            with _short_usage_errors(), closing(CONNECTIONS):
                 return super().invoke(ctx)
         except BrokenPipeError:
             if ctx.invoked_subcommand not in _READ_ONLY:

@@ -198,13 +198,12 @@ class PeerNetwork:
         keep a majority connected.
         """
         self._own, self._removed = peers, removed
-        self.set_authorities(authorities)
         for peer in peers:
             if peer.id not in {self._me, *self._links}:
                 self._links[peer.id] = PeerLink(peer, dials=self._me < peer.id)
                 self._dial_forever(self._links[peer.id])
         known = self._refresh_peers()
-        self._load_first_use_keys()
+        self.set_authorities(authorities)
         for link, session in [(link, link.session) for link in self._links.values() if link.session is not None]:
             if link.id in known and link.is_known_by(session.key) and session.accepts_peer_list and self._signing:
                 continue
@@ -219,8 +218,7 @@ class PeerNetwork:
         if self._identity_store is not None:
             self._identity_store.authorities, self._credentials = authorities, Credentials(self._identity, authorities)
         self._accept_context = None
-        for link in self._links.values():
-            link.tls_context = None
+        self._load_first_use_keys()
 
     def set_signers(self, identities: Mapping[str, frozenset[bytes]]) -> None:
         """Also connect to these roster members. `identities` maps each ID to the SHA-256 of its identity keys."""

@@ -84,12 +84,10 @@ class KeyLoader:
     def load_at_startup(self, config: NodeConfig, former: Mapping[KeyId, LoadedKey]) -> dict[KeyId, Load]:
         """Load all keys, waiting for as long as there is none to serve. `former` is as for `load`."""
         outcomes = self._begin(config, config.chains, former, (), at_startup=True)
-        unfinished = {*outcomes}
-        while unfinished:
+        finished, unfinished = wait(outcomes, 0)
+        while unfinished and not any(outcome.result().is_usable for outcome in finished):
             extend_startup()
             finished, unfinished = wait(unfinished, _EXTEND_SECONDS, FIRST_COMPLETED)
-            if any(outcome.result().is_usable for outcome in finished):
-                break
         return self._collect(outcomes)
 
     def load(

@@ -82,6 +82,13 @@ async def setting_up(sh, site):
 
 async def routine_work(sh, site):
     a, b, c = await _start(site, "whole")
+
+    async def unconfirmed():
+        """The chain has only just started, so the replicas may not have seen a vote in a block yet."""
+        results = [await site.terminal.attempt(machine, "status", "--check") for machine in (a, b)]
+        return next((result.out for result in results if result.status), "")
+
+    await until(unconfirmed)
     await sh.run("status", a)
     await sh.run("status --json", a)
     await sh.run("status testnet-1 --check", a)

@@ -228,6 +228,7 @@ def test_only_known_modules_delete_files():
         "cmkms/core/membership/files.py",  # Ballots.
         "cmkms/keys/derived_identities.py",  # A Noise identity.
         "cmkms/keys/loading.py",  # A chain's fallback cache, while it is being replaced.
+        "cmkms/keys/stores/rejections.py",  # The record of rejected credentials.
         "cmkms/replica/control/server.py",  # The socket.
         "cmkms/signing/shares/store.py",  # A chain's superseded shares.
     }

@@ -38,6 +38,18 @@ async def test_both_sides_report_mismatched_consensus_key():
         assert not one.connected()
 
 
+@pytest.mark.parametrize("late", [0, 1], ids=["the one that dials", "the one that listens"])
+@pytest.mark.parametrize("has_another_key", [False, True])
+async def test_replicas_connect_once_a_slow_store_has_delivered_their_key(late, has_another_key):
+    replicas = cluster(pinned=False)
+    [key], replicas[late].keys = replicas[late].keys, (new_key(),) * has_another_key
+    async with running(*replicas):
+        await eventually(lambda: replicas[0].connections)
+        assert not replicas[0].connected()
+        replicas[late].net.set_authorities((authority_of(key),))
+        await eventually(lambda: all(replica.connected() for replica in replicas))
+
+
 async def test_replicas_connect_regardless_of_chain_order():
     one, two = cluster(pinned=False)
     one.keys += (new_key(),)
