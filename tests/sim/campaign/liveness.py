@@ -60,7 +60,7 @@ class LivenessChecker:
     def _look(self):
         world = self._world
         world.cluster.events.later(LOOK_SECONDS, self._look)
-        holders = [process.host.name for process in world.cluster.running if process.holds and not process.stopped]
+        holders = [process.host.name for process in world.cluster.running if _holds_exclusively(process)]
         if len(holders) > 1 and not world.clocks_lie:
             world.cluster.judge.condemn(f"{' and '.join(holders)} hold the lease at one moment")
         sound = [process for process in world.cluster.running if self._is_sound(process)]
@@ -153,3 +153,10 @@ class LivenessChecker:
 
     def _lost(self, one, other):
         return self._world.disturbed.get(frozenset((one.host.name, other.host.name)), 0.0)
+
+
+def _holds_exclusively(process):
+    """Return True within the part of a lease that the followers honor. They may not have measured what stretched it."""
+    election = process.replica.leadership.election
+    stretched_by = election.timing.lease - TTL_SECONDS
+    return not process.stopped and election.leads(process.host.clock() + max(0.0, stretched_by))
