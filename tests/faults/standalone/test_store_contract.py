@@ -440,6 +440,10 @@ class Chains:
 def chains(store, tmp_path, monkeypatch):
     """Return a function that creates `Chains`, whose startup waits for every key."""
     monkeypatch.setattr(key_loader, "GRACE_SECONDS", within(60))
+    # The store shares this host, and serves 100 concurrent requests slowly.
+    monkeypatch.setattr(http_client, "_TIMEOUT_SECONDS", within(10))
+    for module in (aws_client, aws_kms, vault_transit):
+        monkeypatch.setattr(module, "REQUEST_SECONDS", within(10))
     return lambda count: Chains(tmp_path, store, count)
 
 
