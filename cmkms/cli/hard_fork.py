@@ -14,7 +14,7 @@ from shlex import quote
 from cmkms.config.files import is_missing
 from cmkms.config.key_reference import FILE, KeyReference
 from cmkms.config.model import ChainConfig, NodeConfig, OnOutage, ValidatorAddress
-from cmkms.config.rotation import RotatedKey, read_rotated_keys
+from cmkms.config.rotated_keys import RotatedKey, read_rotated_keys
 from cmkms.core.errors import OperatorError
 from cmkms.core.files import make_private_dir
 from cmkms.core.guard.record_file import readable_record

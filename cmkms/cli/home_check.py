@@ -11,8 +11,8 @@ from contextlib import suppress
 from typing import Any, Final
 
 from cmkms.cli.terminal import CommandPrefix
+from cmkms.config.directory_kind import NEW, DirectoryKind, Folder, classify_folder
 from cmkms.config.home import as_user
-from cmkms.config.home_detection import NEW, DirectoryKind, Folder, classify_folder
 from cmkms.config.load import find_log_format
 from cmkms.config.settings import HOME, RELAY_HOME
 from cmkms.config.value_sources import Flags, adopt_settings, find_home

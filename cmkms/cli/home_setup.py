@@ -22,9 +22,9 @@ from msgspec.structs import replace
 from cmkms.cli.options import parse_given
 from cmkms.cli.terminal import print_steps
 from cmkms.cluster.peers.trust_on_first_use import TrustOnFirstUse
+from cmkms.config.directory_kind import DirectoryKind, classify_folder
 from cmkms.config.files import is_missing
 from cmkms.config.home import Home
-from cmkms.config.home_detection import DirectoryKind, classify_folder
 from cmkms.config.ids import key_named
 from cmkms.config.load import list_faults
 from cmkms.config.model import ChainConfig, HostPort, NodeConfig, Peer, Scheme, ValidatorAddress
@@ -285,7 +285,7 @@ def displacement_warning(addrs: Iterable[str], node_ports: Collection[int] = ())
             f"Warning: do not run the replicas while another signer serves the node at {where}.\n"
             "A node takes the first signer that connects, so after a restart it could get an inactive replica and miss "
             f"blocks.\nStop the other signer first, or point validator_addr at a relay on port {RELAY_PORT} (see "
-            "docs/MIGRATING.md)."
+            "docs/INSTALL.md#running-beside-the-old-signer)."
         )
     ]
 
@@ -309,7 +309,7 @@ def _relay_step(plan: HomeSet) -> list[str]:
         return []
     lines = [
         (
-            "With a relay, the node misses no blocks when a replica's host fails (see docs/OPERATING.md). On the "
+            "With a relay, the node misses no blocks when a replica's host fails (see docs/INSTALL.md). On the "
             "validator host, run:"
         ),
         *commands,

@@ -22,7 +22,7 @@ from cmkms.core.guard.status import GuardPhase, GuardStatus, ObservedGuard
 from cmkms.core.votes.hrs import HRS
 from cmkms.core.votes.names import ChainId, KeyId, chain_of
 from cmkms.problems.signing import CutOff, Electing
-from cmkms.signing.routing import LocalLeader, NoLeader, Route, ViaPeer
+from cmkms.signing.route_types import LocalLeader, NoLeader, Route, ViaPeer
 from cmkms.signing.shares.messages import LatestReports
 
 _COUNTED: Final = {GuardPhase.BOUND, GuardPhase.ARMED}

@@ -89,7 +89,7 @@ class Home(Struct, frozen=True):
     releases_file = _HomePath("data/releases.json")
     """The releases that developers have published to a key server."""
     rotated_keys_file = _HomePath("priv/keys.json")
-    """The keys created by rotations (see `rotation.py`)."""
+    """The keys created by rotations (see `rotated_keys.py`)."""
     saved_peers_file = _HomePath("priv/members.json")
     """The peer list, if an operator command has changed it."""
 

@@ -21,7 +21,7 @@ from msgspec import structs
 
 from cmkms.config import settings, syntax
 from cmkms.config.bounded_toml import parse_toml
-from cmkms.config.conflicts import (
+from cmkms.config.chain_conflicts import (
     chain_conflicts,
     check_key_limit,
     within_key_limit,
@@ -31,7 +31,7 @@ from cmkms.config.conflicts import (
 from cmkms.config.home import Home, is_private
 from cmkms.config.key_reference import KeyReference, parse_key_reference
 from cmkms.config.model import MAX_CLUSTER_KEYS, ChainConfig, HostPort, LogFormat, NodeConfig, OnOutage, Peer
-from cmkms.config.rotation import with_later_keys
+from cmkms.config.rotated_keys import with_later_keys
 from cmkms.config.saved_peers import SavedPeerList, merge_peer_list, read_saved_peers, write_saved_peers
 from cmkms.config.secret_sources import names_source
 from cmkms.config.settings import CHAIN_TABLE, Setting

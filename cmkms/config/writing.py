@@ -15,7 +15,7 @@ from msgspec.structs import replace
 
 from cmkms.config import settings
 from cmkms.config.bounded_toml import parse_toml
-from cmkms.config.conflicts import chain_conflicts, without_own_addresses
+from cmkms.config.chain_conflicts import chain_conflicts, without_own_addresses
 from cmkms.config.home import Home
 from cmkms.config.load import list_faults, read_values, sole_entry
 from cmkms.config.model import CELESTIA, Peer

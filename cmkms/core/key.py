@@ -14,9 +14,9 @@ from msgspec import Struct
 
 from cmkms.core.errors import BrokenInvariantError
 from cmkms.core.guard.decide import Accepted, Blocked
+from cmkms.core.guard.messages import Answered, digest_of
 from cmkms.core.guard.record_format import GuardRecord
 from cmkms.core.guard.roster import Roster
-from cmkms.core.guard.rpc import Answered, digest_of
 from cmkms.core.votes.signbytes import is_vote
 
 

@@ -13,8 +13,8 @@ from msgspec.structs import replace
 
 from cmkms.core.errors import BrokenInvariantError
 from cmkms.core.guard.decide import Accepted, Regression
+from cmkms.core.guard.messages import Accept, Answered
 from cmkms.core.guard.roster_id import Member
-from cmkms.core.guard.rpc import Accept, Answered
 from cmkms.core.guard.service import GuardService
 from cmkms.core.votes.hrs import HRS
 from cmkms.core.votes.signbytes import is_vote

@@ -16,9 +16,9 @@ from cmkms.cluster.peers.network import PeerHandlers, PeerNetwork
 from cmkms.cluster.terms import TermStore
 from cmkms.common.reports import NodeSeen
 from cmkms.common.timer import Timer
-from cmkms.config.rotation import RotatedKey
+from cmkms.config.rotated_keys import RotatedKey
 from cmkms.core.guard.disk_operations import Disk
-from cmkms.core.guard.liveness import LivenessMarker
+from cmkms.core.guard.liveness_marker import LivenessMarker
 from cmkms.core.guard.observation import Observation
 from cmkms.core.guard.roster import Roster
 from cmkms.core.votes.names import ChainId, KeyId

@@ -10,7 +10,8 @@ from msgspec import Struct
 
 from cmkms.core.votes.signbytes import differ_only_in_timestamp, extension_sign_bytes
 from cmkms.privval.messages import SignVoteRequest
-from cmkms.signing.keys import SignRequest, wants_extension
+from cmkms.signing.signing_key import SignRequest
+from cmkms.signing.vote_extensions import wants_extension
 
 
 class RejectedBecause(Enum):

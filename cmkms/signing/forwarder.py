@@ -18,7 +18,7 @@ from cmkms.signing.answers import Answer, Rejected, RejectedBecause, Signed, is_
 from cmkms.signing.last_signature import Signatures
 from cmkms.signing.messages import Forward, Forwarded, NotLeader
 from cmkms.signing.pending_votes import PendingRequest
-from cmkms.signing.routing import Routing, ViaPeer
+from cmkms.signing.route_types import Routing, ViaPeer
 
 ForwardResult = Literal["signed", "refused", "not_holder", "lost"]
 """The outcome of a forwarded request: a signature, an error, "not the leader", or no valid response."""

@@ -12,14 +12,14 @@ from msgspec import Struct
 from cmkms.common.reports import Stage
 from cmkms.core.errors import BrokenInvariantError
 from cmkms.core.guard.decide import Blocked, Conflict, Decision, Held, Refused, RefusedBecause, Regression
-from cmkms.core.guard.rpc import Accept, Answered, Peeked, digest_of
+from cmkms.core.guard.messages import Accept, Answered, Peeked, digest_of
 from cmkms.core.key import Granted
 from cmkms.core.votes.hrs import HRS, MAX_ROUND, Step, end_of
 from cmkms.core.votes.signbytes import differ_only_in_timestamp, proposal_sign_bytes, vote_sign_bytes
 from cmkms.privval.messages import SignVoteRequest
 from cmkms.signing.answers import Answer, Rejected, RejectedBecause
-from cmkms.signing.keys import SignRequest
-from cmkms.signing.routing import ViaPeer
+from cmkms.signing.route_types import ViaPeer
+from cmkms.signing.signing_key import SignRequest
 
 
 class Split(Struct, frozen=True):

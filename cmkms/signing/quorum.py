@@ -20,8 +20,8 @@ from typing import Final
 
 from cmkms.common.timer import Handle, Timer
 from cmkms.core.guard.decide import Accepted, Held, Refused, RefusedBecause
+from cmkms.core.guard.messages import Accept, Answered, Outranked, Peek, Peeked, digest_of
 from cmkms.core.guard.roster import Roster
-from cmkms.core.guard.rpc import Accept, Answered, Outranked, Peek, Peeked, digest_of
 from cmkms.core.key import Granted
 from cmkms.core.votes.hrs import HRS
 from cmkms.core.votes.signbytes import differ_only_in_timestamp

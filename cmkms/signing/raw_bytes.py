@@ -13,7 +13,7 @@ from cmkms.core.errors import CmkmsError
 from cmkms.core.key import OnSignature
 from cmkms.core.votes.names import KeyId, signs_for
 from cmkms.privval.messages import SignRawBytesRequest
-from cmkms.signing.keys import SigningKey
+from cmkms.signing.signing_key import SigningKey
 
 MAX_RAW_BYTES: Final = 1024 * 1024
 """Upper bound on a raw bytes message. The compact form of a 32 MiB block is about 35 KB."""

@@ -15,7 +15,7 @@ from types import GeneratorType
 
 import pytest
 
-from cmkms.config.home_detection import DirectoryKind, classify_folder
+from cmkms.config.directory_kind import DirectoryKind, classify_folder
 from judge.signer_process import CMKMS
 from tests.matrix import states
 from tests.support.command_lines import SERVE, every_command, named_in, secrets_in

@@ -13,7 +13,7 @@ from contextlib import closing, contextmanager
 import httpx
 import yaml
 
-from cmkms.core.guard.liveness import FOLDER
+from cmkms.core.guard.liveness_marker import FOLDER
 from judge.chain import block_id
 from judge.guard_files import read_watermark
 from judge.node import SimulatedNode

@@ -26,7 +26,7 @@ from cmkms.config.home import Home
 from cmkms.config.ids import chain_named, key_named
 from cmkms.config.load import load_running_config
 from cmkms.config.model import NodeConfig
-from cmkms.config.rotation import read_rotated_keys
+from cmkms.config.rotated_keys import read_rotated_keys
 from cmkms.config.settings import CHAIN_ID
 from cmkms.config.syntax import parse_chain_id, parse_rpc, parse_validator_addr
 from cmkms.config.value_sources import Flags, given_outside_file, read_config_text

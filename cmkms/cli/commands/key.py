@@ -32,7 +32,7 @@ from cmkms.config.ids import chain_named, key_named
 from cmkms.config.key_reference import KeyReference, parse_key_reference
 from cmkms.config.load import default_state_file, load_config, load_unfinished
 from cmkms.config.model import ChainConfig, NodeConfig
-from cmkms.config.rotation import read_rotated_keys, update_rotated_key
+from cmkms.config.rotated_keys import read_rotated_keys, update_rotated_key
 from cmkms.config.value_sources import Flags, read_config_text
 from cmkms.config.writing import with_values, write_setting
 from cmkms.core.errors import OperatorError, UnavailableError, needs_operator

@@ -21,7 +21,7 @@ from cmkms.common.reports import KeyState
 from cmkms.config.files import is_missing
 from cmkms.config.load import load_config
 from cmkms.config.model import ChainConfig, NodeConfig
-from cmkms.config.rotation import RotatedKey, read_rotated_keys, update_rotated_key
+from cmkms.config.rotated_keys import RotatedKey, read_rotated_keys, update_rotated_key
 from cmkms.config.value_sources import Flags
 from cmkms.core.errors import OperatorError
 from cmkms.core.votes.names import KeyId, chain_of, signs_for

@@ -29,7 +29,7 @@ from cmkms.config.home import Home, HomeLock, check_private_dir
 from cmkms.config.ids import chain_named, key_named
 from cmkms.config.load import load_config, load_unfinished
 from cmkms.config.model import NodeConfig
-from cmkms.config.rotation import RotatedKey, read_rotated_keys, write_rotated_key
+from cmkms.config.rotated_keys import RotatedKey, read_rotated_keys, write_rotated_key
 from cmkms.config.settings import RECOVERY, SEALED_BY, SHARES_TABLE
 from cmkms.config.syntax import parse_chain_id, parse_secret_source
 from cmkms.config.value_sources import Flags, read_config_text
@@ -421,13 +421,13 @@ def combine(
         raise OperatorError(
             "tmkms cannot use this key: it was generated as shares, and half of all such keys cannot be represented "
             "in tmkms's format. Nothing was written. Add --cmkms to write a whole key for cmkms instead. To move to "
-            "another signer, rotate to a new key (see docs/MIGRATING.md)"
+            "another signer, rotate to a new key (see docs/INSTALL.md#migrating-back)"
         )
     reader = "cmkms (set it as `key` in config.toml)" if cmkms else "the softsign provider of tmkms 0.15"
     typer.echo(f"Wrote the key of validator {key.address} to {out}, for use with {reader}.")
     typer.echo(
         "Do not start a signer with this key until the replicas have permanently stopped signing with it (see "
-        "docs/MIGRATING.md): two signers with the same key will double-sign."
+        "docs/INSTALL.md#migrating-back): two signers with the same key will double-sign."
     )
     for other in others:
         typer.echo(f"This chain has another key in shares. To rebuild it, add `--chain-id {shlex.quote(other)}`.")

@@ -18,9 +18,9 @@ from msgspec.structs import asdict
 from cmkms.cli.migration.locations import Files
 from cmkms.cli.migration.signers import READERS, Document, ForeignChain
 from cmkms.config.bounded_toml import DeepKeyError, parse_toml
+from cmkms.config.directory_kind import CONFIG_FILES, DirectoryKind, classify_folder, has_begun
 from cmkms.config.files import read_text_file
 from cmkms.config.home import Home
-from cmkms.config.home_detection import CONFIG_FILES, DirectoryKind, classify_folder, has_begun
 from cmkms.core.errors import OperatorError
 
 MAX_FILE_BYTES: Final = 256 * 1024

@@ -4,7 +4,7 @@ Each frame holds one message. A receiver must understand all types below 128 and
 optional messages), so a newer release can send additional messages to an older one. Published releases use this
 protocol (version 1), so existing messages must never change. To add a message, define a Struct with a form for each
 field, and add a row to `MESSAGES` and an example to `tests/data/protocol-1.txt`. The guard and signer messages are
-defined in `core/guard/rpc.py` and `signing/messages.py`.
+defined in `core/guard/messages.py` and `signing/messages.py`.
 """
 
 from __future__ import annotations
@@ -56,9 +56,9 @@ from cmkms.common.reports import (
 )
 from cmkms.core.guard.decide import Accepted, Blocked, Conflict, Decision, Held, Refused, RefusedBecause, Regression
 from cmkms.core.guard.initial_watermark import InitialWatermark, WatermarkKind
+from cmkms.core.guard.messages import Accept, Answered, Outranked, Peek, Peeked
 from cmkms.core.guard.record_format import MAX_CHAIN_ID_BYTES, MAX_MEMBER_ID_BYTES, MAX_SIGN_BYTES
 from cmkms.core.guard.roster_id import NONCE_BYTES, RosterId
-from cmkms.core.guard.rpc import Accept, Answered, Outranked, Peek, Peeked
 from cmkms.core.guard.status import GuardPhase, GuardStatus
 from cmkms.core.votes.hrs import HRS, MAX_ROUND, NEVER, Step
 from cmkms.core.votes.names import ChainId, KeyId, chain_of

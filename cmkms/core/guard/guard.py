@@ -32,7 +32,8 @@ from cmkms.core.guard.decide import (
 from cmkms.core.guard.disabled import DisabledReason, DisabledState
 from cmkms.core.guard.host import GuardHost
 from cmkms.core.guard.initial_watermark import UNKNOWN, InitialWatermark, WatermarkKind, joined, possible, unusable
-from cmkms.core.guard.liveness import LivenessMarker
+from cmkms.core.guard.liveness_marker import LivenessMarker
+from cmkms.core.guard.messages import digest_of
 from cmkms.core.guard.record_file import GuardCorruptError, GuardFile, LowersWatermarkError, readable_record
 from cmkms.core.guard.record_format import MAX_ALLOWED_HEIGHT, GuardRecord
 from cmkms.core.guard.roster import Roster, Watermark, can_sign
@@ -46,7 +47,6 @@ from cmkms.core.guard.roster_id import (
     majority,
     roster_hash,
 )
-from cmkms.core.guard.rpc import digest_of
 from cmkms.core.guard.status import PHASE_TRANSITIONS, GuardPhase, GuardStatus, short_reason, with_custody
 from cmkms.core.guard.trust_transitions import Interrupted, Vouched
 from cmkms.core.guard.verification import GuardClocks, GuardVerifier

@@ -11,9 +11,9 @@ from functools import partial
 from typing import Protocol
 
 from cmkms.core.guard.decide import AcceptRequest, Decision, Refused, RefusedBecause
+from cmkms.core.guard.messages import Accept, Answered, Outranked, Peek, Peeked, digest_of
 from cmkms.core.guard.record_format import GuardRecord
 from cmkms.core.guard.roster_id import NO_ROSTER
-from cmkms.core.guard.rpc import Accept, Answered, Outranked, Peek, Peeked, digest_of
 from cmkms.core.guard.status import NO_NONCE
 from cmkms.core.votes.hrs import NEVER
 from cmkms.core.votes.names import KeyId

@@ -16,8 +16,8 @@ from msgspec.structs import replace
 from cmkms.core.guard.custody import NEVER_TRANSFERRED, Custody, Holder
 from cmkms.core.guard.decide import MAX_HEIGHT_JUMP
 from cmkms.core.guard.initial_watermark import UNKNOWN, InitialWatermark, WatermarkKind
+from cmkms.core.guard.messages import digest_of
 from cmkms.core.guard.roster_id import NO_ROSTER, NONCE_BYTES, Member, RosterId
-from cmkms.core.guard.rpc import digest_of
 from cmkms.core.votes.hrs import HRS, NEVER, Step, end_of
 from cmkms.core.votes.names import KeyId
 

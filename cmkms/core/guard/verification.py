@@ -15,12 +15,12 @@ from cmkms.core.errors import BrokenInvariantError
 from cmkms.core.guard.decide import AcceptRequest, Blocked, Decision, Refused, RefusedBecause, refusal
 from cmkms.core.guard.host import GuardHost
 from cmkms.core.guard.initial_watermark import InitialWatermark
-from cmkms.core.guard.liveness import LivenessMarker
+from cmkms.core.guard.liveness_marker import LivenessMarker
+from cmkms.core.guard.messages import digest_of
 from cmkms.core.guard.observation import ChainObservation, Observation
 from cmkms.core.guard.record_format import GuardRecord
 from cmkms.core.guard.roster import Roster, Watermark
 from cmkms.core.guard.roster_id import majority
-from cmkms.core.guard.rpc import digest_of
 from cmkms.core.guard.status import GuardStatus, reported_when_armed
 from cmkms.core.guard.trust import Inquiry, Intact, MaybeRestored, Trust, Unproven, Verified, has_lost_nothing
 from cmkms.core.guard.trust_transitions import (

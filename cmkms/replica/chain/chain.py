@@ -67,7 +67,7 @@ from cmkms.replica.membership.history import last_reset
 from cmkms.replica.ports import Ports, ReplicaInfo, RpcListener, RpcNodes, Send
 from cmkms.signing.last_signature import Signatures
 from cmkms.signing.quorum import MajorityQuorum
-from cmkms.signing.routing import LocalLeader, NoLeader, Routing, ViaPeer
+from cmkms.signing.route_types import LocalLeader, NoLeader, Routing, ViaPeer
 from cmkms.signing.shares.resharing import Sharing
 from cmkms.signing.signer import REFUSE_AFTER_SECONDS, Signer
 

@@ -9,18 +9,18 @@ from __future__ import annotations
 from collections.abc import Mapping
 from typing import Final
 
-from cmkms.core.guard.rpc import Accept, Answered, Peek, Peeked
+from cmkms.core.guard.messages import Accept, Answered, Peek, Peeked
 from cmkms.core.guard.service import GuardService
 from cmkms.core.votes.names import key_id_of
 from cmkms.replica.home.key_loading import LoadedKey
 from cmkms.replica.membership.guard_set import GuardSet
 from cmkms.replica.ports import Environment, Send
-from cmkms.signing.keys import SigningKey, UnsharedKey
 from cmkms.signing.quorum import MajorityQuorum
 from cmkms.signing.raw_bytes import RawBytes
 from cmkms.signing.shares.cosigning import Cosign, Cosigned, CosigningGuard
 from cmkms.signing.shares.resharing import Sharing
 from cmkms.signing.shares.signing import SharedKey
+from cmkms.signing.signing_key import SigningKey, UnsharedKey
 
 
 class GuardTransport:

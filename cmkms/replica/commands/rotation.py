@@ -17,7 +17,7 @@ from cmkms.replica.control.requests import (
     RotateKey,
 )
 from cmkms.replica.replica import Replica
-from cmkms.replica.rotation.keys import ValidatorKeys
+from cmkms.replica.rotation.validator_keys import ValidatorKeys
 
 
 def plan_rotation(context: Context, request: PlanRotation) -> RotationPlanReply:

@@ -29,7 +29,7 @@ from cmkms.replica.daemon.on_chain_stats import ChainWatch
 from cmkms.replica.daemon.reload_plan import ReloadPlan, Running
 from cmkms.replica.home.key_loading import LoadedKey, with_peer_list
 from cmkms.replica.ports import Ports
-from cmkms.replica.rotation.keys import ValidatorKeys
+from cmkms.replica.rotation.validator_keys import ValidatorKeys
 
 RELEASED_EVERY_SECONDS: Final = 1.0
 """Interval for saving last signatures. This is off the signing path, and a stale file is harmless."""

@@ -13,7 +13,7 @@ from dataclasses import replace
 
 from msgspec import Struct
 
-from cmkms.config.conflicts import within_key_limit, without_faulty
+from cmkms.config.chain_conflicts import within_key_limit, without_faulty
 from cmkms.config.model import ChainConfig, NodeConfig
 from cmkms.core.votes.names import KeyId
 from cmkms.replica.daemon.live_config import with_chains

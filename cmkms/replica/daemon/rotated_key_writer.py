@@ -10,7 +10,7 @@ from functools import partial
 from typing import Final, NamedTuple
 
 from cmkms.config.files import file_state
-from cmkms.config.rotation import RotatedKey, read_rotated_keys, update_rotated_key
+from cmkms.config.rotated_keys import RotatedKey, read_rotated_keys, update_rotated_key
 from cmkms.core.errors import CmkmsError, ConfigError
 from cmkms.core.votes.names import ChainId, KeyId, chain_of
 from cmkms.monitoring.history import History

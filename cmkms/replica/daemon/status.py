@@ -36,7 +36,7 @@ from cmkms.replica.daemon.load_errors import LoadErrors
 from cmkms.replica.daemon.node_connections import NodeConnections
 from cmkms.replica.daemon.on_chain_stats import validator_report
 from cmkms.replica.ports import Ports
-from cmkms.replica.rotation.keys import ValidatorKeys
+from cmkms.replica.rotation.validator_keys import ValidatorKeys
 from cmkms.replica.status.chain import ChainStatuses, rpc_statuses
 from cmkms.replica.status.peers import peer_statuses
 from cmkms.replica.status.rotation import key_statuses, missing_key, rotation_note

@@ -15,7 +15,7 @@ from cmkms.cluster.peers.trust_on_first_use import TrustOnFirstUse
 from cmkms.cluster.terms import FileTermStore
 from cmkms.cluster.timing import RecentPeak
 from cmkms.core.guard.disk_operations import Disk
-from cmkms.core.guard.liveness import LivenessMarker
+from cmkms.core.guard.liveness_marker import LivenessMarker
 from cmkms.core.guard.roster import Roster
 from cmkms.core.votes.names import ChainId, KeyId, number_of
 from cmkms.monitoring.history import History

@@ -16,7 +16,7 @@ from msgspec import Struct
 from msgspec.structs import replace
 
 from cmkms.config.home import HomeLock
-from cmkms.config.rotation import read_rotated_keys
+from cmkms.config.rotated_keys import read_rotated_keys
 from cmkms.core.errors import OperatorError
 from cmkms.core.guard.activation_marker import (
     ExpectedGuard,
@@ -27,7 +27,7 @@ from cmkms.core.guard.activation_marker import (
 from cmkms.core.guard.disk_operations import Disk, LockHeldError
 from cmkms.core.guard.guard import Guard
 from cmkms.core.guard.host import OFFLINE
-from cmkms.core.guard.liveness import LivenessMarker
+from cmkms.core.guard.liveness_marker import LivenessMarker
 from cmkms.core.guard.record_file import GuardBusyError, GuardFile, readable_record
 from cmkms.core.guard.record_format import GuardRecord
 from cmkms.core.guard.roster import Roster, Watermark

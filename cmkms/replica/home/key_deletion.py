@@ -16,7 +16,7 @@ from cmkms.config.files import is_missing
 from cmkms.config.home import Home, read_secret
 from cmkms.config.key_reference import KeyReference
 from cmkms.config.model import NodeConfig
-from cmkms.config.rotation import read_rotated_keys
+from cmkms.config.rotated_keys import read_rotated_keys
 from cmkms.core.errors import CmkmsError, ConfigError, OperatorError
 from cmkms.core.files import remove_durably
 from cmkms.core.votes.names import KeyId

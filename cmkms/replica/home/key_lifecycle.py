@@ -22,7 +22,7 @@ from collections.abc import Iterable, Mapping
 from cmkms.common.reports import KeyState
 from cmkms.config.home import Home
 from cmkms.config.model import ChainConfig, NodeConfig
-from cmkms.config.rotation import RotatedKey, read_rotated_keys
+from cmkms.config.rotated_keys import RotatedKey, read_rotated_keys
 from cmkms.core.guard.record_file import readable_record
 from cmkms.core.guard.record_format import GuardRecord
 from cmkms.core.votes.names import ChainId, KeyId, keys_of

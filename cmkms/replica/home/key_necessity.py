@@ -10,7 +10,7 @@ from concurrent.futures import Future, ThreadPoolExecutor
 from typing import Final
 
 from cmkms.config.model import NodeConfig
-from cmkms.config.rotation import RotatedKey, read_rotated_keys
+from cmkms.config.rotated_keys import RotatedKey, read_rotated_keys
 from cmkms.core.votes.names import ChainId, KeyId, chain_of
 from cmkms.keys.types import address_of
 from cmkms.nodes.rpc.client import NodeRpc

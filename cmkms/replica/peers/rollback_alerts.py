@@ -6,7 +6,7 @@ from collections.abc import Iterable, Mapping
 
 from cmkms.cluster.peer_state import OtherReplica
 from cmkms.cluster.peers.messages import DisableGuard, Message
-from cmkms.core.guard.rpc import Answered, Peeked
+from cmkms.core.guard.messages import Answered, Peeked
 from cmkms.core.guard.status import GuardPhase, GuardStatus
 from cmkms.core.votes.names import KeyId
 from cmkms.monitoring.rate_limit import RepeatFilter

@@ -22,7 +22,7 @@ from cmkms.cluster.peer_state import OtherReplica, OtherReplicas
 from cmkms.cluster.peers.messages import MAX_GUARDS, KeyReport, KeyRequest, KeyTable, NewKey
 from cmkms.common.allowance import Allowance
 from cmkms.common.reports import KeyState
-from cmkms.config.rotation import RotatedKey
+from cmkms.config.rotated_keys import RotatedKey
 from cmkms.core.errors import CmkmsError
 from cmkms.core.guard.status import GuardPhase
 from cmkms.core.key import Unsignable
@@ -41,8 +41,8 @@ from cmkms.problems.keys import (
     RpcUnusable,
 )
 from cmkms.replica.ports import KeyHome, Send
-from cmkms.replica.rotation.keys import MAX_LIVE_KEYS, ValidatorKeys
 from cmkms.replica.rotation.retirement import Retirement
+from cmkms.replica.rotation.validator_keys import MAX_LIVE_KEYS, ValidatorKeys
 from cmkms.signing.shares.resharing import Sharing
 
 _RECEIVED: Final = Path("the key of another replica")

@@ -11,7 +11,7 @@ from msgspec.structs import replace
 from cmkms.config.home import Home
 from cmkms.config.key_reference import KeyReference
 from cmkms.config.model import ChainConfig, NodeConfig
-from cmkms.config.rotation import IN_SHARES, RotatedKey, editing_rotated_keys, read_rotated_keys
+from cmkms.config.rotated_keys import IN_SHARES, RotatedKey, editing_rotated_keys, read_rotated_keys
 from cmkms.core.files import make_private_dir
 from cmkms.core.votes.names import ChainId, KeyId, chain_of, keys_of
 from cmkms.keys.consensus import KeyInShares, KeyInStore

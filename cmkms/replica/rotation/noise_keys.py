@@ -29,7 +29,7 @@ from cmkms.privval.noise import peer_id
 from cmkms.replica.chain.chain import Chain
 from cmkms.replica.home.key_loading import noise_identity
 from cmkms.replica.ports import Send
-from cmkms.replica.rotation.keys import ValidatorKeys
+from cmkms.replica.rotation.validator_keys import ValidatorKeys
 
 _NONE: Final = b""
 """The seed in the response of a member that has no settled identity."""

@@ -21,7 +21,7 @@ from cmkms.nodes.voting_key import KeyStanding
 from cmkms.problems.keys import ForeignKey
 from cmkms.replica.chain.chain import Chain
 from cmkms.replica.ports import KeyHome
-from cmkms.replica.rotation.keys import ValidatorKeys, last_vote, watermark_height
+from cmkms.replica.rotation.validator_keys import ValidatorKeys, last_vote, watermark_height
 
 RETIRED_AFTER_HEIGHTS: Final = 10
 """Heights to wait before retiring a key. Another of the validator's nodes may lag and still need the old key."""

@@ -45,9 +45,9 @@ from cmkms.replica.chain.chain import Chain
 from cmkms.replica.control.replies import RotationPlan
 from cmkms.replica.ports import Ports, Send
 from cmkms.replica.rotation.exchange import KeyExchange
-from cmkms.replica.rotation.keys import ValidatorKeys, members_digest
 from cmkms.replica.rotation.noise_keys import NoiseKeyExchange, needs_noise_key
 from cmkms.replica.rotation.retirement import Retirement
+from cmkms.replica.rotation.validator_keys import ValidatorKeys, members_digest
 from cmkms.signing.shares.resharing import Sharing
 
 CONFIRM_SECONDS: Final = 2.0

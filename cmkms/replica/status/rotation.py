@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterable, Iterator
 
 from cmkms.common.reports import KeyState
-from cmkms.config.rotation import RotatedKey
+from cmkms.config.rotated_keys import RotatedKey
 from cmkms.core.votes.names import KeyId
 from cmkms.keys.types import address_of
 from cmkms.monitoring.status import KeyStatus
@@ -13,8 +13,8 @@ from cmkms.monitoring.times import rfc3339
 from cmkms.problems import Problem, text_of
 from cmkms.problems.keys import FetchingKey, KeyMissing
 from cmkms.replica.chain.chain import Chain
-from cmkms.replica.rotation.keys import ValidatorKeys
 from cmkms.replica.rotation.rotation import KeyRotation
+from cmkms.replica.rotation.validator_keys import ValidatorKeys
 
 
 def key_statuses(keys: ValidatorKeys) -> tuple[KeyStatus, ...]:

@@ -4,9 +4,9 @@ from __future__ import annotations
 
 from pathlib import Path
 
+from cmkms.config.directory_kind import NEW, DirectoryKind, classify_folder
 from cmkms.config.files import is_missing
 from cmkms.config.home import Home, HomeLock, HomeLockedError, as_user, check_private_dir
-from cmkms.config.home_detection import NEW, DirectoryKind, classify_folder
 from cmkms.core.errors import OperatorError, UnavailableError
 from cmkms.core.files import make_private_dir, write_durably
 

@@ -15,7 +15,7 @@ from msgspec import Struct
 
 from cmkms.common.timer import Timer
 from cmkms.core.guard.decide import Accepted
-from cmkms.core.guard.rpc import Accept, Answered, Peek, Peeked
+from cmkms.core.guard.messages import Accept, Answered, Peek, Peeked
 from cmkms.core.guard.service import GuardService
 from cmkms.core.share import Electorate, GuardedShare
 from cmkms.core.votes.names import KeyId

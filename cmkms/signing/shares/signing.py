@@ -17,14 +17,15 @@ from msgspec.structs import replace
 from cmkms.common.timer import Handle, Timer
 from cmkms.core.errors import BrokenInvariantError
 from cmkms.core.guard.decide import Accepted
-from cmkms.core.guard.rpc import Accept, Answered, Peek, Peeked
+from cmkms.core.guard.messages import Accept, Answered, Peek, Peeked
 from cmkms.core.key import Granted, OnSignature
 from cmkms.core.votes.hrs import HRS, NEVER, chain_and_hrs_of
 from cmkms.privval.messages import SignRawBytesRequest, SignVoteRequest, raw_sign_bytes
-from cmkms.signing.keys import SigningKey, SignRequest, wants_extension
 from cmkms.signing.shares.collecting import Attempt, CommitmentStock, ShareCollection
 from cmkms.signing.shares.cosigning import Cosign, Cosigned, CosignRawBytes, Epochs, SignedPrecommit, extension_of
 from cmkms.signing.shares.epoch import Epoch
+from cmkms.signing.signing_key import SigningKey, SignRequest
+from cmkms.signing.vote_extensions import wants_extension
 
 OTHERS_AFTER_SECONDS: Final = 0.03
 """How long to wait before asking other replicas. It doubles if the unresponsive replicas were only slow."""

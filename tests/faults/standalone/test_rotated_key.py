@@ -11,7 +11,7 @@ import typer
 from cmkms.cli.commands.key_rotation import confirm_further_key
 from cmkms.common.reports import KeyState
 from cmkms.config.home import Home
-from cmkms.config.rotation import RotatedKey, read_rotated_keys, write_rotated_key
+from cmkms.config.rotated_keys import RotatedKey, read_rotated_keys, write_rotated_key
 from cmkms.keys.types import address_of
 from cmkms.replica.control.replies import RotationPlan
 from judge.errors import RemoteSignerError

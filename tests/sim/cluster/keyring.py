@@ -4,7 +4,7 @@ from dataclasses import dataclass, field
 
 from msgspec.structs import replace
 
-from cmkms.config.rotation import RotatedKey
+from cmkms.config.rotated_keys import RotatedKey
 from cmkms.core.votes.hrs import chain_and_hrs_of
 from cmkms.keys.ed25519 import Ed25519Key
 from cmkms.monitoring.on_chain import OnChain

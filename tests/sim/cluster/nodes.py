@@ -18,8 +18,8 @@ from cmkms.core.guard.status import GuardPhase
 from cmkms.core.guard.trust_transitions import Confirmed
 from cmkms.core.votes.hrs import HRS, Step, end_of
 from cmkms.signing.answers import Answer, Rejected
-from cmkms.signing.keys import SignRequest
 from cmkms.signing.pending_votes import PendingRequest, hrs_and_sign_bytes
+from cmkms.signing.signing_key import SignRequest
 from tests.sim.cluster.events import Events, Scheduled
 from tests.sim.cluster.faulty_requests import Place, confused
 from tests.sim.cluster.hosts import Host

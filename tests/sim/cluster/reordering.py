@@ -7,7 +7,7 @@ relies on them (`cmkms/replica/peers/peer_rollbacks.py`).
 
 from functools import partial
 
-from cmkms.core.guard.rpc import Accept, Answered, Peek, Peeked
+from cmkms.core.guard.messages import Accept, Answered, Peek, Peeked
 
 COUNT = "answered"
 """The `GuardTransport` method that counts a reply after its sequence number has been checked."""

@@ -3,7 +3,7 @@
 The leader may be malicious, so a threshold of shares for one message counts as a signature, whoever requested them.
 """
 
-from cmkms.core.guard.rpc import Accept, Peek
+from cmkms.core.guard.messages import Accept, Peek
 from cmkms.core.votes.signbytes import extension_sign_bytes, parse_sign_bytes
 from cmkms.privval.messages import SignRawBytesRequest, raw_sign_bytes
 from cmkms.signing.shares.cosigning import Cosign, Cosigned, CosigningGuard

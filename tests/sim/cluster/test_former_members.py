@@ -3,7 +3,7 @@
 import pytest
 
 from cmkms.cluster.peers.messages import RaftMessage, UnsignedHeight
-from cmkms.core.guard.rpc import Accept, Answered, Peek, Peeked
+from cmkms.core.guard.messages import Accept, Answered, Peek, Peeked
 from cmkms.core.votes.signbytes import vote_sign_bytes
 from cmkms.signing.shares.cosigning import Cosign, Cosigned
 from tests.sim.cluster.cluster import Cluster

@@ -12,7 +12,7 @@ from cmkms.keys.ed25519 import Ed25519Key
 from cmkms.keys.file import encode_key
 from cmkms.problems import Verbatim
 from cmkms.problems.signing import AtReplica
-from cmkms.replica.rotation.keys import MAX_LIVE_KEYS
+from cmkms.replica.rotation.validator_keys import MAX_LIVE_KEYS
 from tests.sim.cluster.rotation import NEXT, RotationCluster
 from tests.support.votes import CHAIN, KEY, prevote
 

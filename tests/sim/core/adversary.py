@@ -16,10 +16,10 @@ from cmkms.core.errors import CmkmsError
 from cmkms.core.guard.custody import Holder
 from cmkms.core.guard.decide import Accepted
 from cmkms.core.guard.initial_watermark import NEVER_SIGNED
+from cmkms.core.guard.messages import Accept, Peek
 from cmkms.core.guard.observation import ChainObservation, VoteObservation
 from cmkms.core.guard.roster import Plan, Roster, Watermark
 from cmkms.core.guard.roster_id import NO_ROSTER, majority
-from cmkms.core.guard.rpc import Accept, Peek
 from cmkms.core.guard.status import ObservedGuard
 from cmkms.core.key import Granted, granted_by
 from cmkms.core.membership.files import read_rosters

@@ -10,10 +10,10 @@ from cmkms.core.guard.activation_marker import write_expected_guard
 from cmkms.core.guard.custody import Holder
 from cmkms.core.guard.decide import Refused
 from cmkms.core.guard.initial_watermark import NEVER_SIGNED, InitialWatermark, WatermarkKind
+from cmkms.core.guard.messages import Accept
 from cmkms.core.guard.observation import ChainObservation
 from cmkms.core.guard.roster import Plan, Roster, Watermark
 from cmkms.core.guard.roster_id import NO_ROSTER, Member, majority
-from cmkms.core.guard.rpc import Accept
 from cmkms.core.guard.verification import GuardClocks
 from cmkms.core.key import Granted, granted_by
 from cmkms.core.membership.rules import Choice, RosterError, may_follow

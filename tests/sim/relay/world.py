@@ -39,8 +39,8 @@ from cmkms.privval.messages import (
     raw_sign_bytes,
 )
 from cmkms.signing.answers import Signed
-from cmkms.signing.keys import wants_extension
 from cmkms.signing.pending_votes import hrs_and_sign_bytes
+from cmkms.signing.vote_extensions import wants_extension
 from judge.chain import block_id
 from judge.observation import Observation
 from judge.oracle import Oracle

@@ -25,9 +25,9 @@ from cmkms.cluster.peers.messages import (
 from cmkms.cluster.replicated_state import View
 from cmkms.core.errors import CmkmsError
 from cmkms.core.guard.decide import Accepted, Conflict, Held, Regression
+from cmkms.core.guard.messages import Accept, Answered, Peek, Peeked, digest_of
 from cmkms.core.guard.roster import Plan, Roster, Watermark
 from cmkms.core.guard.roster_id import NONCE_BYTES, Member, RosterId
-from cmkms.core.guard.rpc import Accept, Answered, Peek, Peeked, digest_of
 from cmkms.core.guard.status import GuardPhase
 from cmkms.core.membership import signed_statements
 from cmkms.core.membership.rules import OLD_BALLOT, Choice

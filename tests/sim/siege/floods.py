@@ -13,8 +13,8 @@ from msgspec.structs import replace
 from cmkms.cluster import codec as raft
 from cmkms.cluster.peers.messages import KeyReport, KeyTable, RaftMessage, RosterMessage, Shares, decode
 from cmkms.common.reports import KeyState
+from cmkms.core.guard.messages import Accept
 from cmkms.core.guard.roster import Plan
-from cmkms.core.guard.rpc import Accept
 from cmkms.core.membership.signed_statements import Approval, ApprovedPlan, Machine
 from cmkms.core.votes.signbytes import extension_sign_bytes
 from cmkms.privval.messages import encode_request

@@ -5,7 +5,7 @@ from msgspec import msgpack
 
 from cmkms.cluster.peers.messages import RosterMessage
 from cmkms.core.guard.decide import MAX_HEIGHT_JUMP
-from cmkms.core.guard.rpc import Accept
+from cmkms.core.guard.messages import Accept
 from cmkms.replica.membership import messages as roster_messages
 from cmkms.signing.answers import Rejected, RejectedBecause
 from cmkms.signing.messages import Forward, Forwarded

@@ -15,11 +15,11 @@ from cmkms.core.guard.custody import NEVER_TRANSFERRED, Holder, next_custody
 from cmkms.core.guard.decide import Accepted, AcceptRequest, Refused, RefusedBecause
 from cmkms.core.guard.disabled import DisabledState
 from cmkms.core.guard.host import OfflineHost
+from cmkms.core.guard.messages import digest_of
 from cmkms.core.guard.observation import VoteObservation
 from cmkms.core.guard.record_format import GuardRecord
 from cmkms.core.guard.roster import Roster
 from cmkms.core.guard.roster_id import NO_ROSTER
-from cmkms.core.guard.rpc import digest_of
 from cmkms.core.guard.status import GuardPhase, ObservedGuard
 from cmkms.core.guard.trust_transitions import Confirmed, NodeLost
 from cmkms.core.guard.verification import GuardClocks, GuardVerifier

@@ -10,7 +10,7 @@ from pathlib import Path
 
 import pytest
 
-from cmkms.config.rotation import RotatedKey
+from cmkms.config.rotated_keys import RotatedKey
 from cmkms.core.errors import OperatorError, UnavailableError
 from cmkms.core.key import Unsignable
 from cmkms.keys import loading

@@ -3,7 +3,7 @@
 import pytest
 
 from cmkms.config.home import Home
-from cmkms.config.rotation import RotatedKey, write_rotated_key
+from cmkms.config.rotated_keys import RotatedKey, write_rotated_key
 from cmkms.core.guard.disk_operations import Disk
 from cmkms.keys.derived_identities import settle_noise_identity, stored_noise_identity
 from cmkms.keys.file import generate_key, write_key_file

@@ -9,7 +9,7 @@ from contextlib import ExitStack
 import pytest
 from msgspec.structs import replace
 
-from cmkms.config.rotation import RotatedKey, read_rotated_keys, write_rotated_key
+from cmkms.config.rotated_keys import RotatedKey, read_rotated_keys, write_rotated_key
 from cmkms.keys.file import generate_key, load_key_file, write_key_file
 from cmkms.replica.doctor.home import diagnose_home
 from cmkms.replica.rotation.files import store_key

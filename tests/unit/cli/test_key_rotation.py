@@ -3,7 +3,7 @@
 import pytest
 from msgspec.structs import replace
 
-from cmkms.config.rotation import RotatedKey, write_rotated_key
+from cmkms.config.rotated_keys import RotatedKey, write_rotated_key
 from cmkms.core.guard.activation_marker import GuardRefusedError
 from cmkms.core.guard.disk_operations import Disk
 from cmkms.keys.file import generate_key, load_key_file

@@ -6,7 +6,7 @@ from contextlib import closing
 import pytest
 
 from cmkms.config.home import Home
-from cmkms.config.rotation import RotatedKey, write_rotated_key
+from cmkms.config.rotated_keys import RotatedKey, write_rotated_key
 from cmkms.core.guard.custody import Holder
 from cmkms.core.guard.disk_operations import Disk
 from cmkms.core.guard.record_file import readable_record

@@ -6,8 +6,8 @@ from contextlib import asynccontextmanager, suppress
 from cmkms.nodes.reconnect import NodeLink
 from cmkms.nodes.signer_endpoint import ChainKeys, ConnectionContext, SigningContext
 from cmkms.nodes.voting_key import KeyStanding
-from cmkms.signing.keys import UnsharedKey
 from cmkms.signing.raw_bytes import RawBytes
+from cmkms.signing.signing_key import UnsharedKey
 from judge.chain import block_id
 from judge.values import MessageType, Time, Vote
 from tests.support.timeouts import eventually

@@ -13,8 +13,8 @@ from cmkms.keys.ed25519 import Ed25519Key
 from cmkms.nodes.voting_key import KeyStanding
 from cmkms.privval import messages
 from cmkms.privval.errors import RequestKind
-from cmkms.signing.keys import UnsharedKey
 from cmkms.signing.raw_bytes import RawBytes
+from cmkms.signing.signing_key import UnsharedKey
 from judge.protobuf import delimited
 from judge.wire import PubKeyReply, PubKeyRequest, SignVoteRequest
 from tests.support.timeouts import eventually, within

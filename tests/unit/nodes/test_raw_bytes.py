@@ -19,8 +19,8 @@ from cmkms.privval.messages import (
     encode_signed_raw_bytes_response,
     raw_sign_bytes,
 )
-from cmkms.signing.keys import UnsharedKey
 from cmkms.signing.raw_bytes import MAX_RAW_BYTES, RawBytes, RawBytesRefusedError
+from cmkms.signing.signing_key import UnsharedKey
 from judge.protobuf import delimited
 from judge.wire import SignVoteRequest, VoteReply
 from tests.support.key_files import GOLDEN, put

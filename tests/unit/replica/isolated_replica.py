@@ -13,7 +13,7 @@ from cmkms.cluster.peers.messages import Hello, HelloMember, Status
 from cmkms.config.home import Home
 from cmkms.config.model import HostPort, LogFormat, LogLevel, NodeConfig, Peer
 from cmkms.core.guard.disk_operations import Disk
-from cmkms.core.guard.liveness import LivenessMarker
+from cmkms.core.guard.liveness_marker import LivenessMarker
 from cmkms.keys.identity import Identity
 from cmkms.monitoring.history import History
 from cmkms.monitoring.recent_requests import RecentRequests

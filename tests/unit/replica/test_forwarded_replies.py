@@ -8,7 +8,7 @@ from cmkms.signing.answers import Rejected, RejectedBecause, Signed
 from cmkms.signing.forwarder import MAX_SERVED
 from cmkms.signing.messages import NotLeader
 from cmkms.signing.pending_votes import hrs_and_sign_bytes
-from cmkms.signing.routing import LocalLeader
+from cmkms.signing.route_types import LocalLeader
 from tests.support.votes import KEY, NIL, precommit, prevote, proposal
 from tests.unit.signing.routed_signer import FAR, RoutedSigner, answer_to, forward_of
 

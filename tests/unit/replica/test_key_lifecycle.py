@@ -2,7 +2,7 @@
 
 import pytest
 
-from cmkms.config.rotation import RotatedKey
+from cmkms.config.rotated_keys import RotatedKey
 from cmkms.replica.home.key_lifecycle import key_in_use, key_states
 
 NEW, DISCARDED = RotatedKey("file", made_for="members"), RotatedKey("file", is_discarded=True)

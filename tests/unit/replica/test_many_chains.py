@@ -9,7 +9,7 @@ from cmkms.common.binary import PeerProtocolError
 from cmkms.config.home import Home
 from cmkms.config.load import load_config, load_running_config, resolve_config, save_peer_list
 from cmkms.config.model import MAX_CLUSTER_KEYS
-from cmkms.config.rotation import RotatedKey, write_rotated_key
+from cmkms.config.rotated_keys import RotatedKey, write_rotated_key
 from cmkms.config.value_sources import Flags
 from cmkms.core.errors import ConfigError
 from cmkms.core.files import make_private_dir

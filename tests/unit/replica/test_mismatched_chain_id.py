@@ -2,7 +2,7 @@
 
 from msgspec.structs import replace
 
-from cmkms.core.guard.rpc import Peeked
+from cmkms.core.guard.messages import Peeked
 from cmkms.signing.shares.cosigning import Cosigned
 from tests.support.guard_records import hrs
 from tests.support.votes import CHAIN

@@ -8,18 +8,18 @@ from dataclasses import dataclass
 from msgspec.structs import replace as changed
 
 from cmkms.core.guard.decide import Accepted, AcceptRequest, Conflict, Held, Regression
+from cmkms.core.guard.messages import Answered, digest_of
 from cmkms.core.guard.roster import Roster
 from cmkms.core.guard.roster_id import NO_ROSTER, Member, key_hash
-from cmkms.core.guard.rpc import Answered, digest_of
 from cmkms.core.key import Granted
 from cmkms.core.votes.hrs import HRS, Step
 from cmkms.core.votes.signbytes import parse_sign_bytes
 from cmkms.signing.answers import Answer
-from cmkms.signing.keys import UnsharedKey
 from cmkms.signing.last_signature import Signatures
 from cmkms.signing.pending_votes import PendingRequest
-from cmkms.signing.routing import LocalLeader, Routing
+from cmkms.signing.route_types import LocalLeader, Routing
 from cmkms.signing.signer import Signer
+from cmkms.signing.signing_key import UnsharedKey
 from tests.support.votes import CHAIN, KEY, at
 
 _ONLY = Member("node-0", bytes(32), bytes(16))

@@ -7,10 +7,10 @@ from dataclasses import dataclass, field
 
 from cmkms.common.binary import MAX_NUMBER
 from cmkms.core.guard.decide import Accepted, Refused, RefusedBecause, decide
+from cmkms.core.guard.messages import Accept, Answered, Peek, digest_of
 from cmkms.core.guard.record_format import GuardRecord
 from cmkms.core.guard.roster import Roster
 from cmkms.core.guard.roster_id import NO_ROSTER, Member, majority, next_roster
-from cmkms.core.guard.rpc import Accept, Answered, Peek, digest_of
 from cmkms.core.guard.service import GuardService
 from cmkms.core.votes.hrs import chain_and_hrs_of, end_of
 from cmkms.signing.pending_votes import PendingVote

@@ -8,12 +8,12 @@ from cmkms.core.votes.signbytes import extension_sign_bytes
 from cmkms.privval.messages import SignProposalRequest, SignVoteRequest, decode_request
 from cmkms.problems.signing import CutOff, Electing
 from cmkms.signing.answers import Signed
-from cmkms.signing.keys import UnsharedKey
 from cmkms.signing.last_signature import Signatures
 from cmkms.signing.messages import Forward, Forwarded
 from cmkms.signing.pending_votes import hrs_and_sign_bytes
-from cmkms.signing.routing import LocalLeader, NoLeader, Route, Routing, ViaPeer
+from cmkms.signing.route_types import LocalLeader, NoLeader, Route, Routing, ViaPeer
 from cmkms.signing.signer import Signer
+from cmkms.signing.signing_key import UnsharedKey
 from tests.support.votes import CHAIN, KEY, is_signature
 from tests.unit.signing.fakes import CountingKey, DelayedQuorum, ManualClock, ask
 

@@ -5,7 +5,7 @@ from msgspec.structs import replace
 
 from cmkms.core.votes.signbytes import parse_sign_bytes, vote_sign_bytes
 from cmkms.signing.answers import Rejected, RejectedBecause, Signed
-from cmkms.signing.routing import LocalLeader, ViaPeer
+from cmkms.signing.route_types import LocalLeader, ViaPeer
 from cmkms.signing.signer import HANG_UP_AFTER_SECONDS, REFUSE_AFTER_SECONDS
 from tests.support.votes import BLOCK_B, CHAIN, KEY, NIL, at, is_signature, precommit, prevote, proposal
 from tests.unit.signing.routed_signer import CUT_OFF, ELECTION, FAR, THIRD, RoutedSigner, answer_to, request_in

@@ -4,8 +4,8 @@ import pytest
 from msgspec.structs import replace
 
 from cmkms.core.guard.decide import Accepted, Refused, RefusedBecause
+from cmkms.core.guard.messages import digest_of
 from cmkms.core.guard.roster_id import RosterId
-from cmkms.core.guard.rpc import digest_of
 from tests.support.guard_records import hrs, precommit
 from tests.unit.signing.quorum_harness import ACCEPTED, ME, QuorumHarness, granted
 

@@ -4,7 +4,7 @@ import pytest
 from msgspec.structs import replace
 
 from cmkms.core.guard.decide import Conflict
-from cmkms.core.guard.rpc import Peeked
+from cmkms.core.guard.messages import Peeked
 from tests.support.guard_records import hrs, precommit
 from tests.unit.signing.quorum_harness import ME, QuorumHarness, granted
 

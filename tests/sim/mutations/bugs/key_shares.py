@@ -6,7 +6,7 @@ from msgspec.structs import replace
 
 from cmkms.cluster.peer_state import OtherReplicas
 from cmkms.core.guard.decide import Accepted, AcceptRequest, decide
-from cmkms.core.guard.rpc import Answered, digest_of
+from cmkms.core.guard.messages import Answered, digest_of
 from cmkms.core.share import GuardedShare
 from cmkms.signing.shares import nonces
 from cmkms.signing.shares.dkg import DealingSession

@@ -4,7 +4,7 @@ from msgspec.structs import replace
 
 from cmkms.core.guard import decide
 from cmkms.core.guard.decide import Accepted, AcceptRequest, Decision, Held
-from cmkms.core.guard.rpc import Accept, Answered, Peek, digest_of
+from cmkms.core.guard.messages import Accept, Answered, Peek, digest_of
 from cmkms.core.guard.service import GuardService
 from cmkms.replica.chain.guard_transport import GuardTransport
 from cmkms.replica.peers.own_rollback import SignedSequences

@@ -4,8 +4,8 @@ from cmkms.core.votes.values import SignedMsgType
 from cmkms.privval.messages import SignVoteRequest
 from cmkms.signing import answers, last_signature, pending_votes, signer
 from cmkms.signing.answers import Rejected, RejectedBecause
-from cmkms.signing.keys import UnsharedKey
 from cmkms.signing.signer import Signer
+from cmkms.signing.signing_key import UnsharedKey
 from tests.sim.mutations.bug import seeds
 
 

@@ -57,8 +57,8 @@ from cmkms.common.reports import (
 from cmkms.core.errors import PeerError
 from cmkms.core.guard.decide import Accepted, Blocked, Conflict, Held, Refused, RefusedBecause, Regression
 from cmkms.core.guard.initial_watermark import UNKNOWN, InitialWatermark, WatermarkKind
+from cmkms.core.guard.messages import Accept, Answered, Outranked, Peek, Peeked
 from cmkms.core.guard.roster_id import RosterId
-from cmkms.core.guard.rpc import Accept, Answered, Outranked, Peek, Peeked
 from cmkms.core.guard.status import GuardPhase, GuardStatus
 from cmkms.core.votes.hrs import HRS, NEVER, Step
 from cmkms.keys.state_file import SignState

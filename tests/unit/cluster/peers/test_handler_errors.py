@@ -7,7 +7,7 @@ import pytest
 
 from cmkms.cluster.peers.link_status import PeerJournal
 from cmkms.core.errors import BrokenInvariantError, DiskError, GuardBugError, GuardInvariantError
-from cmkms.core.guard.rpc import Peek
+from cmkms.core.guard.messages import Peek
 from tests.support.peer_replica import cluster, meshed
 from tests.support.timeouts import eventually
 

@@ -2,7 +2,7 @@
 
 import pytest
 
-from cmkms.core.guard.liveness import LivenessMarker
+from cmkms.core.guard.liveness_marker import LivenessMarker
 from tests.support.guard_records import NONCE
 
 

@@ -3,8 +3,8 @@
 from msgspec.structs import replace
 
 from cmkms.core.guard.host import OfflineHost
+from cmkms.core.guard.messages import digest_of
 from cmkms.core.guard.observation import ChainObservation, VoteObservation
-from cmkms.core.guard.rpc import digest_of
 from cmkms.core.guard.status import GuardPhase, GuardStatus, ObservedGuard, reported_when_armed
 from cmkms.core.guard.trust import Intact, Unproven
 from cmkms.core.guard.verification import GuardClocks, GuardVerifier

@@ -18,8 +18,8 @@ from cmkms.privval.messages import (
     raw_sign_bytes,
 )
 from cmkms.signing.answers import Signed
-from cmkms.signing.keys import wants_extension
 from cmkms.signing.pending_votes import hrs_and_sign_bytes
+from cmkms.signing.vote_extensions import wants_extension
 from tests.support.votes import CHAIN, at, precommit, prevote, proposal
 
 KEYS = [Ed25519Key(bytes(range(32))), Secp256k1Key(bytes(range(1, 33)))]

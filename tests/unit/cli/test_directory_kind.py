@@ -5,8 +5,8 @@ import shutil
 
 import pytest
 
+from cmkms.config.directory_kind import DirectoryKind, classify_folder
 from cmkms.config.home import Home
-from cmkms.config.home_detection import DirectoryKind, classify_folder
 from cmkms.secrets.server.key_server import Options, entry
 from tests.support.guard_records import SIGNERS
 from tests.unit.cli.processes import SERVICE, as_service

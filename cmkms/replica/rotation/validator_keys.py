@@ -8,7 +8,7 @@ from typing import Final
 
 from cmkms.cluster.peer_state import OtherReplica
 from cmkms.common.reports import KeyState
-from cmkms.config.rotation import IN_SHARES, RotatedKey
+from cmkms.config.rotated_keys import IN_SHARES, RotatedKey
 from cmkms.core.guard.roster import Roster
 from cmkms.core.guard.status import GuardStatus
 from cmkms.core.votes.names import KeyId

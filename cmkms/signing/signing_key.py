@@ -13,19 +13,10 @@ from cmkms.core.guard.roster_id import key_hash
 from cmkms.core.key import Granted, GuardedKey, OnSignature
 from cmkms.core.votes.hrs import HRS
 from cmkms.core.votes.signbytes import extension_sign_bytes
-from cmkms.core.votes.values import SignedMsgType
 from cmkms.keys.consensus import ConsensusKey, signs_of
 from cmkms.privval.messages import SignProposalRequest, SignRawBytesRequest, SignVoteRequest, raw_sign_bytes
 
 SignRequest = SignVoteRequest | SignProposalRequest
-
-
-def wants_extension(request: SignRequest) -> bool:
-    """Return True if a request needs an extension signature: it is a non-nil precommit that does not opt out."""
-    if not isinstance(request, SignVoteRequest):
-        return False
-    vote = request.vote
-    return vote.type is SignedMsgType.PRECOMMIT and not vote.block_id.is_nil and not request.skip_extension_signing
 
 
 class SigningKey:

@@ -1,0 +1,14 @@
+"""Decide which sign requests need a signature for a vote extension in addition to the one for the vote."""
+
+from __future__ import annotations
+
+from cmkms.core.votes.values import SignedMsgType
+from cmkms.privval.messages import SignProposalRequest, SignVoteRequest
+
+
+def wants_extension(request: SignVoteRequest | SignProposalRequest) -> bool:
+    """Return True if a request needs an extension signature: it is a non-nil precommit that does not opt out."""
+    if not isinstance(request, SignVoteRequest):
+        return False
+    vote = request.vote
+    return vote.type is SignedMsgType.PRECOMMIT and not vote.block_id.is_nil and not request.skip_extension_signing
