@@ -1,6 +1,6 @@
-"""Failover on a real four-validator chain: killing the leader every five blocks costs almost no blocks.
+"""Failover on a real four-validator chain: killing the leader every five blocks costs no blocks.
 
-The chain would advance without this validator, so the test counts its missing precommits.
+The chain would advance without this validator, so the test looks for its precommit in every block.
 """
 
 import pytest
@@ -13,7 +13,7 @@ from tests.support.binaries import COMETBFT_0_38
 from tests.support.provenance import record_result
 from tests.support.timeouts import wait_until
 
-pytestmark = pytest.mark.realnode
+pytestmark = [pytest.mark.realnode, pytest.mark.exclusive]
 
 # Time limit for new blocks without faults.
 _BLOCKS_SECONDS = 90.0
@@ -23,13 +23,7 @@ _BACK = 30.0
 
 _BLOCKS_BETWEEN_KILLS = 5
 
-# The tolerated fraction of missed precommits. Most chains jail a validator only when it misses half.
-_MISSED = 0.02
-
 _LONG = 300
-
-# One vote delayed by a busy machine would fail a short run, so such a run is extended up to this height.
-_SHARE_TOLD_AT = 100
 
 
 @pytest.fixture
@@ -58,16 +52,10 @@ def cluster(nodes, ended):
     ],
     ids=lambda blocks: f"{blocks}-blocks",
 )
-def test_leader_kills_cost_under_two_percent_of_precommits(nodes, cluster, blocks, figure):
+def test_leader_kills_cost_no_precommit(nodes, cluster, blocks, figure):
     first, complete_at = nodes[0], nodes[0].height()
-
-    def missed():
-        """Return the heights without our precommit, counting from the first complete commit."""
-        ours, commits = first.validator_address(), first.check_commits(complete_at + 1, first.height() - 1)
-        return [commit.height for commit in commits if commit.flags[ours] is not Flag.COMMIT]
-
     kills = 0
-    while (height := first.height()) < blocks or (height < _SHARE_TOLD_AT and _too_many(missed(), height)):
+    while (height := first.height()) < blocks:
         cluster.wait_ready(_BACK)
         holder = cluster.wait_holder(_BACK)
         cluster.kill(holder)
@@ -75,8 +63,9 @@ def test_leader_kills_cost_under_two_percent_of_precommits(nodes, cluster, block
         cluster.start(holder)
         for node in nodes:
             node.wait_for_height(height + _BLOCKS_BETWEEN_KILLS, _BLOCKS_SECONDS)
-    last, unsigned = min(node.height() for node in nodes) - 1, missed()
-    commits = first.check_commits(1, last)
+    last, ours = min(node.height() for node in nodes) - 1, first.validator_address()
+    commits = [commit for commit in first.check_commits(1, last) if commit.height > complete_at]
+    unsigned = [commit.height for commit in commits if commit.flags[ours] is not Flag.COMMIT]
     assert len({tuple(node.block_hashes(1, last)) for node in nodes}) == 1, "the nodes have different chains"
     late = sum(commit.round > 0 for commit in commits)
     figure(
@@ -85,11 +74,7 @@ def test_leader_kills_cost_under_two_percent_of_precommits(nodes, cluster, block
     )
     kill_all(cluster)
     assert watermark(cluster) >= HRS(last, commits[-1].round, 3)
+    assert unsigned == [], cluster.logs()
     if blocks == _LONG:
         seen = {"blocks": len(commits), "holders_killed": kills, "missed": unsigned, "in_a_later_round": late}
         record_result("precommits.json", seen)
-    assert not _too_many(unsigned, len(commits))
-
-
-def _too_many(missed, blocks):
-    return len(missed) >= _MISSED * blocks

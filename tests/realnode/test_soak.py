@@ -9,7 +9,6 @@ as a block from a later round, or halts the chain.
 import time
 from collections import defaultdict
 from contextlib import suppress
-from statistics import median
 
 import httpx
 import pytest
@@ -31,13 +30,10 @@ SURVIVOR = "node-0"
 WARM_UP_MINUTES = 10
 RECORDED_MINUTES = 60
 """The shortest run that replaces the result in docs/proof."""
-READINGS = 5
-"""Readings per sample, whose median ignores a socket or a temporary file that exists only for a moment."""
-TOLERANCES = {"memory_mb": 2.0, "descriptors": 4, "threads": 4, "home_bytes": 1024}
-"""How far each resource may exceed its peak during the warm-up.
-
-RPC queries come and go, and the thread pools that run them grow on demand to a fixed size.
-"""
+READINGS = 10
+"""Readings per sample. The lowest one counts: a leak raises it, but the socket and thread of an RPC query do not."""
+TOLERANCES = {"memory_mb": 2.0, "descriptors": 2, "threads": 2, "home_bytes": 1024}
+"""How far each resource may exceed its peak during the warm-up. The thread pool grows on demand, to a fixed size."""
 
 
 def home_bytes(home):
@@ -56,7 +52,7 @@ def usage(pid, home):
             (round(resident_megabytes(pid), 1), count_descriptors(pid), count_threads(pid), home_bytes(home))
         )
         time.sleep(0.05)
-    return dict(zip(TOLERANCES, map(median, zip(*readings, strict=True)), strict=True))
+    return dict(zip(TOLERANCES, map(min, zip(*readings, strict=True)), strict=True))
 
 
 def growth(samples):
