@@ -23,6 +23,8 @@ from typing import Final
 from cases import CASES, Case, Expected
 from spin import MissingError, compiler, spin
 
+from release.proof import COVERAGE, digest
+
 __all__ = ["Result", "check", "main"]
 
 HERE: Final = Path(__file__).resolve().parent
@@ -146,7 +148,13 @@ exactly. Times cover only the search, on the machine that last ran it. `g1`, `g2
 
 def _page(results: list[Result]) -> str:
     by_kind = {kind: [one for one in results if one.case.expected is kind] for kind in Expected}
-    lines = [_HEAD, "## Invariant checks", ""]
+    lines = [
+        _HEAD,
+        f"Digest of the model: `{digest(COVERAGE['docs/spec/results.md'])}`.",
+        "",
+        "## Invariant checks",
+        "",
+    ]
     lines += ["| Case | Scenario | States | Depth | Seconds | Result |", "|---|---|---|---|---|---|"]
     lines += [_row(one) for one in by_kind[Expected.HOLDS]]
     lines += [

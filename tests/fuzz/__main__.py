@@ -5,20 +5,17 @@ failures.
 """
 
 import argparse
-import json
 import os
 import sys
 import time
 from collections import Counter
 from concurrent.futures import ProcessPoolExecutor
 from itertools import count
-from pathlib import Path
 
 from tests.fuzz.decoders import DECODERS
 from tests.fuzz.fuzzer import run
-from tests.support.provenance import COMMAND, COMMIT
+from tests.support.provenance import record_result
 
-RESULT = Path(__file__).parents[2] / "docs" / "proof" / "fuzzing.json"
 ROUND_SECONDS = 2
 
 
@@ -44,8 +41,7 @@ def main():
                 failures += len(found)
                 for why, data in found:
                     print(f"{name}: {why}\n  {data.hex()}", flush=True)  # noqa: T201
-    result = {"command": COMMAND, "commit": COMMIT, "inputs": inputs.total(), "failures": failures, "decoders": inputs}
-    RESULT.write_text(json.dumps(result, indent=2) + "\n")
+    record_result("fuzzing.json", {"inputs": inputs.total(), "failures": failures, "decoders": inputs})
     return int(failures > 0)
 
 

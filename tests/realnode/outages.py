@@ -2,7 +2,7 @@
 
 Usage: `python -m tests.realnode.outages`. Four CometBFT nodes produce a block in just over a second. Three replicas on
 separate hosts (network namespaces) sign for one of them. The other nodes sign locally, so the chain keeps advancing and
-a late precommit shows up as a missed block. This produces the figures in docs/OPERATING.md.
+a late precommit shows up as a missed block. The results are in docs/proof/README.md.
 """
 
 from __future__ import annotations
@@ -27,7 +27,7 @@ from tests.support.network.liveness_cases import CASES, Case
 from tests.support.network.namespaces import Host, again_inside, is_inside, own_host
 from tests.support.network.stage import DistantCluster
 from tests.support.network.wire import Network
-from tests.support.provenance import COMMAND, COMMIT
+from tests.support.provenance import provenance
 from tests.support.relay_process import Relay
 from tests.support.timeouts import wait_until
 
@@ -228,8 +228,7 @@ def main(arguments):
             found.setdefault(name, {})[how] = reported
     if given.out:
         whole = {
-            "command": COMMAND,
-            "commit": COMMIT,
+            **provenance("outages.json"),
             "minutes": round((time.monotonic() - begun) / 60),
             "cases": found,
         }

@@ -1,4 +1,4 @@
-"""The command and commit behind a campaign's results, which each campaign records in its file in docs/proof/."""
+"""The command, commit and code digest that each campaign records with its result in docs/proof/."""
 
 import json
 import os
@@ -8,6 +8,7 @@ import sys
 from pathlib import Path
 
 from cmkms import __version__
+from release.proof import COVERAGE, digest
 
 _REPOSITORY = Path(__file__).resolve().parents[2]
 _DIGITS = 12
@@ -30,9 +31,16 @@ COMMAND = shlex.join([".venv/bin/python", *sys.orig_argv[1:]])
 """This program's command line, as it would be typed in a fresh clone after `make venv`."""
 COMMIT = _commit()
 """The commit at startup, plus "and changes" if the tree was dirty, or the version if git is unavailable."""
+_DIGESTS = {patterns: digest(patterns) for patterns in set(COVERAGE.values())}
+"""Taken at startup too, so that an edit during a long run cannot pass for code that was tested."""
+
+
+def provenance(name):
+    """Return the fields that say how the result `name` was obtained, and on which code."""
+    return {"command": COMMAND, "commit": COMMIT, "digest": _DIGESTS[COVERAGE[f"docs/proof/{name}"]]}
 
 
 def record_result(name, figures):
     """Write a test's result file to docs/proof/, or to the directory in `CMKMS_TEST_RESULTS`."""
     directory = Path(os.environ.get("CMKMS_TEST_RESULTS") or _REPOSITORY / "docs" / "proof")
-    (directory / name).write_text(json.dumps({"command": COMMAND, "commit": COMMIT, **figures}, indent=2) + "\n")
+    (directory / name).write_text(json.dumps(provenance(name) | figures, indent=2) + "\n")

@@ -1,20 +1,18 @@
 """Run crash campaigns, each on a new cluster, until the requested number of processes have been killed.
 
-Usage: `python -m tests.faults.kills --kills 5000`. The totals are written to docs/proof/kills.json.
+Usage: `python -m tests.faults.kills --kills 5000`. A violation raises an exception. Only a run without one writes
+its totals to docs/proof/kills.json.
 """
 
 import argparse
 import asyncio
-import json
 import tempfile
 from collections import Counter
 from itertools import count
 from pathlib import Path
 
 from tests.faults.kills.campaign import campaign
-from tests.support.provenance import COMMAND, COMMIT
-
-RESULT = Path(__file__).parents[3] / "docs" / "proof" / "kills.json"
+from tests.support.provenance import record_result
 
 
 def main():
@@ -30,7 +28,7 @@ def main():
             total += asyncio.run(campaign(Path(directory), seed, 100, 600))
         total["births"] += 1
         print(dict(total), flush=True)  # noqa: T201
-        RESULT.write_text(json.dumps({"command": COMMAND, "commit": COMMIT, **total, "condemned": 0}, indent=2) + "\n")
+    record_result("kills.json", total)
 
 
 if __name__ == "__main__":

@@ -1,7 +1,7 @@
 """Measure how long a sole validator goes without signatures during each kind of fault.
 
 Usage: `python -m tests.faults.partitions.liveness`. One node with realistic timeouts uses three replicas on separate
-hosts. `--show` also prints the replicas' logs and status. The results are in benchmarks/README.md.
+hosts. `--show` also prints the replicas' logs and status. The results are in docs/proof/README.md.
 """
 
 from __future__ import annotations
@@ -23,7 +23,7 @@ from tests.support.network.fault_controls import FaultControls
 from tests.support.network.liveness_cases import CASES, Case
 from tests.support.network.namespaces import again_inside, is_inside
 from tests.support.network.stage import READY_SECONDS, Stage, open_stage
-from tests.support.provenance import COMMAND, COMMIT
+from tests.support.provenance import provenance
 
 _BLOCK_SECONDS = 0.06
 """Minimum duration of a height with three signatures, and therefore the resolution of the measurement."""
@@ -215,7 +215,7 @@ def main(argv):
         print(result, flush=True)  # noqa: T201 - command-line output
         results[result.case.name] = [asdict(blow) for blow in result.blows]
         if wanted.json:
-            report = {"command": COMMAND, "commit": COMMIT, "cases": results}
+            report = {**provenance("liveness.json"), "cases": results}
             wanted.json.write_text(json.dumps(report, indent=2) + "\n")
 
     measured = [

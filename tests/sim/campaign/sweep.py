@@ -18,7 +18,7 @@ from pathlib import Path
 
 from tests.sim.campaign.plan import replicas_of
 from tests.sim.campaign.run import run_seed
-from tests.support.provenance import COMMIT
+from tests.support.provenance import provenance
 
 _IN_MEMORY = next((str(folder) for folder in (Path("/dev/shm"),) if os.access(folder, os.W_OK)), None)  # noqa: S108
 """A memory-backed directory, if available, so that the simulation never waits for a real disk."""
@@ -102,8 +102,8 @@ class Totals:
             )
         )
         return {
+            **provenance("simulation.json"),
             "command": f"make sim SEEDS={first}-{last} SECONDS={self.seconds:g}{options}",
-            "commit": COMMIT,
             "seeds": len(self.seeds),
             "replicas": self.replicas or "every fourth seed five, the others three",
             "simulated_seconds_under_faults_each": self.seconds,

@@ -11,7 +11,7 @@ from pathlib import Path
 
 from tests.sim.core.search import hunt, search
 from tests.sim.core.seeded_bugs import MISTAKES
-from tests.support.provenance import COMMAND, COMMIT
+from tests.support.provenance import provenance
 
 
 def say(line):
@@ -56,7 +56,7 @@ def _mistakes(given):
 
 def _keep(path, found):
     if path is not None:
-        path.write_text(json.dumps({"command": COMMAND, "commit": COMMIT, **found}, indent=1) + "\n")
+        path.write_text(json.dumps({**provenance("core.json"), **found}, indent=1) + "\n")
 
 
 sys.exit(main())

@@ -8,7 +8,7 @@ from collections import Counter
 from pathlib import Path
 
 from tests.sim.roster import elections, missing_rules, random_runs, starting_watermark, states, termination
-from tests.support.provenance import COMMAND, COMMIT
+from tests.support.provenance import provenance
 
 MOST = 300_000
 """The state limit per case, which bounds it to about a minute and half a gigabyte of memory."""
@@ -91,7 +91,7 @@ def main(arguments=None):
             failed[name] = str(broken)
         say(f"{part}, {name}: {failed.get(name) or figures[part][name]}")
         reported = {
-            "command": COMMAND, "commit": COMMIT, "failed": failed,
+            **provenance("roster.json"), "failed": failed,
             "states": total(figures.get("states of guards", {})) + total(figures.get("states of elections", {})),
             "lives": figures["lives"]["lives"],
             "figures": figures,

@@ -12,7 +12,7 @@ from random import Random
 from tempfile import TemporaryDirectory
 
 from tests.sim.siege import replicas, shares
-from tests.support.provenance import COMMAND, COMMIT
+from tests.support.provenance import provenance
 
 KINDS = (shares, replicas)
 """The simulations that seeds alternate between: minutes of resharing only, and seconds of a full cluster."""
@@ -43,7 +43,7 @@ def main(arguments=None):
             failed[seed] = f"{type(error).__name__}: {error}"[:500]
             _say(f"seed {seed}: {''.join(traceback.format_exception(error)[-4:])}")
         reported = {
-            "command": COMMAND, "commit": COMMIT, "lives": lives, "first_seed": int(first),
+            **provenance("siege.json"), "lives": lives, "first_seed": int(first),
             "minutes": round((time.monotonic() - begun) / 60, 1), "failed": failed,
             "seen": {name: round(number) for name, number in sorted(sums.items())},
         }  # fmt: skip

@@ -8,7 +8,7 @@ from pathlib import Path
 from tests.sim.verification.bugs import BUGS
 from tests.sim.verification.exceptions import EXCEPTIONS
 from tests.sim.verification.search import SETUPS, Search, describe
-from tests.support.provenance import COMMAND, COMMIT
+from tests.support.provenance import provenance
 
 _SUMMARY = (
     "{setup}: no violation in {states:,} states to depth {depth} and {walks:,} walks; of {trials:,} trials, "
@@ -47,7 +47,7 @@ def main(arguments=None):
         _say(describe(f"exception {name}:", trace))
     if given.out:
         totals = {kind: sum(row.get(kind, 0) for row in rows) for kind in ("states", "walks", "walk_events", "trials")}
-        report = {"command": COMMAND, "commit": COMMIT, **totals, "searches": rows, "exceptions": traces}
+        report = {**provenance("verification.json"), **totals, "searches": rows, "exceptions": traces}
         given.out.write_text(json.dumps(report, indent=2) + "\n", encoding="utf-8")
     return 0
 
