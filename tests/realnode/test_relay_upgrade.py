@@ -17,12 +17,14 @@ from tests.support.relay_process import Relay
 from tests.support.releases import NOW, command_of
 from tests.support.timeouts import wait_until
 
-pytestmark = [pytest.mark.realnode, pytest.mark.timeout(600)]
+pytestmark = [pytest.mark.realnode, pytest.mark.exclusive, pytest.mark.timeout(600)]
 
 RELEASED = "b6824f0b"
 CHAIN = "upgraded-1"
 REPLICAS = ("node-0", "node-1", "node-2")
 SECONDS = 90.0
+BLOCKS_AFTER_THE_RELAY = 2
+"""The blocks that may be missed once the relay is back: the one in progress, and one that a guard skips."""
 
 
 @pytest.mark.parametrize(
@@ -64,18 +66,20 @@ def test_only_the_relay_restart_may_cost_votes_during_upgrade(make_node, ended, 
 
     for name in (*order, *REPLICAS, *REPLICAS):
         assert_nothing_was_refused()
+        stopped_at = other.height()
         running[name].stop()
         start(name, NOW)
         subprocess.run([*NOW, "cluster", "wait", "--all", "--home", homes.get(name, homes["node-0"])], check=True)
         if name == "relay":  # The guards refuse any height that was committed while they had no node.
-            other.wait_for_height(other.height() + 2, SECONDS)
+            relay_restart = range(stopped_at, other.height() + BLOCKS_AFTER_THE_RELAY + 1)
+            other.wait_for_height(relay_restart[-1], SECONDS)
             wait_until(other.everybody_voted, SECONDS, "the validator votes", logs)
             logged = len(running["relay"].log.read_text())
     other.wait_for_height(other.height() + 4, SECONDS)
     wait_until(own.everybody_voted, SECONDS, "the validator votes", logs)
 
-    # A busy machine can delay a vote past its block, so missed blocks are reported but not asserted.
     commits = other.check_commits(first, other.height() - 1)
     missed = [commit.height for commit in commits if commit.flags[own.validator_address()] is not Flag.COMMIT]
-    figure(f"{len(commits)} blocks, missed: {missed}")
+    figure(f"{len(commits)} blocks, missed: {missed}, relay restarted in {relay_restart}")
+    assert set(missed) <= set(relay_restart), logs()
     assert_nothing_was_refused()
