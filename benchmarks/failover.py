@@ -30,6 +30,7 @@ from judge.latency import Distribution
 from judge.node import SimulatedNode
 from judge.oracle import Oracle
 from judge.signer_cluster import CmkmsCluster
+from tests.support.provenance import provenance
 
 READY_SECONDS = 60.0
 STAND_STILL_SECONDS = 60.0
@@ -246,7 +247,7 @@ def as_json(blows: dict[Case, list[Blow]]) -> str:
         for case, made in blows.items()
         for blow in made
     ]
-    return json.dumps(rows, indent=2) + "\n"
+    return json.dumps(provenance("failover.json") | {"faults": rows}, indent=2) + "\n"
 
 
 def arguments(argv: list[str]) -> argparse.Namespace:

@@ -9,6 +9,7 @@ from __future__ import annotations
 
 import argparse
 import asyncio
+import json
 import subprocess
 import sys
 from collections import Counter
@@ -18,13 +19,13 @@ from pathlib import Path
 from typing import IO
 
 from benchmarks.signers import TMKMS_STATE, configure_tmkms
-from cmkms import __version__
 from judge.signer_cluster import CmkmsCluster
 from judge.signer_process import CmkmsProcess, RunningProgram, launch
 from tests.support.binaries import TMKMS, Unavailable, binary
 from tests.support.power.harness import PowerCutHarness, RequestOutcome
 from tests.support.power.isolation import run_isolated
 from tests.support.power.observer import another_block
+from tests.support.provenance import provenance
 
 ANSWER_SECONDS = 10.0
 """How long the conflicting request is retried. tmkms refuses an old height by closing the connection."""
@@ -53,8 +54,8 @@ def tmkms_harness(executable: Path) -> type[PowerCutHarness]:
     return TmkmsHarness
 
 
-async def measure(harness: PowerCutHarness, failures: int, seconds: float) -> str:
-    """Run the campaign, and describe how the signer responded to the conflicting requests."""
+async def measure(harness: PowerCutHarness, failures: int, seconds: float) -> dict[str, int]:
+    """Run the campaign, and count how the signer responded to the conflicting requests."""
     outcomes, (member,) = Counter[RequestOutcome](), harness.members
     async with harness:
         for number in range(failures):
@@ -69,19 +70,27 @@ async def measure(harness: PowerCutHarness, failures: int, seconds: float) -> st
                 harness.cluster.start(member)
             await harness.sign_next()
     oracle = harness.witness.oracle
-    return (
-        f"{failures} power failures, {oracle.signed:,} signatures, {oracle.double_signs} double-signs; conflicting "
-        f"requests: {outcomes[RequestOutcome.SIGNED]} signed, {outcomes[RequestOutcome.REFUSED]} refused, "
-        f"{outcomes[RequestOutcome.HELD]} unanswered; {failures - outcomes.total()} failures to restart"
-    )
+    return {
+        "power failures": failures,
+        "signatures": oracle.signed,
+        "double-signs": oracle.double_signs,
+        "conflicting requests signed": outcomes[RequestOutcome.SIGNED],
+        "refused": outcomes[RequestOutcome.REFUSED],
+        "unanswered": outcomes[RequestOutcome.HELD],
+        "failures to restart": failures - outcomes.total(),
+    }
 
 
 def compare(wanted: argparse.Namespace, tmkms: Path, directory: Path) -> int:
     version = subprocess.run([tmkms, "version"], capture_output=True, text=True, check=True).stdout.strip()
-    for name, harness_type in ((f"tmkms {version}", tmkms_harness(tmkms)), (f"cmkms {__version__}", PowerCutHarness)):
+    signers = {}
+    for name, harness_type in ((f"tmkms {version}", tmkms_harness(tmkms)), ("cmkms", PowerCutHarness)):
         (folder := directory / name.split()[0]).mkdir()
         harness = harness_type(folder, 1, wanted.seed)
-        print(f"{name}: {asyncio.run(measure(harness, wanted.failures, wanted.seconds))}", flush=True)
+        signers[name] = asyncio.run(measure(harness, wanted.failures, wanted.seconds))
+        print(f"{name}: " + ", ".join(f"{count:,} {what}" for what, count in signers[name].items()), flush=True)
+    if wanted.json:
+        wanted.json.write_text(json.dumps(provenance("power_comparison.json") | {"signers": signers}, indent=2) + "\n")
     return 0
 
 
@@ -92,6 +101,7 @@ def main() -> int:
     parser.add_argument("--seconds", type=float, default=10.0, help="longest time before a failure (default: 10)")
     parser.add_argument("--seed", type=int, default=1)
     parser.add_argument("--tmkms", type=Path, metavar="FILE", help=f"use this executable instead of {TMKMS}")
+    parser.add_argument("--json", type=Path, metavar="FILE", help="also write the results to this file")
     wanted = parser.parse_args()
     try:
         tmkms = wanted.tmkms or binary(TMKMS)

@@ -46,6 +46,7 @@ from judge.oracle import judge
 from judge.values import MessageType, Proposal, Time, Vote
 from judge.wire import PingRequest, SignProposalRequest, SignVoteRequest, encode_request
 from tests.support.process_usage import cpu_seconds, resident_megabytes
+from tests.support.provenance import provenance
 from tests.support.releases import command_of
 
 EXTENSION = bytes(32)
@@ -222,7 +223,7 @@ def as_json(lines: list[Line]) -> str:
         }
         for line in lines
     ]
-    return json.dumps(runs, indent=2) + "\n"
+    return json.dumps(provenance("latency.json") | {"signers": runs}, indent=2) + "\n"
 
 
 def arguments(argv: list[str]) -> argparse.Namespace:
