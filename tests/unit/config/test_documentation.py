@@ -1,4 +1,4 @@
-"""Check that docs/REFERENCE.md matches the settings defined in the code."""
+"""Check that docs/CONFIGURATION.md and docs/REFERENCE.md match the settings defined in the code."""
 
 import re
 import tomllib
@@ -6,85 +6,68 @@ from pathlib import Path
 
 import pytest
 
+from cmkms.config import settings
 from cmkms.config.load import load_config
-from cmkms.config.settings import (
-    CHAIN_SETTINGS,
-    CHAIN_TABLE_SETTINGS,
-    HOME,
-    ID,
-    KEY_STORES,
-    NODE_SETTINGS,
-    RAFT_ADDR,
-    RECOVERY,
-    RENEW,
-    SEALED_BY,
-    SHARES_TABLE,
-    STATE,
-)
 from cmkms.config.value_sources import Flags
 
-PAGE = (Path(__file__).parents[3] / "docs" / "REFERENCE.md").read_text()
+DOCS = Path(__file__).parents[3] / "docs"
+REFERENCE = (DOCS / "REFERENCE.md").read_text()
 
-# Defaults that are computed at runtime.
-WORKED_OUT = {
-    ID: "The hostname",
-    RAFT_ADDR: "Its entry in `peer`",
-    STATE: "`priv_validator_state.json` next to the key",
+TABLES = {
+    "Replica": (settings.HOME, *settings.NODE_SETTINGS),
+    "Chain": settings.CHAIN_SETTINGS,
+    **{f"`[{name}]`": table for name, table in settings.KEY_STORES.items()},
+    f"`[{settings.SHARES_TABLE}]`": (settings.RENEW, settings.RECOVERY, settings.SEALED_BY),
+    "Relay": (settings.RELAY_HOME, *settings.RELAY_SETTINGS),
 }
 
 
-def table(first_column):
-    """Return the body rows of the table whose first column has this header."""
-    lines = iter(PAGE.splitlines())
-    for line in lines:
-        if line.startswith(f"| {first_column} |"):
-            break
-    next(lines)
-    rows = []
-    for line in lines:
-        if not line.startswith("|"):
-            break
-        rows.append([cell.strip() for cell in line.strip("|").split("|")])
-    return rows
+def section(page, heading):
+    return page.partition(f"# {heading}\n")[2].partition("\n#")[0]
+
+
+def table(heading):
+    """Return the rows of a table in CONFIGURATION.md, each with its non-empty cells by column."""
+    lines = section((DOCS / "CONFIGURATION.md").read_text(), heading).strip().split("\n\n")[0].splitlines()
+    header, _, *rows = ([cell.strip() for cell in line.strip("|").split("|")] for line in lines)
+    return [{column: cell for column, cell in zip(header, row, strict=True) if cell} for row in rows]
 
 
 def code(text):
     return f"`{text}`" if text else ""
 
 
-def default(setting):
-    return WORKED_OUT.get(setting) or code(setting.default or "") or "Required"
+def row(setting):
+    cells = {
+        "Key": "" if setting.key == "home" else code(setting.key),
+        "Flag": code(setting.flag),
+        "Default": code(setting.default),
+        "Variable": ", ".join(map(code, setting.environ)),
+        "Description": setting.meaning,
+    }
+    return {column: cell for column, cell in cells.items() if cell}
 
 
-def test_settings_table_matches_code():
-    expected = [
-        ["" if setting is HOME else code(setting.key), code(setting.flag), default(setting), setting.meaning]
-        for setting in (HOME, *NODE_SETTINGS, *CHAIN_SETTINGS)
-    ]
-    assert table("Key") == expected
+@pytest.mark.parametrize("heading", TABLES)
+def test_settings_table_matches_code(heading):
+    assert table(heading) == [row(setting) for setting in TABLES[heading]]
 
 
-def test_chain_settings_table_matches_code():
-    expected = [
-        [code(setting.key), default(setting), code(flat.key)]
-        for setting, flat in zip(CHAIN_TABLE_SETTINGS, CHAIN_SETTINGS, strict=True)
-    ]
-    assert table("Key in `[[chain]]`") == expected
+def test_chain_table_takes_the_chain_settings_with_id_for_chain_id():
+    documented = [("id" if one is settings.CHAIN_ID else one.key, one.default) for one in settings.CHAIN_SETTINGS]
+    assert [(one.key, one.default) for one in settings.CHAIN_TABLE_SETTINGS] == documented
+
+
+@pytest.mark.parametrize(("heading", "tables"), [("Settings", ("Replica", "Chain")), ("Relay settings", ("Relay",))])
+def test_reference_explains_every_setting_without_a_default(heading, tables):
+    keys = [setting.key for name in tables for setting in TABLES[name] if setting.default is None]
+    assert [key for key in keys if code(key) not in section(REFERENCE, heading)] == []
 
 
 @pytest.mark.parametrize("number", range(3))
 def test_examples_are_valid(tmp_path, number):
-    blocks = re.findall(r"(?ms)^```toml\n(.*?)^```", PAGE)
+    blocks = re.findall(r"(?ms)^```toml\n(.*?)^```", REFERENCE)
     assert len(blocks) == 3
     assert tomllib.loads(blocks[number])
     (tmp_path / "config.toml").write_text(blocks[number])
     assert load_config(Flags(home=str(tmp_path)), {}).id == "kms-0"
-
-
-@pytest.mark.parametrize(("name", "settings"), [*KEY_STORES.items(), (SHARES_TABLE, (RENEW, RECOVERY, SEALED_BY))])
-def test_key_store_and_shares_tables_match_code(name, settings):
-    expected = [
-        [code(setting.key), code(setting.default or ""), ", ".join(map(code, setting.environ)), setting.meaning]
-        for setting in settings
-    ]
-    assert table(f"`[{name}]`") == expected

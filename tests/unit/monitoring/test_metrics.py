@@ -17,7 +17,7 @@ from tests.support.statuses import CHAIN, MISSING, peer
 from tests.support.statuses import STATUS as HEALTHY
 
 ADDRESS = "tcp://10.0.0.1:26659"
-DOCUMENT = Path(__file__).parents[3] / "docs" / "REFERENCE.md"
+DOCUMENT = Path(__file__).parents[3] / "docs" / "METRICS.md"
 CONFIGS = Path(__file__).parents[3] / "configs"
 
 ON_CHAIN = OnChain(height=100, signed=99, missed=12, window=10_000, may_miss=9_500)
@@ -77,9 +77,9 @@ def test_unreachable_guard_is_not_reported_as_active():
 
 
 def documented():
-    """Return the type and labels of each metric in the tables of REFERENCE.md, keyed by name."""
+    """Return the type and labels of each of a replica's metrics in METRICS.md, keyed by name."""
     found = {}
-    for line in DOCUMENT.read_text().partition("\n### Metrics\n")[2].partition("\n### ")[0].splitlines():
+    for line in DOCUMENT.read_text().partition("\n## Replica\n")[2].partition("\n## ")[0].splitlines():
         cells = [cell.strip() for cell in line.strip("|").split("|")]
         if line.startswith("| `") and len(cells) >= 3:
             labels = () if cells[2] == "None" else tuple(sorted(label.strip(" `") for label in cells[2].split(",")))
