@@ -7,7 +7,7 @@
 #                         wait until the cluster is healthy again.
 #   install.sh --relay USER OPTIONS...
 #                         As root, on the host of a node that runs as USER: install the cmkms-relay service with the given
-#                         `cmkms relay` options (docs/OPERATING.md). Without USER, upgrade and restart the existing relay.
+#                         `cmkms relay` options (docs/INSTALL.md). Without USER, upgrade and restart the existing relay.
 #   install.sh --kms-server NUMBER URL
 #                         As root: install the kms-server service, a key server for application secrets (docs/secrets),
 #                         and print its entry for the shared configuration file.

@@ -33,7 +33,7 @@ def test_all_files_agree_on_newest_supported_python():
     for script in ("release/install.sh", "configs/ansible/roles/cmkms/files/inspect.sh"):
         assert f"sys.version_info < ({major}, {minor + 1})" in (REPOSITORY / script).read_text()
     assert re.findall(r"Python :: (3\.\d+)", (REPOSITORY / "pyproject.toml").read_text())[-1] == newest
-    for page in ("README.md", "CONTRIBUTING.md", "docs/OPERATING.md"):
+    for page in ("README.md", "CONTRIBUTING.md", "docs/INSTALL.md"):
         assert f"Python 3.11 to {newest}" in (REPOSITORY / page).read_text()
 
 

@@ -5,6 +5,7 @@ import re
 import shutil
 import subprocess
 import sys
+import textwrap
 import threading
 from pathlib import Path
 
@@ -34,7 +35,7 @@ BLOCKS_SECONDS = within(60)
 
 def on_the_page(word):
     """Return the manual's shell code block that contains `word`."""
-    return next(block for block in re.findall(r"```sh\n(.*?)```", PAGE, re.DOTALL) if word in block)
+    return next(textwrap.dedent(block) for block in re.findall(r"(?s)```sh\n(.*?)```", PAGE) if word in block)
 
 
 class Hosts:

@@ -1,4 +1,4 @@
-"""Procedures from OPERATING.md: adding a second chain, hard forks, testnet resets, lost guards and height jumps."""
+"""Procedures from the manual: adding a second chain, hard forks, testnet resets, lost guards and height jumps."""
 
 from tests.drills.checks import check_safety, check_signing, settle
 from tests.drills.homes import activate, add_chain_to

@@ -1,4 +1,4 @@
-"""Procedures from OPERATING.md: rolling restarts, upgrades, and moving to and from the relay."""
+"""Procedures from OPERATING.md and INSTALL.md: rolling restarts, upgrades, and moving to and from the relay."""
 
 import json
 import re

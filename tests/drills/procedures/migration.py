@@ -1,4 +1,4 @@
-"""Procedures that move the key to another signer or to new homes, mostly from MIGRATING.md."""
+"""Procedures that move the key to another signer or to new homes, mostly from INSTALL.md."""
 
 import asyncio
 import json

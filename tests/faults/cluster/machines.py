@@ -1,4 +1,4 @@
-"""Simulated hosts, set up as in docs/OPERATING.md, each with its own home directory and `config.toml`.
+"""Simulated hosts, set up as in docs/INSTALL.md, each with its own home directory and `config.toml`.
 
 The other replicas are configured through the `peer` setting, never through flags.
 """

@@ -13,8 +13,8 @@ PROGRAMS = ()
 """These tests need no node binary."""
 
 
-def test_readme_shows_the_example_inventory():
-    [shown] = re.findall(r"(?s)```yaml\n(.*?)```", (ANSIBLE.parents[1] / "README.md").read_text())
+def test_install_guide_shows_the_example_inventory():
+    [shown] = re.findall(r"(?s)```yaml\n(.*?)```", (ANSIBLE.parents[1] / "docs/INSTALL.md").read_text())
     assert yaml.safe_load(shown) == yaml.safe_load((ANSIBLE / "inventory.example.yaml").read_text())
 
 
