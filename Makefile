@@ -175,6 +175,7 @@ format: $(DEV) ## format the code and apply ruff's automatic fixes
 docs: $(RUNTIME) ## generate the troubleshooting pages and the command reference
 	$(BIN)/python docs/commands.py
 	$(BIN)/python docs/troubleshooting.py
+	$(BIN)/python -m docs.tables
 
 # One lock covers every supported Python on Linux. `make lock LOCK_ARGS=--upgrade` updates the versions.
 # The development lock is resolved first and constrains the others, so that a release ships the versions that were tested.
