@@ -90,10 +90,10 @@ class Totals:
     def write(self, path):
         """Write the totals to `path` as JSON, atomically."""
         draft = path.with_suffix(".draft")
-        draft.write_text(json.dumps(self.as_json(), indent=2) + "\n", encoding="utf-8")
+        draft.write_text(json.dumps(self.as_json(path), indent=2) + "\n", encoding="utf-8")
         draft.replace(path)
 
-    def as_json(self):
+    def as_json(self, path):
         first, last = min(self.seeds, default=0), max(self.seeds, default=0)
         options = "".join(
             (
@@ -103,7 +103,7 @@ class Totals:
         )
         return {
             **provenance("simulation.json"),
-            "command": f"make sim SEEDS={first}-{last} SECONDS={self.seconds:g}{options}",
+            "command": f"make sim SEEDS={first}-{last} SECONDS={self.seconds:g}{options} OUT={path}",
             "seeds": len(self.seeds),
             "replicas": self.replicas or "every fourth seed five, the others three",
             "simulated_seconds_under_faults_each": self.seconds,
