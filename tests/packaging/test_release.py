@@ -11,6 +11,7 @@ from pathlib import Path
 import pytest
 
 from tests.support.packaging.machine import LIMIT_SECONDS, Machine, why_not_here
+from tests.support.packaging.small_repository import certify
 
 REPOSITORY = Path(__file__).resolve().parents[2]
 VERSION = "9.8.7"
@@ -46,6 +47,7 @@ class Checkout:
         self.edit("CHANGELOG.md", r"(?m)^(?=## )", f"## [{VERSION}] - 2026-12-24\n\nAll of it.\n\n")
         signer = f'release namespaces="cmkms,git" {self.key.with_suffix(".pub").read_text()}'
         self.edit("release/allowed_signers", r"\Z", signer)
+        certify(self.path)  # Between releases, the real results are usually stale.
         self.commit()
 
     def edit(self, name, pattern, new):
@@ -53,7 +55,8 @@ class Checkout:
         path.write_text(re.sub(pattern, new, path.read_text(), count=1))
 
     def commit(self):
-        run("git", "commit", "--quiet", "--all", "--message", "Ready", cwd=self.path)
+        run("git", "add", "--all", cwd=self.path)
+        run("git", "commit", "--quiet", "--message", "Ready", cwd=self.path)
 
     def release(self):
         return make(self.path, self.dist, VERSION, self.key)
@@ -63,6 +66,7 @@ class Checkout:
     ("file", "pattern", "new", "committed", "why"),
     [
         ("README.md", r"\Z", "more", False, "has uncommitted changes"),
+        ("cmkms/core/key.py", r"\Z", "pass", True, "docs/proof/soak.json is missing, or older than the code"),
         ("release/allowed_signers", r"(?m)^release namespaces=.*", "", True, "is not in release/allowed_signers"),
     ],
 )

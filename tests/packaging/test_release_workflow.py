@@ -12,6 +12,7 @@ import subprocess
 import pytest
 import yaml
 
+from release.proof import COVERAGE
 from tests.support.binaries import ACTIONLINT, binary_or_skip
 from tests.support.packaging.installation import REPOSITORY, run
 from tests.support.packaging.small_repository import SmallRepository
@@ -96,6 +97,46 @@ def test_tag_is_refused_if_its_changelog_section_is_missing_or_empty(changelog, 
     repository.commit()
     refused = script(tmp_path / "release/check.sh", "v1.2.3")
     assert (refused.returncode, "has no section [1.2.3]" in refused.stderr) == (1, True), refused.stderr
+
+
+MODEL, CORE, FUZZING = "docs/spec/results.md", "docs/proof/core.json", "docs/proof/fuzzing.json"
+
+
+@pytest.mark.parametrize(
+    ("changed", "stale"),
+    [
+        ("cmkms/core/guard/decide.py", COVERAGE.keys() - {MODEL}),
+        ("cmkms/signing/signer.py", COVERAGE.keys() - {MODEL, CORE}),
+        ("requirements/runtime.txt", COVERAGE.keys() - {MODEL, CORE}),
+        ("cmkms/secrets/client.py", {FUZZING}),
+        ("docs/spec/quorum.pml", {MODEL}),
+        ("docs/proof/soak.json", {"docs/proof/soak.json"}),
+        ("docs/SAFETY.md", set()),
+    ],
+)
+def test_tag_is_refused_if_a_result_is_older_than_the_code_that_it_covers(changed, stale, tmp_path):
+    repository = SmallRepository(tmp_path, "1.2.3")
+    repository.write(changed, "changed")
+    repository.commit()
+    checked = script(tmp_path / "release/check.sh", "v1.2.3")
+    assert {result for result in COVERAGE if result in checked.stderr} == stale
+    assert checked.returncode == bool(stale)
+
+
+def test_tag_is_refused_if_a_result_is_missing(tmp_path):
+    repository = SmallRepository(tmp_path, "1.2.3")
+    (tmp_path / FUZZING).unlink()
+    repository.commit()
+    refused = script(tmp_path / "release/check.sh", "v1.2.3")
+    assert (refused.returncode, FUZZING in refused.stderr) == (1, True), refused.stderr
+
+
+def test_setting_the_version_keeps_the_results_current(tmp_path):
+    repository = SmallRepository(tmp_path, "1.2.3.dev1")
+    repository.write("cmkms/__init__.py", '__version__ = "0.0.1"\n')
+    repository.commit()
+    checked = script(tmp_path / "release/check.sh", "v0.0.1")
+    assert (checked.returncode, checked.stderr) == (0, "")
 
 
 def test_tag_on_another_commit_is_refused(tmp_path):

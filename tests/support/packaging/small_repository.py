@@ -2,7 +2,15 @@
 
 import shutil
 
+from release.proof import COVERAGE, digest
 from tests.support.packaging.installation import REPOSITORY, run
+
+
+def certify(root):
+    """Replace the published results under `root` with files that pass for current ones."""
+    for result, patterns in COVERAGE.items():
+        (root / result).parent.mkdir(parents=True, exist_ok=True)
+        (root / result).write_text(digest(patterns, root))
 
 
 class SmallRepository:
@@ -16,10 +24,12 @@ class SmallRepository:
         (path / "cmkms").mkdir()
         self.write("cmkms/__init__.py", f'__version__ = "{version}"\n')
         self.write("CHANGELOG.md", f"## [Unreleased]\n\n## [{version}] - 2026-12-24\n\nNew.\n\n## [0.0.1]\n\nOld.\n")
+        certify(path)
         self.git("init", "--quiet")
         self.commit()
 
     def write(self, name, text):
+        (self.path / name).parent.mkdir(parents=True, exist_ok=True)
         (self.path / name).write_text(text)
 
     def git(self, *arguments):
