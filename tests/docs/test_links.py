@@ -39,3 +39,13 @@ def test_checker_detects_missing_heading(tmp_path):
     document = tmp_path / "a.md"
     document.write_text("# Here\n[x](#there) [y](#here) [z](a.md#nowhere)")
     assert broken(document) == ["#there", "a.md#nowhere"]
+
+
+def released_links():
+    lines = (repository() / "tests/compat/released_links.txt").read_text().splitlines()
+    return [line for line in lines if not line.startswith("#")]
+
+
+@pytest.mark.parametrize("link", released_links())
+def test_link_that_a_release_prints_still_resolves(link):
+    assert leads_somewhere(repository() / "README.md", link)
