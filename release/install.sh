@@ -79,7 +79,8 @@ displacement_warning() {
         grep -oE '(tcp|noise|unix)://[^", ]+' | grep -v ':9440$' | paste -sd ' ' -)
     [ -z "$nodes" ] || printf '%s\n' "Warning: do not run this replica while another signer serves the node at $nodes." \
         "A node takes the first signer that connects, so after a restart it could get an inactive replica and miss blocks." \
-        "Stop the other signer first, or point validator_addr at a relay on port 9440 (see docs/MIGRATING.md)."
+        "Stop the other signer first, or point validator_addr at a relay on port 9440" \
+        "(see docs/INSTALL.md#running-beside-the-old-signer)."
 }
 
 # Both health checks use the new release, because the old one may lack the command or its options.
