@@ -2,7 +2,8 @@
 
 Every signature is verified, no matter which replica reports it. If the cluster did not issue it, the guard's watermark
 must be raised. We conclude that another signer is using the key if the cluster signed something different at that HRS,
-or if a majority of guards are verified but still below it. After two such heights, the key counts as taken.
+or if a majority of guards are verified and confirm that they are still below it. After two such heights, the key counts
+as taken.
 
 This module only reports its findings. `Chain` applies them to the guard.
 """
@@ -18,8 +19,10 @@ from msgspec.structs import replace
 
 from cmkms.cluster.peers.messages import IncludedPrecommit, ObservedPrecommit
 from cmkms.core.guard.custody import NEVER_TRANSFERRED, Holder
+from cmkms.core.guard.messages import Peek, Peeked
 from cmkms.core.guard.roster import Roster, Watermark
 from cmkms.core.guard.roster_id import majority
+from cmkms.core.guard.status import GuardStatus
 from cmkms.core.votes.errors import SignBytesError
 from cmkms.core.votes.hrs import HRS, chain_and_hrs_of
 from cmkms.core.votes.names import signs_for
@@ -37,7 +40,9 @@ from cmkms.signing.last_signature import Signatures
 WARNING_SECONDS: Final = 600.0
 """How long the conflicting-signer warning lasts after the last sighting. RPC is polled at least once a minute."""
 SETTLED_SECONDS: Final = 1.0
-"""Time for peers to report their guards' watermarks, or for their idle connections to be closed."""
+"""Time for every replica to ask the others for their watermarks, before any of them raises its own."""
+NO_TERM: Final = 0
+"""The term of a `Peek` that does not come from a leader, and therefore outranks nobody."""
 CONFIRMING_SECONDS: Final = 10
 """How long votes are held after the first conflicting height, while we check the next blocks."""
 _AGAIN_SECONDS: Final = 2
@@ -77,6 +82,11 @@ def _as_behind(node: str, report: OnChain) -> OnChain:
     return OnChain(report.height, trouble=str(ClockAheadOfChain(node, duration(report.clock_ahead))), is_behind=True)
 
 
+def _request_id(time: float) -> int:
+    """Return the ID for a `Peek` that is sent at `time`. The response echoes it, and so tells when it was requested."""
+    return int(time * 1e6)
+
+
 class OnChainSignatures:
     """One replica's view of this key's on-chain signatures."""
 
@@ -113,6 +123,8 @@ class OnChainSignatures:
         """The report with the highest block among those that included the validator's jail status."""
         self._unchecked: deque[_Sighting] = deque(maxlen=_MAX_UNCHECKED)
         """This key's on-chain precommits that have yet to be compared with the guards, lowest first."""
+        self._peeked: dict[str, Peeked] = {}
+        """Each peer's latest response when asked for its watermark."""
         self._elsewhere: set[int] = set()
         """Heights signed by another signer."""
         self._seen_at = 0.0
@@ -203,6 +215,10 @@ class OnChainSignatures:
         if self._guards.files.verify(sign_bytes, signature):
             self._observe_verified(sign_bytes)
 
+    def observe_watermark(self, member: str, peeked: Peeked) -> None:
+        """Handle a peer's response to `_ask_lagging_guards`."""
+        self._peeked[member] = peeked
+
     def _observe_verified(self, sign_bytes: bytes) -> None:
         try:
             chain_id, hrs = chain_and_hrs_of(sign_bytes)
@@ -217,6 +233,7 @@ class OnChainSignatures:
             self._found_elsewhere(hrs)
         elif ours is None and (not self._unchecked or hrs > self._unchecked[-1].hrs):
             self._unchecked.append(_Sighting(hrs, sign_bytes, self._others.clock(), self._guards.roster))
+            self._ask_lagging_guards(self._unchecked[-1])
 
     def _is_from_before(self, hrs: HRS) -> bool:
         """Return True if `hrs` predates the current roster, which may follow a reset that this home has no record of.
@@ -247,16 +264,17 @@ class OnChainSignatures:
         return Findings(unknown_vote, is_taken)
 
     def _compare_with_guards(self) -> Watermark | None:
-        """Return the newest precommit that is old enough for the guards' reports to cover it, if they do not."""
+        """Return the newest precommit that has had time to settle, unless a majority of guards have reached it."""
         guards, roster, now = self._guards, self._guards.roster, self._others.clock()
-        settled = [sighting for sighting in self._unchecked if now >= sighting.seen_at + SETTLED_SECONDS]
-        if not settled or roster is None:
+        if not self._unchecked or roster is None:
             return None
-        hrs, sign_bytes, _, seen_under = settled[-1]
-        # A partitioned peer stays connected for another second, and its last report may predate the vote.
-        silent = {other.member for other in self._others if self._others.is_silent(other)}
-        heard = (guard.claim for member, guard in guards.all.items() if member not in silent)
-        claims = [claim for claim in heard if claim.answers_for(roster.id)]
+        self._ask_lagging_guards(self._unchecked[-1])
+        settled = [sighting for sighting in self._unchecked if now >= sighting.seen_at + SETTLED_SECONDS]
+        if not settled:
+            return None
+        hrs, sign_bytes, _, seen_under = sighting = settled[-1]
+        current = (self._since(sighting, member, guard.claim) for member, guard in guards.peers.items())
+        claims = [claim for claim in (guards.claim, *current) if claim is not None and claim.answers_for(roster.id)]
         sure, needed = [claim for claim in claims if claim.is_sure], majority(len(roster.members))
         # If this many guards have not accepted the vote, the rest cannot form a quorum. With key shares, allow for one
         # that lies.
@@ -274,6 +292,25 @@ class OnChainSignatures:
         if stopped + sum(claim.hrs < hrs for claim in sure) >= denying:
             self._found_elsewhere(hrs)
         return Watermark(hrs, sign_bytes)
+
+    def _since(self, sighting: _Sighting, member: str, claim: GuardStatus) -> GuardStatus | None:
+        """Return a peer's report if it tells whether the guard has accepted the sighted vote, and otherwise None.
+
+        A report of a lower watermark may predate the vote, however recently it arrived, because a slow link or disk can
+        delay it by seconds. Only the response to a later request proves that the guard was still below the vote.
+        """
+        if claim.hrs >= sighting.hrs:
+            return claim
+        peeked = self._peeked.get(member)
+        if peeked is None or peeked.rpc < _request_id(sighting.seen_at):
+            return None
+        is_same_guard = peeked.usable and (peeked.roster_id, peeked.nonce) == (claim.roster_id, claim.nonce)
+        return replace(claim, hrs=peeked.hrs) if is_same_guard else None
+
+    def _ask_lagging_guards(self, sighting: _Sighting) -> None:
+        for member, guard in self._guards.peers.items():
+            if self._since(sighting, member, guard.claim) is None:
+                self._send_to(member, Peek(_request_id(self._others.clock()), NO_TERM, self._guards.key_id))
 
     def _found_elsewhere(self, hrs: HRS) -> None:
         now = self._others.clock()

@@ -224,6 +224,34 @@ class TestFrequentPolls:
         cluster.run(2.5)
         assert not cut_off.chain.on_chain.signed_elsewhere
 
+    def hear_only_late_reports(self, cluster, seconds):
+        """Return a follower that has lost the leader, and gets the other follower's messages steadily but late."""
+        observer, peer = cluster.others
+        cluster.sentries[0].connect(cluster.holder)
+        cluster.links.block(cluster.links.ways(observer, cluster.holder))
+        for tenths in range(round(10 * seconds) + 1):  # A sudden delay would end the connection.
+            cluster.links.slow[peer, observer] = (tenths / 10, tenths / 10)
+            cluster.run(0.4)
+        return cluster.process(observer)
+
+    def test_report_that_predates_the_vote_is_not_mistaken_for_a_denial(self, tmp_path):
+        cluster = signed_up_to(tmp_path, 10, 3)
+        observer = self.hear_only_late_reports(cluster, 3.0)
+        assert cluster.ask(prevote(11)).signed
+        answer = cluster.ask(precommit(11)).answer
+        observer.run(lambda: observer.chain.observe_precommit(answer.sign_bytes, answer.signature))
+        cluster.run(8)
+        assert observer.replica.others.names
+        assert not observer.chain.on_chain.signed_elsewhere
+
+    def test_late_denial_still_reveals_a_conflicting_signer(self, tmp_path):
+        cluster = signed_up_to(tmp_path, 10, 3)
+        observer = self.hear_only_late_reports(cluster, 3.0)
+        observer.host.besieged = True
+        self.observe(observer, 11)
+        cluster.run(8)
+        assert observer.chain.on_chain.signed_elsewhere == 11
+
 
 def test_commit_is_skipped_only_if_a_peer_found_the_clusters_own_precommit_in_it(tmp_path):
     cluster = signed_up_to(tmp_path, 10, 3)
