@@ -46,6 +46,7 @@ class LivenessChecker:
         self._overdue = set()
         self._open = {}
         """The last time that each group could not decide a request without a guard outside the group."""
+        self._stretches = {}
         self._size = len(world.cluster.hosts)
         self._said = {}
         """Whether each process reports that it can sign, and since when."""
@@ -109,19 +110,19 @@ class LivenessChecker:
             )
             if asked.signed and not says and not asked.answer.replayed and not is_lonelier:
                 judge.condemn(f"{name} signs, and says that it cannot: {verdict.waiting_for}")
-        elif asked is sentry.waiting and now > max(asked.tried_at, self._slow_at) + BUDGET_SECONDS:
+        elif asked is sentry.waiting and now > max(asked.tried_at, self._slow_at) + self._budget(asked, (asked.of,)):
             # The leader counts only directly connected peers, and two of three may not be able to decide an old vote.
             reported = asked.of.chain.situation
             leader = reported.holder or name
             heard = {leader, *reported.hears.get(leader, ())}
             answering = [part.replica for part in verdict.parts if not part.guard and part.replica in heard]
             if says and judge.decidable(asked.sign_bytes, answering):
-                judge.condemn(f"{name} says that it can sign, and {sentry.name} has waited for {BUDGET_SECONDS} s")
+                judge.condemn(f"{name} says that it can sign, and {sentry.name} has waited for too long")
 
     def _hold_to_it(self, node, asked, of):
         now = self._world.now
         for group, since in self._since.items():
-            budget = CALM_BUDGET_SECONDS if len(group) == self._size else BUDGET_SECONDS
+            budget = CALM_BUDGET_SECONDS if len(group) == self._size else self._budget(asked, group)
             last_open = self._open.get((id(asked), group), 0.0)
             owed = now - max(asked.tried_at, since + SETTLE_SECONDS, self._world.excused_until, last_open)
             if of not in group or owed <= 0 or asked.answer is not None:
@@ -137,6 +138,14 @@ class LivenessChecker:
                     f"{node} waits at {of.host.name} for {now - asked.tried_at:.2f} s, and {names} "
                     f"have been up and connected for {now - since:.2f} s"
                 )
+
+    def _budget(self, asked, group):
+        """Return `BUDGET_SECONDS`, plus what a recent slow write on a group's own disks adds to its timeouts."""
+        write = max(process.host.writes.longest() for process in group)
+        stretch = Timing.of(TTL_SECONDS, write=write).election_max - _TIMES.election_max
+        # A timeout that is already running stays as it is when the write is forgotten.
+        self._stretches[id(asked), group] = longest = max(stretch, self._stretches.get((id(asked), group), 0.0))
+        return BUDGET_SECONDS + longest
 
     def _is_sound(self, process):
         host = process.host
