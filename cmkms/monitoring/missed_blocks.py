@@ -250,11 +250,15 @@ class MissedBlocks:
         offset, now, settled = self._clock_offset(evidence), evidence.now, []
         previous = self._settled[-1] if self._settled else None
         for height, (seen_at, _) in sorted(self._provisional.items()):
+            is_confirmed = height <= self._confirmed
+            is_final = abs(now - seen_at) >= (_SETTLE_SECONDS if is_confirmed else _INFERRED_SETTLE_SECONDS)
+            if not (is_confirmed or is_final):
+                continue  # Nothing shows its cause yet, and finding one on every tick would delay votes.
             block, commit = self.shown.get(height), None
             if block is not None and block.time is not None and offset is not None:
                 commit = Commit(block.round, block.time + offset, self.block_seconds)
             run = MissRun(height, height, *attribute(height, commit, evidence), rfc3339(commit.time if commit else now))
-            if abs(now - seen_at) >= (_SETTLE_SECONDS if height <= self._confirmed else _INFERRED_SETTLE_SECONDS):
+            if is_final:
                 del self._provisional[height]
                 settled.append(run)
             else:

@@ -329,3 +329,24 @@ def test_lost_proposals_are_remembered_until_one_is_committed():
     assert world.sign(2).votes.lost_proposals == {FIRST + 2, FIRST + 3}
     world.block(Presence.SIGNED, lambda: world.ask(kind="proposal"))
     assert not world.sign(2).votes.lost_proposals
+
+
+def test_cause_of_an_unconfirmed_miss_is_looked_for_only_once_it_is_final():
+    """A fast chain has dozens of these after a failover, and each search runs on the loop that signs."""
+
+    class CountedSpans(tuple):
+        __slots__ = ()
+
+        def __iter__(self):
+            searches.append(self)
+            return super().__iter__()
+
+    world, searches = World(has_sentry=False).sign(3), []
+    world.ask(world.height + 5)
+    world.poll()
+    assert not world.votes.is_settled
+    assert world.votes.settle(world.a.evidence(CHAIN)._replace(spans=CountedSpans())) == []
+    assert searches == []
+    world.now += 3
+    assert len(world.votes.settle(world.a.evidence(CHAIN)._replace(spans=CountedSpans()))) == 4
+    assert searches
