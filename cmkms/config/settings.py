@@ -389,7 +389,7 @@ LISTEN: Final = Setting(
 PUB_KEY: Final = Setting(
     "pub_key",
     "The validator's public key in base64, as printed by `cmkms key show`. The relay forwards only signatures by "
-    "this key.",
+    "this key or by a successor from a key rotation.",
     "11qYAYKxCrfVS/7TyWQHOg7hcvPapiMlrwIaaPcHURo=",
     metavar="KEY",
     hint="Validator's public key, as printed by `cmkms key show`.",

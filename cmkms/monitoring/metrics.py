@@ -1,4 +1,4 @@
-"""A replica's Prometheus metrics, which are documented in docs/REFERENCE.md.
+"""A replica's Prometheus metrics, which are listed in docs/METRICS.md.
 
 Label values come only from the configuration and from fixed lists, so a peer cannot create new series.
 """

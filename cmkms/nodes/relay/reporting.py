@@ -48,7 +48,7 @@ class RelayMonitor:
         )
         self._seconds = Histogram(
             "cmkms_relay_duration_seconds",
-            "Time from a node's request to its response.",
+            "Time from a node's request to its signature.",
             buckets=_BUCKETS,
             registry=registry,
         )
