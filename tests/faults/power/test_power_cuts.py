@@ -9,6 +9,7 @@ import json
 import shutil
 import subprocess
 import sys
+from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 
@@ -61,12 +62,13 @@ def test_thousand_power_cuts_cause_no_violation():
         "one of three": ("one-of-three", 3, 200, 5),
         "all three at once": ("all", 3, 200, 6),
     }
-    found = {what: run(*campaign) for what, campaign in campaigns.items()}
+    with ThreadPoolExecutor(len(campaigns)) as pool:  # They spend most of their time waiting.
+        found = dict(zip(campaigns, pool.map(lambda campaign: run(*campaign), campaigns.values()), strict=True))
     total = {name: sum(part[name] for part in found.values()) for name in found["one of three"] if name != "violations"}
     violations = [violation for part in found.values() for violation in part["violations"]]
-    record_result("power.json", {**total, "violations": violations, "parts": found})
     for what, (_, _, cuts, _) in campaigns.items():
         holds(found[what], cuts)
+    record_result("power.json", {**total, "violations": violations, "parts": found})
 
 
 @pytest.mark.parametrize(
