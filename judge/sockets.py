@@ -9,7 +9,6 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import socket
-import stat
 import struct
 from collections.abc import Callable
 from dataclasses import dataclass
@@ -58,8 +57,8 @@ def listen(address: ListenAddress) -> socket.socket:
     """Return a non-blocking listening socket. A stale Unix socket is removed first, as an operator would do."""
     if address.path:
         path = Path(address.path)
-        if path.exists() and stat.S_ISSOCK(path.stat().st_mode):
-            path.unlink()
+        if path.is_socket():
+            path.unlink(missing_ok=True)  # The signer may remove it at the same moment.
         listener = socket.socket(socket.AF_UNIX, socket.SOCK_STREAM)
     else:
         listener = socket.socket(socket.AF_INET6 if ":" in address.host else socket.AF_INET, socket.SOCK_STREAM)
