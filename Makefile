@@ -55,7 +55,7 @@ demo-secrets: $(DEV) ## serve an application's secrets from key servers while on
 venv: $(DEV) ## install the locked development dependencies into the virtual environment
 
 .PHONY: test
-test: $(DEV) ## run the unit and acceptance tests (about 3 minutes on two cores)
+test: $(DEV) ## run the unit and acceptance tests (under 4 minutes on two cores)
 	$(PYTEST) $(AT_ONCE) $(addprefix --ignore=,$(FAULT_SUITES) tests/packaging)
 
 .PHONY: test-faults
@@ -172,10 +172,11 @@ format: $(DEV) ## format the code and apply ruff's automatic fixes
 	$(BIN)/ruff check --fix .
 
 .PHONY: docs
-docs: $(RUNTIME) ## generate the troubleshooting pages and the command reference
+docs: $(RUNTIME) ## generate the reference pages, and copy the published results into their tables
 	$(BIN)/python docs/commands.py
 	$(BIN)/python docs/troubleshooting.py
 	$(BIN)/python -m docs.tables
+	$(BIN)/python docs/figures.py
 
 # One lock covers every supported Python on Linux. `make lock LOCK_ARGS=--upgrade` updates the versions.
 # The development lock is resolved first and constrains the others, so that a release ships the versions that were tested.

@@ -1,7 +1,5 @@
 """Generate the lists of settings and metrics from their definitions in the code. Run it with `make docs`."""
 
-# ruff: noqa: INP001 - docs/ is not a package
-
 from collections.abc import Iterable, Iterator, Sequence
 from pathlib import Path
 
