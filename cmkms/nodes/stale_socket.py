@@ -34,9 +34,25 @@ def is_stale(path: str) -> bool:
 
 def remove_if_stale(path: str) -> None:
     """Remove a stale socket if that is permitted. Otherwise, the next dial reports it."""
-    if is_stale(path):
-        with suppress(OSError):
-            Path(path).unlink()
+    with suppress(OSError):
+        probed = os.open(path, os.O_PATH | os.O_NOFOLLOW)  # While it is open, no new file can get its inode number.
+        try:
+            if is_stale(path):
+                _unlink_if_same(Path(path), os.fstat(probed))
+        finally:
+            os.close(probed)
+
+
+def _unlink_if_same(path: Path, probed: os.stat_result) -> None:
+    """Unlink the file that was probed, but not a socket that a restarted node has since bound in its place.
+
+    No system call unlinks conditionally, so the file first moves to a name where nothing can replace it.
+    """
+    aside = path.rename(path.with_name(f".{path.name}.{os.urandom(8).hex()}"))
+    if os.path.samestat(aside.lstat(), probed):
+        aside.unlink()
+    else:
+        aside.rename(path)
 
 
 async def watch_for_exit(path: str, seconds: float) -> None:

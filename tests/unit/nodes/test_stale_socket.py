@@ -36,7 +36,25 @@ def test_socket_is_kept_until_its_node_has_exited(path, bound):
     assert path.exists()
     bound.close()
     remove_if_stale(str(path))
-    assert not path.exists()
+    assert not [*path.parent.iterdir()]
+
+
+def test_socket_of_a_node_that_restarts_just_after_the_probe_is_kept(path, bound, monkeypatch):
+    connect_ex = socket.socket.connect_ex
+
+    def probe_then_restart(probe, address):
+        result = connect_ex(probe, address)
+        path.unlink()
+        node.bind(str(path))
+        node.listen()
+        return result
+
+    monkeypatch.setattr(socket.socket, "connect_ex", probe_then_restart)
+    bound.close()
+    with socket.socket(socket.AF_UNIX) as node, socket.socket(socket.AF_UNIX) as signer:
+        remove_if_stale(str(path))
+        assert [*path.parent.iterdir()] == [path]
+        signer.connect(str(path))
 
 
 def test_other_files_are_kept(path, bound):
@@ -64,10 +82,10 @@ async def test_socket_that_was_stale_at_startup_is_removed(seat, path, bound):
 
 
 async def test_status_names_a_stale_socket_that_cannot_be_removed(seat, path, bound, monkeypatch):
-    def deny(_path):
+    def deny(*_paths):
         raise PermissionError
 
-    monkeypatch.setattr(Path, "unlink", deny)
+    monkeypatch.setattr(Path, "rename", deny)
     bound.close()
     async with seat.dialling(parse_validator_addr(f"unix://{path}")) as link:
         await eventually(lambda: link.status().detail)
