@@ -3,10 +3,11 @@
 from __future__ import annotations
 
 from cmkms.core.votes.values import SignedMsgType
-from cmkms.privval.messages import SignProposalRequest, SignVoteRequest
+from cmkms.privval.messages import SignVoteRequest
+from cmkms.signing.signing_key import SignRequest
 
 
-def wants_extension(request: SignVoteRequest | SignProposalRequest) -> bool:
+def wants_extension(request: SignRequest) -> bool:
     """Return True if a request needs an extension signature: it is a non-nil precommit that does not opt out."""
     if not isinstance(request, SignVoteRequest):
         return False

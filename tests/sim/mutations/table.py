@@ -14,8 +14,8 @@ A simulation is only as good as the bugs it can detect. To measure that, we inje
 within the test process. Each bug violates one rule and must be detected by a simulation, such as the
 [fault campaign](../../tests/sim/campaign/README.md); unit tests do not count. **{caught} of {all} bugs are detected.**
 
-Each bug gets {hunts} independent searches over separate ranges of seeds. A seed counts only if it passes without the
-bug. The last column gives the median number of seeds needed, and notes any searches that failed.
+`--hunts {hunts}` is the number of searches per bug, each over its own range of seeds. A seed counts only if it passes
+without the bug. The last column gives the median number of seeds needed, and notes any searches that failed.
 
 | Seeded bug | Effect | Rule violated | Simulation | Detected by | Seeds |
 |---|---|---|---|---|---|
