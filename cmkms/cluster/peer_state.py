@@ -8,6 +8,7 @@ from __future__ import annotations
 
 from collections import defaultdict
 from collections.abc import Callable, Iterator, Mapping
+from math import inf
 from typing import Final
 
 from msgspec import Struct, field
@@ -63,6 +64,8 @@ class OtherReplica(Struct):
     share_reports: LatestReports = field(default_factory=LatestReports)
     distrusts: dict[KeyId, bytes] = field(default_factory=dict)
     """For each key, the ID of the local guard file that the peer claims to have seen roll back."""
+    found_us_distant: float = -inf
+    """When its last `Distant` arrived."""
 
     def key_table(self, chain_id: ChainId) -> KeyTable:
         """Return the peer's report on a chain's keys, or an empty table."""

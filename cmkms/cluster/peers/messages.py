@@ -421,7 +421,7 @@ class NodeInfo(OwnMessage, frozen=True):
     """The state of the sender's keys and nodes. Sent every second, for display and health checks.
 
     `page` is the `host:port` of its status page, or empty if that is on loopback. `left` is set if the sender
-    would rather not lead, because an operator has transferred leadership away from it or its disk or key store is slow.
+    would rather not lead, because an operator has transferred leadership away from it or it is slow.
     """
 
     silent: Annotated[tuple[FailingKey, ...], Many("H", MAX_GUARDS, Record(FailingKey))] = ()
@@ -507,6 +507,10 @@ class NoiseKey(OwnMessage, frozen=True):
 
     def __repr__(self) -> str:
         return f"NoiseKey({self.chain_id!r}, is_request={self.is_request})"
+
+
+class Distant(OwnMessage, frozen=True):
+    """Reports that the receiver is much farther from the sender than the sender's nearest majority. Optional."""
 
 
 class Goodbye(OwnMessage, frozen=True):
@@ -753,6 +757,7 @@ MESSAGES: Final = OneOf[Message](
         163: Record(Echo),
         164: Record(IncludedPrecommit),
         165: Record(PeerList),
+        166: Distant(),
     },
     optional_from=_FIRST_OPTIONAL,
 )

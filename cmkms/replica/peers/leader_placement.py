@@ -46,7 +46,7 @@ class LeaderPlacement:
         """Initialize the placement.
 
         `nodes` counts the locally served nodes, and `unserved` lists keys that failed to open. `is_slow` tells whether
-        the local disk or a key store is slow.
+        the local disk, network or key store is slow.
         """
         self._is_slow = is_slow
         self._unserved = unserved

@@ -4,6 +4,7 @@ from statistics import median
 
 import pytest
 
+from cmkms.cluster.peers.messages import Distant
 from tests.sim.cluster.cluster import Cluster
 from tests.sim.cluster.operators import begin_change, renew_guard
 from tests.support.votes import precommit, prevote
@@ -84,6 +85,43 @@ def test_one_slow_replica_does_not_stretch_the_others(tmp_path, size, leads):
     slow_down(cluster, 0.6, cluster.links.around(slow))
     assert not cluster.run(8, until=lambda: leases(cluster, cluster.others_than(slow)) != {0.4})
     assert min(leases(cluster, [slow])) > 2
+
+
+@pytest.mark.parametrize(("size", "threshold", "distant"), [(3, 0, 1), (3, 2, 1), (5, 0, 1), (5, 0, 2)])
+@pytest.mark.parametrize("round_trip", [0.45, 1.0])
+def test_distant_leader_hands_over_until_its_network_recovers(tmp_path, round_trip, size, threshold, distant):
+    cluster = signing(tmp_path, size, threshold=threshold)
+    slow = [cluster.holder, *cluster.others][:distant]
+    for step in (0.3, round_trip):  # Without the first step, the others might time out and hold an election.
+        slow_down(cluster, step, [way for name in slow for way in cluster.links.around(name)])
+        assert cluster.holder == slow[0]
+        cluster.run(10)
+    settled = term(cluster)
+    assert cluster.holder in cluster.hosts.keys() - slow
+    assert median(vote(cluster, range(2, 10))) < round_trip + 0.015, "a node next to the former leader loses nothing"
+    assert term(cluster) == settled
+    cluster.links.slow.clear()
+    vote(cluster, range(10, 27))
+    assert cluster.holder == slow[0]
+
+
+def test_one_slow_link_does_not_move_leadership(tmp_path):
+    cluster = signing(tmp_path)
+    before = term(cluster)
+    slow_down(cluster, 0.6, cluster.links.ways(cluster.holder, cluster.others[0]))
+    assert max(vote(cluster, range(2, 12))) < 0.01
+    assert term(cluster) == before
+
+
+def test_minority_cannot_depose_the_leader_by_calling_it_distant(tmp_path):
+    cluster = signing(tmp_path, 5)
+    leader = cluster.holder
+    for name in cluster.others[:3]:
+        assert cluster.holder == leader
+        for _ in range(3):  # Repeating a report adds no weight.
+            cluster.process(name).replica.links.send(leader, Distant())
+        cluster.run(2)
+    assert cluster.holder in cluster.others_than(leader)
 
 
 def test_distant_replica_completes_the_majority_when_the_near_one_fails(tmp_path):

@@ -15,6 +15,7 @@ from cmkms.cluster.peers.messages import (
     Declined,
     DelayReport,
     DisableGuard,
+    Distant,
     Echo,
     FailingKey,
     GiveUpGuard,
@@ -157,6 +158,7 @@ MESSAGES = (
     Echo(is_response=True),
     IncludedPrecommit(CHAIN, 9, SIGN_BYTES),
     PeerList((HelloMember("node-0", ""),)),
+    Distant(),
 )
 
 
