@@ -131,16 +131,13 @@ class RosterElection:
     _promised: dict[str, int] = field(default_factory=dict)
     """The ballot that each member reports having promised."""
 
-    def leads(self, member: str, after: float = 0.0) -> bool:
-        """Return True if it is `member`'s turn to lead in `after` seconds, by this replica's count.
+    def leads(self, member: str, approved: ApprovedPlan | None, after: float = 0.0) -> bool:
+        """Return True if it is `member`'s turn to lead a ballot for `approved` in `after` seconds.
 
         Turns are counted from the time of the approval, so that all replicas agree on them. Turns get longer over time,
-        which tolerates a few seconds of clock skew. Without a recent approval, each replica counts from when it started
-        the election.
+        which tolerates a few seconds of clock skew.
         """
-        since = self._approvals.approved_at(self._roster)
-        own = self._environment.clock() - self._started_at
-        waited = own if since is None else max(0.0, self._environment.wall() - since)
+        waited = max(0.0, self._environment.wall() - self._approvals.approved_at(self._roster, approved))
         ids = tuple(member.id for member in self._roster.members)
         turn = int((waited + after) / self._turn_seconds)
         return leader(ids, turn % (_TURNS_PER_CYCLE * len(ids))) == member
@@ -151,11 +148,10 @@ class RosterElection:
         ttls = [self._info.ttl_seconds, *(other.ttl for other in self._guards.others.voters)]
         return _TURN_LEASES * max(median_low(ttls), float(MIN_TTL_SECONDS))
 
-    @property
-    def _has_time_for_ballot(self) -> bool:
-        """Whether it is our turn for long enough to finish a ballot. An unfinished one would leave guards closed."""
+    def _has_time_for_ballot(self, approved: ApprovedPlan | None) -> bool:
+        """Return True if our turn lasts long enough for a ballot. An unfinished one would leave guards closed."""
         needed = min(self._guards.others.leadership.election.timing.stretch, _LONGEST_TURN / 2 * self._turn_seconds)
-        return all(self.leads(self._info.me, after) for after in (0.0, needed / 2, needed))
+        return all(self.leads(self._info.me, approved, after) for after in (0.0, needed / 2, needed))
 
     def step(self, approved: ApprovedPlan | None, available: Collection[str]) -> None:
         """Advance our ballot, or start a new ballot if it is our turn.
@@ -171,8 +167,9 @@ class RosterElection:
                     self._choose(ballot, ballot.step.closes)
                 return
             self._ballot = None
-            if self._has_time_for_ballot and self._guards.claim.phase not in UNUSABLE:
-                self._start_ballot(approved or (self.offered if closed is None else closed.approved), available, now)
+            approved = approved or (self.offered if closed is None else closed.approved)
+            if self._has_time_for_ballot(approved) and self._guards.claim.phase not in UNUSABLE:
+                self._start_ballot(approved, available, now)
         except RosterError as error:
             self.why = problem_of(error)
 

@@ -348,7 +348,7 @@ class RosterChange:
             approved = approved.counted(roster)
         election = self._election(roster)
         election.offered = approved or election.offered
-        if not election.leads(member):
+        if not election.leads(member, approved):
             raise RosterError("it is another member's turn to lead")
         return approved
 

@@ -126,13 +126,16 @@ class Approvals:
         stay = {Machine(member.id, member.identity) for member in roster.members} & {*machines}
         return approvals if approvals == 1 or self._sharing is None else max(approvals, len(stay))
 
-    def approved_at(self, roster: Roster) -> int | None:
-        """Return the Unix time at which the change had enough approvals, or None if there is no recent approval."""
-        wanted = self.wanted
+    def approved_at(self, roster: Roster, approved: ApprovedPlan | None) -> int:
+        """Return the Unix time at which the change had enough approvals, or 0 if it has none.
+
+        Once the collected approvals have expired or were lost in a restart, those in the ballot's plan give the time.
+        """
+        approvals = self._recent_approvals(roster) or read_all(approved.approvals if approved else (), Approval, roster)
+        wanted = self.wanted or next(iter(approvals.values()), None)
         if wanted is None:
-            return None
-        approvals = self._recent_approvals(roster).values()
-        at = sorted(approval.at for approval in approvals if approval.change == wanted.change)
+            return 0
+        at = sorted(approval.at for approval in approvals.values() if approval.change == wanted.change)
         needed = self.needed_approvals(roster, wanted.machines, wanted.needed, lowers=wanted.lowers_to is not None)
         return at[min(needed, len(at)) - 1]
 

@@ -9,6 +9,7 @@ from tests.support.votes import prevote
 WRITES = 36
 """An upper bound on the disk operations that a member performs during a change."""
 EVERY = 5
+LONGEST_TURN_SECONDS = 6.4
 
 
 @pytest.mark.parametrize("first", [1, *(pytest.param(crash, marks=pytest.mark.slow) for crash in range(2, 1 + EVERY))])
@@ -29,6 +30,27 @@ def test_change_completes_after_crashed_replica_restarts(tmp_path, first):
             cluster.start(dies)
         assert cluster.run(30, until=lambda number=number: _all_sign(cluster, number)), (write, cluster.lines[-12:])
         assert cluster.ask(prevote(1 + write)).signed
+
+
+@pytest.mark.parametrize("apart", [5, 12, 20])
+@pytest.mark.parametrize(("size", "survivors"), [(3, 0), (3, 1), (5, 0), (5, 1)])
+def test_bare_quorum_concludes_a_change_however_far_apart_its_members_restart(tmp_path, size, survivors, apart):
+    """The operator's replica stays down, so only a member that did not restart still has its approval in memory."""
+    cluster = Cluster(tmp_path, size).up()
+    assert cluster.ask(prevote(1)).signed
+    names = sorted(cluster.hosts)
+    quorum, driver = names[: size // 2 + 1], names[-1]
+    cluster.links.slow.update({way: (0.02, 0.02) for name in names for way in cluster.links.around(name)})
+    begin_change(cluster, driver, *names[1:])
+    assert cluster.run(10, until=lambda: all(cluster.process(name).chain.guards.is_closed for name in quorum))
+    for name in names[survivors:]:
+        cluster.kill(name)
+    for name in quorum[survivors:]:
+        cluster.run(apart)
+        cluster.start(name)
+    offline_turns = (size - len(quorum)) * LONGEST_TURN_SECONDS
+    assert cluster.run(offline_turns + 2, until=lambda: _all_sign(cluster, 1))
+    assert cluster.ask(prevote(2)).signed
 
 
 def _all_sign(cluster, number):
