@@ -218,7 +218,9 @@ def _approved_renewal(siege):
     """Return the current roster's hash and a plan to keep its members, which needs only the attacker's approval."""
     roster = siege.cluster.process(HONEST[0]).chain.roster
     machines = tuple(Machine(member.id, member.identity) for member in roster.members)
-    approval = siege.attacker.chain.roster_change._sign(Approval(roster.id.hash, machines, roster.needed, 0))
+    # Turns count from the approval, even an expired one. They repeat every 36 s, and end with the attacker's longest.
+    at = int(siege.attacker.host.wall() - 33) % 36
+    approval = siege.attacker.chain.roster_change._sign(Approval(roster.id.hash, machines, roster.needed, at))
     return roster.id.hash, ApprovedPlan(Plan(roster.members, roster.needed, roster.epoch), (approval,))
 
 
@@ -236,8 +238,8 @@ def inflated_ballots(siege, _number):
     """Requests that raise one replica's promise far above the other's, from an attacker that answers no ballot."""
     own, victim = siege.attacker.chain.roster_change, siege.cluster.process(HONEST[0]).chain.roster_change
     own.received = own.step = lambda *_: None
-    if not victim.under_way or victim._state.leads(ATTACKER):  # Save the allowance for its own turn.
-        roster, approved = _approved_renewal(siege)
+    roster, approved = _approved_renewal(siege)
+    if not victim.under_way or victim._state.leads(ATTACKER, approved):  # Save the allowance for its own turn.
         request = RosterMessage(CHAIN, msgpack.encode(AskToClose(roster, 2**40, approved)))
         siege.cluster.links.send(siege.attacker, HONEST[0], request)
     return []

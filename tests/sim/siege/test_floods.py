@@ -65,7 +65,7 @@ def test_flood_of_valid_requests_causes_bounded_work(tmp_path, monkeypatch, atta
     siege.flood(attack, per_second=100)
     siege.cluster.run(0.5)  # An initial burst is allowed.
     before = siege.work
-    siege.cluster.run(2)  # This includes the attacker's turn to lead ballots.
+    siege.cluster.run(2)
     assert most(siege.work - before) <= 40
 
 
