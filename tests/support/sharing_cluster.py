@@ -104,6 +104,10 @@ class SharingCluster:
                 sharing.delete_old()
         self.until(self.settled, seconds)
 
+    def deal_to_list(self, staying, seconds):
+        """Reshare for a membership change. As in a real one, every member that stays may start the session."""
+        self.until(lambda: not [name for name in staying if self.live[name].deal_to_list()], seconds)
+
     def part(self, one, other):
         self.cut.add(frozenset((one, other)))
         self._unlink(one, other)

@@ -148,7 +148,7 @@ def _replace(cluster, key, liar, threshold):
         # The threshold must be set on every replica, including the new one.
         cluster.live["x"].run_periodic(wanted)
         cluster.live["x"].set_threshold(threshold, "a test says so")
-    cluster.until(lambda: cluster.live[wanted[0]].deal_to_list() is None, HEALED_SECONDS)
+    cluster.deal_to_list([name for name in wanted if name != "x"], HEALED_SECONDS)
     cluster.run(3)
     cluster.guards = wanted
     cluster.until(lambda: cluster.settled(*wanted), HEALED_SECONDS)
