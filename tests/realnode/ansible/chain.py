@@ -59,6 +59,21 @@ class Chain:
                 f"ExecStart=/usr/local/bin/cometbft node --home {_HOME} {options}\n"
             )
             server.run("systemctl", "start", "cometbft")
+        self._wait_for_start()
+
+    def fork(self, chain_id):
+        """Stop every node, and start them again from a genesis with another chain ID."""
+        self._id = self._genesis["chain_id"] = chain_id
+        for server in self._servers:
+            server.run("systemctl", "stop", "cometbft")
+            server.run("runuser", "-u", "cometbft", "--", "cometbft", "unsafe-reset-all", "--home", _HOME)
+            server.path(_RPC_SOCKET).unlink(missing_ok=True)
+            server.path(_GENESIS).write_text(json.dumps(self._genesis))
+        for server in reversed(self._servers):
+            server.run("systemctl", "start", "cometbft")
+        self._wait_for_start()
+
+    def _wait_for_start(self):
         wait_until(self._sentry.path(_RPC_SOCKET).exists, _SECONDS, "the sentry serves RPC")
         wait_until(lambda: self.height() > 0, _SECONDS, "the chain starts")
         wait_until(lambda: not self._ask("status")["sync_info"]["catching_up"], _SECONDS, "the sentry is in sync")

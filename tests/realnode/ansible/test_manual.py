@@ -1,0 +1,121 @@
+"""Follow the manual's procedures on the recommended installation, with the commands that their own pages give."""
+
+import json
+import re
+from concurrent.futures import ThreadPoolExecutor
+
+import pytest
+
+from tests.realnode.ansible.site import REPLICAS
+from tests.support.markdown import fences, inline_code, repository
+
+pytestmark = [pytest.mark.realnode, pytest.mark.proof, pytest.mark.timeout(800)]
+
+CMKMS = "sudo -u cmkms cmkms"
+SURVIVORS = REPLICAS[:2]
+
+
+class Section:
+    """The code spans and the lines of the code blocks under one heading of the manual."""
+
+    def __init__(self, page, heading):
+        text = (repository() / "docs" / page).read_text().partition(f"\n## {heading}\n")[2].partition("\n## ")[0]
+        lines = (line for fence in fences(text) for line in fence.text.replace("\\\n", "").splitlines())
+        self._code = {line.strip().removeprefix("$ ") for line in (*lines, *inline_code(text))}
+
+    def __getitem__(self, prefix):
+        [code] = (code for code in self._code if code.startswith(prefix))
+        return code
+
+
+def on_survivors(site, command, *, concurrently):
+    with ThreadPoolExecutor(len(SURVIVORS) if concurrently else 1) as pool:
+        list(pool.map(lambda name: site.follow(name, f"sudo -u cmkms {command} --yes"), SURVIVORS))
+
+
+def identity(site, name):
+    return site.cmkms(name, "identity", "show").splitlines()[0]
+
+
+def check_voting(site, chain):
+    first = chain.wait_for_vote()
+    assert chain.missed(first, chain.wait_for_vote()) == []
+    for name in REPLICAS:
+        assert re.match(r"CAN SIGN( for 2 of 2 chains)?, and 1 more replica can fail", site.cmkms(name, "status"))
+
+
+def cut_over(site, chain):
+    page = Section("INSTALL.md", "Cut over")
+    assert chain.address in site.follow("kms-0", page[f"{CMKMS} key show"])
+    chain.use_signer(page["priv_validator_laddr"], [page["RuntimeDirectory"], page["ExecStartPre"]])
+    site.follow("kms-0", page[f"{CMKMS} cluster activate"] + " --yes")
+
+
+def list_in_relay(site, names, restart):
+    entries = [re.sub(r"=.*#", "#", identity(site, name)) for name in names]
+    config = site["validator"].path("/var/lib/cmkms-relay/config.toml")
+    config.write_text(re.sub(r"(?ms)^replica = \[.*?\]", f"replica = {json.dumps(entries)}", config.read_text()))
+    site.follow("validator", f"cd /usr/local/src; {restart.replace('0.1.0', '*')}")
+
+
+def replace_compromised_host(site, chain, archive, *, shares):
+    page = Section("INCIDENTS.md", "Host compromised")
+    site["kms-2"].destroy()
+    list_in_relay(site, SURVIVORS, page["sudo cmkms-"])
+    on_survivors(site, page["cmkms cluster remove"].replace("ID", "kms-2"), concurrently=shares)
+    chain.wait_for_vote()
+
+    host = site.add("kms-2", "10.0.0.13")
+    host.run(site.unpack("kms-2", archive))
+    init = page[f"{CMKMS} init"].replace("tcp://10.0.0.20:9440", node_address(site))
+    init = re.sub(r"(\S+)=\S+#FINGERPRINT", lambda peer: identity(site, peer[1]), init)
+    if shares:
+        key = re.search(r"public_key\W+? (\S+)", site.cmkms("kms-0", "key", "show"))[1]
+        init += " " + page["--shares"].replace("KEY", key)
+    add = re.search(r"cmkms cluster add [^\s`]+", site.follow("kms-2", init))[0]
+    if not shares:
+        host.path("/root/priv_validator_key.json").write_text(chain.key)
+        site.follow("kms-2", page["sudo install"])
+    site.follow("kms-2", page["sudo systemctl"])
+
+    on_survivors(site, add, concurrently=shares)
+    list_in_relay(site, REPLICAS, page["sudo cmkms-"])
+    site.host_variables("kms-2")["ansible_host"] = host.address
+    site.follow("kms-0", f"sudo -u cmkms {page['cmkms cluster wait']}")
+    if shares:
+        site.follow("kms-0", f"sudo -u cmkms {page['cmkms shares renew'].replace('CHAIN', 'testnet-1')}")
+
+
+def node_address(site):
+    return re.search(r"tcp://\w+@[\d.:]+", site.cmkms("kms-0", "config", "show"))[0]
+
+
+def fork(site, chain):
+    page = Section("CHAINS.md", "Hard forks")
+    add = page[f"{CMKMS} chain add"].replace("tcp://10.0.0.20:9440", node_address(site))
+    for name in REPLICAS:
+        site.follow(name, add)
+    site.follow("kms-0", page[f"{CMKMS} cluster activate"] + " --yes")
+    check_voting(site, chain)
+    chain.fork("testnet-2")
+    check_voting(site, chain)
+    for name in REPLICAS:
+        site.follow(name, page[f"{CMKMS} chain remove"] + " --yes")
+    site.variables["cmkms_chain_id"] = "testnet-2"
+
+
+@pytest.mark.parametrize("shares", [False, True], ids=["whole key", "shares"])
+def test_validator_votes_after_a_cutover_a_compromise_and_a_fork(site, chain, archive, shares):
+    site.variables["cmkms_shares"] = shares
+    chain.start()
+    site.play()
+    (site.controller / site.variables["cmkms_key_file"]).unlink()
+    cut_over(site, chain)
+    check_voting(site, chain)
+    replace_compromised_host(site, chain, archive, shares=shares)
+    check_voting(site, chain)
+    fork(site, chain)
+    assert site.play().warnings == []
+    check_voting(site, chain)
+    site["kms-0"].destroy()  # Every vote now needs the new host.
+    chain.wait_for_vote()
