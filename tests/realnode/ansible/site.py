@@ -150,9 +150,12 @@ class Site(Network):
     def join(self, name, run, approvers):
         """Set up a new replica with the commands that `run` printed, and add it on each of the `approvers`."""
         said = "".join(self.follow(name, command) for command in run.commands("sudo "))
-        add = re.search(r"cmkms cluster add \S+", said)[0].strip("`.")
-        with ThreadPoolExecutor(len(approvers)) as pool:
-            list(pool.map(lambda member: self.follow(member, f"sudo -u cmkms {add} --yes"), approvers))
+        self.approve(re.search(r"cmkms cluster add \S+", said)[0].strip("`."), approvers)
+
+    def approve(self, command, approvers, *, concurrently=True):
+        """Run a command that changes the membership on each of the `approvers`."""
+        with ThreadPoolExecutor(len(approvers) if concurrently else 1) as pool:
+            list(pool.map(lambda member: self.follow(member, f"sudo -u cmkms {command} --yes"), approvers))
 
     def status(self, name=REPLICAS[0]):
         return json.loads(self.cmkms(name, "status", "--json"))

@@ -2,7 +2,6 @@
 
 import json
 import re
-from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 
@@ -26,11 +25,6 @@ class Section:
     def __getitem__(self, prefix):
         [code] = (code for code in self._code if code.startswith(prefix))
         return code
-
-
-def on_survivors(site, command, *, concurrently):
-    with ThreadPoolExecutor(len(SURVIVORS) if concurrently else 1) as pool:
-        list(pool.map(lambda name: site.follow(name, f"sudo -u cmkms {command} --yes"), SURVIVORS))
 
 
 def identity(site, name):
@@ -62,7 +56,7 @@ def replace_compromised_host(site, chain, archive, *, shares):
     page = Section("INCIDENTS.md", "Host compromised")
     site["kms-2"].destroy()
     list_in_relay(site, SURVIVORS, page["sudo cmkms-"])
-    on_survivors(site, page["cmkms cluster remove"].replace("ID", "kms-2"), concurrently=shares)
+    site.approve(page["cmkms cluster remove"].replace("ID", "kms-2"), SURVIVORS, concurrently=shares)
     chain.wait_for_vote()
 
     host = site.add("kms-2", "10.0.0.13")
@@ -78,7 +72,7 @@ def replace_compromised_host(site, chain, archive, *, shares):
         site.follow("kms-2", page["sudo install"])
     site.follow("kms-2", page["sudo systemctl"])
 
-    on_survivors(site, add, concurrently=shares)
+    site.approve(add, SURVIVORS, concurrently=shares)
     list_in_relay(site, REPLICAS, page["sudo cmkms-"])
     site.host_variables("kms-2")["ansible_host"] = host.address
     site.follow("kms-0", f"sudo -u cmkms {page['cmkms cluster wait']}")

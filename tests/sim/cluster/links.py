@@ -78,6 +78,11 @@ class Links:
 
     # ------------------------------------------------------------------------------------------------- latency and loss
 
+    def slow_down(self, round_trip, ways=None):
+        """Add `round_trip` seconds to these links, or to all of them."""
+        ways = ways or [way for name in self.hosts for way in self.around(name)]
+        self.slow.update(dict.fromkeys(ways, (round_trip / 2, round_trip / 2)))
+
     def latency(self, way):
         slow = self.slow.get(way)
         return self._random.uniform(*DELAY_SECONDS) + (self._random.uniform(*slow) if slow else 0.0)

@@ -10,11 +10,6 @@ from tests.sim.cluster.operators import begin_change, renew_guard
 from tests.support.votes import precommit, prevote
 
 
-def slow_down(cluster, round_trip, ways=None):
-    ways = ways or [way for name in cluster.hosts for way in cluster.links.around(name)]
-    cluster.links.slow.update(dict.fromkeys(ways, (round_trip / 2, round_trip / 2)))
-
-
 def vote(cluster, heights):
     """Get both votes signed at each height, and return how long each took."""
     took = []
@@ -48,7 +43,7 @@ def signing(folder, size=3, **options):
 def test_sudden_latency_costs_one_round_trip_per_vote_and_no_election(tmp_path, round_trip, size, threshold):
     cluster = signing(tmp_path, size, threshold=threshold)
     before = term(cluster)
-    slow_down(cluster, round_trip)
+    cluster.links.slow_down(round_trip)
     took = vote(cluster, range(2, 8))
     assert max(took) < 4 * round_trip
     assert median(took) < round_trip + 0.015
@@ -69,7 +64,7 @@ def test_congestion_with_jitter_causes_no_repeated_elections(tmp_path):
 @pytest.mark.parametrize("round_trip", [0.15, 0.6, 0.95])
 def test_distant_replicas_start_and_fail_over(tmp_path, round_trip, machine):
     cluster = Cluster(tmp_path)
-    slow_down(cluster, round_trip)
+    cluster.links.slow_down(round_trip)
     cluster.start()
     assert cluster.run(20, until=lambda: cluster.activated and cluster.holder)
     vote(cluster, range(1, 4))
@@ -82,7 +77,7 @@ def test_distant_replicas_start_and_fail_over(tmp_path, round_trip, machine):
 def test_one_slow_replica_does_not_stretch_the_others(tmp_path, size, leads):
     cluster = signing(tmp_path, size)
     slow = cluster.holder if leads else cluster.others[0]
-    slow_down(cluster, 0.6, cluster.links.around(slow))
+    cluster.links.slow_down(0.6, cluster.links.around(slow))
     assert not cluster.run(8, until=lambda: leases(cluster, cluster.others_than(slow)) != {0.4})
     assert min(leases(cluster, [slow])) > 2
 
@@ -93,7 +88,7 @@ def test_distant_leader_hands_over_until_its_network_recovers(tmp_path, round_tr
     cluster = signing(tmp_path, size, threshold=threshold)
     slow = [cluster.holder, *cluster.others][:distant]
     for step in (0.3, round_trip):  # Without the first step, the others might time out and hold an election.
-        slow_down(cluster, step, [way for name in slow for way in cluster.links.around(name)])
+        cluster.links.slow_down(step, [way for name in slow for way in cluster.links.around(name)])
         assert cluster.holder == slow[0]
         cluster.run(10)
     settled = term(cluster)
@@ -108,7 +103,7 @@ def test_distant_leader_hands_over_until_its_network_recovers(tmp_path, round_tr
 def test_one_slow_link_does_not_move_leadership(tmp_path):
     cluster = signing(tmp_path)
     before = term(cluster)
-    slow_down(cluster, 0.6, cluster.links.ways(cluster.holder, cluster.others[0]))
+    cluster.links.slow_down(0.6, cluster.links.ways(cluster.holder, cluster.others[0]))
     assert max(vote(cluster, range(2, 12))) < 0.01
     assert term(cluster) == before
 
@@ -127,7 +122,7 @@ def test_minority_cannot_depose_the_leader_by_calling_it_distant(tmp_path):
 def test_distant_replica_completes_the_majority_when_the_near_one_fails(tmp_path):
     cluster = signing(tmp_path)
     (near, far), before = cluster.others, term(cluster)
-    slow_down(cluster, 0.6, cluster.links.around(far))
+    cluster.links.slow_down(0.6, cluster.links.around(far))
     vote(cluster, range(2, 6))
     cluster.kill(near, machine=True)
     assert median(vote(cluster, range(6, 10))) < 0.615
@@ -137,7 +132,7 @@ def test_distant_replica_completes_the_majority_when_the_near_one_fails(tmp_path
 @pytest.mark.parametrize("restarted", [0, 1])
 def test_returning_replica_is_not_presumed_to_be_near(tmp_path, restarted):
     cluster = signing(tmp_path)
-    slow_down(cluster, 0.6)
+    cluster.links.slow_down(0.6)
     vote(cluster, range(2, 6))
     name, before = cluster.others[restarted], term(cluster)
     cluster.leave(name)
@@ -149,7 +144,7 @@ def test_returning_replica_is_not_presumed_to_be_near(tmp_path, restarted):
 @pytest.mark.parametrize("delay", [0.0, 0.13, 0.26])
 def test_leadership_follows_a_distant_node_between_two_blocks(tmp_path, delay):
     cluster = signing(tmp_path)
-    slow_down(cluster, 0.6)
+    cluster.links.slow_down(0.6)
     vote(cluster, range(2, 6))
     cluster.sentries[0].give_up()
     cluster.sentries[0].connect(follower := cluster.others[0])
@@ -163,7 +158,7 @@ def test_leadership_follows_a_distant_node_between_two_blocks(tmp_path, delay):
 def test_lease_is_bounded_and_status_names_the_latency(tmp_path):
     cluster = signing(tmp_path)
     for round_trip, is_named in ((0.9, False), (1.6, True)):
-        slow_down(cluster, round_trip)
+        cluster.links.slow_down(round_trip)
         cluster.run(10)
         assert {bool(process.replica.latency_problem) for process in cluster.running} == {is_named}
     assert leases(cluster) == {4.0}
@@ -212,7 +207,7 @@ def test_membership_changes_in_one_ballot(tmp_path, round_trip, ttls):
         host.ttl = ttl
     vote(cluster.up(), [1])
     renew_guard(cluster, "node-2")
-    slow_down(cluster, round_trip)
+    cluster.links.slow_down(round_trip)
     cluster.run(5)
     chains = [process.chain for process in cluster.running]
     before = chains[0].roster.number
