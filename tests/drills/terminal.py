@@ -113,9 +113,10 @@ class Terminal:
                 break
             self._require_prompt(result)
             has_remedy = machine and await self.follow(result.refusal, machine, time.monotonic() - result.seconds)
-            require(has_remedy or _RUN_AGAIN.search(result.refusal), f"no usable remedy: {result}")
+            confirmation = self._confirm_removed_chain(result.refusal)
+            require(has_remedy or confirmation or _RUN_AGAIN.search(result.refusal), f"no usable remedy: {result}")
             await asyncio.sleep(_TYPING_SECONDS)
-            result = await self._execute(machine, words)
+            result = await self._execute(machine, (*words, *confirmation))
             if done and re.search(done, result.refusal):
                 return result
         require(not result.status, f"the remedy does not help: {result}")
@@ -157,6 +158,11 @@ class Terminal:
             await in_turn([apply(name) for name in dict.fromkeys(remedy.replica for remedy in due)])
             self._followed_at |= dict.fromkeys(due, time.monotonic())
         return bool(remedies)
+
+    def _confirm_removed_chain(self, refusal):
+        """Return the `--confirm` option that a refusal asks for, unless the chain still has sentries to ask."""
+        asked = re.search(r"add (--confirm) (\S+)$", refusal)
+        return asked.groups() if asked and all(network.id != asked[2] for network in self._site.networks) else ()
 
     def _program(self, machine):
         return (machine or self._site).program

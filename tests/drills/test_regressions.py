@@ -15,6 +15,7 @@ import pytest
         pytest.param("--start shares --seed 526 grow shrink restore", id="restored-after-its-peers-have-left"),
         pytest.param("--start whole rotate replace", id="new-host-has-only-the-rotated-key"),
         pytest.param("--start shares replace-before-fork", id="new-host-joins-both-sides-of-a-fork"),
+        pytest.param("--start whole rotate restore hard-fork rotate", id="restored-key-of-a-removed-chain"),
         pytest.param("--start relay --seed 0 refused-rotation", id="relay-with-former-members"),
         pytest.param("--start whole --seed 0 prepare move-to-kms replace", id="new-host-with-pending-key-in-aws-kms"),
         pytest.param("--start secrets hand-over grow", id="new-key-servers-cannot-verify-a-former-developer"),
