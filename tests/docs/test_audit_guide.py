@@ -3,13 +3,13 @@
 import re
 
 from cmkms.core.guard.status import PHASE_TRANSITIONS
-from tests.support.markdown import repository
+from tests.support.markdown import repository, section
 
 
 def test_audit_guide_lists_every_core_module():
     core = repository() / "cmkms" / "core"
     files = {str(file.relative_to(core)) for file in core.rglob("*.py") if file.name != "__init__.py"}
-    page = (repository() / "docs" / "ARCHITECTURE.md").read_text().partition("\n## Auditing the core\n")[2]
+    page = section((repository() / "docs" / "ARCHITECTURE.md").read_text(), "Auditing the core")
     rows = [line for line in page.splitlines() if line.startswith("| ")]
     assert {file for row in rows for file in re.findall(r"`([\w/]+\.py)`", row.split("|")[1])} == files
 

@@ -9,6 +9,8 @@ from pathlib import Path
 
 import pytest
 
+from tests.support.markdown import section
+
 SPEC = Path(__file__).resolve().parents[2] / "docs" / "spec"
 CHECK = SPEC / "check.py"
 QUICK_SECONDS = 280  # for a busy machine; an idle one needs a few seconds
@@ -31,9 +33,9 @@ def check(*arguments, seconds=QUICK_SECONDS, script=CHECK, **variables):
     )
 
 
-def names(section, page):
+def names(heading, page):
     """Return the first column of the table in a section."""
-    text = page.split(f"## {section}\n", 1)[1].split("\n## ", 1)[0]
+    text = section(page, heading)
     return [row.split(" | ")[0].removeprefix("| ") for row in text.splitlines() if re.match(r"\| (?!Case )\w", row)]
 
 

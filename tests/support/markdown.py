@@ -39,6 +39,11 @@ def documents():
     return sorted({path for pattern in patterns for path in root.glob(pattern)})
 
 
+def section(text, heading):
+    """Return the text under a second-level heading, which must exist."""
+    return text.split(f"\n## {heading}\n")[1].partition("\n## ")[0]
+
+
 def fences(text):
     """Return a document's fenced code blocks, in order."""
     return [Fence(match[3], match[4]) for match in FENCE.finditer(text)]

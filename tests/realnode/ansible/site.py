@@ -54,6 +54,11 @@ class Run:
         return [line.strip() for line in lines if line.strip().startswith(prefix)]
 
 
+def add_command(output):
+    """Return the `cmkms cluster add` command that `cmkms init` printed."""
+    return re.search(r"cmkms cluster add \S+", output)[0].strip("`.")
+
+
 class Site(Network):
     """Servers and the controller's working directory. `variables` and `groups` are the editable inventory."""
 
@@ -150,7 +155,7 @@ class Site(Network):
     def join(self, name, run, approvers):
         """Set up a new replica with the commands that `run` printed, and add it on each of the `approvers`."""
         said = "".join(self.follow(name, command) for command in run.commands("sudo "))
-        self.approve(re.search(r"cmkms cluster add \S+", said)[0].strip("`."), approvers)
+        self.approve(add_command(said), approvers)
 
     def approve(self, command, approvers, *, concurrently=True):
         """Run a command that changes the membership on each of the `approvers`."""

@@ -5,8 +5,8 @@ import re
 
 import pytest
 
-from tests.realnode.ansible.site import REPLICAS
-from tests.support.markdown import fences, inline_code, repository
+from tests.realnode.ansible.site import REPLICAS, add_command
+from tests.support.markdown import fences, inline_code, repository, section
 
 pytestmark = [pytest.mark.realnode, pytest.mark.proof, pytest.mark.timeout(800)]
 
@@ -18,7 +18,7 @@ class Section:
     """The code spans and the lines of the code blocks under one heading of the manual."""
 
     def __init__(self, page, heading):
-        text = (repository() / "docs" / page).read_text().partition(f"\n## {heading}\n")[2].partition("\n## ")[0]
+        text = section((repository() / "docs" / page).read_text(), heading)
         lines = (line for fence in fences(text) for line in fence.text.replace("\\\n", "").splitlines())
         self._code = {line.strip().removeprefix("$ ") for line in (*lines, *inline_code(text))}
 
@@ -66,7 +66,7 @@ def replace_compromised_host(site, chain, archive, *, shares):
     if shares:
         key = re.search(r"public_key\W+? (\S+)", site.cmkms("kms-0", "key", "show"))[1]
         init += " " + page["--shares"].replace("KEY", key)
-    add = re.search(r"cmkms cluster add [^\s`]+", site.follow("kms-2", init))[0]
+    add = add_command(site.follow("kms-2", init))
     if not shares:
         host.path("/root/priv_validator_key.json").write_text(chain.key)
         site.follow("kms-2", page["sudo install"])

@@ -50,7 +50,8 @@ def test_bare_quorum_concludes_a_change_however_far_apart_its_members_restart(tm
 @pytest.mark.parametrize(("size", "online"), [(3, 3), (5, 4), (5, 5)])
 def test_interrupted_change_concludes_if_a_quorum_has_correct_clocks(tmp_path, size, online, skew):
     cluster = Cluster(tmp_path, size).up()
-    cluster.hosts[_interrupt_removal(cluster)[-1]].wall_jump = skew
+    quorum = _interrupt_removal(cluster)
+    cluster.hosts[quorum[-1]].wall_jump = skew
     for name in sorted(cluster.hosts)[:online]:
         cluster.start(name)
     assert cluster.run(20, until=lambda: cluster.holder and all(run.chain.roster.number > 1 for run in cluster.running))

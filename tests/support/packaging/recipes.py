@@ -17,7 +17,7 @@ from pathlib import Path
 from typing import NamedTuple
 
 from tests.support.machines import inside
-from tests.support.markdown import fences
+from tests.support.markdown import fences, section
 from tests.support.packaging.containers import Namespace, Result
 
 _POLL_SECONDS = 0.02
@@ -51,8 +51,7 @@ class Call(NamedTuple):
 
 def code_blocks(document: Path, heading: str) -> list[str]:
     """Return the code blocks under a second-level heading."""
-    section = document.read_text().split(f"\n## {heading}\n")[1].partition("\n## ")[0]
-    return [textwrap.dedent(fence.text) for fence in fences(section)]
+    return [textwrap.dedent(fence.text) for fence in fences(section(document.read_text(), heading))]
 
 
 def instructions(text: str) -> str:

@@ -13,6 +13,7 @@ from cmkms.monitoring.metrics import Metrics
 from cmkms.monitoring.miss_causes import MissCause
 from cmkms.monitoring.on_chain import OnChain
 from cmkms.monitoring.status import NodeStatus
+from tests.support.markdown import section
 from tests.support.statuses import CHAIN, MISSING, peer
 from tests.support.statuses import STATUS as HEALTHY
 
@@ -79,7 +80,7 @@ def test_unreachable_guard_is_not_reported_as_active():
 def documented():
     """Return the type and labels of each of a replica's metrics in METRICS.md, keyed by name."""
     found = {}
-    for line in DOCUMENT.read_text().partition("\n## Replica\n")[2].partition("\n## ")[0].splitlines():
+    for line in section(DOCUMENT.read_text(), "Replica").splitlines():
         cells = [cell.strip() for cell in line.strip("|").split("|")]
         if line.startswith("| `") and len(cells) >= 3:
             labels = () if cells[2] == "None" else tuple(sorted(label.strip(" `") for label in cells[2].split(",")))
