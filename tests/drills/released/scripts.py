@@ -134,6 +134,13 @@ async def membership(sh, site):
     await sh.run("identity forget kms-0", new)
     await check_signing(site, "after the changes")
     await site.main.node.stop()
+
+    async def problem():  # A replica that learns of a vote during the reset concludes that the chain is still running.
+        plans = [await sh.run("cluster change --member kms-0 --member kms-1 --plan", one) for one in (a, b, c)]
+        watermarks = {re.search(r"signed up to (\S+)", plan)[1] for plan in plans}
+        return len(watermarks) > 1 and f"the replicas disagree on the last vote: {watermarks}"
+
+    await until(problem)
     await sh.run_on(f"cluster lower --to 1 testnet-1 {CONFIRM}", (a, b, c))
     await sh.run_on(f"cluster reset-watermark --to 0 testnet-1 {CONFIRM}", (a, b, c))
 
