@@ -97,10 +97,10 @@ class Credentials(Generic[_Secret]):
         """Yield the credentials to try, in order: the newest, those that last worked, and those from a new login."""
         newest, accepted = self._newest, self._accepted
         if newest is None:
-            self._renew(LOGIN_SECONDS)
+            self._renew(newest, LOGIN_SECONDS)
         else:
             if time.monotonic() >= self._renew_at:
-                self._renew(0.0)
+                self._renew(newest, 0.0)
             yield newest
             if accepted is not None and accepted != newest:
                 yield accepted
@@ -109,13 +109,15 @@ class Credentials(Generic[_Secret]):
             is_early = (newest.lifetime or newest.log_out) and time.monotonic() < not_before
             if self._newest is newest and not is_early:
                 self._is_rejected = True
-                self._renew(_REPLACEMENT_SECONDS)
+                self._renew(newest, _REPLACEMENT_SECONDS)
         if self._newest is not None and self._newest != newest:
             yield self._newest
 
-    def _renew(self, wait: float) -> None:
+    def _renew(self, current: Issued[_Secret] | None, wait: float) -> None:
         """Start a login, unless one is in progress or has just failed, and wait up to `wait` seconds for it."""
         with self._lock:
+            if self._newest is not current:
+                return  # Another thread's login has finished in the meantime.
             now = time.monotonic()
             if self._login is not None and now >= self._began + LOGIN_SECONDS:
                 self._login, self.error = None, self._timeout()
