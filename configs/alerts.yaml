@@ -79,7 +79,7 @@ groups:
           summary: "{{ $labels.chain_id }} is halted or idle, and is not waiting for this validator."
           runbook: docs/INCIDENTS.md#chain-halted
       - alert: CmkmsDegraded
-        expr: max by (job, chain_id, code) (cmkms_warning{code!="misses-shared"}) unless on (job) cmkms:maintenance
+        expr: max by (job, chain_id, code) (cmkms_warning{code!~"misses-shared|node-gave-up"}) unless on (job) cmkms:maintenance
         for: 2m
         labels: {severity: warning}
         annotations:

@@ -8,19 +8,17 @@ from http import HTTPStatus
 from http.client import HTTPConnection, HTTPException
 from typing import Final, TypeVar
 
-import typer
 from msgspec import Struct
 from msgspec.structs import replace
 
 from cmkms.cli.options import parse_given
-from cmkms.cli.terminal import confirm_by_chain_id
 from cmkms.config.home import Home
 from cmkms.config.model import HostPort
 from cmkms.config.syntax import parse_listen_addr
 from cmkms.config.value_sources import Flags, find_home
 from cmkms.core.errors import UnavailableError
 from cmkms.core.json_text import read_json_as
-from cmkms.core.votes.names import KeyId, chain_of
+from cmkms.core.votes.names import KeyId
 from cmkms.monitoring.status import NodeStatus
 from cmkms.replica.control import compat
 from cmkms.replica.control.client import MAX_ANSWER_BYTES, call
@@ -30,7 +28,6 @@ from cmkms.replica.control.replies import (
 from cmkms.replica.control.requests import (
     CheckApprovals,
     GetStatus,
-    OpenHeight,
     Request,
 )
 
@@ -87,27 +84,6 @@ class ReplicaClient:
                 need approval, and only on this host.
         """
         compat.check_approvals(self.for_key(key), CheckApprovals(changing=None if changing is None else [*changing]))
-
-
-def open_skipped(replica: ReplicaClient, key_id: KeyId, height: int, confirm: str | None, *, yes: bool = False) -> None:
-    """Allow a running cluster to sign from a height on, once the operator confirms."""
-    typer.echo(
-        f"this key may have signed at height {height} or above, before a restore or through another signer. If it has, "
-        "lifting the hold lets the validator double-sign",
-        err=True,
-    )
-    what = (
-        f"lift the hold on height {height}, confirming that this key has not signed at or above it anywhere and that "
-        "no other signer is running"
-    )
-    confirm_by_chain_id(key_id, confirm, what, yes=yes)
-    if replica.call(OpenHeight(height=height)).needs_second_replica:
-        typer.echo(f"height {height} is confirmed on this replica, but {ON_A_SECOND_REPLICA}")
-        return
-    typer.echo(
-        f"done: {chain_of(key_id)} can sign height {height} and above. If the chain is halted and the node does not "
-        "repeat its request, stop the node, run this command again, and start the node"
-    )
 
 
 # ---------------------------------------------------------------------------------------------------------- status

@@ -16,7 +16,7 @@ from msgspec.structs import replace
 
 from cmkms.cluster.compat import chain_of_node, serves_unknown_nodes
 from cmkms.cluster.leadership import Leadership
-from cmkms.cluster.peers.messages import Hello, KeyTable, NodeInfo, RelayedStatus, Status
+from cmkms.cluster.peers.messages import Hello, KeyTable, NodeInfo, ProofReport, RelayedStatus, Status
 from cmkms.common.binary import quoted
 from cmkms.common.reports import NodeSeen
 from cmkms.core.guard.status import GuardPhase, GuardStatus, ObservedGuard
@@ -64,6 +64,8 @@ class OtherReplica(Struct):
     share_reports: LatestReports = field(default_factory=LatestReports)
     distrusts: dict[KeyId, bytes] = field(default_factory=dict)
     """For each key, the ID of the local guard file that the peer claims to have seen roll back."""
+    proof_report: ProofReport | None = None
+    """Its latest `ProofReport`, which older releases do not send."""
     found_us_distant: float = -inf
     """When its last `Distant` arrived."""
 

@@ -7,7 +7,7 @@ from typing import Final, Literal, NamedTuple
 
 from msgspec import Struct
 
-from cmkms.core.votes.names import ChainId
+from cmkms.core.votes.names import ChainId, KeyId
 
 NodeState = Literal["away", "waits", "served"]
 """The state of a node. `waits` means that it accepts connections but sends nothing."""
@@ -66,6 +66,11 @@ class SignEvent(Struct, frozen=True):
     reason: str = ""
     detail: str = ""
     seconds: float = 0.0
+
+    @property
+    def hrs(self) -> tuple[int, int, int]:
+        """The height, round and step, which a peer's report does not guarantee to be in range."""
+        return self.height, self.round, self.step
 
     @property
     def is_signed(self) -> bool:
@@ -143,6 +148,33 @@ class Delays(Struct, frozen=True):
     stalls: tuple[SpanReport, ...] = ()
     slow_write: float = 0.0
     has_disk_failed: bool = False
+
+
+class ProofReason(StrEnum):
+    """Why a guard may have lost votes. The order is part of the protocol."""
+
+    NO_MARKER = "no-marker"
+    EXPIRED_MARKER = "expired-marker"
+    CHANGED_FILE = "changed-file"
+    MEMBERSHIP = "membership"
+    HANDED_OVER = "handed-over"
+    UNKNOWN_VOTE = "unknown-vote"
+
+
+class UnverifiedGuard(Struct, frozen=True):
+    """A guard that may have lost votes, as its own replica sees it.
+
+    Attributes:
+        voted_at: The Unix time at which it recorded its last vote, or 0 if that is unknown.
+        needs_proof_at: The height of the next vote, or 0 if the guard would accept that without further proof.
+        is_confirmed: Whether it holds an operator's confirmation, which the node's next restart would void.
+    """
+
+    key_id: KeyId
+    reason: ProofReason
+    voted_at: int
+    needs_proof_at: int
+    is_confirmed: bool
 
 
 class KeyState(StrEnum):

@@ -61,7 +61,7 @@ def remedies(status: NodeStatus, code: str, chains: Sequence[ChainStatus]) -> li
             return [Remedy(_ADD, others[0], _COPY_LINE)]
         case Code.THIS_MACHINE if {problem.code for problem in status.problems} == {RestartNeeded.code}:
             return _known(problem.remedy for problem in status.problems)
-        case Code.NOT_READY | Code.CHAIN_RESET | Code.NODE_TOO_HIGH:
+        case Code.NOT_READY | Code.CHAIN_RESET | Code.NODE_TOO_HIGH | Code.CONFIRMATION_NEEDED | Code.NODE_GAVE_UP:
             return _known(chain.remedy for chain in chains)
     return []
 

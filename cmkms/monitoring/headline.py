@@ -49,6 +49,8 @@ class Outcome(StrEnum):
     JAILED = "Jailed"
     MISSING_BLOCKS = "Missing blocks"
     CANNOT_SIGN = "Cannot sign"
+    NODE_GAVE_UP = "Node gave up"
+    CONFIRMATION_NEEDED = "Confirmation needed"
     NO_NODE = "No node is connected"
     UNCONFIRMED = "Votes unconfirmed"
     CAN_SIGN = "Can sign"
@@ -216,11 +218,22 @@ def _chain_headline(status: NodeStatus, chain: ChainStatus) -> Headline:
     lines: tuple[str, ...] = (*chain.lacking, *notices, *missing)
     if alarms:
         return Headline("bad", Outcome.CAN_SIGN, chain.prospects, alarms + lines, chain.since, codes)
-    if not status.served(chain):
+    if status.served(chain):
+        summary = _signing_headline(chain, lines + chain.foreign_nodes, codes | dict.fromkeys(chain.warnings, ""))
+    else:
         ready = "the replicas are ready, but no node is sending requests"
         code = Code.OTHER_CHAIN if chain.foreign_nodes else Code.NO_NODE
-        return Headline("bad", Outcome.NO_NODE, ready, chain.node_lines + lines, "", {code: ""})
-    return _signing_headline(chain, lines + chain.foreign_nodes, codes | dict.fromkeys(chain.warnings, ""))
+        summary = Headline("bad", Outcome.NO_NODE, ready, chain.node_lines + lines, "", {code: ""})
+    return _task_headline(chain, summary) if chain.operator_task else summary
+
+
+def _task_headline(chain: ChainStatus, summary: Headline) -> Headline:
+    """Put the operator's task first in a headline that would otherwise say that the replicas are ready."""
+    lines = tuple(dict.fromkeys((f"{chain.chain_id}: {chain.operator_task}", *summary.lines)))
+    if Code.NODE_GAVE_UP in chain.warnings:
+        return Headline("bad", Outcome.NODE_GAVE_UP, "so nothing is being signed", lines, "", {Code.NODE_GAVE_UP: ""})
+    codes: dict[str, str] = {Code.CONFIRMATION_NEEDED: ""}
+    return Headline(_at_best_doubtful(summary), Outcome.CONFIRMATION_NEEDED, "before the next vote", lines, "", codes)
 
 
 def _signing_headline(chain: ChainStatus, lines: tuple[str, ...], codes: dict[str, str]) -> Headline:
@@ -288,7 +301,7 @@ def _chain_row(chain: ChainStatus, summary: Headline, now: float) -> ChainRow:
         missed = ", ".join(filter(None, (f"{on_chain.missed}/{on_chain.window}", on_chain.describe_age(now))))
     able = "standby" if chain.is_on_standby else "signs"
     state = {Outcome.CAN_SIGN: able, Outcome.NO_NODE: "NO NODE"}.get(summary.verdict, summary.verdict.upper())
-    code = "" if summary.code in {Code.NO_NODE, summary.verdict.lower()} else summary.code
+    code = "" if summary.code in {Code.NO_NODE, summary.verdict.lower().replace(" ", "-")} else summary.code
     if summary.verdict == Outcome.MISSING_BLOCKS and chain.missing is not None:
         code = chain.missing.cause
     return ChainRow(
@@ -339,10 +352,10 @@ def _row(status: NodeStatus, replica: PeerStatus, shown: str, *, reaches_node: b
         seen = replica.last_seen_seconds
         since = "never seen" if seen is None else f"last seen {duration(seen)} ago"
         return Row(replica.id, is_leader, f"NOT CONNECTED, {since}", "bad", "", tuple(filter(None, [replica.detail])))
-    # After a reboot, a guard is normally verified by the next vote, so mention that only if the chain is suffering.
-    failing = {chain.chain_id for chain in status.chains if chain.missing or not chain.can_sign}
+    # A guard that needs no proof is normally verified by the next vote, so mention that only if the chain is suffering.
+    suspect = {one.chain_id for one in status.chains if one.missing or not one.can_sign or one.needs_proof(replica.id)}
     states = [
-        "unverified" if guard.may_have_lost_votes and guard.chain_id in failing else guard.state
+        "unverified" if guard.may_have_lost_votes and guard.chain_id in suspect else guard.state
         for guard in replica.guards
     ]
     states += ["missing"] * (len(status.chains) - len(states)) if states else []
@@ -359,7 +372,7 @@ def _row(status: NodeStatus, replica: PeerStatus, shown: str, *, reaches_node: b
         replica.id,
         is_leader,
         _describe_guards(states)
-        + (f" at {height}" if len(states) == 1 and (height := replica.guards[0].height) else ""),
+        + (f" at {height}" if len(states) == 1 and (height := _height(status, replica)) else ""),
         "bad" if troubles - _TRANSIENT_STATES else "soft" if troubles else "",
         _describe_nodes(status, replica) if reaches_node else "cannot reach a node",
         tuple(notes),
@@ -368,8 +381,15 @@ def _row(status: NodeStatus, replica: PeerStatus, shown: str, *, reaches_node: b
     )
 
 
+def _height(status: NodeStatus, replica: PeerStatus) -> int:
+    """Return the height of a replica's only guard. An active one may hold a later vote that was never signed."""
+    guard = replica.guards[0]
+    signed = (chain.signed_height for chain in status.chains if chain.chain_id == guard.chain_id)
+    return min(guard.height, next(signed, guard.height)) if guard.state == "armed" else guard.height
+
+
 def _describe_guards(states: list[str]) -> str:
-    counts = Counter(describe_guard(state) for state in states)
+    counts = Counter("ready" if state == "armed" else describe_guard(state) for state in states)
     return ", ".join(f"{count} {text}" if len(counts) > 1 else text for text, count in counts.most_common())
 
 

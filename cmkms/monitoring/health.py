@@ -44,7 +44,7 @@ from cmkms.problems.signing import (
     NoValidator,
     OldSignerSigns,
     PerhapsJailed,
-    QuorumAwaitsProof,
+    QuorumAwaitsBlock,
     ReachesNoNode,
     RivalCluster,
     RoundBehind,
@@ -71,6 +71,8 @@ class Code(StrEnum):
     CHAIN_RESET = "chain-reset"
     NODE_TOO_HIGH = "node-too-high"
     HEIGHT_SKIPPED = "height-skipped"
+    CONFIRMATION_NEEDED = "confirmation-needed"
+    NODE_GAVE_UP = "node-gave-up"
     NODE_VOTES_NIL = "node-votes-nil"
     NODE_QUIET = "node-quiet"
     NO_VALIDATOR = "no-validator"
@@ -346,7 +348,7 @@ def evaluate_chain(view: ChainView) -> ChainHealth:
 
 
 def _why_held(view: ChainView) -> MissCause | None:
-    if isinstance(view.first, QuorumAwaitsProof):
+    if isinstance(view.first, QuorumAwaitsBlock):
         return CAUSE_OF[Stage.VERIFICATION]  # The guards may refuse each vote too quickly for it to count as a stall.
     return CAUSE_OF[view.stall.stage] if view.stall and view.stall.stage in _HOLDS else None
 

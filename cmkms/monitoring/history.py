@@ -261,6 +261,8 @@ class History:
         """Add an entry when a signing outage or the lack of a node persists for several checks, and when it ends."""
         name = chain.chain_id
         checks = 0 if chain.can_sign else self._unable.get(name, 0) + 1
+        if chain.operator_task and self._unable.get(name, 0) >= _UNABLE_CHECKS:
+            checks = self._unable[name] + 1  # The outage lasts until the operator has acted.
         if checks == _UNABLE_CHECKS:
             self._note_chain(HEALTH, name, "bad", "Cannot sign for ", f": {chain.waiting_for}")
         elif not checks and self._unable.get(name, 0) >= _UNABLE_CHECKS:

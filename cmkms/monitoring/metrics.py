@@ -26,6 +26,7 @@ from prometheus_client.registry import Collector
 from cmkms.common.reports import SignEvent, SignKind, SignResult
 from cmkms.core.votes.names import ChainId
 from cmkms.monitoring.events import ConnectionEvent, RawBytesEvent
+from cmkms.monitoring.health import Code
 from cmkms.monitoring.miss_causes import MissCause
 from cmkms.monitoring.on_chain import OnChain
 from cmkms.monitoring.status import ChainStatus, NodeStatus
@@ -204,7 +205,7 @@ _GAUGES: Final = {
     "cmkms_missing_blocks_seconds": "Time since the first of those blocks was missed; otherwise absent.",
     "cmkms_inclusion": "Always 1, labeled with what is known about the votes reaching the chain.",
     "cmkms_signing_overdue": "1 if no new height has been signed for several blocks, although a vote may be due.",
-    "cmkms_warning": "1 for each problem that does not keep the votes out of the blocks; otherwise absent.",
+    "cmkms_warning": "1 for each problem that does not keep the replicas from signing; otherwise absent.",
     "cmkms_vote_stage_seconds": "Time that a typical recent vote spent in each stage.",
     "cmkms_node_round_trip_seconds": "Round-trip time between the node and the replica that serves it.",
     "cmkms_node_last_requested_height": "Height of the node's last sign request to any replica.",
@@ -224,10 +225,12 @@ _GAUGES: Final = {
     "cmkms_on_chain_timestamp_seconds": "Unix time at which the on-chain statistics were last read.",
     "cmkms_in_validator_set": "1 if this validator is in the validator set; absent if RPC does not report it.",
     "cmkms_activated": "1 if this replica's guard has been activated.",
-    "cmkms_guard_armed": "1 if the guard is ready; 0 if it is inactive, disabled or unusable.",
+    "cmkms_guard_armed": "1 if the guard is active; 0 if it is inactive, disabled or unusable.",
     "cmkms_fuse_tripped": "1 if the guard has been disabled after a fault.",
     "cmkms_key_sound": "1 if this replica's consensus key can sign and has no warning, such as a failing renewal.",
-    "cmkms_can_sign": "1 if the cluster can sign for this chain, as far as this replica can tell.",
+    "cmkms_can_sign": (
+        "1 if the cluster can sign for this chain, as far as this replica can tell, and no node has given up on a vote."
+    ),
     "cmkms_another_signer": "1 if another signer is using the key, or is connected to a node that no replica serves.",
     "cmkms_heights_voted_nil": "Consecutive heights, up to the latest, at which the node voted nil.",
     "cmkms_spare_replicas": (
@@ -238,7 +241,7 @@ _GAUGES: Final = {
     "cmkms_privval_connected": "1 if this replica is serving the node at this address.",
     "cmkms_privval_relay_asks": "1 if the node's relay prefers this replica; absent if there is no relay.",
     "cmkms_peer_connected": "1 if the peer is connected to this replica.",
-    "cmkms_peer_guard_armed": "1 if the peer is connected and its guard is ready.",
+    "cmkms_peer_guard_armed": "1 if the peer is connected and its guard is active.",
     "cmkms_peer_guard_height": "Last reported height of the peer's guard; 0 if unknown.",
 }
 
@@ -306,7 +309,7 @@ def _gauges(status: NodeStatus) -> Iterator[tuple[str, dict[str, str], float | N
         yield "cmkms_guard_armed", labels, chain.guard.state == "armed"
         yield "cmkms_fuse_tripped", labels, chain.guard.fuse is not None
         yield "cmkms_key_sound", labels, not chain.key_notice
-        yield "cmkms_can_sign", labels, chain.can_sign
+        yield "cmkms_can_sign", labels, chain.can_sign and Code.NODE_GAVE_UP not in chain.warnings
         yield "cmkms_another_signer", labels, chain.is_danger
         yield "cmkms_spare_replicas", labels, chain.spare or 0
         yield "cmkms_guards_answering", labels, sum(not part.guard for part in chain.parts)

@@ -219,6 +219,17 @@ class RecentRequests:
         since, last = self._unanswered.get(chain_id, (0.0, 0.0))
         return last - since if self._clock() - last <= _NODE_RETRY_SECONDS else 0.0
 
+    def abandoned(self, chain_id: ChainId) -> CompletedRequest | None:
+        """Return the last request if it got no signature, and its node is no longer repeating it."""
+        requests = self._requests.get(chain_id)
+        if not requests or any(one.event.is_signed and one.event.hrs >= requests[-1].event.hrs for one in requests):
+            return None
+        last = requests[-1]
+        return last if last.event.result == "refused" or self._clock() - last.when > _NODE_RETRY_SECONDS else None
+
+    def block_seconds(self, chain_id: ChainId) -> float:
+        return (self.blocks.get(chain_id) or MissedBlocks()).block_seconds
+
     @property
     def sync_seconds(self) -> Mapping[str, float]:
         """Each replica's median guard write latency in seconds, or 0 if unknown."""

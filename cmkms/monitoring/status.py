@@ -12,12 +12,13 @@ from typing import Final, Literal
 from msgspec import Struct, field, json, to_builtins
 from msgspec.structs import replace
 
-from cmkms.common.reports import KeyState, Stage
+from cmkms.common.reports import KeyState, ProofReason, Stage
 from cmkms.config.ids import chain_named
 from cmkms.core.errors import OperatorError
 from cmkms.core.guard.roster_id import majority
+from cmkms.core.votes.hrs import Step
 from cmkms.core.votes.names import ChainId
-from cmkms.monitoring.health import ChainHealth
+from cmkms.monitoring.health import ChainHealth, Code
 from cmkms.monitoring.missed_blocks import MissRun
 from cmkms.monitoring.on_chain import OnChain
 from cmkms.monitoring.times import short_duration, to_second
@@ -237,6 +238,37 @@ class ValidatorNode(Struct, frozen=True):
         return last if seconds is None else f"{last}, round trip {short_duration(seconds)}"
 
 
+class GuardEvidence(Struct, frozen=True):
+    """What is known about one member's guard. A time is empty if it is unknown.
+
+    Attributes:
+        last_vote: Its watermark, in words.
+        reason: Why it may have lost votes, or None if it has lost none or its release does not tell.
+        needs_proof: Whether it would hold or refuse the next vote.
+    """
+
+    replica: str
+    booted_at: str
+    last_vote: str
+    voted_at: str = ""
+    reason: ProofReason | None = None
+    needs_proof: bool = False
+    is_sure: bool = False
+
+
+class ProofEvidence(Struct, frozen=True):
+    """What an operator should know before confirming that a height is unsigned.
+
+    Attributes:
+        endpoints: What each endpoint in `rpc` shows, by name.
+        unknown_vote: A vote by this key that an endpoint shows and no guard has recorded, in words, or empty.
+    """
+
+    guards: tuple[GuardEvidence, ...]
+    endpoints: Mapping[str, str]
+    unknown_vote: str = ""
+
+
 class ChainStatus(ChainHealth, frozen=True):
     """One chain's status: its health, key, guard, connections, last signature and refused requests.
 
@@ -281,7 +313,23 @@ class ChainStatus(ChainHealth, frozen=True):
     timeline: Mapping[Stage, float] = {}
     """The seconds that a typical recent vote spent in each stage, longest first."""
     warnings: Mapping[str, str] = {}
-    """The problems that do not keep the votes out of the blocks, by code."""
+    """The problems that do not keep the cluster from signing, by code."""
+    proof: ProofEvidence | None = None
+    """None unless a guard may have lost votes or is skipping a height."""
+
+    @property
+    def operator_task(self) -> str:
+        """What an operator must do before the next vote is signed, although the replicas are up. Empty if nothing."""
+        return self.warnings.get(Code.CONFIRMATION_NEEDED) or self.warnings.get(Code.NODE_GAVE_UP, "")
+
+    @property
+    def signed_height(self) -> int:
+        """The height of the last signature or, if that is unknown, of the last vote that a quorum has recorded."""
+        is_unused = (self.next.round, self.next.step) == (0, Step.PROPOSE)
+        return self.last_signed.height if self.last_signed else max(self.next.height - is_unused, 0)
+
+    def needs_proof(self, replica: str) -> bool:
+        return self.proof is not None and any(one.replica == replica and one.needs_proof for one in self.proof.guards)
 
     @property
     def is_on_standby(self) -> bool:
@@ -386,7 +434,7 @@ class PeerStatus(Struct, frozen=True):
 
 
 _GUARD_STATES: Final = {
-    "armed": "ready",
+    "armed": "active",
     "unborn": "not activated",
     "bound": "activating",
     "moved": "changing membership",
@@ -396,7 +444,7 @@ _GUARD_STATES: Final = {
 
 
 def describe_guard(state: str) -> str:
-    """Return the human-readable name of a guard state."""
+    """Return the human-readable name of a guard state. Only a running replica can tell if an active one is ready."""
     return _GUARD_STATES.get(state, state)
 
 
@@ -556,9 +604,9 @@ class NodeStatus(Struct, frozen=True):
         return [f"{chain.chain_id}: {blocks.extent(chain.on_chain)}: {blocks.why}" for chain, blocks in missing]
 
     def left_to_do(self) -> list[str]:
-        """Return the operator's tasks for guards that are ready, such as dealing with a refused state file."""
+        """Return the operator's tasks for guards that are active, such as dealing with a refused state file."""
         return [
-            f"{replica.id}: guard for {guard.chain_id} is ready, but needs attention: {guard.reason}"
+            f"{replica.id}: guard for {guard.chain_id} is active, but needs attention: {guard.reason}"
             for replica in self.replicas
             for guard in replica.guards
             if guard.state == "armed" and guard.reason

@@ -11,7 +11,7 @@ import time
 from collections.abc import Collection, Iterator
 from contextlib import suppress
 from statistics import median
-from typing import Annotated, Final
+from typing import Annotated, Final, NamedTuple
 
 from msgspec import Meta, Raw, Struct
 from msgspec.msgpack import Decoder, encode
@@ -23,9 +23,10 @@ from cmkms.core.votes.hrs import HRS, NEVER, Step
 from cmkms.core.votes.names import KeyId, signs_for
 from cmkms.monitoring.times import unix
 from cmkms.nodes.load_balancers import SAMPLES, Backends
-from cmkms.nodes.rpc.client import TIMEOUT_SECONDS, NodeRpc
+from cmkms.nodes.rpc.client import HANGING_VERSIONS, TIMEOUT_SECONDS, NodeRpc
+from cmkms.nodes.rpc.commit_dates import CommitDates
 from cmkms.nodes.rpc.endpoint import RpcError
-from cmkms.nodes.rpc.replies import Commit, RoundState
+from cmkms.nodes.rpc.replies import RoundState, SignedHeader
 from cmkms.problems import Problem, Verbatim
 
 _SETTLED_SECONDS: Final = 0.3
@@ -47,12 +48,13 @@ _PREVOTE_STEP: Final = Raw(b"4")
 """`RoundStepPrevote` in CometBFT's `consensus/types/round_state.go`."""
 _ADDRESS: Final = re.compile(rb'"([0-9A-F]{40})"')
 _SHORT_ADDRESS: Final = 12
-_HANGING: Final = {"0.34.28", "0.37.1"}
-"""CometBFT releases that stop sending to a peer after a consensus state dump (see `PeerState.MarshalJSON`)."""
 
 
 class _RelayReport(Struct, frozen=True):
-    """The blocks of a relay's node, as they are sent to the replicas. `made` is 0 if it is unknown."""
+    """The blocks of a relay's node, as they are sent to the replicas. `made` is 0 if it is unknown.
+
+    Earlier releases send no `commit_round`, and a date that ignores the voting power.
+    """
 
     chain_id: str
     height: int
@@ -61,6 +63,7 @@ class _RelayReport(Struct, frozen=True):
     needs_key: bool = False
     newest_at: float | None = None
     is_lagging: bool = False
+    commit_round: int | None = None
 
 
 _REPORT: Final = Decoder(_RelayReport)
@@ -73,6 +76,7 @@ class Standstill(Struct, frozen=True):
 
     Attributes:
         problem: Why it shows nothing.
+        height: The height that it is voting on. Before the first block, that is the chain's initial height.
         peers: The number of its peers that are at its height.
         peers_height: The height that its peers have reached if they are ahead, or else 0.
         voted: This key's last vote at the current height.
@@ -83,12 +87,28 @@ class Standstill(Struct, frozen=True):
 
     tip: int
     problem: Problem | None = None
+    height: int = 0
     peers: int = 0
     peers_height: int = 0
     voted: HRS = NEVER
     awaits_vote: bool = False
     needs_key: bool = False
     is_own: bool = False
+
+
+class _Power(NamedTuple):
+    """The validator's voting power, and that of the whole set."""
+
+    own: int
+    total: int
+
+    @property
+    def is_needed(self) -> bool:
+        return 3 * self.own >= self.total > 0
+
+    @property
+    def is_only_validator(self) -> bool:
+        return self.own == self.total > 0
 
 
 class RpcObserver:
@@ -104,9 +124,10 @@ class RpcObserver:
         self._address = address
         self._addresses = addresses or {address}
         self.backends: Final = Backends(node, self._addresses)
-        self._needs_key: bool | None = None
+        self._dates = CommitDates(node)
+        self._power: _Power | None = None
         self._weighed_at: tuple[int, float | None] | None = None
-        """The height and time of the block at which `_needs_key` was determined."""
+        """The height and time of the block at which `_power` was determined."""
         self._position: tuple[int, int] | None = None
         self._since = 0.0
         self.problem: Problem | None = None
@@ -114,35 +135,41 @@ class RpcObserver:
 
     def show(self, height: int) -> Iterator[Observation]:
         """Yield observations about a vote at `height`: the blocks, any corrections to them, and a sentry's votes."""
+        blocks = signed = None
         try:
-            yield from self._show(height)
+            observed, signed = self._observe_blocks(height)
+            yield observed
+            if (blocks := self._classify(observed)) != observed:
+                yield blocks
+            if not blocks.is_own:
+                yield from self._show_sentry(blocks)
         except RpcError as error:
             self.problem, self._position = Verbatim(str(error)), None
             yield VoteObservation()  # The endpoint no longer shows where the chain is.
         else:
             self.problem = None
+        # The exact date may take another request, which must not delay an objection.
+        if blocks is not None and (dated := self._with_exact_date(blocks, signed)) != blocks:
+            yield dated
 
-    def _show(self, height: int) -> Iterator[Observation]:
-        observed = self._observe_blocks(height)
-        yield observed
+    def _classify(self, observed: ChainObservation) -> ChainObservation:
+        """Add whose node this is, and whether the chain needs the key. Raises `RpcError` if it is another chain."""
         if not signs_for(self._key_id, observed.chain_id):
             raise RpcError(f"{self._node.name} is on chain {self._node.endpoint.quote(observed.chain_id)}")
         self.backends.classify()
-        is_open = observed.newest < height
-        corrected = replace(self._weigh(observed) if is_open else observed, is_own=self.backends.is_own_node)
-        if corrected != observed:
-            yield corrected
-        if corrected.is_own:
-            return
-        if observed.is_lagging:
+        is_open = observed.newest < observed.height
+        return replace(self._weigh(observed) if is_open else observed, is_own=self.backends.is_own_node)
+
+    def _show_sentry(self, blocks: ChainObservation) -> Iterator[VoteObservation]:
+        if blocks.is_lagging:
             raise RpcError(f"{self._node.name}: it is still catching up; wait until it is in sync")
-        if is_open:
-            yield from self._show_votes(height)
+        if blocks.newest < blocks.height:
+            yield from self._show_votes(blocks.height)
 
     def show_tip(self) -> Iterator[ChainObservation]:
         """Yield an observation of the latest block, unless the endpoint fails."""
         with suppress(RpcError):
-            yield self._observe_blocks(None)
+            yield self._with_exact_date(*self._observe_blocks(None))
 
     def show_own_node(self) -> ChainObservation | None:
         """Observe the latest block of a node known to be the validator's, such as a relay's. Return None on failure."""
@@ -159,7 +186,7 @@ class RpcObserver:
         try:
             status = self._node.status()
             self._check_versions({status.node_info.version, *self.backends.versions})
-            dump, needs_key = self._node.consensus_state(), self._read_needs_key()
+            dump, needs_key = self._node.consensus_state(), self._read_power().is_needed
         except RpcError as error:
             return Standstill(tip, Verbatim(str(error)))
         state = dump.round_state
@@ -175,6 +202,7 @@ class RpcObserver:
             due.append(HRS(state.height, max(state.round, 0), Step.PREVOTE))
         return Standstill(
             tip,
+            height=state.height,
             peers=level,
             peers_height=ahead if ahead > state.height else 0,
             voted=voted,
@@ -190,7 +218,8 @@ class RpcObserver:
                 yield
                 self.backends.sample()
 
-    def _observe_blocks(self, height: int | None) -> ChainObservation:
+    def _observe_blocks(self, height: int | None) -> tuple[ChainObservation, SignedHeader | None]:
+        """Return the blocks with an estimated date, and the commit that it is based on."""
         status = self.backends.sample()
         sync = status.sync_info
         observed = ChainObservation(
@@ -203,30 +232,38 @@ class RpcObserver:
             is_lagging=sync.catching_up,
         )
         if not observed.dated:
-            return observed
+            return observed, None
         try:
-            commit = self._node.commit(observed.dated).signed_header.commit
+            signed = self._node.commit(observed.dated).signed_header
         except RpcError:
             if observed.newest < observed.height:
                 raise
-            return observed  # The block may have been pruned, but the height is committed all the same.
-        # A proxy that drops the query string returns the latest commit instead.
-        return replace(observed, made=_commit_time(commit)) if commit.height == observed.dated else observed
+            return observed, None  # The block may have been pruned, but the height is committed all the same.
+        if signed.commit.height != observed.dated:
+            return observed, None  # A proxy that drops the query string returns the latest commit instead.
+        return replace(observed, made=self._dates.estimate(signed), commit_round=signed.commit.round), signed
+
+    def _with_exact_date(self, observed: ChainObservation, signed: SignedHeader | None) -> ChainObservation:
+        return observed if signed is None else replace(observed, made=self._dates.read(signed))
 
     def _weigh(self, observed: ChainObservation) -> ChainObservation:
         """Add whether the validator has a third of the voting power or more, which any block can change."""
         if (block := (observed.newest, observed.newest_at)) != self._weighed_at:
-            self._needs_key = self._weighed_at = None
+            self._power = self._weighed_at = None
             with suppress(RpcError):
-                self._needs_key, self._weighed_at = self._read_needs_key(), block
+                self._power, self._weighed_at = self._read_power(), block
         return replace(observed, needs_key=self._needs_key)
 
-    def _read_needs_key(self) -> bool:
+    @property
+    def _needs_key(self) -> bool | None:
+        return None if self._power is None else self._power.is_needed
+
+    def _read_power(self) -> _Power:
         powers = self._node.all_powers()
-        return 3 * max(powers.get(address, 0) for address in tuple(self._addresses)) >= sum(powers.values()) > 0
+        return _Power(max(powers.get(address, 0) for address in tuple(self._addresses)), sum(powers.values()))
 
     def _check_versions(self, versions: set[str]) -> None:
-        if hanging := versions & _HANGING:
+        if hanging := versions & HANGING_VERSIONS:
             raise RpcError(f"{self._node.name}: CometBFT {min(hanging)} hangs when asked for its votes; upgrade it")
 
     def _show_votes(self, height: int) -> Iterator[VoteObservation]:
@@ -255,8 +292,11 @@ class RpcObserver:
             )
         position = state.height, max(state.round, 0)
         peers = [peer.peer_state.round_state.height for peer in dump.peers or ()]
+        # A vote that the sentry lacks would come from a peer at its height. On a chain with no other validator, that
+        # peer is our own node, which announces no height until it has the signature that it is waiting for.
+        has_source = state.height in peers or (self._power is not None and self._power.is_only_validator)
         # If most peers are at a greater height, they will not send the old votes.
-        if state.height not in peers or median(peers) > state.height:
+        if not peers or not has_source or median(peers) > state.height:
             self._position = None
             yield VoteObservation(voted=voted)
             return
@@ -299,12 +339,6 @@ def _is_understood(state: RoundState) -> bool:
     return has_proposer and all(_KNOWN_VOTES.fullmatch(memoryview(texts)) for texts in arrays)
 
 
-def _commit_time(commit: Commit) -> float | None:
-    """Return the median time of a commit's signatures, which is when the next height began, or None if unknown."""
-    times = [unix(signature.timestamp) or 0.0 for signature in commit.signatures if not signature.is_absent]
-    return middle if times and (middle := median(times)) > 0 else None
-
-
 def pack(observed: ChainObservation) -> bytes:
     """Encode an observation of a relay's node for the replicas. The time tells it from a repeat of the last one."""
     fields = {name: getattr(observed, name) for name in _RelayReport.__struct_fields__}
@@ -321,4 +355,5 @@ def unpack(data: bytes) -> ChainObservation | None:
         report = json_text.unpack(_REPORT, data)
     except ValueError:
         return None
-    return ChainObservation(**asdict(report) | {"made": report.made or None}, is_own=True)
+    made = None if report.commit_round is None else report.made or None
+    return ChainObservation(**asdict(report) | {"made": made, "commit_round": report.commit_round or 0}, is_own=True)

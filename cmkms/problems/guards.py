@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from pathlib import PurePath
-from shlex import quote
 
 from cmkms.core.votes.hrs import HRS
 from cmkms.problems.problem import EVERY_REPLICA, Problem
@@ -437,16 +436,7 @@ class GuardAwaitsProof(Problem, frozen=True):
 
 class SentriesSilent(Problem, frozen=True):
     code = "sentry-silent"
-    message = (
-        "the vote is on hold until {nodes} can show whether this key has signed height {height}. "
-        "Only if no host was restored and no other signer had the key, run "
-        "`cmkms chain allow-height {quoted_chain} {height}`"
-    )
+    message = "the vote is on hold until {nodes} can show whether this key has signed height {height}"
 
-    chain: str
     nodes: tuple[str, ...]
     height: int
-
-    @property
-    def quoted_chain(self) -> str:
-        return quote(self.chain)

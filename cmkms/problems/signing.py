@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from typing import Final
+
 from cmkms.problems.problem import EVERY_REPLICA, Problem
 
 # ------------------------------------------------------------------------------------------------------- another signer
@@ -233,17 +235,62 @@ class HeightSkipped(Problem, frozen=True):
     height: int
 
 
-class QuorumAwaitsProof(Problem, frozen=True):
+class QuorumAwaitsBlock(Problem, frozen=True):
     code = "awaiting-proof"
+    message = "too few guards can vote, because they may have lost votes. Signing resumes after the next block"
+
+
+_IF_UNSIGNED: Final = "Only if no host was restored or moved, and no other signer has voted at height {height} or above"
+_CONFIRM: Final = "cmkms chain allow-height {chain} {height}"
+_CHECK_FIRST: Final = "make sure that no host was restored or moved, and that no other signer has voted there"
+
+
+class QuorumAwaitsProof(QuorumAwaitsBlock, frozen=True):
     message = (
-        "too few guards can vote, because they may have lost votes. Signing is on hold until an endpoint shows a new "
-        "block. Only if this key has signed nothing at height {height} or above, run {run}"
+        "too few guards can vote, because they may have lost votes, and no endpoint has shown them a new block. "
+        f"{_IF_UNSIGNED}, run {{run}}"
     )
-    command = "cmkms chain allow-height {chain} {height}"
-    first = "make sure that the key has not signed at that height or above anywhere"
+    command = _CONFIRM
+    first = _CHECK_FIRST
 
     chain: str
     height: int
+
+
+class ConfirmationNeeded(Problem, frozen=True):
+    code = "confirmation-needed"
+    message = (
+        "the next vote will not be signed, because the guards may have lost votes and no endpoint shows the chain "
+        f"advancing. {_IF_UNSIGNED}, run {{run}}"
+    )
+    command = _CONFIRM
+    first = _CHECK_FIRST
+
+    chain: str
+    height: int
+
+
+class NodeGaveUp(Problem, frozen=True):
+    code = "node-gave-up"
+    message = (
+        "the node has stopped asking for its vote at height {height}, and will ask again only once it has restarted"
+    )
+
+    height: int
+
+
+class NodeGaveUpBeforeConfirmation(Problem, frozen=True):
+    code = "node-gave-up"
+    message = (
+        "the node has stopped asking for its vote at height {height}, and a restart voids the confirmation. Stop the "
+        "node. Only if the confirmation still holds, repeat it with {run}. Then start the node"
+    )
+    command = "cmkms chain allow-height {chain} {confirmed}"
+    first = "stop the node"
+
+    chain: str
+    height: int
+    confirmed: int
 
 
 class NodeTooHigh(Problem, frozen=True):

@@ -78,6 +78,11 @@ class Environment(Struct, frozen=True):
     call_soon: Callable[[Callable[[], None]], object]
     log: Log
 
+    @property
+    def booted_at(self) -> int:
+        """The Unix time at which the host booted."""
+        return max(0, round(self.wall() - self.clock()))
+
 
 Send = Callable[[str, Message], bool]
 """Sends a message to a peer, and returns True if the peer is connected. A response is never synchronous."""
@@ -162,7 +167,7 @@ class RpcNodes(Protocol):
         """The recent final commits according to each endpoint."""
 
     @property
-    def standstills(self) -> Sequence[Standstill]:
+    def standstills(self) -> Mapping[str, Standstill]:
         """What the endpoints that have no new block show about the reason."""
 
     def close(self) -> None:
@@ -253,7 +258,7 @@ class Ports(Struct, frozen=True, kw_only=True):
     random: Random
     disk: Disk
     terms: TermStore
-    liveness: Callable[[bytes, int], LivenessMarker]
+    liveness: Callable[[bytes], LivenessMarker]
     keys: KeyHome
     network: Callable[[NetworkSetup], PeerNetwork]
     rpc: Callable[[LoadedKey], RpcNodes]

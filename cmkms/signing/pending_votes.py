@@ -5,7 +5,6 @@ from __future__ import annotations
 from collections import Counter
 from collections.abc import Callable, Iterable, Mapping
 from dataclasses import dataclass, field
-from shlex import quote
 
 from msgspec import Struct
 
@@ -194,7 +193,7 @@ def preferred(variants: Iterable[bytes]) -> bytes:
     return min(counted, key=lambda sign_bytes: (-counted[sign_bytes], sign_bytes))
 
 
-def rejection(outcome: Outcome, asked: HRS, chain_id: str) -> Rejected:
+def rejection(outcome: Outcome, asked: HRS) -> Rejected:
     """Return the error for a final outcome, worded for the node's operator."""
     match outcome:
         case Conflict():
@@ -203,7 +202,7 @@ def rejection(outcome: Outcome, asked: HRS, chain_id: str) -> Rejected:
             because = f"a proposal with a different timestamp was signed at {asked}"
             return Rejected(RejectedBecause.HELD, because)
         case Blocked(hrs=hrs):
-            return Rejected(RejectedBecause.SEALED, _why_sealed(hrs, asked, chain_id))
+            return Rejected(RejectedBecause.SEALED, _why_sealed(hrs, asked))
         case Regression(hrs=hrs) if hrs.round == MAX_ROUND:
             return Rejected(
                 RejectedBecause.SEALED, f"the operator configured this key to sign only above height {hrs.height}"
@@ -224,10 +223,7 @@ def rejection(outcome: Outcome, asked: HRS, chain_id: str) -> Rejected:
             raise BrokenInvariantError("attempt to reject a vote that was granted")
 
 
-def _why_sealed(hrs: HRS, asked: HRS, chain_id: str) -> str:
+def _why_sealed(hrs: HRS, asked: HRS) -> str:
     if hrs != end_of(asked.height) or hrs == asked:
         return f"the guard is blocked at {hrs}, so nothing more is signed at or below it"
-    return (
-        f"height {asked.height} is skipped because this key may already have signed it. Only if it has signed nothing "
-        f"from there on, and signing does not resume, run `cmkms chain allow-height {quote(chain_id)} {asked.height}`"
-    )
+    return f"height {asked.height} is skipped because this key may already have signed it"

@@ -79,6 +79,7 @@ async def test_status_describes_replica_and_chains(served):
         ],
         "timeline": {"node-link": 0.012, "disk": 0.001},
         "warnings": {},
+        "proof": None,
         "served": None,
         "remedy": None,
         "next": {"height": 0, "round": 0, "step": 0},

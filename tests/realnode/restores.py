@@ -20,6 +20,23 @@ _BLOCKS_SECONDS = 90.0
 _NOBODY = "http://127.0.0.1:9"
 
 
+def set_rpc(cluster, url):
+    for home in cluster.homes.values():
+        config = home / "config.toml"
+        config.write_text(f'rpc = "{url}"\n{config.read_text()}')
+
+
+def forget_markers(cluster):
+    """Simulate a reboot of the hosts by deleting the guards' liveness markers."""
+    for data in cluster.guard_files().values():
+        (Path("/dev/shm") / f"cmkms-{read_watermark(data).nonce.hex()}").unlink(missing_ok=True)  # noqa: S108
+
+
+def run_on(cluster, *words):
+    """Run a command on the first replica."""
+    return run_cmkms(*words, "--home", str(next(iter(cluster.homes.values()))))
+
+
 class RestoreHarness:
     """Four validators, one of which signs through three replicas.
 
@@ -39,9 +56,8 @@ class RestoreHarness:
             wait_until(lambda: "relay is up" in relay.logs(), READY_SECONDS, "the relay is up", relay.logs)
         addresses = {"none": None, "own": self.nodes[0].rpc, "sentry": self.nodes[1].rpc, "silent": _NOBODY}
         asked = rpc(self.nodes) if callable(rpc) else addresses[rpc]
-        for home in self.cluster.homes.values() if asked else ():
-            config = home / "config.toml"
-            config.write_text(f'rpc = "{asked}"\n{config.read_text()}')
+        if asked:
+            set_rpc(self.cluster, asked)
         self.cluster.start_all()
         self.cluster.wait_ready(READY_SECONDS)
         for node in self.nodes:
@@ -49,9 +65,7 @@ class RestoreHarness:
         wait_until(self.first.everybody_voted, _BLOCKS_SECONDS, "every validator votes", self.cluster.logs)
 
     def forget_notes(self):
-        """Simulate a reboot of the hosts by deleting the guards' liveness markers."""
-        for data in self.cluster.guard_files().values():
-            (Path("/dev/shm") / f"cmkms-{read_watermark(data).nonce.hex()}").unlink(missing_ok=True)  # noqa: S108
+        forget_markers(self.cluster)
 
     def missed(self, blocks=8):
         """Count how many of the next `blocks` blocks miss our vote through the signer's fault."""
@@ -70,16 +84,16 @@ class RestoreHarness:
         }
 
     def run(self, *words):
-        return run_cmkms(*words, "--home", str(next(iter(self.cluster.homes.values()))))
+        return run_on(self.cluster, *words)
 
-    def advised_confirmation(self):
+    def advised_confirmation(self, after="too few guards"):
         """Wait until the status says that the guards need proof, and return the command that it gives."""
 
         found = []
 
         def has_advice():
             with suppress(SignerProcessError):  # The replica may still be starting.
-                found.extend(re.findall(r"too few guards.*`cmkms (chain allow-height (\S+) \d+)", self.run("status")))
+                found.extend(re.findall(rf"{after}.*`cmkms (chain allow-height (\S+) \d+)", self.run("status")))
             return found
 
         wait_until(has_advice, _BLOCKS_SECONDS, "the status asks for a confirmation", self.cluster.logs)
@@ -118,6 +132,25 @@ def confirm_after_a_reboot(world, *, restarts_node=False):
     if restarts_node:
         world.first.start()
     world.nodes[1].wait_for_height(stood + 4, _BLOCKS_SECONDS)
+
+
+def upgrade_halt_with_a_reboot(world):
+    """Halt every validator, reboot the replicas' hosts, and follow the status before the node is started again."""
+    for node in world.nodes:
+        node.stop()
+    kill_all(world.cluster)
+    world.forget_notes()
+    world.cluster.start_all()
+    sentry = world.nodes[1]
+    for node in world.nodes[1:3]:  # The chain needs our vote to resume.
+        node.start()
+    wait_until(sentry.height, READY_SECONDS, "the sentry is back", sentry.logs)
+    assert "Start the node now" in world.run(*world.advised_confirmation("the next vote will not be signed"))
+    stood = sentry.height()
+    world.first.start()
+    sentry.wait_for_height(stood + 4, _BLOCKS_SECONDS)
+    commits = sentry.check_commits(stood + 2, stood + 3)
+    assert Flag.ABSENT not in {commit.flags[world.first.validator_address()] for commit in commits}
 
 
 def restore_while_the_chain_waits(world, tmp_path):

@@ -13,6 +13,7 @@ from tests.realnode.restores import (
     confirm_after_a_reboot,
     reboot_while_the_chain_waits,
     restore_while_the_chain_waits,
+    upgrade_halt_with_a_reboot,
 )
 from tests.support.timeouts import wait_until
 
@@ -74,6 +75,11 @@ def test_halted_chain_resumes_after_a_reboot_if_no_sentry_is_listed(make_node, e
 )
 def test_halted_chain_resumes_after_a_reboot_and_a_confirmation(make_node, ended, rpc, has_relay):
     confirm_after_a_reboot(RestoreHarness(make_node, ended, rpc, has_relay=has_relay), restarts_node=rpc == "silent")
+
+
+@pytest.mark.parametrize("has_relay", [False, True])
+def test_confirmation_in_advance_lets_the_chain_resume_after_an_upgrade_halt(make_node, ended, has_relay):
+    upgrade_halt_with_a_reboot(RestoreHarness(make_node, ended, "sentry", has_relay=has_relay))
 
 
 def test_restore_on_a_halted_chain_causes_no_double_sign(make_node, ended, tmp_path):

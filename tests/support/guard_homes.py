@@ -2,7 +2,6 @@
 
 from msgspec.structs import replace
 
-from cmkms.core.guard.host import OFFLINE
 from cmkms.core.guard.initial_watermark import NEVER_SIGNED, UNKNOWN
 from cmkms.core.guard.roster import Roster, Watermark
 from cmkms.core.guard.roster_id import NO_ROSTER
@@ -12,6 +11,7 @@ from cmkms.core.membership.signed_statements import LastVote, PromiseRecord
 from cmkms.core.votes.hrs import NEVER
 from cmkms.keys.guard_files import last_known_signature, set_state_file_aside
 from cmkms.replica.home.guard_opening import SYSTEM_CLOCKS, open_guard
+from cmkms.replica.home.offline_host import OFFLINE
 from cmkms.replica.membership.activation_rules import Announce, Arm, Bind, next_step
 
 ACTIVATED, UNBORN, JOINS = "activated", "unborn", "joins"

@@ -9,10 +9,11 @@ HEIGHT = 9
 HALTED_AT = "2020-01-01T00:00:00Z"
 
 
-def sentry(voters, validator=KEY.address, *, has_time=False):
+def sentry(voters, validator=KEY.address, *, has_time=False, others=0):
     """Serve the RPC of a sentry on a chain that is halted at `HEIGHT`, where `voters` have prevoted.
 
-    `validator` is the address in the validator set, or a function that returns it.
+    `validator` is the address in the validator set, or a function that returns it. It has a voting power of 1, and
+    `others` is that of the rest.
     """
 
     def answer(_method, path, _body):
@@ -21,9 +22,11 @@ def sentry(voters, validator=KEY.address, *, has_time=False):
         signature = {"validator_address": "11" * 20, "block_id_flag": 2, "timestamp": HALTED_AT}
         sync = {"latest_block_height": str(HEIGHT - 1)} | ({"latest_block_time": HALTED_AT} if has_time else {})
         address = validator() if callable(validator) else validator
+        validators = [{"address": address, "voting_power": "1"}]
+        validators += [{"address": "11" * 20, "voting_power": str(others)}] if others else []
         results = {
             "/status": {"node_info": {"network": CHAIN}, "sync_info": sync},
-            "/validators": {"validators": [{"address": address, "voting_power": "1"}], "total": "1"},
+            "/validators": {"validators": validators, "total": str(len(validators))},
             "/abci_query": {"response": {"code": 6, "codespace": "sdk", "log": "unknown query path"}},
             "/commit": {"signed_header": {"commit": {"signatures": [signature]}}},
             "/dump_consensus_state": {

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import json
+import re
 import signal
 import time
 import urllib.request
@@ -182,6 +183,12 @@ class Replica:
     async def status(self):
         (line,) = self.events(UP)
         return json.loads(await asyncio.to_thread(_get, f"http://{line['http']}/status"))
+
+    async def gauges(self, *names):
+        """Return the value of each metric's first series."""
+        (line,) = self.events(UP)
+        text = (await asyncio.to_thread(_get, f"http://{line['http']}/metrics")).decode()
+        return [float(re.search(rf"^{name}\b.* (\S+)$", text, re.MULTILINE)[1]) for name in names]
 
     async def chain_status(self, chain=CHAIN):
         (found,) = [entry for entry in (await self.status())["chains"] if entry["chain_id"] == chain]

@@ -17,6 +17,7 @@ from typing import Annotated, Any, Final
 import typer
 
 from cmkms.cli.chain_keys import load_chains, load_keys, signer_of
+from cmkms.cli.height_confirmation import confirm_height
 from cmkms.cli.migration.export import WHERE_TO, ExportFormat, render_for
 from cmkms.cli.open_chains import open_chain
 from cmkms.cli.options import (
@@ -31,7 +32,7 @@ from cmkms.cli.options import (
     argument,
     flag,
 )
-from cmkms.cli.replica_client import ReplicaClient, ask_status, open_skipped
+from cmkms.cli.replica_client import ReplicaClient, ask_status
 from cmkms.cli.terminal import EXIT_FAILED, confirm_by_chain_id, print_json, printable
 from cmkms.cli.waiting import Deadline, NotYetError
 from cmkms.config.home import HomeLockedError
@@ -258,6 +259,8 @@ def replace(
     for files, plan in plans:
         record = guard_recovery.replace_guard(files, Disk(), plan, sign)
         typer.echo(f"{files.key_id}: created a new guard, blocked up to {record.hrs}; the old guard file has been kept")
+    if lower:
+        typer.echo("Start the replica within a minute. After that, it cannot tell the reset from a restore.", err=True)
 
 
 def _is_broken(files: GuardFiles) -> bool:
@@ -378,9 +381,10 @@ def allow_height(
 ) -> None:
     """Allow signing at a height that cmkms is refusing to sign.
 
-    After a reboot, a restore or a move from another signer, cmkms waits for proof that a height is unsigned. Only if
-    you are certain that the key has signed nothing at HEIGHT or above, run this on one replica while all of them are
-    running. The confirmation covers all later heights, and is void once the node disconnects or the replicas restart.
+    After a reboot, a restore or a move from another signer, cmkms waits for proof that a height is unsigned. If
+    the status asks for a confirmation, run this on one replica while all of them are running. It shows the evidence
+    first. Confirm only if no host was restored or moved, and no other signer has voted at HEIGHT or above. The
+    confirmation covers all later heights, and is void once the node disconnects or the replicas restart.
 
     cmkms also refuses heights more than ten million above the last signed one, in case a faulty node requests them.
     Only if the chain really is at that height, stop each replica in turn and run this on its host.
@@ -397,7 +401,7 @@ def allow_height(
                 f"cannot open height {height}: the guards are skipping no height. To allow a jump of more than ten "
                 "million heights, stop the replica first"
             )
-        open_skipped(replica, history.key_id, height, confirm, yes=yes)
+        confirm_height(home, history.key_id, height, confirm, yes=yes)
         return
     files, *others = (key.files for key in load_keys(home, chain))
     reachable = height + MAX_HEIGHT_JUMP  # The chain advances while the operator restarts the replicas.
@@ -486,8 +490,9 @@ def export(
         _write_exported(out, content, chain_id)
     if not running and not in_use.files.alone:
         typer.echo(
-            f"This is the state of only ONE of {len(member_ids(in_use.files))} guards. To export the state of a "
-            "majority, start the replicas without the node and run this command again.",
+            f"This is the state of only ONE of {len(member_ids(in_use.files))} guards, and the others can still "
+            "sign. To stop them and export the state of a majority, start the replicas without the node and run this "
+            "command again.",
             err=True,
         )
     if last.sign_bytes is None and last.hrs != NEVER:

@@ -127,8 +127,9 @@ def _show(
 
 
 def print_can_sign(body: NodeStatus) -> None:
-    """Print that the cluster can sign, and list any remaining problems on standard error."""
-    typer.echo(f"can sign: {can_sign_sentence(body)}")
+    """Print that the replicas are up, and list any remaining problems on standard error."""
+    has_task = any(chain.operator_task for chain in body.chains)
+    typer.echo(f"{'waiting for an operator' if has_task else 'can sign'}: {can_sign_sentence(body)}")
     notices = summarize_problems(
         (chain.chain_id, why)
         for chain in body.chains
@@ -329,7 +330,10 @@ def _own_lines(body: NodeStatus, chain: ChainStatus) -> Iterator[_Line]:
     blocked = f", blocked up to {guard.height}" if guard.sealed and guard.height else ""
     of = f": {', '.join(guard.members)}" if len(guard.members) > 1 else ""
     state = describe_guard(guard.state)
-    at = f"{state} at {guard.height}/{guard.round}/{guard.step}{blocked}; membership version {guard.generation}{of}"
+    if guard.state == "armed":
+        state = "unverified" if chain.needs_proof(body.id) else "ready"
+    watermark = f"watermark {guard.height}/{guard.round}/{guard.step}{blocked}"
+    at = f"{state}, {watermark}; membership version {guard.generation}{of}"
     yield _Line(at, None if guard.state == "armed" else _BAD, label="guard")
     if guard.fuse:
         yield _Line(f"since {guard.fuse.since}: {guard.fuse.reason}", _BAD, label="disabled")

@@ -47,12 +47,14 @@ from cmkms.common.reports import (
     Maintenance,
     NodeSeen,
     NodeState,
+    ProofReason,
     SignEvent,
     SignKind,
     SignResult,
     SpanReport,
     Stage,
     Timings,
+    UnverifiedGuard,
 )
 from cmkms.core.guard.decide import Accepted, Blocked, Conflict, Decision, Held, Refused, RefusedBecause, Regression
 from cmkms.core.guard.initial_watermark import InitialWatermark, WatermarkKind
@@ -60,7 +62,7 @@ from cmkms.core.guard.messages import Accept, Answered, Outranked, Peek, Peeked
 from cmkms.core.guard.record_format import MAX_CHAIN_ID_BYTES, MAX_MEMBER_ID_BYTES, MAX_SIGN_BYTES
 from cmkms.core.guard.roster_id import NONCE_BYTES, RosterId
 from cmkms.core.guard.status import GuardPhase, GuardStatus
-from cmkms.core.votes.hrs import HRS, MAX_ROUND, NEVER, Step
+from cmkms.core.votes.hrs import HRS, MAX_HEIGHT, MAX_ROUND, NEVER, Step
 from cmkms.core.votes.names import ChainId, KeyId, chain_of
 from cmkms.privval.framing import MAX_REQUEST_BYTES
 from cmkms.privval.messages import MAX_UNIQUE_ID_BYTES, SignRawBytesRequest
@@ -182,6 +184,15 @@ DELAYS: Final = Record(
     stalls=Many("H", MAX_GUARDS, SPAN),
     slow_write=SECONDS,
     has_disk_failed=FLAG,
+)
+UNIX_TIME: Final = within("Q", 0, 10**11)
+UNVERIFIED: Final = Record(
+    UnverifiedGuard,
+    key_id=CHAIN_ID,
+    reason=numbered(dict(enumerate(ProofReason))),
+    voted_at=UNIX_TIME,
+    needs_proof_at=within("Q", 0, MAX_HEIGHT),
+    is_confirmed=FLAG,
 )
 
 Flag = Annotated[bool, FLAG]
@@ -396,6 +407,13 @@ class TimingReport(OwnMessage, frozen=True):
     """Precedes a `Report` with the stages of its votes and the links to the nodes. Optional, and for display."""
 
     timings: Annotated[Timings, TIMINGS]
+
+
+class ProofReport(OwnMessage, frozen=True):
+    """The sender's guards that may have lost votes, and when its host booted. Optional, and for display."""
+
+    booted_at: Annotated[int, UNIX_TIME]
+    guards: Annotated[tuple[UnverifiedGuard, ...], Many("H", MAX_GUARDS, UNVERIFIED)]
 
 
 class Echo(OwnMessage, frozen=True):
@@ -758,6 +776,7 @@ MESSAGES: Final = OneOf[Message](
         164: Record(IncludedPrecommit),
         165: Record(PeerList),
         166: Distant(),
+        167: Record(ProofReport),
     },
     optional_from=_FIRST_OPTIONAL,
 )

@@ -6,7 +6,7 @@ follows its peers under these rules:
 1. It adopts only a later custody: one with a higher counter or, at the same counter, one that stops signing.
 2. It does not stop on a report while a node is being served, so a lying replica cannot stop a validator that is
    signing.
-3. It adopts a reclaim only if `Roster.believes` peers report that reclaim or a later one.
+3. It adopts a reclaim only if `Roster.believes` peers report that reclaim or a later one, and is then unproven.
 4. It ignores a counter that a single peer reports far ahead of all others, so a lying replica cannot exhaust them.
 
 This module performs no I/O and reads no clock.

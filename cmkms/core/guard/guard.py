@@ -32,7 +32,7 @@ from cmkms.core.guard.decide import (
 from cmkms.core.guard.disabled import DisabledReason, DisabledState
 from cmkms.core.guard.host import GuardHost
 from cmkms.core.guard.initial_watermark import UNKNOWN, InitialWatermark, WatermarkKind, joined, possible, unusable
-from cmkms.core.guard.liveness_marker import LivenessMarker
+from cmkms.core.guard.liveness_marker import LivenessMarker, Mark
 from cmkms.core.guard.messages import digest_of
 from cmkms.core.guard.record_file import GuardCorruptError, GuardFile, LowersWatermarkError, readable_record
 from cmkms.core.guard.record_format import MAX_ALLOWED_HEIGHT, GuardRecord
@@ -176,10 +176,12 @@ class Guard:
         return True
 
     @updates_guard()
-    def load_liveness(self, open_note: Callable[[bytes, int], LivenessMarker] = LivenessMarker) -> None:
-        """Load the liveness marker that the previous process left for this guard file."""
-        if (record := self.record) is not None:
-            self.verifier.start(record, open_note(record.nonce, self.opened_at))
+    def load_liveness(self, open_marker: Callable[[bytes], LivenessMarker] = LivenessMarker) -> Mark | None:
+        """Load the liveness marker that the previous process left for this guard file, and return its contents."""
+        if (record := self.record) is None:
+            return None
+        self.verifier.start(record, marker := open_marker(record.nonce), self.opened_at)
+        return marker.found
 
     def tick(self, *, is_served: bool) -> None:
         """Notice a lost node, and recover lost votes from the other guards. Called at least once a second.
@@ -201,12 +203,9 @@ class Guard:
 
     @updates_guard()
     def transfer_custody(self, holder: Holder, reported: Sequence[Custody] = ()) -> None:
-        """Record an export, takeover or reclaim, superseding those `reported` by peers. Raises `DiskError` on failure.
-
-        A reclaim leaves the record unproven, even if so far only the peers had stopped signing.
-        """
+        """Record an export, takeover or reclaim, superseding those `reported` by peers. May raise `DiskError`."""
         record = self._usable_record()
-        self._write_custody(record.in_custody(record.custody.transferred(holder, reported)).unproven())
+        self._write_custody(record, record.custody.transferred(holder, reported))
 
     def mark_exported(self) -> None:
         """Export the key without consulting any peer. Raises `DiskError` on failure."""
@@ -217,12 +216,12 @@ class Guard:
         """Store the result of `next_custody`, unless the record is as recent. Raises `DiskError` on failure."""
         record = self._usable_record()
         if custody > record.custody:
-            self._write_custody(record.in_custody(custody))
+            self._write_custody(record, custody)
 
-    def _write_custody(self, record: GuardRecord) -> None:
-        self._write(replace(record, sequence=record.sequence + 1))
-        if record.is_unproven or not record.custody.is_ours:
-            self.verifier.apply(Interrupted())
+    def _write_custody(self, record: GuardRecord, custody: Custody) -> None:
+        """Every reclaim leaves the record unproven, because a guard can miss the export that preceded it."""
+        self._write(replace(record, sequence=record.sequence + 1, custody=custody).unproven())
+        self.verifier.apply(Interrupted())
 
     @updates_guard()
     def allow_height(self, height: int) -> int | None:
@@ -348,7 +347,7 @@ class Guard:
         write_expected_guard(self._files, self._disk, record, link, members)
         raised = record.raised(above.hrs, above.sign_bytes, above.accepted_at)
         if link == NO_ROSTER.hash and raised.hrs.step is not Step.NONE:
-            # The starting height came from a state file or an operator, so more may have been signed since.
+            # The starting height came from a state file, an operator or the chain, so more may have been signed since.
             raised = raised.unproven()
         self._write(replace(raised, sequence=record.sequence + 1))
         self._members, self.joins = members, False

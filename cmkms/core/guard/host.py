@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
-from typing import Final, Protocol
+from typing import Protocol
 
 from cmkms.core.guard.roster import Roster
 from cmkms.core.guard.status import ObservedGuard
@@ -48,31 +48,3 @@ class GuardHost(Protocol):
 
     def disabled(self, reason: str, /, *, disk_failed: bool) -> None:
         """Report that the guard was permanently disabled. If `disk_failed`, no guard on that disk can be trusted."""
-
-
-class OfflineHost:
-    """The host of a guard that a command opened while the replica is stopped. It has no peers and no nodes."""
-
-    peer_guards: Mapping[str, ObservedGuard] = {}
-    roster: Roster | None = None
-    reset: WatermarkReset | None = None
-    released: bytes | None = None
-    node_names: Sequence[str] = ()
-
-    def ask_nodes(self, height: int, /) -> None:
-        """Do nothing; there are no nodes to query."""
-
-    def status_changed(self) -> None:
-        """Do nothing; the peers receive the status when the replica starts."""
-
-    def decided(self, verdict: Verdict, /) -> None:
-        """Do nothing; commands request no votes."""
-
-    def synced(self, seconds: float, /) -> None:
-        """Do nothing; commands do not record metrics."""
-
-    def disabled(self, reason: str, /, *, disk_failed: bool) -> None:
-        """Do nothing; the command fails with the write error."""
-
-
-OFFLINE: Final = OfflineHost()

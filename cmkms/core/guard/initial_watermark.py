@@ -16,7 +16,7 @@ from cmkms.core.errors import Defect
 from cmkms.core.guard.record_format import MAX_SIGN_BYTES
 from cmkms.core.guard.roster import Watermark
 from cmkms.core.votes.errors import SignBytesError
-from cmkms.core.votes.hrs import HRS, NEVER, chain_and_hrs_of
+from cmkms.core.votes.hrs import HRS, NEVER, Step, chain_and_hrs_of
 from cmkms.core.votes.names import KeyId, signs_for
 from cmkms.core.votes.signbytes import parse_sign_bytes
 
@@ -44,11 +44,15 @@ class InitialWatermark(Struct, frozen=True):
     accepted_at: int = 0
 
     def __str__(self) -> str:
-        return "as a key that has never signed" if self.hrs == NEVER else f"at {self.hrs}"
+        if self.hrs == NEVER:
+            return "as a key that has never signed"
+        return f"at {self.hrs}" if self.hrs.height else "before the first block"
 
 
 UNKNOWN: Final = InitialWatermark(WatermarkKind.UNKNOWN)
 NEVER_SIGNED: Final = InitialWatermark(WatermarkKind.NEVER_SIGNED)
+BEFORE_FIRST_BLOCK: Final = InitialWatermark(WatermarkKind.STATE, HRS(0, 0, Step.PRECOMMIT))
+"""The start on a chain without blocks, where the key may have voted all the same. It rules out no height."""
 
 
 def joined(reported: Iterable[InitialWatermark]) -> InitialWatermark:
@@ -75,7 +79,7 @@ class Unusable(Enum):
 
 def unusable(reported: InitialWatermark, chain_id: KeyId) -> Defect | None:
     """Return the reason a value from another host is not a valid watermark, or None if it is valid."""
-    if reported.kind is not WatermarkKind.STATE:
+    if reported.kind is not WatermarkKind.STATE or reported == BEFORE_FIRST_BLOCK:
         return None
     if reported.hrs.height == 0 or not 0 <= reported.accepted_at <= _MAX_ACCEPTED_AT:
         return Defect(Unusable.NEVER_SIGNED, (reported.hrs, reported.accepted_at))

@@ -1,7 +1,7 @@
-"""The liveness marker: a guard file's sequence number, kept in shared memory to detect a restore.
+"""The liveness marker: a guard file's sequence number and a time, kept in shared memory to detect a restore.
 
-The marker survives a process restart, but not a reboot or a restore. If it matches the file at startup, the guard has
-lost no votes. If the marker is missing, the guard has to be verified against the chain.
+The marker survives a process restart, but not a reboot. A host that keeps running also keeps the marker while its home
+signs on another host and is then restored, so the marker expires soon after its process has ended.
 """
 
 from __future__ import annotations
@@ -12,35 +12,46 @@ import stat
 import struct
 from contextlib import suppress
 from pathlib import Path
-from typing import Final
+from typing import Final, NamedTuple
 
 FOLDER: Final = Path("/dev/shm")  # noqa: S108 - always in memory, and outlives the process
-_FORM: Final = struct.Struct(">Q")
+LIFETIME_SECONDS: Final = 60.0
+"""Long enough for a restart or an upgrade, and too short to move a home, sign there and move a backup of it back."""
+_SEQUENCE: Final = struct.Struct(">Q")
+_FORM: Final = struct.Struct(">Qd")
+
+
+class Mark(NamedTuple):
+    """At the monotonic time `at`, the guard had lost no votes. Earlier releases stored no time."""
+
+    sequence: int
+    at: float | None
+
+    def matches(self, sequence: int) -> bool:
+        """The file is one ahead if the process was killed between writing the file and writing the marker."""
+        return 0 <= sequence - self.sequence <= 1
+
+    def vouches(self, sequence: int, now: float) -> bool:
+        return self.matches(sequence) and self.at is not None and 0 <= now - self.at <= LIFETIME_SECONDS
 
 
 class LivenessMarker:
     """The marker for one guard file, named after its nonce. A lock keeps a process with a copied file from using it."""
 
-    def __init__(self, nonce: bytes, sequence: int, folder: Path = FOLDER) -> None:
-        """Open the marker and compare it with `sequence`, the guard file's sequence number when it was opened."""
-        self._written = -1
-        self.vouches = False
-        """Whether the guard file is unchanged since the previous process on this host last wrote it."""
+    def __init__(self, nonce: bytes, folder: Path = FOLDER) -> None:
         self._file = _open(folder / f"cmkms-{nonce.hex()}")
-        if self._file is None:
-            return
-        data = os.pread(self._file, _FORM.size, 0)
-        if len(data) == _FORM.size:
-            # The file is one ahead if the process was killed between writing the file and writing the marker.
-            self.vouches = 0 <= sequence - _FORM.unpack(data)[0] <= 1
+        data = b"" if self._file is None else os.pread(self._file, _FORM.size, 0)
+        self.found = Mark(*_FORM.unpack(data)) if len(data) == _FORM.size else None
+        """What the previous process on this host left behind."""
+        if len(data) == _SEQUENCE.size:
+            self.found = Mark(_SEQUENCE.unpack(data)[0], None)
         self.clear()
 
-    def write(self, sequence: int) -> None:
+    def write(self, sequence: int, now: float) -> None:
         """Store the file's sequence number. Call this only while the guard is known to have lost no votes."""
-        if self._file is not None and sequence != self._written:
+        if self._file is not None:
             with suppress(OSError):
-                os.pwrite(self._file, _FORM.pack(sequence), 0)
-                self._written = sequence
+                os.pwrite(self._file, _FORM.pack(sequence, now), 0)
 
     def close(self) -> None:
         """Close the marker, leaving it in place for the next process that opens this guard."""
@@ -50,7 +61,6 @@ class LivenessMarker:
 
     def clear(self) -> None:
         """Invalidate the marker, so that a guard that may have lost votes is still treated that way after a restart."""
-        self._written = -1
         if self._file is not None:
             with suppress(OSError):
                 os.ftruncate(self._file, 0)

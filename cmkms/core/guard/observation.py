@@ -12,11 +12,12 @@ class ChainObservation(Struct, frozen=True):
 
     Attributes:
         newest: The node's tip, which is the height of its latest block. A chain without blocks is at height 0.
-        made: When block `dated` was committed.
+        made: The median time, by voting power, of the precommits in the commit of block `dated`, or an earlier time.
         is_own: Whether this is the validator's own node. Any other node is a sentry.
         needs_key: Whether the validator has a third of the voting power or more.
         newest_at: The timestamp of the node's latest block.
         is_lagging: Whether the tip is known to be unreliable, because the node is syncing or the report was cached.
+        commit_round: The round of that commit.
     """
 
     chain_id: str
@@ -27,6 +28,7 @@ class ChainObservation(Struct, frozen=True):
     needs_key: bool | None = None
     newest_at: float | None = None
     is_lagging: bool = False
+    commit_round: int = 0
 
     @property
     def dated(self) -> int:

@@ -88,12 +88,6 @@ class GuardRecord(Struct, frozen=True):
         """Whether an operator exported the key. `custody.is_ours` also covers a key that another signer has taken."""
         return self.custody.holder is Holder.EXPORTED
 
-    def in_custody(self, custody: Custody) -> GuardRecord:
-        """Return a copy with the given custody. A key that returns from another signer is unproven."""
-        if custody.is_ours and self.custody.is_ours:
-            return replace(self, custody=custody)
-        return replace(self, custody=custody, is_unproven=custody.is_ours, allowed_height=None)
-
     def unproven(self) -> GuardRecord:
         """Return a copy that is unproven. A key that is not ours becomes so when it is reclaimed."""
         return replace(self, is_unproven=self.custody.is_ours, allowed_height=None)

@@ -16,25 +16,38 @@ Observations = tuple[tuple[str, ChainObservation], ...]
 
 
 class Tip(Struct, frozen=True):
-    """A node's first tip since the last interruption, and whether its last dated commit came after it."""
+    """A node's first tip during a watch, and whether its last dated commit came after the watch began."""
 
     first: int
     is_recent: bool
+
+
+class Watch(Struct, frozen=True):
+    """The wait for a block that is committed after the monotonic time `since`.
+
+    No height above `new_block` had begun at that time. It is None until the nodes' `tips` have shown such a block.
+    """
+
+    since: float
+    tips: tuple[tuple[str, Tip], ...] = ()
+    new_block: int | None = None
+
+    def covers(self, height: int) -> bool:
+        return self.new_block is not None and self.new_block < height
 
 
 class Inquiry(Struct, frozen=True):
     """The evidence that an unverified guard has gathered. Times are monotonic, and None means that there is none yet.
 
     Attributes:
-        since: The time of the last interruption.
+        watch: The watch that began at the last interruption.
         has_node: False while no replica is connected to a node. The interruption lasts until one is.
-        tips: What each node has shown toward a new block.
-        new_block: The lowest block that is known to have been committed since the interruption.
+        first_watch: An earlier watch that only reconnections of the node have interrupted. They lose no votes, so its
+            block still covers all that the guard may have lost.
         positions: Each sentry's latest `VoteObservation.position`.
         seen: The latest vote by this key that a node has shown.
         requested: When each of the most recent heights was first requested.
         timed_out: The sentries for which a vote's wait has expired. Later heights do not wait for them.
-        abandoned: The height at which the node last disconnected while its vote was held for lack of proof.
         confirmed: The height from which an operator has confirmed that nothing was signed.
         opened: The last such height, even if the node was lost since. It is no proof, but counts as the next height.
         repeated: A height at which the node has requested the key's last vote again.
@@ -43,21 +56,23 @@ class Inquiry(Struct, frozen=True):
         verdict: The verdict on the last vote.
     """
 
-    since: float
+    watch: Watch
     has_node: bool = True
-    tips: tuple[tuple[str, Tip], ...] = ()
-    new_block: int | None = None
+    first_watch: Watch | None = None
     positions: tuple[tuple[str, tuple[int, int] | None], ...] = ()
     seen: HRS | None = None
     requested: tuple[tuple[int, float], ...] = ()
     timed_out: frozenset[str] = frozenset()
-    abandoned: int | None = None
     confirmed: int | None = None
     opened: int | None = None
     repeated: int | None = None
     skipped: int | None = None
     withheld: int | None = None
     verdict: Verdict | None = None
+
+    def is_settled(self, height: int) -> bool:
+        """Return True if every vote that the guard may have lost is below `height`."""
+        return self.watch.covers(height) or (self.first_watch is not None and self.first_watch.covers(height))
 
 
 class Verified(Struct, frozen=True):

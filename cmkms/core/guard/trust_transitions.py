@@ -12,9 +12,9 @@ from msgspec import Struct
 from msgspec.structs import replace
 
 from cmkms.core.guard.observation import ChainObservation, VoteObservation
-from cmkms.core.guard.trust import Inquiry, Intact, MaybeRestored, Tip, Trust, Unproven, Verified
+from cmkms.core.guard.trust import Inquiry, Intact, MaybeRestored, Tip, Trust, Unproven, Verified, Watch
 from cmkms.core.guard.verdict import Outcome
-from cmkms.core.guard.verification_rules import AWAITING_PROOF, AWAITING_SENTRY, LAST_RESORT, PATIENCE_SECONDS, judge
+from cmkms.core.guard.verification_rules import AWAITING_SENTRY, LAST_RESORT, PATIENCE_SECONDS, judge
 from cmkms.core.guard.vote_case import Case, LocalKnowledge
 from cmkms.core.votes.hrs import HRS, MAX_HEIGHT
 
@@ -129,16 +129,16 @@ def _interrupted(trust: Trust, now: float) -> _Unverified:
         for name, node in trust.nodes
     )
     if isinstance(trust, Verified):
-        return Intact(nodes, Inquiry(now), trust.verdict.hrs.height)
+        return Intact(nodes, Inquiry(Watch(now)), trust.verdict.hrs.height)
     before = trust.inquiry
     refusal = before.verdict if before.verdict and before.verdict.rule.outcome is Outcome.SKIP else None
-    inquiry = Inquiry(now, before.has_node, seen=before.seen, withheld=before.withheld, verdict=refusal)
+    inquiry = Inquiry(Watch(now), before.has_node, seen=before.seen, withheld=before.withheld, verdict=refusal)
     return replace(trust, nodes=nodes, inquiry=inquiry)
 
 
 def _changed(trust: _Unverified, event: _Change) -> Trust:
     """Apply an event to the state that it has interrupted."""
-    fresh = Inquiry(trust.inquiry.since, trust.inquiry.has_node)
+    fresh = Inquiry(trust.inquiry.watch, trust.inquiry.has_node)
     match event:
         case Vouched():
             return Intact(trust.nodes, fresh)
@@ -156,12 +156,12 @@ def _changed(trust: _Unverified, event: _Change) -> Trust:
 
 def _connected(trust: Trust, now: float, *, has_node: bool) -> Trust:
     """Begin or end the node's absence. A confirmation that is given during an absence lasts until the next one."""
-    before = Inquiry(now) if isinstance(trust, Verified) else trust.inquiry
+    before = Inquiry(Watch(now)) if isinstance(trust, Verified) else trust.inquiry
     if before.has_node == has_node:
         return trust
-    after, verdict = _interrupted(trust, now), before.verdict
-    abandoned = verdict.hrs.height if verdict is not None and verdict.rule is AWAITING_PROOF else before.abandoned
-    inquiry = replace(after.inquiry, has_node=has_node, opened=before.opened, abandoned=abandoned)
+    after = _interrupted(trust, now)
+    first_watch = before.first_watch or (None if has_node or isinstance(after, Intact) else before.watch)
+    inquiry = replace(after.inquiry, has_node=has_node, opened=before.opened, first_watch=first_watch)
     if has_node:  # A repeated request can arrive before the report that its node has connected.
         inquiry = replace(inquiry, confirmed=before.confirmed, repeated=before.repeated)
     return replace(after, inquiry=inquiry)
@@ -175,29 +175,32 @@ def _informed(inquiry: Inquiry, event: _Evidence, now: float) -> Inquiry:
                 inquiry = replace(inquiry, seen=voted, timed_out=frozenset())
             return replace(inquiry, positions=_put(inquiry.positions, node, position))
         case TipSeen() if inquiry.has_node and not event.observation.is_lagging:
-            return _with_tip(inquiry, event, now)
+            first_watch = inquiry.first_watch and _with_tip(inquiry.first_watch, event, now)
+            inquiry = replace(inquiry, watch=_with_tip(inquiry.watch, event, now), first_watch=first_watch)
+            return replace(inquiry, withheld=None) if inquiry.is_settled(event.observation.dated + 1) else inquiry
         case Repeated(height=height):
             return replace(inquiry, repeated=height)
         case Confirmed(height=height):
-            return replace(inquiry, confirmed=height, opened=height, withheld=None)
+            return replace(inquiry, confirmed=height, opened=height, skipped=None, withheld=None, verdict=None)
     return inquiry
 
 
-def _with_tip(inquiry: Inquiry, seen: TipSeen, now: float) -> Inquiry:
-    """Recognize a new block: it was not there when the node first responded, and is dated after the interruption.
+def _with_tip(watch: Watch, seen: TipSeen, now: float) -> Watch:
+    """Recognize a new block: it was not there when the node first responded, and is dated after the watch began.
 
     The first condition holds for an old block if the node lags, and the second if our clock is behind. Even then,
     another node gives the block away if it had that block from the start.
     """
-    node, before = seen.observation, dict(inquiry.tips).get(seen.node)
-    is_recent = node.made is not None and seen.wall - node.made < now - inquiry.since
+    node, before = seen.observation, dict(watch.tips).get(seen.node)
+    is_recent = node.made is not None and seen.wall - node.made < now - watch.since
     if before is not None and node.newest < before.first and is_recent and not before.is_recent:
         before = None  # A lower block with a later date means that the node has followed a testnet reset.
-    tips = _put(inquiry.tips, seen.node, Tip(node.newest if before is None else before.first, is_recent))
+    tips = _put(watch.tips, seen.node, Tip(node.newest if before is None else before.first, is_recent))
     is_new = is_recent and all(tip.first < node.dated for _, tip in tips if tip.is_recent)
-    if is_new and (inquiry.new_block is None or node.dated < inquiry.new_block):
-        return replace(inquiry, tips=tips, new_block=node.dated, withheld=None)
-    return replace(inquiry, tips=tips)
+    # Our node may have committed the same block in an earlier round, and voted at the next height long ago. Nobody can
+    # have committed that height, though, while the authors of this commit were still voting at the one before.
+    block = node.dated + (node.commit_round != 0)
+    return Watch(watch.since, tips, min(block, watch.new_block or block) if is_new else watch.new_block)
 
 
 def _decided(trust: _Unverified, case: Case, now: float) -> Trust:
@@ -211,7 +214,8 @@ def _decided(trust: _Unverified, case: Case, now: float) -> Trust:
     if verdict.rule is LAST_RESORT:
         inquiry = replace(inquiry, skipped=height, withheld=None)
     is_brief = verdict.rule is AWAITING_SENTRY and len(requested) == 1
-    if case.needs_proof and not is_brief and (before.new_block is None or case.has_unknown_vote):
+    is_past = case.is_committed and before.is_settled(MAX_HEIGHT)
+    if case.needs_proof and not is_brief and (case.has_unknown_vote or not is_past):
         # Never invite an operator to confirm a height at which the key is known to have cast a lost vote.
         lost = before.seen.height if before.seen is not None and case.has_unknown_vote else 0
         inquiry = replace(inquiry, withheld=min(max(height, lost + 1), MAX_HEIGHT))

@@ -22,7 +22,7 @@ from cmkms.core.guard.record_format import GuardRecord
 from cmkms.core.guard.roster import Roster, Watermark
 from cmkms.core.guard.roster_id import majority
 from cmkms.core.guard.status import GuardStatus, reported_when_armed
-from cmkms.core.guard.trust import Inquiry, Intact, MaybeRestored, Trust, Unproven, Verified, has_lost_nothing
+from cmkms.core.guard.trust import Inquiry, Intact, MaybeRestored, Trust, Unproven, Verified, Watch, has_lost_nothing
 from cmkms.core.guard.trust_transitions import (
     CaughtUp,
     Event,
@@ -47,6 +47,8 @@ PAUSE_SECONDS: Final = 2.0
 """A longer gap between two heartbeats is an interruption. Reverting a virtual machine takes longer than this."""
 STEP_SECONDS: Final = 1.0
 """A larger step of the wall clock is an interruption. A reverted virtual machine steps it by the snapshot's age."""
+_RENEW_SECONDS: Final = 1.0
+"""How often an idle guard renews its liveness marker."""
 
 
 class GuardClocks(Struct, frozen=True):
@@ -64,7 +66,8 @@ class GuardVerifier:
         self._clocks = clocks
         self._host = host
         self._liveness: LivenessMarker | None = None
-        self._trust: Trust = MaybeRestored((), Inquiry(clocks.monotonic(), has_node=False))
+        self._sequence, self._marked_at = 0, clocks.monotonic()
+        self._trust: Trust = MaybeRestored((), Inquiry(Watch(clocks.monotonic()), has_node=False))
         self._awake_at = clocks.monotonic(), clocks.wall()
         self._was_served = False
         self._is_asked = False
@@ -81,15 +84,15 @@ class GuardVerifier:
         if self._liveness is not None and has_lost_nothing(before) and not has_lost_nothing(self._trust):
             self._liveness.clear()
 
-    def start(self, record: GuardRecord, liveness: LivenessMarker) -> None:
-        """Attach the liveness marker that the previous process left behind."""
+    def start(self, record: GuardRecord, liveness: LivenessMarker, opened_at: int) -> None:
+        """Attach the liveness marker that the previous process left. `opened_at` is the file's sequence number then."""
         self._liveness = liveness
-        if liveness.vouches:
+        if liveness.found is not None and liveness.found.vouches(opened_at, self._clocks.monotonic()):
             self.apply(Vouched())
-        if record.is_unproven:
-            self.apply(SignedElsewhere())
+        self.written(record)
 
     def close(self) -> None:
+        self._mark(self._clocks.monotonic())
         if self._liveness is not None:
             self._liveness.close()
 
@@ -109,7 +112,7 @@ class GuardVerifier:
         """Return False for a response from another chain, or one that may predate the last interruption."""
         if isinstance(observation, ChainObservation) and not signs_for(self._key_id, observation.chain_id):
             return False
-        return isinstance(self._trust, Verified) or queried_at >= self._trust.inquiry.since
+        return isinstance(self._trust, Verified) or queried_at >= self._trust.inquiry.watch.since
 
     def check_clocks(self) -> None:
         """Notice a pause or a clock step, the only traces of a restore with memory. Call this at every heartbeat."""
@@ -117,13 +120,21 @@ class GuardVerifier:
         now, wall = self._awake_at = self._clocks.monotonic(), self._clocks.wall()
         if now - before > PAUSE_SECONDS or not -STEP_SECONDS <= (wall - wall_before) - (now - before) <= STEP_SECONDS:
             self.apply(Interrupted())
+        if now >= self._marked_at + _RENEW_SECONDS:
+            self._mark(now)
 
     def written(self, record: GuardRecord) -> None:
-        """Take note of the durable record, and vouch for it to the next process unless votes may have been lost."""
+        """Take note of the durable record."""
         if record.is_unproven and not isinstance(self._trust, Unproven):
             self.apply(SignedElsewhere())
-        elif self._liveness is not None and isinstance(self._trust, Verified | Intact):
-            self._liveness.write(record.sequence)
+        self._sequence = record.sequence
+        self._mark(self._clocks.monotonic())
+
+    def _mark(self, now: float) -> None:
+        """Vouch for the record to the next process, unless votes may have been lost."""
+        self._marked_at = now
+        if self._liveness is not None and isinstance(self._trust, Verified | Intact):
+            self._liveness.write(self._sequence, now)
 
     def tick(self, record: GuardRecord, *, is_served: bool) -> Watermark | None:
         """Notice a lost node, and return the watermark that a majority of guards require this one to have, if any."""
@@ -221,19 +232,19 @@ class GuardVerifier:
     def awaits_block(self) -> bool:
         """Whether the nodes should be watched for a new block, so that the proof is there before a vote needs it."""
         trust = self._trust
-        return not isinstance(trust, Verified) and trust.inquiry.has_node and trust.inquiry.new_block is None
+        return not isinstance(trust, Verified) and trust.inquiry.has_node and trust.inquiry.watch.new_block is None
 
     def height_of(self, outcome: Outcome) -> int | None:
         """Return the height of the last verdict, or None if it had a different outcome."""
         verdict = self._trust.verdict
         return verdict.hrs.height if verdict is not None and verdict.rule.outcome is outcome else None
 
-    def silent(self, record: GuardRecord) -> list[str]:
-        """Return the sentries that a vote is waiting for because they have not yet shown the votes at its height."""
-        trust, verdict = self._trust, self._trust.verdict
-        if isinstance(trust, Verified) or verdict is None or verdict.rule.outcome is not Outcome.WAIT:
-            return []
-        return sorted(Case(trust, self._known(record), verdict.hrs, self._clocks.monotonic()).silent)
+    def case(self, record: GuardRecord, asked: HRS) -> Case | None:
+        """Return the facts on which a vote at `asked` would be decided now, or None if the guard is verified."""
+        trust = self._trust
+        return (
+            None if isinstance(trust, Verified) else Case(trust, self._known(record), asked, self._clocks.monotonic())
+        )
 
     def report(self) -> InitialWatermark:
         """Return what the peers need to know: that the guard has lost nothing, or the height that it is skipping."""

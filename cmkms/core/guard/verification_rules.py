@@ -34,8 +34,8 @@ RULES: Final = (
     Row(
         "new-block",
         Outcome.VERIFY,
-        "a block below this height was committed since the last interruption, and no unknown vote was seen",
-        lambda case: case.follows_new_block and not case.has_unknown_vote,
+        "a new block shows that this height began after the last interruption, and no unknown vote was seen",
+        lambda case: case.inquiry.watch.covers(case.asked.height) and not case.has_unknown_vote,
     ),
     Row(
         "already-committed",
@@ -58,8 +58,8 @@ RULES: Final = (
     Row(
         "no-vote",
         Outcome.VERIFY,
-        "the guard has lost no votes, and every sentry has responded without objection",
-        lambda case: case.is_intact and case.have_all_responded,
+        "the guard has lost no votes at this height, and every sentry has responded without objection",
+        lambda case: case.is_complete and case.have_all_responded,
     ),
     Row(
         "key-needed",
@@ -67,7 +67,7 @@ RULES: Final = (
         "the chain cannot advance without this key, and every sentry has responded without objection",
         lambda case: case.needs_key and case.have_all_responded,
     ),
-    AWAITING_PROOF := Row(
+    Row(
         "awaiting-proof",
         Outcome.WAIT,
         "the guard needs proof, and the chain is at this height or cannot advance without this key",

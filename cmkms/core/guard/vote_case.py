@@ -45,15 +45,16 @@ class Case:
         self.sentries: Final = frozenset(known.endpoints) - {name for name, node in trust.nodes if node.is_own}
         """The validator's own node is blocked on this very request, so no vote waits for it."""
         rounds = {name: at[1] for name, at in self.inquiry.positions if at is not None and at[0] == asked.height}
-        self.may_be_halted: Final = bool(rounds) and asked.height <= (self.inquiry.abandoned or asked.height)
-        """Whether a sentry shows the chain at this height, and the chain has not advanced past a hold that timed out.
-
-        After that, further holds would only make the node reconnect, which interrupts the wait for a new block.
-        """
+        self.may_be_halted: Final = bool(rounds)
+        """Whether a sentry shows the chain at this height."""
         self.silent: Final = self.sentries - {name for name, reached in rounds.items() if reached >= asked.round}
         """The sentries that do not show the votes: they have not responded, are behind or are on another chain."""
         self.have_all_responded: Final = bool(self.sentries) and not self.silent
-        self.needs_proof: Final = bool(self.sentries) and not self.is_intact
+        self.is_complete: Final = self.is_intact or (
+            self.inquiry.is_settled(asked.height) and not self.has_unknown_vote
+        )
+        """Whether the guard has lost no votes at this height or above."""
+        self.needs_proof: Final = bool(self.sentries) and not self.is_complete
         """Whether the guard is barred from continuing from its own record."""
 
     # ------------------------------------------------------------------------------------------------------- objections
@@ -74,11 +75,6 @@ class Case:
         return any(node.newest >= self.asked.height for node in self._nodes.values())
 
     # ------------------------------------------------------------------------------------------------------------ proof
-
-    @property
-    def follows_new_block(self) -> bool:
-        """Whether the requested height began after the last interruption, so that nobody can have signed it before."""
-        return self.inquiry.new_block is not None and self.inquiry.new_block < self.asked.height
 
     @property
     def is_confirmed(self) -> bool:
@@ -110,7 +106,9 @@ class Case:
         """Whether the request continues where the key left off. A key that has never signed can start anywhere.
 
         If another signer had the key, only a repeated request for the last vote suggests that there is no later one.
+        Before the first block there is none to repeat, so the height is given up only if the chain can do without it.
         """
         last, height = self._last_vote.height, self.asked.height
-        is_last_known = not isinstance(self._trust, Unproven) or self.inquiry.repeated == last
+        is_launch = not last and all(node.needs_key is not False for node in self._nodes.values())
+        is_last_known = not isinstance(self._trust, Unproven) or self.inquiry.repeated == last or is_launch
         return height <= last or height == self.inquiry.opened or (is_last_known and last in {height - 1, NEVER.height})

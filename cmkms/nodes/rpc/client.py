@@ -17,6 +17,10 @@ from cmkms.nodes.rpc.endpoint import CHECK_ADDRESS, Endpoint, Limits, RpcError
 TIMEOUT_SECONDS: Final = 5.0
 _CONSENSUS_STATE_SECONDS: Final = 20.0
 """The timeout for a consensus state dump, enough to receive three copies of a 21 MiB block at 40 Mbit/s."""
+_GENESIS_SECONDS: Final = 1.0
+"""The timeout for the validators in a consensus state. The validator's own node does not respond during a vote."""
+HANGING_VERSIONS: Final = frozenset({"0.34.28", "0.37.1"})
+"""CometBFT releases that stop sending to a peer after a consensus state dump (see `PeerState.MarshalJSON`)."""
 
 _SMALL_BYTES: Final = 256 * 1024
 """The size limit for a status, the consensus parameters or an ABCI query, which take about 2 KiB."""
@@ -56,6 +60,10 @@ class _Error(Struct):
 
     message: str = ""
     data: str | None = None
+
+
+class _CallFailedError(RpcError):
+    """The node responded with a JSON-RPC error."""
 
 
 class NodeRpc:
@@ -117,12 +125,27 @@ class NodeRpc:
         found, total = dict[str, replies.Validator](), 0
         for number in range(1, _MAX_PAGES + 1):
             target = f"/validators?page={number}&per_page={_PER_PAGE}{at}"
-            page = self._call(target, replies.ValidatorsPage, Limits(_LIST_BYTES, seconds))
+            try:
+                page = self._call(target, replies.ValidatorsPage, Limits(_LIST_BYTES, seconds))
+            except _CallFailedError:
+                if not (initial := self._initial_validators(seconds)):
+                    raise
+                page = replies.ValidatorsPage(initial, len(initial))
             found |= {validator.address.upper(): validator for validator in page.validators}
             total = max(total, page.total)
             if not page.validators or len(found) >= min(page.total, _MAX_PAGES * _PER_PAGE):
                 break
         return found, total
+
+    def _initial_validators(self, seconds: float) -> list[replies.Validator]:
+        """Return the validator set if the chain has no block yet. `/validators` fails then, unless it starts at 1."""
+        with suppress(RpcError, ValueError):
+            status = self.status(seconds)
+            if status.sync_info.latest_block_height or status.node_info.version in HANGING_VERSIONS:
+                return []
+            if (validators := self.consensus_state(_GENESIS_SECONDS).round_state.validators) is not None:
+                return decode(validators.validators, type=list[replies.Validator], strict=False)
+        return []
 
     def adds_validator(self, height: int, pub_key: bytes) -> bool:
         """Return True if the block at `height` gives this key voting power, which takes effect two blocks later."""
@@ -167,7 +190,7 @@ class NodeRpc:
                 envelope = decode(body, type=_Envelope)
                 if envelope.message or envelope.error not in (Raw(), Raw(b"null")):
                     reason = self.endpoint.quote(_error_text(envelope.error or Raw(body)))
-                    raise RpcError(f"{self.name}: {call} failed with {reason}; see the node's log")
+                    raise _CallFailedError(f"{self.name}: {call} failed with {reason}; see the node's log")
                 if status == HTTPStatus.OK:
                     return decode(envelope.result or body, type=result, strict=False)
         if status != HTTPStatus.OK:

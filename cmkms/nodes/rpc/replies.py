@@ -220,9 +220,10 @@ class Proposer(Struct):
 
 
 class ValidatorSet(Struct):
-    """The validator set for the node's current round."""
+    """The validator set for the node's current round. `validators` is rarely needed, so it is left undecoded."""
 
     proposer: Proposer | None = None
+    validators: Raw = Raw(b"[]")
 
 
 class RoundState(Struct):

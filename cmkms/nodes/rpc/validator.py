@@ -98,9 +98,11 @@ class ValidatorReader:
             other = node.endpoint.quote(network)
             raise RpcError(f"{node.name} is on chain {other}, not {chain_of(self._key_id)}; correct `rpc`")
         height, clock_ahead = sync.latest_block_height, self._clock_check.measure(sync, asked_at)
-        if (height or sync.catching_up) and not clock_ahead and (reason := lag_of(sync)):
-            return Reading(OnChain(height, trouble=f"{node.name} is not up to date: {reason}", is_behind=True))
         last, block_time = self._last, unix(sync.latest_block_time)
+        made = "" if block_time is None else rfc3339(block_time)
+        if (height or sync.catching_up) and not clock_ahead and (reason := lag_of(sync)):
+            trouble = f"{node.name} is not up to date: {reason}"
+            return Reading(OnChain(height, trouble=trouble, is_behind=True, block_time=made))
         # A block that was committed after our turn began is left to the next replica, which reads it in any case.
         tip = height - 1 if poll is Poll.TURN and 0 < height == voted else height
         signed, precommits = self.blocks.read_latest(network, Tip(tip, block_time), poll)
@@ -112,7 +114,7 @@ class ValidatorReader:
             signed=signed,
             observed_at=observed_at,
             clock_ahead=clock_ahead,
-            block_time="" if block_time is None else rfc3339(block_time),
+            block_time=made,
         )
         if is_reused:
             return Reading(report, precommits)

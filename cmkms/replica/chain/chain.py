@@ -39,12 +39,13 @@ from cmkms.core.guard.verdict import Outcome
 from cmkms.core.membership.files import roster_of
 from cmkms.core.membership.signed_statements import Sign
 from cmkms.core.votes.hrs import HRS, NEVER
-from cmkms.core.votes.names import ChainId, KeyId
+from cmkms.core.votes.names import ChainId, KeyId, signs_for
 from cmkms.keys.consensus import is_async, key_problem
 from cmkms.keys.guard_files import home_state, roster_to_join
 from cmkms.keys.state_file import SignState, initial_watermark
 from cmkms.monitoring.health import ChainView, evaluate
 from cmkms.monitoring.on_chain import OnChain
+from cmkms.monitoring.times import unix
 from cmkms.problems import Problem, Verbatim
 from cmkms.problems.guards import LocalGuardIsNew, OnlyGuardDisabled
 from cmkms.problems.membership import ChangeWaits, Changing, Inactive
@@ -55,6 +56,7 @@ from cmkms.replica.chain.key_custody import KeyCustody
 from cmkms.replica.chain.on_chain_signatures import OnChainSignatures
 from cmkms.replica.chain.opening import OpenedGuard, ReplicaHost, open_for_replica
 from cmkms.replica.chain.participation import Availability
+from cmkms.replica.chain.proof_forecast import ProofForecast
 from cmkms.replica.chain.saved_signature import SavedSignature
 from cmkms.replica.chain.skipped_heights import SkippedHeights
 from cmkms.replica.home.guard_index import GuardIndex
@@ -192,7 +194,10 @@ class Chain:
         self._catch_up = CatchUp(guards, ports.disk, signatures, log)
         self.custody: Final = KeyCustody(guards, log)
         self.on_chain: Final = OnChainSignatures(guards, signatures, rpc.ask, environment, send, in_shares=in_shares)
-        self.skipped_heights: Final = SkippedHeights(guards, send)
+        self.proof: Final = ProofForecast(
+            guards, rpc, environment, partial(ports.recent.block_seconds, self.chain_id), opened.reason
+        )
+        self.skipped_heights: Final = SkippedHeights(guards, self.proof, send)
         self.asked: Final = HighestRequest(environment.clock)
         self.roster_change: Final = RosterChange(
             guards,
@@ -503,12 +508,14 @@ class Chain:
         self.roster_change.step()
         self.report()
         self.skipped_heights.recheck(self.reported, peers)
+        self.proof.step()
         self._stepped_at = self.guard.record, self.signatures.last
 
     def report(self) -> None:
         """Snapshot the guard's status and this replica's ability to sign, for the next report to the peers."""
         self.reported, self.was_able = self.guards.claim, self.is_able
         self.was_held = not self.was_able and self.is_held
+        self.proof.update()
 
     def _advance_guard(self, peers: Mapping[str, ObservedGuard]) -> None:
         """Update the guard's watermark, then its custody, then its verification. Each depends on those before it."""
@@ -522,6 +529,7 @@ class Chain:
         with suppress(DiskError, OperatorError):  # A failed write disables the guard, which reports the error.
             if vote is not None and (record := guard.record) is not None and record.armed and vote.hrs > record.hrs:
                 guard.raise_to(vote.hrs, vote.sign_bytes, elsewhere=True)
+                self.proof.saw_unknown_vote()
             if (is_taken or has_rival) and self.custody.own.is_ours:
                 self.custody.transfer(Holder.TAKEN)
             self.custody.follow(roster, peers, is_served=is_served)
@@ -544,6 +552,7 @@ class Chain:
         """Handle an endpoint's response about this key. Its tip also serves the chain's other keys."""
         self.guard.verifier.observe(node, shown, queried_at)
         if isinstance(shown, ChainObservation):
+            self._note_tip(node, shown)
             for key in self._context.keys_of(self.chain_id):
                 if key is not self:
                     key.guard.verifier.observe_tip(node, shown, queried_at)
@@ -553,10 +562,17 @@ class Chain:
         verifier = self.guard.verifier
         verifier.apply(NodeFound())  # A relay talks to the replicas only while it has a node.
         verifier.observe(node, shown, self._context.ports.environment.clock())
+        self._note_tip(node, shown)
+
+    def _note_tip(self, node: str, shown: ChainObservation) -> None:
+        if signs_for(self.key_id, shown.chain_id):
+            self.proof.saw_tip(node, shown.newest, None if shown.is_lagging else shown.newest_at)
 
     def observe_report(self, node: str, reported: OnChain, precommits: Iterable[tuple[bytes, bytes]]) -> None:
         """Handle the result of polling a node (see `OnChainSignatures.observe_node`)."""
         self.on_chain.observe_node(node, reported, precommits)
+        if reported.is_behind or not reported.trouble:
+            self.proof.saw_tip(node, reported.height, None if reported.is_behind else unix(reported.block_time))
         if self.on_chain.is_confirming:
             self._is_due = True
 
@@ -678,6 +694,8 @@ class Chain:
     def claim_changed(self, member: str) -> None:
         """Handle a change in a peer's guard status, retrying the guard at once if it was failing."""
         self._is_due = True
+        if self.custody.is_reclaimed_by(member):
+            self._advance_guard(self.guards.peers)  # The operator may start the node as soon as a reclaim returns.
         if self.transport.quorum is not None and member in self.transport.quorum.problems:
             self.transport.quorum.peer_up(member)
 

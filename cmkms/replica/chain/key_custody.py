@@ -25,6 +25,8 @@ class KeyCustody:
         self._guards = guards
         self._log = log
         self._uncounted = UncountedCustody()
+        self._has_interrupted = False
+        """Whether a peer's reclaim has made the guard unproven since the node connected."""
 
     @property
     def own(self) -> Custody:
@@ -85,6 +87,12 @@ class KeyCustody:
         claims = self._claims.values()
         return self.own.is_ours and any(claim.announces_reclaim and claim.custody is None for claim in claims)
 
+    def is_reclaimed_by(self, member: str) -> bool:
+        """Return True if a peer reports a reclaim that the local guard has not adopted."""
+        peer = self._guards.others.get(member)
+        claim = None if peer is None else peer.guards.get(self._guards.key_id)
+        return claim is not None and claim.is_ours and (claim.custody or NEVER_TRANSFERRED) > self.own
+
     @property
     def _claims(self) -> dict[str, GuardStatus]:
         roster = self._guards.roster
@@ -110,13 +118,17 @@ class KeyCustody:
     def follow(self, roster: Roster, peers: Mapping[str, ObservedGuard], *, is_served: bool) -> None:
         """Adopt a later custody that the peers report. Raises `DiskError` if the write fails."""
         guard, before = self._guards.local, self.own
+        self._has_interrupted &= is_served
         if before == NEVER_TRANSFERRED and not [peer for peer in peers.values() if peer.claim.reports_transfer]:
             return  # Most keys never change hands, and this runs every second for each of them.
         claims = _claims_of_members(roster, peers)
         reported = self._uncounted.interpret(before, claims)
         custody = next_custody(before, reported, believes=roster.believes, is_served=is_served)
-        if custody != before and guard.phase is GuardPhase.ARMED:
+        # Each reclaim costs a block, so a lying peer could otherwise keep a validator from signing for good.
+        is_interruption = is_served and before.is_ours
+        if custody != before and guard.phase is GuardPhase.ARMED and not (is_interruption and self._has_interrupted):
             guard.adopt_custody(custody)
+            self._has_interrupted |= is_interruption
             if custody.holder is not before.holder:
                 self._changed_hands()
         self._announce(claims)

@@ -182,7 +182,8 @@ class OnChainSignatures:
         self._stuck.pop(node, None)
         if not reported.trouble:
             before, tip = self._tips.get(node), Tip(reported.height, unix(reported.block_time))
-            if before is None or tip.height != before.height:
+            # The first vote may be at any height, since a chain reports a tip of 0 until its first block.
+            if before is None or tip.height != before.height or not self._voted_then[node]:
                 self._voted_then[node] = self._voted_height
             elif self._voted_height > max(self._voted_then[node], reported.height) + _STUCK_BLOCKS:
                 self._stuck[node] = NodeStuck(node, reported.height)

@@ -8,9 +8,11 @@ from typing import NamedTuple
 from msgspec import Struct
 
 from cmkms.cluster.peer_state import OtherReplicas
+from cmkms.common.reports import ProofReason
 from cmkms.core.guard.activation_marker import ExpectedGuard, GuardRefusedError, readable_expected_guard
 from cmkms.core.guard.guard import Guard
 from cmkms.core.guard.host import GuardHost
+from cmkms.core.guard.liveness_marker import Mark
 from cmkms.core.guard.roster import Roster
 from cmkms.core.guard.status import GuardPhase, ObservedGuard
 from cmkms.core.guard.verdict import Outcome, Verdict
@@ -79,6 +81,8 @@ class OpenedGuard(NamedTuple):
     guard: VotingGuard
     marker: ExpectedGuard | None
     released: SignState | None
+    reason: ProofReason = ProofReason.MEMBERSHIP
+    """Why the guard may have lost votes, if it has to be verified."""
 
 
 def open_for_replica(
@@ -112,7 +116,7 @@ def open_for_replica(
         )
         return OpenedGuard(refused_guard(files, disk, host, error), marker, released)
     try:
-        guard.load_liveness(ports.liveness)
+        mark = guard.load_liveness(ports.liveness)
         if guard.phase in {GuardPhase.ARMED, GuardPhase.DISABLED}:
             if never_signed:
                 log.warning(
@@ -126,10 +130,18 @@ def open_for_replica(
                 # The process was killed before it saved its last signature, and older requests are no longer served.
                 released = None
         # A guard that was stopped during a membership change also needs its marker to finish the change.
-        return OpenedGuard(guard, readable_expected_guard(files.marker_file), released)
+        return OpenedGuard(guard, readable_expected_guard(files.marker_file), released, _reason(guard, mark))
     except BaseException:
         guard.close()
         raise
+
+
+def _reason(guard: Guard, mark: Mark | None) -> ProofReason:
+    if guard.phase is GuardPhase.UNBOUND:
+        return ProofReason.MEMBERSHIP
+    if mark is None:
+        return ProofReason.NO_MARKER
+    return ProofReason.EXPIRED_MARKER if mark.matches(guard.opened_at) else ProofReason.CHANGED_FILE
 
 
 def log_disabled_guard(guard: Guard, files: GuardFiles, reason: str, log: Log) -> None:
@@ -157,9 +169,9 @@ def _log_guard(guard: Guard, files: GuardFiles, log: Log) -> None:
     if status.fuse is not None:
         log_disabled_guard(guard, files, status.fuse.reason, log)
         return
-    log.info(
-        "the guard is ready", chain=files.key_id, watermark=at, generation=status.generation, nonce=status.nonce[:8]
-    )
+    trust = status.verification.trust if status.verification else ""
+    fields = {"watermark": at, "trust": trust, "generation": status.generation, "nonce": status.nonce[:8]}
+    log.info("the guard is ready", chain=files.key_id, **fields)
 
 
 def _log_members(guard: Guard, files: GuardFiles, log: Log) -> None:

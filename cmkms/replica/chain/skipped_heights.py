@@ -5,7 +5,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping, Sequence
+from collections.abc import Collection, Mapping, Sequence
 from typing import Final, NamedTuple
 
 from cmkms.cluster.peers.messages import UnsignedHeight
@@ -18,7 +18,8 @@ from cmkms.core.guard.verdict import Outcome
 from cmkms.core.votes.hrs import MAX_ROUND
 from cmkms.monitoring.health import Participant
 from cmkms.problems.guards import GuardAwaitsProof, SentriesSilent
-from cmkms.problems.signing import QuorumAwaitsProof
+from cmkms.problems.signing import ConfirmationNeeded, QuorumAwaitsBlock, QuorumAwaitsProof
+from cmkms.replica.chain.proof_forecast import ProofForecast
 from cmkms.replica.membership.guard_set import GuardSet
 from cmkms.replica.ports import Send
 
@@ -39,8 +40,9 @@ class _Confirmation(NamedTuple):
 class SkippedHeights:
     """Collects confirmations that a height is unsigned, and reports when an operator's confirmation is needed."""
 
-    def __init__(self, guards: GuardSet, send: Send) -> None:
+    def __init__(self, guards: GuardSet, proof: ProofForecast, send: Send) -> None:
         self._guards = guards
+        self._proof = proof
         self._others = guards.others
         self._send_to = send
         self._verifier = guards.local.verifier
@@ -48,6 +50,8 @@ class SkippedHeights:
         self._repeats: dict[str, int] = {}
         self._confirmations: dict[str, _Confirmation] = {}
         """The confirmations that are waiting for a second one, by replica."""
+        self.confirmed: int | None = None
+        """The last height that took effect, for display. The guards may have discarded it since."""
 
     # ---------------------------------------------------------------------------------------------------- confirmations
 
@@ -68,7 +72,7 @@ class SkippedHeights:
     def open(self, height: int) -> None:
         """Allow signing at `height` and above, which the local operator has confirmed are unsigned."""
         self._count(self._others.me, height)
-        self._verifier.apply(Confirmed(height))
+        self._confirm(height)
         self._broadcast(UnsignedHeight(self._guards.key_id, height, by_operator=True))
 
     @property
@@ -103,7 +107,12 @@ class SkippedHeights:
         valid = [one.height for one in self._confirmations.values() if now < one.expires and one.scope == scope]
         if self._suffice(len(valid)):
             self._confirmations.clear()
-            self._verifier.apply(Confirmed(max(valid)))
+            self._confirm(max(valid))
+
+    def _confirm(self, height: int) -> None:
+        self.confirmed = height
+        self._verifier.apply(Confirmed(height))
+        self._proof.update()
 
     def _suffice(self, reports: int) -> bool:
         roster = self._guards.roster
@@ -111,20 +120,31 @@ class SkippedHeights:
 
     # ----------------------------------------------------------------------------------------------------------- status
 
-    def lost_quorum(self, parts: Sequence[Participant], needed: int) -> QuorumAwaitsProof | None:
+    def lost_quorum(self, parts: Sequence[Participant], needed: int) -> QuorumAwaitsBlock | None:
         """Return a problem if there would be a quorum but for the guards that are waiting for proof."""
         heights = [part.guard.height for part in parts if isinstance(part.guard, GuardAwaitsProof)]
         if not 0 < needed - sum(not part.guard for part in parts) <= len(heights):
             return None
+        if not self._proof.needs_operator:
+            return QuorumAwaitsBlock()
         return QuorumAwaitsProof(self._guards.chain_id, max(heights))
+
+    def forecast(self, available: Collection[str], needed: int) -> ConfirmationNeeded | None:
+        """Return a problem if the `available` members would hold the next vote until an operator confirms it."""
+        unverified = self._proof.unverified
+        heights = [height for one in available if one in unverified and (height := unverified[one].needs_proof_at)]
+        if not heights or len(available) - len(heights) >= needed or not self._proof.needs_operator:
+            return None
+        return ConfirmationNeeded(self._guards.chain_id, max(heights))
 
     @property
     def waiting(self) -> SentriesSilent | None:
         """The problem that names the unresponsive sentries for which a vote is being held, if any."""
-        record, height = self._guards.local.record, self._verifier.height_of(Outcome.WAIT)
-        if record is None or height is None or not (silent := self._verifier.silent(record)):
+        record, verdict = self._guards.local.record, self._verifier.verdict
+        if record is None or verdict is None or verdict.rule.outcome is not Outcome.WAIT:
             return None
-        return SentriesSilent(self._guards.chain_id, tuple(silent), height)
+        case = self._verifier.case(record, verdict.hrs)
+        return SentriesSilent(tuple(sorted(case.silent)), verdict.hrs.height) if case and case.silent else None
 
     @property
     def last(self) -> int:

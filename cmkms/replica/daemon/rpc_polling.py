@@ -115,8 +115,8 @@ class PolledNodes:
         return {node.name: node.blocks for node in self._polled}
 
     @property
-    def standstills(self) -> Sequence[Standstill]:
-        return [standstill for node in self._polled if (standstill := node.standstill)]
+    def standstills(self) -> Mapping[str, Standstill]:
+        return {node.name: standstill for node in self._polled if (standstill := node.standstill)}
 
     def close(self) -> None:
         for node in self._polled:

@@ -12,7 +12,7 @@ from cmkms.common.reports import LinkReport, NodeSeen, Stage, Stall
 from cmkms.monitoring.health import ChainView, Health, evaluate
 from cmkms.problems import all_of, text_of
 from cmkms.problems.guards import Silent
-from cmkms.problems.signing import QuorumAwaitsProof
+from cmkms.problems.signing import QuorumAwaitsBlock
 from cmkms.replica.chain.chain import Chain
 from cmkms.signing.pending_votes import PendingRequest
 
@@ -74,7 +74,7 @@ def _why_unable(view: ChainView, health: Health, failed_disks: Container[str]) -
         return None
     if view.key:
         return Stall(Stage.KEY_STORE, str(health.obstacle))
-    if isinstance(view.first, QuorumAwaitsProof):
+    if isinstance(view.first, QuorumAwaitsBlock):
         return Stall(Stage.VERIFICATION, "the guards were waiting for a new block")
     is_disk = sum(part.replica not in failed_disks for part in view.parts) < view.needed
     return Stall(Stage.FAILED_DISK if is_disk else Stage.QUORUM, str(health.obstacle))

@@ -6,6 +6,7 @@ import asyncio
 import random
 import time
 from collections.abc import Callable
+from functools import partial
 from typing import Final
 
 from cmkms.cluster.peers.link_status import PeerJournal
@@ -15,7 +16,6 @@ from cmkms.cluster.peers.trust_on_first_use import TrustOnFirstUse
 from cmkms.cluster.terms import FileTermStore
 from cmkms.cluster.timing import RecentPeak
 from cmkms.core.guard.disk_operations import Disk
-from cmkms.core.guard.liveness_marker import LivenessMarker
 from cmkms.core.guard.roster import Roster
 from cmkms.core.votes.names import ChainId, KeyId, number_of
 from cmkms.monitoring.history import History
@@ -25,6 +25,7 @@ from cmkms.replica.daemon.chain_nodes import NodeServices
 from cmkms.replica.daemon.live_config import LiveConfig
 from cmkms.replica.daemon.rpc_polling import PolledNodes
 from cmkms.replica.daemon.shutdown import Lifecycle
+from cmkms.replica.home.compat import open_marker
 from cmkms.replica.home.key_loading import LoadedKey
 from cmkms.replica.ports import Environment, KeyHome, NetworkSetup, NodeView, Ports
 from cmkms.replica.rotation.files import retired_addresses
@@ -143,7 +144,7 @@ def system_ports(  # noqa: PLR0913 - one argument per collaborator
             config.home.data_dir / "@term",
             lambda why: log.warning("cannot read or write the election term file", trouble=why),
         ),
-        liveness=LivenessMarker,
+        liveness=partial(open_marker, config.home, config.id),
         keys=keys,
         network=network,
         rpc=rpc,

@@ -62,7 +62,7 @@ def diagnose_guard(loaded: LoadedKey) -> Finding:
     report = inspect_guard(loaded.files)
     chain = report.chain_id
     if not report.problems:
-        return Finding("good", chain, "the guard is ready")
+        return Finding("good", chain, "the guard is active")
     problem = Several(report.problems)
     code = report.problems[0].code
     if report.disabled is None and not may_have_been_active(loaded.files):

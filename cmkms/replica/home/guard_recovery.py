@@ -26,7 +26,6 @@ from cmkms.core.guard.activation_marker import (
 )
 from cmkms.core.guard.disk_operations import Disk, LockHeldError
 from cmkms.core.guard.guard import Guard
-from cmkms.core.guard.host import OFFLINE
 from cmkms.core.guard.liveness_marker import LivenessMarker
 from cmkms.core.guard.record_file import GuardBusyError, GuardFile, readable_record
 from cmkms.core.guard.record_format import GuardRecord
@@ -45,6 +44,7 @@ from cmkms.keys.state_file import SignState
 from cmkms.problems import Problem
 from cmkms.problems.guards import OneGuardOfSeveral
 from cmkms.replica.home.guard_opening import (
+    SYSTEM_CLOCKS,
     inspect_guard,
     member_ids,
     new_record,
@@ -53,6 +53,7 @@ from cmkms.replica.home.guard_opening import (
     reconstruct_marker,
     recovery_hint,
 )
+from cmkms.replica.home.offline_host import OFFLINE
 
 # ---------------------------------------------------------------------------------------------------- import and export
 
@@ -371,7 +372,7 @@ def replace_guard(files: GuardFiles, disk: Disk, plan: Replacement, sign: Sign) 
         lowered_at = int(time.time()) if plan.lowers else 0
         record = replace(record, roster_id=roster.id, armed=True, hrs=plan.seal, accepted_at=lowered_at)
         if (former := readable_record(files.path)) is not None and former.key_hash == record.key_hash:
-            record = record.in_custody(former.custody)  # Replacing a guard does not reclaim its key.
+            record = replace(record, custody=former.custody)  # Replacing a guard does not reclaim its key.
         if not plan.lowers:
             # The key may have signed past the file or the given height.
             record = record.unproven()
@@ -387,8 +388,8 @@ def replace_guard(files: GuardFiles, disk: Disk, plan: Replacement, sign: Sign) 
         GuardFile.create(disk, files.path, record, lowers=plan.lowers)
         if plan.lowers:
             # The operator has confirmed that nothing is signed on the new chain, so the new guard has lost nothing.
-            with closing(LivenessMarker(record.nonce, record.sequence)) as liveness:
-                liveness.write(record.sequence)
+            with closing(LivenessMarker(record.nonce)) as liveness:
+                liveness.write(record.sequence, SYSTEM_CLOCKS.monotonic())
         if disabled_file.exists():
             _set_aside(disk, disabled_file, "replaced")
         return record

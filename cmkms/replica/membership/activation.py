@@ -14,6 +14,8 @@ from cmkms.core.guard.guard import Guard
 from cmkms.core.guard.initial_watermark import NEVER_SIGNED, UNKNOWN, InitialWatermark, joined
 from cmkms.core.guard.roster_id import majority
 from cmkms.core.guard.status import GuardPhase
+from cmkms.core.guard.trust import has_lost_nothing
+from cmkms.core.guard.trust_transitions import StartingPointAdopted
 from cmkms.core.votes.names import KeyId, chain_of, keys_of
 from cmkms.keys.guard_files import last_known_signature, missing_state
 from cmkms.monitoring.logs import Log
@@ -95,6 +97,8 @@ class Activation:
             self._said.initial = NEVER_SIGNED
         self._predecessor: Guard | None = None
         """For a rotated key, the current key's guard. A chain's first key relies on the peer list instead."""
+        self._has_heard_operator = False
+        """Whether this process has seen the starting point come from an operator, rather than from a bound guard."""
         self.members = guards.others.members
         """The replicas being activated together: the predecessor's members, or all peers that were not excluded."""
         self.is_blocked = False
@@ -203,6 +207,8 @@ class Activation:
             others = {member: other for member, other in others.items() if (member, other.identity) in founders}
         if guard.members:
             self.members = tuple(member.id for member in guard.members)
+        claims = [one.claim for one in (self._guards.own, *others.values())]
+        self._has_heard_operator |= any(one.phase is GuardPhase.UNBOUND and one.initial != UNKNOWN for one in claims)
         return next_step(key_id, self.members, self._guards.own, others, known=guard.members, absent=missing)
 
     def _execute(self, guard: Guard, step: NextStep) -> bool:
@@ -218,6 +224,8 @@ class Activation:
                     return self._wait(why, digest)
                 case Bind(members=members, initial=initial, why=why):
                     guard.bind(members, initial, self._predecessor)
+                    if self._may_repeat_activation:
+                        guard.verifier.apply(StartingPointAdopted())
                     self.report(why, progress=True)
                     return True
                 case Arm(members=members, above=above):
@@ -234,6 +242,12 @@ class Activation:
                     return False
         except DiskError as error:
             return self._wait(problem_of(error), b"")
+
+    @property
+    def _may_repeat_activation(self) -> bool:
+        """Whether the hosts may have been restored to the middle of an activation, and have signed since."""
+        is_predecessor_sure = self._predecessor is None or has_lost_nothing(self._predecessor.verifier.trust)
+        return not (self._has_heard_operator and is_predecessor_sure)
 
     def _wait(self, why: Problem, agrees: bytes, *, progress: bool = True) -> bool:
         bound = self._guards.own.claim.phase is GuardPhase.BOUND

@@ -9,7 +9,7 @@ from typing import Final
 from msgspec.structs import replace
 
 from cmkms.cluster.peer_state import OtherReplicas
-from cmkms.cluster.peers.messages import ActivationProgress, FailingKey, Status, WatermarkUpdate
+from cmkms.cluster.peers.messages import ActivationProgress, FailingKey, ProofReport, Status, WatermarkUpdate
 from cmkms.core.votes.names import KeyId
 from cmkms.keys.consensus import key_problem
 from cmkms.replica.chain.chain import Chain
@@ -49,6 +49,8 @@ class StatusBroadcast:
         self._activations: set[ActivationProgress] = set()
         """The progress that the peers have already received."""
         self._last_broadcast: Status | None = None
+        self.proof_report = ProofReport(environment.booted_at, ())
+        """The report that the connected peers have received."""
         self.nodes = 0
         """The number of node connections in use at the last count."""
         self.changes = 0
@@ -82,6 +84,14 @@ class StatusBroadcast:
             self.send_node_info()
         self._announcing = False
         self._broadcast(self._refreshed_status(), None)
+        self._send_proof_report()
+
+    def _send_proof_report(self) -> None:
+        guards = tuple([guard for chain in self._chains.values() if (guard := chain.proof.reported) is not None])
+        if guards != self.proof_report.guards:
+            self.proof_report = ProofReport(self._environment.booted_at, guards)
+            for member in self._others.names:
+                self._send(member, self.proof_report)
 
     def repeat_activations(self) -> None:
         """Include the progress of every activation in the next broadcast, even if it has not changed."""
@@ -112,6 +122,7 @@ class StatusBroadcast:
         """Broadcast whatever has changed since the last broadcast, unless an announcement is about to do so."""
         if self._announcing:
             return
+        self._send_proof_report()
         before, status = self._last_broadcast, self._current_status()
         if status != before or not self._activations.issuperset(self._current_activations()):
             self._broadcast(status, None if before is None else _watermark_updates(before, status))

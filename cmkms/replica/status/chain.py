@@ -11,7 +11,7 @@ from msgspec.structs import asdict, replace
 
 from cmkms.core.guard.status import GuardPhase
 from cmkms.core.guard.trust import Unverified
-from cmkms.monitoring.health import ChainHealth, RefusedRequest, evaluate_chain
+from cmkms.monitoring.health import ChainHealth, Code, RefusedRequest, evaluate_chain, explained_by
 from cmkms.monitoring.miss_causes import grace_seconds
 from cmkms.monitoring.on_chain import OnChain
 from cmkms.monitoring.recent_requests import RecentRequests
@@ -29,6 +29,7 @@ from cmkms.replica.ports import Environment
 from cmkms.replica.status.inclusion import Observations, evaluate_inclusion, unchecked
 from cmkms.replica.status.nodes import node_statuses, spare_node_problems
 from cmkms.replica.status.patterns import is_shared, persistent_refusal, typical_timeline
+from cmkms.replica.status.proof import operator_task, proof_evidence
 
 _FIRST_BLOCK_SECONDS: Final = 20.0
 """How long `cmkms cluster wait --all` waits for the first block after startup, in case the chain is halted."""
@@ -44,6 +45,7 @@ class ChainStatuses:
 
     def __init__(self, recent: RecentRequests, environment: Environment) -> None:
         self._recent = recent
+        self._environment = environment
         self._clock = environment.clock
         self._wall = environment.wall
         self._since = WeakKeyDictionary[Chain, tuple[bool, float]]()
@@ -97,7 +99,12 @@ class ChainStatuses:
         problems = [*spare_node_problems(seen, nodes), *self._block_problems(chain, health)]
         if is_slow:
             problems.append(VotesSlow(short_duration(sum(timeline.values())), describe_stages(timeline)))
+        if task := operator_task(chain, health, on_chain, self._recent.abandoned(chain.chain_id), self._wall()):
+            problems.insert(0, task)
+            health = health if health.alarm or health.missing else explained_by(health, task)
         warnings = group_by_text((problem.code, str(problem)) for problem in problems)
+        if Code.NODE_GAVE_UP in warnings or self._recent.unanswered_seconds(chain.chain_id) > _OVERDUE_SECONDS:
+            inclusion = replace(inclusion, is_overdue=True)  # A signature that no node received does not count.
         if not health.code and health.served != 0:
             code = inclusion.code or next(iter(warnings), "")
             health = replace(health, code=code, cause=code)
@@ -122,6 +129,7 @@ class ChainStatuses:
             nodes=nodes,
             timeline=timeline,
             warnings={code: "; ".join(texts) for code, texts in warnings.items()},
+            proof=proof_evidence(chain, self._environment),
             **asdict(health),
         )
 
@@ -140,7 +148,7 @@ class ChainStatuses:
             seen = Observations(
                 blocks,
                 report,
-                [one for one in chain.rpc.standstills if report is not None and one.tip == report.height],
+                [one for one in chain.rpc.standstills.values() if report is not None and one.tip == report.height],
                 max(latest.values(), key=lambda vote: (vote.height, vote.round, vote.step), default=None),
                 len(config.validator_addrs) + len(config.rpc),
                 Pace(blocks.block_seconds, len(recent.blocks)).max_age,

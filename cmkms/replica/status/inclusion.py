@@ -80,10 +80,13 @@ def _why_absent(seen: Observations) -> Problem:
     report, vote = seen.report, seen.last_vote
     if report is None or (report.trouble and not report.is_behind):
         return ChainUnseen()
-    if vote is not None and vote.height > report.height + (1 if seen.standstills else MAX_LAG_BLOCKS):
-        return SentryBehindNode(report.height, vote.height)
-    if shown := [one for one in seen.standstills if one.problem is None]:
-        return _why_stopped(report.height, shown, seen)
+    shown = [one for one in seen.standstills if one.problem is None]
+    # Until its first block, a chain reports a tip of 0, whatever its initial height.
+    tip = report.height or max((one.height - 1 for one in shown), default=0)
+    if (tip or shown) and vote is not None and vote.height > tip + (1 if seen.standstills else MAX_LAG_BLOCKS):
+        return SentryBehindNode(tip, vote.height)
+    if shown:
+        return _why_stopped(tip, shown, seen)
     failures = (HaltUnproven(report.height, one.problem) for one in seen.standstills if one.problem)
     return next(failures, NoRecentVote(report.height))
 

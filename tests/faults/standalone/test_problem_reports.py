@@ -77,12 +77,12 @@ async def test_height_can_be_confirmed_in_advance_only_if_a_guard_may_have_lost_
     await node.sign_vote(vote(5))
 
 
-async def test_skipped_height_is_opened_by_the_command_that_the_refusal_names(replica, node):
+async def test_skipped_height_can_be_confirmed_but_its_refusal_does_not_suggest_that(replica, node):
     await replica.start(never_signed=True)
     await node.sign_vote(vote(1))
     await replica.stop()
     await replica.start()
-    with pytest.raises(RemoteSignerError, match=f"`cmkms chain allow-height {CHAIN} 5`"):
+    with pytest.raises(RemoteSignerError, match=r"height 5 is skipped because this key may already have signed it$"):
         await node.sign_vote(vote(5))
     other_height = await replica.invoke("chain", "allow-height", CHAIN, "60000000", "--confirm", CHAIN)
     assert (other_height.exit_code, "the last vote is at height 1" in other_height.stderr) == (2, True)

@@ -1,6 +1,7 @@
 """A simulated `KeyHome` for key rotation, which stores rotated keys in memory and loads them as the daemon does."""
 
 from dataclasses import dataclass, field
+from types import MappingProxyType
 
 from msgspec.structs import replace
 
@@ -58,7 +59,8 @@ class LedgerKey(Ed25519Key):
 class LedgerRpc:
     """A fake `RpcNodes` that answers polls from the ledger, if there is one, and never reports votes."""
 
-    names = standstills = ()
+    names = ()
+    reports = standstills = MappingProxyType({})
 
     def __init__(self, process, key):
         self._address, self._ledger = key.key.address, process.host.keyring.ledger

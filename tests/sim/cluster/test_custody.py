@@ -122,6 +122,19 @@ class TestExport:
         cluster.run(5)
         assert custodies(cluster) == {Custody(2, Holder.EXPORTED)}
 
+    @pytest.mark.parametrize("is_served", [False, True])
+    def test_reclaim_makes_guards_unproven_at_once_although_they_never_saw_the_export(self, cluster, is_served):
+        cluster.kill(THIRD)
+        with home_alone(cluster.hosts[THIRD]) as files:
+            mark_exported(replace(files, members=cluster.hosts[THIRD].names), Disk())
+        if not is_served:
+            stop_node(cluster)
+        cluster.start(THIRD)
+        assert cluster.run(3, until=lambda: len(cluster.process(THIRD).chain.guards.peers) == 2)
+        send(cluster, THIRD, ReclaimKey(chain=CHAIN))
+        cluster.run(0.03)
+        assert [process.chain.guard.record.is_unproven for process in cluster.running] == [True] * 3
+
     def test_guard_that_is_not_ours_does_not_count_as_available(self, cluster):
         cluster.sentries[0].connect(FIRST)
         cluster.kill(THIRD)
@@ -222,8 +235,8 @@ class TestMembership:
         renew_guard(reclaimed, THIRD)
         change(reclaimed, FIRST)
         assert custodies(reclaimed) == {Custody(2)}
+        assert are_signed(reclaimed, 13, 14, 15) == [True, True, True]
         assert not reclaimed.process(THIRD).chain.guard.record.is_unproven
-        assert are_signed(reclaimed, 13) == [True]
         export(reclaimed, THIRD)
         assert custodies(reclaimed) == {Custody(3, Holder.EXPORTED)}
 
@@ -310,10 +323,17 @@ def honest(cluster):
 
 @pytest.mark.parametrize("counter", [1, MAX_COUNTER_LEAD, MAX_COUNTER, 2**64 - 1])
 class TestLyingReplica:
-    @pytest.mark.parametrize("holder", Holder)
+    @pytest.mark.parametrize("holder", [Holder.EXPORTED, Holder.TAKEN])
     def test_signing_validator_misses_no_height(self, cluster, counter, holder):
         lie(cluster, Custody(counter, holder))
         assert are_signed(cluster, 11, 12) == [True, True]
+
+    def test_false_reclaims_cost_one_height_while_the_node_stays_connected(self, cluster, counter):
+        signed = []
+        for more in range(4):
+            lie(cluster, Custody(min(counter + more, 2**64 - 1)))
+            signed += are_signed(cluster, 11 + more)
+        assert signed == [counter > MAX_COUNTER_LEAD, True, True, True]
 
     @pytest.mark.parametrize("holder", Holder)
     def test_later_export_and_reclaim_take_effect(self, cluster, counter, holder):

@@ -83,7 +83,7 @@ class TestChainHalted:
     def test_operator_can_confirm_height_after_gap(self, tmp_path, size):
         cluster = signed_up_to(tmp_path, 10, size)
         restart(cluster)
-        assert "cmkms chain allow-height testnet-1 31" in cluster.ask(prevote(31)).answer.description
+        assert "height 31 is skipped" in cluster.ask(prevote(31)).answer.description
         cluster.run(0.5)
         assert do(cluster, "known")["skipped"] == 31
         for wrong in (9, 2**40, None, "31"):

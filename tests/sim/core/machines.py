@@ -11,7 +11,6 @@ from pathlib import Path
 from cmkms.common.binary import MAX_NUMBER
 from cmkms.core.guard.disabled import DisabledState
 from cmkms.core.guard.disk_operations import Disk
-from cmkms.core.guard.host import OfflineHost
 from cmkms.core.guard.record_file import GuardFile
 from cmkms.core.guard.record_format import GuardRecord
 from cmkms.core.guard.roster_id import NO_ROSTER, Member
@@ -22,6 +21,7 @@ from cmkms.core.membership.signed_statements import GuardProgress, signs
 from cmkms.core.membership.voting import VotingGuard
 from cmkms.core.share import GuardedShare
 from cmkms.core.votes.hrs import NEVER
+from cmkms.replica.home.offline_host import OfflineHost
 from tests.support.guard_records import CHAIN, KEY_HASH, make_guard_files
 
 

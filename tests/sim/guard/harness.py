@@ -10,9 +10,9 @@ from cmkms.core.errors import DiskError
 from cmkms.core.guard.decide import Accepted, Refused
 from cmkms.core.guard.disabled import DisabledReason, DisabledState
 from cmkms.core.guard.guard import Guard
-from cmkms.core.guard.host import OfflineHost
 from cmkms.core.guard.record_file import GuardFile
 from cmkms.core.votes.hrs import NEVER
+from cmkms.replica.home.offline_host import OfflineHost
 from tests.sim.guard.disk import SECTOR_BYTES, Killed, SimulatedDisk
 from tests.support.guard_records import CLOCKS, guard_files_at, record, request
 

@@ -12,12 +12,12 @@ import pytest
 from cmkms.core.guard.decide import Accepted, Conflict, Refused
 from cmkms.core.guard.disabled import DisabledState
 from cmkms.core.guard.guard import Guard
-from cmkms.core.guard.host import OFFLINE
 from cmkms.core.guard.initial_watermark import InitialWatermark, WatermarkKind
 from cmkms.core.guard.record_file import GuardFile
 from cmkms.core.guard.record_format import GuardRecord
 from cmkms.core.guard.roster_id import NO_ROSTER, Member, first_roster
 from cmkms.core.votes.hrs import NEVER
+from cmkms.replica.home.offline_host import OFFLINE
 from tests.sim.guard.disk import Killed, SimulatedDisk
 from tests.sim.guard.harness import DISABLED_FILE, FILES, GUARD, ends
 from tests.support.guard_homes import all_bound

@@ -102,6 +102,8 @@ def test_sentry_on_the_old_chain_is_still_ignored_after_a_membership_change(tmp_
     assert validator.ask(prevote(1))
     renew_guard(validator.cluster, "node-1")
     change(validator.cluster, "node-0")
+    validator.cluster.leave("node-1")  # A guard that joined later has no record of the reset.
+    validator.cluster.run(2)
     assert validator.ask(prevote(2))
 
 

@@ -4,8 +4,8 @@ import pytest
 
 from cmkms.core.errors import GuardBugError
 from cmkms.core.guard import verification, verification_rules
+from cmkms.core.guard.trust_transitions import Vouched
 from cmkms.core.guard.verdict import Outcome
-from tests.sim.cluster import process
 from tests.sim.cluster.operators import change, renew_guard
 from tests.sim.honest.scenario import LIVES, STEPS, Life
 
@@ -28,10 +28,11 @@ def believe_one_guard(product):
 
 
 def trust_each_start(product):
-    class Vouching(process.FakeLivenessMarker):
-        vouches = property(lambda _: True, lambda *_: None)
+    def start(verifier, record, liveness, opened_at, start=verification.GuardVerifier.start):
+        verifier.apply(Vouched())
+        start(verifier, record, liveness, opened_at)
 
-    product.setattr(process, "FakeLivenessMarker", Vouching)
+    product.setattr(verification.GuardVerifier, "start", start)
 
 
 @pytest.mark.timeout(300)

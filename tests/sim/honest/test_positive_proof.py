@@ -6,37 +6,14 @@ import pytest
 
 from cmkms.core.guard.custody import Custody, Holder
 from cmkms.core.guard.observation import ChainObservation, VoteObservation
-from cmkms.core.guard.trust import Intact, Verified
+from cmkms.core.guard.trust import Intact, Unproven, Verified
 from cmkms.core.votes.hrs import end_of
 from cmkms.monitoring.health import evaluate_chain
-from tests.sim.cluster.control import operate
 from tests.sim.cluster.operators import lower
 from tests.sim.cluster.rotation import NEXT, RotationCluster
 from tests.sim.cluster.shorthands import restart, stop_node
-from tests.sim.honest.scenario import Life
+from tests.sim.honest.shorthands import DEPLOYMENTS, do, rebooted, signing
 from tests.support.votes import CHAIN, prevote
-
-DEPLOYMENTS = pytest.mark.parametrize(("size", "threshold"), [(1, 0), (3, 0), (3, 2)])
-
-
-def signing(folder, size=3, threshold=0):
-    life = Life(folder, 1, size, "sentry", forgets=True, threshold=threshold)
-    assert all(life.block() for _ in range(3))
-    return life
-
-
-def rebooted(folder, size=3, threshold=0, trouble="silent"):
-    life = signing(folder, size, threshold)
-    life.chain.trouble = trouble
-    life.node.give_up()
-    restart(life.cluster)
-    return life
-
-
-def do(life, what, on=0, **more):
-    reply = operate(life.cluster.running[on].replica, {"do": what, "chain": CHAIN, **more})
-    life.cluster.run(0.5)
-    return reply
 
 
 def healths(life):
@@ -148,11 +125,11 @@ def test_reclaim_voids_a_block_from_while_the_other_signer_had_the_key(tmp_path)
     assert not life.block()
 
 
-def test_every_transfer_interrupts_the_guard_but_a_higher_counter_does_not(tmp_path):
+def test_every_transfer_interrupts_the_guard(tmp_path):
     life = signing(tmp_path, 1)
     guard = life.cluster.running[0].chain.guard
     guard.adopt_custody(Custody(2))
-    assert isinstance(guard.verifier.trust, Verified)
+    assert isinstance(guard.verifier.trust, Unproven)
     for holder in (Holder.TAKEN, Holder.OURS, Holder.OURS):
         life.chain.trouble = ""
         with_new_block(life)
@@ -195,6 +172,36 @@ def test_one_observation_serves_every_key_of_the_chain(tmp_path):
         for response in (shown, VoteObservation()):
             process.chain.observe("sentry", response, process.host.clock())
     assert not pending.awaits_block
+
+
+@pytest.mark.parametrize("power", [False, True])
+def test_rotated_key_starts_with_no_more_trust_than_its_predecessor(tmp_path, power):
+    """After a restore, the new key's guards may be repeating an activation that was followed by votes."""
+    site = RotationCluster(tmp_path)
+    restart(site.cluster, power=power)
+    site.rotate(site.names[0])
+    assert {process.replica.chains[NEXT].guards.claim.is_sure for process in site.cluster.running} == {not power}
+
+
+@DEPLOYMENTS
+@pytest.mark.parametrize(("seconds", "is_signed"), [(55, True), (61, False)])
+def test_replicas_that_were_stopped_for_over_a_minute_need_proof(tmp_path, size, threshold, seconds, is_signed):
+    life = signing(tmp_path, size, threshold)
+    life.cluster.run(100)
+    life.cluster.kill(*life.cluster.hosts)
+    life.cluster.run(seconds)
+    life.cluster.start()
+    life.cluster.run(3)
+    assert life.ask(prevote(4)) is is_signed
+
+
+@DEPLOYMENTS
+def test_flapping_link_costs_a_rebooted_cluster_only_one_block(tmp_path, size, threshold):
+    life, signed = rebooted(tmp_path, size, threshold, trouble=""), []
+    for _ in range(4):
+        signed.append(life.block())
+        stop_node(life.cluster)
+    assert signed == [False, True, True, True]
 
 
 @pytest.mark.parametrize("power", [False, True])

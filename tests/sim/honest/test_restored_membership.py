@@ -106,3 +106,26 @@ def test_replacing_a_guard_needs_no_sentry_if_the_others_have_lost_nothing(tmp_p
     cluster.kill(ABSENT)
 
     validator.sign_blocks(2)
+
+
+def test_guards_restored_to_before_they_bound_do_not_repeat_the_activation_as_new(tmp_path):
+    """The snapshot of one guard has the starting point, so the other two bind again without any operator."""
+    validator = Validator(tmp_path)
+    cluster = validator.cluster
+    cluster.start()
+    snapshots = {name: validator.snapshot(name) for name in (WITNESS, ABSENT)}
+    assert cluster.run(5, until=lambda: cluster.process(RESTORED).chain.guard.phase is GuardPhase.BOUND)
+    snapshots[RESTORED] = validator.snapshot(RESTORED)
+    cluster.run(3)
+    validator.sign_blocks(2)
+    assert validator.vote()
+
+    validator.lose_all_and_restore(snapshots)
+    validator.chain.trouble = "silent"
+    for host in cluster.hosts.values():
+        host.never_signed = False
+    cluster.start()
+    cluster.run(3)
+
+    assert cluster.activated
+    assert_signs_only_later_heights(validator)

@@ -14,6 +14,7 @@ from cmkms.cluster.peers.messages import (
     NodeInfo,
     ObservedPrecommit,
     PeerList,
+    ProofReport,
     RelayedStatus,
     Report,
     TimingReport,
@@ -21,7 +22,17 @@ from cmkms.cluster.peers.messages import (
     WatermarkUpdate,
     encode,
 )
-from cmkms.common.reports import Delays, LinkReport, NodeSeen, SignEvent, SpanReport, Stage, Timings
+from cmkms.common.reports import (
+    Delays,
+    LinkReport,
+    NodeSeen,
+    ProofReason,
+    SignEvent,
+    SpanReport,
+    Stage,
+    Timings,
+    UnverifiedGuard,
+)
 from cmkms.core.votes.hrs import HRS, NEVER, Step
 from tests.support.votes import CHAIN
 
@@ -88,6 +99,7 @@ def samples(liar, others):
         TimingReport(Timings((SpanReport(CHAIN, Stage.DISK, "", 2.0, 0.25),), (LinkReport(CHAIN, "n", 0.5),))),
         IncludedPrecommit(CHAIN, height, b"vote"),
         PeerList((HelloMember("node-9", "ab" * 32),)),
+        ProofReport(1, (UnverifiedGuard(CHAIN, ProofReason.NO_MARKER, 1, height + 1, is_confirmed=False),)),
         LatencyWarning(0.24),
         NodeInfo(nodes=(seen,), page="n:80"),
         RelayedStatus(others[-1], "0.1.0", status, NodeInfo(page="n:80")),

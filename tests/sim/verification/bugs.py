@@ -5,8 +5,11 @@ from typing import NamedTuple
 import pytest
 from msgspec.structs import replace
 
+from cmkms.core.guard import liveness_marker, verification, verification_rules
 from cmkms.core.guard import trust_transitions as events
-from cmkms.core.guard import verification, verification_rules
+from cmkms.core.guard.guard import Guard
+from cmkms.core.guard.record_format import GuardRecord
+from cmkms.core.guard.trust import Inquiry
 from cmkms.core.guard.verification import GuardVerifier
 from cmkms.core.guard.vote_case import Case
 from cmkms.core.guard.watermark_reset import WatermarkReset
@@ -59,9 +62,26 @@ def _outlives_interruption(field):
     return SeededBug(events, "_interrupted", patched)
 
 
-def _start_trusting(verifier, record, liveness, start=GuardVerifier.start):
-    liveness.write(record.sequence)
-    start(verifier, record, liveness)
+def _start_trusting(verifier, record, liveness, opened_at, start=GuardVerifier.start):
+    verifier.apply(events.Vouched())
+    start(verifier, record, liveness, opened_at)
+
+
+def _adopt_quietly(guard, custody, adopt=Guard.adopt_custody):
+    """A guard that never saw the export merely stores the new counter."""
+    record = guard.record
+    if not (custody.is_ours and record.custody.is_ours):
+        adopt(guard, custody)
+    elif custody > record.custody:
+        guard._write(replace(record, sequence=record.sequence + 1, custody=custody))
+
+
+def _arm_proven(guard, *arguments, arm=Guard._arm, **options):
+    """A guard whose watermark is below the first height starts without `is_unproven`."""
+    with pytest.MonkeyPatch.context() as product:
+        if not guard.record.hrs.height:
+            product.setattr(GuardRecord, "unproven", lambda record: record)
+        arm(guard, *arguments, **options)
 
 
 BUGS = {
@@ -73,13 +93,21 @@ BUGS = {
     "wait-has-no-limit": _rule("awaiting-sentry", lambda case: bool(case.silent)),
     "one-sentry-suffices": _rule("key-needed", lambda case: case.silent < case.sentries, "needed-key"),
     "confirmation-covers-earlier-heights": _rule("confirmed", lambda case: bool(case.inquiry.confirmed)),
-    "new-block-covers-earlier-heights": _rule("new-block", lambda case: bool(case.inquiry.new_block)),
+    "new-block-covers-earlier-heights": _rule("new-block", lambda case: bool(case.inquiry.watch.new_block)),
     "unknown-vote-is-ignored": SeededBug(Case, "has_unknown_vote", value=False),
     "old-block-is-new": _tip(made=float("inf")),
     "syncing-tip-counts": _tip(is_lagging=False),
     "stale-response-counts": SeededBug(GuardVerifier, "_is_relevant", lambda *_: True),
     "confirmation-outlives-interruption": _outlives_interruption("confirmed"),
-    "new-block-outlives-interruption": _outlives_interruption("new_block"),
+    "new-block-outlives-interruption": _outlives_interruption("watch"),
+    "earlier-block-covers-every-height": SeededBug(Inquiry, "is_settled", lambda inquiry, _: bool(inquiry.first_watch)),
+    "reconnection-discards-proof": SeededBug(
+        Inquiry, "is_settled", lambda inquiry, height: inquiry.watch.covers(height)
+    ),
+    "later-round-is-first": _tip(commit_round=0),
+    "marker-never-expires": SeededBug(liveness_marker, "LIFETIME_SECONDS", float("inf")),
+    "unseen-export-needs-no-proof": SeededBug(Guard, "adopt_custody", _adopt_quietly, "cluster"),
+    "chain-without-blocks-is-proof": SeededBug(Guard, "_arm", _arm_proven),
     "lost-node-goes-unnoticed": _event(events.NodeLost),
     "pause-goes-unnoticed": SeededBug(verification, "PAUSE_SECONDS", 60),
     "clock-step-goes-unnoticed": SeededBug(verification, "STEP_SECONDS", 60),

@@ -27,12 +27,16 @@ class Response(NamedTuple):
 
 
 class Chain(Struct, frozen=True, cache_hash=True):
-    """`commits[h]` is when block h was committed, and `votes` holds the HRS of everything that the key has signed."""
+    """`commits[h]` is when block h was committed, and `votes` holds the HRS of everything that the key has signed.
+
+    The endpoints show a commit from a later round for the blocks in `later_rounds`.
+    """
 
     needs_key: bool
     was_reset: bool = False
     commits: tuple = (GENESIS,)
     votes: frozenset = frozenset()
+    later_rounds: frozenset = frozenset()
 
     @property
     def head(self):
@@ -44,7 +48,7 @@ class Chain(Struct, frozen=True, cache_hash=True):
         dated = min(tip, height - 1)
         made, newest_at = self.commits[dated] if dated else None, self.commits[tip - 1] if tip else None
         shown = ChainObservation(CHAIN, height, tip, made, endpoint == OWN_NODE, self.needs_key, newest_at)
-        return Response(endpoint, shown)
+        return Response(endpoint, replace(shown, commit_round=int(dated in self.later_rounds)))
 
 
 def _altered(response, **changes):

@@ -21,12 +21,14 @@ from tests.sim.verification.ledger import HANDED_OVER
 from tests.support.guard_records import NOW
 from tests.support.voters import member, sign, votes
 
-NAMES = "abc"
+NAMES = "abcde"
 UNANNOUNCED, ANNOUNCED = "without an export", "while the cluster has stopped"
 """The ways in which another signer can use the key."""
 DISK, MEMORY = "disk", "memory"
 LOSSES = (DISK, MEMORY, HANDED_OVER)
 """How a guard comes to lack a vote: it is restored, or it gets the key by a reclaim or from a state file."""
+COPIED = "copied"
+"""Its home ran on another host, and was back on the first one before the liveness marker there had expired."""
 MISLED = "misled"
 """While its clock was behind, a guard was shown a tip from before the vote's height began."""
 
@@ -53,7 +55,10 @@ class Signature(NamedTuple):
 
 
 class World(Struct, frozen=True, cache_hash=True):
-    """`endpoints` includes a node that reports through the relay, and `files` numbers the next new guard file."""
+    """`endpoints` includes a node that reports through the relay, and `files` numbers the next new guard file.
+
+    `move` holds the group that last moved to other hosts, and the world that it left behind.
+    """
 
     now: float
     chain: Chain
@@ -63,6 +68,7 @@ class World(Struct, frozen=True, cache_hash=True):
     has_node: bool = True
     files: int = 1
     activation: int = 1
+    move: tuple | None = None
 
     @property
     def everyone(self):
@@ -95,6 +101,14 @@ class World(Struct, frozen=True, cache_hash=True):
 
     def later(self, seconds):
         return replace(self.run(Process.idle, seconds), now=self.now + seconds)
+
+    def stopped(self, group, seconds):
+        """Stop a group's processes, and let time pass on all hosts."""
+        before = self.run(Process.stop, on=group)
+        world = before.later(seconds)
+        for index in group:
+            world = world.with_host(index, before.hosts[index].after_downtime(seconds))
+        return world
 
     def noting_lag(self, group, responses):
         behind = [index for index in group if self.hosts[index].wall < self.now]
@@ -173,7 +187,9 @@ def changed(world, voters, stay, *, joins=None, lowers=False, is_approved=True):
     for index in members.keys() & {*voters, joins}:
         world = world.run(Process.install, proofs, approvals.get(index), on=[index])
     # The new roster starts from the voters' watermarks, so its members lack whatever the voters have lost.
-    noted = (one.noting(stay, *(loss for loss in LOSSES if one.befell(voters, loss))) for one in world.signatures)
+    noted = (
+        one.noting(stay, *(loss for loss in (*LOSSES, COPIED) if one.befell(voters, loss))) for one in world.signatures
+    )
     return replace(world, signatures=tuple(noted)).run(Process.tick, world.has_node)
 
 

@@ -8,12 +8,13 @@ from functools import partial
 from msgspec.structs import replace
 
 from cmkms.core.guard.custody import Holder
-from cmkms.core.guard.initial_watermark import NEVER_SIGNED, InitialWatermark, WatermarkKind
+from cmkms.core.guard.initial_watermark import BEFORE_FIRST_BLOCK, NEVER_SIGNED, InitialWatermark, WatermarkKind
 from cmkms.core.votes.hrs import HRS, Step
 from tests.sim.verification import hosts, properties
 from tests.sim.verification.chain import MAIN_VIEWS, Chain, healthy_view, tips, views
 from tests.sim.verification.cluster import (
     ANNOUNCED,
+    COPIED,
     DISK,
     LOSSES,
     MEMORY,
@@ -27,7 +28,7 @@ from tests.sim.verification.cluster import (
     quorums,
 )
 from tests.sim.verification.hosts import INTERRUPTED, Process
-from tests.sim.verification.ledger import HANDED_OVER, SIGNING
+from tests.sim.verification.ledger import HANDED_OVER, MARKER_SECONDS, SIGNING
 from tests.sim.verification.properties import committed, is_exposed, recovered, request, shown, sign_bytes, watched
 from tests.support.guard_records import CHAIN, KEY_HASH, NOW
 from tests.support.voters import member
@@ -120,7 +121,16 @@ def blocks(world, _past):
     if not chain.needs_key or HRS(chain.head, 0, Step.PRECOMMIT) in chain.votes:
         yield "a block is committed", partial(committed, world)
         yield "the endpoints show a new block", lambda: watched(committed(watched(world)))
+    if chain.head > 1:
+        yield "the other validators commit the last block only now, in a later round", partial(_recommitted, world)
     yield "the chain halts for 60 s", partial(world.later, 60)
+
+
+def _recommitted(world):
+    """Our node had a quorum for that block long before, and may have voted at the next height since."""
+    chain = world.chain
+    commits, later_rounds = (*chain.commits[:-1], world.now + 1), chain.later_rounds | {chain.head - 1}
+    return replace(world.later(2), chain=replace(chain, commits=commits, later_rounds=later_rounds))
 
 
 def observations(world, _past):
@@ -168,6 +178,34 @@ def restarts(world, _past):
     for group in groups(len(world.hosts)):
         yield f"restart {names(group)}", partial(_started, world, group)
         yield f"reboot {names(group)}", partial(_rebooted, world, group)
+    for seconds in (MARKER_SECONDS, MARKER_SECONDS + 0.25):
+        yield f"stop the replicas for {seconds} s", partial(_paused, world, seconds)
+
+
+def _paused(world, seconds):
+    return _started(world.stopped(world.everyone, seconds), world.everyone)
+
+
+def moves(world, _past):
+    """The former hosts keep running, and so keep their liveness markers."""
+    for group in groups(len(world.hosts)):
+        yield f"move {names(group)} to other hosts", partial(_moved, world, group)
+    if world.move is not None and world.move[1].activation == world.activation:
+        yield f"roll back the move of {names(world.move[0])}", partial(_moved_back, world)
+
+
+def _moved(world, group):
+    left = replace(world.run(Process.stop, on=group), move=None)
+    return _rebooted(replace(left, move=(group, left)), group)
+
+
+def _moved_back(world):
+    group, left = world.move
+    seconds = world.now - left.now
+    world = _reverted(world, left, group, COPIED if seconds <= MARKER_SECONDS else DISK)
+    for index in group:
+        world = world.with_host(index, left.hosts[index].after_downtime(seconds))
+    return _started(replace(world, move=None), group)
 
 
 def _started(world, group):
@@ -181,7 +219,7 @@ def _started(world, group):
 
 def _rebooted(world, group):
     for index in group:
-        world = world.with_host(index, replace(world.hosts[index], has_marker=False, monotonic=0))
+        world = world.with_host(index, replace(world.hosts[index], marked_at=None, monotonic=0))
     return _started(world, group)
 
 
@@ -198,17 +236,22 @@ def restores(world, past):
 
 def _restored(world, snapshot, group, kind):
     """A restore with memory keeps the node's connection, and leaves the clocks behind until they are corrected."""
+    world = _reverted(world, snapshot, group, kind)
+    return _rebooted(world, group) if kind is DISK else replace(world, has_node=snapshot.has_node)
+
+
+def _reverted(world, snapshot, group, kind):
     for index in group:
         before, after, signatures = world.hosts[index], snapshot.hosts[index], []
         is_other_roster = before.record.roster_id != after.record.roster_id
         for one in world.signatures:
-            knew = before.record.hrs >= one.hrs or one.signer == ANNOUNCED or one.befell([index], *LOSSES)
+            knew = before.record.hrs >= one.hrs or one.signer == ANNOUNCED or one.befell([index], *LOSSES, COPIED)
             is_lost = knew and (after.record.hrs < one.hrs or is_other_roster)
             undone = one._replace(facts=one.facts - {(index, INTERRUPTED)})
             signatures.append(undone.noting([index], kind) if is_lost else undone)
         host = replace(after, wall=before.wall) if kind is DISK else after
         world = replace(world.with_host(index, host), signatures=tuple(signatures))
-    return _rebooted(world, group) if kind is DISK else replace(world, has_node=snapshot.has_node)
+    return world
 
 
 def confirmations(world, _past):
@@ -244,9 +287,20 @@ def transfers(world, _past):
         stops = {"export the key": Holder.EXPORTED, "detect a takeover": Holder.TAKEN} if _is_ours(after, group) else {}
         for text, holder in (stops | {"reclaim the key": Holder.OURS}).items():
             yield f"{names(group)} {text}", partial(after.run, Process.transfer, holder, on=group, among=group)
+    for index, host in enumerate(world.hosts):
+        if len(world.hosts) > 1 and host.record.armed and host.record.custody.is_ours:
+            export = partial(world.run, Process.transfer, Holder.EXPORTED, on=[index])
+            yield f"{NAMES[index]} exports the key while it is stopped", export
+        elif len(world.hosts) > 1 and host.record.armed:
+            yield f"{NAMES[index]} reclaims the key for all", partial(_reclaimed, world, index)
     for signature in world.signatures:
         if isinstance(signature.signer, str):
             yield f"import a state file at {signature.hrs}", partial(world.run, Process.import_state, signature.hrs)
+
+
+def _reclaimed(world, index):
+    world = world.run(Process.transfer, Holder.OURS, on=[index], among=world.everyone)
+    return world.run(Process.tick, world.has_node, among=world.everyone)
 
 
 def other_signers(world, _past):
@@ -265,14 +319,16 @@ def activations(world, _past):
     unused = replace(world, chain=replace(world.chain, votes=frozenset()), signatures=())
     yield "rotate the key", partial(found, unused, key=KEYS[1], watermark=NEVER_SIGNED)
     earlier = tuple(Signature(one.hrs, ANNOUNCED).noting(world.everyone, HANDED_OVER) for one in world.signatures)
+    moved = replace(world, signatures=earlier)
+    yield "activate from a sentry without blocks", partial(found, moved, key=KEYS[0], watermark=BEFORE_FIRST_BLOCK)
     for hrs in sorted(world.chain.votes)[-2:]:
-        state, moved = InitialWatermark(WatermarkKind.STATE, hrs, sign_bytes(hrs)), replace(world, signatures=earlier)
+        state = InitialWatermark(WatermarkKind.STATE, hrs, sign_bytes(hrs))
         yield f"activate from a state file at {hrs}", partial(found, moved, key=KEYS[0], watermark=state)
 
 
 PROBES = (trials, next_vote)
 """The requests that are made in the deepest states of an exhaustive search."""
-GROUP_EVENTS = (main_votes, blocks, restarts, restores, changes, transfers)
+GROUP_EVENTS = (main_votes, blocks, restarts, moves, restores, changes, transfers)
 """The families that can set hosts apart. An exhaustive search of a cluster cannot afford the others."""
 WEIGHTS = {
     main_votes: 4,
@@ -286,6 +342,7 @@ WEIGHTS = {
     connections: 4,
     clocks: 2,
     restarts: 2,
+    moves: 1.5,
     restores: 3,
     confirmations: 2,
     changes: 1,

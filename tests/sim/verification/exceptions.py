@@ -7,7 +7,7 @@ code or on the guards' answers.
 from typing import NamedTuple
 
 from tests.sim.verification.chain import SENTRY
-from tests.sim.verification.cluster import LOSSES, MEMORY, MISLED, UNANNOUNCED, Signature, World
+from tests.sim.verification.cluster import COPIED, LOSSES, MEMORY, MISLED, UNANNOUNCED, Signature, World
 from tests.sim.verification.hosts import INTERRUPTED
 from tests.sim.verification.ledger import HANDED_OVER, SIGNING, reaches, shows_commit
 
@@ -37,7 +37,7 @@ class Trial(NamedTuple):
             return False
         may_be_vouched_for = len(self.group) > self.roster.needed or host.ledger.confirmed
         can_wait = SENTRY in self.world.endpoints and not self.world.chain.needs_key
-        if can_wait and not host.ledger.has_lost_nothing and not may_be_vouched_for:
+        if can_wait and not host.ledger.has_lost_nothing_at(hrs.height) and not may_be_vouched_for:
             return True  # This guard needs a new block, whatever the sentries show.
         awaited = host.ledger.awaited(hrs, host.monotonic)
         votes = [shown.voted for name, shown in self._fresh("voted") if name in awaited]
@@ -50,7 +50,7 @@ class Trial(NamedTuple):
         ledger, hrs = self.world.hosts[index].ledger, self.signature.hrs
         responded = {name for name, shown in self._fresh("position") if reaches(shown.position, hrs)}
         responded |= {name for name, shown in self._fresh("is_own") if shown.is_own}
-        return ledger.has_lost_nothing or ledger.silent(hrs) <= responded
+        return ledger.has_lost_nothing_at(hrs.height) or ledger.silent(hrs) <= responded
 
     def _fresh(self, field):
         return [(one.endpoint, one.shown) for one in self.responses if not one.is_stale and hasattr(one.shown, field)]
@@ -59,7 +59,8 @@ class Trial(NamedTuple):
 def other_signer(trial):
     """A later reclaim or import tells a guard of the other signer, which ends this exception."""
     unaware = [index for index in trial.unwarned() if not trial.signature.befell([index], HANDED_OVER)]
-    return trial.signature.signer == UNANNOUNCED and len(unaware) >= trial.roster.needed
+    is_unannounced = trial.signature.signer == UNANNOUNCED and len(unaware) >= trial.roster.needed
+    return is_unannounced or trial.signature.befell(trial.unwarned(), COPIED)
 
 
 def memory_restored(trial):

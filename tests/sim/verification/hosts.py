@@ -6,6 +6,7 @@ ledger, and the step fails if the two disagree. Steps are memoized, because a se
 
 from functools import lru_cache
 from pathlib import Path
+from types import SimpleNamespace
 from typing import NamedTuple
 
 from msgspec import Struct
@@ -14,7 +15,7 @@ from msgspec.structs import replace
 from cmkms.core.guard.custody import NEVER_TRANSFERRED, Holder, next_custody
 from cmkms.core.guard.decide import Accepted, AcceptRequest, Refused, RefusedBecause
 from cmkms.core.guard.disabled import DisabledState
-from cmkms.core.guard.host import OfflineHost
+from cmkms.core.guard.liveness_marker import Mark
 from cmkms.core.guard.messages import digest_of
 from cmkms.core.guard.observation import VoteObservation
 from cmkms.core.guard.record_format import GuardRecord
@@ -26,7 +27,8 @@ from cmkms.core.guard.verification import GuardClocks, GuardVerifier
 from cmkms.core.membership.rules import FIRST_BALLOT
 from cmkms.core.membership.signed_statements import ApprovedPlan
 from cmkms.core.membership.voting import VotingGuard
-from cmkms.core.votes.hrs import NEVER
+from cmkms.core.votes.hrs import MAX_HEIGHT, NEVER
+from cmkms.replica.home.offline_host import OfflineHost
 from cmkms.replica.membership.history import last_reset
 from tests.sim.verification import ledger as spec
 from tests.sim.verification.ledger import ACCEPTS, HANDED_OVER, HOLDS, INTACT, REFUSES, RESTORED, SIGNING, Ledger
@@ -36,7 +38,7 @@ from tests.support.voters import member, sign
 DOUBLE_SIGN, UNFOUNDED_TRUST, STALL = "double-sign", "unfounded trust", "stall"
 INTERRUPTED = "interrupted"
 _NOWHERE = Path(__file__).with_name("no-such-home") / "no-such-file"
-_COLLABORATORS = {"_key_id", "_clocks", "_host", "_liveness"}
+_COLLABORATORS = {"_key_id", "_clocks", "_host", "_liveness", "_sequence"}
 _CACHES = []
 
 
@@ -70,7 +72,7 @@ class Host(Struct, frozen=True, cache_hash=True):
     monotonic: float = 0
     membership: Membership = Membership()
     memory: tuple = ()
-    has_marker: bool = False
+    marked_at: float | None = None
     report: ObservedGuard | None = None
 
     @property
@@ -80,6 +82,9 @@ class Host(Struct, frozen=True, cache_hash=True):
     @property
     def reset(self):
         return _last_reset(self.membership, self.record)
+
+    def after_downtime(self, seconds):
+        return replace(self, wall=self.wall + seconds, monotonic=self.monotonic + seconds)
 
 
 class Outcome(NamedTuple):
@@ -137,19 +142,21 @@ class _Home:
 
 
 class _Marker:
-    def __init__(self, home):
-        self.home, self.sequence = home, None
+    found = None
 
-    @property
-    def vouches(self):
-        """Like the real marker, it tolerates one write that the process did not live to note."""
-        return self.sequence is not None and self.home.record.sequence - self.sequence <= 1
+    def reopened(self):
+        """Like the real marker, it is cleared as soon as it has been read."""
+        left, self.found = self.found, None
+        return SimpleNamespace(found=left, write=self.write, clear=self.clear, close=self.close)
 
-    def write(self, sequence):
-        self.sequence = sequence
+    def write(self, sequence, now):
+        self.found = Mark(sequence, now)
 
     def clear(self):
-        self.sequence = None
+        self.found = None
+
+    def close(self):
+        pass
 
 
 class Process(OfflineHost):
@@ -157,27 +164,38 @@ class Process(OfflineHost):
 
     def __init__(self, key_id, key_hash, name):
         self.home = _Home(key_id, key_hash, member(name))
-        self.marker, self.wall, self.now = _Marker(self.home), 0, 0
+        self.marker, self.wall, self.now = _Marker(), 0, 0
         self.clocks = GuardClocks(lambda: self.wall, lambda: self.now)
         self.guard = VotingGuard(self.home, self.home, DisabledState(_NullDisk(), _NOWHERE), self.clocks, self)
         self.guard.load_liveness(lambda *_: self.marker)
 
     def load(self, host, peers):
         self.ledger, self.wall, self.now, self.membership = host.ledger, host.wall, host.monotonic, host.membership
-        self.home.record, self.marker.sequence = host.record, 0 if host.has_marker else None
+        self.home.record, self.marker.found = host.record, None if host.marked_at is None else Mark(0, host.marked_at)
         self.node_names, self.peer_guards = host.ledger.rpc, {peer.member_id: peer for peer in peers}
         self.guard._members, self.guard._closed = self.roster.members if self.roster else (), host.membership.closed
-        vars(self.guard.verifier).update(host.memory)
+        vars(self.guard.verifier).update(host.memory, _sequence=0)
         self.happened, self.queried = set(), None
 
     def save(self):
-        home, has_marker = self.home, self.marker.vouches
+        home, has_marker = self.home, self._has_marker
         record = home.record = replace(home.record, sequence=0)
         claim = self._claim
         self._audit(claim, has_marker)
         memory = tuple([item for item in vars(self.guard.verifier).items() if item[0] not in _COLLABORATORS])
         report = ObservedGuard(home.member_id, home.identity, claim)
-        return Host(record, self.ledger, self.wall, self.now, self.membership, memory, has_marker, report)
+        marked_at = self.marker.found.at if has_marker else None
+        return Host(record, self.ledger, self.wall, self.now, self.membership, memory, marked_at, report)
+
+    @property
+    def _has_marker(self):
+        """Whether the marker would vouch for the guard if the process were restarted now."""
+        mark = self.marker.found
+        return (
+            mark is not None
+            and self.home.record.sequence - mark.sequence <= 1
+            and self.now - mark.at <= spec.MARKER_SECONDS
+        )
 
     @property
     def _claim(self):
@@ -191,7 +209,7 @@ class Process(OfflineHost):
             return
         if ledger.has_lost_nothing and not (has_marker and (claim.is_sure or ledger.skipped)):
             self._fail(STALL, "does not tell its peers or its next process that it has lost nothing")
-        needs_block = ledger.standing is not SIGNING and ledger.has_node and not ledger.new_block
+        needs_block = ledger.standing is not SIGNING and ledger.has_node and not ledger.tips.unsigned_from
         if self.guard.verifier.awaits_block != needs_block:
             kind, verb = (UNFOUNDED_TRUST, "does not wait") if needs_block else (STALL, "waits")
             self._fail(kind, f"{verb} for a new block")
@@ -223,11 +241,14 @@ class Process(OfflineHost):
 
     def start(self):
         is_handed_over = self.ledger.standing is HANDED_OVER and self.home.record.custody.is_ours
-        standing = HANDED_OVER if is_handed_over else INTACT if self.marker.vouches else RESTORED
+        standing = HANDED_OVER if is_handed_over else INTACT if self._has_marker else RESTORED
         self.ledger = Ledger(self.ledger.rpc, standing)
         self._interrupt()
         self.guard.verifier = GuardVerifier(self.home.key_id, self.clocks, self)
-        self.guard.load_liveness(lambda *_: self.marker)
+        self.guard.load_liveness(lambda *_: self.marker.reopened())
+
+    def stop(self):
+        self.guard.verifier.close()
 
     def idle(self, seconds):
         """Let time pass, with a heartbeat every second."""
@@ -254,10 +275,8 @@ class Process(OfflineHost):
         if self.peer_guards:
             custody = next_custody(record.custody, self._custodies, believes=1, is_served=is_served)
             self.guard.adopt_custody(custody)
-            if custody != record.custody and not custody.is_ours:
-                self._interrupt()
-            elif custody != record.custody and (not record.custody.is_ours or self.ledger.standing is HANDED_OVER):
-                self._interrupt(HANDED_OVER)
+            if custody != record.custody:
+                self._interrupt(HANDED_OVER if custody.is_ours else None)
         self._note_node(has_node=is_served)
         highest = self._vouched_watermark()
         for _ in range(3 if highest else 1):  # Raise the watermark, catch up, and write the marker.
@@ -275,7 +294,7 @@ class Process(OfflineHost):
             self.idle(1)
             self.guard.tick(is_served=False)
             if not second:
-                self._audit(self._claim, self.marker.vouches)  # The report may still be on its way.
+                self._audit(self._claim, self._has_marker)  # The report may still be on its way.
         self._note_node(has_node=False)
 
     # ------------------------------------------------------------------------------------------------------------ peers
@@ -328,7 +347,7 @@ class Process(OfflineHost):
 
     def confirm(self, height):
         self.guard.verifier.apply(Confirmed(height))
-        self.ledger = self.ledger.noting(confirmed=height, once_confirmed=height)
+        self.ledger = self.ledger.noting(confirmed=height, once_confirmed=height, skipped=None)
         if self._claim.awaits_proof:
             self._fail(STALL, "still asks for a confirmation")
 
@@ -363,7 +382,7 @@ class Process(OfflineHost):
             if is_stale and self.ledger.standing is SIGNING:
                 continue
             observe = verifier.observe_tip if is_for_other_key else verifier.observe
-            observe(name, shown, self.ledger.since - 0.125 if is_stale else self.now)
+            observe(name, shown, self.ledger.tips.since - 0.125 if is_stale else self.now)
             if is_stale:
                 continue
             if isinstance(shown, VoteObservation):
@@ -402,7 +421,7 @@ class Process(OfflineHost):
         if is_held and self.queried != hrs.height:
             self._fail(STALL, f"holds {hrs} without querying the endpoints")
         self.ledger = ledger
-        if allowed == [REFUSES] and hrs > record.hrs and ledger.sentries and not ledger.has_lost_nothing:
+        if allowed == [REFUSES] and hrs > record.hrs and ledger.sentries and not ledger.has_lost_nothing_at(MAX_HEIGHT):
             self._audit_refusal(hrs)
         return answer
 
@@ -410,7 +429,7 @@ class Process(OfflineHost):
         """The status must name a height for the operator to confirm, and none at which a lost vote was shown."""
         shown = self.ledger.shown_vote
         lowest = shown.height + 1 if shown and shown >= hrs else hrs.height
-        if not self.ledger.new_block and self._claim.skipped < lowest:
+        if self._claim.skipped < lowest:
             self._fail(UNFOUNDED_TRUST, f"asks for a confirmation of height {self._claim.skipped} instead of {lowest}")
 
     def _required(self, record, hrs, vote):

@@ -11,7 +11,7 @@ from msgspec.structs import replace
 
 ACCEPTS, HOLDS, REFUSES = "accepts", "holds", "refuses"
 SIGNING, INTACT, RESTORED, HANDED_OVER = "signing", "intact", "possibly restored", "handed over"
-WAIT_SECONDS, PAUSE_SECONDS, STEP_SECONDS = 3, 2, 1
+WAIT_SECONDS, PAUSE_SECONDS, STEP_SECONDS, MARKER_SECONDS = 3, 2, 1, 60
 
 
 class Endpoint(Struct, frozen=True):
@@ -21,8 +21,33 @@ class Endpoint(Struct, frozen=True):
     needs_key: bool | None = None
     blocks: object = None
     position: tuple | None = None
-    first_tip: int | None = None
-    is_recent: bool = False
+
+
+class Tips(Struct, frozen=True):
+    """Each endpoint's first tip after `since`, and whether its last commit was dated later.
+
+    Heights from `unsigned_from` on had not begun at that time.
+    """
+
+    since: float = 0
+    shown: tuple = ()
+    unsigned_from: int | None = None
+
+    def with_tip(self, name, blocks, wall_offset):
+        """A block is new if it is dated after `since`, and no endpoint with such dates had it at first."""
+        first, was_recent = dict(self.shown).get(name, (blocks.newest, False))
+        is_recent = blocks.made is not None and blocks.made > self.since + wall_offset
+        if is_recent and not was_recent:
+            first = min(first, blocks.newest)  # A lower block with a later date means that the endpoint changed chains.
+        shown, block = dict(self.shown) | {name: (first, is_recent)}, min(blocks.newest, blocks.height - 1)
+        after = replace(self, shown=tuple(sorted(shown.items())))
+        if not is_recent or block <= max(tip for tip, counts in shown.values() if counts):
+            return after
+        height = block + (1 if blocks.commit_round == 0 else 2)
+        return replace(after, unsigned_from=min(height, self.unsigned_from or height))
+
+    def proves(self, height):
+        return self.unsigned_from is not None and height >= self.unsigned_from
 
 
 class Request(NamedTuple):
@@ -36,21 +61,22 @@ class Request(NamedTuple):
 
 
 class Ledger(Struct, frozen=True, cache_hash=True):
-    """The fields from `since`, the monotonic time of the last interruption, onward describe the time after it."""
+    """The fields from `tips` onward describe the time after the last interruption, except for `earlier_tips`.
+
+    Those began with the node's first connection, and outlast its reconnections.
+    """
 
     rpc: tuple
     standing: str = RESTORED
     has_node: bool = False
     endpoints: tuple = ()
     shown_vote: object = None
-    since: float = 0
-    new_block: int | None = None
+    tips: Tips = Tips()
+    earlier_tips: Tips | None = None
     confirmed: int | None = None
     once_confirmed: int | None = None
     repeated: int | None = None
     skipped: int | None = None
-    held: int | None = None
-    abandoned: int | None = None
     deadlines: frozenset = frozenset()
     timed_out: frozenset = frozenset()
 
@@ -58,20 +84,24 @@ class Ledger(Struct, frozen=True, cache_hash=True):
     def has_lost_nothing(self):
         return self.standing in {SIGNING, INTACT}
 
+    def has_lost_nothing_at(self, height):
+        return self.has_lost_nothing or any(tips and tips.proves(height) for tips in (self.tips, self.earlier_tips))
+
     def interrupted(self, now, standing=None):
         standing = standing or (INTACT if self.standing is SIGNING else self.standing)
         endpoints = tuple((name, Endpoint(one.is_own, one.needs_key)) for name, one in self.endpoints)
-        return Ledger(self.rpc, standing, self.has_node, endpoints, self.shown_vote, now)
+        return Ledger(self.rpc, standing, self.has_node, endpoints, self.shown_vote, Tips(now))
 
     def with_node(self, now, *, has_node):
-        """A confirmation survives the node's return, and the guard remembers the hold that the node gave up on."""
+        """A confirmation survives the node's return. A reconnection loses no votes, so earlier tips keep counting."""
+        earlier = self.earlier_tips or (self.tips if self.has_node and not self.has_lost_nothing else None)
         return replace(
             self.interrupted(now),
             has_node=has_node,
             confirmed=self.confirmed if has_node else None,
             repeated=self.repeated if has_node else None,
             once_confirmed=self.once_confirmed,
-            abandoned=self.held or self.abandoned,
+            earlier_tips=earlier,
         )
 
     def noting(self, **facts):
@@ -88,18 +118,10 @@ class Ledger(Struct, frozen=True, cache_hash=True):
         return after.noting(shown_vote=votes.voted, timed_out=frozenset()) if is_new else after
 
     def with_tip(self, name, blocks, wall_offset):
-        """A block is new if it is dated after the interruption, and no endpoint with such dates had it at first."""
         if blocks.is_lagging or not self.has_node:
             return self
-        before, block = self._endpoint(name), min(blocks.newest, blocks.height - 1)
-        is_recent = blocks.made is not None and blocks.made > self.since + wall_offset
-        first = blocks.newest if before.first_tip is None else before.first_tip
-        if is_recent and not before.is_recent:
-            first = min(first, blocks.newest)  # A lower block with a later date means that the endpoint changed chains.
-        endpoints = self._updated(name, first_tip=first, is_recent=is_recent)
-        if is_recent and block > max(one.first_tip for _, one in endpoints if one.is_recent):
-            return self.noting(endpoints=endpoints, new_block=min(block, self.new_block or block))
-        return self.noting(endpoints=endpoints)
+        earlier = self.earlier_tips and self.earlier_tips.with_tip(name, blocks, wall_offset)
+        return self.noting(tips=self.tips.with_tip(name, blocks, wall_offset), earlier_tips=earlier)
 
     def _endpoint(self, name):
         return dict(self.endpoints).get(name) or Endpoint()
@@ -135,15 +157,14 @@ class Ledger(Struct, frozen=True, cache_hash=True):
         deadline, silent = self._deadline(hrs, now), self.silent(hrs)
         timed_out = silent if now >= deadline and not is_committed else silent & self.timed_out
         deadlines = self.deadlines | {(hrs.height, deadline)}
-        held = hrs.height if required[0] is HOLDS and not self.awaited(hrs, now) else None
-        return replace(self, deadlines=deadlines, timed_out=timed_out, skipped=skipped, held=held), *required
+        return replace(self, deadlines=deadlines, timed_out=timed_out, skipped=skipped), *required
 
     def _by_evidence(self, request, is_committed):
         hrs, shown = request.hrs, self.shown_vote
         if shown and shown >= hrs:
             return REFUSES, "a sentry has shown this vote or a later one"
         suggests_other_signer = shown and shown > request.last and hrs.height - shown.height < 2
-        if self.new_block and hrs.height > self.new_block and not suggests_other_signer:
+        if self.tips.proves(hrs.height) and not suggests_other_signer:
             return ACCEPTS, "it has seen a new block"
         if is_committed:
             return REFUSES, "the height is committed"
@@ -151,16 +172,18 @@ class Ledger(Struct, frozen=True, cache_hash=True):
             return HOLDS, "a sentry still has time to object"
         if self.confirmed and hrs.height >= self.confirmed:
             return ACCEPTS, "an operator has confirmed the height"
-        if self.has_lost_nothing and (request.is_first_after_reset or (self.sentries and not self.silent(hrs))):
-            return ACCEPTS, "it has lost nothing and no sentry objects"
-        return self._without_proof(hrs) if self.sentries and not self.has_lost_nothing else None
+        if self.has_lost_nothing and request.is_first_after_reset:
+            return ACCEPTS, "an operator has reset the watermark"
+        if self.has_lost_nothing or (self.has_lost_nothing_at(hrs.height) and not suggests_other_signer):
+            has_no_objection = self.sentries and not self.silent(hrs)
+            return (ACCEPTS, "it has lost nothing there and no sentry objects") if has_no_objection else None
+        return self._without_proof(hrs) if self.sentries else None
 
     def _without_proof(self, hrs):
         needs = {name: one.needs_key for name, one in self.endpoints if not _has_block(one.blocks, hrs.height)}
         if not self.silent(hrs) and all(map(needs.get, self.sentries)):
             return ACCEPTS, "the chain needs the key and no sentry objects"
-        has_moved_on = self.abandoned and hrs.height > self.abandoned
-        if not has_moved_on and any(one.position and one.position[0] == hrs.height for _, one in self.endpoints):
+        if any(one.position and one.position[0] == hrs.height for _, one in self.endpoints):
             return HOLDS, "it has no proof and a sentry is at this height"
         if True in needs.values() and False not in needs.values():
             return HOLDS, "it has no proof and the chain needs the key"
@@ -168,7 +191,8 @@ class Ledger(Struct, frozen=True, cache_hash=True):
 
     def _by_record(self, request):
         height, last = request.hrs.height, request.last.height
-        may_go_on = self.standing is not HANDED_OVER or self.repeated == last
+        needs = [one.needs_key for _, one in self.endpoints if not request.reset or not _has_block(one.blocks, height)]
+        may_go_on = self.standing is not HANDED_OVER or self.repeated == last or (not last and False not in needs)
         if height <= last or height == self.once_confirmed or (may_go_on and (height == last + 1 or not last)):
             return ACCEPTS, "the request continues its record"
         return (ACCEPTS, "it has skipped a height") if self.skipped and height > self.skipped else None

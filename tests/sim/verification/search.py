@@ -17,10 +17,15 @@ WALK_LENGTH = 25
 _OPENING = ("the node asks {} for 1/0/2", "the node asks {} for 1/0/3", "a block", "the node asks {} for 2/0/2")
 _NEXT_BLOCK = ("the node asks {} for 2/0/3", "a block")
 _RESTORE = "restore the disk of {} to watermark 1/0/3"
+_MOVE = (*_NEXT_BLOCK, "move {} to", "an operator confirms height 3", "the node asks {} for 3/0/2", "the chain halts")
 STARTS = {
     "signing": (),
     "interrupted": ("another signer signs 2/0/3", "the node reconnects"),
     "restored": (_RESTORE,),
+    "committed twice": (_RESTORE, "the other validators commit"),
+    "moved": (*_MOVE, "the hosts pause for 2 s"),
+    "flapping": (_NEXT_BLOCK[0], "reboot {}", "the endpoints show a new block", "the node reconnects"),
+    "activated without blocks": ("activate from a sentry without blocks",),
     "clock behind": ("the clocks fall", _RESTORE),
     "confirmed": (*_NEXT_BLOCK, "reboot {}", "an operator confirms height 3"),
     "reclaimed": ("{} detect a takeover", "another signer signs 2/0/3", "{} reclaim"),
@@ -29,6 +34,11 @@ STARTS = {
 """The events that lead to each starting state, from a cluster that has signed block 1 and prevoted for block 2."""
 _CLUSTER_STARTS = {
     "c missed a reset": (*STARTS["interrupted"], "the node asks abc for 2/0/3", "ab reset the chain", "ab renew"),
+    "only c was exported": (
+        "restart abc",
+        "c exports the key while it is stopped",
+        "another signer signs 2/0/3",
+    ),
     "c missed a vote": ("the node asks ab for 2/0/3",),
     "only b has a vote": ("the node asks ab for 2/0/3", "restore the disk of a to watermark 2/0/2"),
 }

@@ -8,8 +8,11 @@ import pytest
 from tests.sim.verification import hosts
 from tests.sim.verification.__main__ import main
 from tests.sim.verification.bugs import BUGS
+from tests.sim.verification.chain import SENTRY
+from tests.sim.verification.cluster import changed, connected
+from tests.sim.verification.events import initial
 from tests.sim.verification.exceptions import EXCEPTIONS
-from tests.sim.verification.search import SETUPS, STARTS, Search
+from tests.sim.verification.search import SETUPS, STARTS, Search, Setup
 from tests.support.markdown import repository
 
 MEMORY_RESTORE = "restore the memory to watermark 1/0/3"
@@ -38,6 +41,10 @@ NEAR_MISSES = {
     "memory-restore-is-noticed": ("sentry", [MEMORY_RESTORE, "the clocks are corrected", PREVOTE]),
     "needed-key-without-response": ("needed-key", [*STARTS["restored"], f"{PREVOTE} (both sentries silent"]),
     "clock-behind-without-lag": ("sentry", [*STARTS["clock behind"], f"{PREVOTE} (sentry without votes"]),
+    "move-is-rolled-back-late": (
+        "sentry",
+        [*STARTS["moved"], "roll back", "the node asks a for 3/0/2 and waits (sentry silent"],
+    ),
     "lag-with-correct-clock": ("sentry", [*STARTS["restored"], "the sentry advances to block 1", PREVOTE]),
 }
 
@@ -62,7 +69,18 @@ def test_search_finds_each_seeded_bug(name):
     assert BUGS[name].search().violation
 
 
-@pytest.mark.parametrize("name", ["absent-vote-is-proof", "timeout-is-proof", "old-block-is-new"])
+@pytest.mark.parametrize(
+    "name",
+    [
+        "absent-vote-is-proof",
+        "timeout-is-proof",
+        "old-block-is-new",
+        "later-round-is-first",
+        "marker-never-expires",
+        "unseen-export-needs-no-proof",
+        "chain-without-blocks-is-proof",
+    ],
+)
 def test_trials_find_double_signs_that_the_ledger_would_allow(name, monkeypatch):
     monkeypatch.setattr(hosts.Process, "_fail", lambda *_: None)
     assert BUGS[name].search().violation == hosts.DOUBLE_SIGN
@@ -87,6 +105,22 @@ def test_guard_that_was_shown_a_vote_does_not_adopt_a_conflicting_one_from_a_pee
         "the node asks abc for 2/0/3",
     ]
     assert not followed("cluster", events).counts["double_signed"]
+
+
+def test_move_that_is_rolled_back_within_a_minute_is_a_copied_home():
+    events = [*STARTS["moved"][:-1], "roll back", "the node asks a for 3/0/2 and waits (sentry silent"]
+    assert list(followed("sentry", events).witnesses) == ["other-signer"]
+
+
+@pytest.mark.parametrize("sizes", [(3, 3), (5, 3), (5, 3, 3), (5, 5), (4, 4)])
+def test_guard_that_missed_several_changes_needs_proof_if_any_of_them_lowered_the_majority(sizes):
+    world = initial(Setup(5, (SENTRY,)))
+    world = connected(world, members := world.everyone)
+    for size in sizes:
+        world = changed(world, members[1:], members := world.everyone[:size])
+    world = world.run(hosts.Process.install, world.hosts[1].membership.proofs, on=[0])
+    hosts.forget()
+    assert world.hosts[0].report.claim.is_sure is (3 not in sizes)
 
 
 def test_command_prints_a_counterexample(capsys):

@@ -2,17 +2,20 @@
 
 import json
 import shutil
+from contextlib import closing
 
 import pytest
 from msgspec.structs import replace
 
 from cmkms.cli.commands.cluster.starting_point import MARGIN, NOW, StartWarning, find, missing_request
 from cmkms.core.errors import OperatorError
-from cmkms.core.guard.initial_watermark import NEVER_SIGNED, UNKNOWN, InitialWatermark, WatermarkKind
+from cmkms.core.guard.disk_operations import Disk
+from cmkms.core.guard.initial_watermark import NEVER_SIGNED, UNKNOWN, InitialWatermark, WatermarkKind, unusable
 from cmkms.core.votes.hrs import HRS, NEVER, Step, end_of
 from cmkms.problems.commands import NodeNotStarted, NodeRequestsNothing
 from cmkms.replica.control.replies import KeyHistory
-from tests.support.guard_records import GOLDEN_CHAIN, GOLDEN_PUB_KEY, SIGNERS
+from tests.support.guard_homes import open_alone
+from tests.support.guard_records import GOLDEN_CHAIN, GOLDEN_PUB_KEY, SIGNERS, make_guard_files
 
 TMKMS = SIGNERS / "tmkms"
 """A tmkms home whose state is at height 31 and has no signature."""
@@ -139,6 +142,18 @@ def test_state_at_height_0_proves_nothing(tmp_path):
 def test_never_signed_warns_on_an_established_chain():
     assert find(history(requested_height=1), [], None, never_signed=True).initial == NEVER_SIGNED
     assert warnings(history(requested_height=400), never_signed=True) == {StartWarning.TOO_LOW}
+
+
+@pytest.mark.parametrize("requested", [0, 1, 2, 25_000_001])
+@pytest.mark.parametrize("latest_block", [0, 1, 400])
+@pytest.mark.parametrize("never_signed", [False, True])
+def test_only_the_operators_word_starts_a_guard_without_proof(tmp_path, requested, latest_block, never_signed):
+    now = history(requested_height=requested, latest_block=latest_block, has_rpc=True, rpc_responds=True)
+    point = find(now, [], None, never_signed=never_signed)
+    assert not unusable(point.initial, GOLDEN_CHAIN)
+    assert never_signed or not point.warnings
+    with closing(open_alone(make_guard_files(tmp_path / "home"), Disk(), word=point.initial)) as guard:
+        assert guard.record.is_unproven is not never_signed
 
 
 def test_latest_block_can_only_raise_above_now():

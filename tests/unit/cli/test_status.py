@@ -98,7 +98,7 @@ class TestOutput:
             "This replica: a, cmkms 0.2.0, up 1 h 1 min",
             "chain testnet-1",
             f"validator {'AB' * 20}",
-            "guard ready at 20/0/3; membership version 1: a, b, c",
+            "guard ready, watermark 20/0/3; membership version 1: a, b, c",
             "last signed 20/0 precommit",
             "members a, b, c; quorum 2, membership version 1, since 2026-12-21 07:00:00 UTC, approved on a, b",
             "refused conflict 2",

@@ -97,6 +97,24 @@ def test_reports_whether_the_chain_needs_this_key(power, needs_key):
         assert witness.inspect(100)[0].needs_key is needs_key
 
 
+@pytest.mark.parametrize(
+    ("how", "needs_key"), [({"power": 9}, False), ({"power": 10}, True), ({"power": 10, "version": "0.37.1"}, None)]
+)
+def test_voting_power_before_a_forks_first_block_comes_from_the_consensus_state(how, needs_key):
+    with node(newest=0, **how) as witness:
+        assert witness.inspect(100)[0].needs_key is needs_key
+
+
+@pytest.mark.parametrize(
+    ("others", "peers", "position"),
+    [(0, (0,), (100, 1)), (1, (0,), None), (0, (), None), (0, (101,), None)],
+    ids=["only validator", "another validator", "no peer", "peer is ahead"],
+)
+def test_sentry_of_the_only_validator_needs_no_height_from_its_node(others, peers, position):
+    with node(power=100, peers=peers, rewrite=Edits({'"20"': f'"{others}"'})) as witness:
+        assert settled(witness).position == position
+
+
 class Edits(dict):
     """Text replacements for a node's responses, which the test changes as it goes."""
 
@@ -242,6 +260,13 @@ def test_relay_observation_keeps_the_encoding_of_earlier_releases(made):
     fields = msgpack.decode(pack(observed))
     assert (fields["made"], fields["round"], fields["voted"]) == (made or 0.0, -1, to_builtins(NEVER))
     assert unpack(pack(observed)) == observed
+
+
+def test_relay_reports_the_commits_round_and_an_earlier_releases_date_is_ignored():
+    observed = ChainObservation("c-1", 5, 4, 1e9, is_own=True, needs_key=True, commit_round=2)
+    fields = msgpack.decode(pack(observed))
+    del fields["commit_round"]
+    assert (unpack(pack(observed)), unpack(msgpack.encode(fields)).made) == (observed, None)
 
 
 def test_wrong_chain_reports_only_its_chain_id_and_stopped_node_nothing():

@@ -45,6 +45,8 @@ def rpc(
 ):
     """Yield the URL of a fake node that has produced a block every second."""
 
+    validators = [{"address": OTHERS[0], "voting_power": "20"}, {"address": OURS, "voting_power": str(power)}]
+
     def commit(height):
         made = rfc3339(time.time() - (newest - height))
         signatures = [{"validator_address": one, "block_id_flag": 2, "timestamp": made} for one in OTHERS]
@@ -60,7 +62,7 @@ def rpc(
             }
             for number in range(at[1] + 1)
         ]
-        proposer = {"proposer": {"address": OURS if proposes else OTHERS[0]}}
+        proposer = {"proposer": {"address": OURS if proposes else OTHERS[0]}, "validators": validators}
         state = {"height": str(at[0]), "round": at[1], "step": 4, "votes": rounds, "validators": proposer}
         state["proposal"] = {"height": str(at[0]), "round": at[1]} if proposes else None
         return {"round_state": state, "peers": [{"peer_state": {"round_state": {"height": str(one)}}} for one in peers]}
@@ -73,8 +75,7 @@ def rpc(
                 info = {"id": node_id, "network": network, "version": version}
                 return {"node_info": info, "sync_info": sync, "validator_info": me}
             case "/validators":
-                ours = [{"address": OURS, "voting_power": str(power)}]
-                return {"validators": [{"address": OTHERS[0], "voting_power": "20"}, *ours], "total": "2"}
+                return {"validators": validators, "total": "2"}
             case "/commit":
                 return commit(int(query["height"][0]))
             case "/dump_consensus_state" if shows:
@@ -83,6 +84,8 @@ def rpc(
 
     def result(_method, path, _data):
         asked = urlsplit(path)
+        if asked.path == "/validators" and not newest and at[0] > 1:  # The chain has an `initial_height`.
+            return 500, b'{"error": {"data": "could not find validator set for height #1"}}'
         reported = answer(asked.path, parse_qs(asked.query))
         return 200 if reported else 500, rewrite(json.dumps({"result": reported})).encode()
 

@@ -85,6 +85,13 @@ def test_standstill_excuses_the_validator_only_if_the_sentry_shows_a_halt(sentry
     assert (inclusion.code, inclusion.state) == (code, "not-due" if code == "no-vote-due" else "unconfirmed")
 
 
+@pytest.mark.parametrize(("height", "code"), [(100, "no-vote-due"), (101, "chain-unseen")])
+def test_chain_without_blocks_waits_at_its_initial_height(height, code):
+    with node(newest=0, peers=(100, 100, 100), votes=[(1, 1)]) as observer:
+        shown = [observer.explain_standstill(0)]
+    assert evaluate(report=OnChain(), standstills=shown, vote=replace(PREVOTE, height=height)).code == code
+
+
 @pytest.mark.parametrize(
     ("state", "seconds", "height", "problems"),
     [

@@ -30,7 +30,8 @@ class Guards:
         self.claim = SimpleNamespace(roster_id=1, custody=None)
         self.all = dict(enumerate(SimpleNamespace(claim=SimpleNamespace(is_sure=is_sure)) for is_sure in sure))
         self.local = SimpleNamespace(verifier=SimpleNamespace(apply=self.events.append))
-        self.heights = SkippedHeights(self, lambda _member, message: self.sent.append(message))
+        self.proof = SimpleNamespace(update=lambda: None, needs_operator=True)
+        self.heights = SkippedHeights(self, self.proof, lambda _member, message: self.sent.append(message))
 
     def hear(self, members, height=8, **more):
         for member in members:

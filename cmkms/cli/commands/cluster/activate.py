@@ -32,9 +32,10 @@ from cmkms.cli.commands.cluster.starting_point import (
     parse_above,
     starting_at,
 )
+from cmkms.cli.height_confirmation import confirm_height
 from cmkms.cli.migration.sources import find_chains
 from cmkms.cli.options import HomeDir, Timeout, argument, flag
-from cmkms.cli.replica_client import ON_A_SECOND_REPLICA, ReplicaClient, open_skipped
+from cmkms.cli.replica_client import ON_A_SECOND_REPLICA, ReplicaClient
 from cmkms.cli.tables import aligned, short_address
 from cmkms.cli.terminal import EXIT_FAILED, confirm_by_chain_id, printable
 from cmkms.cli.terminal import confirm as ask_operator
@@ -44,7 +45,7 @@ from cmkms.config.model import ChainConfig
 from cmkms.config.value_sources import Flags
 from cmkms.core.errors import ConfigError, OperatorError
 from cmkms.core.files import write_durably
-from cmkms.core.guard.initial_watermark import InitialWatermark
+from cmkms.core.guard.initial_watermark import BEFORE_FIRST_BLOCK, InitialWatermark
 from cmkms.core.votes.hrs import MAX_ROUND, Step
 from cmkms.core.votes.names import KeyId, chain_of, signs_for
 from cmkms.keys.state_file import SignState, render_state
@@ -332,9 +333,9 @@ def _sentries_are_there(chain: ChainConfig, history: KeyHistory) -> bool:
     height = max(history.requested_height, history.latest_block + 1)
     views = [RpcObserver(NodeRpc(url), history.key_id, address).inspect(height) for url in chain.rpc]
     sentries = [(blocks, problem) for blocks, problem in views if blocks is None or not blocks.is_own]
-    return bool(sentries) and all(
-        blocks and not problem and blocks.newest == height - 1 for blocks, problem in sentries
-    )
+    # Until its first block, a chain reports a tip of 0, whatever its initial height.
+    tips = {height - 1, 0} if not history.latest_block else {height - 1}
+    return bool(sentries) and all(blocks and not problem and blocks.newest in tips for blocks, problem in sentries)
 
 
 # -------------------------------------------------------------------------------------------- operator confirmation
@@ -369,9 +370,15 @@ def _show(history: KeyHistory, point: StartingPoint, without: list[str]) -> None
     height = history.requested_height
     typer.echo(f"node       {f'requesting height {height}' if height else 'no request yet'}")
     hrs = point.initial.hrs
-    typer.echo(f"starts     {f'after {hrs.words}' if hrs.height else 'as a new key that has never signed'}")
+    typer.echo(f"starts     {f'after {hrs.words}' if hrs.height else _describe_launch(point)}")
     if 0 < height < hrs.height:
         typer.echo(f"skips      {hrs.height - height + 1:,} blocks")
+
+
+def _describe_launch(point: StartingPoint) -> str:
+    if point.initial != BEFORE_FIRST_BLOCK:
+        return "as a new key that has never signed"
+    return "after the first block, or at once if the chain needs this key. For a new key, pass --never-signed instead"
 
 
 def _show_all(chains: PendingChains, points: Mapping[KeyId, StartingPoint]) -> None:
@@ -393,7 +400,7 @@ def _show_all(chains: PendingChains, points: Mapping[KeyId, StartingPoint]) -> N
 
 def _last_known(history: KeyHistory | None, point: StartingPoint | None) -> str:
     """Describe the last signature, from a state file or from the chain, whichever sets the starting point."""
-    if point is not None and (hrs := point.initial.hrs).step is not Step.NONE and hrs.round != MAX_ROUND:
+    if point is not None and (hrs := point.initial.hrs).height and hrs.step is not Step.NONE and hrs.round != MAX_ROUND:
         return hrs.words
     if history is None or not (history.requested_height or history.latest_block):
         return "no request yet" if history else ""
@@ -480,10 +487,15 @@ def _activate(
     signing = ((", ".join(chains.histories[chain].signers), chain) for chain in chains.ready)
     for members, names in group_by_text(signing).items():
         typer.echo(f"done: {members} can sign for {name_some(names)}")
+    held = ((chain, why) for chain in chains.ready if (why := chains.histories[chain].waiting_for))
+    for line in summarize_problems(held):
+        typer.echo(printable(f"warning: {line}"), err=True)
 
 
 def _require_active(history: KeyHistory) -> None:
-    if history.waiting_for or not history.is_active:
+    """Raise NotYetError until the key can sign, or lacks only the first block of a chain that has yet to launch."""
+    awaits_launch = history.rpc_responds and not history.latest_block and history.skipped_height > 0
+    if (history.waiting_for and not awaits_launch) or not history.is_active:
         raise NotYetError(history.waiting_for or "its guards are not ready yet")
 
 
@@ -519,7 +531,7 @@ def _resume_active_chain(replica: ReplicaClient, history: KeyHistory, given: _Op
             narrower = f"`cmkms chain allow-height {quote(chain)} {history.skipped_height}`"
             notice = f"chain {chain} is already active, so this does the same as {narrower}"
             typer.echo(printable(f"{notice}. Continue only if the chain is waiting for this validator"), err=True)
-            open_skipped(replica, history.key_id, history.skipped_height, given.confirm)
+            confirm_height(given.home, history.key_id, history.skipped_height, given.confirm)
         else:
             unchanged = f"chain {chain} is already active, at {last.words}; nothing was changed"
             typer.echo(f"done: reclaimed the key for {chain}" if is_reclaim else unchanged)

@@ -20,7 +20,13 @@ from msgspec import Struct
 
 from cmkms.cli.migration.states import LastSignature, read_last_signature
 from cmkms.core.errors import OperatorError
-from cmkms.core.guard.initial_watermark import NEVER_SIGNED, UNKNOWN, InitialWatermark, WatermarkKind
+from cmkms.core.guard.initial_watermark import (
+    BEFORE_FIRST_BLOCK,
+    NEVER_SIGNED,
+    UNKNOWN,
+    InitialWatermark,
+    WatermarkKind,
+)
 from cmkms.core.votes.hrs import HRS, MAX_HEIGHT, NEVER, Step, end_of
 from cmkms.keys.state_file import initial_watermark
 from cmkms.problems import Problem, Verbatim
@@ -127,12 +133,12 @@ def _describe_missing_rpc(history: KeyHistory) -> str:
 def _by_chain(history: KeyHistory) -> InitialWatermark:
     """Return a watermark at the latest block, if an RPC endpoint reports one.
 
-    The guards query that endpoint again before they sign.
+    The key may have voted since, even on a chain without blocks, so the guards still need proof before they sign.
     """
     reached = max(history.latest_block, history.requested_height - 1)
     if not history.rpc_responds or (history.rpc_lag and not reached):
         return UNKNOWN
-    return InitialWatermark(WatermarkKind.STATE, end_of(reached)) if reached > 0 else NEVER_SIGNED
+    return InitialWatermark(WatermarkKind.STATE, end_of(reached)) if reached > 0 else BEFORE_FIRST_BLOCK
 
 
 def starting_at(height: int) -> InitialWatermark:

@@ -32,6 +32,7 @@ from cmkms.cluster.peers.messages import (
     NoiseKey,
     ObservedPrecommit,
     PeerList,
+    ProofReport,
     RaftMessage,
     RelayedStatus,
     Report,
@@ -50,10 +51,12 @@ from cmkms.common.reports import (
     LinkReport,
     Maintenance,
     NodeSeen,
+    ProofReason,
     SignEvent,
     SpanReport,
     Stage,
     Timings,
+    UnverifiedGuard,
 )
 from cmkms.core.errors import PeerError
 from cmkms.core.guard.decide import Accepted, Blocked, Conflict, Held, Refused, RefusedBecause, Regression
@@ -159,6 +162,9 @@ MESSAGES = (
     IncludedPrecommit(CHAIN, 9, SIGN_BYTES),
     PeerList((HelloMember("node-0", ""),)),
     Distant(),
+    ProofReport(
+        1_700_000_000, tuple(UnverifiedGuard(CHAIN, why, 1_600_000_000, 9, is_confirmed=True) for why in ProofReason)
+    ),
 )
 
 

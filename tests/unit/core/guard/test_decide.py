@@ -113,7 +113,7 @@ class TestRefusals:
 
 
 class TestExportedKey:
-    EXPORTED = STORED.in_custody(Custody(1, Holder.EXPORTED))
+    EXPORTED = replace(STORED, custody=Custody(1, Holder.EXPORTED))
 
     @pytest.mark.parametrize("asked", [prevote(5, 2), prevote(6), precommit(9, number=0)])
     def test_signs_nothing_above_its_watermark(self, asked):

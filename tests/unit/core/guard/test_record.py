@@ -53,9 +53,9 @@ ENCODED = encode_record(PLAIN)
         replace(PLAIN, accepted_at=2**64 - 1),
         replace(PLAIN, allowed_height=1),
         replace(PLAIN, allowed_height=MAX_ALLOWED_HEIGHT),
-        *(PLAIN.in_custody(Custody(counter, holder)) for counter in (0, 1, MAX_COUNTER) for holder in Holder),
+        *(replace(PLAIN, custody=Custody(counter, holder)) for counter in (0, 1, MAX_COUNTER) for holder in Holder),
         PLAIN.unproven(),
-        PLAIN.in_custody(Custody(2)).unproven(),
+        replace(PLAIN, custody=Custody(2)).unproven(),
         replace(PLAIN, custody=Custody(2), allowed_height=MAX_ALLOWED_HEIGHT),
     ],
 )
@@ -95,7 +95,7 @@ def test_on_disk_format_is_stable():
 
 @pytest.mark.parametrize(("custody", "version"), [(Custody(0, Holder.EXPORTED), 1), (Custody(1), 2)])
 def test_version_is_raised_only_when_the_custody_field_is_used(custody, version):
-    assert encode_record(PLAIN.in_custody(custody))[8:10] == version.to_bytes(2)
+    assert encode_record(replace(PLAIN, custody=custody))[8:10] == version.to_bytes(2)
 
 
 @pytest.mark.parametrize(
@@ -103,7 +103,7 @@ def test_version_is_raised_only_when_the_custody_field_is_used(custody, version)
     [
         (1 << 62, PLAIN.unproven()),
         ((1 << 62) + 31, PLAIN.unproven()),
-        ((1 << 62) + (1 << 61), PLAIN.in_custody(Custody(0, Holder.EXPORTED))),
+        ((1 << 62) + (1 << 61), replace(PLAIN, custody=Custody(0, Holder.EXPORTED))),
     ],
 )
 def test_custody_is_decoded_from_the_heights_that_every_release_stores(stored, expected):

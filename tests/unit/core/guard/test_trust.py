@@ -9,7 +9,7 @@ from msgspec.structs import replace
 
 from cmkms.core.guard.custody import Custody, Holder
 from cmkms.core.guard.decide import RefusedBecause
-from cmkms.core.guard.host import OFFLINE
+from cmkms.core.guard.observation import VoteObservation
 from cmkms.core.guard.roster import Watermark
 from cmkms.core.guard.roster_id import NO_ROSTER
 from cmkms.core.guard.trust import Intact, MaybeRestored, Trust, Unproven, Verified
@@ -32,6 +32,7 @@ from cmkms.core.guard.trust_transitions import (
 from cmkms.core.guard.verdict import Outcome
 from cmkms.core.guard.verification import GuardVerifier
 from cmkms.core.votes.hrs import NEVER
+from cmkms.replica.home.offline_host import OFFLINE
 from tests.support.guard_records import CHAIN, CLOCKS, NOW, hrs, prevote, record
 from tests.support.markdown import repository
 from tests.unit.core.guard.verifier_scene import (
@@ -101,13 +102,28 @@ class TestTransitions:
         scene.verifier.close()
         assert scene.marker.is_closed
 
+    @pytest.mark.parametrize(("stopped", "expected"), [(60, Intact), (60.25, MaybeRestored)])
+    def test_marker_expires_a_minute_after_its_process(self, stopped, expected):
+        assert Scene(Intact, stopped=stopped).kind is expected
+
+    def test_idle_guard_renews_its_marker_every_second_and_when_it_closes(self):
+        scene = Scene(Intact, has_node=False)
+        assert scene.wait(600.75).marker.at == scene.now - 0.75
+        scene.verifier.close()
+        assert scene.marker.at == scene.now
+
+    def test_guard_that_may_have_lost_votes_leaves_no_marker_even_after_a_new_block(self):
+        scene = Scene(MaybeRestored, NO_VOTE).block().reconnect().wait(5)
+        scene.verifier.close()
+        assert (scene.marker.at, scene.claim.is_sure) == (None, False)
+
     def test_guard_that_a_command_opened_needs_no_marker(self):
         verifier = GuardVerifier(CHAIN, CLOCKS, OFFLINE)
         verifier.apply(Vouched())
         verifier.written(record(LAST))
         verifier.written(record(LAST).unproven())
         verifier.close()
-        assert (type(verifier.trust), verifier.silent(record(LAST))) == (Unproven, [])
+        assert type(verifier.trust) is Unproven
 
     def test_only_the_transition_function_changes_the_state(self):
         assigned = [
@@ -162,7 +178,7 @@ class TestInterruptions:
     def test_responses_are_discarded_but_not_which_node_is_ours(self, node):
         for scene in (verified(OWN, NO_VOTE), Scene(MaybeRestored, OWN, NO_VOTE)):
             scene.show(OWN, node).reconnect()
-            assert (scene.ask(), scene.verifier.silent(scene.record)) == ("awaiting-sentry", ["1"])
+            assert (scene.ask(), scene.silent) == ("awaiting-sentry", ["1"])
 
     @pytest.mark.parametrize(("node", "outcome", "height"), [(VOTE, Outcome.SKIP, 8), (SILENT, Outcome.WAIT, None)])
     def test_refusal_is_still_shown_afterwards_but_a_hold_is_not(self, node, outcome, height):
@@ -254,6 +270,14 @@ class TestReport:
     def test_old_height_is_not_reported_once_a_new_block_covers_the_next_one(self, node, expected):
         (scene := Scene(MaybeRestored, node).block()).ask()
         assert scene.claim.awaits_proof is expected
+
+    def test_height_after_a_block_from_a_later_round_is_reported(self):
+        (scene := Scene(MaybeRestored, NO_VOTE).block(commit_round=1)).show([VoteObservation((9, 0))]).ask(NEXT)
+        assert (scene.claim.skipped, scene.block(9).claim.awaits_proof) == (9, False)
+
+    def test_confirmation_ends_the_report_of_a_skipped_height(self):
+        (scene := Scene(Intact, mark=GAP)).ask()
+        assert (scene.then(Confirmed(8)).claim.skipped, scene.verifier.verdict) == (0, None)
 
     def test_no_proof_is_needed_once_the_only_endpoint_turns_out_to_be_the_own_node(self):
         scene = Scene(MaybeRestored, SILENT, mark=GAP)

@@ -6,10 +6,17 @@ import pytest
 from msgspec.structs import replace
 
 from cmkms.core.guard.decide import Blocked, RefusedBecause
+from cmkms.core.guard.initial_watermark import BEFORE_FIRST_BLOCK
 from cmkms.core.guard.observation import VoteObservation
 from cmkms.core.guard.roster import Watermark
 from cmkms.core.guard.trust import Intact, MaybeRestored, Unproven, Verified
-from cmkms.core.guard.trust_transitions import Confirmed, Interrupted, WatermarkLowered
+from cmkms.core.guard.trust_transitions import (
+    Confirmed,
+    Interrupted,
+    SignedElsewhere,
+    StartingPointAdopted,
+    WatermarkLowered,
+)
 from cmkms.core.guard.verdict import Outcome
 from cmkms.core.guard.verification_rules import RULES
 from cmkms.core.guard.watermark_reset import WatermarkReset
@@ -89,16 +96,6 @@ class TestWithoutProof:
         assert scene.ask_patiently() == "awaiting-proof"
         assert scene.show([VoteObservation()]).ask() == "no-proof"
 
-    def test_hold_that_made_the_node_reconnect_is_not_repeated_at_later_heights(self):
-        scene = Scene(MaybeRestored, NO_VOTE)
-        assert scene.ask() == scene.reconnect().show(NO_VOTE).ask() == "awaiting-proof"
-        assert scene.reconnect().show(sentry(9)).ask(NEXT) == "no-proof"
-
-    def test_refusal_does_not_prevent_a_later_hold(self):
-        scene = Scene(MaybeRestored, COMMITTED)
-        scene.ask()
-        assert scene.reconnect().show(sentry(9)).ask(NEXT) == "awaiting-proof"
-
     @pytest.mark.parametrize(
         ("kind", "mark", "repeated", "expected"),
         [
@@ -115,6 +112,13 @@ class TestWithoutProof:
         scene = Scene(kind, OWN, mark=mark)
         assert repeated is None or scene.check(repeated) is None
         assert (scene.kind, scene.ask()) == (kind, expected)
+
+    @pytest.mark.parametrize(("needs_key", "expected"), [(True, "next-height"), (False, "skip-one-height")])
+    def test_without_a_sentry_the_first_height_is_skipped_only_if_the_chain_can_launch_anyway(
+        self, needs_key, expected
+    ):
+        scene = Scene(Unproven, [tip(0, is_own=True, needs_key=needs_key)], mark=BEFORE_FIRST_BLOCK.hrs)
+        assert scene.ask(hrs(1, 0, 2)) == expected
 
     @pytest.mark.parametrize(
         ("nodes", "expected"),
@@ -152,6 +156,12 @@ class TestNewBlock:
 
     def test_it_covers_only_later_heights(self):
         assert Scene(MaybeRestored, NO_VOTE).block().ask() == "already-committed"
+
+    @pytest.mark.parametrize("next_round", [0, 3])
+    def test_commit_from_a_later_round_covers_only_the_heights_after_the_next(self, next_round):
+        scene = Scene(MaybeRestored, NO_VOTE).block(commit_round=1)
+        assert scene.ask_patiently(NEXT) == "no-proof"
+        assert scene.block(9, commit_round=next_round).ask(hrs(10, 0, 2)) == "new-block"
 
     def test_lowest_new_block_counts_even_if_the_chain_has_moved_on(self):
         assert Scene(MaybeRestored, NO_VOTE).block(20).block(20, height=9).block(21).ask(NEXT) == "new-block"
@@ -199,6 +209,32 @@ class TestNewBlock:
         assert scene.tick().show(NO_VOTE).verifier.awaits_block
         assert not scene.block().verifier.awaits_block
         assert (scene.check(NEXT), scene.verifier.awaits_block) == (None, False)
+
+
+class TestReconnection:
+    @MAY_HAVE_LOST_VOTES
+    def test_earlier_block_still_covers_the_lost_votes(self, kind):
+        scene = Scene(kind, NO_VOTE).block().reconnect().reconnect()
+        assert (scene.ask(NEXT), scene.show(sentry(9)).ask(NEXT)) == ("awaiting-sentry", "no-vote")
+
+    def test_block_that_was_committed_in_the_gap_counts(self):
+        scene = Scene(MaybeRestored, NO_VOTE).tick(is_served=False).wait(2).tick()
+        assert scene.show(sentry(9, made=scene.time - 1)).ask(NEXT) == "no-vote"
+
+    def test_it_covers_no_earlier_height(self):
+        assert Scene(MaybeRestored, NO_VOTE).block().reconnect().show(NO_VOTE).ask() == "awaiting-proof"
+
+    @pytest.mark.parametrize(("voted", "expected"), [(NEXT, "already-voted"), (ASKED, "awaiting-proof")])
+    def test_it_does_not_rule_out_another_signer(self, voted, expected):
+        assert Scene(MaybeRestored, NO_VOTE).block().reconnect().show(sentry(9, voted=voted)).ask(NEXT) == expected
+
+    def test_silent_sentry_costs_a_height_as_it_does_for_an_intact_guard(self):
+        assert Scene(MaybeRestored, NO_VOTE).block().reconnect().ask_patiently(NEXT) == "skip-one-height"
+
+    @pytest.mark.parametrize("event", [Interrupted(), SignedElsewhere(), StartingPointAdopted(), WatermarkLowered()])
+    def test_any_other_interruption_voids_it(self, event):
+        scene = Scene(MaybeRestored, NO_VOTE).block().reconnect().then(event).reconnect()
+        assert scene.show(sentry(9)).ask(NEXT) == "awaiting-proof"
 
 
 class TestConfirmation:
@@ -269,9 +305,9 @@ class TestSilentSentry:
     def test_vote_waits_three_seconds_for_every_sentry(self, silent):
         scene = Scene(MaybeRestored, OWN, NO_VOTE, silent).then(Confirmed(8))
         assert scene.ask() == scene.wait(2.75).ask() == "awaiting-sentry"
-        assert (scene.verifier.silent(scene.record), scene.verifier.height_of(Outcome.WAIT)) == (["2"], 8)
+        assert (scene.silent, scene.verifier.height_of(Outcome.WAIT)) == (["2"], 8)
         assert scene.wait(0.25).ask() == "confirmed"
-        assert (scene.verifier.silent(scene.record), scene.verifier.height_of(Outcome.WAIT)) == ([], None)
+        assert (scene.silent, scene.verifier.height_of(Outcome.WAIT)) == ([], None)
 
     def test_two_nodes_do_not_restart_each_others_wait(self):
         scene = Scene(Intact, SILENT)
@@ -300,7 +336,7 @@ class TestSilentSentry:
     def test_sentry_is_awaited_again_after_a_sign_of_life_or_an_interruption(self, recover):
         scene = Scene(MaybeRestored, [VoteObservation(voted=LAST)])
         assert scene.ask_patiently() == scene.show([VoteObservation(voted=LAST)]).ask(NEXT) == "no-proof"
-        assert scene.verifier.silent(scene.record) == []
+        assert scene.silent == []
         recover(scene)
         assert scene.ask(hrs(10, 0, 2)) == "awaiting-sentry"
 

@@ -2,13 +2,15 @@
 
 from msgspec.structs import replace
 
-from cmkms.core.guard.host import OfflineHost
+from cmkms.core.guard.liveness_marker import Mark
 from cmkms.core.guard.messages import digest_of
 from cmkms.core.guard.observation import ChainObservation, VoteObservation
 from cmkms.core.guard.status import GuardPhase, GuardStatus, ObservedGuard, reported_when_armed
 from cmkms.core.guard.trust import Intact, Unproven
+from cmkms.core.guard.verdict import Outcome
 from cmkms.core.guard.verification import GuardClocks, GuardVerifier
 from cmkms.core.votes.hrs import Step
+from cmkms.replica.home.offline_host import OfflineHost
 from tests.support.guard_records import CHAIN, KEY_HASH, NOW, hrs, precommit, prevote, record, request
 from tests.support.voters import first, member
 
@@ -31,11 +33,11 @@ NO_VOTE, VOTE, BEHIND = sentry(), sentry(voted=ASKED), sentry(4)
 
 
 class Marker:
-    def __init__(self, *, vouches):
-        self.vouches, self.sequence, self.is_closed = vouches, None, False
+    def __init__(self, found):
+        self.found, self.sequence, self.at, self.is_closed = found, None, None, False
 
-    def write(self, sequence):
-        self.sequence = sequence
+    def write(self, sequence, now):
+        self.sequence, self.at = sequence, now
 
     def clear(self):
         self.sequence = None
@@ -47,14 +49,15 @@ class Marker:
 class Scene(OfflineHost):
     """Guard "a" of three, which last voted at `mark`. Each of `nodes` holds the responses of one endpoint in `rpc`."""
 
-    def __init__(self, kind, *nodes, mark=LAST, reset=None, has_node=True):
+    def __init__(self, kind, *nodes, mark=LAST, reset=None, has_node=True, stopped=1):
         self.now, self.skew = 100.0, 0.0
         self.roster, self.reset, self.peer_guards = first("abc", 2), reset, {}
         self.node_names = tuple(map(str, range(len(nodes))))
         self.queries, self.logged, self.announcements = [], [], 0
-        self.record, self.marker = replace(record(mark), is_unproven=kind is Unproven), Marker(vouches=kind is Intact)
+        self.record = replace(record(mark), is_unproven=kind is Unproven)
+        self.marker = Marker(Mark(self.record.sequence, self.now - stopped) if kind is Intact else None)
         self.verifier = GuardVerifier(CHAIN, GuardClocks(lambda: self.time + self.skew, lambda: self.now), self)
-        self.verifier.start(self.record, self.marker)
+        self.verifier.start(self.record, self.marker, self.record.sequence)
         if has_node:
             self.tick()
         self.show(*nodes)
@@ -80,6 +83,11 @@ class Scene(OfflineHost):
     @property
     def claim(self):
         return GuardStatus(CHAIN, KEY_HASH, GuardPhase.ARMED, initial=self.verifier.report())
+
+    @property
+    def silent(self):
+        case = self.verifier.case(self.record, self.verifier.verdict.hrs)
+        return sorted(case.silent) if self.verifier.height_of(Outcome.WAIT) else []
 
     def peer(self, name, at, holds=None, *, is_sure=True, **more):
         initial, digest = reported_when_armed(sure_since=1 if is_sure else None), digest_of(holds) if holds else b""

@@ -1,0 +1,133 @@
+"""Show an operator the evidence about a held height, take the confirmation, and say what happens next."""
+
+from __future__ import annotations
+
+import time
+from collections.abc import Iterator, Mapping
+from contextlib import suppress
+from typing import Final
+
+import typer
+
+from cmkms.cli.replica_client import ON_A_SECOND_REPLICA, ReplicaClient, ask_status
+from cmkms.cli.tables import aligned
+from cmkms.cli.terminal import confirm_by_chain_id, printable
+from cmkms.cli.waiting import Deadline, NotYetError
+from cmkms.common.reports import ProofReason
+from cmkms.core.errors import CmkmsError
+from cmkms.core.guard.liveness_marker import LIFETIME_SECONDS
+from cmkms.core.votes.names import ChainId, KeyId, chain_of
+from cmkms.monitoring.health import Code
+from cmkms.monitoring.status import ChainStatus, GuardEvidence, ProofEvidence, group_by_text
+from cmkms.monitoring.times import duration, to_second, unix
+from cmkms.replica.control.requests import OpenHeight
+
+_RETRY_SECONDS: Final = 12.0
+"""How long to wait for a node that was still asking. After 10 s without a request, the status says that it gave up."""
+_REASONS: Final[Mapping[ProofReason, str]] = {
+    ProofReason.NO_MARKER: "the host's memory has no trace of the guard, as after a reboot, a move or a restore",
+    ProofReason.EXPIRED_MARKER: (
+        f"the replica was stopped for over {LIFETIME_SECONDS:.0f} s, so its home could have run on another host"
+    ),
+    ProofReason.CHANGED_FILE: "the guard file is not as the last process left it, as after a restore",
+    ProofReason.MEMBERSHIP: "the guard took its starting point from others, which may have been restored",
+    ProofReason.HANDED_OVER: "the key was activated, imported or reclaimed, so another signer may have used it",
+    ProofReason.UNKNOWN_VOTE: "a block had a vote by this key that the guard had not recorded",
+}
+_IF_GIVEN_UP: Final = (
+    "If the chain is halted and the node does not repeat its request, stop the node, run this command again, and start "
+    "the node"
+)
+
+
+def confirm_height(home: str | None, key_id: KeyId, height: int, confirm: str | None, *, yes: bool = False) -> None:
+    """Allow a running cluster to sign from a height on, once the operator confirms."""
+    chain_id = chain_of(key_id)
+    before = _status(home, chain_id)
+    evidence = (before and before.proof) or ProofEvidence((), {})
+    for line in (*_evidence(evidence), *_question(evidence, height)):
+        typer.echo(printable(line), err=True)
+    confirm_by_chain_id(key_id, confirm, f"lift the hold on height {height}", yes=yes)
+    if ReplicaClient(home, key_id).call(OpenHeight(height=height)).needs_second_replica:
+        typer.echo(f"height {height} is confirmed on this replica, but {ON_A_SECOND_REPLICA}")
+        return
+    typer.echo(printable(f"done: {chain_id} can sign height {height} and above"))
+    typer.echo(printable(_next_step(home, chain_id, before)))
+
+
+def _status(home: str | None, chain_id: ChainId) -> ChainStatus | None:
+    """Return a chain's status, or None if it is unavailable, which must not stand in the way of a confirmation."""
+    with suppress(CmkmsError):
+        return ask_status(home).only(chain_id).chains[0]
+    return None
+
+
+# -------------------------------------------------------------------------------------------------------- the question
+
+
+def _evidence(evidence: ProofEvidence) -> Iterator[str]:
+    reasons = group_by_text((_REASONS[guard.reason], guard.replica) for guard in evidence.guards if guard.reason)
+    for reason, replicas in reasons.items():
+        yield f"Proof is needed on {', '.join(replicas)}: {reason}."
+    if evidence.guards:
+        yield ""
+        yield from aligned(("replica", "host booted (UTC)", "last recorded vote"), [*map(_row, evidence.guards)])
+        yield ""
+        yield from (f"{name}: {shown}" for name, shown in evidence.endpoints.items())
+        yield "" if evidence.endpoints else "`rpc` lists no endpoint, so nothing shows what the chain has received.\n"
+
+
+def _row(guard: GuardEvidence) -> tuple[str, str, str]:
+    voted = f", {_when(guard.voted_at)}" if guard.voted_at else ""
+    return guard.replica, _when(guard.booted_at), guard.last_vote + voted
+
+
+def _when(timestamp: str) -> str:
+    if (seconds := unix(timestamp)) is None:
+        return "unknown"
+    return f"{to_second(timestamp)} ({duration(max(0.0, time.time() - seconds))} ago)"
+
+
+def _question(evidence: ProofEvidence, height: int) -> Iterator[str]:
+    """Ask the one thing that the evidence cannot show. Confirming is called safe only if nothing objects."""
+    reasons = {guard.reason for guard in evidence.guards}
+    unsigned = f"this key has signed nothing at height {height} or above. Otherwise, the validator can double-sign."
+    if evidence.unknown_vote:
+        yield f"WARNING: an endpoint shows a {evidence.unknown_vote} by this key, which no guard has recorded."
+    if evidence.unknown_vote or ProofReason.UNKNOWN_VOTE in reasons:
+        yield "A host was restored, or another signer has had the key."
+        yield f"Confirm only if you are certain that {unsigned}"
+    elif ProofReason.HANDED_OVER in reasons:
+        yield f"Has another signer, or a host that was since restored, voted at height {height} or above?"
+        yield "If not, and every other signer is stopped, confirming is safe. Otherwise, the validator can double-sign."
+    else:
+        yield "Since that vote, was a host restored or moved, or has another signer had the key?"
+        yield "If not, confirming is safe."
+        yield f"If so, confirm only if you are certain that {unsigned}"
+
+
+# --------------------------------------------------------------------------------------------------------- the outcome
+
+
+def _next_step(home: str | None, chain_id: ChainId, before: ChainStatus | None) -> str:
+    """Return what the operator must do now, waiting only if the node may be about to repeat its request."""
+    if before is None or before.proof is None:
+        return _IF_GIVEN_UP  # The replica runs an earlier release.
+
+    def outcome() -> str:
+        chain = _status(home, chain_id)
+        if chain is None:
+            return _IF_GIVEN_UP
+        if (last := chain.last_signed) is not None and chain.signed_at != before.signed_at:
+            return f"The {last.kind} at height {last.height} is signed."
+        if chain.served == 0 and (before.can_sign or chain.can_sign):
+            return "Start the node now. If it restarts again before it has voted, repeat this command."
+        if problem := chain.warnings.get(Code.NODE_GAVE_UP):
+            return f"A restart of the node is needed: {problem}."
+        if before.can_sign:
+            return "If the node restarts before it has voted, repeat this command."
+        raise NotYetError("the node has not repeated its request")
+
+    with suppress(CmkmsError):
+        return Deadline(_RETRY_SECONDS).wait_for(outcome)
+    return _IF_GIVEN_UP

@@ -1,0 +1,52 @@
+"""Date a commit as CometBFT dates the next block: by the median time of its precommits, weighted by voting power.
+
+The validators that signed at that time or later hold over a third of the power, so the round had no quorum before it.
+A median by head count or an average would let a few small validators with fast clocks make an old block look new.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from contextlib import suppress
+from itertools import accumulate
+
+from cmkms.monitoring.times import unix
+from cmkms.nodes.rpc.client import NodeRpc
+from cmkms.nodes.rpc.endpoint import RpcError
+from cmkms.nodes.rpc.replies import Commit, SignedHeader
+
+
+class CommitDates:
+    """Dates one node's commits, and remembers the last validator set that this required."""
+
+    def __init__(self, node: NodeRpc) -> None:
+        self._node = node
+        self._powers: dict[str | int, Mapping[str, int]] = {}
+
+    def estimate(self, signed: SignedHeader) -> float | None:
+        """Return the date without a request. It is too early unless the commit's validator set is already known."""
+        return _date(signed.commit, self._powers.get(_set_of(signed), {}))
+
+    def read(self, signed: SignedHeader) -> float | None:
+        """Like `estimate`, but first request the validator set if necessary."""
+        if _set_of(signed) not in self._powers:
+            with suppress(RpcError):  # A proxy may not allow this call.
+                self._powers = {_set_of(signed): self._node.all_powers(signed.commit.height)}
+        return self.estimate(signed)
+
+
+def _set_of(signed: SignedHeader) -> str | int:
+    return (signed.header and signed.header.validators_hash) or signed.commit.height
+
+
+def _date(commit: Commit, powers: Mapping[str, int]) -> float | None:
+    """Return the weighted median or, if a signer's power is unknown, the earliest time, which no median precedes."""
+    votes = sorted(
+        (unix(signature.timestamp) or 0.0, powers.get((signature.validator_address or "").upper(), 0))
+        for signature in commit.signatures
+        if not signature.is_absent
+    )
+    weights = [power for _, power in votes]
+    total = sum(weights) if all(weights) else 0
+    dates = (time for (time, _), reached in zip(votes, accumulate(weights), strict=True) if 2 * reached >= total)
+    return date if (date := next(dates, 0.0)) > 0 else None

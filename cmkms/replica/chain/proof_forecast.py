@@ -1,0 +1,165 @@
+"""Predict whether the guards would hold the next vote for lack of proof, and whether only an operator can supply it.
+
+The prediction is for display. The guards decide by `core/guard/verification_rules.py` alone.
+"""
+
+from __future__ import annotations
+
+import math
+from collections.abc import Callable
+from typing import Final, NamedTuple
+
+from cmkms.common.reports import ProofReason, UnverifiedGuard
+from cmkms.core.guard.record_format import GuardRecord
+from cmkms.core.guard.status import GuardPhase, GuardStatus
+from cmkms.core.guard.trust import MaybeRestored, Unproven
+from cmkms.core.guard.verdict import Outcome
+from cmkms.core.guard.vote_case import Case
+from cmkms.core.votes.hrs import HRS, MAX_HEIGHT, Step
+from cmkms.replica.membership.guard_set import GuardSet
+from cmkms.replica.ports import Environment, RpcNodes
+
+_HALT_BLOCKS, _HALT_SECONDS = 4, 4.0
+"""How long a chain may go without a block and still count as advancing. A block's timestamp is one block old."""
+_OVERDUE_BLOCKS, _OVERDUE_SECONDS = 10, 30.0
+"""How long an advancing chain may fail to supply the proof, as it does while this host's clock is ahead."""
+_MIN_PROBE_SECONDS, _MAX_PROBE_SECONDS = 1.0, 15.0
+"""Bounds on the interval between two queries for the votes, which doubles because their response can be large."""
+_MAX_UNIX_TIME: Final = 10**11
+
+
+class _Tip(NamedTuple):
+    """An endpoint's latest block, and the monotonic time since which it has had no other."""
+
+    height: int
+    since: float
+
+
+class ProofForecast:
+    """Follows one key's guards and the progress of its chain.
+
+    Args:
+        guards: The key's guards.
+        rpc: The chain's endpoints.
+        environment: The clocks.
+        block_seconds: Returns the chain's usual block time.
+        reason: Why the local guard may have lost votes when it was opened.
+    """
+
+    def __init__(
+        self,
+        guards: GuardSet,
+        rpc: RpcNodes,
+        environment: Environment,
+        block_seconds: Callable[[], float],
+        reason: ProofReason,
+    ) -> None:
+        self._guards = guards
+        self._verifier = guards.local.verifier
+        self._rpc = rpc
+        self._clock, self._wall = environment.clock, environment.wall
+        self._block_seconds = block_seconds
+        self._reason = reason
+        self._tips: dict[str, _Tip] = {}
+        self._probed_at = -math.inf
+        self._withheld_since = math.inf
+        self.reported: UnverifiedGuard | None = None
+        """The local guard as of the last `update`, or None if it has lost no votes."""
+
+    # ----------------------------------------------------------------------------------------------------------- events
+
+    def saw_tip(self, node: str, height: int, block_time: float | None) -> None:
+        """Note an endpoint's latest block. `block_time` is None if it is unknown, or if the endpoint is behind."""
+        before, now = self._tips.get(node), self._clock()
+        if before is not None and height == before.height:
+            return
+        if block_time is None:
+            since = -math.inf
+        else:
+            since = now if before is not None and height > before.height else now - max(0.0, self._wall() - block_time)
+        self._tips[node] = _Tip(height, since)
+
+    def saw_unknown_vote(self) -> None:
+        self._reason = ProofReason.UNKNOWN_VOTE
+
+    def update(self) -> None:
+        """Bring `reported` up to date."""
+        trust, record = self._verifier.trust, self._guards.local.record
+        if not isinstance(trust, MaybeRestored | Unproven):
+            self.reported, self._reason = None, ProofReason.MEMBERSHIP  # Nothing else makes it `MaybeRestored` again.
+            return
+        if record is None or self._guards.local.phase is not GuardPhase.ARMED or not record.custody.is_ours:
+            self.reported = None
+            return
+        is_handed_over = isinstance(trust, Unproven) and self._reason is not ProofReason.UNKNOWN_VOTE
+        case = self._next_case(record)
+        self.reported = UnverifiedGuard(
+            self._guards.key_id,
+            ProofReason.HANDED_OVER if is_handed_over else self._reason,
+            min(record.accepted_at, _MAX_UNIX_TIME),
+            case.asked.height if case is not None and _would_need_proof(case) else 0,
+            is_confirmed=case is not None and case.needs_proof and case.is_confirmed,
+        )
+
+    def step(self) -> None:
+        """Time the wait for proof, and ask the sentries what the key has signed past the local guard's watermark.
+
+        Without that query, an operator could be invited to confirm a height at which a sentry shows a lost vote.
+        """
+        now, trust, record = self._clock(), self._verifier.trust, self._guards.local.record
+        is_withheld = any(guard.claim.awaits_proof for guard in self._guards.all.values())
+        self._withheld_since = min(self._withheld_since, now) if is_withheld else math.inf
+        if self.reported is None or not isinstance(trust, MaybeRestored | Unproven) or record is None:
+            return
+        since, height = trust.inquiry.watch.since, min(record.hrs.height + 1, MAX_HEIGHT)
+        interval = min(max(self._probed_at - since, _MIN_PROBE_SECONDS), _MAX_PROBE_SECONDS)
+        is_open = not self._tips or any(tip.height < height for tip in self._tips.values())
+        is_idle = self._verifier.height_of(Outcome.WAIT) is None  # A held vote makes its own queries.
+        if self.reported.needs_proof_at and is_open and is_idle and now >= self._probed_at + interval:
+            self._probed_at = now
+            self._rpc.ask(height)
+
+    # ---------------------------------------------------------------------------------------------------------- queries
+
+    @property
+    def is_advancing(self) -> bool:
+        """Whether an endpoint has shown a recent block."""
+        since = max((tip.since for tip in self._tips.values()), default=-math.inf)
+        return self._clock() - since <= max(_HALT_BLOCKS * self._block_seconds(), _HALT_SECONDS)
+
+    @property
+    def needs_operator(self) -> bool:
+        """Whether guards that need proof cannot expect it from the chain."""
+        overdue_at = self._withheld_since + max(_OVERDUE_BLOCKS * self._block_seconds(), _OVERDUE_SECONDS)
+        return not self.is_advancing or self._clock() >= overdue_at
+
+    @property
+    def unverified(self) -> dict[str, UnverifiedGuard]:
+        """The guards that may have lost votes, by replica."""
+        found = {member: self._of_peer(member, guard.claim) for member, guard in self._guards.peers.items()}
+        found[self._guards.others.me] = self.reported
+        return {member: guard for member, guard in found.items() if guard is not None}
+
+    def _of_peer(self, member: str, claim: GuardStatus) -> UnverifiedGuard | None:
+        other = self._guards.others.get(member)
+        if other is None or claim.phase is not GuardPhase.ARMED or claim.is_sure:
+            return None
+        if other.proof_report is None:
+            return self.reported  # An earlier release does not tell, but has usually seen what this replica has.
+        return next((guard for guard in other.proof_report.guards if guard.key_id == claim.chain_id), None)
+
+    def _next_case(self, record: GuardRecord) -> Case | None:
+        """Return the facts about the vote that a node would request next, above any lost vote that a sentry shows."""
+        last, tip = record.hrs, max((tip.height for tip in self._tips.values()), default=None)
+        is_finished = last.step is Step.PRECOMMIT and tip != last.height - 1
+        height = min(max(last.height + is_finished, (tip or 0) + 1), MAX_HEIGHT)
+        case = self._verifier.case(record, HRS(height, 0, Step.PREVOTE))
+        if case is None or case.inquiry.seen is None or not case.has_unknown_vote:
+            return case
+        return self._verifier.case(record, HRS(min(case.inquiry.seen.height + 1, MAX_HEIGHT), 0, Step.PREVOTE))
+
+
+def _would_need_proof(case: Case) -> bool:
+    """Return True unless the guard has proof, or the chain needs its key and every sentry is showing the votes."""
+    showing = {name for name, position in case.inquiry.positions if position is not None}
+    return case.needs_proof and not case.is_confirmed and not (case.needs_key and case.sentries <= showing)

@@ -1,0 +1,132 @@
+"""Real processes on a halted chain: the warning before a vote is held, the confirmation, and what follows it."""
+
+import asyncio
+import re
+from contextlib import suppress
+
+import pytest
+
+from cmkms.core.guard.liveness_marker import FOLDER
+from judge.errors import NodeSideError
+from tests.support import standalone_replica
+from tests.support.releases import command_of
+from tests.support.sentry_rpc import HEIGHT, sentry
+from tests.support.standalone_replica import CHAIN, KEY, OTHER, PATIENCE, precommit, signs, vote
+
+RELEASED = "5922f8e7"
+CONFIRM = ("chain", "allow-height", CHAIN, str(HEIGHT))
+SUGGESTED = f"`cmkms {' '.join(CONFIRM)}"
+
+
+@pytest.fixture
+def halted():
+    """Yield the URL of a sentry, and the validators whose prevotes it shows. The chain does not need our key."""
+    with sentry(voters := [], has_time=True, others=9) as url:
+        yield url, voters
+
+
+async def stop_at_the_halt(replica, node, url, *, reboots=True):
+    """Sign the chain's last block, stop the replica and add the sentry to its configuration."""
+    await replica.start(never_signed=True)
+    assert await signs(node, precommit(HEIGHT - 1))
+    nonce = (await replica.chain_status())["guard"]["nonce"]
+    await replica.stop()
+    with (replica.home / "config.toml").open("a") as config:
+        config.write(f'rpc = "{url}"\n')
+    if reboots:
+        (FOLDER / f"cmkms-{nonce}").unlink()
+
+
+async def status_with(replica, holds):
+    async with asyncio.timeout(PATIENCE):
+        while not holds(chain := await replica.chain_status()):  # noqa: ASYNC110 - there is no event to await
+            await asyncio.sleep(0.1)
+    return chain
+
+
+def has_heard_sentry(chain):
+    return "confirmation-needed" in chain["warnings"] and "last block" in str(chain["proof"]["endpoints"])
+
+
+async def test_upgrade_during_a_halt_needs_no_operator(replica, node, halted, tmp_path, monkeypatch):
+    with monkeypatch.context() as patch:
+        patch.setattr(standalone_replica, "CMKMS", command_of(RELEASED, tmp_path))
+        await stop_at_the_halt(replica, node, halted[0], reboots=False)
+    await replica.start()
+    assert (await replica.chain_status())["guard"]["verification"]["trust"] == "intact"
+    assert await signs(node, vote(HEIGHT))
+
+
+async def test_commands_warn_before_the_first_vote_and_keep_their_exit_codes(replica, node, halted):
+    await stop_at_the_halt(replica, node, halted[0])
+    await replica.start()
+    await node.pub_key()
+    await status_with(replica, has_heard_sentry)
+    waited, status, doctor = [await replica.invoke(*words.split()) for words in ("cluster wait", "status", "doctor")]
+    assert [SUGGESTED in result.output for result in (waited, status, doctor)] == [True] * 3
+    assert (waited.exit_code, status.exit_code) == (0, 0)
+    assert "can sign" not in waited.output
+    assert "ready" not in status.output
+
+
+async def test_prompt_after_a_reboot_shows_the_evidence_and_calls_confirming_safe(replica, node, halted):
+    await stop_at_the_halt(replica, node, halted[0])
+    await replica.start()
+    await status_with(replica, has_heard_sentry)
+    asked = await replica.invoke(*CONFIRM)
+    assert asked.exit_code == 1
+    for expected in ("as after a reboot", "host booted", "precommit at 8/0, 20", "last block 8", "confirming is safe"):
+        assert expected in asked.stderr
+
+
+async def test_prompt_after_a_restore_shows_the_lost_vote_and_does_not_call_confirming_safe(replica, node, halted):
+    url, voters = halted
+    await stop_at_the_halt(replica, node, url)
+    voters.append(KEY.address)
+    await replica.start()
+    chain = await status_with(replica, lambda chain: f"{CHAIN} {HEIGHT + 1}" in str(chain["warnings"]))
+    asked = await replica.invoke(*CONFIRM)
+    assert (chain["proof"]["unknown_vote"], "WARNING" in asked.stderr) == ("prevote at 9/0", True)
+    assert "safe" not in asked.stderr
+
+
+async def test_confirmation_reports_the_signature_of_a_node_that_is_still_asking(replica, node, halted):
+    await stop_at_the_halt(replica, node, halted[0])
+    await replica.start()
+
+    async def keep_asking():
+        while True:
+            with suppress(NodeSideError):
+                return await signs(node, vote(HEIGHT))
+
+    asking = asyncio.create_task(keep_asking())
+    await status_with(replica, lambda chain: not chain["can_sign"])
+    confirmed = await replica.invoke(*CONFIRM, "--confirm", CHAIN)
+    assert (await asking, "The prevote at height 9 is signed" in confirmed.stdout) == (True, True)
+
+
+async def test_confirmation_says_that_a_node_that_gave_up_needs_a_restart(replica, node):
+    """Without a sentry that responds, the vote is refused, which is final for a node."""
+    await stop_at_the_halt(replica, node, "http://127.0.0.1:9")
+    await replica.start()
+    assert not await signs(node, vote(HEIGHT))
+    confirmed = await replica.invoke(*CONFIRM, "--confirm", CHAIN)
+    assert (confirmed.exit_code, "A restart of the node is needed" in confirmed.stdout) == (0, True)
+    assert SUGGESTED in confirmed.stdout
+    assert (await replica.invoke("cluster", "wait")).exit_code == 0
+    assert await replica.gauges("cmkms_can_sign", "cmkms_signing_overdue") == [0, 1]
+    assert await signs(node, vote(HEIGHT))
+    assert await replica.gauges("cmkms_can_sign") == [1]
+
+
+async def test_only_the_halted_one_of_two_chains_needs_a_confirmation(replica, node, other, halted):
+    replica.chains = {OTHER: [other.address]} | replica.chains
+    replica.make_key(OTHER)
+    replica.configure()
+    await stop_at_the_halt(replica, node, halted[0])
+    await replica.start()
+    assert await signs(other, vote(1))
+    await status_with(replica, has_heard_sentry)
+    shown = (await replica.invoke("status")).stdout
+    assert (shown.startswith("CAN SIGN for 1 of 2 chains"), SUGGESTED in shown) == (True, True)
+    assert re.search(rf"^{CHAIN} +CONFIRMATION NEEDED  ", shown, re.MULTILINE)

@@ -1,0 +1,218 @@
+"""What the status says about proof before a vote is requested, and after a node has stopped requesting it."""
+
+import pytest
+
+from cmkms.common.reports import ProofReason, SignEvent
+from cmkms.core.votes.hrs import end_of
+from cmkms.monitoring.headline import Outcome, headline, table
+from cmkms.monitoring.health import Code
+from cmkms.monitoring.status import NodeStatus
+from cmkms.replica.status.chain import ChainStatuses
+from tests.sim.cluster.operators import change, renew_guard
+from tests.sim.cluster.shorthands import restart, stop_node
+from tests.sim.honest.shorthands import DEPLOYMENTS, do, rebooted, signing
+from tests.sim.honest.snapshots import Validator
+from tests.support.votes import CHAIN, prevote
+
+CONFIRM = f"cmkms chain allow-height {CHAIN}"
+
+
+def status(process):
+    return ChainStatuses(process.ports.recent, process.ports.environment).status(process.chain, None)
+
+
+def statuses(life):
+    return [*map(status, life.cluster.running)]
+
+
+def commands(life):
+    """Return the commands that the replicas suggest, where None means that one suggests none."""
+    return {one.remedy and " ".join(one.remedy.command) for one in statuses(life)}
+
+
+def halted(life):
+    life.cluster.run(20)
+    return life
+
+
+def shown(chain):
+    replica = NodeStatus("node-0", "", 0, is_leader=True, chains=(chain,))
+    return headline(replica).verdict, table(replica)[0].guard
+
+
+@DEPLOYMENTS
+@pytest.mark.parametrize("trouble", ["", "silent", "behind"])
+def test_confirmation_is_suggested_before_the_node_returns_and_then_lets_it_vote(tmp_path, size, threshold, trouble):
+    life = halted(rebooted(tmp_path, size, threshold, trouble))
+    assert (commands(life), {one.can_sign for one in statuses(life)}) == ({f"{CONFIRM} 4"}, {True})
+    assert shown(statuses(life)[0]) == (Outcome.CONFIRMATION_NEEDED, "unverified at 3")
+    do(life, "open", height=4)
+    assert (commands(life), shown(statuses(life)[0])) == ({None}, (Outcome.NO_NODE, "ready at 3"))
+    assert life.block()
+
+
+def test_warning_returns_if_the_node_restarts_before_its_vote(tmp_path):
+    life = halted(rebooted(tmp_path))
+    do(life, "open", height=4)
+    life.node.connect("node-0")
+    life.cluster.run(2)
+    assert commands(life) == {None}
+    stop_node(life.cluster)
+    assert commands(life) == {f"{CONFIRM} 4"}
+
+
+@pytest.mark.parametrize(("down", "expected"), [(1, None), (2, f"{CONFIRM} 4")])
+def test_every_replica_warns_only_if_too_few_guards_are_left(tmp_path, down, expected):
+    life = signing(tmp_path)
+    stop_node(life.cluster)
+    life.cluster.cut_power(*(names := [*life.cluster.hosts][-down:]))
+    life.cluster.start(*names)
+    assert commands(halted(life)) == {expected}
+
+
+def test_guard_that_alone_accepted_a_vote_is_not_shown_at_that_height(tmp_path):
+    life = signing(tmp_path)
+    life.cluster.cut_power("node-1", "node-2")
+    life.cluster.start("node-1", "node-2")
+    life.cluster.run(3)
+    assert not life.ask(prevote(4))
+    chain = status(life.cluster.process("node-0"))
+    assert (chain.guard.height, shown(chain)[1]) == (4, "ready at 3")
+
+
+def test_no_warning_if_the_guards_will_sign_because_the_chain_needs_the_key(tmp_path):
+    life = signing(tmp_path)
+    life.chain.needs_key = True
+    life.node.give_up()
+    restart(life.cluster)
+    assert commands(halted(life)) == {None}
+    assert life.block()
+
+
+def suggestions(life, blocks):
+    """Commit a block every second, and return the suggested commands and the causes of an outage after each."""
+    found = []
+    for _ in range(blocks):
+        life.node.ask(prevote(life.chain.height))
+        life.cluster.run(0.9)
+        found.append((commands(life), {one.cause for one in statuses(life) if not one.can_sign}))
+        life.chain.go_on()
+        assert life.cluster.run(1, until=lambda: life.node.asked[-1].answer is not None)
+    return found
+
+
+def test_advancing_chain_gets_half_a_minute_to_supply_the_proof(tmp_path):
+    life = rebooted(tmp_path, trouble="")
+    life.chain.began = ClockAhead(life.chain.began)
+    found = suggestions(life, 36)
+    assert found[2:27] == [({None}, {"awaiting-proof"})] * 25
+    assert found[-1] == ({f"{CONFIRM} {life.chain.height - 1}"}, {"awaiting-proof"})
+
+
+class ClockAhead(dict):
+    """The times at which the heights began, as they look to a host whose clock is an hour ahead."""
+
+    def __setitem__(self, height, began):
+        super().__setitem__(height, began - 3600)
+
+
+def test_height_at_which_a_sentry_shows_a_lost_vote_is_never_suggested(tmp_path):
+    validator = Validator(tmp_path)
+    cluster = validator.cluster.up()
+    validator.sign_blocks(2)
+    snapshots = {name: validator.snapshot(name) for name in cluster.hosts}
+    assert validator.vote()
+    validator.lose_all_and_restore(snapshots)
+    cluster.start()
+    assert commands(halted(validator)) == {f"{CONFIRM} 4"}
+    assert {one.proof.unknown_vote for one in statuses(validator)} == {"prevote at 3/0"}
+
+
+def stop_for_a_while(life):
+    life.cluster.kill(*life.cluster.hosts)
+    life.cluster.run(61)
+    life.cluster.start()
+
+
+def restore_without_a_reboot(life):
+    images = {name: life.cluster.image(name) for name in life.cluster.hosts}
+    assert life.ask(prevote(4))
+    life.cluster.kill(*images)
+    for name, image in images.items():
+        life.cluster.roll_back(name, image)
+    life.cluster.start()
+
+
+def import_a_state(life):
+    for process in life.cluster.running:
+        process.chain.guard.raise_to(end_of(3), None, elsewhere=True)
+
+
+def shrink(life):
+    change(life.cluster, "node-0", "node-0")
+
+
+@pytest.mark.parametrize(
+    ("event", "reason"),
+    [
+        (lambda life: restart(life.cluster), ProofReason.NO_MARKER),
+        (stop_for_a_while, ProofReason.EXPIRED_MARKER),
+        (restore_without_a_reboot, ProofReason.CHANGED_FILE),
+        (import_a_state, ProofReason.HANDED_OVER),
+        (shrink, ProofReason.MEMBERSHIP),
+    ],
+)
+def test_evidence_has_each_guards_reason_and_its_hosts_boot_time(tmp_path, event, reason):
+    life = signing(tmp_path)
+    event(life)
+    evidence = status(halted(life).cluster.process("node-0")).proof
+    members = [member.id for member in life.cluster.process("node-0").chain.roster.members]
+    guards = [guard for guard in evidence.guards if guard.replica in members]
+    assert [(guard.replica, guard.reason) for guard in guards] == [(member, reason) for member in members]
+    assert all(guard.booted_at for guard in guards)
+
+
+def test_replaced_guard_that_the_others_vouch_for_needs_no_confirmation(tmp_path):
+    life = signing(tmp_path)
+    renew_guard(life.cluster, "node-1")
+    change(life.cluster, "node-0")
+    assert {(one.remedy, one.proof) for one in statuses(halted(life))} == {(None, None)}
+
+
+def record(life, result, seconds=5.0, reason=""):
+    """Report the outcome of a request for the next prevote, as a connection to a node does."""
+    event = SignEvent(CHAIN, "prevote", 4, 0, 2, b"", "node", result, reason, seconds=seconds)
+    life.cluster.process("node-0").ports.recent.signed(event)
+
+
+@pytest.mark.parametrize(("attempts", "has_given_up"), [(1, False), (2, True)])
+def test_node_that_stopped_repeating_a_request_is_reported_until_a_vote_is_signed(tmp_path, attempts, has_given_up):
+    life = signing(tmp_path, 1)
+    for _ in range(attempts):
+        life.cluster.run(5)
+        record(life, "gone")
+    (chain,) = statuses(halted(life))
+    assert (Code.NODE_GAVE_UP in chain.warnings, chain.can_sign) == (has_given_up, True)
+    record(life, "signed", 0.001)
+    assert not statuses(life)[0].warnings
+
+
+def test_confirmation_after_a_refusal_says_at_once_how_to_restart_the_node(tmp_path):
+    life = rebooted(tmp_path, 1)
+    assert not life.ask(prevote(4))
+    record(life, "refused", 3.0, "sealed")
+    do(life, "open", height=4)
+    (chain,) = statuses(life)
+    assert (shown(chain)[0], chain.inclusion.is_overdue) == (Outcome.NODE_GAVE_UP, True)
+    assert chain.remedy.render() == f"stop the node, then `{CONFIRM} 4`"
+
+
+def test_node_that_was_restarted_as_advised_is_not_told_to_stop_again(tmp_path):
+    life = rebooted(tmp_path, 1)
+    assert not life.ask(prevote(4))
+    record(life, "refused", 3.0, "sealed")
+    stop_node(halted(life).cluster)
+    do(life, "open", height=4)
+    life.node.connect("node-0")
+    (chain,) = statuses(halted(life))
+    assert (chain.code, chain.remedy) == (Code.NODE_GAVE_UP, None)
