@@ -1,0 +1,74 @@
+"""Launch a real chain with a key that was activated without `--never-signed`, and reboot a chain's only validator."""
+
+import time
+from contextlib import suppress
+
+import httpx
+import pytest
+
+from judge.signer_process import SignerProcessError
+from tests.realnode.chain import READY_SECONDS, kill_all, replicas_for
+from tests.realnode.commits import Flag
+from tests.realnode.networks import validators
+from tests.realnode.restores import forget_markers, run_on, set_rpc
+from tests.support.timeouts import wait_until
+
+pytestmark = [pytest.mark.realnode, pytest.mark.timeout(300)]
+
+_BLOCKS_SECONDS = 60.0
+
+
+def is_in_consensus(node):
+    with suppress(httpx.HTTPError):
+        return not node.ask("status")["sync_info"]["catching_up"]
+    return False
+
+
+def activate(cluster):
+    with suppress(SignerProcessError):
+        return run_on(cluster, "cluster", "activate", "--yes")
+    return None
+
+
+def launch(make_node, ended, powers, initial_height):
+    """Activate the first validator's key before the first block. The last node is its sentry, and has no power."""
+    ours, *others = nodes = validators(make_node, "launch-1", (*powers, 0))
+    genesis = ours.genesis() | {"initial_height": str(initial_height)}
+    genesis["validators"].pop()
+    for node in nodes:
+        node.join(genesis, [other for other in nodes if other is not node])
+    cluster, sentry = ended.enter_context(replicas_for(ours)), others[-1]
+    set_rpc(cluster, sentry.rpc)
+    sentry.start()
+    cluster.start_all(never_signed=())
+    wait_until(lambda: cluster.logs().count("cmkms is up") == len(cluster.homes), READY_SECONDS, "up", cluster.logs)
+    ours.start()
+    wait_until(lambda: is_in_consensus(sentry), READY_SECONDS, "the sentry has left block sync", sentry.logs)
+    # The replicas report the sentry as catching up until they next poll it.
+    wait_until(lambda: activate(cluster), READY_SECONDS, "activation", cluster.logs)
+    for node in others[:-1]:
+        node.start()
+    return cluster, ours, sentry
+
+
+@pytest.mark.parametrize("initial_height", [1, 25_000_001])
+@pytest.mark.parametrize("powers", [(10,), (10, 10), (1, 10)], ids=["only validator", "needed", "not needed"])
+def test_chain_launches_and_gets_the_validators_votes(make_node, ended, powers, initial_height):
+    _, ours, sentry = launch(make_node, ended, powers, initial_height)
+    sentry.wait_for_height(initial_height + 10, _BLOCKS_SECONDS)
+    commits = sentry.check_commits(initial_height + 7, initial_height + 9)
+    assert Flag.COMMIT in {commit.flags[ours.validator_address()] for commit in commits}
+
+
+def test_only_validator_resumes_after_a_reboot_that_left_a_vote_unsigned(make_node, ended):
+    cluster, ours, sentry = launch(make_node, ended, (10,), 1)
+    sentry.wait_for_height(4, _BLOCKS_SECONDS)
+    kill_all(cluster)
+    time.sleep(3)  # The node moves on to a vote that it will replay before it contacts its peers.
+    ours.kill_9()
+    forget_markers(cluster)
+    stood = sentry.height()
+    cluster.start_all()
+    cluster.wait_ready(READY_SECONDS)
+    ours.start()
+    wait_until(lambda: sentry.height() >= stood + 3, _BLOCKS_SECONDS, "the chain resumes", cluster.logs)
