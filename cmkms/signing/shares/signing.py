@@ -190,6 +190,7 @@ class SharedKey(SigningKey):
 
     def peer_up(self, member: str) -> None:
         self._connected.add(member)
+        self._restocking.discard(member)
         for session in [session for session in self._sessions.values() if not session.signatures]:
             self._request_shares(session)
 
