@@ -253,7 +253,6 @@ class GuardEvidence(Struct, frozen=True):
     voted_at: str = ""
     reason: ProofReason | None = None
     needs_proof: bool = False
-    is_sure: bool = False
 
 
 class ProofEvidence(Struct, frozen=True):

@@ -95,6 +95,7 @@ DIGEST_BYTES: Final = 32
 """The size of a SHA-256 digest, and also of an Ed25519 scalar or point."""
 MAX_KEY_BYTES: Final = 4096
 """Upper bound on a transferred key. A key file is about 350 bytes."""
+MAX_UNIX_TIME: Final = 10**11
 MAX_SIGNED_TOGETHER: Final = 2
 """Maximum number of messages signed in one request: a precommit and its extension."""
 
@@ -185,7 +186,7 @@ DELAYS: Final = Record(
     slow_write=SECONDS,
     has_disk_failed=FLAG,
 )
-UNIX_TIME: Final = within("Q", 0, 10**11)
+UNIX_TIME: Final = within("Q", 0, MAX_UNIX_TIME)
 UNVERIFIED: Final = Record(
     UnverifiedGuard,
     key_id=CHAIN_ID,

@@ -7,8 +7,9 @@ from __future__ import annotations
 
 import math
 from collections.abc import Callable
-from typing import Final, NamedTuple
+from typing import NamedTuple
 
+from cmkms.cluster.peers.messages import MAX_UNIX_TIME
 from cmkms.common.reports import ProofReason, UnverifiedGuard
 from cmkms.core.guard.record_format import GuardRecord
 from cmkms.core.guard.status import GuardPhase, GuardStatus
@@ -25,7 +26,6 @@ _OVERDUE_BLOCKS, _OVERDUE_SECONDS = 10, 30.0
 """How long an advancing chain may fail to supply the proof, as it does while this host's clock is ahead."""
 _MIN_PROBE_SECONDS, _MAX_PROBE_SECONDS = 1.0, 15.0
 """Bounds on the interval between two queries for the votes, which doubles because their response can be large."""
-_MAX_UNIX_TIME: Final = 10**11
 
 
 class _Tip(NamedTuple):
@@ -96,7 +96,7 @@ class ProofForecast:
         self.reported = UnverifiedGuard(
             self._guards.key_id,
             ProofReason.HANDED_OVER if is_handed_over else self._reason,
-            min(record.accepted_at, _MAX_UNIX_TIME),
+            min(record.accepted_at, MAX_UNIX_TIME),
             case.asked.height if case is not None and _would_need_proof(case) else 0,
             is_confirmed=case is not None and case.needs_proof and case.is_confirmed,
         )

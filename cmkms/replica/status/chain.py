@@ -149,7 +149,7 @@ class ChainStatuses:
                 blocks,
                 report,
                 [one for one in chain.rpc.standstills.values() if report is not None and one.tip == report.height],
-                max(latest.values(), key=lambda vote: (vote.height, vote.round, vote.step), default=None),
+                max(latest.values(), key=lambda vote: vote.hrs, default=None),
                 len(config.validator_addrs) + len(config.rpc),
                 Pace(blocks.block_seconds, len(recent.blocks)).max_age,
             )

@@ -96,7 +96,7 @@ def _why_stopped(tip: int, shown: Sequence[Standstill], seen: Observations) -> P
         return LeftBehind(tip, ahead)
     vote, voted = seen.last_vote, max(one.voted for one in shown)
     reached = max((voted.height, voted.round, int(voted.step)), (tip + 1, 0, 0))
-    if vote is not None and vote.result == "refused" and (vote.height, vote.round, vote.step) > reached:
+    if vote is not None and vote.result == "refused" and vote.hrs > reached:
         return AwaitsRefusedVote(vote.kind, vote.height, vote.round, vote.detail)
     # A chain that needs our votes cannot have gone on without us, however few peers a sentry has.
     own_peers = min(seen.own_nodes - 1, _MAX_OWN_PEERS)

@@ -27,7 +27,7 @@ def typical_timeline(evidence: Evidence) -> Mapping[Stage, float]:
     """Return the stages of the median recent vote, or none if there are too few votes."""
     votes = sorted((one for one in evidence.requests if one.event.is_signed), key=lambda one: -one.received_at)
     # Behind a relay several replicas answer, and the node gets the first response.
-    first = {(one.event.height, one.event.round, one.event.step): one for one in votes}
+    first = {one.event.hrs: one for one in votes}
     recent = sorted([*first.values()][:_TYPICAL_VOTES], key=lambda one: one.received_at - one.asked_at)
     if len(recent) < _TYPICAL_VOTES // 2:
         return {}

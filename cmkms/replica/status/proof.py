@@ -83,7 +83,6 @@ def _guards(chain: Chain, environment: Environment) -> tuple[GuardEvidence, ...]
                 rfc3339(voted_at) if voted_at else "",
                 state.reason if state and (peer is None or peer.proof_report) else None,
                 needs_proof=state is not None and state.needs_proof_at > 0,
-                is_sure=guard.claim.is_sure,
             )
         )
     return tuple(found)
