@@ -167,6 +167,7 @@ def check(home: HomeDir = None) -> None:
     harden_process()
     config = load_config(Flags(home=home), os.environ)
     faults: list[str] = []
+    unused: dict[Path, list[str]] = {}  # Chains can share a key, but each copy can be deleted only once.
     temporary = 0
     for chain, loading in load_all_keys(config):
         name = chain.chain_id
@@ -182,11 +183,12 @@ def check(home: HomeDir = None) -> None:
             continue
         place = "shares" if isinstance(loaded.key, KeyInShares) else chain.key.place
         typer.echo(f"{name}: key for validator {loaded.key.address}, in {place}")
-        unused = spare_copies(config, loaded.key.pub_key)
-        faults += [
-            (f"{path} is an unused copy of the key for {name}; delete it with: rm {quote(str(path))}")
-            for path in unused
-        ]
+        for path in spare_copies(config, loaded.key.pub_key):
+            unused.setdefault(path, []).append(name)
+    faults += [
+        f"{path} is an unused copy of the key for {', '.join(names)}; delete it with: rm {quote(str(path))}"
+        for path, names in unused.items()
+    ]
     if faults:
         kind = UnavailableError if temporary == len(faults) else OperatorError
         raise kind("\n".join(faults))

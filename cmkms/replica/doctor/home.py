@@ -53,11 +53,10 @@ def diagnose_home(config: NodeConfig) -> Iterator[Finding]:
     yield from (Finding("bad", "home", fault) for fault in faults)
     warnings = config.warnings_for(len(stored_members(config)))
     yield from (Finding("doubt", "configuration", str(warning)) for warning in warnings)
-    for chain in config.chains:
-        path = chain.key.path
-        if path is None or is_missing(path) or is_missing(home.shares_marker(chain.id)):
-            continue
-        if not is_key_file_in_use(config, path):
+    # Chains can share a key file, but it can be deleted only once.
+    split = {chain.key.path: chain for chain in config.chains if not is_missing(home.shares_marker(chain.id))}
+    for path, chain in split.items():
+        if path is not None and not is_missing(path) and not is_key_file_in_use(config, path):
             yield Finding.of("doubt", chain.chain_id, WholeKeyLeftOver(path))
     if not faults:
         yield Finding("good", "home", f"{home.path} is private")

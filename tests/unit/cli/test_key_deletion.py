@@ -104,14 +104,25 @@ def test_move_keeps_a_file_that_another_chain_reads_through_a_symlinked_director
     assert (ready.key_file.exists(), spare.exists()) == (True, False)
 
 
-def test_whole_key_of_a_split_chain_is_not_called_a_leftover_while_another_chain_reads_it(ready):
-    def advice():
-        return " ".join(finding.text for finding in diagnose_home(ready.config())) + ready.at_home("key", "check").err
+def advice(operator):
+    findings = diagnose_home(operator.config())
+    return " ".join(finding.text for finding in findings) + operator.at_home("key", "check").err
 
+
+def test_whole_key_of_a_split_chain_is_not_called_a_leftover_while_another_chain_reads_it(ready):
     write_key_marker(ready.config().home, CHAIN, KeyMarker(load_key_file(ready.key_file).pub_key))
-    assert all(command in advice() for command in ("shred -u", "rm /"))
+    assert all(command in advice(ready) for command in ("shred -u", "rm /"))
     add_consumer(ready, ready.key_file)
-    assert not any(command in advice() for command in ("shred -u", "rm /"))
+    assert not any(command in advice(ready) for command in ("shred -u", "rm /"))
+
+
+def test_leftover_of_a_key_that_two_chains_share_is_reported_once(ready):
+    add_consumer(ready, ready.key_file)
+    for chain in (CHAIN, CONSUMER):
+        write_key_marker(ready.config().home, chain, KeyMarker(load_key_file(ready.key_file).pub_key))
+    text = advice(ready)
+    assert (text.count("shred -u"), text.count("rm /")) == (1, 1)
+    assert f"unused copy of the key for {CHAIN}, {CONSUMER};" in text
 
 
 # ----------------------------------------------------------------------------------------------------- asking the chain
