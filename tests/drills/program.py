@@ -26,7 +26,7 @@ class Program:
         words = [str(word) for word in words]
         if words != ["cluster", "--help"] and "reset-watermark" not in self.help("cluster"):
             words = [_FORMER_NAMES.get(word, word) for word in words]
-            if words[0] == "cluster":
+            if words[0] in {"cluster", "import"}:
                 words = [re.sub("^--replica=", "--node=", word) for word in words]
         variables = {"PATH": os.environ["PATH"], "HOME": str(directory), "LANG": "C.UTF-8", "NO_COLOR": "1"}
         variables["AWS_EC2_METADATA_DISABLED"] = "true"

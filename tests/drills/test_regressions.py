@@ -22,6 +22,7 @@ import pytest
         pytest.param("--start secrets grow upgrade", id="histories-diverged-under-an-earlier-release"),
         pytest.param("--start secrets revoke-by-file upgrade-latest", id="revoked-under-an-earlier-release"),
         pytest.param("--start relay compromise", id="removed-replica-keeps-asking-for-signatures"),
+        pytest.param("--start relay import upgrade-build", id="homes-imported-by-an-earlier-release"),
     ],
 )
 def test_regression_sequence_passes(sequence, request):
