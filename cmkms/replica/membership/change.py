@@ -156,6 +156,12 @@ class RosterChange:
     def peer_down(self, member: str) -> None:
         self._peer_rosters.pop(member, None)
 
+    def request_news(self) -> None:
+        """Ask the connected peers to repeat what they reported before this replica opened the key."""
+        news = replace(self.approvals.news, wants_reply=True)
+        for member in self._guards.others.names:
+            self._send(member, news)
+
     @property
     def peer_rosters(self) -> list[Roster]:
         """The rosters that the connected peers report as current, which are not verified."""
@@ -237,11 +243,12 @@ class RosterChange:
     def _handle_news(self, member: str, news: News) -> None:
         mine, theirs = self._guards.roster, news.roster
         self._peer_rosters[member] = theirs
+        # An earlier release does not ask, but one without a roster may have opened this key after we connected.
+        if news.wants_reply or (theirs is None and mine is not None):
+            self._send(member, self.approvals.news)
         if mine is not None and (theirs is None or theirs.number < mine.number):
             # A new replica gets only the latest roster, which may include it.
             missed = tuple(proof for proof in self.proofs if theirs is not None and proof.roster.number > theirs.number)
-            if theirs is None:  # It may have loaded this key after we connected, and missed our update.
-                self._send(member, self.approvals.news)
             if missed := missed or self.proofs[-1:]:
                 self._send(member, Install(missed))
         theirs = theirs or mine

@@ -16,11 +16,15 @@ MAX_REASON_LENGTH: Final = 300
 
 
 class News(Struct, frozen=True, tag="news"):
-    """The sender's current roster, if any, and its own signed statements about a change."""
+    """The sender's current roster, if any, and its own signed statements about a change.
+
+    `wants_reply` asks for the receiver's `News`. Earlier releases ignore it.
+    """
 
     roster: Roster | None
     approvals: Many = ()
     joins: Many = ()
+    wants_reply: bool = False
 
 
 class Prepare(Struct, frozen=True, tag="prepare"):

@@ -98,3 +98,24 @@ def test_new_chain_waits_until_peer_lists_agree(shrunk):
     cluster.start(*THREE[1:])
     cluster.run(3)
     assert outdated_lists(cluster.process("node-0").replica) == []
+
+
+@pytest.mark.parametrize("closed_seconds", [0, 2], ids=["reopened-by-a-reload", "opened-after-its-peers"])
+def test_dead_host_is_replaced_from_a_replica_that_opened_the_key_while_connected(machines, closed_seconds):
+    cluster, members = machines.cluster, ("node-0", "node-1", "node-3")
+    machines.found(THREE)
+    cluster.kill("node-0", "node-2")
+    machines.list_at(("node-0",), members)
+    machines.list_at(("node-3",), ("node-0",))
+    cluster.start("node-0", "node-3")
+    cluster.run(3)
+    replica = cluster.process("node-0").replica
+    loaded = replica.chains[CHAIN].loaded
+    replica.remove_chain(CHAIN)
+    if closed_seconds:
+        cluster.run(closed_seconds)
+    replica.add_chain(loaded)
+    cluster.run(1)
+    assert machines.change("node-0", members)["ok"]
+    assert cluster.run(30, until=lambda: cluster.process("node-3").chain.guard.phase is GuardPhase.ARMED)
+    assert cluster.ask(prevote(101), within=30).signed
