@@ -132,6 +132,11 @@ class Activation:
         if not self._in_shares and not self._is_rotated and self._is_majority_with_me(together):
             self.members = together
 
+    def follow_peer_list(self) -> None:
+        """Adopt a new peer list, so that the peers do not mistake the old one for an operator's choice of members."""
+        if not self._is_rotated and not self._guards.local.members:
+            self.members = self._others.members
+
     def _is_majority_with_me(self, members: tuple[str, ...]) -> bool:
         """Return True if `members` is a majority that includes this replica.
 

@@ -3,7 +3,7 @@
 import pytest
 from msgspec.structs import replace
 
-from cmkms.cluster.peers.messages import MAX_GUARDS, ActivationProgress, Status, decode, encode
+from cmkms.cluster.peers.messages import MAX_GUARDS, ActivationProgress, HelloMember, Status, decode, encode
 from cmkms.cluster.replicated_state import MAX_CHAINS
 from cmkms.common.binary import PeerProtocolError
 from cmkms.config.home import Home
@@ -197,6 +197,15 @@ def test_unchanged_activation_progress_is_repeated_once_a_second(tmp_path):
         lone.replica.run_periodic()
         lone.clock.advance(HEARTBEAT_SECONDS)
     assert [progress.chain_id for _, _, progress in lone.of_kind(ActivationProgress)] == ["c-0", "c-1", "c-2"] * 2
+
+
+def test_activation_progress_follows_a_new_peer_list_at_once(tmp_path):
+    """A peer would take the old, shorter list for an operator's decision to activate without the new replica."""
+    lone, grown = isolated_with(tmp_path, 2), (*IDS, "node-3")
+    lone.replica.set_peer_list(tuple(HelloMember(name, "") for name in grown))
+    lone.replica.broadcast.repeat_activations()
+    lone.replica.broadcast.send_changes()
+    assert [progress.members for _, _, progress in lone.of_kind(ActivationProgress)] == [grown] * 2
 
 
 def test_periodic_work_for_inactive_keys_does_not_grow_beyond_fifty(tmp_path):
