@@ -152,8 +152,9 @@ class Validator:
                 self.chain.receive(proposal)
         for kind in (MessageType.PREVOTE, MessageType.PRECOMMIT):
             if answer := await self._request(self._node.sign_vote(Vote(kind, height, 0, block, Time.now(), voter))):
-                self.last_vote = answer.reply.vote
-                self.chain.receive(replace(self.last_vote, validator_address=voter))
+                # Earlier releases leave the address out of their reply.
+                self.last_vote = replace(answer.reply.vote, validator_address=voter)
+                self.chain.receive(self.last_vote)
 
     async def _request_conflict(self, voter):
         is_due = self._challenge_due or self._connection != self._node.endpoint.accepted
