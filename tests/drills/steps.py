@@ -26,6 +26,9 @@ SECOND_KEY = Need(
     "the earlier release crashes on loading a second key if the first is in a store",
 )
 KEY_STATES = Need(lambda layout: layout.has_key_states, "this release cannot discard a key")
+_SUPPORTED_STORE = Need(
+    lambda layout: not (layout.awaits_upgrade and layout.in_aws_kms), "the earlier release does not support AWS KMS"
+)
 
 
 @dataclass(frozen=True)
@@ -49,7 +52,7 @@ class Step:
 
     def layout_after(self, layout):
         """Return the layout after this step, or raise `NotApplicableError` if the manual rules it out."""
-        for need in self.needs:
+        for need in (*self.needs, _SUPPORTED_STORE):
             if not need.holds(layout):
                 raise NotApplicableError(f"{self.name}: {need.otherwise}")
         return replace(self.then(layout), steps_taken=layout.steps_taken + 1)

@@ -40,6 +40,12 @@ def test_sequence_that_the_manual_rules_out_has_a_reason():
     assert Plan("whole", ("prepare", "replace", "late-transaction")).obstacle() == ""
 
 
+@pytest.mark.parametrize(("start", "first"), [("aws-kms", "kill"), ("aws-kms", "import"), ("whole", "move-to-kms")])
+def test_earlier_release_is_never_given_a_store_that_it_lacks(start, first):
+    assert Plan(start, (first, "upgrade-build")).obstacle().endswith("does not support AWS KMS")
+    assert Plan("whole", ("upgrade-build", "move-to-kms")).obstacle() == ""
+
+
 def test_random_sequences_are_repeatable_allowed_and_reach_every_step():
     unreached = set(STEPS)
     for seed in range(10_000):

@@ -23,6 +23,7 @@ import pytest
         pytest.param("--start secrets revoke-by-file upgrade-latest", id="revoked-under-an-earlier-release"),
         pytest.param("--start relay compromise", id="removed-replica-keeps-asking-for-signatures"),
         pytest.param("--start relay import upgrade-build", id="homes-imported-by-an-earlier-release"),
+        pytest.param("--start openbao --seed 226 replace-before-fork add-consumer", id="activation-after-a-list-edit"),
     ],
 )
 def test_regression_sequence_passes(sequence, request):

@@ -55,10 +55,7 @@ async def upgrade(site):
 
 
 @step(
-    needs=(
-        Need(lambda layout: layout.steps_taken <= 1, "the earlier build is reliable for only one procedure"),
-        Need(lambda layout: not layout.in_aws_kms, "the earlier build does not support AWS KMS"),
-    ),
+    needs=(Need(lambda layout: layout.steps_taken <= 1, "the earlier build is reliable for only one procedure"),),
     upgrades_from=_BUILD_WITHOUT_KEY_STATES,
     reconfigures=True,
 )
