@@ -47,17 +47,8 @@ _CANDIDACY_STEPS: Final = 2
 _HANDED_OVER_LEASES: Final = 2.55
 """Lease durations (1 s by default) during which a member does not campaign after a leadership transfer."""
 
-_PROMPT: Final = 1 / 2
-"""The longest acceptable round trip, as a fraction of the lease. A slower follower is far from the majority."""
-
 _LONGEST_DECAY: Final = 0.8
 """How fast the tracked maximum delay decays per acknowledgment. There is one acknowledgment per tick."""
-
-_MAX_UNSTEADY_LEASES: Final = 2.5
-"""How many lease durations a leader may go without a steady lease. This outlasts an election or a brief outage."""
-
-_TOO_SLOW_SECONDS: Final = 60.0
-"""The minimum interval between step-downs for slowness, in case all members are too slow."""
 
 
 class Lease(Struct, frozen=True):
@@ -91,10 +82,6 @@ class Leader(Struct):
 
     term: int
     since: float
-    steady_at: float
-    """The last time at which the leader had held the lease for a full lease duration without a gap."""
-    lapsed_at: float
-    """The last time at which the leader did not hold the lease."""
     acknowledged: dict[str, float] = field(default_factory=dict)
     confirmed: float = -inf
     """The send time of the newest message that a majority acknowledged. Cached because every signature reads it."""
@@ -128,8 +115,8 @@ class Election:
         self._asked_at = -inf
         self._granted: dict[str, float] = {}
         self._successor: str | None = None
-        self._slow_until = 0.0
-        self._longest_delays: dict[str, float] = {}
+        self.delays: dict[str, float] = {}
+        """How long each member's latest acknowledgments took, as of the last time that it followed this one."""
         if self._connected():
             self._schedule_first(now)
 
@@ -212,7 +199,7 @@ class Election:
         self._defer(now, _VOTE_STEPS)
 
     def won(self, term: int, now: float) -> None:
-        self.role = Leader(term, since=now, steady_at=now, lapsed_at=now)
+        self.role = Leader(term, since=now)
         self._confirm(self.role)
         self._quiet_until = now
         self._granted.clear()
@@ -241,7 +228,7 @@ class Election:
             return
         role.acknowledged[member] = max(sent, role.acknowledged.get(member, sent))
         self._confirm(role)
-        self._longest_delays[member] = max(delay, self._longest_delays.get(member, 0.0) * _LONGEST_DECAY)
+        self.delays[member] = max(delay, self.delays.get(member, 0.0) * _LONGEST_DECAY)
 
     def _confirm(self, role: Leader) -> None:
         sent = [inf, *sorted(role.acknowledged.values(), reverse=True)]  # the leader acknowledges instantly
@@ -266,39 +253,16 @@ class Election:
         role = self.role
         return isinstance(role, Leader) and now < max(role.since, role.confirmed) + self.timing.lease
 
-    def check_lease(self, now: float) -> bool:
-        """Return False if this leader cannot keep its lease and should step down. Called on every tick.
-
-        If acknowledgments arrive too late, the leader has no lease, yet its heartbeats still keep the other replicas
-        from campaigning.
-        """
+    def has_lost_majority(self, now: float) -> bool:
+        """Return True if this leader must step down, since its heartbeats may keep the others from campaigning."""
         role, timing = self.role, self.timing
-        if not isinstance(role, Leader):
-            return True
-        if not self.leads(now):
-            role.lapsed_at = now
-        elif now >= role.lapsed_at + timing.lease:
-            role.steady_at = now
-        is_slow = now > max(role.steady_at + _MAX_UNSTEADY_LEASES * timing.lease, self._slow_until)
-        if is_slow or now > max(role.since, role.confirmed + timing.tick) + timing.election_max:
-            self._slow_until = now + _TOO_SLOW_SECONDS
-            return False
-        return True
+        return isinstance(role, Leader) and now > max(role.since, role.confirmed + timing.tick) + timing.election_max
 
     @property
     def followers(self) -> list[str]:
         """The members that have acknowledged a message in this leader's term, most recent first."""
         acknowledged = self.role.acknowledged if isinstance(self.role, Leader) else {}
         return sorted(acknowledged, key=lambda member: (acknowledged[member], member), reverse=True)
-
-    def is_prompt(self, member: str) -> bool:
-        """Return True if a follower has been acknowledging quickly enough to make a good leader."""
-        return self._longest_delays.get(member, self.timing.lease) <= self.timing.lease * _PROMPT
-
-    def delay_of(self, member: str) -> float:
-        """Return how long a follower's latest acknowledgments to this leader took, or 0 if there were none."""
-        is_following = isinstance(self.role, Leader) and member in self.role.acknowledged
-        return self._longest_delays.get(member, 0.0) if is_following else 0.0
 
     # ------------------------------------------------------------------------------------------------------------ votes
 

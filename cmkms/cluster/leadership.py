@@ -102,6 +102,7 @@ class Leadership:
         self.yields_leadership = False
         """Whether this replica is yielding leadership; see `yield_leadership`."""
         self._transfer_target: str | None = None
+        self._transferred_term = -1
         self._unsent: set[KeyId] = set()
         """The entries of the view that have not been sent to the leader yet."""
         self._next_broadcast_at = clock()
@@ -133,6 +134,11 @@ class Leadership:
     def leads(self) -> bool:
         """Whether this replica currently holds the lease."""
         return self.election.leads(self._clock())
+
+    @property
+    def was_transferred(self) -> bool:
+        """Whether this replica began the current term at the former leader's request."""
+        return self._transferred_term == self.term
 
     @property
     def led_term(self) -> int | None:
@@ -297,7 +303,7 @@ class Leadership:
         if self.yields_leadership and self._transfer_target is not None:
             # The target is not following us, so the others must have elected a leader that we have not heard from yet.
             self._raft.step_down(self.term + 1)
-        elif not self.election.check_lease(now):
+        elif self.election.has_lost_majority(now):
             self._raft.step_down(self.term + 1)
             self.election.handed_over("", now)
 
@@ -388,6 +394,7 @@ class Leadership:
             return
         self.election.leader_resigned()
         self._raft.campaign(transfer=True)
+        self._transferred_term = self.term
 
     def _handle_pre_vote_request(self, candidate: str, request: RequestPreVote) -> None:
         granted = self.election.grants(candidate, request.refused, self._clock()) and request.term > self.term

@@ -8,7 +8,6 @@ from __future__ import annotations
 
 from collections import defaultdict
 from collections.abc import Callable, Iterator, Mapping
-from math import inf
 from typing import Final
 
 from msgspec import Struct, field
@@ -16,7 +15,7 @@ from msgspec.structs import replace
 
 from cmkms.cluster.compat import chain_of_node, serves_unknown_nodes
 from cmkms.cluster.leadership import Leadership
-from cmkms.cluster.peers.messages import Hello, KeyTable, NodeInfo, ProofReport, RelayedStatus, Status
+from cmkms.cluster.peers.messages import Hello, KeyTable, NodeInfo, ProofReport, RelayedStatus, SigningTime, Status
 from cmkms.common.binary import quoted
 from cmkms.common.reports import NodeSeen
 from cmkms.core.guard.status import GuardPhase, GuardStatus, ObservedGuard
@@ -66,8 +65,8 @@ class OtherReplica(Struct):
     """For each key, the ID of the local guard file that the peer claims to have seen roll back."""
     proof_report: ProofReport | None = None
     """Its latest `ProofReport`, which older releases do not send."""
-    found_us_distant: float = -inf
-    """When its last `Distant` arrived."""
+    signing_time: SigningTime | None = None
+    """Its latest `SigningTime`, which older releases do not send."""
 
     def key_table(self, chain_id: ChainId) -> KeyTable:
         """Return the peer's report on a chain's keys, or an empty table."""
@@ -163,15 +162,13 @@ class OtherReplicas(Struct):
         """The number of voters heard from recently, including this replica."""
         return 1 + sum(not self.is_silent(other) for other in self.voters)
 
-    def majority_round_trip(self, echoes: Mapping[str, float]) -> float:
+    def majority_round_trip(self, round_trips: Mapping[str, float]) -> float:
         """Return the round-trip time to the nearest majority, or 0 if no majority is connected.
 
         A slow peer counts only if there is no majority without it. The last resort is a peer that has not been measured
-        yet or has fallen silent, because nothing shows that it is near. A leader notices a slowdown in its
-        acknowledgments before `echoes` shows it.
+        yet or has fallen silent, because nothing shows that it is near.
         """
-        now, delay_of = self.clock(), self.leadership.election.delay_of
-        measured = ((other, max(echoes.get(other.member, 0.0), delay_of(other.member))) for other in self.voters)
+        now, measured = self.clock(), ((other, round_trips.get(other.member, 0.0)) for other in self.voters)
         ranked = sorted((not seconds or now - other.heard > SILENT_SECONDS, seconds) for other, seconds in measured)
         needed = len(self.leadership.members) // 2
         return max(seconds for _, seconds in ranked[:needed]) if 0 < needed <= len(ranked) else 0.0

@@ -6,8 +6,7 @@ so replicas need not agree on them. The ordering is essential: tick < lease < mi
 
 from __future__ import annotations
 
-from collections import deque
-from collections.abc import Callable
+from math import inf
 from typing import Final
 
 from msgspec import Struct
@@ -36,16 +35,13 @@ _ELECTION_MAX: Final = 1.75
 _STAGGER: Final = 3 / 40
 """The minimum stagger step as a fraction of `default_ttl`: 30 ms by default."""
 
-_PEAK_SECONDS: Final = 30.0
-"""How long a slow write is remembered. Writes happen only when the node votes, so this must span several blocks."""
-
 
 class Timing(Struct, frozen=True):
     """Election timings in seconds.
 
     Attributes:
         stagger: Separates the campaigns of members that detect a dead leader together.
-        stretch: The lease that the measured delays call for, which may be less than `lease`.
+        stretch: The lease that this replica's own delays call for.
     """
 
     lease: float
@@ -60,10 +56,13 @@ class Timing(Struct, frozen=True):
             raise ValueError("expected 0 < tick < lease < election_min < election_max")
 
     @classmethod
-    def of(cls, ttl: float, round_trip: float = 0.0, write: float = 0.0) -> Timing:
-        """Return the timings for a minimum lease, a round-trip time to a majority, and the duration of a disk write."""
+    def of(cls, ttl: float, round_trip: float = 0.0, write: float = 0.0, limit: float = inf) -> Timing:
+        """Return the timings for a minimum lease, a round-trip time to a majority, and the duration of a disk write.
+
+        `limit` is the leader's `stretch`. A follower that waited longer than that would only delay a failover.
+        """
         stretch = min(max(_ROUND_TRIPS * round_trip, _WRITES * write), _ROUND_TRIPS * MAX_ROUND_TRIP_SECONDS)
-        lease = max(ttl, stretch)
+        lease = max(ttl, min(stretch, limit))
         return cls(
             lease=lease,
             election_min=lease * _ELECTION_MIN,
@@ -72,22 +71,3 @@ class Timing(Struct, frozen=True):
             stagger=max(ttl * _STAGGER, stretch / _ROUND_TRIPS),
             stretch=stretch,
         )
-
-
-class RecentPeak:
-    """The longest of the durations that were recorded within `_PEAK_SECONDS`."""
-
-    def __init__(self, clock: Callable[[], float]) -> None:
-        self._clock = clock
-        self._candidates = deque[tuple[float, float]]()
-        """Each duration that no later one has reached, with its expiry time. The longest comes first."""
-
-    def record(self, seconds: float) -> None:
-        while self._candidates and self._candidates[-1][0] <= seconds:
-            self._candidates.pop()
-        self._candidates.append((seconds, self._clock() + _PEAK_SECONDS))
-
-    def longest(self) -> float:
-        while self._candidates and self._candidates[0][1] <= self._clock():
-            self._candidates.popleft()
-        return self._candidates[0][0] if self._candidates else 0.0

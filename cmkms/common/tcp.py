@@ -10,6 +10,7 @@ import errno
 import ipaddress
 import os
 import socket
+import struct
 from collections.abc import Awaitable, Callable, Iterable
 from typing import Final, Protocol, TypeVar
 
@@ -28,6 +29,10 @@ HEAD_START_SECONDS: Final = 0.25
 """How long to wait for one address before also trying the next (RFC 8305, section 5)."""
 
 _NON_BLOCKING: Final = socket.SOCK_STREAM | socket.SOCK_NONBLOCK
+_TCP_INFO: Final = struct.Struct("=68xI76xI")
+"""`tcpi_rtt` and `tcpi_min_rtt` in Linux's `struct tcp_info`, in microseconds."""
+_DELAYED_ACK_SECONDS: Final = 0.04
+"""How much the smoothed estimate can exceed the real time, because the other end does not reply to a response."""
 
 
 class _Closable(Protocol):
@@ -271,3 +276,15 @@ def _listen(family: int, address: tuple[object, ...], *, dual_stack: bool = Fals
         sock.close()
         raise
     return sock
+
+
+def kernel_round_trip(transport: asyncio.BaseTransport | None) -> float:
+    """Return the kernel's estimate in seconds, or 0 for a Unix socket or a closed one."""
+    if transport is None or transport.is_closing():
+        return 0.0
+    try:
+        info = transport.get_extra_info("socket").getsockopt(socket.IPPROTO_TCP, socket.TCP_INFO, _TCP_INFO.size)
+    except OSError:
+        return 0.0
+    smoothed, least = _TCP_INFO.unpack(info.ljust(_TCP_INFO.size, b"\0"))
+    return float(max(min(least, smoothed) / 1e6, smoothed / 1e6 - _DELAYED_ACK_SECONDS))

@@ -6,6 +6,7 @@ from collections.abc import Callable
 from dataclasses import dataclass, field
 from typing import Protocol, TypeGuard, runtime_checkable
 
+from cmkms.common.durations import Durations
 from cmkms.core.errors import BrokenInvariantError
 from cmkms.core.key import OnSignature
 from cmkms.keys.types import address_of
@@ -48,8 +49,8 @@ class AsyncKey(ConsensusKey, Protocol):
         """A problem despite which the key still signs: a recently rejected message, or a failed credential renewal."""
 
     @property
-    def is_slow(self) -> bool:
-        """Whether a request has timed out, and the store has not been consistently prompt since."""
+    def durations(self) -> Durations:
+        """How long the store took for its latest signatures."""
 
     def begin(self) -> None:
         """Prepare for calls to `sign_soon` on the current event loop. Calling this again has no effect."""

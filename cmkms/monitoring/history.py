@@ -433,15 +433,17 @@ def _leader_change(before: NodeStatus, after: NodeStatus) -> Iterator[tuple[Kind
         return
     if not old:
         yield "note", f"{new} is the leader (term {after.term})"
-    elif old == new:
-        yield "note", f"{new} was re-elected leader (term {after.term}, previously {before.term})"
-    else:
+    elif old != new:
         yield "note", f"{new} is the leader (term {after.term}) {_why_leader_changed(old, new, after)}"
+    elif after.lease is None or after.lease.epoch == after.term:  # A lease from an earlier term is about to end.
+        yield "note", f"{new} was re-elected leader (term {after.term}, previously {before.term})"
 
 
 def _why_leader_changed(old: str, new: str, after: NodeStatus) -> str:
     replicas = {replica.id: replica for replica in after.replicas}
     former, leader = replicas.get(old), replicas.get(new)
+    if after.handover is not None:
+        return str(after.handover)
     if former is not None and not former.connected:
         return f"because {old} is offline: {former.detail or 'the connection was closed'}"
     if former is not None and any(guard.state != "armed" for guard in former.guards):

@@ -10,6 +10,7 @@ from math import inf
 from operator import attrgetter, itemgetter
 from typing import Final
 
+from cmkms.common.durations import Durations
 from cmkms.common.reports import (
     MAX_REPORTED,
     MAX_TIMINGS,
@@ -34,9 +35,6 @@ _MAX_REQUESTS: Final = 120
 """Requests kept per chain, enough for over a dozen blocks even if a relay sends each to three replicas."""
 _PROTECTED_SECONDS: Final = 300.0
 """How long a replica's requests cannot be crowded out by another's. After that, the oldest request is evicted first."""
-
-_MAX_SYNCS: Final = 15
-"""The number of recent writes used for the median latency, about five blocks' worth."""
 
 _MIN_SYNCS: Final = 5
 """Minimum number of samples. Fewer could all be outliers, for example at startup."""
@@ -93,7 +91,7 @@ class RecentRequests:
         self._unsent_spans = deque[tuple[ChainId, Span]](maxlen=MAX_TIMINGS)
         self._unsent_links = deque[LinkReport](maxlen=MAX_TIMINGS)
         self._peer_ages: dict[str, tuple[float, ...]] = {}
-        self._syncs: deque[float] = deque(maxlen=_MAX_SYNCS)
+        self.writes: Final = Durations()
         self._peer_sync_seconds: dict[str, float] = {}
         self._reported_at = clock()
         self._unanswered: dict[ChainId, tuple[float, float]] = {}
@@ -118,7 +116,7 @@ class RecentRequests:
             self._unsent_spans.append((chain_id, span))
 
     def synced(self, chain_id: ChainId, seconds: float) -> None:
-        self._syncs.append(seconds)
+        self.writes.record(seconds)
         if seconds < SLOW_SYNC_SECONDS:
             self.spent(chain_id, Stall(Stage.DISK), seconds)
         else:  # A write blocks the event loop.
@@ -233,8 +231,7 @@ class RecentRequests:
     @property
     def sync_seconds(self) -> Mapping[str, float]:
         """Each replica's median guard write latency in seconds, or 0 if unknown."""
-        own = sorted(self._syncs)
-        return self._peer_sync_seconds | {self._me: own[len(own) // 2] if len(own) >= _MIN_SYNCS else 0.0}
+        return self._peer_sync_seconds | {self._me: self.writes.median if len(self.writes) >= _MIN_SYNCS else 0.0}
 
     def _record(self, member: str, event: SignEvent, now: float) -> None:
         """Record a request that ended at the Unix time `now`."""

@@ -16,6 +16,7 @@ from typing import Final, Protocol, cast
 
 from msgspec import Struct
 
+from cmkms.common.tcp import kernel_round_trip
 from cmkms.config.model import Scheme, ValidatorAddress
 from cmkms.core.errors import BrokenInvariantError, PeerError
 from cmkms.core.votes.names import ChainId
@@ -24,7 +25,7 @@ from cmkms.monitoring.events import ConnectionEvent
 from cmkms.monitoring.unhandled import run_callback
 from cmkms.nodes.connection_errors import ConnectionProblem, ConnectionProblemKind, from_lost_connection
 from cmkms.nodes.reply import ERROR_CODE
-from cmkms.nodes.round_trip import RequestTiming, kernel_round_trip
+from cmkms.nodes.round_trip import RequestTiming
 from cmkms.privval.errors import HandshakeError, RequestKind, WrongNodeError
 from cmkms.privval.messages import PingRequest, Request, encode_error_response, encode_ping_response
 from cmkms.privval.noise import NoiseConnection, peer_id
@@ -176,8 +177,11 @@ class NodeConnection(asyncio.Protocol):
     @property
     def round_trip(self) -> float:
         """The estimated round-trip time to the node, in seconds."""
-        connection = self._transport.get_extra_info("socket") if self._transport and not self.ended.done() else None
-        return max(kernel_round_trip(connection) if connection else 0.0, self._timing.round_trip(time.time()))
+        return max(self.kernel_round_trip, self._timing.round_trip(time.time()))
+
+    @property
+    def kernel_round_trip(self) -> float:
+        return kernel_round_trip(self._transport)
 
     def hang_up(self) -> None:
         """Reset the connection. The node then tries its next signer after 0.1 s, compared with 0.2 s after a FIN."""

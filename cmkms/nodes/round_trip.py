@@ -8,17 +8,11 @@ they arrive, or all pauses are equal although the node does different work in ea
 
 from __future__ import annotations
 
-import socket
-import struct
 from collections import deque
 from typing import Final
 
 from cmkms.privval.messages import Request, SignVoteRequest
 
-_TCP_INFO: Final = struct.Struct("=68xI76xI")
-"""`tcpi_rtt` and `tcpi_min_rtt` in Linux's `struct tcp_info`, in microseconds."""
-_DELAYED_ACK_SECONDS: Final = 0.04
-"""How much the smoothed estimate can exceed the real time, because a node does not reply to a response."""
 _NOISE_SECONDS: Final = 0.1
 """A smaller estimate from the requests may be only clock skew, or the node's own work."""
 PAUSES: Final = 4
@@ -26,16 +20,6 @@ PAUSES: Final = 4
 _EQUAL_RATIO: Final = 1.1
 _HISTORY: Final = 256
 _VALID_SECONDS: Final = 30.0
-
-
-def kernel_round_trip(connection: socket.socket) -> float:
-    """Return the kernel's estimate in seconds, or 0 for a Unix socket or a closed one."""
-    try:
-        info = connection.getsockopt(socket.IPPROTO_TCP, socket.TCP_INFO, _TCP_INFO.size)
-    except OSError:
-        return 0.0
-    smoothed, least = _TCP_INFO.unpack(info.ljust(_TCP_INFO.size, b"\0"))
-    return float(max(min(least, smoothed) / 1e6, smoothed / 1e6 - _DELAYED_ACK_SECONDS))
 
 
 class RequestTiming:

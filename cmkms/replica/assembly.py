@@ -138,7 +138,7 @@ def _has_shares(replica: Replica) -> bool:
 
 
 def _tick(replica: Replica, network: PeerNetwork) -> None:
-    network.patience = replica.adapt_timing(network.round_trips()).stretch
+    network.patience = replica.adapt_timing(network.sessions).stretch
     replica.tick()
 
 

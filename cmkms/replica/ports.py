@@ -180,6 +180,9 @@ class NodeView(Protocol):
     def count_served(self) -> int:
         """Return the number of connections in use."""
 
+    def relay_round_trips(self) -> list[float]:
+        """Return the round-trip time in seconds of those that lead to a relay."""
+
     def seen(self, chain_id: ChainId) -> tuple[NodeSeen, ...]:
         """Return the state of each of a chain's nodes."""
 
@@ -250,7 +253,6 @@ class Ports(Struct, frozen=True, kw_only=True):
         metrics: The Prometheus counters and histograms.
         recent: The recent requests on all replicas.
         synced: Called with the duration of each guard write.
-        slowest_write: Returns the longest of those durations in the recent past.
     """
 
     environment: Environment
@@ -267,4 +269,3 @@ class Ports(Struct, frozen=True, kw_only=True):
     metrics: Metrics
     recent: RecentRequests
     synced: Callable[[ChainId, float], None]
-    slowest_write: Callable[[], float]

@@ -12,6 +12,7 @@ from __future__ import annotations
 import hashlib
 import struct
 from collections.abc import Callable
+from math import inf
 from typing import Annotated, Final, get_args
 
 from msgspec import Struct
@@ -212,6 +213,7 @@ Data = Annotated[bytes, Rest(MAX_REQUEST_BYTES)]
 SignBytes = Annotated[bytes, SIGN_BYTES]
 Signature = Annotated[bytes, SIGNATURE]
 Seconds = Annotated[float, SECONDS]
+SecondsIfKnown = Annotated[float, within("d", 0, inf)]
 
 # -------------------------------------------------------------------------------------------------------- link messages
 
@@ -418,9 +420,26 @@ class ProofReport(OwnMessage, frozen=True):
 
 
 class Echo(OwnMessage, frozen=True):
-    """A request to measure the round-trip time, or the response to one. Optional, and for display."""
+    """A request to measure the round-trip time, or the response to one. Optional."""
 
     is_response: Flag
+
+
+class SigningTime(OwnMessage, frozen=True):
+    """How many seconds a signature would take if the sender led. An unknown part is infinite. Optional.
+
+    The parts are the round trips to the nodes and to the nearest majority, a disk write or a pause of the process, and
+    a request to the key store.
+    """
+
+    hop: SecondsIfKnown
+    quorum: SecondsIfKnown
+    host: SecondsIfKnown
+    store: SecondsIfKnown
+
+    @property
+    def seconds(self) -> float:
+        return self.hop + self.quorum + self.host + self.store
 
 
 class LatencyWarning(OwnMessage, frozen=True):
@@ -440,7 +459,7 @@ class NodeInfo(OwnMessage, frozen=True):
     """The state of the sender's keys and nodes. Sent every second, for display and health checks.
 
     `page` is the `host:port` of its status page, or empty if that is on loopback. `left` is set if the sender
-    would rather not lead, because an operator has transferred leadership away from it or it is slow.
+    is stopping, or an operator has transferred leadership away from it.
     """
 
     silent: Annotated[tuple[FailingKey, ...], Many("H", MAX_GUARDS, Record(FailingKey))] = ()
@@ -526,10 +545,6 @@ class NoiseKey(OwnMessage, frozen=True):
 
     def __repr__(self) -> str:
         return f"NoiseKey({self.chain_id!r}, is_request={self.is_request})"
-
-
-class Distant(OwnMessage, frozen=True):
-    """Reports that the receiver is much farther from the sender than the sender's nearest majority. Optional."""
 
 
 class Goodbye(OwnMessage, frozen=True):
@@ -776,8 +791,8 @@ MESSAGES: Final = OneOf[Message](
         163: Record(Echo),
         164: Record(IncludedPrecommit),
         165: Record(PeerList),
-        166: Distant(),
         167: Record(ProofReport),
+        168: Record(SigningTime),  # Earlier releases send 166, which must not be reused.
     },
     optional_from=_FIRST_OPTIONAL,
 )

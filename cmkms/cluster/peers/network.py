@@ -241,10 +241,9 @@ class PeerNetwork:
         now = asyncio.get_running_loop().time()
         return tuple(link.status(now) for link in self._links.values())
 
-    def round_trips(self) -> dict[str, float]:
-        """Return the round-trip time in seconds to each connected peer, if it is known."""
-        sessions = (link.session for link in self._links.values() if link.session is not None)
-        return {session.member: session.round_trip for session in sessions if session.round_trip is not None}
+    @property
+    def sessions(self) -> dict[str, Session]:
+        return {link.id: link.session for link in self._links.values() if link.session is not None}
 
     @property
     def older_releases(self) -> list[str]:

@@ -12,8 +12,6 @@ from __future__ import annotations
 import asyncio
 from collections import deque
 from collections.abc import Callable
-from math import inf
-from statistics import median_low
 from typing import Final, Protocol, TypeVar, cast
 
 from cmkms.cluster.peers.frames import FrameReader, with_length
@@ -39,6 +37,8 @@ from cmkms.cluster.peers.messages import (
 from cmkms.cluster.peers.tls import proven_key
 from cmkms.cluster.peers.turns import Turns
 from cmkms.common.binary import PeerProtocolError
+from cmkms.common.durations import Durations
+from cmkms.common.tcp import kernel_round_trip
 from cmkms.core.errors import GuardBugError, PeerError
 from cmkms.core.guard.status import GuardPhase
 
@@ -58,10 +58,8 @@ _TICK_SECONDS: Final = 0.2
 _KEEPALIVE_SECONDS: Final = 0.1
 """The idle time after which the next tick sends a heartbeat."""
 
-_ECHO_SECONDS: Final = 1.0
-"""How often the round-trip time is measured."""
-_ECHOES_KEPT: Final = 3
-"""Enough measurements for their median to ignore a single pause of either process."""
+_MAX_ECHOES: Final = 8
+"""Upper bound on unanswered echoes. One is sent on every tick, and earlier releases never respond."""
 
 _Input = TypeVar("_Input")
 
@@ -147,8 +145,8 @@ class Session(asyncio.Protocol):
         """Whether the peer supports `WatermarkUpdate`, which is the smallest heartbeat."""
         self.accepts_peer_list = False
         self.received_at = self._last_sent_at = loop.time()
-        self._awaits_echo, self._echo_sent_at = False, -inf
-        self._echoes = deque[float](maxlen=_ECHOES_KEPT)
+        self._echoes_sent_at = deque[float]()
+        self.echoes: Final = Durations()
         self.round_trip: float | None = None
         """The current round-trip time in seconds. Earlier releases do not respond, so it stays None."""
         self.hello_done: asyncio.Future[None] = loop.create_future()
@@ -183,6 +181,10 @@ class Session(asyncio.Protocol):
         self._work()
 
     # ---------------------------------------------------------------------------------------------- called by the owner
+
+    @property
+    def kernel_round_trip(self) -> float:
+        return kernel_round_trip(self._transport)
 
     def send(self, message: Message) -> bool:
         """Send a message, or return False if the session has ended. Any exception indicates a bug."""
@@ -287,9 +289,9 @@ class Session(asyncio.Protocol):
             case Echo(is_response=False):
                 self._send_echo(is_response=True)
             case Echo():
-                if self._awaits_echo:
-                    self._echoes.append(self._owner.clock() - self._echo_sent_at)
-                    self._awaits_echo, self.round_trip = False, median_low(self._echoes)
+                if self._echoes_sent_at:
+                    self.echoes.record(self._owner.clock() - self._echoes_sent_at.popleft())
+                    self.round_trip = self.echoes.median
             case _:
                 kind = type(message)
                 self.departing |= kind is Goodbye
@@ -371,8 +373,8 @@ class Session(asyncio.Protocol):
         now = self._loop.time()
         if now - self._last_sent_at > _KEEPALIVE_SECONDS:
             self._owner.keep_alive(self)
-        if not self._awaits_echo and self._owner.clock() >= self._echo_sent_at + _ECHO_SECONDS:
-            self._awaits_echo, self._echo_sent_at = True, self._owner.clock()
+        if len(self._echoes_sent_at) < _MAX_ECHOES:
+            self._echoes_sent_at.append(self._owner.clock())
             self._send_echo(is_response=False)
         self._timer = self._loop.call_later(until_next(_TICK_SECONDS, now), self._run_callback, self._watch_silence)
 

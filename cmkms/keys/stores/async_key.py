@@ -19,6 +19,7 @@ from collections.abc import Callable
 from math import inf
 from typing import Any, Final
 
+from cmkms.common.durations import Durations
 from cmkms.core.errors import UnavailableError
 from cmkms.core.key import OnSignature, Unsignable
 from cmkms.keys.consensus import ConsensusKey
@@ -32,15 +33,12 @@ Sign = Callable[[bytes], bytes]
 """A signing function. It raises `UnavailableError` or `OperatorError`, and reconnects by itself if it has to."""
 
 SIGN_SECONDS: Final = 1.0
-"""The signing latency above which leadership moves to another replica. A YubiHSM takes about 0.1 s."""
+"""The signing latency above which a store counts as failing. A YubiHSM takes about 0.1 s."""
 _SLOW_TIMEOUTS: Final = 4
 """The timeout for a store that is known to be slow, in `SIGN_SECONDS`. It is still within a node's 5 s.
 
 Without it, a store that is slow for all replicas would seem to fail on whichever one is leading.
 """
-SLOW_FOR_SECONDS: Final = 300.0
-"""How long a store must be prompt before it no longer counts as slow. That is ten probes, so an erratic store does not
-attract the leadership whenever one request happens to be quick."""
 _FIRST_PAUSE_SECONDS: Final = 0.025
 """The initial backoff. It doubles after each attempt."""
 _MAX_PAUSE_SECONDS: Final = 2.0
@@ -78,7 +76,7 @@ class DeferredKey:
         """The problem that currently prevents the key from signing, if known."""
         self.problem_since = time.time()
         """When `problem` last started or ended (Unix time)."""
-        self._slow_at = -inf
+        self.durations: Final = Durations()
         self._sign = sign
         self._credentials = credentials
         self._logged_renewal: Problem | None = None
@@ -94,10 +92,6 @@ class DeferredKey:
         """Whether the key has signed a request since the last probe interval."""
         self._rejection: Problem | None = None
         self._rejected_at = 0.0
-
-    @property
-    def is_slow(self) -> bool:
-        return time.monotonic() < self._slow_at + SLOW_FOR_SECONDS
 
     @property
     def warning(self) -> Problem | None:
@@ -130,8 +124,8 @@ class DeferredKey:
         if len(waiting) == 1:
             # Queue each message only once, because a node repeats a request that goes unanswered.
             self._jobs.put(sign_bytes)
-            timeout = SIGN_SECONDS * (_SLOW_TIMEOUTS if self.is_slow else 1)
-            asyncio.get_running_loop().call_later(timeout, self._check_timeout, sign_bytes, timeout)
+            timeout = SIGN_SECONDS * (_SLOW_TIMEOUTS if SIGN_SECONDS / 2 <= self.durations.high < inf else 1)
+            asyncio.get_running_loop().call_later(timeout, self._check_timeout, sign_bytes, waiting, timeout)
 
     def sign(self, sign_bytes: bytes) -> bytes:
         """Sign synchronously, for use by commands and the worker thread. Raises the same errors as `Sign`."""
@@ -198,8 +192,7 @@ class DeferredKey:
 
     def _deliver(self, sign_bytes: bytes, signature: bytes | Unsignable, seconds: float) -> None:
         self._set_problem(None)
-        if self.is_slow and seconds >= SIGN_SECONDS / 2:
-            self._slow_at = time.monotonic()
+        self.durations.record(seconds)
         self._has_signed |= sign_bytes != PROBE
         if isinstance(signature, Unsignable):
             self._record_rejection(signature)
@@ -221,9 +214,9 @@ class DeferredKey:
         )
         return unsignable
 
-    def _check_timeout(self, sign_bytes: bytes, timeout: float) -> None:
-        if sign_bytes in self._pending and not self.problem:
-            self._slow_at = time.monotonic()
+    def _check_timeout(self, sign_bytes: bytes, waiting: list[OnSignature], timeout: float) -> None:
+        if self._pending.get(sign_bytes) is waiting and not self.problem:
+            self.durations.record(timeout)
             self._set_problem(KeyTimesOut(timeout))
 
     def _set_problem(self, problem: Problem | None) -> None:

@@ -9,6 +9,7 @@ from cmkms.common.reports import NodeSeen
 from cmkms.config.model import HostPort, NodeConfig
 from cmkms.core.votes.names import ChainId
 from cmkms.monitoring.history import History
+from cmkms.nodes.connection import NodeConnection
 from cmkms.replica.daemon.chain_nodes import ChainNodes
 
 
@@ -25,7 +26,14 @@ class NodeConnections:
         """The address of the status page, or empty if other hosts cannot reach it."""
 
     def count_served(self) -> int:
-        return len({link for nodes in self.by_chain.values() for link in nodes.links if link.is_served})
+        return len(self._served())
+
+    def relay_round_trips(self) -> list[float]:
+        return [connection.kernel_round_trip for connection in self._served() if connection.relay]
+
+    def _served(self) -> set[NodeConnection]:
+        links = (link for nodes in self.by_chain.values() for link in nodes.links)
+        return {link.connection for link in links if link.connection and link.is_served}
 
     def seen(self, chain_id: ChainId) -> tuple[NodeSeen, ...]:
         nodes = self.by_chain.get(chain_id)

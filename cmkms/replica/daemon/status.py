@@ -102,6 +102,7 @@ class StatusReporter:
             leader_addr=addresses.get(holder, ""),
             term=replica.leadership.term,
             lease=lease,
+            handover=replica.placement.handover,
             peers=tuple(map(self._by_chain, peer_statuses(shown, replica.others))),
             advice=text_of(replica.latency_problem),
         )

@@ -14,7 +14,6 @@ from cmkms.cluster.peers.network import PeerNetwork
 from cmkms.cluster.peers.session import until_next
 from cmkms.cluster.peers.trust_on_first_use import TrustOnFirstUse
 from cmkms.cluster.terms import FileTermStore
-from cmkms.cluster.timing import RecentPeak
 from cmkms.core.guard.disk_operations import Disk
 from cmkms.core.guard.roster import Roster
 from cmkms.core.votes.names import ChainId, KeyId, number_of
@@ -105,7 +104,6 @@ def system_ports(  # noqa: PLR0913 - one argument per collaborator
     """Return the ports for a replica that runs on the current event loop."""
     loop, config, log = asyncio.get_running_loop(), live.started, services.log
     addresses: dict[ChainId, set[str]] = {}
-    writes = RecentPeak(boottime)
 
     def network(setup: NetworkSetup) -> PeerNetwork:
         first_use = TrustOnFirstUse(config.home, setup.authorities)
@@ -131,7 +129,6 @@ def system_ports(  # noqa: PLR0913 - one argument per collaborator
         return PolledNodes(key, addresses[chain_id], boottime)
 
     def synced(chain_id: ChainId, seconds: float) -> None:
-        writes.record(seconds)
         services.recent.synced(chain_id, seconds)
         loop.call_soon(metrics.guard_fsync, chain_id, seconds)  # Deferred, so that the waiting vote is answered first.
 
@@ -153,5 +150,4 @@ def system_ports(  # noqa: PLR0913 - one argument per collaborator
         metrics=metrics,
         recent=services.recent,
         synced=synced,
-        slowest_write=writes.longest,
     )

@@ -151,7 +151,7 @@ class StatusBroadcast:
         reported = replace(
             self._node_view.node_info(),
             silent=tuple(FailingKey(key_id, str(why)) for key_id, why in silent if why),
-            left=self._placement.is_reluctant,
+            left=self._placement.has_left,
         )
         for member in self._others.names:
             self._send(member, reported)

@@ -1,7 +1,6 @@
-"""Leader placement: prefer a replica with working guards, ideally the replica that is connected to the node.
+"""Leader placement: prefer a replica that can sign, and among those the one that would sign fastest.
 
-Forwarding a request through another replica costs an extra round trip. This replica only offers a leadership transfer;
-the leader election decides the outcome. This module performs no I/O.
+This replica only offers a leadership transfer; the leader election decides the outcome. This module performs no I/O.
 """
 
 from __future__ import annotations
@@ -9,7 +8,10 @@ from __future__ import annotations
 from collections import Counter
 from collections.abc import Callable, Collection, Iterable, Mapping
 from contextlib import suppress
-from typing import Final
+from math import inf
+from typing import Final, NamedTuple
+
+from msgspec.structs import replace
 
 from cmkms.cluster.peer_state import OtherReplica, OtherReplicas
 from cmkms.core.errors import OperatorError
@@ -17,7 +19,9 @@ from cmkms.core.guard.roster_id import majority
 from cmkms.core.guard.status import GuardPhase
 from cmkms.core.votes.hrs import NEVER, Step
 from cmkms.core.votes.names import KeyId, chain_of, number_of
+from cmkms.monitoring.status import Handover
 from cmkms.replica.chain.chain import Chain
+from cmkms.replica.peers.signing_time import MARGIN_SECONDS, SigningTimeMeter, is_much_lower
 
 LOOK_SECONDS: Final = 0.4
 """How often a leader without a node checks where requests come from."""
@@ -29,6 +33,24 @@ MIN_ASKED: Final = 4
 """Requests via a single peer, with none from the local node, after which we assume that our node is not voting."""
 _VOTING_STRETCHES: Final = 2
 """How long a transfer waits for a precommit, in units of `Timing.stretch`. That covers three forwarded requests."""
+HOLD_DOWN_SECONDS: Final = 30.0
+"""How long a replica that gave way to a faster one is not offered the leadership for its node, or keeps it if it is."""
+_CONFIRM_SECONDS: Final = 0.5
+"""How long a peer must stay faster, plus the transit time of its report. If all slow down, it reports that by then."""
+_EXPLAIN_SECONDS: Final = 600.0
+"""How long the status gives the reason for a handover."""
+
+
+_Fitness = tuple[int, bool]
+"""The number of keys for which a replica reaches a quorum, and whether its own guards work."""
+
+
+class _Rank(NamedTuple):
+    """How good a leader a peer would be. The highest rank is the successor, whatever the reason for a handover."""
+
+    fitness: _Fitness
+    is_willing: bool
+    speed: float
 
 
 class LeaderPlacement:
@@ -38,23 +60,23 @@ class LeaderPlacement:
         self,
         chains: Mapping[KeyId, Chain],
         others: OtherReplicas,
-        clock: Callable[[], float],
         nodes: Callable[[], int],
         unserved: Collection[KeyId],
-        is_slow: Callable[[], bool],
+        meter: SigningTimeMeter,
     ) -> None:
-        """Initialize the placement.
-
-        `nodes` counts the locally served nodes, and `unserved` lists keys that failed to open. `is_slow` tells whether
-        the local disk, network or key store is slow.
-        """
-        self._is_slow = is_slow
+        """Initialize the placement. `nodes` counts the locally served nodes; `unserved` keys failed to open."""
+        self._meter = meter
         self._unserved = unserved
         self._chains = chains
         self._others = others
-        self._clock = clock
+        self._clock = others.clock
         self._nodes = nodes
-        self._looked = clock()
+        self._looked = others.clock()
+        self._faster_since = inf
+        self._gave_way_at = self._led_since = -inf
+        self._leader = ""
+        self.handover: Handover | None = None
+        """The recent change to the current leader, if the former one was slow."""
         self._resigned = False
         self._left = False
         self._next: str | None = None
@@ -67,7 +89,7 @@ class LeaderPlacement:
         self._resigned = True
         self.yield_leadership()
         leadership = self._others.leadership
-        return leadership.leads and leadership.hand_over(self.better_leader())
+        return leadership.leads and leadership.hand_over(self._successor())
 
     def hand_over(self, to: str | None) -> None:
         """Transfer leadership at an operator's request, by default to the best candidate.
@@ -93,21 +115,21 @@ class LeaderPlacement:
             # not lead again.
             self._looked = self._clock() + LOOK_AFTER_REQUEST_SECONDS
             return
-        if not leadership.hand_over(to or self.better_leader()):
+        if not leadership.hand_over(to or self._successor()):
             raise OperatorError("no other replica can take over right now; see `cmkms status`")
         self._left = True
 
     @property
-    def is_reluctant(self) -> bool:
-        """Whether leadership should not follow a node here: this replica is slow, or gave it up deliberately."""
+    def has_left(self) -> bool:
+        """Whether this replica is stopping, or an operator has moved the leadership away from it."""
         self._left = self._left and not self._others.leadership.leads
-        return self._left or self._resigned or self._is_slow()
+        return self._left or self._resigned
 
     def yield_leadership(self) -> None:
         """Offer leadership to a better candidate, if there is one."""
         # During a membership change every replica briefly looks unfit, so ignore differences until it is over.
         changing = any(chain.guards.is_closed for chain in self._chains.values())
-        fitter = None if changing else self.better_leader()
+        fitter = None if changing else self.fitter_leader()
         self._others.leadership.yield_leadership(
             aside=self._resigned or bool(fitter), to=None if self._resigned else fitter
         )
@@ -123,33 +145,92 @@ class LeaderPlacement:
     def offer(self) -> str | None:
         """Transfer leadership to a better replica if there is one, and return its ID."""
         leadership = self._others.leadership
-        if self._next and leadership.leads and self._clock() > self._looked:
+        self._follow_leader()
+        faster, now = self._faster_replica(), self._clock()
+        if self._next and leadership.leads and (faster or now > self._looked):
             following, self._next = self._next, None
             with suppress(OperatorError):
                 self.hand_over(following)
                 return following
             return None
         # Call this on followers too, to discard the requests counted before this replica became leader.
-        better = self.handover_target()
-        return better if better and leadership.leads and leadership.hand_over(better) else None
+        serving = self._node_replica()
+        # A replica that an election has put back in the lead is not flapping.
+        is_held_down = leadership.was_transferred and now < self._gave_way_at + HOLD_DOWN_SECONDS
+        if faster == self._others.me:
+            leadership.request_leadership(self._leader)
+        elif faster and not is_held_down and leadership.hand_over(faster):
+            self._gave_way_at = now
+            return faster
+        return serving if serving and leadership.leads and leadership.hand_over(serving) else None
+
+    def _follow_leader(self) -> None:
+        """Notice a new leader, and whether it has replaced a slow one."""
+        former, leader = self._leader, self._others.leader()[0]
+        if leader and leader != former:
+            self._leader, self._led_since = leader, self._clock()
+            slow, fast = self._time_of(former), self._time_of(leader)
+            self.handover = Handover(former, round(slow, 4), round(fast, 4)) if is_much_lower(fast, slow) else None
+            if self._others.leadership.was_transferred:
+                self._faster_since = inf  # Let an operator see the requested leader take over.
+        elif self._clock() > self._led_since + _EXPLAIN_SECONDS:
+            self.handover = None
 
     # ------------------------------------------------------------------------------------------------ choosing a leader
 
-    def better_leader(self) -> str | None:
-        """Return a better leader than the local replica, or None if no peer ranks higher.
+    def fitter_leader(self) -> str | None:
+        """Return a peer that can sign for more chains or, unlike this replica, has working guards. Else return None."""
+        own, ranks = self._ranks()
+        best = _best(ranks, among=ranks)
+        return best if best and ranks[best].fitness > own else None
 
-        Replicas are ranked first by the number of chains for which they can reach a quorum, then by whether their own
-        guards work, and last by whether they are slow.
-        """
+    def _successor(self) -> str | None:
+        return _best(self._ranks()[1], among=self._others.leadership.election.followers)
+
+    def _ranks(self) -> tuple[_Fitness, dict[str, _Rank]]:
+        """Return this replica's fitness, and the rank of each peer that is not silent."""
         heard = [other for other in self._others if not self._others.is_silent(other)]
         wanted = self._without_replaced(self._signed_for(heard))
         chains = [chain for name, chain in self._chains.items() if name in wanted]
         # Only the leader hears the guards' refusals, so a held vote would make every follower look like a better one.
         able = sum(chain.was_able or (chain.was_held and self._reaches_all()) for chain in chains)
         sound = wanted <= self._chains.keys() and all(chain.healthy for chain in chains)
-        ranks = {other.member: (_able(other, wanted), _is_sound(other, wanted), _is_willing(other)) for other in heard}
-        best = max(ranks, key=lambda member: ranks[member], default="")
-        return best if best and ranks[best] > (able, sound, not self._is_slow()) else None
+        ranks = {}
+        for other in heard:
+            seconds = _published(other)
+            presumed = seconds if seconds < inf else self._meter.low.seconds  # No better and no worse than we are.
+            ranks[other.member] = _Rank(_fitness(other, wanted), _is_willing(other), -presumed)
+        return (able, sound), ranks
+
+    def _faster_replica(self) -> str | None:
+        """Return a peer that has been much faster than this replica for long enough, or this replica itself."""
+        now, faster = self._clock(), self._faster_peer() or (self._others.me if self._outpaces_leader() else None)
+        self._faster_since = min(self._faster_since, now) if faster else inf
+        known_until = peer.heard if faster and (peer := self._others.get(faster)) else now  # Silence confirms nothing.
+        return faster if known_until > self._faster_since + _CONFIRM_SECONDS + self._meter.low.quorum / 2 else None
+
+    def _faster_peer(self) -> str | None:
+        slow = self._meter.low.seconds
+        times = {other.member: seconds for other in self._others.voters if (seconds := _published(other)) < inf}
+        if not any(is_much_lower(seconds, slow) for seconds in times.values()):
+            return None
+        own, ranks = self._ranks()
+        best = _best(ranks, among=times)
+        return best if best and ranks[best].fitness >= own and is_much_lower(times[best], slow) else None
+
+    def _outpaces_leader(self) -> bool:
+        """Return True if this replica should ask for the leadership, because the leader's release compares no times."""
+        leader, me = self._others.get(self._leader), self._others.me
+        if leader is None or leader.signing_time or not is_much_lower(self._time_of(me), self._time_of(leader.member)):
+            return False
+        own, ranks = self._ranks()
+        return not self._resigned and leader.member in ranks and own >= ranks[leader.member].fitness
+
+    def _time_of(self, member: str) -> float:
+        """Return a replica's signing time. For an earlier release, we know only how far away it is."""
+        if (other := self._others.get(member)) is None:
+            return self._meter.high.seconds if member == self._others.me else inf
+        return other.signing_time.seconds if other.signing_time else self._meter.round_trip(member)
 
     def _reaches_all(self) -> bool:
         """Return True if no peer can query a guard that this replica cannot."""
@@ -182,8 +263,8 @@ class LeaderPlacement:
         signed = {chain_of(key_id): number_of(key_id) for key_id in sorted(later, key=number_of)}
         return {key_id for key_id in key_ids if not later or number_of(key_id) >= signed.get(chain_of(key_id), 1)}
 
-    def handover_target(self) -> str | None:
-        """Return the replica that should take over, or None if the local replica is best or it is too early to tell."""
+    def _node_replica(self) -> str | None:
+        """Return the replica that forwards the node's requests, if it should lead to save that hop."""
         now = self._clock()
         if now < self._looked + LOOK_SECONDS:
             return None
@@ -195,28 +276,27 @@ class LeaderPlacement:
         asked = Counter[str]()
         for chain in self._chains.values():
             chain.signer.move_signed_counts(asked)
-        if serves and asked[""]:
+        if not asked or (serves and asked[""]):
             return None
-        if asked and any(chain.is_held for chain in self._chains.values()):
+        if any(chain.is_held for chain in self._chains.values()):
             return None  # The node tries another replica every five seconds, and none of them would do better.
         # A slow request is also sent through a third replica, which is no closer to the node.
         serving = {other.member for other in self._others if other.status is not None and other.status.nodes}
         if not serving:  # That is, unless the node's replica can be reached only through it.
             relayed = filter(None, map(self._others.reported, self._others.leadership.members))
             serving = {by for by, distant in relayed if _is_willing(distant)}
-        own = self._without_replaced(self._chains)
-        fit = (len(own), True)
-        # A slow leader has found no replica that is not, and then the one next to the node is still the best.
-        prompt = (
-            other
-            for other in self._others
-            if self._others.leadership.election.is_prompt(other.member)
-            if _is_willing(other) or self._is_slow()
-            if other.member in serving
-        )
-        sound = (other.member for other in prompt if (_able(other, own), _is_sound(other, own)) == fit)
-        most = max(sound, key=lambda member: asked[member], default="")
+        own, ranks = self._ranks()
+        fit = (member for member in serving & ranks.keys() if ranks[member].fitness >= own and ranks[member].is_willing)
+        most = max(filter(self._saves_time, sorted(fit)), key=lambda member: asked[member], default="")
         return most if asked[most] >= (MIN_ASKED if serves else 1) else None
+
+    def _saves_time(self, member: str) -> bool:
+        """Return True if a peer would sign its own node's requests no slower than by forwarding them here."""
+        other, own, last = self._others.get(member), self._meter.low, self.handover
+        if other is None or (last and last.former == member and self._clock() < self._led_since + HOLD_DOWN_SECONDS):
+            return False
+        forwarded = replace(own, hop=self._meter.round_trip(member)).seconds
+        return not other.signing_time or replace(other.signing_time, hop=0.0).seconds <= forwarded + MARGIN_SECONDS
 
     def _awaits_precommit(self, waited: float) -> bool:
         """Return True while a transfer would delay a vote. It takes several round trips, which fit between blocks."""
@@ -233,14 +313,18 @@ def _is_voting(chain: Chain) -> bool:
     return chain.signer.signing > 0 or (last is not None and last.hrs.step is not Step.PRECOMMIT)
 
 
-def _able(other: OtherReplica, chains: Collection[KeyId]) -> int:
-    return 0 if other.status is None else len({*other.status.able}.intersection(chains))
+def _best(ranks: Mapping[str, _Rank], among: Iterable[str]) -> str | None:
+    return max((member for member in among if member in ranks), key=ranks.__getitem__, default=None)
+
+
+def _published(other: OtherReplica) -> float:
+    return other.signing_time.seconds if other.signing_time else inf
 
 
 def _is_willing(other: OtherReplica) -> bool:
     return other.node_info is None or not other.node_info.left
 
 
-def _is_sound(other: OtherReplica, chains: Iterable[KeyId]) -> bool:
-    claims = (other.guards.get(key_id) for key_id in chains)
-    return all(claim is not None and claim.phase is GuardPhase.ARMED for claim in claims)
+def _fitness(other: OtherReplica, keys: Collection[KeyId]) -> _Fitness:
+    able = 0 if other.status is None else len({*other.status.able}.intersection(keys))
+    return able, all(key_id in other.guards and other.guards[key_id].phase is GuardPhase.ARMED for key_id in keys)

@@ -14,6 +14,8 @@ from tests.sim.cluster.tcp import Connection
 
 DELAY_SECONDS = (0.0001, 0.001)
 HANDSHAKE_SECONDS = (0.002, 0.006)
+TIMEOUT_SECONDS = 0.2
+"""How long TCP waits before it first resends a lost packet."""
 RETRANSMISSION_SECONDS = (0.0, 1.2)
 """The range of retransmission delays. Linux starts at 0.2 s and backs off exponentially."""
 
@@ -29,6 +31,8 @@ class Links:
         self._cuts = Counter()
         self.slow = {}
         """The minimum and maximum extra delay of each slow link, in seconds."""
+        self.lossy = {}
+        """The share of packets that each lossy link drops."""
         self.rough = False
         """Whether failures may drop messages in flight, and stalled messages wait for a retransmission."""
         self.strays = Reordering(random)
@@ -84,8 +88,15 @@ class Links:
         self.slow.update(dict.fromkeys(ways, (round_trip / 2, round_trip / 2)))
 
     def latency(self, way):
-        slow = self.slow.get(way)
-        return self._random.uniform(*DELAY_SECONDS) + (self._random.uniform(*slow) if slow else 0.0)
+        slow, timeouts = self.slow.get(way), 0
+        while way in self.lossy and self._random.random() < self.lossy[way]:
+            timeouts = 2 * timeouts + 1
+        delay = self._random.uniform(*DELAY_SECONDS) + (self._random.uniform(*slow) if slow else 0.0)
+        return delay + timeouts * TIMEOUT_SECONDS
+
+    def round_trip(self, one, other):
+        """Return the round-trip time that a kernel would measure."""
+        return sum(DELAY_SECONDS[0] + self.slow.get(way, (0.0,))[0] for way in self.ways(one, other))
 
     def retransmission(self, way):
         """Return the delay of stalled data. Backoff can make it long enough for a new connection to overtake it."""

@@ -9,16 +9,18 @@ import asyncio
 from contextlib import contextmanager, nullcontext
 from dataclasses import dataclass, field
 from functools import partial
+from types import SimpleNamespace
 
 import msgspec
 
 from cmkms.cluster.peers.messages import Goodbye, NodeInfo
 from cmkms.cluster.peers.network import PeerNetwork
 from cmkms.cluster.peers.session import Session
-from cmkms.cluster.timing import RecentPeak
 from cmkms.common.reports import NodeSeen
 from cmkms.config.key_reference import FILE, KeyReference
 from cmkms.config.model import ChainConfig, HostPort, OnOutage, Peer
+from cmkms.keys.stores.async_key import PROBE_SECONDS, DeferredKey
+from cmkms.keys.stores.store import PROBE
 from cmkms.monitoring.recent_requests import RecentRequests
 from cmkms.replica.assembly import Keys, build_replica
 from cmkms.replica.home.key_loading import LoadedKey
@@ -155,6 +157,9 @@ class _Nodes:
     def count_served(self):
         return self.process.nodes
 
+    def relay_round_trips(self):
+        return [round_trip() for round_trip in self.process.relays]
+
     def seen(self, chain_id):
         return (NodeSeen(chain_id, "sentry", "served", 0),) * self.process.nodes
 
@@ -166,6 +171,31 @@ class _Nodes:
         if self.process.hang_ups and all(chain.is_left_out for chain in self.process.replica.chains.values()):
             for hang_up in self.process.hang_ups.values():
                 self.process.later(0.0, hang_up)
+
+
+class _StoredKey(DeferredKey):
+    """The production `DeferredKey`, with its worker thread replaced by timers."""
+
+    def __init__(self, process, key):
+        super().__init__(key.pub_key, lambda data: (KEY if data == PROBE else key).sign(data), Log(process.host))
+        self._process, self._free_at = process, 0.0
+        self._jobs = SimpleNamespace(put=self._enqueue)
+        process.later(process.host.random.uniform(15, 45), self._keep_probing)
+
+    def sign_soon(self, sign_bytes, done):
+        with _running(self._process.loop):
+            super().sign_soon(sign_bytes, done)
+
+    def _keep_probing(self):
+        if not self._has_signed:
+            self.sign_soon(PROBE, lambda _signature: None)
+        self._has_signed = False
+        self._process.later(PROBE_SECONDS, self._keep_probing)
+
+    def _enqueue(self, message):
+        now, seconds = self._process.host.clock(), self._process.host.store_seconds
+        self._free_at = max(self._free_at, now) + seconds
+        self._process.later(self._free_at - now, partial(self._deliver, message, self.sign(message), seconds))
 
 
 @dataclass
@@ -196,6 +226,8 @@ class Process:
         self.alive = True
         self.stopped = False
         self.nodes = 0
+        self.relays = []
+        """For each of those nodes that is a relay, a function that returns the round-trip time to it."""
         self.hang_ups = {}
         """For each node that has connected, a function that closes its connection to this process."""
         self._busy = False
@@ -206,7 +238,7 @@ class Process:
         self.supervisor = Supervisor()
         self.error = None
         self._backlog = []
-        host.lag, host.writes = 0.0, RecentPeak(host.clock)
+        host.lag = 0.0
         self.ports = self._ports()
         self.replica, self.network = self._build()
         self.effects = EffectChecker(self)
@@ -288,6 +320,8 @@ class Process:
     def _build(self):
         host = self.host
         key = WatchedKey(host.name, host.judge)
+        if host.store_seconds is not None:
+            key = _StoredKey(self, key)
         key_file = KeyReference(FILE, "/simulated/priv_validator_key.json")
         chain = ChainConfig(CHAIN, (), key_file, host.files.state_file, OnOutage.HOLD, frozenset({"compactBlock"}))
         if host.keyring.ledger is not None:
@@ -299,6 +333,7 @@ class Process:
 
     def _ports(self):
         host = self.host
+        recent = RecentRequests(host.name, [CHAIN], lambda _request: None, host.wall)
         return Ports(
             environment=Environment(host.clock, host.wall, self.later, partial(self.later, 0.0), Log(host)),
             every=self._every,
@@ -312,9 +347,8 @@ class Process:
             nodes=_Nodes(self),
             supervisor=self.supervisor,
             metrics=self.measured,
-            recent=RecentRequests(host.name, [CHAIN], lambda _request: None, host.wall),
-            synced=lambda _chain_id, _seconds: None,
-            slowest_write=host.writes.longest,
+            recent=recent,
+            synced=lambda _chain_id, seconds: recent.writes.record(seconds),
         )
 
     def _save_signatures(self):

@@ -10,6 +10,8 @@ import ssl
 from collections import deque
 from dataclasses import dataclass
 
+from cmkms.common.tcp import _TCP_INFO
+
 
 @dataclass(eq=False, slots=True)
 class _Item:
@@ -92,6 +94,7 @@ class End:
         self.process = process
         self.far = far
         self.open = True
+        self._network = network
         self.session = None
         self.out = Stream(network, (process.host.name, far.host.name), self._arrived)
         self.other = None
@@ -128,6 +131,11 @@ class End:
 
     def get_extra_info(self, _name):
         return self
+
+    def getsockopt(self, *_):
+        """Return a `struct tcp_info` with the round-trip time."""
+        microseconds = round(1e6 * self._network.round_trip(*self.out.route))
+        return _TCP_INFO.pack(microseconds, microseconds)
 
     def getpeercert(self, _binary_form, /):
         return self.far.certificate

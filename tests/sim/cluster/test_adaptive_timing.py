@@ -4,9 +4,9 @@ from statistics import median
 
 import pytest
 
-from cmkms.cluster.peers.messages import Distant
 from tests.sim.cluster.cluster import Cluster
 from tests.sim.cluster.operators import begin_change, renew_guard
+from tests.sim.cluster.slowdowns import disk, peer_links
 from tests.support.votes import precommit, prevote
 
 
@@ -79,25 +79,48 @@ def test_one_slow_replica_does_not_stretch_the_others(tmp_path, size, leads):
     slow = cluster.holder if leads else cluster.others[0]
     cluster.links.slow_down(0.6, cluster.links.around(slow))
     assert not cluster.run(8, until=lambda: leases(cluster, cluster.others_than(slow)) != {0.4})
-    assert min(leases(cluster, [slow])) > 2
+    assert cluster.process(slow).network.patience > 2
+
+
+@pytest.mark.parametrize(
+    ("slowdown", "severity", "has_recovered"), [(disk, 3.0, True), (disk, 0.5, False), (peer_links, 0.15, False)]
+)
+def test_one_slow_follower_does_not_wait_longer_for_a_hung_leader(tmp_path, slowdown, severity, has_recovered):
+    cluster = signing(tmp_path)
+    slow = cluster.others[0]
+    slowdown(cluster, slow, severity)
+    vote(cluster, [2])
+    cluster.run(10)
+    if has_recovered:
+        disk(cluster, slow, 0.0)
+    assert leases(cluster) == {0.4}
+    cluster.stop(cluster.holder)
+    assert cluster.run(0.75 + (1.0 if slowdown is peer_links else 0), until=lambda: cluster.holder)
 
 
 @pytest.mark.parametrize(("size", "threshold", "distant"), [(3, 0, 1), (3, 2, 1), (5, 0, 1), (5, 0, 2)])
-@pytest.mark.parametrize("round_trip", [0.45, 1.0])
-def test_distant_leader_hands_over_until_its_network_recovers(tmp_path, round_trip, size, threshold, distant):
+@pytest.mark.parametrize("round_trip", [0.1, 0.45])
+def test_distant_leader_stays_if_its_node_would_be_as_far_from_any_other(
+    tmp_path, round_trip, size, threshold, distant
+):
     cluster = signing(tmp_path, size, threshold=threshold)
-    slow = [cluster.holder, *cluster.others][:distant]
-    for step in (0.3, round_trip):  # Without the first step, the others might time out and hold an election.
-        cluster.links.slow_down(step, [way for name in slow for way in cluster.links.around(name)])
-        assert cluster.holder == slow[0]
-        cluster.run(10)
-    settled = term(cluster)
-    assert cluster.holder in cluster.hosts.keys() - slow
-    assert median(vote(cluster, range(2, 10))) < round_trip + 0.015, "a node next to the former leader loses nothing"
-    assert term(cluster) == settled
-    cluster.links.slow.clear()
-    vote(cluster, range(10, 27))
-    assert cluster.holder == slow[0]
+    slow, before = [cluster.holder, *cluster.others][:distant], term(cluster)
+    cluster.links.slow_down(round_trip, [way for name in slow for way in cluster.links.around(name)])
+    assert median(vote(cluster, range(2, 14))) < round_trip + 0.015
+    assert term(cluster) == before
+
+
+def test_leadership_goes_to_the_node_although_another_replica_is_nearer_to_a_majority(tmp_path):
+    cluster = signing(tmp_path)
+    (remote, third), central = cluster.others, cluster.holder
+    cluster.links.slow_down(0.1, cluster.links.around(remote))
+    cluster.links.slow_down(0.04, cluster.links.ways(central, third))
+    cluster.sentries[0].give_up()
+    cluster.sentries[0].connect(remote)
+    vote(cluster, range(2, 6))
+    before = term(cluster)
+    assert max(vote(cluster, range(6, 45))) < 0.115
+    assert (cluster.holder, term(cluster)) == (remote, before)
 
 
 def test_one_slow_link_does_not_move_leadership(tmp_path):
@@ -106,17 +129,6 @@ def test_one_slow_link_does_not_move_leadership(tmp_path):
     cluster.links.slow_down(0.6, cluster.links.ways(cluster.holder, cluster.others[0]))
     assert max(vote(cluster, range(2, 12))) < 0.01
     assert term(cluster) == before
-
-
-def test_minority_cannot_depose_the_leader_by_calling_it_distant(tmp_path):
-    cluster = signing(tmp_path, 5)
-    leader = cluster.holder
-    for name in cluster.others[:3]:
-        assert cluster.holder == leader
-        for _ in range(3):  # Repeating a report adds no weight.
-            cluster.process(name).replica.links.send(leader, Distant())
-        cluster.run(2)
-    assert cluster.holder in cluster.others_than(leader)
 
 
 def test_distant_replica_completes_the_majority_when_the_near_one_fails(tmp_path):

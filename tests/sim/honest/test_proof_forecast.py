@@ -137,6 +137,7 @@ def stop_for_a_while(life):
 def restore_without_a_reboot(life):
     images = {name: life.cluster.image(name) for name in life.cluster.hosts}
     assert life.ask(prevote(4))
+    life.cluster.run(0.01)  # The third guard writes after the vote is signed.
     life.cluster.kill(*images)
     for name, image in images.items():
         life.cluster.roll_back(name, image)

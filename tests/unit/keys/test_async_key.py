@@ -155,6 +155,24 @@ def test_signs_again_after_chain_or_event_loop_restart():
     assert asked == ["the store"]
 
 
+async def test_repeated_message_does_not_inherit_the_timeout_of_an_earlier_request(monkeypatch):
+    responses = threading.Semaphore(1)
+
+    def sign(sign_bytes):
+        responses.acquire()
+        return KEY.sign(sign_bytes)
+
+    key = DeferredKey(KEY.pub_key, sign, SILENT)
+    monkeypatch.setattr(async_key, "SIGN_SECONDS", 0.05)
+    await signature_of(key, b"probe")
+    monkeypatch.setattr(async_key, "SIGN_SECONDS", 60.0)
+    signed = signature_of(key, b"probe")
+    await asyncio.sleep(0.25)
+    assert key.problem is None
+    responses.release()
+    await signed
+
+
 async def test_store_that_is_known_to_be_slow_gets_longer_until_it_has_been_prompt_for_a_while(monkeypatch):
     monkeypatch.setattr(async_key, "SIGN_SECONDS", 0.05)
     responses = threading.Semaphore(0)
@@ -171,10 +189,10 @@ async def test_store_that_is_known_to_be_slow_gets_longer_until_it_has_been_prom
         await asyncio.sleep(0.05)
         responses.release()
         await signed
-        assert (key.problem, key.is_slow) == (None, True)
+        assert key.problem is None
     monkeypatch.setattr(async_key, "SIGN_SECONDS", 60.0)
-    responses.release()
-    await signature_of(key, b"prompt")
-    assert key.is_slow
-    monkeypatch.setattr(async_key, "SLOW_FOR_SECONDS", 0.0)
-    assert not key.is_slow
+    for _ in range(3):
+        assert key.durations.high >= 0.2
+        responses.release()
+        await signature_of(key, b"prompt")
+    assert key.durations.high < 0.2

@@ -1,12 +1,14 @@
 """Telling a slow link from a slow node or a wrong clock, by the timing of the node's requests."""
 
+import asyncio
 import socket
 
 import pytest
 from msgspec.structs import replace
 
+from cmkms.common.tcp import kernel_round_trip
 from cmkms.core.votes.values import Timestamp
-from cmkms.nodes.round_trip import RequestTiming, kernel_round_trip
+from cmkms.nodes.round_trip import RequestTiming
 from cmkms.privval.messages import PubKeyRequest
 from tests.support.votes import precommit, prevote
 
@@ -52,8 +54,13 @@ def test_neither_a_slow_node_nor_a_clock_step_looks_like_a_slow_link():
     assert node.run() == 0
 
 
-def test_kernel_measures_tcp_but_not_unix_sockets():
-    with socket.create_server(("127.0.0.1", 0)) as server, socket.create_connection(server.getsockname()) as client:
-        assert 0 < kernel_round_trip(client) < 1
-    with socket.socket(socket.AF_UNIX) as local:
-        assert kernel_round_trip(local) == 0
+async def test_kernel_measures_tcp_but_not_unix_sockets():
+    with socket.create_server(("127.0.0.1", 0)) as server:
+        _, tcp = await asyncio.open_connection(*server.getsockname())
+        near, far = socket.socketpair()
+        _, unix = await asyncio.open_unix_connection(sock=near)
+        assert 0 < kernel_round_trip(tcp.transport) < 1
+        assert kernel_round_trip(unix.transport) == 0
+        for each in (tcp, unix, far):
+            each.close()
+        assert kernel_round_trip(tcp.transport) == 0

@@ -86,7 +86,6 @@ class IsolatedReplica:
             metrics=FakeMetrics(),
             recent=RecentRequests(config.id, config.chain_ids, lambda _request: None),
             synced=lambda _chain_id, _seconds: None,
-            slowest_write=lambda: 0.0,
         )
         self.replica, _ = build_replica(config, keys, ports, nullcontext)
 

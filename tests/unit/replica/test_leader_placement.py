@@ -1,18 +1,27 @@
 """Leader placement: leadership should move to the replica that can sign for the most chains."""
 
+from math import inf
 from types import SimpleNamespace
 
+import pytest
+
+from cmkms.cluster.peers.messages import SigningTime
 from cmkms.core.guard.status import GuardPhase
 from cmkms.replica.peers.leader_placement import LeaderPlacement
+from cmkms.replica.peers.signing_time import is_much_lower
 
 
-def other(member, *armed, able=None, is_slow=False):
-    status = SimpleNamespace(able=armed if able is None else able)
-    guards = {chain_id: SimpleNamespace(phase=GuardPhase.ARMED) for chain_id in armed}
-    return SimpleNamespace(member=member, status=status, guards=guards, node_info=SimpleNamespace(left=is_slow))
+def other(member, *armed, able=None, seconds=None, left=False):
+    return SimpleNamespace(
+        member=member,
+        status=SimpleNamespace(able=armed if able is None else able),
+        guards={chain_id: SimpleNamespace(phase=GuardPhase.ARMED) for chain_id in armed},
+        node_info=SimpleNamespace(left=left),
+        signing_time=None if seconds is None else SigningTime(0.0, 0.0, seconds, 0.0),
+    )
 
 
-def fitter(own, *others, healthy=True, unserved=(), is_slow=False):
+def fitter(own, *others, healthy=True, unserved=()):
     """Return the replica to which a leader that signs for `own` would transfer leadership, or None."""
 
     class Known(list):
@@ -21,19 +30,36 @@ def fitter(own, *others, healthy=True, unserved=(), is_slow=False):
         def is_silent(self, _other):
             return False
 
+        def clock(self):
+            return 0.0
+
     chains = {one: SimpleNamespace(key_id=one, was_able=True, healthy=healthy) for one in own}
-    return LeaderPlacement(chains, Known(others), lambda: 0.0, lambda: 0, unserved, lambda: is_slow).better_leader()
+    meter = SimpleNamespace(low=SigningTime(0.0, 0.0, 0.1, 0.0))
+    return LeaderPlacement(chains, Known(others), lambda: 0, unserved, meter).fitter_leader()
 
 
 def test_leader_stays_among_equals():
     assert fitter(("a",), other("node-1", "a"), other("node-2", "a")) is None
 
 
-def test_slow_leader_gives_way_only_to_a_replica_that_is_able_and_not_slow():
-    slow = other("node-1", "a", is_slow=True)
-    assert fitter(("a",), slow, other("node-2", "a"), is_slow=True) == "node-2"
-    assert fitter(("a",), slow, other("node-2", "a", able=()), is_slow=True) is None
-    assert fitter(("a",), slow, healthy=False) == "node-1"
+@pytest.mark.parametrize(
+    ("seconds", "than", "is_lower"),
+    [(0.099, 0.2, True), (0.1, 0.2, False), (0.001, 0.022, True), (0.001, 0.02, False), (0.0, inf, False)],
+)
+def test_much_lower_means_under_half_and_20_ms_less(seconds, than, is_lower):
+    assert is_much_lower(seconds, than) == is_lower
+
+
+def test_successors_are_ranked_by_fitness_then_by_the_operators_choice_then_by_time():
+    ranked = [
+        other("fast", "a", seconds=0.01),
+        other("earlier release", "a"),
+        other("slow", "a", seconds=0.5),
+        other("left", "a", seconds=0.001, left=True),
+    ]
+    for first in range(len(ranked)):
+        unable = other("unable", "a", able=(), seconds=0.0)
+        assert fitter(("a",), unable, *reversed(ranked[first:]), healthy=False) == ranked[first].member
 
 
 def test_replica_with_disabled_guard_gives_up_leadership():

@@ -1,5 +1,7 @@
 """The wire format of peer protocol 1, which released replicas use, and its size limits."""
 
+from math import inf
+
 import pytest
 from msgspec.structs import replace
 
@@ -15,7 +17,6 @@ from cmkms.cluster.peers.messages import (
     Declined,
     DelayReport,
     DisableGuard,
-    Distant,
     Echo,
     FailingKey,
     GiveUpGuard,
@@ -37,6 +38,7 @@ from cmkms.cluster.peers.messages import (
     RelayedStatus,
     Report,
     SignedSequence,
+    SigningTime,
     Status,
     TimingReport,
     UnsignedHeight,
@@ -161,10 +163,10 @@ MESSAGES = (
     Echo(is_response=True),
     IncludedPrecommit(CHAIN, 9, SIGN_BYTES),
     PeerList((HelloMember("node-0", ""),)),
-    Distant(),
     ProofReport(
         1_700_000_000, tuple(UnverifiedGuard(CHAIN, why, 1_600_000_000, 9, is_confirmed=True) for why in ProofReason)
     ),
+    SigningTime(0.25, 0.5, 0.125, inf),
 )
 
 
@@ -188,6 +190,10 @@ def test_truncated_or_padded_message_is_rejected(message):
     for damaged in (*(data[:length] for length in range(len(data))), data + b"\0"):
         with pytest.raises(PeerError):
             decode(damaged)
+
+
+def test_retired_message_from_an_earlier_release_is_skipped():
+    assert decode(bytes([166])) is None
 
 
 def test_number_that_cannot_be_incremented_is_rejected():

@@ -99,7 +99,9 @@ async def test_crossed_connections_on_a_slow_link_leave_one_session(monkeypatch,
         async with running(two, one):
             for replica in replicas:
                 replica.net.set_signers(signers)
-            await eventually(lambda: one.net.round_trips() and two.net.round_trips())
+            await eventually(
+                lambda: all(any(session.round_trip for session in each.net.sessions.values()) for each in replicas)
+            )
             # The call back may be complete first, and is then replaced.
             assert max(one.count("down", two.me), two.count("down", one.me)) <= 1
 

@@ -1,0 +1,42 @@
+"""Summarize the latest durations of an operation, such as a round trip or a disk write."""
+
+from __future__ import annotations
+
+from collections import deque
+from itertools import accumulate, islice
+from math import inf
+from statistics import median_low
+from typing import Final
+
+_KEPT: Final = 15
+_EVIDENCE_COUNT: Final = 8
+_EVIDENCE_SECONDS: Final = 0.5
+"""A slowdown is consistent after this many operations, or after two or more that took this long in all."""
+
+
+class Durations:
+    """The latest durations of one operation in seconds, newest first."""
+
+    def __init__(self) -> None:
+        self._latest = deque[float](maxlen=_KEPT)
+        self.record = self._latest.appendleft
+
+    def __len__(self) -> int:
+        return len(self._latest)
+
+    @property
+    def low(self) -> float:
+        """The time that it has consistently been taking, which no single outlier raises, or 0 if that is unknown."""
+        for count, total in enumerate(accumulate(self._latest), 1):
+            if count == _EVIDENCE_COUNT or (count > 1 and total >= _EVIDENCE_SECONDS):
+                return min(islice(self._latest, count))
+        return 0.0
+
+    @property
+    def median(self) -> float:
+        return median_low(self._latest or [0.0])
+
+    @property
+    def high(self) -> float:
+        """The longest of the last three, or infinity if there has been none."""
+        return max(islice(self._latest, 3), default=inf)

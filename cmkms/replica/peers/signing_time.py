@@ -1,0 +1,93 @@
+"""Estimate and publish how long a signature would take if this replica led (docs/adr/0012-leader-election.md)."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Mapping
+from math import inf
+from operator import attrgetter
+from typing import Final
+
+from cmkms.cluster.peer_state import OtherReplica, OtherReplicas
+from cmkms.cluster.peers.messages import SigningTime
+from cmkms.cluster.peers.session import Session
+from cmkms.common.allowance import Allowance
+from cmkms.common.durations import Durations
+from cmkms.core.votes.names import KeyId
+from cmkms.keys.consensus import AsyncKey, is_async
+from cmkms.keys.stores.store import PROBE
+from cmkms.replica.chain.chain import Chain
+from cmkms.replica.ports import Ports, Send
+
+MARGIN_SECONDS: Final = 0.02
+"""The smallest difference between two times that matters."""
+
+
+def is_much_lower(seconds: float, than: float) -> bool:
+    return seconds < than / 2 < inf and seconds <= than - MARGIN_SECONDS
+
+
+class SigningTimeMeter:
+    """Measures the parts of this replica's signing time."""
+
+    def __init__(self, chains: Mapping[KeyId, Chain], others: OtherReplicas, ports: Ports, send: Send) -> None:
+        self._chains = chains
+        self._others = others
+        self._send = send
+        self._ports = ports
+        self._pauses = Durations()
+        self._due_at = inf
+        self._probes = Allowance(burst=3, per_second=0.1)
+        self._probed = 0
+        self.sessions: Mapping[str, Session] = {}
+        self.low = SigningTime(0.0, 0.0, 0.0, 0.0)
+        """The estimate from what has been consistently slow. A replica judges itself by this one."""
+        self.high = self._published = SigningTime(inf, inf, inf, inf)
+        """The estimate from the worst of the latest measurements. The peers judge it by this one."""
+
+    def update(self, interval: float, *, repeat: bool) -> None:
+        """Measure again, and publish any change. Call this every `interval` seconds."""
+        now = self._others.clock()
+        self._pauses.record(max(0.0, now - self._due_at))  # A starved process is late for votes too.
+        self._due_at = now + interval
+        self.low, self.high = self._estimate(attrgetter("low")), self._estimate(attrgetter("high"))
+        if repeat or abs(self.high.seconds - self._published.seconds) > MARGIN_SECONDS / 4:
+            self._published = self.high
+            for member in self._others.names:
+                self._send(member, self.high)
+
+    def received(self, other: OtherReplica, time: SigningTime) -> None:
+        """Store a peer's time. If the leader's key store seems slower, probe ours, which may be the same one."""
+        other.signing_time = time
+        is_slower = self.high.store == inf or is_much_lower(self.low.store, time.store)
+        is_due = is_slower and other.member == self._others.leader()[0]
+        if is_due and (keys := self._stored_keys) and self._probes.take(None, self._others.clock()):
+            self._probed += 1
+            keys[self._probed % len(keys)].sign_soon(PROBE, lambda _signature: None)
+
+    def round_trip(self, member: str, pick: Callable[[Durations], float] = attrgetter("low")) -> float:
+        """Return the round-trip time to a peer. An earlier release ignores echoes, but the kernel measures it too."""
+        if (session := self.sessions.get(member)) is None:
+            return inf
+        if session.round_trip is not None:
+            return pick(session.echoes)
+        return max(session.kernel_round_trip, self._others.leadership.election.delays.get(member, 0.0))
+
+    @property
+    def _stored_keys(self) -> list[AsyncKey]:
+        return [chain.key for chain in self._chains.values() if is_async(chain.key)]
+
+    def _estimate(self, pick: Callable[[Durations], float]) -> SigningTime:
+        voters = self._others.voters
+        round_trips = {other.member: self.round_trip(other.member, pick) for other in voters}
+        # Every replica serves every relay. Any other node's requests are forwarded by the replica that serves it.
+        relays = self._ports.nodes.relay_round_trips()
+        forwarded = {other.member: max(0, other.status.nodes - len(relays)) for other in voters if other.status}
+        nodes = self._ports.nodes.count_served() + sum(forwarded.values())
+        hops = sum(relays) + sum(count * round_trips[member] for member, count in forwarded.items() if count)
+        stores = [pick(key.durations) for key in self._stored_keys] or [0.0]
+        return SigningTime(
+            hop=hops / nodes if nodes else inf,
+            quorum=self._others.majority_round_trip(round_trips),
+            host=max(pick(self._ports.recent.writes), pick(self._pauses)),
+            store=max((seconds for seconds in stores if seconds < inf), default=inf),
+        )

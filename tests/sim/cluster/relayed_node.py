@@ -1,0 +1,132 @@
+"""A node behind the relay's production `Dispatcher`, on a chain that makes blocks at a fixed pace without it."""
+
+from collections import deque
+from functools import partial
+from types import SimpleNamespace
+
+from msgspec.structs import replace
+
+from cmkms.nodes.relay.answers import ValidatorKey
+from cmkms.nodes.relay.dispatch import Dispatcher
+from cmkms.nodes.relay.relay import PING_SECONDS
+from cmkms.nodes.reply import encode_answer
+from cmkms.privval.errors import RequestKind
+from cmkms.privval.messages import PingRequest, decode_request, decode_response, encode_ping_response
+from cmkms.signing.pending_votes import PendingRequest
+from tests.sim.cluster.nodes import RECONNECT_SECONDS
+from tests.sim.cluster.tcp import Stream
+from tests.support.votes import KEY, precommit, prevote
+
+RELAY = "relay"
+"""The relay's name in `Links`."""
+
+
+class _Connection:
+    """A replica's connection to the relay. The replica responds to one request at a time."""
+
+    def __init__(self, node, process):
+        self.name, self._node, self._process = process.host.name, node, process
+        links = node.cluster.links
+        self._down = Stream(links, (RELAY, self.name), lambda data: process.run(partial(self._read, data), self))
+        self._up = Stream(links, (self.name, RELAY), self._answered)
+        self._queue, self._pending, self._is_open = deque(), None, True
+        self._round_trip = partial(links.round_trip, RELAY, self.name)
+        process.nodes += 1
+        process.relays.append(self._round_trip)
+
+    def send(self, message):
+        self._down.push(message)
+
+    def hang_up(self, _why):
+        self._down.push(None)
+
+    def _answered(self, message):
+        if message is None:
+            self._node.dispatcher.disconnected(self)
+        else:
+            self._node.dispatcher.handle_answer(self, message)
+
+    def _read(self, message):
+        if message is None:
+            self._close()
+        elif self._is_open:
+            self._queue.append(decode_request(message))
+            self._serve()
+
+    def _serve(self):
+        while self._queue and self._pending is None:
+            if isinstance(request := self._queue.popleft(), PingRequest):
+                self._up.push(encode_ping_response(), lag=self._process.host.lag)
+            else:
+                self._pending = PendingRequest(request, self._respond, self._close)
+                self._process.chain.signer.submit(self._pending)
+
+    def _respond(self, answer):
+        pending, self._pending = self._pending, None
+        self._up.push(encode_answer(pending.request, pending.sign_bytes, answer), lag=self._process.host.lag)
+        self._serve()
+
+    def _close(self):
+        if not self._is_open:
+            return
+        process, self._is_open = self._process, False
+        process.nodes -= 1
+        process.relays.remove(self._round_trip)
+        if self._pending is not None:
+            process.chain.signer.withdraw(self._pending)
+        process.chain.node_disconnected()
+        self._up.push(None)
+        process.later(RECONNECT_SECONDS + 2 * self._round_trip(), partial(self._node.connect, process))
+
+
+class RelayedNode:
+    """Votes on every height in order, as a real node does. A precommit counts if it is signed before the next block."""
+
+    def __init__(self, cluster, pace):
+        self.cluster, self._pace, events = cluster, pace, cluster.events
+        self.height, self._included = 1, set()
+        observer = SimpleNamespace(answered=_ignore, refused=_ignore, refusal_sent=_ignore)
+        key = ValidatorKey.of(KEY.pub_key)
+        self.dispatcher = Dispatcher(key, len(cluster.hosts), lambda: events.now, events.later, observer, _ignore)
+        for process in sorted(cluster.running, key=lambda process: not process.holds):
+            self.connect(process)
+        self._keep_pinging()
+        events.later(pace, self._make_block)
+        self._vote(1)
+
+    def connect(self, process):
+        self.dispatcher.connected(_Connection(self, process))
+
+    def missed(self, seconds):
+        """Run the cluster, and return how many of the blocks in that time lack our precommit."""
+        first = self.height
+        self.cluster.run(seconds)
+        return len({*range(first, self.height)} - self._included)
+
+    def _keep_pinging(self):
+        self.dispatcher.ping()
+        self.cluster.events.later(PING_SECONDS, self._keep_pinging)
+
+    def _make_block(self):
+        self.height += 1
+        self.cluster.events.later(self._pace, self._make_block)
+
+    def _vote(self, height):
+        def precommitted(answer):
+            if self.height == height and decode_response(RequestKind.SIGN_VOTE, answer).error is None:
+                self._included.add(height)
+            self._vote(height + 1)
+
+        if height > self.height:
+            self.cluster.events.later(0.01, partial(self._vote, height))
+        else:
+            self._ask(prevote(height), lambda _answer: self._ask(precommit(height), precommitted))
+
+    def _ask(self, request, respond):
+        request = replace(request, validator=bytes.fromhex(KEY.address))
+        self.cluster.judge.asked(RELAY, request)
+        self.dispatcher.ask(request, lambda answer: self.cluster.events.later(0.001, partial(respond, answer)))
+
+
+def _ignore(*_):
+    pass
