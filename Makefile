@@ -82,6 +82,10 @@ proof: $(DEV) ## run the slow tests: faults, simulations, injected bugs, real no
 drills: $(DEV) ## run every pair of operator procedures (hours); DRILLS="replace rotate" runs one sequence
 	@$(BIN)/python -m tests.drills $(DRILLS)
 
+.PHONY: outages
+outages: $(DEV) ## count the blocks that each fault costs real nodes, and check the budgets (15 minutes; requires Go)
+	@$(BIN)/python -m tests.realnode.outages $(OUTAGES)
+
 .PHONY: sim
 sim: $(DEV) ## simulate a cluster in virtual time; SEED=7 traces one run, SEEDS=1-300 summarizes many
 	@$(BIN)/python -m tests.sim.campaign $(SIM_GIVEN) $(SIM_ARGS)

@@ -2,7 +2,8 @@
 
 Usage: `python -m tests.realnode.outages`. Four CometBFT nodes produce a block in just over a second. Three replicas on
 separate hosts (network namespaces) sign for one of them. The other nodes sign locally, so the chain keeps advancing and
-a late precommit shows up as a missed block. The results are in docs/proof/README.md.
+a late precommit shows up as a missed block. Exits with 1 if a fault exceeds its budget (`outage_budgets.py`). The
+results are in docs/proof/README.md.
 """
 
 from __future__ import annotations
@@ -16,17 +17,20 @@ import time
 from contextlib import AsyncExitStack, asynccontextmanager
 from dataclasses import dataclass, field
 from itertools import pairwise
+from math import ceil
 from pathlib import Path
 from tempfile import TemporaryDirectory
 
 from tests.realnode.commits import Flag
 from tests.realnode.networks import four_validators
 from tests.realnode.node import Node, Transport
+from tests.realnode.outage_budgets import BUDGETS
+from tests.support.binaries import COMETBFT_0_38, Unavailable, binary
 from tests.support.network.fault_controls import FaultControls
-from tests.support.network.liveness_cases import CASES, Case
-from tests.support.network.namespaces import Host, again_inside, is_inside, own_host
+from tests.support.network.liveness_cases import CASES, Case, mend, right_dials, slow_disk
+from tests.support.network.namespaces import Host, again_inside, is_inside, own_host, why_not
 from tests.support.network.stage import DistantCluster
-from tests.support.network.wire import Network
+from tests.support.network.wire import LinkConditions, Network
 from tests.support.provenance import provenance
 from tests.support.relay_process import Relay
 from tests.support.timeouts import wait_until
@@ -36,6 +40,9 @@ NODES = "10.77.0.101"
 _PATIENCE = 120.0
 _BLOCKS_AFTERWARDS = 3
 """The number of blocks to keep observing after a fault has been repaired."""
+_LASTING_SECONDS = 12.0
+"""How long a slowdown lasts, which is far more than its budget."""
+_ROWS_PER_TURN = 3
 
 
 async def _restart_relay(drill, _victim):
@@ -45,7 +52,33 @@ async def _restart_relay(drill, _victim):
     await asyncio.to_thread(drill.relay.start)
 
 
-_OF_THE_RELAY = Case("relay-killed", _restart_relay)
+def _link(name, *, holder=True, **conditions):
+    async def degrade(drill, victim):
+        drill.network.local[drill.address(victim)] = LinkConditions(**conditions)
+
+    return Case(name, degrade, mend, holder=holder, seconds=_LASTING_SECONDS)
+
+
+async def _starve(drill, victim):
+    """Let the process run for 10 ms in every 300."""
+    for _ in range(round(_LASTING_SECONDS / 0.3)):
+        drill.cluster.pause(victim)
+        await asyncio.sleep(0.29)
+        drill.cluster.resume(victim)
+        await asyncio.sleep(0.01)
+
+
+_WITH_THE_RELAY = (
+    Case("relay-killed", _restart_relay),
+    _link("holder-link-40ms", delay=0.04),
+    _link("holder-link-190ms", delay=0.19),
+    _link("holder-link-1s", delay=1.0),
+    _link("holder-loses-packets", lost=0.2),
+    _link("follower-link-1s", holder=False, delay=1.0),
+    _link("follower-loses-packets", holder=False, lost=0.2),
+    Case("holder-slow-disk-350ms", slow_disk(0.35), right_dials, seconds=_LASTING_SECONDS),
+    Case("holder-starved", _starve, seconds=0.0),
+)
 _NAMES = {case.name for case in CASES}
 FAULTS = {
     case.name: case
@@ -54,7 +87,10 @@ FAULTS = {
     if (case.holder == case.at_node or f"{case.name}-at-node" not in _NAMES) and (case.holder or not case.at_node)
     # Faults that need a dedicated disk or destroy the cluster affect a guard, not a connection.
     if not case.disk_bytes and not case.final
-} | {_OF_THE_RELAY.name: _OF_THE_RELAY}
+} | {case.name: case for case in _WITH_THE_RELAY}
+ROWS = [
+    (name, how) for name in FAULTS for how in ("without", "with") if how == "with" or BUDGETS[name].direct is not None
+]
 
 
 @dataclass(slots=True)
@@ -202,7 +238,7 @@ async def _measure(names, times, *, relayed):
     with TemporaryDirectory(prefix="cmkms-outages-") as directory:
         async with open_stage(Path(directory), relayed=relayed) as stage:
             costs = {}
-            for name in (name for name in names if relayed or FAULTS[name] is not _OF_THE_RELAY):
+            for name in names:
                 costs[name] = [await stage.strike(FAULTS[name]) for _ in range(times)]
                 missed, seconds = [cost.missed for cost in costs[name]], [cost.seconds for cost in costs[name]]
                 how = "with the relay" if relayed else "without"
@@ -210,16 +246,36 @@ async def _measure(names, times, *, relayed):
             return costs
 
 
-def main(arguments):
+def over_budget(found):
+    """Yield a line for each row of the results that exceeds its budget."""
+    for name, rows in found.items():
+        for how, row in rows.items():
+            budget = BUDGETS[name].relayed if how == "with" else BUDGETS[name].direct
+            if max(row["missed"]) > budget:
+                yield f"{name} {how} the relay exceeded its budget of {budget} with {max(row['missed'])} missed"
+
+
+def rows_of_turn(turn):
+    turns = ceil(len(ROWS) / _ROWS_PER_TURN)
+    return ROWS[turn % turns :: turns]
+
+
+def _parse(arguments):
     parser = argparse.ArgumentParser(prog="python -m tests.realnode.outages", description=__doc__.splitlines()[0])
     parser.add_argument("--case", action="append", choices=FAULTS, help="only this fault; repeat for several")
     parser.add_argument("--times", type=int, default=1)
     parser.add_argument("--only", choices=["with", "without"], help="only with the relay, or without")
+    parser.add_argument("--turn", type=int, help="only this turn's few rows, or none if this machine cannot run them")
     parser.add_argument("--out", type=Path, help="write the figures there, as JSON")
-    given = parser.parse_args(arguments)
+    return parser.parse_args(arguments)
+
+
+def main(given):
     begun, found = time.monotonic(), {}
+    rows = ROWS if given.turn is None else rows_of_turn(given.turn)
     for how in (given.only,) if given.only else ("without", "with"):
-        costs = asyncio.run(_measure(given.case or FAULTS, given.times, relayed=how == "with"))
+        names = [name for name in given.case or FAULTS if (name, how) in rows]
+        costs = asyncio.run(_measure(names, given.times, relayed=how == "with")) if names else {}
         for name, blows in costs.items():
             reported = {
                 "missed": [blow.missed for blow in blows],
@@ -233,9 +289,21 @@ def main(arguments):
             "cases": found,
         }
         given.out.write_text(json.dumps(whole, indent=2) + "\n")
+    return "\n".join(over_budget(found)) or 0
+
+
+def _enter(given):
+    """Build the node, which needs the real network, and start again inside a namespace."""
+    try:
+        binary(COMETBFT_0_38)
+        lacking = why_not(sys.executable)
+    except Unavailable as error:
+        lacking = str(error)
+    if lacking and given.turn is not None:
+        print(f"skipped: {lacking}")  # noqa: T201
+        return 0
+    return lacking or again_inside("tests.realnode.outages", sys.argv[1:])
 
 
 if __name__ == "__main__":
-    if not is_inside():
-        sys.exit(again_inside("tests.realnode.outages", sys.argv[1:]))
-    main(sys.argv[1:])
+    sys.exit((main if is_inside() else _enter)(_parse(sys.argv[1:])))

@@ -65,7 +65,7 @@ async def _thaw(drill, victim):
     drill.stage.cluster.resume(victim)
 
 
-async def _mend(drill, victim):
+async def mend(drill, victim):
     drill.stage.network.mend()
 
 
@@ -125,7 +125,7 @@ async def _cut_replicas(drill, victim):
     drill.stage.network.cut_both(replicas, replicas)
 
 
-def _slow_disk(seconds):
+def slow_disk(seconds):
     async def turn(drill, victim):
         drill.dials[victim].turn(sync_seconds=seconds)
 
@@ -147,7 +147,7 @@ def _clocks(seconds):
     return turn
 
 
-async def _right_dials(drill, victim):
+async def right_dials(drill, victim):
     for dials in drill.dials.values():
         dials.turn()
 
@@ -191,30 +191,30 @@ def _cases():
     yield Case("holder-stopped-at-node", _terminate, _start, at_node=True)
     yield Case("holder-frozen", _freeze, _thaw)
     yield Case("holder-frozen-at-node", _freeze, _thaw, at_node=True, seconds=_PAST_A_READ)
-    yield Case("holder-cut-off", _cut_off, _mend)
-    yield Case("holder-cut-off-at-node", _cut_off, _mend, at_node=True, seconds=_PAST_A_READ)
-    yield Case("holder-cut-from-replicas", _cut_from_replicas, _mend)
-    yield Case("holder-cut-from-replicas-at-node", _cut_from_replicas, _mend, at_node=True)
-    yield Case("holder-deaf", _deaf, _mend)
-    yield Case("holder-mute", _mute, _mend)
-    yield Case("holder-slow-network", _slow, _mend, seconds=_PAST_A_READ)
-    yield Case("follower-cut-off", _cut_off, _mend, holder=False)
-    yield Case("follower-cut-off-at-node", _cut_off, _mend, holder=False, at_node=True, seconds=_PAST_A_READ)
-    yield Case("node-cut-from-its-replica", _cut_from_node, _mend, at_node=True, seconds=_PAST_A_READ)
-    yield Case("holder-and-nodes-replica-apart", _cut_from_holder, _mend, holder=False, at_node=True)
+    yield Case("holder-cut-off", _cut_off, mend)
+    yield Case("holder-cut-off-at-node", _cut_off, mend, at_node=True, seconds=_PAST_A_READ)
+    yield Case("holder-cut-from-replicas", _cut_from_replicas, mend)
+    yield Case("holder-cut-from-replicas-at-node", _cut_from_replicas, mend, at_node=True)
+    yield Case("holder-deaf", _deaf, mend)
+    yield Case("holder-mute", _mute, mend)
+    yield Case("holder-slow-network", _slow, mend, seconds=_PAST_A_READ)
+    yield Case("follower-cut-off", _cut_off, mend, holder=False)
+    yield Case("follower-cut-off-at-node", _cut_off, mend, holder=False, at_node=True, seconds=_PAST_A_READ)
+    yield Case("node-cut-from-its-replica", _cut_from_node, mend, at_node=True, seconds=_PAST_A_READ)
+    yield Case("holder-and-nodes-replica-apart", _cut_from_holder, mend, holder=False, at_node=True)
     yield Case("two-killed", _kill_two, _start)
     yield Case("all-killed", _kill_all, _start, seconds=1.0)
-    yield Case("replicas-all-apart", _cut_replicas, _mend)
-    yield Case("weather", _foul_weather, _mend)
-    yield Case("holder-slow-disk-50ms", _slow_disk(0.05), _right_dials)
-    yield Case("follower-slow-disk-50ms", _slow_disk(0.05), _right_dials, holder=False)
-    yield Case("holder-disk-hangs-3s", _slow_disk(3.0), _right_dials, seconds=5.0)
-    yield Case("follower-disk-hangs-3s", _slow_disk(3.0), _right_dials, holder=False, seconds=5.0)
+    yield Case("replicas-all-apart", _cut_replicas, mend)
+    yield Case("weather", _foul_weather, mend)
+    yield Case("holder-slow-disk-50ms", slow_disk(0.05), right_dials)
+    yield Case("follower-slow-disk-50ms", slow_disk(0.05), right_dials, holder=False)
+    yield Case("holder-disk-hangs-3s", slow_disk(3.0), right_dials, seconds=5.0)
+    yield Case("follower-disk-hangs-3s", slow_disk(3.0), right_dials, holder=False, seconds=5.0)
     yield Case("holder-full-disk", _fill_disk, _make_room, disk_bytes=_SMALL_DISK_BYTES)
-    yield Case("holder-fused", _slow_disk(FAILING), _right_dials, final=True)
-    yield Case("follower-fused", _slow_disk(FAILING), _right_dials, holder=False, final=True)
-    yield Case("holder-clock-an-hour-ahead", _clock(_AN_HOUR), _right_dials)
-    yield Case("all-clocks-an-hour-back", _clocks(-_AN_HOUR), _right_dials)
+    yield Case("holder-fused", slow_disk(FAILING), right_dials, final=True)
+    yield Case("follower-fused", slow_disk(FAILING), right_dials, holder=False, final=True)
+    yield Case("holder-clock-an-hour-ahead", _clock(_AN_HOUR), right_dials)
+    yield Case("all-clocks-an-hour-back", _clocks(-_AN_HOUR), right_dials)
     yield Case("node-restarts", _stop_node, _start_node, at_node=True, seconds=1.0)
 
 

@@ -1,0 +1,55 @@
+"""How many blocks each fault of `tests.realnode.outages` may cost.
+
+A budget may rise only if safety requires it, with the reason beside it. A block takes about 1.3 s.
+"""
+
+from typing import NamedTuple
+
+SINGLE_FAULT = 2
+"""Three seconds' worth of blocks, the most that a fault of one replica may cost with the relay."""
+
+
+class Budget(NamedTuple):
+    """The missed blocks without the relay and with it. None means that the fault is not injected there."""
+
+    direct: int | None
+    relayed: int
+
+
+BUDGETS = {
+    "holder-killed-at-node": Budget(0, 0),
+    "follower-killed": Budget(0, 0),
+    "holder-stopped-at-node": Budget(0, 0),
+    "holder-cut-from-replicas-at-node": Budget(0, 0),
+    "holder-deaf": Budget(0, 0),
+    "holder-mute": Budget(0, 0),
+    "follower-cut-off": Budget(0, 0),
+    "holder-slow-disk-50ms": Budget(0, 0),
+    "follower-slow-disk-50ms": Budget(0, 0),
+    "follower-disk-hangs-3s": Budget(0, 0),
+    "holder-clock-an-hour-ahead": Budget(0, 0),
+    # Without the relay, the node waits for the replica that serves it, for up to 5 s at a time.
+    "holder-frozen-at-node": Budget(3, 0),
+    "holder-cut-off-at-node": Budget(3, 0),
+    "node-cut-from-its-replica": Budget(3, 0),
+    "holder-disk-hangs-3s": Budget(3, 0),
+    "holder-slow-network": Budget(4, SINGLE_FAULT),
+    # These slowdowns last, so only the relay can bound their cost.
+    "holder-link-40ms": Budget(None, 0),
+    "holder-link-190ms": Budget(None, SINGLE_FAULT),
+    "holder-link-1s": Budget(None, SINGLE_FAULT),
+    "holder-loses-packets": Budget(None, SINGLE_FAULT),
+    "holder-slow-disk-350ms": Budget(None, SINGLE_FAULT),
+    "holder-starved": Budget(None, SINGLE_FAULT),
+    "follower-link-1s": Budget(None, 0),
+    "follower-loses-packets": Budget(None, 0),
+    # The rest are not faults of a single replica.
+    "relay-killed": Budget(None, 0),
+    "weather": Budget(0, 0),
+    "all-clocks-an-hour-back": Budget(0, 0),
+    "node-restarts": Budget(2, 2),
+    # Nothing may be signed without a quorum.
+    "two-killed": Budget(3, 3),
+    "all-killed": Budget(2, 2),
+    "replicas-all-apart": Budget(3, 3),
+}
