@@ -43,7 +43,7 @@ def open_chain(home: str | None, chain: str | None) -> ReplicaClient:
 
 def require_unambiguous(home: str | None, chain: str | None) -> None:
     """Raise OperatorError if no chain is named, and only some of the configured chains are open."""
-    if chain is None and (config := _saved_config(home)) and len({*config.chain_ids, *config.faulty}) > 1:
+    if chain is None and (config := saved_config(home)) and len({*config.chain_ids, *config.faulty}) > 1:
         require_open(home)
 
 
@@ -83,7 +83,7 @@ def unopened_keys(home: str | None, chain: str | None = None) -> dict[KeyId, Pro
     """Return the keys of `chain`, or of all chains, that are configured but not open, each with the cause."""
     replica, deadline = ReplicaClient(home), time.monotonic() + _LOAD_SECONDS
     while (cluster := machines(replica)) is not None:
-        errors, config = cluster.load_errors, _saved_config(home)
+        errors, config = cluster.load_errors, saved_config(home)
         configured = () if config is None else (*(key.id for key in config.chains), *config.faulty)
         unopened = [
             key_id
@@ -97,7 +97,7 @@ def unopened_keys(home: str | None, chain: str | None = None) -> dict[KeyId, Pro
     return {}
 
 
-def _saved_config(home: str | None) -> NodeConfig | None:
+def saved_config(home: str | None) -> NodeConfig | None:
     """Return the configuration on disk, or None if it is invalid, in which case the replica ignores it too."""
     with suppress(ConfigError):
         return load_running_config(Flags(home=home), os.environ)

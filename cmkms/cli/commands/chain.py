@@ -7,7 +7,6 @@ from __future__ import annotations
 
 import os
 import shlex
-from contextlib import suppress
 from pathlib import Path
 from typing import Annotated, Final
 
@@ -16,6 +15,7 @@ import typer
 from cmkms.cli.commands.guard import allow_height
 from cmkms.cli.hard_fork import HardFork, duplicate_shares
 from cmkms.cli.home_setup import displacement_warning
+from cmkms.cli.open_chains import saved_config
 from cmkms.cli.options import Chain, HomeDir, Output, OutputFormat, Yes, flag, parse_given
 from cmkms.cli.replica_client import ReplicaClient, ask_status, home_at
 from cmkms.cli.terminal import confirm, print_json, printable
@@ -25,13 +25,12 @@ from cmkms.config.files import is_missing
 from cmkms.config.home import Home
 from cmkms.config.ids import chain_named, key_named
 from cmkms.config.load import load_running_config
-from cmkms.config.model import NodeConfig
 from cmkms.config.rotated_keys import read_rotated_keys
 from cmkms.config.settings import CHAIN_ID
 from cmkms.config.syntax import parse_chain_id, parse_rpc, parse_validator_addr
 from cmkms.config.value_sources import Flags, given_outside_file, read_config_text
 from cmkms.config.writing import check_new_ids, with_chain, without_chain, write_config
-from cmkms.core.errors import CmkmsError, ConfigError, OperatorError, UnavailableError
+from cmkms.core.errors import CmkmsError, OperatorError, UnavailableError
 from cmkms.core.files import make_private_dir
 from cmkms.core.votes.names import ChainId, KeyId, chain_of, keys_of
 from cmkms.keys.file import generate_key, load_key_file, write_key_file
@@ -80,7 +79,7 @@ def add(
     key_id = key_named(parse_given("CHAIN", chain, parse_chain_id))
     check_new_ids(key_id)
     addresses = [parse_given("--validator-addr", addr, parse_validator_addr) for addr in validator_addr]
-    before, config = _read_config(at), _current_config(at)
+    before, config = _read_config(at), saved_config(home)
     fork = config and HardFork.find(config, key_id, addresses)
     inherits_key = key is None and not new_key and not _has_later_key(at, key_id)
     if fork and inherits_key:
@@ -115,13 +114,6 @@ def add(
     if rpc and len(rpc) > 1:
         typer.echo("Earlier releases of cmkms accept only one URL in rpc. Remove the others before you downgrade.")
     _reload(home, chain, is_served=True)
-
-
-def _current_config(home: Home) -> NodeConfig | None:
-    """Return the configuration, or None if it is not valid without the chain that is being added."""
-    with suppress(ConfigError):
-        return load_running_config(Flags(home=str(home.path)), os.environ)
-    return None
 
 
 def _prepare_fork(fork: HardFork, chain: str, given: WholeKey | None, *, inherits_key: bool) -> None:

@@ -6,7 +6,6 @@ chain that is already active, the command can reclaim an exported key, raise the
 
 from __future__ import annotations
 
-import os
 import time
 from collections.abc import Callable, Iterable, Mapping
 from contextlib import suppress
@@ -34,16 +33,15 @@ from cmkms.cli.commands.cluster.starting_point import (
 )
 from cmkms.cli.height_confirmation import confirm_height
 from cmkms.cli.migration.sources import find_chains
+from cmkms.cli.open_chains import saved_config
 from cmkms.cli.options import HomeDir, Timeout, argument, flag
 from cmkms.cli.replica_client import ON_A_SECOND_REPLICA, ReplicaClient
 from cmkms.cli.tables import aligned, short_address
 from cmkms.cli.terminal import EXIT_FAILED, confirm_by_chain_id, printable
 from cmkms.cli.terminal import confirm as ask_operator
 from cmkms.cli.waiting import Deadline, NotYetError
-from cmkms.config.load import load_running_config
 from cmkms.config.model import ChainConfig
-from cmkms.config.value_sources import Flags
-from cmkms.core.errors import ConfigError, OperatorError
+from cmkms.core.errors import OperatorError
 from cmkms.core.files import write_durably
 from cmkms.core.guard.initial_watermark import BEFORE_FIRST_BLOCK, InitialWatermark
 from cmkms.core.votes.hrs import MAX_ROUND, Step
@@ -306,10 +304,8 @@ def _starting_point(given: _Options, history: KeyHistory) -> StartingPoint:
 
 def _chain_config(home: str | None, key_id: KeyId) -> ChainConfig | None:
     """Return a chain's settings, or None if they were passed as flags to `cmkms start`."""
-    with suppress(ConfigError):
-        chains = load_running_config(Flags(home=home), os.environ).chains
-        return next((chain for chain in chains if chain.id == key_id), None)
-    return None
+    config = saved_config(home)
+    return None if config is None else next((chain for chain in config.chains if chain.id == key_id), None)
 
 
 def _is_needed(chain: ChainConfig, history: KeyHistory) -> bool | None:

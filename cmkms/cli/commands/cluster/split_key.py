@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import os
 from base64 import b64decode
 from collections.abc import Collection
 from functools import partial
@@ -12,13 +11,11 @@ from typing import Final
 import typer
 
 from cmkms.cli.commands.cluster.approval import approve
-from cmkms.cli.open_chains import open_chain
+from cmkms.cli.open_chains import open_chain, saved_config
 from cmkms.cli.replica_client import ReplicaClient, ask_status
 from cmkms.cli.terminal import confirm, printable
 from cmkms.cli.waiting import Deadline, NotYetError
-from cmkms.config.load import load_running_config
-from cmkms.config.value_sources import Flags
-from cmkms.core.errors import ConfigError, OperatorError
+from cmkms.core.errors import OperatorError
 from cmkms.monitoring.status import NodeStatus
 from cmkms.replica.control.replies import (
     SharesReply,
@@ -132,8 +129,7 @@ def _adopt_threshold(replica: ReplicaClient, deadline: Deadline) -> None:
 
 
 def _removal_steps(home: str | None, key_ids: Collection[str]) -> list[str]:
-    try:
-        places = [key.key for key in load_running_config(Flags(home=home), os.environ).chains if key.id in key_ids]
-    except ConfigError:  # The settings were passed as flags to `cmkms start`.
+    if (config := saved_config(home)) is None:  # The settings were passed as flags to `cmkms start`.
         return ["shred -u priv_validator_key.json"]
+    places = [key.key for key in config.chains if key.id in key_ids]
     return [f"shred -u {quote(str(place.path))}" if place.path else f"delete {place.place}" for place in places]
