@@ -23,8 +23,8 @@ from cmkms.keys.derived_identities import settle_noise_identity, settled_noise_i
 from cmkms.keys.loading import KeyStores, Owner
 from cmkms.keys.types import WholeKey
 from cmkms.replica.home.key_lifecycle import stored_key_in_use
-from cmkms.replica.home.key_loading import load_key, public_key_of
-from cmkms.signing.shares.store import KeyMarker, ShareStore, read_key_marker, share_files
+from cmkms.replica.home.key_loading import load_key, public_key_of, share_store
+from cmkms.signing.shares.store import KeyMarker, read_key_marker, share_files
 
 
 class HardFork:
@@ -116,7 +116,7 @@ class HardFork:
             )
         if not is_missing(self._home.activation_marker(self._new)):
             return  # The chain has been renewing its own shares since.
-        source, target = self._shares(self.old.id, marker), self._shares(self._new, marker)
+        source, target = (share_store(self._config, key, marker, is_owner=False) for key in (self.old.id, self._new))
         # An older share may have a lower threshold, which the new chain would adopt. A new host has none yet.
         if complete := [epoch for epoch in source.epochs if epoch.id not in source.staged]:
             for epoch in target.epochs:
@@ -124,10 +124,6 @@ class HardFork:
             target.stage(complete[-1])
             target.use(complete[-1].id)
         target.mark(marker)
-
-    def _shares(self, key_id: KeyId, marker: KeyMarker) -> ShareStore:
-        sealer = self._stores.share_sealer(self._owner(key_id), self._config.shares_sealed_by)
-        return ShareStore(self._home, key_id, marker, sealer=sealer, is_owner=False)
 
     def _owner(self, key_id: KeyId) -> Owner:
         return Owner(self._config.id, key_id)

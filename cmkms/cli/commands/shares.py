@@ -55,6 +55,7 @@ from cmkms.replica.control.requests import (
     SetThreshold,
 )
 from cmkms.replica.home.key_lifecycle import key_in_use, key_states, stored_heights
+from cmkms.replica.home.key_loading import share_store
 from cmkms.signing.shares.epoch import Epoch
 from cmkms.signing.shares.group import ED25519
 from cmkms.signing.shares.shamir import interpolate, usual_threshold
@@ -229,10 +230,9 @@ def rename(
     if parse_given("NEW", new, parse_chain_id) == old:
         raise OperatorError(f"the old and new chain IDs are both {old}. Nothing was changed")
     config = load_unfinished(Flags(home=home), os.environ)
-    stores = KeyStores(config.home.path, config.key_stores)
     check_private_dir(config.home.priv_dir)  # The service would be unable to read files that root wrote here.
     with HomeLock(config.home, "cmkms shares rename"):
-        moves = [_plan_move(config, stores, *ids) for ids in _renamed_keys(config.home, old, new)]
+        moves = [_plan_move(config, *ids) for ids in _renamed_keys(config.home, old, new)]
         if not moves:
             raise OperatorError(f"{config.home.path} has no key shares for chain {old}")
         if not delete_old and any(_with_former_threshold(move.source) for move in moves):
@@ -295,23 +295,16 @@ def _renamed_keys(home: Home, old: str, new: str) -> list[tuple[KeyId, KeyId]]:
     return [pair for pair in reversed(renamed) if read_key_marker(home, pair[0]) is not None]
 
 
-def _plan_move(config: NodeConfig, stores: KeyStores, old: KeyId, new: KeyId) -> _Move:
+def _plan_move(config: NodeConfig, old: KeyId, new: KeyId) -> _Move:
     marker = read_key_marker(config.home, old) or KeyMarker()
     if read_key_marker(config.home, new) not in {None, marker}:
         raise OperatorError(f"{config.home.path} already has shares of a different key for chain {chain_of(new)}")
-    source, target = (_open_store(config, stores, key, marker) for key in (old, new))
+    source, target = (share_store(config, key, marker) for key in (old, new))
     if source.damage:
         raise OperatorError(
             f"nothing was changed: {source.damage[0]}. Delete the damaged share file; the next renewal will replace it"
         )
     return _Move(old, new, source, target)
-
-
-def _open_store(
-    config: NodeConfig, stores: KeyStores, key_id: KeyId, marker: KeyMarker, *, is_owner: bool = True
-) -> ShareStore:
-    sealer = stores.share_sealer(Owner(config.id, key_id), config.shares_sealed_by)
-    return ShareStore(config.home, key_id, marker, sealer=sealer, is_owner=is_owner)
 
 
 def _show_all(keys: Sequence[SharesReply]) -> None:
@@ -455,7 +448,7 @@ def _shares_in(config: NodeConfig, key_id: KeyId, recovery: Path | None) -> list
     This writes nothing and takes no lock, so the replica may be running.
     """
     marker = read_key_marker(config.home, key_id) or KeyMarker()
-    store = _open_store(config, KeyStores(config.home.path, config.key_stores), key_id, marker, is_owner=False)
+    store = share_store(config, key_id, marker, is_owner=False)
     for damage in store.damage:
         typer.echo(printable(damage), err=True)
     opened = open_kept(store, recovery) if recovery else []

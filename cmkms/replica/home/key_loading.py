@@ -98,6 +98,11 @@ def unsplit_shares(config: NodeConfig, loaded: LoadedKey) -> ShareStore | None:
     return ShareStore(config.home, loaded.config.id, KeyMarker(), whole, _share_sealer(config, loaded.config.id))
 
 
+def share_store(config: NodeConfig, key_id: KeyId, marker: KeyMarker, *, is_owner: bool = True) -> ShareStore:
+    """Open a key's share store for a command. Unlike `open_shares`, this does not require the marker to exist."""
+    return ShareStore(config.home, key_id, marker, sealer=_share_sealer(config, key_id), is_owner=is_owner)
+
+
 def _share_sealer(config: NodeConfig, key_id: KeyId) -> OwnSealer | None:
     stores = KeyStores(config.home.path, config.key_stores)
     return stores.share_sealer(Owner(config.id, key_id), config.shares_sealed_by)
