@@ -1,4 +1,4 @@
-"""Retry operations that fail for transient local reasons, such as a busy port or a full disk."""
+"""Wait for a condition, or retry an operation that fails for a transient local reason such as a busy port."""
 
 from __future__ import annotations
 
@@ -32,3 +32,10 @@ async def retry(
             reason = getattr(error, "strerror", None) or str(error)
             failed(reason, repeats.should_log(reason, time.monotonic()))
         await asyncio.sleep(seconds)
+
+
+async def wait_until(done: Callable[[], bool], seconds: float, interval: float) -> None:
+    """Poll `done` every `interval` seconds until it returns True, for at most `seconds`."""
+    deadline = time.monotonic() + seconds
+    while not done() and time.monotonic() < deadline:  # noqa: ASYNC110 - brief; no single event to await
+        await asyncio.sleep(interval)

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import asyncio
 import signal
-import time
 from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING, Final
@@ -20,7 +19,7 @@ from cmkms.config.model import HostPort
 from cmkms.core.files import make_private_dir
 from cmkms.keys.identity import Identity, create_identity, load_identity
 from cmkms.monitoring.logs import Log, configure_logging
-from cmkms.monitoring.retry import retry
+from cmkms.monitoring.retry import retry, wait_until
 from cmkms.monitoring.unhandled import begin_job, end_jobs, log_unraisable, loop_exception_handler
 from cmkms.nodes.relay.config import RelayConfig
 from cmkms.nodes.relay.relay import RETRY_SECONDS, Relay
@@ -81,9 +80,7 @@ async def _serve(config: RelayConfig, identity: Identity, log: Log) -> int:
 
 async def _serve_http(address: HostPort, monitor: RelayMonitor, log: Log) -> None:
     """Serve health checks, status and metrics, after giving the node connection a head start."""
-    end = time.monotonic() + NODE_FIRST_SECONDS
-    while time.monotonic() < end and monitor.problems():  # noqa: ASYNC110 - a short poll at startup
-        await asyncio.sleep(NODE_FIRST_SECONDS / 20)
+    await wait_until(lambda: not monitor.problems(), NODE_FIRST_SECONDS, NODE_FIRST_SECONDS / 20)
 
     def failed(why: str, times: int) -> None:
         if times:

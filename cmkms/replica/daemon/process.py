@@ -34,6 +34,7 @@ from cmkms.monitoring.metrics import Metrics
 from cmkms.monitoring.missed_blocks import MissRun
 from cmkms.monitoring.recent_requests import RecentRequests
 from cmkms.monitoring.request_log import Journal
+from cmkms.monitoring.retry import wait_until
 from cmkms.monitoring.unhandled import end_jobs, log_unraisable, loop_exception_handler
 from cmkms.replica.assembly import Keys, build_replica
 from cmkms.replica.control.server import ControlServer
@@ -268,12 +269,12 @@ class _Daemon:
 
     async def _hand_over(self) -> None:
         """Finish pending signatures and transfer leadership. The new leader serves any requests that remain."""
-        replica = self._replica
+        replica, until = self._replica, partial(wait_until, interval=_POLL_SECONDS)
         replica.stop_accepting()
-        await _until(lambda: not replica.busy, FINISH_SECONDS)
+        await until(lambda: not replica.busy, FINISH_SECONDS)
         if replica.resign():
-            await _until(lambda: replica.others.leader()[0] not in {"", replica.others.me}, HAND_OVER_SECONDS)
-        await _until(lambda: not any(chain.signer.waiting for chain in replica.chains.values()), FINISH_SECONDS)
+            await until(lambda: replica.others.leader()[0] not in {"", replica.others.me}, HAND_OVER_SECONDS)
+        await until(lambda: not any(chain.signer.waiting for chain in replica.chains.values()), FINISH_SECONDS)
 
     async def _remind(self) -> None:
         while True:
@@ -293,10 +294,3 @@ class _Daemon:
 
         ports, address = self._ports, self._live.started.http_addr
         return HttpServer(create_app(self._reporter.status, ports.metrics, ports.recent, self._history, address))
-
-
-async def _until(done: Callable[[], bool], seconds: float) -> None:
-    """Wait until `done` returns True, for at most `seconds`."""
-    deadline = time.monotonic() + seconds
-    while not done() and time.monotonic() < deadline:  # noqa: ASYNC110 - brief; no single event to await
-        await asyncio.sleep(_POLL_SECONDS)

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import asyncio
 import socket
-import time
 from collections.abc import Callable
 from functools import partial
 from typing import TYPE_CHECKING, Final
@@ -12,7 +11,7 @@ from typing import TYPE_CHECKING, Final
 from cmkms.common.tcp import listen, loopback_problem
 from cmkms.config.model import NodeConfig
 from cmkms.monitoring.logs import Log
-from cmkms.monitoring.retry import retry
+from cmkms.monitoring.retry import retry, wait_until
 from cmkms.problems import Problem
 from cmkms.problems.host import NoControlSocket, NoStatusPage
 from cmkms.replica.control.server import ControlServer
@@ -52,9 +51,7 @@ class Servers:
         `create` imports FastAPI, which takes half as much CPU time as the rest of startup. All replicas may be starting
         at once, so we give signing a head start.
         """
-        end = time.monotonic() + SIGNING_FIRST_SECONDS
-        while time.monotonic() < end and not can_sign():  # noqa: ASYNC110 - brief; no single event to await
-            await asyncio.sleep(SIGNING_FIRST_SECONDS / 20)
+        await wait_until(can_sign, SIGNING_FIRST_SECONDS, SIGNING_FIRST_SECONDS / 20)
         try:
             http = await asyncio.to_thread(create)
             self.http_state = str(await http.start(await self._bind_http()))
