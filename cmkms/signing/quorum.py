@@ -229,10 +229,9 @@ class MajorityQuorum:
             return
         if not peeked.usable or peeked.roster_id != self._roster_id:
             self._refusals[member] = "is not active in this membership"
-            self._start_all()
-            return
-        self._refusals.pop(member, None)
-        self._peeked[member] = peeked
+        else:
+            self._refusals.pop(member, None)
+            self._peeked[member] = peeked
         self._start_all()
 
     @property
@@ -256,19 +255,9 @@ class MajorityQuorum:
         if not self.ready or len(self._disconnected) > self._max_missing:
             # A vote that only the local guard accepted could block this HRS for the next leader.
             return
-        if vote.may_differ_in_timestamp:
-            variants = (
-                peeked.sign_bytes
-                for peeked in self._peeked.values()
-                if peeked.hrs == vote.hrs and peeked.sign_bytes is not None
-            )
-            found = [
-                variant
-                for variant in variants
-                if variant == vote.asked or differ_only_in_timestamp(variant, vote.asked)
-            ]
-            if found:
-                vote.sign_bytes = preferred(found)
+        held = (peeked.sign_bytes for peeked in self._peeked.values() if peeked.hrs == vote.hrs)
+        if variants := [variant for variant in held if variant is not None and vote.is_answered_by(variant)]:
+            vote.sign_bytes = preferred(variants)
         silent = {*self._disconnected, *self._refusals}
         vote.begun = not vote.is_blocked(self._peeked, silent, self._max_missing, self._quorum)
         if vote.begun:
