@@ -117,6 +117,11 @@ class PendingVote:
             self.may_differ_in_timestamp and sign_bytes is not None and differ_only_in_timestamp(sign_bytes, self.asked)
         )
 
+    def remove(self, pending: PendingRequest) -> None:
+        """Detach a request that is waiting for this vote or conflicts with it."""
+        (self.waiting if pending in self.waiting else self.conflicting_requests).remove(pending)
+        pending.vote = None
+
     def forget(self, member: str) -> None:
         """Discard a member's response."""
         self.accepted.pop(member, None)
