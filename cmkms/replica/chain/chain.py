@@ -353,8 +353,7 @@ class Chain:
     @property
     def is_served(self) -> bool:
         """Whether any replica is connected to one of this chain's nodes."""
-        is_served_here = any(node.state == "served" for node in self._context.ports.nodes.seen(self.chain_id))
-        return is_served_here or bool(self.guards.others.serving(self.chain_id))
+        return bool(self.serving)
 
     @property
     def _passed(self) -> HRS:
@@ -373,16 +372,17 @@ class Chain:
     @property
     def is_able(self) -> bool:
         """Whether this replica has a working key or key share and can reach a quorum of guards."""
-        if key_problem(self.key) or (self.sharing is not None and self.sharing.current is None):
-            return False
-        return self.availability.suffices and self.custody.own.is_ours
+        return self._has_key and self.availability.suffices and self.custody.own.is_ours
 
     @property
     def is_held(self) -> bool:
         """Whether this replica leads with a working key, and lacks a quorum only because guards are holding a vote."""
         quorum = self.transport.quorum
-        has_key = not key_problem(self.key) and (self.sharing is None or self.sharing.current is not None)
-        return has_key and quorum is not None and quorum.term is not None and quorum.is_held
+        return self._has_key and quorum is not None and quorum.term is not None and quorum.is_held
+
+    @property
+    def _has_key(self) -> bool:
+        return not key_problem(self.key) and (self.sharing is None or self.sharing.current is not None)
 
     @property
     def can_sign(self) -> bool:

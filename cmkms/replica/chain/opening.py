@@ -19,6 +19,7 @@ from cmkms.core.guard.verdict import Outcome, Verdict
 from cmkms.core.guard.verification import GuardClocks
 from cmkms.core.guard.watermark_reset import WatermarkReset
 from cmkms.core.membership.voting import VotingGuard
+from cmkms.core.votes.hrs import NEVER
 from cmkms.core.votes.names import KeyId
 from cmkms.keys.guard_files import GuardFiles, load_released
 from cmkms.keys.state_file import SignState
@@ -147,21 +148,13 @@ def _reason(guard: Guard, mark: Mark | None) -> ProofReason:
 def log_disabled_guard(guard: Guard, files: GuardFiles, reason: str, log: Log) -> None:
     at, hint = _position(guard), str(recovery_hint(files))
     fields = {"chain": files.key_id, "reason": reason, "last_readable": at, "what_to_do": hint}
-    if files.alone:
-        log.critical(
-            "GUARD DISABLED: this standalone replica cannot sign",
-            **fields,
-        )
-    else:
-        log.critical(
-            "GUARD DISABLED: this replica no longer accepts votes; the other replicas sign without it",
-            **fields,
-        )
+    standalone = "GUARD DISABLED: this standalone replica cannot sign"
+    clustered = "GUARD DISABLED: this replica no longer accepts votes; the other replicas sign without it"
+    log.critical(standalone if files.alone else clustered, **fields)
 
 
 def _position(guard: Guard) -> str:
-    status = guard_status(guard)
-    return f"{status.height}/{status.round}/{status.step}"
+    return str(NEVER if guard.record is None else guard.record.hrs)
 
 
 def _log_guard(guard: Guard, files: GuardFiles, log: Log) -> None:
