@@ -51,16 +51,14 @@ def run_callback(fatal: Callable[[BaseException], None], callback: Callable[...,
         fatal(error)
 
 
-def begin_job(
-    job: Coroutine[Any, Any, None], fatal: Callable[[BaseException], None], name: str | None = None
-) -> asyncio.Task[None]:
+def begin_job(job: Coroutine[Any, Any, None], fatal: Callable[[BaseException], None]) -> asyncio.Task[None]:
     """Start a background task that nobody awaits. Any exception is a bug, and is passed to `fatal`."""
 
     def ended(task: asyncio.Task[None]) -> None:
         if not task.cancelled() and (error := task.exception()) is not None:
             fatal(error)
 
-    task = asyncio.create_task(job, name=name)
+    task = asyncio.create_task(job)
     task.add_done_callback(ended)
     return task
 

@@ -20,22 +20,21 @@ def with_length(frame: bytes) -> bytes:
 class FrameReader:
     """Splits a byte stream into frames. `limit`, the maximum frame size in bytes, may change between frames."""
 
-    __slots__ = ("_offset", "_size", "_stream", "limit")
+    __slots__ = ("_offset", "_stream", "limit")
 
     def __init__(self, limit: int) -> None:
         self.limit = limit
         self._stream: bytes | bytearray = b""
-        self._size = 0
         self._offset = 0
         """The number of bytes of `_stream` that have already been consumed."""
 
     @property
     def unread(self) -> int:
         """The number of bytes that have been fed but not returned yet."""
-        return self._size - self._offset
+        return len(self._stream) - self._offset
 
     def feed(self, data: bytes) -> None:
-        if self._offset < self._size:
+        if self.unread:
             # Append in place, because a large frame arrives in many pieces.
             rest = self._stream if isinstance(self._stream, bytearray) else bytearray(self._stream)
             del rest[: self._offset]
@@ -43,7 +42,7 @@ class FrameReader:
             self._stream = rest
         else:
             self._stream = data
-        self._offset, self._size = 0, len(self._stream)
+        self._offset = 0
 
     def next_frame(self) -> bytes | None:
         """Return the next frame, or None if it is still incomplete.
@@ -51,13 +50,13 @@ class FrameReader:
         Raises `PeerProtocolError` if a frame is empty or too large, after which the rest of the stream is unreadable.
         """
         stream, start = self._stream, self._offset + _LENGTH.size
-        if start > self._size:
+        if start > len(stream):
             return None
         (length,) = _LENGTH.unpack_from(stream, self._offset)
         if not 0 < length <= self.limit:
             raise PeerProtocolError(f"invalid frame length of {length} bytes, expected 1 to {self.limit}")
         end = start + length
-        if end > self._size:
+        if end > len(stream):
             return None
         self._offset = end
         return bytes(stream[start:end])

@@ -16,7 +16,7 @@ from msgspec import Struct
 
 from cmkms.cluster.peers.session import Session
 from cmkms.cluster.peers.sockets import HANDSHAKE_SECONDS, LOOP_HANDSHAKE_SECONDS, SHUTDOWN_SECONDS, set_options
-from cmkms.monitoring.unhandled import run_callback
+from cmkms.monitoring.unhandled import begin_job, run_callback
 
 MAX_UNKNOWN_CALLERS: Final = 16
 """Upper bound on callers that have not sent a hello. A real replica needs only milliseconds."""
@@ -84,7 +84,7 @@ class Listener:
             why = f"more than {MAX_UNKNOWN_CALLERS} connections have not sent a hello"
             self._on_rejected(self._unknown.pop(oldest).host, why)
         caller = _UnknownCaller(sock, str(address[0]).removeprefix("::ffff:"))
-        task = self._loop.create_task(self._admit(caller))
+        task = begin_job(self._admit(caller), self._fatal)
         self._unknown[task] = caller
         task.add_done_callback(lambda done: self._finished(done, caller))
 
@@ -120,5 +120,3 @@ class Listener:
             caller.sock.close()
         elif task.cancelled() and not caller.session.up:
             caller.session.end("it sent no hello and was evicted to make room for a new connection")
-        if not task.cancelled() and (error := task.exception()) is not None:
-            self._fatal(error)

@@ -55,7 +55,7 @@ class Commands:
         self._errors = errors
         self._lifecycle = lifecycle
         self._faults = faults
-        self._status = status
+        self.status = status
 
     @property
     def config(self) -> NodeConfig:
@@ -68,9 +68,6 @@ class Commands:
         """Report an error against the chain named in the request, if any, and return a client-safe version."""
         chain = chain_named(request.chain or "")
         return self._faults.report(chain if chain in self._nodes else COMMANDS, error)
-
-    def status(self) -> NodeStatus:
-        return self._status()
 
     def keys_in_use(self) -> Mapping[ChainId, KeyId]:
         return {served.chain_id: served.key_id for served in self._chains.in_use}
