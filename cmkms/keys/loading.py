@@ -34,11 +34,10 @@ from cmkms.core.errors import (
     UnavailableError,
 )
 from cmkms.core.files import create_durably, make_private_dir, remove_durably, write_durably
-from cmkms.core.json_text import read_json_as
 from cmkms.core.votes.names import KeyId
 from cmkms.keys.amino_json import MAX_KEY_FILE_BYTES
 from cmkms.keys.consensus import ConsensusKey
-from cmkms.keys.file import encode_key, parse_key
+from cmkms.keys.file import parse_key, write_key_file
 from cmkms.keys.stores.connections import CONNECTIONS
 from cmkms.keys.stores.store import (
     PROBE,
@@ -49,6 +48,7 @@ from cmkms.keys.stores.store import (
     SigningStore,
     StoreTable,
     TextStore,
+    read_cache,
     size_limit,
 )
 from cmkms.keys.types import WholeKey, signed_by
@@ -153,23 +153,16 @@ class KeyStores:
     def _last_read(self, reference: KeyReference, owner: Owner) -> KeyReference | None:
         """Return the reference with its public key if a running replica has read it before, otherwise None."""
         with suppress(ValueError):
-            cached = parse_key_reference(self._read_cache().get(owner.key_id, ""), self._home)
+            cached = parse_key_reference(read_cache(self._public_keys_file).get(owner.key_id, ""), self._home)
             if reference in (cached, replace(cached, pub_key="")):
                 return cached
         return None
-
-    def _read_cache(self) -> dict[str, str]:
-        """Return the cached key references by key ID. A missing or corrupt cache is treated as empty."""
-        try:
-            return read_json_as(self._public_keys_file.read_bytes(), dict[str, str])
-        except (OSError, ValueError):
-            return {}
 
     def _cache_pub_key(self, reference: KeyReference, owner: Owner) -> None:
         """Cache the public key, so that the replica can start while the store is unreachable."""
         try:
             with _CACHING:
-                cached = self._read_cache()
+                cached = read_cache(self._public_keys_file)
                 if cached.get(owner.key_id) != (written := reference.written(self._home)):
                     make_private_dir(self._public_keys_file.parent)
                     write_durably(self._public_keys_file, json.dumps(cached | {owner.key_id: written}).encode())
@@ -378,4 +371,4 @@ class _PlainFile(TextStore):
         return read_secret(Path(name), MAX_KEY_FILE_BYTES)
 
     def create(self, name: str, key: WholeKey) -> None:
-        create_durably(Path(name), encode_key(key, indent=2))
+        write_key_file(Path(name), key)

@@ -16,9 +16,8 @@ from typing import Final
 from cmkms.config.home import Home
 from cmkms.core.errors import CmkmsError
 from cmkms.core.files import write_durably
-from cmkms.core.json_text import read_json_as
 from cmkms.keys.stores.connections import CONNECTIONS
-from cmkms.keys.stores.store import StoreTable
+from cmkms.keys.stores.store import StoreTable, read_cache
 
 _CHECKSUM_BYTES: Final = 2
 """Enough to notice a correction. A full hash of a mistyped PIN would let a thief search for the right one offline."""
@@ -36,7 +35,7 @@ class Rejections:
 
     def check(self, secret: str) -> None:
         """Raise the earlier error if `secret` must not be presented again."""
-        saved = self._saved() if CONNECTIONS.is_unattended else {}
+        saved = read_cache(self._file) if CONNECTIONS.is_unattended else {}
         if reason := self._unsaved.get(secret) or saved.get(self._checksum(secret)):
             raise self._explain(secret, reason)
 
@@ -45,7 +44,9 @@ class Rejections:
         self._unsaved[secret] = reason
         if CONNECTIONS.is_unattended:
             with suppress(CmkmsError):
-                write_durably(self._file, json.dumps(self._saved() | {self._checksum(secret): reason}).encode())
+                write_durably(
+                    self._file, json.dumps(read_cache(self._file) | {self._checksum(secret): reason}).encode()
+                )
                 del self._unsaved[secret]
         return self._explain(secret, reason)
 
@@ -62,13 +63,6 @@ class Rejections:
             f"{reason}. This replica will not try that credential again, because the account could be locked. Correct "
             f"it, or fix the account in the store and {retry}"
         )
-
-    def _saved(self) -> dict[str, str]:
-        """Return the reasons on disk, by checksum. A missing or corrupt file is treated as empty."""
-        try:
-            return read_json_as(self._file.read_bytes(), dict[str, str])
-        except (OSError, ValueError):
-            return {}
 
     def _checksum(self, secret: str) -> str:
         # The settings are included because the credential may have been sent to the wrong token, role or server.

@@ -11,6 +11,7 @@ from typing import Final, Protocol
 from cmkms.config.secret_sources import read_source
 from cmkms.config.settings import KEY_STORES, Setting
 from cmkms.core.errors import CmkmsError, ConfigError, OperatorError, RefusedError, UnavailableError
+from cmkms.core.json_text import read_json_as
 from cmkms.keys.consensus import ConsensusKey
 from cmkms.keys.ed25519 import SEED_BYTES, Ed25519Key
 from cmkms.keys.file import encode_key
@@ -51,6 +52,14 @@ class MissingKeyError(OperatorError):
 def as_store_error(error: Exception) -> CmkmsError:
     """Return an error that is safe to print. A library's message could contain a secret."""
     return error if isinstance(error, CmkmsError) else UnavailableError(f"the key store failed: {type(error).__name__}")
+
+
+def read_cache(path: Path) -> dict[str, str]:
+    """Read a JSON object of strings that cmkms can do without. A missing or corrupt file is treated as empty."""
+    try:
+        return read_json_as(path.read_bytes(), dict[str, str])
+    except (OSError, ValueError):
+        return {}
 
 
 class KeyLog(Protocol):
