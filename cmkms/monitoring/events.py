@@ -1,4 +1,4 @@
-"""Local events for the log and metrics: raw-bytes requests and changes in node connections."""
+"""Local events for the log and metrics: raw-bytes and forwarded requests, and changes in node connections."""
 
 from __future__ import annotations
 
@@ -9,6 +9,9 @@ from msgspec import Struct
 from cmkms.core.votes.names import ChainId
 
 RawBytesResult = Literal["signed", "refused", "gone"]
+
+ForwardResult = Literal["signed", "refused", "not_holder", "lost"]
+"""The outcome of a request forwarded to the leader: a signature, an error, "not the leader", or no valid response."""
 
 
 class RawBytesEvent(Struct, frozen=True):

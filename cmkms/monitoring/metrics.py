@@ -10,7 +10,7 @@ import time
 from collections.abc import Iterable, Iterator, Mapping
 from functools import lru_cache, partial
 from itertools import product
-from typing import Final, Literal, TypeVar, get_args
+from typing import Final, TypeVar, get_args
 
 from prometheus_client import (
     CollectorRegistry,
@@ -25,7 +25,7 @@ from prometheus_client.registry import Collector
 
 from cmkms.common.reports import SignEvent, SignKind, SignResult
 from cmkms.core.votes.names import ChainId
-from cmkms.monitoring.events import ConnectionEvent, RawBytesEvent
+from cmkms.monitoring.events import ConnectionEvent, ForwardResult, RawBytesEvent
 from cmkms.monitoring.health import Code
 from cmkms.monitoring.miss_causes import MissCause
 from cmkms.monitoring.on_chain import OnChain
@@ -35,9 +35,6 @@ from cmkms.problems.host import DiskFull, DiskUnwritable
 
 DOUBLE_SIGN_REASONS: Final = ("conflict", "regression", "sealed", "held", "proposal")
 """Reasons for refusing a conflicting or older vote. "proposal" means that a second node also proposed a block."""
-
-ForwardResult = Literal["signed", "refused", "not_holder", "lost"]
-"""The outcome of a request forwarded to the leader: signed, refused, sent to a non-leader, or timed out."""
 
 _Family = TypeVar("_Family", Counter, Histogram)
 

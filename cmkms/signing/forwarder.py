@@ -7,21 +7,19 @@ because the same bytes produce the same signature. This module performs no I/O; 
 from __future__ import annotations
 
 from collections.abc import Callable
-from typing import Final, Literal, NamedTuple
+from typing import Final, NamedTuple
 
 from msgspec.structs import replace
 
 from cmkms.core.votes.names import KeyId
 from cmkms.keys.state_file import SignState
+from cmkms.monitoring.events import ForwardResult
 from cmkms.privval.messages import SignVoteRequest, encode_request
 from cmkms.signing.answers import Answer, Rejected, RejectedBecause, Signed, is_answer_to
 from cmkms.signing.last_signature import Signatures
 from cmkms.signing.messages import Forward, Forwarded, NotLeader
 from cmkms.signing.pending_votes import PendingRequest
 from cmkms.signing.route_types import Routing, ViaPeer
-
-ForwardResult = Literal["signed", "refused", "not_holder", "lost"]
-"""The outcome of a forwarded request: a signature, an error, "not the leader", or no valid response."""
 
 SERVED_SECONDS: Final = 5.0
 """CometBFT's timeout for a signer's response."""

@@ -16,15 +16,13 @@ _PRECOMMITS_KEPT: Final = 500
 class Signatures:
     """The issued signatures that are known to this replica."""
 
-    def __init__(self, last: SignState | None = None) -> None:
+    def __init__(self) -> None:
         self.last: SignState | None = None
         """The latest signature and its sign-bytes. It answers a repeated request even if the guard is blocked there."""
         self.precommits: dict[HRS, bytes] = {}
         """The sign-bytes of recent precommits."""
         self.roster_number = 0
         """The number of the current roster."""
-        if last is not None:
-            self.keep(last)
 
     def follow(self, roster_number: int) -> None:
         """Switch to a new roster. Its watermark may have been reset, so earlier precommits are discarded."""

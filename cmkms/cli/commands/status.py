@@ -13,7 +13,7 @@ from typing import Annotated, Final, NamedTuple
 import typer
 from msgspec.structs import asdict
 
-from cmkms.cli.options import HomeDir, Output, OutputFormat, StatusAddr, argument, flag
+from cmkms.cli.options import HomeDir, MaybeChain, Output, OutputFormat, StatusAddr, argument, flag
 from cmkms.cli.replica_client import ask_status, fetch_status, home_at
 from cmkms.cli.tables import aligned
 from cmkms.cli.terminal import EXIT_FAILED, print_json, printable
@@ -48,11 +48,9 @@ _CLEARED: Final = "\x1b[H\x1b[2J"
 _DOUBTFUL, _BAD = "yellow", "red"
 _COLORS: Final = {"good": "green", "doubt": _DOUBTFUL, "soft": _DOUBTFUL, "bad": _BAD}
 
-ChainName = Annotated[str | None, argument("[CHAIN]", "Chain ID. Default: every chain.")]
-
 
 def status(
-    chain: ChainName = None,
+    chain: MaybeChain = None,
     home: HomeDir = None,
     http_addr: StatusAddr = None,
     output: Output = OutputFormat.TEXT,

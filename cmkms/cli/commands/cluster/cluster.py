@@ -20,7 +20,7 @@ from cmkms.cli.commands.cluster.change_and_reset import change, reset_watermark
 from cmkms.cli.commands.cluster.history import history
 from cmkms.cli.commands.guard import retry_activation
 from cmkms.cli.commands.key import KeyTypeName, make_key
-from cmkms.cli.commands.status import ChainName, can_sign_sentence, print_can_sign
+from cmkms.cli.commands.status import can_sign_sentence, print_can_sign
 from cmkms.cli.help import SectionedGroup
 from cmkms.cli.home_setup import (
     FROM_STATE,
@@ -33,7 +33,7 @@ from cmkms.cli.home_setup import (
     print_next,
 )
 from cmkms.cli.migration.export import EXPORT_WARNING
-from cmkms.cli.options import HomeDir, StatusAddr, Timeout, argument, flag, parse_given, takes_settings
+from cmkms.cli.options import HomeDir, MaybeChain, StatusAddr, Timeout, argument, flag, parse_given, takes_settings
 from cmkms.cli.replica_client import ReplicaClient, ask_status
 from cmkms.cli.terminal import printable
 from cmkms.cli.waiting import Deadline, NotYetError
@@ -231,7 +231,7 @@ def _print_next_steps(homes: HomeSet, *, new_key: bool) -> None:
 
 
 def wait(
-    chain: ChainName = None,
+    chain: MaybeChain = None,
     seconds: Timeout = 60,
     every: Annotated[
         bool, flag("--all", "Also wait until every replica is connected and ready, and a node is connected.")
