@@ -26,10 +26,10 @@ class Durations:
 
     @property
     def low(self) -> float:
-        """The time that it has consistently been taking, which no single outlier raises, or 0 if that is unknown."""
+        """The time that it has been taking, which no single outlier raises, or 0 if that is unknown."""
         for count, total in enumerate(accumulate(self._latest), 1):
             if count == _EVIDENCE_COUNT or (count > 1 and total >= _EVIDENCE_SECONDS):
-                return min(islice(self._latest, count))
+                return max(min(islice(self._latest, count)), self._erratic)
         return 0.0
 
     @property
@@ -38,5 +38,11 @@ class Durations:
 
     @property
     def high(self) -> float:
-        """The longest of the last three, or infinity if there has been none."""
-        return max(islice(self._latest, 3), default=inf)
+        """At least the longest of the last three, or infinity if there has been none."""
+        return max(*islice(self._latest, 3), self._erratic) if self._latest else inf
+
+    @property
+    def _erratic(self) -> float:
+        """The mean without the longest, if delays that come and go add up to enough evidence, and otherwise 0."""
+        total = sum(self._latest) - max(self._latest)
+        return total / len(self._latest) if total >= _EVIDENCE_SECONDS else 0.0

@@ -35,6 +35,12 @@ def store(cluster, name, seconds):
     cluster.hosts[name].store_seconds = seconds
 
 
+def erratic_store(cluster, name, seconds):
+    """Make one request in three slow."""
+    store(cluster, name, seconds if cluster.random.random() < 1 / 3 else 0.005)
+    cluster.events.later(0.003, lambda: erratic_store(cluster, name, seconds))
+
+
 def cpu(cluster, name, pause):
     """Let the process run only briefly, between pauses of about this many seconds."""
 
@@ -58,6 +64,7 @@ SEVERITIES = {
     loss: (0.02, 0.05, 0.1, 0.2, 0.3, 0.5),
     disk: _DEVICE_SECONDS,
     store: _DEVICE_SECONDS,
+    erratic_store: (0.1, 0.3, 0.6, 0.9),
     cpu: (0.02, 0.05, 0.1, 0.2, 0.3, 0.5, 1.0),
 }
 

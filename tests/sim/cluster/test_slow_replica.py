@@ -7,7 +7,7 @@ from cmkms.cluster.peers.session import Session
 from cmkms.replica.peers.leader_placement import HOLD_DOWN_SECONDS
 from tests.sim.cluster.control import operate
 from tests.sim.cluster.operators import change, renew_guard
-from tests.sim.cluster.slowdowns import SEVERITIES, cpu, disk, link, loss, peer_links, relayed, store, worsening_link
+from tests.sim.cluster.slowdowns import SEVERITIES, cpu, disk, erratic_store, link, loss, peer_links, relayed, store, worsening_link
 
 BUDGET_SECONDS = 3.0
 HARMFUL = [(link, 0.19), (peer_links, 0.19), (disk, 0.33), (store, 0.33)]
@@ -23,7 +23,7 @@ def term(cluster):
 
 
 def check_budget(folder, slowdown, severity, pace, *, leads, seconds=20, **options):
-    cluster, node = relayed(folder, pace, has_stores=slowdown is store, **options)
+    cluster, node = relayed(folder, pace, has_stores=slowdown in {store, erratic_store}, **options)
     before = term(cluster)
     slowdown(cluster, cluster.holder if leads else cluster.others[0], severity)
     assert node.missed(seconds) * pace <= (BUDGET_SECONDS if leads else 0)
@@ -41,7 +41,7 @@ def test_every_severity_is_within_the_budget(tmp_path, slowdown, severity, leads
 
 
 @pytest.mark.parametrize(
-    ("slowdown", "severity"), [*HARMFUL, (worsening_link, 1.0), (store, 0.95), (loss, 0.2), (cpu, 0.3)], ids=name_of
+    ("slowdown", "severity"), [*HARMFUL, (worsening_link, 1.0), (store, 0.95), (erratic_store, 0.6), (loss, 0.2), (cpu, 0.3)], ids=name_of
 )
 def test_slow_leader_is_within_the_budget(tmp_path, slowdown, severity):
     check_budget(tmp_path, slowdown, severity, 0.5, leads=True, seconds=10)
@@ -66,7 +66,7 @@ def test_budget_holds_after_a_guard_was_replaced(tmp_path):
 
 @pytest.mark.parametrize(("slowdown", "severity"), [*HARMFUL, (link, 0.03), (store, 0.95), (cpu, 0.1)], ids=name_of)
 def test_leadership_stays_if_all_replicas_slow_down_together(tmp_path, slowdown, severity):
-    cluster, node = relayed(tmp_path, 2.0, has_stores=slowdown is store)
+    cluster, node = relayed(tmp_path, 2.0, has_stores=slowdown in {store, erratic_store})
     before = term(cluster)
     for name in cluster.hosts:
         slowdown(cluster, name, severity)
@@ -199,7 +199,7 @@ def downgrade(cluster, monkeypatch, name):
 
 @pytest.mark.parametrize(("slowdown", "severity"), HARMFUL, ids=name_of)
 def test_one_upgraded_peer_is_enough(tmp_path, monkeypatch, slowdown, severity):
-    cluster, node = relayed(tmp_path, 0.5, has_stores=slowdown is store)
+    cluster, node = relayed(tmp_path, 0.5, has_stores=slowdown in {store, erratic_store})
     leader, (earlier, upgraded) = cluster.holder, cluster.others
     downgrade(cluster, monkeypatch, earlier)
     assert cluster.holder == leader
