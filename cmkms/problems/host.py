@@ -196,7 +196,7 @@ class DiskSlow(Problem, frozen=True):
 
 class ClockUnsynchronized(Problem, frozen=True):
     code = "clock"
-    message = "not synchronized. Signing does not depend on the clock, but membership changes do. Install chrony"
+    message = "not synchronized. Signing does not depend on the clock, but approvals expire by it. Install chrony"
 
 
 class PythonUnoptimized(Problem, frozen=True):

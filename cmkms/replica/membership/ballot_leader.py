@@ -2,11 +2,14 @@
 
 It queries the members and counts their responses. Each guard validates every request against
 `core/membership/rules.py`, so this module is responsible only for liveness, not for safety.
+
+The ballot number determines the leader, and each member advances to the next ballot on a growing monotonic timeout.
+`docs/adr/0014-members-choose-the-next-roster.md` explains why the members converge.
 """
 
 from __future__ import annotations
 
-from collections.abc import Callable, Collection
+from collections.abc import Callable, Collection, Sequence
 from dataclasses import dataclass, field
 from math import inf
 from statistics import median_low
@@ -15,7 +18,7 @@ from typing import Final
 from cmkms.common.binary import quoted
 from cmkms.config.syntax import MIN_TTL_SECONDS
 from cmkms.core.guard.roster import Roster
-from cmkms.core.membership.rules import MAX_BALLOT_INCREMENT, OLD_BALLOT, Choice, RosterError, may_follow
+from cmkms.core.membership.rules import FIRST_BALLOT, MAX_BALLOT_INCREMENT, OLD_BALLOT, Choice, RosterError, may_follow
 from cmkms.core.membership.signed_statements import (
     Agreement,
     ApprovedPlan,
@@ -45,12 +48,10 @@ from cmkms.replica.membership.operator_approvals import UNUSABLE, Approvals, rea
 from cmkms.replica.ports import Environment, ReplicaInfo
 from cmkms.signing.last_signature import Signatures
 
-_TURN_LEASES: Final = 2.0
-"""Base length of a member's turn as leader, in lease durations. A ballot takes a few round trips and disk writes."""
-_LONGEST_TURN: Final = 8
-_TURNS_PER_CYCLE: Final = 1 + 2 + 4 + _LONGEST_TURN
-"""Base turns per member in one cycle of doubling turn lengths, after which the lengths reset."""
-_MAX_WAIT_SECONDS: Final = 30.0
+_GROWTH_SECONDS: Final = 30.0
+"""How long the timeouts keep growing. The limit bounds the delay that an unresponsive leader can cause."""
+_EXTENSION_SECONDS: Final = 1.0
+"""How long a leader's requests keep restarting the timer, which gives it time to outbid the members' promises."""
 _STRAGGLE_SECONDS: Final = 0.02
 """How long the leader waits for stragglers once a quorum has closed.
 
@@ -99,7 +100,6 @@ class _Ballot:
 
     number: int
     approved: ApprovedPlan | None
-    started_at: float
     step: _Preparing | _Closing | _Agreeing | _Voting = field(default_factory=_Preparing)
 
 
@@ -126,32 +126,72 @@ class RosterElection:
     why: Problem | None = None
     """The condition that the election is waiting for, other than the members' responses."""
     _ballot: _Ballot | None = None
-    _last_ballot: int = OLD_BALLOT
-    """The number of the last ballot that this replica led."""
+    _round: int = field(init=False)
+    """The ballot that this replica has reached, by timing out or by following a leader."""
+    _times_out_at: float = field(init=False)
+    _followed: dict[str, float] = field(default_factory=dict)
+    """When each leader claimed the turn, for those that have done so since our own turn last timed out."""
     _promised: dict[str, int] = field(default_factory=dict)
     """The ballot that each member reports having promised."""
 
-    def leads(self, member: str, approved: ApprovedPlan | None, after: float = 0.0) -> bool:
-        """Return True if it is `member`'s turn to lead a ballot for `approved` in `after` seconds.
-
-        Turns are counted from the time of the approval, so that all replicas agree on them. Turns get longer over time,
-        which tolerates a few seconds of clock skew.
-        """
-        waited = max(0.0, self._environment.wall() - self._approvals.approved_at(self._roster, approved))
-        ids = tuple(member.id for member in self._roster.members)
-        turn = int((waited + after) / self._turn_seconds)
-        return leader(ids, turn % (_TURNS_PER_CYCLE * len(ids))) == member
+    def __post_init__(self) -> None:
+        self._round = self._own_promise + 1
+        self._restart_timer()
 
     @property
-    def _turn_seconds(self) -> float:
-        """The base length of a turn. Members agree on the median `default_ttl` even while it is being changed."""
-        ttls = [self._info.ttl_seconds, *(other.ttl for other in self._guards.others.voters)]
-        return _TURN_LEASES * max(median_low(ttls), float(MIN_TTL_SECONDS))
+    def _own_promise(self) -> int:
+        return OLD_BALLOT if (closed := self._guards.local.closed) is None else closed.promised
 
-    def _has_time_for_ballot(self, approved: ApprovedPlan | None) -> bool:
-        """Return True if our turn lasts long enough for a ballot. An unfinished one would leave guards closed."""
-        needed = min(self._guards.others.leadership.election.timing.stretch, _LONGEST_TURN / 2 * self._turn_seconds)
-        return all(self.leads(self._info.me, approved, after) for after in (0.0, needed / 2, needed))
+    def _restart_timer(self) -> None:
+        """Allow time for one ballot, and more as the election ages. The median ignores an outlying `default_ttl`."""
+        now, stretch = self._environment.clock(), self._guards.others.leadership.election.timing.stretch
+        ttl = median_low([self._info.ttl_seconds, *(other.ttl for other in self._guards.others.voters)])
+        growth = min(now - self._started_at, _GROWTH_SECONDS) / len(self._roster.members) / 2
+        self._times_out_at = now + max(ttl, float(MIN_TTL_SECONDS), stretch) + stretch + growth
+
+    def _leaders(self, approved: ApprovedPlan | None) -> list[str]:
+        """Return the members that may lead. Those that are leaving do so only if the others are not a quorum."""
+        roster, guards, others = self._roster, self._guards.all, self._guards.others
+        heard = {*guards} - {other.member for other in others if others.is_silent(other)}
+        usable = [one for one in self._reachable if one in heard and guards[one].claim.phase not in UNUSABLE]
+        staying = [one for one in self._approvals.staying(roster, approved) if one in usable]
+        return staying if sum(roster.has(guards[one].member) for one in staying) >= roster.needed else usable
+
+    def _ballot_of(self, member: str, lowest: int) -> int:
+        return next_ballot([known.id for known in self._roster.members], member, lowest)
+
+    def _leader(self, leaders: list[str]) -> str | None:
+        """Return the owner of the current ballot, skipping the ballots of members that may not lead."""
+        return min(leaders, key=lambda member: self._ballot_of(member, self._round), default=None)
+
+    def leads(self, member: str, approved: ApprovedPlan | None) -> bool:
+        return member == self._leader(self._leaders(approved))
+
+    def _check_timer(self, leaders: list[str], now: float) -> None:
+        """Advance to the next ballot if the current one has timed out."""
+        if now >= self._times_out_at and (leader := self._leader(leaders)):
+            if leader == self._info.me or self._info.me not in leaders:
+                self._followed.clear()
+            self._round, self._ballot = self._ballot_of(leader, self._round) + 1, None
+            self._restart_timer()
+
+    def follow(self, member: str, ballot: int, approved: ApprovedPlan | None) -> None:
+        """Admit a leader's request, or raise `RosterError` if this replica may not advance to its ballot yet.
+
+        Each leader may claim the turn once between two of our own. That brings together members whose timers are far
+        apart, yet lets none of them keep the turn. Earlier releases use any ballot number, so it is rounded up.
+        """
+        leaders, now = self._leaders(approved), self._environment.clock()
+        if member not in leaders:
+            raise RosterError("it is another member's turn to lead")
+        self._check_timer(leaders, now)
+        ballot = self._ballot_of(member, min(ballot, self._own_promise + MAX_BALLOT_INCREMENT))
+        if member not in self._followed or self.leads(member, approved):
+            self._round = self._ballot_of(member, max(ballot, self._round))
+            if now < self._followed.setdefault(member, now) + _EXTENSION_SECONDS:
+                self._restart_timer()
+        elif ballot > self._round:
+            raise RosterError  # This is routine, so there is no reason for the leader's status to show.
 
     def step(self, approved: ApprovedPlan | None, available: Collection[str]) -> None:
         """Advance our ballot, or start a new ballot if it is our turn.
@@ -160,30 +200,30 @@ class RosterElection:
             approved: The current plan. Defaults to the plan that the local guard closed for, or else to `offered`.
             available: The replicas that take part in elections.
         """
-        ballot, now, closed = self._ballot, self._environment.clock(), self._guards.local.closed
+        now, closed = self._environment.clock(), self._guards.local.closed
+        approved = approved or (self.offered if closed is None else closed.approved)
+        leaders = self._leaders(approved)
+        self._check_timer(leaders, now)
+        ballot = self._ballot
         try:
-            if ballot is not None and self._may_succeed(ballot, now):
+            if ballot is not None and not self._is_outbid(ballot, leaders):
                 if isinstance(ballot.step, _Closing) and now >= ballot.step.until:
                     self._choose(ballot, ballot.step.closes)
                 return
             self._ballot = None
-            approved = approved or (self.offered if closed is None else closed.approved)
-            if self._has_time_for_ballot(approved) and self._guards.claim.phase not in UNUSABLE:
-                self._start_ballot(approved, available, now)
+            if self._leader(leaders) == self._info.me:
+                self._start_ballot(approved, available)
         except RosterError as error:
             self.why = problem_of(error)
 
-    def _may_succeed(self, ballot: _Ballot, now: float) -> bool:
-        members, waited = self._roster.members, min(now - self._started_at, _MAX_WAIT_SECONDS)
-        timing = self._guards.others.leadership.election.timing
-        # A turn lasts about as long as all earlier turns combined, divided by the number of members.
-        timeout = max(timing.lease + timing.stretch, waited / len(members) / 2)
-        ahead = sum(self._promised.get(member.id, 0) > ballot.number for member in members)
-        return ahead <= len(members) - self._roster.needed and now < ballot.started_at + timeout
+    def _is_outbid(self, ballot: _Ballot, leaders: list[str]) -> bool:
+        """Return True if every quorum includes a higher promise. Members that may not lead are not relied on."""
+        promised = sorted(self._promised.get(member, OLD_BALLOT) for member in leaders)
+        return any(number > ballot.number for number in promised[: self._roster.needed])
 
-    def _start_ballot(self, approved: ApprovedPlan | None, available: Collection[str], now: float) -> None:
+    def _start_ballot(self, approved: ApprovedPlan | None, available: Collection[str]) -> None:
         """Start a ballot by asking which members are ready. Raises `RosterError` if too few are available."""
-        roster, reachable, closed = self._roster, self._reachable, self._guards.local.closed
+        roster, reachable = self._roster, self._reachable
         asked = [member for member in reachable if member in available]
         if len(asked) < roster.needed:
             silent = ", ".join(member for member in reachable if member not in available)
@@ -192,18 +232,13 @@ class RosterElection:
                 f"only {len(asked)} of the {roster.needed} members needed for a membership change are available{old}"
             )
         self._approvals.check_start_height(roster, roster.renewed if approved is None else approved.plan)
-        if closed is None and not self._limit.acquire(self._guards.key_id):
+        if self._guards.local.closed is None and not self._limit.acquire(self._guards.key_id):
             return  # A closed guard does not wait for its turn, because it cannot sign in the meantime.
-        self._promised[self._info.me] = OLD_BALLOT if closed is None else closed.promised
-        # Pick the lowest ballot that a quorum can accept. A single member may be far ahead because it is lying or was
-        # lied to.
-        promised = sorted(self._promised.get(member, OLD_BALLOT) for member in asked)
-        # That quorum may count on a member that never responds, so a retry is also high enough for the local guard.
-        own = self._promised[self._info.me] if self._last_ballot > OLD_BALLOT else OLD_BALLOT
-        self._last_ballot = max(self._last_ballot, own, promised[roster.needed - 1]) + 1
-        self._ballot = _Ballot(self._last_ballot, approved, now)
+        self._promised[self._info.me] = self._own_promise
+        self._round = self._ballot_of(self._info.me, max(self._round, max(self._promised.values()) + 1))
+        self._ballot = _Ballot(self._round, approved)
         for member in asked:
-            self._send(member, Prepare(roster.id.hash, self._last_ballot, approved))
+            self._send(member, Prepare(roster.id.hash, self._round, approved))
 
     @property
     def _reachable(self) -> list[str]:
@@ -217,7 +252,7 @@ class RosterElection:
         match answer:
             case BallotRejected(ballot=promised, why=why):
                 # A member may lie, so cap how far a single response can raise the ballot.
-                self._promised[member] = min(promised, self._last_ballot + MAX_BALLOT_INCREMENT)
+                self._promised[member] = min(promised, self._round + MAX_BALLOT_INCREMENT)
                 if why and ballot is not None:
                     self.why = MemberRejects(member, quoted(why))
             case Ready(agrees=False) if not self._guards.is_closed:
@@ -271,7 +306,7 @@ class RosterElection:
                 if {*self._reachable} | closing.ready <= closing.closes.keys():
                     closing.until = now
                 elif len(closing.closes) >= self._roster.needed and closing.until == inf:
-                    closing.until = now + _STRAGGLE_SECONDS
+                    closing.until = now + _STRAGGLE_SECONDS - 0.001  # The timer may fire slightly early.
                     self._environment.timer(_STRAGGLE_SECONDS, self._schedule_step)
             case Promise(ballot=behind) if before + MAX_BALLOT_INCREMENT <= behind < ballot.number:
                 # The member raises its promise in bounded steps, so ask again.
@@ -295,13 +330,6 @@ class RosterElection:
             self._send(member, AskToAgree(choice, evidence, approved, proof))
 
 
-def leader(members: tuple[str, ...], turn: int) -> str:
-    """Return the member that leads in `turn`, counting from 0.
-
-    Leadership rotates round-robin, even through unresponsive members, and the turns double in length each round. A
-    partitioned or malicious member therefore cannot delay the others for long.
-    """
-    length = 1
-    while turn >= len(members) * length:
-        turn, length = turn - len(members) * length, 2 * length
-    return members[turn // length]
+def next_ballot(members: Sequence[str], leader: str, lowest: int) -> int:
+    """Return the first ballot from `lowest` on that belongs to `leader`. The members own the ballots in rotation."""
+    return lowest + (FIRST_BALLOT + members.index(leader) - lowest) % len(members)

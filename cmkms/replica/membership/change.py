@@ -355,8 +355,7 @@ class RosterChange:
             approved = approved.counted(roster)
         election = self._election(roster)
         election.offered = approved or election.offered
-        if not election.leads(member, approved):
-            raise RosterError("it is another member's turn to lead")
+        election.follow(member, message.ballot, approved)
         return approved
 
     def _agree(self, message: AskToAgree, roster: Roster) -> SignedStatement:

@@ -126,18 +126,12 @@ class Approvals:
         stay = {Machine(member.id, member.identity) for member in roster.members} & {*machines}
         return approvals if approvals == 1 or self._sharing is None else max(approvals, len(stay))
 
-    def approved_at(self, roster: Roster, approved: ApprovedPlan | None) -> int:
-        """Return the Unix time at which the change had enough approvals, or 0 if it has none.
-
-        Once the collected approvals have expired or were lost in a restart, those in the ballot's plan give the time.
-        """
-        approvals = self._recent_approvals(roster) or read_all(approved.approvals if approved else (), Approval, roster)
-        wanted = self.wanted or next(iter(approvals.values()), None)
-        if wanted is None:
-            return 0
-        at = sorted(approval.at for approval in approvals.values() if approval.change == wanted.change)
-        needed = self.needed_approvals(roster, wanted.machines, wanted.needed, lowers=wanted.lowers_to is not None)
-        return at[min(needed, len(at)) - 1]
+    def staying(self, roster: Roster, approved: ApprovedPlan | None) -> list[str]:
+        """Return the members that the change keeps. No peer's approval or plan overrides the local operator's."""
+        wanted = self._recent_approvals(roster).get(self._info.me) or self.wanted
+        listed = wanted.machines if wanted else (approved.plan if approved else roster).members
+        kept = {(one.id, one.identity) for one in listed}
+        return [member.id for member in roster.members if (member.id, member.identity) in kept]
 
     def _recent_approvals(self, roster: Roster) -> dict[str, Approval]:
         approvals = read_all(self._approvals.values(), Approval, roster)

@@ -9,7 +9,10 @@ from tests.support.votes import prevote
 WRITES = 36
 """An upper bound on the disk operations that a member performs during a change."""
 EVERY = 5
-LONGEST_TURN_SECONDS = 6.4
+HOUR = 3600
+SKEWS = [sign * seconds for seconds in (7, 8, 150, 5 * HOUR + 7) for sign in (-1, 1)]
+RECOVERY_SECONDS = 3
+"""Time allowed for a change to conclude, and for a leader to be elected, once a quorum is online."""
 
 
 @pytest.mark.parametrize("first", [1, *(pytest.param(crash, marks=pytest.mark.slow) for crash in range(2, 1 + EVERY))])
@@ -41,35 +44,49 @@ def test_bare_quorum_concludes_a_change_however_far_apart_its_members_restart(tm
     for name in quorum[survivors:]:
         cluster.run(apart)
         cluster.start(name)
-    offline_turns = (size - len(quorum)) * LONGEST_TURN_SECONDS
-    assert cluster.run(offline_turns + 2, until=lambda: _all_sign(cluster, 1))
+    assert cluster.run(RECOVERY_SECONDS, until=lambda: _all_sign(cluster, 1))
     assert cluster.ask(prevote(2)).signed
 
 
-@pytest.mark.parametrize("skew", [-3607, -5, 2, 7, 18, 3607])
-@pytest.mark.parametrize(("size", "online"), [(3, 3), (5, 4), (5, 5)])
-def test_interrupted_change_concludes_if_a_quorum_has_correct_clocks(tmp_path, size, online, skew):
+@pytest.mark.parametrize("skew", SKEWS)
+@pytest.mark.parametrize(("size", "online"), [(3, 2), (3, 3), (5, 3), (5, 5)])
+def test_interrupted_change_concludes_while_the_clocks_differ(tmp_path, size, online, skew):
     cluster = Cluster(tmp_path, size).up()
-    quorum = _interrupt_removal(cluster)
-    cluster.hosts[quorum[-1]].wall_jump = skew
-    for name in sorted(cluster.hosts)[:online]:
+    _interrupt_removal(cluster)
+    for number, name in enumerate(sorted(cluster.hosts)[:online]):
+        cluster.hosts[name].wall_jump = number * skew
         cluster.start(name)
-    assert cluster.run(20, until=lambda: cluster.holder and all(run.chain.roster.number > 1 for run in cluster.running))
+    assert cluster.run(
+        RECOVERY_SECONDS, until=lambda: cluster.holder and all(run.chain.roster.number > 1 for run in cluster.running)
+    )
     assert cluster.ask(prevote(2)).signed
 
 
-@pytest.mark.parametrize("skew", [-3607, 7, 3607])
-def test_bare_quorum_concludes_a_change_once_its_clocks_agree(tmp_path, skew):
-    cluster = Cluster(tmp_path, 5).up()
+@pytest.mark.parametrize("seed", range(3))
+@pytest.mark.parametrize("size", [3, 5])
+def test_bare_quorum_concludes_a_change_despite_restarts_and_jumping_clocks(tmp_path, size, seed):
+    cluster = Cluster(tmp_path, size, seed=seed).up()
     quorum = _interrupt_removal(cluster)
-    wrong = cluster.hosts[quorum[-1]]
-    wrong.wall_jump = skew
+
+    def jump():
+        cluster.hosts[cluster.random.choice(quorum)].wall_jump = cluster.random.choice(SKEWS)
+        if not _all_sign(cluster, 1):
+            cluster.events.later(0.05, jump)
+
+    cluster.start(*quorum)
+    jump()
     for name in quorum:
+        before = _promises(cluster)
+        assert cluster.run(RECOVERY_SECONDS, until=lambda before=before: _promises(cluster) > before)
+        cluster.kill(name)
+        cluster.run(cluster.random.uniform(0, 10))
         cluster.start(name)
-    cluster.run(30)
-    wrong.wall_jump = 0.0
-    assert cluster.run(2 * LONGEST_TURN_SECONDS + 2, until=lambda: _all_sign(cluster, 1))
-    assert cluster.ask(prevote(2)).signed
+    assert cluster.run(RECOVERY_SECONDS, until=lambda: _all_sign(cluster, 1))
+
+
+def _promises(cluster):
+    """Return the highest ballot that a running replica has promised."""
+    return max(process.chain.guard.closed.promised for process in cluster.running)
 
 
 def _interrupt_removal(cluster, survivors=0):

@@ -123,7 +123,7 @@ def test_signing_continues_when_member_clocks_differ_by_days(tmp_path, days):
     roster_change = cluster.process("node-0").chain.roster_change
     assert roster_change.why == ClocksDiffer("node-1", "node-0")
     wrong.wall_jump = 0.0
-    assert cluster.run(60, until=lambda: roster_change.why is None)
+    assert cluster.run(10, until=lambda: all(process.chain.roster.number > 1 for process in cluster.running))
     assert [member.id for member in cluster.process("node-1").chain.roster.members] == ["node-0", "node-1"]
     assert cluster.ask(prevote(101)).signed
 

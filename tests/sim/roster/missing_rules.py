@@ -216,8 +216,8 @@ MISTAKES = {
     ),
     "only the first member leads": (
         ballot_leader,
-        "leader",
-        lambda members, _: members[0],
+        "next_ballot",
+        lambda members, leader, lowest: lowest + (leader != members[0]),
         lambda: termination.search(3, 2),
     ),
     "a guard refuses a far ballot": (PromiseRecord, "promise", refuses_far_ballots, lambda: termination.search(3, 2)),

@@ -16,7 +16,7 @@ from cmkms.core.membership.rules import (
     watermark_after_install,
 )
 from cmkms.core.votes.hrs import NEVER
-from cmkms.replica.membership.ballot_leader import leader
+from cmkms.replica.membership.ballot_leader import next_ballot
 from tests.support.guard_records import CHAIN, KEY_HASH, hrs
 from tests.support.voters import first, member, members
 
@@ -212,5 +212,6 @@ class TestRoster:
             assert not can_sign((a, replace(b, **wrong)), 2)
 
 
-def test_ballot_leadership_rotates_with_growing_turns():
-    assert "".join(leader(("a", "b", "c"), turn) for turn in range(10)) == "abcaabbcca"
+def test_members_own_the_ballots_in_rotation():
+    assert [next_ballot("abc", leader, 2) for leader in "abc"] == [2, 3, 4]
+    assert [next_ballot("abc", leader, 1002) for leader in "abc"] == [1004, 1002, 1003]
