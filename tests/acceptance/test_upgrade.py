@@ -244,6 +244,19 @@ async def mixed(uncounted, node, oracle, start, tmp_path):
 
 
 @pytest.mark.slow
+@pytest.mark.parametrize(("upgraded", "operator", "removed"), [(1, 0, 1), (1, 2, 0), (2, 1, 2), (2, 2, 0)])
+async def test_membership_changes_in_a_mixed_cluster(mixed, node, upgraded, operator, removed):
+    if upgraded == 2:
+        await mixed.stop(1)
+        mixed.start(1, NOW)
+        await mixed.run(1, "cluster", "wait", "--all", "--timeout", READY_SECONDS)
+    await mixed.stop(removed)
+    await mixed.run(operator, "cluster", "remove", f"node-{removed}", "--yes")
+    await node.endpoint.wait_served(within(10.0))
+    await signs(node, 11)
+
+
+@pytest.mark.slow
 @pytest.mark.parametrize("upgraded", [1, 2])
 async def test_either_release_exports_and_reclaims_in_a_mixed_cluster(mixed, upgraded):
     if upgraded == 2:
