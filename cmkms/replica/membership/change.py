@@ -158,9 +158,7 @@ class RosterChange:
 
     def request_news(self) -> None:
         """Ask the connected peers to repeat what they reported before this replica opened the key."""
-        news = replace(self.approvals.news, wants_reply=True)
-        for member in self._guards.others.names:
-            self._send(member, news)
+        self._send_news(wants_reply=True)
 
     @property
     def peer_rosters(self) -> list[Roster]:
@@ -233,8 +231,8 @@ class RosterChange:
         else:
             self._send_to(member, RosterMessage(self._guards.key_id, msgspec.msgpack.encode(message)))
 
-    def _send_news(self) -> None:
-        news = self.approvals.news
+    def _send_news(self, *, wants_reply: bool = False) -> None:
+        news = replace(self.approvals.news, wants_reply=wants_reply)
         for member in self._guards.others.names:
             self._send(member, news)
 

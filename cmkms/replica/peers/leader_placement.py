@@ -34,7 +34,7 @@ MIN_ASKED: Final = 4
 _VOTING_STRETCHES: Final = 2
 """How long a transfer waits for a precommit, in units of `Timing.stretch`. That covers three forwarded requests."""
 HOLD_DOWN_SECONDS: Final = 30.0
-"""How long a replica that gave way to a faster one is not offered the leadership for its node, or keeps it if it is."""
+"""How long after giving way to a faster peer a replica neither does so again nor has leadership follow its node."""
 _CONFIRM_SECONDS: Final = 0.5
 """How long a peer must stay faster, plus the transit time of its report. If all slow down, it reports that by then."""
 _EXPLAIN_SECONDS: Final = 600.0
@@ -195,12 +195,7 @@ class LeaderPlacement:
         # Only the leader hears the guards' refusals, so a held vote would make every follower look like a better one.
         able = sum(chain.was_able or (chain.was_held and self._reaches_all()) for chain in chains)
         sound = wanted <= self._chains.keys() and all(chain.healthy for chain in chains)
-        ranks = {}
-        for other in heard:
-            seconds = _published(other)
-            presumed = seconds if seconds < inf else self._meter.low.seconds  # No better and no worse than we are.
-            ranks[other.member] = _Rank(_fitness(other, wanted), _is_willing(other), -presumed)
-        return (able, sound), ranks
+        return (able, sound), {other.member: _rank(other, wanted, self._meter.low.seconds) for other in heard}
 
     def _faster_replica(self) -> str | None:
         """Return a peer that has been much faster than this replica for long enough, or this replica itself."""
@@ -286,8 +281,8 @@ class LeaderPlacement:
             relayed = filter(None, map(self._others.reported, self._others.leadership.members))
             serving = {by for by, distant in relayed if _is_willing(distant)}
         own, ranks = self._ranks()
-        fit = (member for member in serving & ranks.keys() if ranks[member].fitness >= own and ranks[member].is_willing)
-        most = max(filter(self._saves_time, sorted(fit)), key=lambda member: asked[member], default="")
+        fit = (member for member, rank in ranks.items() if rank.fitness >= max(own, (1, True)) and rank.is_willing)
+        most = max(filter(self._saves_time, sorted(serving.intersection(fit))), key=asked.__getitem__, default="")
         return most if asked[most] >= (MIN_ASKED if serves else 1) else None
 
     def _saves_time(self, member: str) -> bool:
@@ -325,6 +320,8 @@ def _is_willing(other: OtherReplica) -> bool:
     return other.node_info is None or not other.node_info.left
 
 
-def _fitness(other: OtherReplica, keys: Collection[KeyId]) -> _Fitness:
+def _rank(other: OtherReplica, keys: Collection[KeyId], presumed: float) -> _Rank:
+    """Rank a peer for these keys. If its time is unknown, it is `presumed`."""
     able = 0 if other.status is None else len({*other.status.able}.intersection(keys))
-    return able, all(key_id in other.guards and other.guards[key_id].phase is GuardPhase.ARMED for key_id in keys)
+    sound = all(key_id in other.guards and other.guards[key_id].phase is GuardPhase.ARMED for key_id in keys)
+    return _Rank((able, sound), _is_willing(other), -(seconds if (seconds := _published(other)) < inf else presumed))

@@ -60,7 +60,8 @@ class SigningTimeMeter:
         other.signing_time = time
         is_slower = self.high.store == inf or is_much_lower(self.low.store, time.store)
         is_due = is_slower and other.member == self._others.leader()[0]
-        if is_due and (keys := self._stored_keys) and self._probes.take(None, self._others.clock()):
+        keys = [key for key in self._stored_keys if not key.problem] if is_due else []
+        if keys and self._probes.take(None, self._others.clock()):
             self._probed += 1
             keys[self._probed % len(keys)].sign_soon(PROBE, lambda _signature: None)
 

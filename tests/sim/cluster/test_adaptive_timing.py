@@ -214,8 +214,7 @@ def test_default_ttl_changes_one_replica_at_a_time(tmp_path, ttl):
 
 @pytest.mark.parametrize(("round_trip", "ttls"), [(0.6, (0.4, 0.4, 0.4)), (0.0, (0.1, 0.4, 3.0))])
 def test_membership_changes_in_one_ballot(tmp_path, round_trip, ttls):
-    # With a few seeds, the change starts just as the turn to lead passes to another member, which costs a ballot.
-    cluster = Cluster(tmp_path, seed=3)
+    cluster = Cluster(tmp_path)
     for host, ttl in zip(cluster.hosts.values(), ttls, strict=True):
         host.ttl = ttl
     vote(cluster.up(), [1])

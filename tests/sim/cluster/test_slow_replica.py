@@ -7,7 +7,18 @@ from cmkms.cluster.peers.session import Session
 from cmkms.replica.peers.leader_placement import HOLD_DOWN_SECONDS
 from tests.sim.cluster.control import operate
 from tests.sim.cluster.operators import change, renew_guard
-from tests.sim.cluster.slowdowns import SEVERITIES, cpu, disk, erratic_store, link, loss, peer_links, relayed, store, worsening_link
+from tests.sim.cluster.slowdowns import (
+    SEVERITIES,
+    cpu,
+    disk,
+    erratic_store,
+    link,
+    loss,
+    peer_links,
+    relayed,
+    store,
+    worsening_link,
+)
 
 BUDGET_SECONDS = 3.0
 HARMFUL = [(link, 0.19), (peer_links, 0.19), (disk, 0.33), (store, 0.33)]
@@ -41,7 +52,9 @@ def test_every_severity_is_within_the_budget(tmp_path, slowdown, severity, leads
 
 
 @pytest.mark.parametrize(
-    ("slowdown", "severity"), [*HARMFUL, (worsening_link, 1.0), (store, 0.95), (erratic_store, 0.6), (loss, 0.2), (cpu, 0.3)], ids=name_of
+    ("slowdown", "severity"),
+    [*HARMFUL, (worsening_link, 1.0), (store, 0.95), (erratic_store, 0.6), (loss, 0.2), (cpu, 0.3)],
+    ids=name_of,
 )
 def test_slow_leader_is_within_the_budget(tmp_path, slowdown, severity):
     check_budget(tmp_path, slowdown, severity, 0.5, leads=True, seconds=10)
