@@ -15,7 +15,7 @@ from typing import Final, TypeVar
 from msgspec import Struct
 from msgspec.structs import replace
 
-from cmkms.common.reports import NodeSeen, Stage, Stall
+from cmkms.common.reports import NodeSeen, SignEvent, Stage, Stall
 from cmkms.core.votes.hrs import HRS, MAX_HEIGHT, MAX_ROUND, NEVER, Step
 from cmkms.monitoring.miss_causes import CAUSE_OF, MissCause, code_of, describe
 from cmkms.monitoring.missed_blocks import Missing
@@ -116,15 +116,6 @@ QUIET_SECONDS: Final = 120.0
 """Idle time after which a node is reported as quiet, if no RPC endpoint shows whether a vote is due."""
 
 
-class RefusedRequest(Struct, frozen=True):
-    """A node's refused request, with a label for the reason."""
-
-    chain_id: str
-    height: int
-    reason: str
-    round: int = 0
-
-
 class Participant(Struct, frozen=True):
     """One replica's ability to take part in signing.
 
@@ -203,7 +194,7 @@ class ChainView(Struct, frozen=True):
     skipped: int = 0
     """The height that the guards skipped if the node has not requested a higher height since, otherwise 0."""
     chain_id: str = ""
-    refused: RefusedRequest | None = None
+    refused: SignEvent | None = None
     """The last refused request, if the nodes have recently sent only requests that were refused."""
     unanswered_seconds: float = 0.0
     """How long the nodes have been waiting for a signature, in seconds."""

@@ -11,7 +11,7 @@ from msgspec.structs import asdict, replace
 
 from cmkms.core.guard.status import GuardPhase
 from cmkms.core.guard.trust import Unverified
-from cmkms.monitoring.health import ChainHealth, Code, RefusedRequest, evaluate_chain, explained_by
+from cmkms.monitoring.health import ChainHealth, Code, evaluate_chain, explained_by
 from cmkms.monitoring.miss_causes import grace_seconds
 from cmkms.monitoring.on_chain import OnChain
 from cmkms.monitoring.recent_requests import RecentRequests
@@ -67,7 +67,7 @@ class ChainStatuses:
                 rivals=chain.rivals.names,
                 chain_id=name,
                 skipped=chain.skipped_heights.blocking_height,
-                refused=refused and RefusedRequest(refused.chain_id, refused.height, refused.reason, refused.round),
+                refused=refused,
                 unanswered_seconds=recent.unanswered_seconds(name),
                 nil_heights=0 if is_slow else blocks.nil_heights,  # A slow signer makes a healthy node vote nil.
                 standing=on_chain or OnChain(),

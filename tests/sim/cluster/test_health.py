@@ -4,8 +4,9 @@ from shutil import copytree
 
 from msgspec.structs import replace
 
+from cmkms.common.reports import SignEvent
 from cmkms.core.votes.hrs import HRS, Step
-from cmkms.monitoring.health import ELSEWHERE_SECONDS, RefusedRequest, evaluate_chain
+from cmkms.monitoring.health import ELSEWHERE_SECONDS, evaluate_chain
 from cmkms.problems.keys import KeyStoreFails
 from cmkms.signing.shares.store import ShareStore, read_key_marker
 from tests.sim.cluster.cluster import Cluster
@@ -108,7 +109,7 @@ def test_status_shows_starting_height_while_node_is_below_it(tmp_path):
     assert begin(cluster, "node-0", above=44)["ok"]
     cluster.run(SOON)
     answer = cluster.ask(prevote(30)).answer
-    reported = RefusedRequest(CHAIN, 30, answer.because.value)
+    reported = SignEvent(CHAIN, "prevote", 30, 0, 2, b"", "node", "refused", answer.because.value)
     assert {
         evaluate_chain(replace(process.chain.situation, refused=reported)).waiting_for for process in cluster.running
     } == {"signing starts at height 45, as set by `--above`; the node is at 30"}

@@ -3,11 +3,11 @@
 import pytest
 from msgspec.structs import replace
 
-from cmkms.common.reports import NodeSeen, Stage, Stall
+from cmkms.common.reports import NodeSeen, SignEvent, Stage, Stall
 from cmkms.core.votes.hrs import HRS, Step
 from cmkms.monitoring.advice import advice
 from cmkms.monitoring.headline import headline, table
-from cmkms.monitoring.health import ChainView, Code, Participant, RefusedRequest, ReplicaHealth, evaluate_chain
+from cmkms.monitoring.health import ChainView, Code, Participant, ReplicaHealth, evaluate_chain
 from cmkms.monitoring.miss_causes import MissCause
 from cmkms.monitoring.on_chain import OnChain
 from cmkms.monitoring.status import Inclusion, PeerGuardStatus, ProblemStatus
@@ -152,7 +152,6 @@ def test_advice_names_a_sentry_or_a_relay_only_if_it_is_involved(cause, changed,
     ],
 )
 def test_reset_above_height_1_needs_a_current_sentry_far_below_the_watermark(report, code):
-    view = ChainView(
-        (Participant("a"),), 1, passed=HRS(5000, 0, Step.PRECOMMIT), refused=RefusedRequest("c-1", 31, "regression")
-    )
+    refused = SignEvent("c-1", "prevote", 31, 0, 2, b"", "node", "refused", "regression")
+    view = ChainView((Participant("a"),), 1, passed=HRS(5000, 0, Step.PRECOMMIT), refused=refused)
     assert evaluate_chain(replace(view, standing=report, on_chain=report.newest_signed)).code == code

@@ -3,9 +3,9 @@
 import pytest
 from msgspec import structs
 
-from cmkms.common.reports import NodeSeen
+from cmkms.common.reports import NodeSeen, SignEvent
 from cmkms.core.votes.hrs import HRS, Step
-from cmkms.monitoring.health import NIL_HEIGHTS, ChainView, Code, Participant, RefusedRequest, evaluate, evaluate_chain
+from cmkms.monitoring.health import NIL_HEIGHTS, ChainView, Code, Participant, evaluate, evaluate_chain
 from cmkms.monitoring.on_chain import OnChain
 from cmkms.problems import Remedy
 from cmkms.problems.guards import NoShare, Offline
@@ -181,7 +181,8 @@ ASKED = [
 
 @pytest.mark.parametrize(("passed", "height", "reason", "why"), ASKED)
 def test_reason_for_refusal_is_shown(passed, height, reason, why):
-    assert evaluate(ChainView(parts, 2, passed=passed, refused=RefusedRequest("c-1", height, reason))).obstacle == why
+    refused = SignEvent("c-1", "prevote", height, 0, 2, b"", "node", "refused", reason)
+    assert evaluate(ChainView(parts, 2, passed=passed, refused=refused)).obstacle == why
 
 
 def test_silent_node_without_new_on_chain_signatures_is_reported_as_hung():
