@@ -61,22 +61,18 @@ from cmkms.problems.signing import (
 
 
 class Code(StrEnum):
-    """A stable identifier for the kind of verdict. Each one has an entry in `problems/manual.toml`."""
+    """The verdict codes that are referred to by name. Each is stable and has an entry in `problems/manual.toml`."""
 
     ANOTHER_SIGNER = "another-signer"
     NODE_TAKEN = "node-taken"
     NODE_HANGS = "node-hangs"
     NODE_BEHIND = "node-behind"
-    ROUND_BEHIND = "round-behind"
     CHAIN_RESET = "chain-reset"
     NODE_TOO_HIGH = "node-too-high"
-    HEIGHT_SKIPPED = "height-skipped"
     CONFIRMATION_NEEDED = "confirmation-needed"
     NODE_GAVE_UP = "node-gave-up"
     NODE_VOTES_NIL = "node-votes-nil"
-    NODE_QUIET = "node-quiet"
     NO_VALIDATOR = "no-validator"
-    PERHAPS_JAILED = "perhaps-jailed"
     JAILED = "jailed"
     TOMBSTONED = "tombstoned"
     MISSING_BLOCKS = "missing-blocks"
@@ -87,10 +83,8 @@ class Code(StrEnum):
     TOO_FEW = "too-few"
     NO_LEADER = "no-leader"
     LEADER_CUT_OFF = "leader-cut-off"
-    STARTS_LATER = "starts-later"
     NO_ANSWER = "no-answer"
     NO_SPARE = "no-spare"
-    TURNED_AWAY = "turned-away"
     NOT_LISTED = "not-listed"
     THIS_MACHINE = "this-machine"
 
