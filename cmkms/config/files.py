@@ -18,13 +18,13 @@ def is_missing(path: Path) -> bool:
     return False
 
 
-def file_state(path: Path) -> tuple[int, ...]:
-    """Return a value that changes whenever the file is written or replaced, or an empty tuple if it is missing."""
+def file_version(path: Path) -> object:
+    """Return a value that changes whenever the file is written, replaced or unlinked, or becomes inaccessible."""
     try:
         found = path.stat()
-    except OSError:
-        return ()
-    return found.st_ino, found.st_mtime_ns, found.st_size
+    except OSError as error:
+        return error.errno
+    return found.st_mtime_ns, found.st_size, found.st_ino, found.st_nlink
 
 
 def read_text_file(path: Path, max_bytes: int) -> str:

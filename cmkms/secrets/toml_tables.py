@@ -84,11 +84,3 @@ def read_text(text: str, form: type[_T], path: str) -> _T:
         raise ConfigError(f"{path}: {where}: {why}") from None
     except ValueError as error:
         raise ConfigError(f"{path}: {error}") from None
-
-
-def file_version(path: Path) -> object:
-    try:
-        found = path.stat()
-    except OSError as error:
-        return error.errno
-    return found.st_mtime_ns, found.st_size, found.st_ino, found.st_nlink

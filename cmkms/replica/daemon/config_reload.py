@@ -12,7 +12,7 @@ import contextlib
 import time
 from typing import Final
 
-from cmkms.config.files import file_state
+from cmkms.config.files import file_version
 from cmkms.config.model import NodeConfig
 from cmkms.core.errors import CmkmsError
 from cmkms.core.votes.names import KeyId
@@ -65,7 +65,7 @@ class Reloader:
 
     async def run(self) -> None:
         file, wanted, reported = self._config.started.home.config_file, self._config.reload_wanted, RepeatFilter()
-        seen: tuple[int, ...] | None = None
+        seen: object = None
         while True:
             is_loading = self._loader.pending and self._error is None
             with contextlib.suppress(TimeoutError):
@@ -76,7 +76,7 @@ class Reloader:
             if self._config.has_new_peers:
                 self._config.has_new_peers = False
                 await self._chains.apply_peer_list()
-            now = await asyncio.to_thread(file_state, file)
+            now = await asyncio.to_thread(file_version, file)
             is_new = now != seen or is_asked
             if not is_new and not self._has_keys_to_open():
                 continue

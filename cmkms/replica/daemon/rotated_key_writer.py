@@ -9,7 +9,7 @@ from contextlib import suppress
 from functools import partial
 from typing import Final, NamedTuple
 
-from cmkms.config.files import file_state
+from cmkms.config.files import file_version
 from cmkms.config.rotated_keys import RotatedKey, read_rotated_keys, update_rotated_key
 from cmkms.core.errors import CmkmsError, ConfigError
 from cmkms.core.votes.names import ChainId, KeyId, chain_of
@@ -47,7 +47,7 @@ class KeyKeeper:
         self._history = history
         self._faults = faults
         self._stored: Mapping[KeyId, RotatedKey] = {}
-        self._file_state: tuple[int, ...] = ()
+        self._file_version: object = None
         self._writes: dict[KeyId, asyncio.Task[None]] = {}
         self._added: dict[KeyId, float] = {}
         self._failures: dict[KeyId, _Failure] = {}
@@ -55,9 +55,9 @@ class KeyKeeper:
     @property
     def stored(self) -> Mapping[KeyId, RotatedKey]:
         home = self._config.started.home
-        if (state := file_state(home.rotated_keys_file)) != self._file_state:
+        if (version := file_version(home.rotated_keys_file)) != self._file_version:
             with suppress(ConfigError):  # The config reload reports this error.
-                self._stored, self._file_state = read_rotated_keys(home), state
+                self._stored, self._file_version = read_rotated_keys(home), version
         return self._stored
 
     def add(self, key_id: KeyId, key: NewKeyMaterial, entry: RotatedKey) -> None:

@@ -9,6 +9,7 @@ import time
 from pathlib import Path
 from typing import Final
 
+from cmkms.config.files import file_version
 from cmkms.core.errors import CmkmsError, OperatorError
 from cmkms.core.files import read_bounded, write_durably
 from cmkms.monitoring.logs import Log
@@ -18,7 +19,6 @@ from cmkms.secrets.environment import read_environment, warn_about_references
 from cmkms.secrets.server.app import create_app
 from cmkms.secrets.server.home import lock_home, open_home, open_private_dir
 from cmkms.secrets.server.key_server import Options, run
-from cmkms.secrets.toml_tables import file_version
 
 _MAX_ENV_BYTES: Final = 1024 * 1024
 _POLL_SECONDS: Final = 0.5

@@ -28,7 +28,7 @@ from starlette.types import ASGIApp
 from cmkms.common.hardening import harden_process
 from cmkms.common.systemd import notify
 from cmkms.common.tcp import listen
-from cmkms.config.files import is_missing
+from cmkms.config.files import file_version, is_missing
 from cmkms.config.home import Home
 from cmkms.config.model import HostPort
 from cmkms.core.errors import CmkmsError, ConfigError, DiskError, PeerError, UnavailableError
@@ -62,7 +62,6 @@ from cmkms.secrets.server.master_key import MasterKey
 from cmkms.secrets.server.published import PublishedReleases
 from cmkms.secrets.server.shares import open_shares
 from cmkms.secrets.server.token_keys import TokenKeys
-from cmkms.secrets.toml_tables import file_version
 from cmkms.signing.shares.recipients import SharingPorts
 from cmkms.signing.shares.shamir import usual_threshold
 

@@ -12,7 +12,7 @@ from typing import Any, Final
 import httpx
 import jwt
 
-from cmkms.config.files import normalize_utf8
+from cmkms.config.files import file_version, normalize_utf8
 from cmkms.core.errors import CmkmsError, UnavailableError
 from cmkms.core.files import read_bounded
 from cmkms.core.json_text import read_json
@@ -22,7 +22,6 @@ from cmkms.problems import Problem
 from cmkms.problems.key_server import IssuerKeysMissing, IssuerKeysStale
 from cmkms.secrets.config import TokenRules
 from cmkms.secrets.http_client import fetch
-from cmkms.secrets.toml_tables import file_version
 
 _MAX_BYTES: Final = 256 * 1024
 _CACHE_SECONDS: Final = 600.0
