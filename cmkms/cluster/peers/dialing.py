@@ -57,16 +57,14 @@ class _HangUp(asyncio.Protocol):
         transport.close()
 
 
-async def is_listening(link: PeerLink) -> bool | None:
-    """Return whether a peer's port is open, or None if that cannot be determined."""
+async def is_port_closed(link: PeerLink) -> bool:
+    """Return True if a peer's host refuses the connection. Any other failure proves nothing."""
     try:
         sock = await dial(link.host, link.peer.addr.port)
-    except ConnectionRefusedError:
-        return False
-    except (OSError, UnicodeError):
-        return None
+    except (OSError, UnicodeError) as error:
+        return isinstance(error, ConnectionRefusedError)
     sock.close()
-    return True
+    return False
 
 
 def explain_dial_error(error: OSError | UnicodeError, link: PeerLink) -> str:

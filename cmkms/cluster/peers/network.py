@@ -17,7 +17,7 @@ from contextlib import suppress
 from functools import partial
 from typing import Any, Final, Protocol
 
-from cmkms.cluster.peers.dialing import OTHER_KEY, connect_tls, explain_dial_error, is_listening, present_certificate
+from cmkms.cluster.peers.dialing import OTHER_KEY, connect_tls, explain_dial_error, is_port_closed, present_certificate
 from cmkms.cluster.peers.frames import with_length
 from cmkms.cluster.peers.handshake import SessionDeclinedError
 from cmkms.cluster.peers.known_peers import known_peers
@@ -586,7 +586,7 @@ class PeerNetwork:
             await asyncio.sleep(pause)
             if link.session is not None:
                 return
-            if await is_listening(link) is False:
+            if await is_port_closed(link):
                 self._handlers.peer_refused(link.id)
                 return
 
