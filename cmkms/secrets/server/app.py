@@ -330,20 +330,18 @@ class _Routes:
     def _status(self) -> dict[str, Any]:
         server = self._server
         status: dict[str, Any] = to_builtins(server.master.status())
-        status |= {
+        return status | {
             "operator": server.id,
             "chain": server.chain_id,
             "release": __version__,
-        }
-        status |= {
             "loss": text_of(server.master.loss),
             "file": server.service.digest,
             "published": server.published.digest(),
             "catching_up": not server.catch_up.ready.is_set(),
             "refuses_tokens": server.token_keys.are_missing(server.service.tokens),
             "trouble": text_of(server.trouble),
+            "time": int(time.time()),
         }
-        return status | {"time": int(time.time())}
 
     async def status(self, _request: Request) -> Response:
         return self._reply(self._status())
