@@ -28,7 +28,6 @@ from cmkms.cluster.peers.messages import (
     Message,
     PeerList,
     SignedSequence,
-    Status,
     WatermarkUpdate,
     decode,
     encode,
@@ -124,7 +123,6 @@ class Session(asyncio.Protocol):
         self._transport: asyncio.Transport | None = None
         self._frames = FrameReader(MAX_HELLO_BYTES)
         self._own_hello: Hello | None = None
-        self._last_heartbeat: tuple[bytes, Status] | None = None
         self._silent_ticks = 0
         self._is_lost = False
         self._lost_to: Exception | None = None
@@ -278,8 +276,7 @@ class Session(asyncio.Protocol):
                 self.end("internal error in cmkms")
 
     def _handle_message(self, frame: bytes) -> None:
-        message = self._decode(frame)
-        match message:
+        match message := decode(frame):
             case None:
                 pass  # an optional message from a newer release
             case Hello():
@@ -298,15 +295,6 @@ class Session(asyncio.Protocol):
                 self.accepts_updates |= kind is WatermarkUpdate
                 self.accepts_peer_list |= kind is PeerList
                 self._owner.received(self, message)
-
-    def _decode(self, frame: bytes) -> Message | None:
-        """Decode a frame, reusing the previous heartbeat if its bytes are unchanged."""
-        if self._last_heartbeat is not None and frame == self._last_heartbeat[0]:
-            return self._last_heartbeat[1]
-        message = decode(frame)
-        if isinstance(message, Status):
-            self._last_heartbeat = frame, message
-        return message
 
     def _handle_hello(self, frame: bytes) -> None:
         versions = versions_of(frame)
