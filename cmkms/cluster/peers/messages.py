@@ -710,7 +710,7 @@ ANSWER: Final = OneOf[Answer | NotLeader](
 # -------------------------------------------------------------------------------------------------------- message types
 
 _HELLO: Final = 1
-_FIRST_OPTIONAL: Final = 128
+FIRST_OPTIONAL: Final = 128
 
 MESSAGES: Final = OneOf[Message](
     {
@@ -734,7 +734,7 @@ MESSAGES: Final = OneOf[Message](
             request=Rest(MAX_FORWARDED_BYTES),
         ),
         33: Record(Forwarded, rpc=U64, chain_id=CHAIN_ID, answer=ANSWER),
-        _FIRST_OPTIONAL: Record(ActivationProgress),
+        FIRST_OPTIONAL: Record(ActivationProgress),
         129: Record(Shares),
         130: Record(
             Cosign,
@@ -794,7 +794,7 @@ MESSAGES: Final = OneOf[Message](
         167: Record(ProofReport),
         168: Record(SigningTime),  # Earlier releases send 166, which must not be reused.
     },
-    optional_from=_FIRST_OPTIONAL,
+    optional_from=FIRST_OPTIONAL,
 )
 
 encode: Final = MESSAGES.write

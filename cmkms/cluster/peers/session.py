@@ -18,6 +18,7 @@ from cmkms.cluster.peers.frames import FrameReader, with_length
 from cmkms.cluster.peers.handshake import SessionDeclinedError, check_hello, check_versions
 from cmkms.cluster.peers.link_status import LinkState, PeerJournal
 from cmkms.cluster.peers.messages import (
+    FIRST_OPTIONAL,
     MAX_FRAME_BYTES,
     MAX_HELLO_BYTES,
     Declined,
@@ -53,6 +54,7 @@ MAX_BACKLOG_FRAMES: Final = 16
 CLOSE_SECONDS: Final = 0.5
 """How long to wait for the final message to be sent."""
 
+_TYPE_OFFSET: Final = len(with_length(b""))
 _TICK_SECONDS: Final = 0.2
 _KEEPALIVE_SECONDS: Final = 0.1
 """The idle time after which the next tick sends a heartbeat."""
@@ -193,7 +195,8 @@ class Session(asyncio.Protocol):
         transport = self._transport
         if self.why or transport is None or transport.is_closing():
             return False
-        self._last_sent_at = self._loop.time()
+        if framed[_TYPE_OFFSET] < FIRST_OPTIONAL:  # A message that the peer may skip cannot replace a heartbeat.
+            self._last_sent_at = self._loop.time()
         transport.write(framed)
         return True
 
@@ -284,7 +287,7 @@ class Session(asyncio.Protocol):
             case Declined(reason=reason):
                 self._handle_declined(reason)
             case Echo(is_response=False):
-                self._send_echo(is_response=True)
+                self.send(Echo(is_response=True))
             case Echo():
                 if self._echoes_sent_at:
                     self.echoes.record(self._owner.clock() - self._echoes_sent_at.popleft())
@@ -363,13 +366,8 @@ class Session(asyncio.Protocol):
             self._owner.keep_alive(self)
         if len(self._echoes_sent_at) < _MAX_ECHOES:
             self._echoes_sent_at.append(self._owner.clock())
-            self._send_echo(is_response=False)
+            self.send(Echo(is_response=False))
         self._timer = self._loop.call_later(until_next(_TICK_SECONDS, now), self._run_callback, self._watch_silence)
-
-    def _send_echo(self, *, is_response: bool) -> None:
-        last_sent_at = self._last_sent_at
-        self.send(Echo(is_response))
-        self._last_sent_at = last_sent_at  # An echo ends in the peer's session, so it cannot replace a heartbeat.
 
     def _finish(self, why: str) -> bool:
         if self.why:

@@ -2,7 +2,7 @@
 
 import pytest
 
-from cmkms.cluster.peers.messages import SigningTime
+from cmkms.cluster.peers.messages import Echo, SigningTime
 from cmkms.cluster.peers.session import Session
 from cmkms.replica.peers.leader_placement import HOLD_DOWN_SECONDS
 from tests.sim.cluster.control import operate
@@ -197,14 +197,14 @@ def test_liar_cannot_make_the_leader_give_way_twice_in_one_hold_down(tmp_path, m
 
 def downgrade(cluster, monkeypatch, name):
     """Make a replica behave like a release that ignores echoes, and neither publishes nor compares times."""
-    process, handle = cluster.process(name), Session._send_echo
+    process, send = cluster.process(name), Session.send
+
+    def without_echoes(session, message):
+        return (isinstance(message, Echo) and session._owner is process.network) or send(session, message)
+
+    monkeypatch.setattr(Session, "send", without_echoes)
     rewrite_times(cluster, monkeypatch, name, lambda _time: None)
     process.replica.placement._faster_replica = lambda: None
-    monkeypatch.setattr(
-        Session,
-        "_send_echo",
-        lambda session, **how: None if session._owner is process.network else handle(session, **how),
-    )
     for peer in cluster.others_than(name):
         cluster.links.end(frozenset((name, peer)))
         cluster.run(1)
@@ -231,3 +231,14 @@ def test_leader_of_an_earlier_release_is_asked_to_hand_over(tmp_path, monkeypatc
     peer_links(cluster, earlier, 0.19)
     assert node.missed(8) * 0.5 <= BUDGET_SECONDS
     assert cluster.holder in cluster.others_than(earlier)
+
+
+def test_messages_that_an_earlier_release_skips_do_not_replace_heartbeats(tmp_path):
+    cluster, _ = relayed(tmp_path, 2.0)
+    (earlier, sender), others = cluster.others, cluster.process(cluster.others[0]).replica.others
+    replica = cluster.process(earlier).replica
+    received = replica.received
+    replica.received = lambda member, message: isinstance(message, SigningTime) or received(member, message)
+    for _ in range(40):
+        cluster.process(sender).replica.links.send(earlier, SigningTime(1.0, 1.0, 1.0, 1.0))
+        assert not cluster.run(0.05, until=lambda: others.is_silent(others.get(sender)))
