@@ -260,9 +260,8 @@ class Election:
 
     @property
     def followers(self) -> list[str]:
-        """The members that have acknowledged a message in this leader's term, most recent first."""
-        acknowledged = self.role.acknowledged if isinstance(self.role, Leader) else {}
-        return sorted(acknowledged, key=lambda member: (acknowledged[member], member), reverse=True)
+        """The members that have acknowledged a message in this leader's term."""
+        return sorted(self.role.acknowledged) if isinstance(self.role, Leader) else []
 
     # ------------------------------------------------------------------------------------------------------------ votes
 

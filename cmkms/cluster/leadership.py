@@ -99,9 +99,13 @@ class Leadership:
         self._me, self._clock, self._timer, self._send = me, clock, timer, send
         self._changed = changed
         self.view: Final = view
-        self.yields_leadership = False
-        """Whether this replica is yielding leadership; see `yield_leadership`."""
-        self._transfer_target: str | None = None
+        self.has_resigned = False
+        """Whether this replica is stopping, and so neither campaigns nor accepts a transfer."""
+        self.successor: str | None = None
+        """A peer that should lead instead. While there is one, this replica hands over to it and does not campaign.
+
+        It still accepts a transfer, because the leader may have newer information.
+        """
         self._transferred_term = -1
         self._unsent: set[KeyId] = set()
         """The entries of the view that have not been sent to the leader yet."""
@@ -198,16 +202,11 @@ class Leadership:
             for member in sorted(self._connected):
                 self._send_message(member, message)
 
-    def hand_over(self, to: str | None = None) -> bool:
-        """Transfer leadership to `to` or the most recently active follower. Return True if the request was sent.
-
-        The lease ends immediately.
-        """
-        followers = self.election.followers
-        successor = next(iter(followers), "") if to is None else to
-        if successor not in self.election.linked or successor not in followers:
+    def hand_over(self, to: str | None) -> bool:
+        """Transfer leadership to a follower, which ends the lease at once. Return True if the request was sent."""
+        if to is None or to not in self.election.linked or to not in self.election.followers:
             return False
-        self._run(lambda: self._transfer(successor))
+        self._run(lambda: self._transfer(to))
         return True
 
     def request_leadership(self, leader: str) -> bool:
@@ -216,13 +215,6 @@ class Leadership:
         A leader that runs an earlier release ignores the request.
         """
         return leader in self.election.linked and self._send_message(leader, TimeoutNow(self.term))
-
-    def yield_leadership(self, *, aside: bool, to: str | None = None) -> None:
-        """While `aside` is set, transfer leadership, preferably to `to`, and do not campaign.
-
-        If `to` is given, this replica still accepts a transfer, because the leader may have newer information.
-        """
-        self.yields_leadership, self._transfer_target = aside, to
 
     # ---------------------------------------------------------------------------------------------------- serialization
 
@@ -298,18 +290,17 @@ class Leadership:
     def _check_lease(self) -> None:
         """Step down if this replica should not be the leader or cannot keep its lease."""
         now = self._clock()
-        if self.yields_leadership and self.hand_over(self._transfer_target):
-            return
-        if self.yields_leadership and self._transfer_target is not None:
-            # The target is not following us, so the others must have elected a leader that we have not heard from yet.
-            self._raft.step_down(self.term + 1)
+        if self.successor is not None:
+            # If it is not following us, the others must have elected a leader that we have not heard from yet.
+            if not self.hand_over(self.successor):
+                self._raft.step_down(self.term + 1)
         elif self.election.has_lost_majority(now):
             self._raft.step_down(self.term + 1)
             self.election.handed_over("", now)
 
     def _campaign_when_due(self) -> None:
         """Request pre-votes if a campaign is due, or set a timer if it will be due before the next tick."""
-        if self.yields_leadership or self._raft.leads or self._me not in self.members:
+        if self.has_resigned or self.successor or self._raft.leads or self._me not in self.members:
             return
         now, due_at = self._clock(), self.election.due_at
         if due_at > now:
@@ -389,8 +380,7 @@ class Leadership:
         if self.leads:
             self._on_request(leader)
             return
-        refuses = self.yields_leadership and self._transfer_target is None
-        if refuses or self._raft.leader != leader or request.term != self.term:
+        if self.has_resigned or self._raft.leader != leader or request.term != self.term:
             return
         self.election.leader_resigned()
         self._raft.campaign(transfer=True)

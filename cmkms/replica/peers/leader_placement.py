@@ -77,7 +77,6 @@ class LeaderPlacement:
         self._leader = ""
         self.handover: Handover | None = None
         """The recent change to the current leader, if the former one was slow."""
-        self._resigned = False
         self._left = False
         self._next: str | None = None
         """The next leader, if an operator has chosen one."""
@@ -86,10 +85,10 @@ class LeaderPlacement:
 
     def resign(self) -> bool:
         """Give up leadership for the rest of this process. Return True if a transfer has started."""
-        self._resigned = True
-        self.yield_leadership()
         leadership = self._others.leadership
-        return leadership.leads and leadership.hand_over(self._successor())
+        leadership.has_resigned = True
+        self.yield_leadership()
+        return leadership.leads and leadership.hand_over(leadership.successor)
 
     def hand_over(self, to: str | None) -> None:
         """Transfer leadership at an operator's request, by default to the best candidate.
@@ -123,23 +122,21 @@ class LeaderPlacement:
     def has_left(self) -> bool:
         """Whether this replica is stopping, or an operator has moved the leadership away from it."""
         self._left = self._left and not self._others.leadership.leads
-        return self._left or self._resigned
+        return self._left or self._others.leadership.has_resigned
 
     def yield_leadership(self) -> None:
         """Offer leadership to a better candidate, if there is one."""
         # During a membership change every replica briefly looks unfit, so ignore differences until it is over.
         changing = any(chain.guards.is_closed for chain in self._chains.values())
-        fitter = None if changing else self.fitter_leader()
-        self._others.leadership.yield_leadership(
-            aside=self._resigned or bool(fitter), to=None if self._resigned else fitter
-        )
+        leadership, fitter = self._others.leadership, None if changing else self.fitter_leader()
+        leadership.successor = self._successor() if leadership.has_resigned else fitter
 
     def reconsider(self) -> None:
         """Re-evaluate a decision to yield leadership, after an update from a peer.
 
         With stale information, two replicas would pass leadership back and forth until their next heartbeats.
         """
-        if self._others.leadership.yields_leadership:
+        if self._others.leadership.successor or self._others.leadership.has_resigned:
             self.yield_leadership()
 
     def offer(self) -> str | None:
@@ -157,7 +154,7 @@ class LeaderPlacement:
         serving = self._node_replica()
         # A replica that an election has put back in the lead is not flapping.
         is_held_down = leadership.was_transferred and now < self._gave_way_at + HOLD_DOWN_SECONDS
-        if faster == self._others.me:
+        if faster == self._others.me and not leadership.has_resigned:
             leadership.request_leadership(self._leader)
         elif faster and not is_held_down and leadership.hand_over(faster):
             self._gave_way_at = now
@@ -219,7 +216,7 @@ class LeaderPlacement:
         if leader is None or leader.signing_time or not is_much_lower(self._time_of(me), self._time_of(leader.member)):
             return False
         own, ranks = self._ranks()
-        return not self._resigned and leader.member in ranks and own >= ranks[leader.member].fitness
+        return leader.member in ranks and own >= ranks[leader.member].fitness
 
     def _time_of(self, member: str) -> float:
         """Return a replica's signing time. For an earlier release, we know only how far away it is."""
