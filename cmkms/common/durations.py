@@ -5,7 +5,6 @@ from __future__ import annotations
 from collections import deque
 from itertools import accumulate, islice
 from math import inf
-from statistics import median_low
 from typing import Final
 
 _KEPT: Final = 15
@@ -14,35 +13,30 @@ _EVIDENCE_SECONDS: Final = 0.5
 """A slowdown is consistent after this many operations, or after two or more that took this long in all."""
 
 
-class Durations:
+class Durations(deque[float]):
     """The latest durations of one operation in seconds, newest first."""
 
     def __init__(self) -> None:
-        self._latest = deque[float](maxlen=_KEPT)
-        self.record = self._latest.appendleft
+        super().__init__(maxlen=_KEPT)
 
-    def __len__(self) -> int:
-        return len(self._latest)
+    def record(self, seconds: float) -> None:
+        self.appendleft(seconds)
 
     @property
     def low(self) -> float:
         """The time that it has been taking, which no single outlier raises, or 0 if that is unknown."""
-        for count, total in enumerate(accumulate(self._latest), 1):
+        for count, total in enumerate(accumulate(self), 1):
             if count == _EVIDENCE_COUNT or (count > 1 and total >= _EVIDENCE_SECONDS):
-                return max(min(islice(self._latest, count)), self._erratic)
+                return max(min(islice(self, count)), self._erratic)
         return 0.0
-
-    @property
-    def median(self) -> float:
-        return median_low(self._latest or [0.0])
 
     @property
     def high(self) -> float:
         """At least the longest of the last three, or infinity if there has been none."""
-        return max(*islice(self._latest, 3), self._erratic) if self._latest else inf
+        return max(*islice(self, 3), self._erratic) if self else inf
 
     @property
     def _erratic(self) -> float:
         """The mean without the longest, if delays that come and go add up to enough evidence, and otherwise 0."""
-        total = sum(self._latest) - max(self._latest)
-        return total / len(self._latest) if total >= _EVIDENCE_SECONDS else 0.0
+        total = sum(self) - max(self)
+        return total / len(self) if total >= _EVIDENCE_SECONDS else 0.0

@@ -8,6 +8,7 @@ from collections.abc import Callable, Iterable, Mapping
 from itertools import chain, repeat
 from math import inf
 from operator import attrgetter, itemgetter
+from statistics import median
 from typing import Final
 
 from cmkms.common.durations import Durations
@@ -231,7 +232,7 @@ class RecentRequests:
     @property
     def sync_seconds(self) -> Mapping[str, float]:
         """Each replica's median guard write latency in seconds, or 0 if unknown."""
-        return self._peer_sync_seconds | {self._me: self.writes.median if len(self.writes) >= _MIN_SYNCS else 0.0}
+        return self._peer_sync_seconds | {self._me: median(self.writes) if len(self.writes) >= _MIN_SYNCS else 0.0}
 
     def _record(self, member: str, event: SignEvent, now: float) -> None:
         """Record a request that ended at the Unix time `now`."""

@@ -12,6 +12,7 @@ from __future__ import annotations
 import asyncio
 from collections import deque
 from collections.abc import Callable
+from statistics import median_low
 from typing import Final, Protocol, TypeVar, cast
 
 from cmkms.cluster.peers.frames import FrameReader, with_length
@@ -291,7 +292,7 @@ class Session(asyncio.Protocol):
             case Echo():
                 if self._echoes_sent_at:
                     self.echoes.record(self._owner.clock() - self._echoes_sent_at.popleft())
-                    self.round_trip = self.echoes.median
+                    self.round_trip = median_low(self.echoes)
             case _:
                 kind = type(message)
                 self.departing |= kind is Goodbye
