@@ -362,7 +362,7 @@ def _row(status: NodeStatus, replica: PeerStatus, shown: str, *, reaches_node: b
     troubles = {*states} - {"armed"}
     reasons = group_by_text((guard.reason, guard.chain_id) for guard in replica.guards if guard.reason not in shown)
     notes = [f"guard for {name_some(chains)}: {reason}" for reason, chains in reasons.items()]
-    if is_leader and status.handover is not None:
+    if is_leader and status.handover:
         notes.append(f"took over {status.handover}")
     if replica.release not in {"", status.version}:
         notes.append(f"runs cmkms {replica.release}, while {status.id} runs {status.version}; upgrade the older one")

@@ -442,8 +442,8 @@ def _leader_change(before: NodeStatus, after: NodeStatus) -> Iterator[tuple[Kind
 def _why_leader_changed(old: str, new: str, after: NodeStatus) -> str:
     replicas = {replica.id: replica for replica in after.replicas}
     former, leader = replicas.get(old), replicas.get(new)
-    if after.handover is not None:
-        return str(after.handover)
+    if after.handover:
+        return after.handover
     if former is not None and not former.connected:
         return f"because {old} is offline: {former.detail or 'the connection was closed'}"
     if former is not None and any(guard.state != "armed" for guard in former.guards):

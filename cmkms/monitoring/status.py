@@ -385,18 +385,6 @@ class LeaseStatus(Struct, frozen=True):
     remaining_seconds: float
 
 
-class Handover(Struct, frozen=True):
-    """A change of leader away from a slow replica, with the time that a signature would take under each."""
-
-    former: str
-    former_seconds: float
-    seconds: float
-
-    def __str__(self) -> str:
-        times = f"{short_duration(self.former_seconds)} per signature, against {short_duration(self.seconds)}"
-        return f"because {self.former} was slow: {times}"
-
-
 class PeerGuardStatus(Struct, frozen=True):
     """A peer's guard, as the peer reports it. `state` is as in `OwnGuardStatus`; `reason` is why it is not ready."""
 
@@ -483,7 +471,8 @@ class NodeStatus(Struct, frozen=True):
     advice: str = ""
     term: int = 0
     lease: LeaseStatus | None = None
-    handover: Handover | None = None
+    handover: str = ""
+    """Why the leader took over, if it has recently replaced a slow one."""
     peers: tuple[PeerStatus, ...] = ()
     problems: tuple[ProblemStatus, ...] = ()
     """The code and remedy for each entry in `troubles`."""

@@ -19,7 +19,7 @@ from cmkms.core.guard.roster_id import majority
 from cmkms.core.guard.status import GuardPhase
 from cmkms.core.votes.hrs import NEVER, Step
 from cmkms.core.votes.names import KeyId, chain_of, number_of
-from cmkms.monitoring.status import Handover
+from cmkms.monitoring.times import short_duration
 from cmkms.replica.chain.chain import Chain
 from cmkms.replica.peers.signing_time import MARGIN_SECONDS, SigningTimeMeter, is_much_lower
 
@@ -74,9 +74,9 @@ class LeaderPlacement:
         self._looked = others.clock()
         self._faster_since = inf
         self._gave_way_at = self._led_since = -inf
-        self._leader = ""
-        self.handover: Handover | None = None
-        """The recent change to the current leader, if the former one was slow."""
+        self._leader = self._former = ""
+        self.handover = ""
+        """Why the leader took over, if it has recently replaced a slow one."""
         self._left = False
         self._next: str | None = None
         """The next leader, if an operator has chosen one."""
@@ -165,13 +165,14 @@ class LeaderPlacement:
         """Notice a new leader, and whether it has replaced a slow one."""
         former, leader = self._leader, self._others.leader()[0]
         if leader and leader != former:
-            self._leader, self._led_since = leader, self._clock()
+            self._former, self._leader, self._led_since = former, leader, self._clock()
             slow, fast = self._time_of(former), self._time_of(leader)
-            self.handover = Handover(former, round(slow, 4), round(fast, 4)) if is_much_lower(fast, slow) else None
+            reason = f"because {former} was slow: {short_duration(slow)} per signature, against {short_duration(fast)}"
+            self.handover = reason if is_much_lower(fast, slow) else ""
             if self._others.leadership.was_transferred:
                 self._faster_since = inf  # Let an operator see the requested leader take over.
         elif self._clock() > self._led_since + _EXPLAIN_SECONDS:
-            self.handover = None
+            self.handover = ""
 
     # ------------------------------------------------------------------------------------------------ choosing a leader
 
@@ -262,8 +263,10 @@ class LeaderPlacement:
             return None
         serves = self._nodes() > 0
         overdue = now - self._looked - (LOOK_BESIDE_A_NODE_SECONDS if serves else LOOK_SECONDS)
-        if overdue < 0 or self._awaits_precommit(overdue):
-            return None
+        leadership = self._others.leadership
+        may_wait = leadership.leads and overdue < _VOTING_STRETCHES * leadership.election.timing.stretch
+        if overdue < 0 or (may_wait and any(map(_is_voting, self._chains.values()))):
+            return None  # A transfer takes several round trips, which fit between blocks.
         self._looked = now
         asked = Counter[str]()
         for chain in self._chains.values():
@@ -275,7 +278,7 @@ class LeaderPlacement:
         # A slow request is also sent through a third replica, which is no closer to the node.
         serving = {other.member for other in self._others if other.status is not None and other.status.nodes}
         if not serving:  # That is, unless the node's replica can be reached only through it.
-            relayed = filter(None, map(self._others.reported, self._others.leadership.members))
+            relayed = filter(None, map(self._others.reported, leadership.members))
             serving = {by for by, distant in relayed if _is_willing(distant)}
         own, ranks = self._ranks()
         fit = (member for member, rank in ranks.items() if rank.fitness >= max(own, (1, True)) and rank.is_willing)
@@ -284,20 +287,11 @@ class LeaderPlacement:
 
     def _saves_time(self, member: str) -> bool:
         """Return True if a peer would sign its own node's requests no slower than by forwarding them here."""
-        other, own, last = self._others.get(member), self._meter.low, self.handover
-        if other is None or (last and last.former == member and self._clock() < self._led_since + HOLD_DOWN_SECONDS):
+        other, own, was_slow = self._others.get(member), self._meter.low, self.handover and member == self._former
+        if other is None or (was_slow and self._clock() < self._led_since + HOLD_DOWN_SECONDS):
             return False
         forwarded = replace(own, hop=self._meter.round_trip(member)).seconds
         return not other.signing_time or replace(other.signing_time, hop=0.0).seconds <= forwarded + MARGIN_SECONDS
-
-    def _awaits_precommit(self, waited: float) -> bool:
-        """Return True while a transfer would delay a vote. It takes several round trips, which fit between blocks."""
-        leadership = self._others.leadership
-        return (
-            waited < _VOTING_STRETCHES * leadership.election.timing.stretch
-            and leadership.leads
-            and any(map(_is_voting, self._chains.values()))
-        )
 
 
 def _is_voting(chain: Chain) -> bool:

@@ -1,5 +1,7 @@
 """One slow replica behind the relay costs at most three seconds' worth of blocks, and leadership does not flap."""
 
+import re
+
 import pytest
 
 from cmkms.cluster.peers.messages import Echo, SigningTime
@@ -111,10 +113,8 @@ def test_every_replica_reports_both_times(tmp_path):
     disk(cluster, slow := cluster.holder, 0.2)
     node.missed(5)
     for process in cluster.running:
-        handover = process.replica.placement.handover
-        assert handover.former == slow
-        assert handover.seconds < 0.02
-        assert handover.former_seconds >= 0.2
+        reason = rf"because {slow} was slow: [2-9]\d\d ms per signature, against \d\.\d+ ms"
+        assert re.fullmatch(reason, process.replica.placement.handover)
 
 
 def test_slowness_that_moves_on_is_escaped_each_time(tmp_path):

@@ -10,7 +10,7 @@ from cmkms.monitoring.miss_causes import MissCause
 from cmkms.monitoring.missed_blocks import MissRun
 from cmkms.monitoring.on_chain import OnChain
 from cmkms.monitoring.recent_requests import RecentRequests
-from cmkms.monitoring.status import Handover, LeaseStatus
+from cmkms.monitoring.status import LeaseStatus
 from cmkms.monitoring.timeline import CompletedRequest
 from tests.support.statuses import CHAIN, STATUS, peer
 
@@ -40,11 +40,11 @@ def test_records_leader_changes_and_lost_votes(tmp_path):
 
 def test_history_and_status_give_both_times_when_a_slow_leader_is_replaced(tmp_path):
     history = History(tmp_path / "history")
+    reason = "because b was slow: 380 ms per signature, against 2.0 ms"
     stepping_down = replace(STATUS, term=8)
-    moved = replace(stepping_down, leader_id="c", lease=LeaseStatus("c", 8, 0.3), handover=Handover("b", 0.38, 0.002))
+    moved = replace(stepping_down, leader_id="c", lease=LeaseStatus("c", 8, 0.3), handover=reason)
     for status in (STATUS, stepping_down, moved):
         history.record_changes(status, {})
-    reason = "because b was slow: 380 ms per signature, against 2.0 ms"
     assert [entry.text for entry in history.latest] == [f"c is the leader (term 8) {reason}"]
     assert [(row.id, row.notes) for row in table(moved) if row.notes] == [("c", (f"took over {reason}",))]
 
