@@ -93,7 +93,7 @@ class StatusReporter:
         # The leader is not necessarily in the peer list.
         addresses = {link.id: link.address for link in links} | {peer.id: str(peer.addr) for peer in config.peers}
         # A removed replica may still be in the peer list.
-        members = replica.signing
+        members = replica.others.identities
         shown = [link for link in links if link.connected or link.id in members or not members]
         return replace(
             standalone,
