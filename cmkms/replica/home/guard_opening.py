@@ -105,7 +105,7 @@ def open_guard(
         file = GuardFile.open(disk, files.path)
     except FileNotFoundError:
         if (
-            objection := _peer_list_objection(files, proofs)
+            objection := _peer_list_objection(files)
             or _why_lost(files, marker)
             or _under_another_name(files, index or GuardIndex())
         ):
@@ -260,7 +260,7 @@ def _objections(
         found.append(MarkerLost(files.path, files.marker_file, files.home.identity_file, recovery_hint(files)))
     elif marker is not None:
         found.append(_marker_objection(files, record, marker))
-    found.append(_peer_list_objection(files, proofs))
+    found.append(_peer_list_objection(files))
     if record.armed and files.alone:
         # In a cluster, a guard may legitimately lag behind signatures that peers reported, and it catches up on its
         # own.
@@ -306,7 +306,7 @@ def _marker_objection(files: GuardFiles, record: GuardRecord, marker: ExpectedGu
     return MarkerMismatch(files.path, files.marker_file, str(why), recovery_hint(files))
 
 
-def _peer_list_objection(files: GuardFiles, proofs: tuple[MembershipProof, ...]) -> Problem | None:
+def _peer_list_objection(files: GuardFiles) -> Problem | None:
     """Return the reason, if any, why the peer list is unsafe for this guard.
 
     A standalone replica queries no other guards, so its guard must be the only guard. In a cluster, the roster rather
@@ -315,7 +315,7 @@ def _peer_list_objection(files: GuardFiles, proofs: tuple[MembershipProof, ...])
     """
     if not files.alone:
         return _unlisted_founders(files)
-    if not (others := _others_that_sign(files, proofs)):
+    if not (others := others_that_sign(files)):
         return None
     return PeerListShortened(files.member_id, others, files.key_id, files.chain_id)
 
@@ -377,10 +377,7 @@ def others_that_sign(files: GuardFiles) -> tuple[str, ...]:
     roster that it voted for. It also covers the replicas with which it is bound to an activation, because they may have
     activated without it.
     """
-    return _others_that_sign(files, _read_proofs(files))
-
-
-def _others_that_sign(files: GuardFiles, proofs: tuple[MembershipProof, ...]) -> tuple[str, ...]:
+    proofs = _read_proofs(files)
     marker, record = readable_expected_guard(files.marker_file), readable_record(files.path)
     if marker is None and record is not None:
         marker = reconstruct_marker(files, record, proofs)
