@@ -71,7 +71,7 @@ def _key_history(context: Context, chain: Chain) -> KeyHistory:
         members=tuple(others.members),
         peer_list_error=explain_outdated(outdated) if outdated else "",
         absent=absent(others, chain.key_id),
-        node_count=sum(other.status.nodes for other in others if other.status is not None) + replica.broadcast.nodes,
+        node_count=sum(other.status.nodes for other in others if other.status is not None) + replica.count_nodes(),
         chain_node_count=sum(node.state == "served" for seen in nodes.values() for node in seen),
         foreign_node=foreign_node or "",
         may_be_retrying=bool(foreign_node) and not node_served_elsewhere(nodes),
