@@ -100,12 +100,9 @@ class Leadership:
         self._changed = changed
         self.view: Final = view
         self.has_resigned = False
-        """Whether this replica is stopping, and so neither campaigns nor accepts a transfer."""
+        """Whether this replica is stopping, and so accepts no transfer."""
         self.successor: str | None = None
-        """A peer that should lead instead. While there is one, this replica hands over to it and does not campaign.
-
-        It still accepts a transfer, because the leader may have newer information.
-        """
+        """A peer to hand over to. This replica still accepts a transfer, because the leader may know better."""
         self._transferred_term = -1
         self._unsent: set[KeyId] = set()
         """The entries of the view that have not been sent to the leader yet."""
@@ -138,6 +135,11 @@ class Leadership:
     def leads(self) -> bool:
         """Whether this replica currently holds the lease."""
         return self.election.leads(self._clock())
+
+    @property
+    def stands_aside(self) -> bool:
+        """Whether this replica refrains from campaigning."""
+        return self.has_resigned or self.successor is not None
 
     @property
     def was_transferred(self) -> bool:
@@ -300,7 +302,7 @@ class Leadership:
 
     def _campaign_when_due(self) -> None:
         """Request pre-votes if a campaign is due, or set a timer if it will be due before the next tick."""
-        if self.has_resigned or self.successor or self._raft.leads or self._me not in self.members:
+        if self.stands_aside or self._raft.leads or self._me not in self.members:
             return
         now, due_at = self._clock(), self.election.due_at
         if due_at > now:

@@ -41,14 +41,11 @@ _EXPLAIN_SECONDS: Final = 600.0
 """How long the status gives the reason for a handover."""
 
 
-_Fitness = tuple[int, bool]
-"""The number of keys for which a replica reaches a quorum, and whether its own guards work."""
-
-
 class _Rank(NamedTuple):
     """How good a leader a peer would be. The highest rank is the successor, whatever the reason for a handover."""
 
-    fitness: _Fitness
+    fitness: tuple[int, bool]
+    """The number of keys for which it reaches a quorum, and whether its own guards work."""
     is_willing: bool
     speed: float
 
@@ -136,7 +133,7 @@ class LeaderPlacement:
 
         With stale information, two replicas would pass leadership back and forth until their next heartbeats.
         """
-        if self._others.leadership.successor or self._others.leadership.has_resigned:
+        if self._others.leadership.stands_aside:
             self.yield_leadership()
 
     def offer(self) -> str | None:
@@ -154,7 +151,7 @@ class LeaderPlacement:
         serving = self._node_replica()
         # A replica that an election has put back in the lead is not flapping.
         is_held_down = leadership.was_transferred and now < self._gave_way_at + HOLD_DOWN_SECONDS
-        if faster == self._others.me and not leadership.has_resigned:
+        if faster == self._others.me:
             leadership.request_leadership(self._leader)
         elif faster and not is_held_down and leadership.hand_over(faster):
             self._gave_way_at = now
@@ -185,7 +182,7 @@ class LeaderPlacement:
     def _successor(self) -> str | None:
         return _best(self._ranks()[1], among=self._others.leadership.election.followers)
 
-    def _ranks(self) -> tuple[_Fitness, dict[str, _Rank]]:
+    def _ranks(self) -> tuple[tuple[int, bool], dict[str, _Rank]]:
         """Return this replica's fitness, and the rank of each peer that is not silent."""
         heard = [other for other in self._others if not self._others.is_silent(other)]
         wanted = self._without_replaced(self._signed_for(heard))
@@ -214,10 +211,8 @@ class LeaderPlacement:
     def _outpaces_leader(self) -> bool:
         """Return True if this replica should ask for the leadership, because the leader's release compares no times."""
         leader, me = self._others.get(self._leader), self._others.me
-        if leader is None or leader.signing_time or not is_much_lower(self._time_of(me), self._time_of(leader.member)):
-            return False
-        own, ranks = self._ranks()
-        return leader.member in ranks and own >= ranks[leader.member].fitness
+        may_ask = leader is not None and not leader.signing_time and not self._others.leadership.stands_aside
+        return may_ask and is_much_lower(self._time_of(me), self._time_of(self._leader))
 
     def _time_of(self, member: str) -> float:
         """Return a replica's signing time. For an earlier release, we know only how far away it is."""

@@ -37,7 +37,6 @@ class SigningTimeMeter:
         self._pauses = Durations()
         self._due_at = inf
         self._probes = Allowance(burst=3, per_second=0.1)
-        self._probed = 0
         self.sessions: Mapping[str, Session] = {}
         self.low = SigningTime(0.0, 0.0, 0.0, 0.0)
         """The estimate from what has been consistently slow. A replica judges itself by this one."""
@@ -62,8 +61,7 @@ class SigningTimeMeter:
         is_due = is_slower and other.member == self._others.leader()[0]
         keys = [key for key in self._stored_keys if not key.problem] if is_due else []
         if keys and self._probes.take(None, self._others.clock()):
-            self._probed += 1
-            keys[self._probed % len(keys)].sign_soon(PROBE, lambda _signature: None)
+            self._ports.random.choice(keys).sign_soon(PROBE, lambda _signature: None)
 
     def round_trip(self, member: str, pick: Callable[[Durations], float] = attrgetter("low")) -> float:
         """Return the round-trip time to a peer. An earlier release ignores echoes, but the kernel measures it too."""
