@@ -285,8 +285,10 @@ class LeaderPlacement:
         other, own, was_slow = self._others.get(member), self._meter.low, self.handover and member == self._former
         if other is None or (was_slow and self._clock() < self._led_since + HOLD_DOWN_SECONDS):
             return False
-        forwarded = replace(own, hop=self._meter.round_trip(member)).seconds
-        return not other.signing_time or replace(other.signing_time, hop=0.0).seconds <= forwarded + MARGIN_SECONDS
+        if (time := other.signing_time) is None:
+            return True
+        hop = min(self._meter.round_trip(member), time.quorum)  # Its own slow writes lengthen the round trip to it.
+        return replace(time, hop=0.0).seconds <= replace(own, hop=hop).seconds + MARGIN_SECONDS
 
 
 def _is_voting(chain: Chain) -> bool:

@@ -20,6 +20,8 @@ from cmkms.replica.ports import Ports, Send
 
 MARGIN_SECONDS: Final = 0.02
 """The smallest difference between two times that matters."""
+_LOW, _HIGH = attrgetter("low"), attrgetter("high")
+_Pick = Callable[[Durations], float]
 
 
 def is_much_lower(seconds: float, than: float) -> bool:
@@ -48,7 +50,8 @@ class SigningTimeMeter:
         now = self._others.clock()
         self._pauses.record(max(0.0, now - self._due_at))  # A starved process is late for votes too.
         self._due_at = now + interval
-        self.low, self.high = self._estimate(attrgetter("low")), self._estimate(attrgetter("high"))
+        # The pauses of the replica that forwards a request would delay any other leader as much as this one.
+        self.low, self.high = self._estimate(_LOW, forwarding=min), self._estimate(_HIGH, forwarding=_HIGH)
         if repeat or abs(self.high.seconds - self._published.seconds) > MARGIN_SECONDS / 4:
             self._published = self.high
             for member in self._others.names:
@@ -63,7 +66,7 @@ class SigningTimeMeter:
         if keys and self._probes.take(None, self._others.clock()):
             self._ports.random.choice(keys).sign_soon(PROBE, lambda _signature: None)
 
-    def round_trip(self, member: str, pick: Callable[[Durations], float] = attrgetter("low")) -> float:
+    def round_trip(self, member: str, pick: _Pick = _LOW) -> float:
         """Return the round-trip time to a peer. An earlier release ignores echoes, but the kernel measures it too."""
         if (session := self.sessions.get(member)) is None:
             return inf
@@ -75,18 +78,17 @@ class SigningTimeMeter:
     def _stored_keys(self) -> list[AsyncKey]:
         return [chain.key for chain in self._chains.values() if is_async(chain.key)]
 
-    def _estimate(self, pick: Callable[[Durations], float]) -> SigningTime:
+    def _estimate(self, pick: _Pick, forwarding: _Pick) -> SigningTime:
         voters = self._others.voters
-        round_trips = {other.member: self.round_trip(other.member, pick) for other in voters}
         # Every replica serves every relay. Any other node's requests are forwarded by the replica that serves it.
         relays = self._ports.nodes.relay_round_trips()
-        forwarded = {other.member: max(0, other.status.nodes - len(relays)) for other in voters if other.status}
-        nodes = self._ports.nodes.count_served() + sum(forwarded.values())
-        hops = sum(relays) + sum(count * round_trips[member] for member, count in forwarded.items() if count)
+        counts = {other.member: max(0, other.status.nodes - len(relays)) for other in voters if other.status}
+        nodes = self._ports.nodes.count_served() + sum(counts.values())
+        hops = sum(relays) + sum(count * self.round_trip(via, forwarding) for via, count in counts.items() if count)
         stores = [pick(key.durations) for key in self._stored_keys] or [0.0]
         return SigningTime(
             hop=hops / nodes if nodes else inf,
-            quorum=self._others.majority_round_trip(round_trips),
+            quorum=self._others.majority_round_trip({one.member: self.round_trip(one.member, pick) for one in voters}),
             host=max(pick(self._ports.recent.writes), pick(self._pauses)),
             store=max((seconds for seconds in stores if seconds < inf), default=inf),
         )

@@ -176,6 +176,14 @@ def test_lease_is_bounded_and_status_names_the_latency(tmp_path):
     assert leases(cluster) == {4.0}
 
 
+def test_leadership_does_not_wander_while_the_nodes_replica_has_a_slow_disk(tmp_path):
+    cluster = signing(tmp_path)
+    before = term(cluster)
+    disk(cluster, cluster.holder, 0.3)
+    vote(cluster, range(2, 40))
+    assert term(cluster) <= before + 1
+
+
 @pytest.mark.parametrize("seconds", [0.5, 0.8, 1.3])
 @pytest.mark.parametrize("everywhere", [False, True], ids=["leader", "all"])
 def test_slow_disks_do_not_move_leadership_back_and_forth(tmp_path, seconds, everywhere):
@@ -190,8 +198,7 @@ def test_slow_disks_do_not_move_leadership_back_and_forth(tmp_path, seconds, eve
     assert (cluster.holder == first) == everywhere
     for host in cluster.hosts.values():
         host.sync_seconds = 0.0, 0.0
-    cluster.run(30)
-    vote(cluster, range(20, 23))
+    vote(cluster, range(20, 50))
     assert (cluster.holder, leases(cluster)) == (cluster.sentries[0].connected, {0.4})
 
 

@@ -130,9 +130,9 @@ def test_leadership_returns_to_the_node_only_after_the_hold_down(tmp_path):
     store(cluster, first := cluster.holder, 0.3)
     assert cluster.run(5, until=lambda: cluster.holder not in {"", first})
     store(cluster, first, 0.005)
-    for _ in range(3):
-        cluster.process(first).chain.key.durations.record(0.005)
-    assert not cluster.run(HOLD_DOWN_SECONDS - 1, until=lambda: cluster.holder == first)
+    cluster.run(1)
+    cluster.process(first).chain.key.durations.extend([0.005] * 20)  # As if many probes had been prompt since.
+    assert not cluster.run(HOLD_DOWN_SECONDS - 2, until=lambda: cluster.holder == first)
     assert not node.missed(15)
     assert cluster.holder == node.dispatcher.order[0]
 
