@@ -179,7 +179,7 @@ class PeerNetwork:
             self._listener.close()
         for task in list(self._tasks):
             task.cancel()
-        ending = [link.session for link in self._links.values() if link.session is not None]
+        ending = self.sessions.values()
         for session in ending:
             session.end_with(Goodbye(), "this replica is shutting down")
         waiting = {*self._tasks, *(session.over for session in ending)}
@@ -248,7 +248,7 @@ class PeerNetwork:
     @property
     def older_releases(self) -> list[str]:
         """The connected peers that announce no contacts, because their release uses only its own peer list."""
-        return [link.id for link in self._links.values() if link.session is not None and link.id not in self._announced]
+        return [member for member in self.sessions if member not in self._announced]
 
     @property
     def contacts(self) -> tuple[Contact, ...]:
@@ -383,7 +383,7 @@ class PeerNetwork:
         """Add links to new peers, remove those that are neither known nor connected, and return the known IDs."""
         announcers = sorted(self._announced, key=lambda announcer: announcer not in self._signing)
         # Accept a non-member only from a connected announcer, because it may have been removed in the meantime.
-        connected = {link.id for link in self._links.values() if link.session is not None} | {arriving} - {""}
+        connected = self.sessions.keys() | {arriving} - {""}
         contacts = [
             contact
             for announcer in announcers
