@@ -103,7 +103,8 @@ class Leadership:
         """Whether this replica is stopping, and so accepts no transfer."""
         self.successor: str | None = None
         """A peer to hand over to. This replica still accepts a transfer, because the leader may know better."""
-        self._transferred_term = -1
+        self.was_transferred = False
+        """Whether this replica's latest campaign was at the former leader's request."""
         self._unsent: set[KeyId] = set()
         """The entries of the view that have not been sent to the leader yet."""
         self._next_broadcast_at = clock()
@@ -140,11 +141,6 @@ class Leadership:
     def stands_aside(self) -> bool:
         """Whether this replica refrains from campaigning."""
         return self.has_resigned or self.successor is not None
-
-    @property
-    def was_transferred(self) -> bool:
-        """Whether this replica began the current term at the former leader's request."""
-        return self._transferred_term == self.term
 
     @property
     def led_term(self) -> int | None:
@@ -310,7 +306,7 @@ class Leadership:
                 self._wakes_at = due_at
                 self._timer(due_at - now, lambda: self._run(self._campaign_when_due))
             return
-        term = self.term + 1
+        term, self.was_transferred = self.term + 1, False
         if self.election.ask(term, now):
             self._raft.campaign()
             return
@@ -385,8 +381,8 @@ class Leadership:
         if self.has_resigned or self._raft.leader != leader or request.term != self.term:
             return
         self.election.leader_resigned()
+        self.was_transferred = True
         self._raft.campaign(transfer=True)
-        self._transferred_term = self.term
 
     def _handle_pre_vote_request(self, candidate: str, request: RequestPreVote) -> None:
         granted = self.election.grants(candidate, request.refused, self._clock()) and request.term > self.term

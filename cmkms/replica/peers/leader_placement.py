@@ -166,7 +166,7 @@ class LeaderPlacement:
             slow, fast = self._time_of(former), self._time_of(leader)
             reason = f"because {former} was slow: {short_duration(slow)} per signature, against {short_duration(fast)}"
             self.handover = reason if is_much_lower(fast, slow) else ""
-            if self._others.leadership.was_transferred:
+            if leader == self._others.me and self._others.leadership.was_transferred:
                 self._faster_since = inf  # Let an operator see the requested leader take over.
         elif self._clock() > self._led_since + _EXPLAIN_SECONDS:
             self.handover = ""
