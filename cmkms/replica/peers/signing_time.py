@@ -41,7 +41,7 @@ class SigningTimeMeter:
         self._probes = Allowance(burst=3, per_second=0.1)
         self.sessions: Mapping[str, Session] = {}
         self.low = SigningTime(0.0, 0.0, 0.0, 0.0)
-        """The estimate from what has been consistently slow. A replica judges itself by this one."""
+        """The estimate from what has repeatedly been slow. A replica judges itself by this one."""
         self.high = self._published = SigningTime(inf, inf, inf, inf)
         """The estimate from the worst of the latest measurements. The peers judge it by this one."""
 
