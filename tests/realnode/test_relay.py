@@ -41,7 +41,7 @@ def test_host_failure_costs_no_block_with_relay(figure):
     if lacking := why_not(sys.executable):
         pytest.skip(lacking)
     words = [word for case in CASES for word in ("--case", case)]
-    command = [sys.executable, "-m", "tests.realnode.outages", *words]
+    command = [sys.executable, "-m", "tests.realnode.outages", "--only", "with", *words]
     done = subprocess.run(command, cwd=REPOSITORY, capture_output=True, text=True, check=False)
     assert done.returncode == 0, done.stdout + done.stderr
     for line in done.stdout.splitlines():
