@@ -69,7 +69,7 @@ class LeaderPlacement:
         self._clock = others.clock
         self._nodes = nodes
         self._looked = others.clock()
-        self._faster_since = inf
+        self._faster_since: dict[bool, float] = {}
         self._gave_way_at = self._led_since = -inf
         self._leader = self._former = ""
         self.handover = ""
@@ -129,10 +129,7 @@ class LeaderPlacement:
         leadership.successor = self._successor() if leadership.has_resigned else fitter
 
     def reconsider(self) -> None:
-        """Re-evaluate a decision to yield leadership, after an update from a peer.
-
-        With stale information, two replicas would pass leadership back and forth until their next heartbeats.
-        """
+        """Re-evaluate standing aside after a peer's update, or two replicas would pass leadership back and forth."""
         if self._others.leadership.stands_aside:
             self.yield_leadership()
 
@@ -167,7 +164,7 @@ class LeaderPlacement:
             reason = f"because {former} was slow: {short_duration(slow)} per signature, against {short_duration(fast)}"
             self.handover = reason if is_much_lower(fast, slow) else ""
             if leader == self._others.me and self._others.leadership.was_transferred:
-                self._faster_since = inf  # Let an operator see the requested leader take over.
+                self._faster_since = {}  # Let an operator see the requested leader take over.
         elif self._clock() > self._led_since + _EXPLAIN_SECONDS:
             self.handover = ""
 
@@ -194,10 +191,11 @@ class LeaderPlacement:
 
     def _faster_replica(self) -> str | None:
         """Return a peer that has been much faster than this replica for long enough, or this replica itself."""
-        now, faster = self._clock(), self._faster_peer() or (self._others.me if self._outpaces_leader() else None)
-        self._faster_since = min(self._faster_since, now) if faster else inf
-        known_until = peer.heard if faster and (peer := self._others.get(faster)) else now  # Silence confirms nothing.
-        return faster if known_until > self._faster_since + _CONFIRM_SECONDS + self._meter.low.quorum / 2 else None
+        now, faster = self._clock(), self._faster_peer() or (self._others.me if self._outpaces_leader() else "")
+        since = self._faster_since.get(is_me := faster == self._others.me, now)
+        self._faster_since = {is_me: since} if faster else {}
+        heard = peer.heard if (peer := self._others.get(faster)) else now  # Silence confirms nothing.
+        return faster if faster and heard > since + _CONFIRM_SECONDS + self._meter.low.quorum / 2 else None
 
     def _faster_peer(self) -> str | None:
         slow = self._meter.low.seconds
@@ -210,9 +208,10 @@ class LeaderPlacement:
 
     def _outpaces_leader(self) -> bool:
         """Return True if this replica should ask for the leadership, because the leader's release compares no times."""
-        leader, me = self._others.get(self._leader), self._others.me
-        may_ask = leader is not None and not leader.signing_time and not self._others.leadership.stands_aside
-        return may_ask and is_much_lower(self._time_of(me), self._time_of(self._leader))
+        others, leader = self._others, self._others.get(self._leader)
+        if not (leader and leader.status) or leader.signing_time or others.leadership.stands_aside:
+            return False  # A time would have arrived before the first status.
+        return is_much_lower(self._time_of(others.me), self._time_of(self._leader))
 
     def _time_of(self, member: str) -> float:
         """Return a replica's signing time. For an earlier release, we know only how far away it is."""

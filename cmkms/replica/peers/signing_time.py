@@ -61,9 +61,8 @@ class SigningTimeMeter:
         """Store a peer's time. If the leader's key store seems slower, probe ours, which may be the same one."""
         other.signing_time = time
         is_slower = self.high.store == inf or is_much_lower(self.low.store, time.store)
-        is_due = is_slower and other.member == self._others.leader()[0]
-        keys = [key for key in self._stored_keys if not key.problem] if is_due else []
-        if keys and self._probes.take(None, self._others.clock()):
+        keys = [key for key in self._stored_keys if not key.problem] if is_slower else []
+        if keys and other.member == self._others.leader()[0] and self._probes.take(None, self._others.clock()):
             self._ports.random.choice(keys).sign_soon(PROBE, lambda _signature: None)
 
     def round_trip(self, member: str, pick: _Pick = _LOW) -> float:

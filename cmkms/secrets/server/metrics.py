@@ -10,7 +10,6 @@ from collections.abc import Callable, Iterator
 from typing import Final
 
 from prometheus_client import CollectorRegistry, Counter, Metric, disable_created_metrics, generate_latest
-from prometheus_client.core import GaugeMetricFamily
 from prometheus_client.registry import Collector
 
 from cmkms.problems import Problem
@@ -84,4 +83,7 @@ class KeyServerMetrics(Collector):
                 [*status.holders.values()].count(ShareState.PRESENT),
             ),
         }
-        return (GaugeMetricFamily(name, meaning, float(value)) for name, (meaning, value) in gauges.items())
+        for name, (meaning, value) in gauges.items():
+            metric = Metric(name, meaning, "gauge")
+            metric.add_sample(name, {}, float(value))
+            yield metric

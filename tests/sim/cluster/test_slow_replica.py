@@ -69,6 +69,16 @@ def test_budget_holds_with_five_replicas_and_with_key_shares(tmp_path, slowdown,
     check_budget(tmp_path, slowdown, severity, 0.5, leads=leads, seconds=8, **options)
 
 
+def test_reconnecting_follower_does_not_take_the_leader_for_an_earlier_release(tmp_path):
+    cluster, node = relayed(tmp_path, 0.5)
+    leader, lossy, before = cluster.holder, cluster.others[0], term(cluster)
+    loss(cluster, lossy, 0.25)
+    for _ in range(12):
+        cluster.links.end(frozenset((leader, lossy)))
+        assert not node.missed(2)
+    assert term(cluster) == before
+
+
 def test_budget_holds_after_a_guard_was_replaced(tmp_path):
     cluster, node = relayed(tmp_path, 0.5)
     renew_guard(cluster, renewed := cluster.others[0])
