@@ -134,9 +134,7 @@ class NodeConnection(asyncio.Protocol):
         self._transport = stream = cast("asyncio.Transport", transport)
         if self._address.scheme != "unix":
             set_options(stream)
-        if first := self._session.start():
-            stream.write(first)
-        self._set_state("waiting")
+        self._start()
 
     def data_received(self, data: bytes) -> None:
         """Handle received bytes. Any error closes this connection, and a bug is also passed to `fatal`."""
@@ -189,6 +187,11 @@ class NodeConnection(asyncio.Protocol):
 
     # --------------------------------------------------------------------------------------------------- for subclasses
 
+    def _start(self) -> None:
+        if first := self._session.start():
+            self._write(first)
+        self._set_state("waiting")
+
     def _serve(self, request: Request) -> None:
         """Handle any request except a ping, by responding now or by setting `_pending` until a response is ready."""
         raise NotImplementedError
@@ -239,8 +242,7 @@ class NodeConnection(asyncio.Protocol):
             return
         self.requests += 1
         if self.state != "connected":
-            self._set_state("connected")
-            self._watch_silence()
+            self._set_connected()
         match request:
             case PingRequest(relay=relay, quorum=quorum):
                 self.relay, self.relay_quorum = relay, quorum
@@ -278,6 +280,11 @@ class NodeConnection(asyncio.Protocol):
         expected = self._address.node_id
         if expected is not None and expected != remote_id:
             self._end(_wrong_id(remote_id, self._address))
+
+    def _set_connected(self) -> None:
+        self._last_data_at = self._loop.time()
+        self._set_state("connected")
+        self._watch_silence()
 
     def _watch_silence(self) -> None:
         """Close an established connection that has gone silent. A node that is awaiting a response is not silent."""

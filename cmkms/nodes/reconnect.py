@@ -66,6 +66,7 @@ class NodeLink:
         self.caller = caller
         self._host = Host(address.host)
         self.connection: NodeConnection | None = None
+        """The current connection. If one is set before `run`, the link starts with it instead of dialing."""
         self._trouble: ConnectionProblem | None = None
         self._dial_error: tuple[type[OSError], int | None] | None = None
         """The class and errno of the failed dial that `_trouble` describes, if any."""
@@ -152,7 +153,7 @@ class NodeLink:
 
     async def _connect_once(self) -> ConnectionProblem:
         try:
-            connection = await self._dial()
+            connection = self.connection or await self._dial()
         except OSError as error:
             return self._explain(error)
         except UnicodeError:

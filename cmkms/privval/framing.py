@@ -35,6 +35,10 @@ class MessageReader:
         self._buffer = bytearray()
         self._length: int | None = None
 
+    @property
+    def is_empty(self) -> bool:
+        return not self._buffer and self._length is None
+
     def feed(self, data: bytes) -> None:
         self._buffer += data
 

@@ -30,7 +30,7 @@ from cmkms.core.votes.errors import WireFormatError
 from cmkms.core.votes.wire import message_field
 from cmkms.privval.errors import CipherError, HandshakeError, WrongNodeError
 from cmkms.privval.framing import read_fields
-from cmkms.privval.secret_connection import EPHEMERAL_PREFIX, CountingCipher, x25519_key
+from cmkms.privval.secret_connection import EPHEMERAL_PREFIX, CountingCipher, SessionKeys, x25519_key
 
 _NAME = b"Noise_XX_25519_ChaChaPoly_SHA256"
 """The protocol name. It is exactly as long as a hash, so it serves as the initial hash (Noise, section 5.2)."""
@@ -181,6 +181,17 @@ class NoiseConnection:
             _framed(sealer.encrypt(plaintext[start : start + _MAX_PLAINTEXT_BYTES]))
             for start in range(0, len(plaintext), _MAX_PLAINTEXT_BYTES)
         )
+
+    def export(self) -> SessionKeys | None:
+        """Return the keys for `resume`, or None during the handshake or partway through a frame."""
+        if self.remote_public_key is None or self._sealer is None or self._opener is None or self._incoming:
+            return None
+        return SessionKeys(self.remote_public_key, self._sealer.export(), self._opener.export())
+
+    def resume(self, keys: SessionKeys) -> None:
+        """Continue an exported connection instead of calling `start`."""
+        self.remote_public_key = keys.remote_public_key
+        self._sealer, self._opener = CountingCipher(*keys.sending), CountingCipher(*keys.receiving)
 
     def _next_frame(self) -> bytes | None:
         incoming = self._incoming

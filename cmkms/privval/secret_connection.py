@@ -24,6 +24,7 @@ from cryptography.hazmat.primitives.ciphers.aead import ChaCha20Poly1305
 from cryptography.hazmat.primitives.hashes import SHA256
 from cryptography.hazmat.primitives.kdf.hkdf import HKDF
 from google.protobuf.message import DecodeError
+from msgspec import Struct
 
 from cmkms.core.errors import BrokenInvariantError
 from cmkms.privval.errors import CipherError, HandshakeError
@@ -70,14 +71,30 @@ def x25519_key(seed: bytes | None) -> X25519PrivateKey:
     return X25519PrivateKey.generate() if seed is None else X25519PrivateKey.from_private_bytes(seed)
 
 
+class SessionKeys(Struct, frozen=True):
+    """What another process needs to continue an encrypted connection: each direction's key and frame count."""
+
+    remote_public_key: bytes
+    sending: tuple[bytes, int]
+    receiving: tuple[bytes, int]
+
+    def __repr__(self) -> str:
+        return "SessionKeys(...)"
+
+
 class CountingCipher:
     """ChaCha20-Poly1305 for one direction, using the frame counter as the nonce."""
 
-    __slots__ = ("_cipher", "_frames")
+    __slots__ = ("_cipher", "_frames", "_key")
 
-    def __init__(self, key: bytes, *, frames_so_far: int = 0) -> None:
+    def __init__(self, key: bytes, frames_so_far: int = 0) -> None:
+        self._key = key
         self._cipher = ChaCha20Poly1305(key)
         self._frames = frames_so_far
+
+    def export(self) -> tuple[bytes, int]:
+        """Return the arguments for a cipher that continues from here. Using both would repeat a nonce."""
+        return self._key, self._frames
 
     def encrypt(self, plaintext: bytes, associated_data: bytes | None = None) -> bytes:
         """Encrypt the next frame. Raises `CipherError` if the nonces are exhausted."""
@@ -199,6 +216,17 @@ class SecretConnection:
         if self._sealer is None or self.remote_public_key is None:
             raise BrokenInvariantError("attempt to send before the handshake completed")
         return self._sealer.seal(plaintext)
+
+    def export(self) -> SessionKeys | None:
+        """Return the keys for `resume`, or None during the handshake or partway through a frame."""
+        if self.remote_public_key is None or self._sealer is None or self._opener is None or self._incoming:
+            return None
+        return SessionKeys(self.remote_public_key, self._sealer.export(), self._opener.export())
+
+    def resume(self, keys: SessionKeys) -> None:
+        """Continue an exported connection instead of calling `start`."""
+        self.remote_public_key = keys.remote_public_key
+        self._sealer, self._opener = FrameSealer(*keys.sending), FrameOpener(*keys.receiving)
 
     def _open_frames(self, opener: FrameOpener, data: bytes) -> bytes:
         if len(data) == SEALED_FRAME_BYTES and not self._incoming:  # fast path: most messages are a single frame

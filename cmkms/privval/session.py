@@ -14,7 +14,7 @@ from cmkms.privval.errors import FramingError, UndecodableRequestError
 from cmkms.privval.framing import MAX_REQUEST_BYTES, MessageReader, delimit
 from cmkms.privval.messages import Request, decode_request
 from cmkms.privval.noise import NoiseConnection
-from cmkms.privval.secret_connection import SecretConnection
+from cmkms.privval.secret_connection import SecretConnection, SessionKeys
 
 MAX_REQUESTS_AT_ONCE = 8
 """Upper bound on the requests in one read. A node sends one at a time, and thousands would stall other connections."""
@@ -37,6 +37,12 @@ class RequestUndecodable(Struct, frozen=True):
 
     kind: int
     reason: str
+
+
+class SessionState(Struct, frozen=True):
+    """A session between two messages. `keys` is None if it is not encrypted."""
+
+    keys: SessionKeys | None
 
 
 Event = SendBytes | HandshakeDone | Request | RequestUndecodable
@@ -75,6 +81,16 @@ class ValidatorSession:
         """Frame and encrypt a response, which must not have a length prefix yet."""
         framed = delimit(message)
         return framed if self._encryption is None else self._encryption.seal(framed)
+
+    def export(self) -> SessionState | None:
+        """Return the state for `resume`, or None during the handshake or partway through a message."""
+        keys = None if self._encryption is None else self._encryption.export()
+        return SessionState(keys) if self._reader.is_empty and (keys or self._encryption is None) else None
+
+    def resume(self, state: SessionState) -> None:
+        """Continue a session that another process has exported, instead of calling `start`."""
+        if self._encryption is not None and state.keys is not None:
+            self._encryption.resume(state.keys)
 
     def _receive(self, data: bytes) -> list[Event]:
         events: list[Event] = []

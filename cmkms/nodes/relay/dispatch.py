@@ -161,6 +161,11 @@ class Dispatcher:
         return [connection.name for connection in self._connections]
 
     @property
+    def owed(self) -> dict[str, int]:
+        """How many responses each connected replica has yet to send, in the same order."""
+        return {connection.name: len(pending) for connection, pending in self._connections.items()}
+
+    @property
     def key(self) -> ValidatorKey:
         """The key that the node was last known to use, or else the configured one."""
         return self._node_key.latest
@@ -233,11 +238,15 @@ class Dispatcher:
 
     # ----------------------------------------------------------------------------------------------------- the replicas
 
-    def connected(self, connection: ReplicaConnection) -> None:
-        """Register a replica's new connection, closing any earlier one."""
+    def connected(self, connection: ReplicaConnection, owed: int = 0) -> None:
+        """Register a replica's new connection, closing any earlier one.
+
+        On an inherited connection, the first `owed` responses are for the previous relay, and are discarded.
+        """
         for old in [other for other in self._connections if other.name == connection.name]:
             self._hang_up(old, "the replica has reconnected")
-        self._connections[connection] = deque()
+        finished = _Call(_PING, b"", self._clock(), None, seconds=HELD_SECONDS)
+        self._connections[connection] = deque(_PendingAnswer(finished, self._clock()) for _ in range(owed))
         self._ping(connection)  # This tells the replica that it has a relay, whose requests may be late copies.
         self._refresh_chain_state()
         if self._call is not None and self._is_open(self._call):

@@ -16,9 +16,11 @@ from cmkms.core.errors import PeerError
 from cmkms.monitoring.unhandled import run_callback
 from cmkms.nodes.connection import HANDSHAKE_SECONDS, set_options
 from cmkms.nodes.relay.dispatch import Dispatcher
+from cmkms.nodes.relay.handover import ConnectionState, OpenConnection, export
 from cmkms.nodes.relay.reporting import RelayMonitor
 from cmkms.privval.framing import MAX_REQUEST_BYTES, MessageReader, delimit
 from cmkms.privval.secret_connection import SecretConnection
+from cmkms.privval.session import SessionState
 
 MAX_ANSWER_BYTES: Final = 10 * 1024
 """Maximum response size that nodes up to v0.39 accept. Our responses are about 300 bytes."""
@@ -51,6 +53,8 @@ class ReplicaListener:
         self.is_serving = False
         self._server: asyncio.Server | None = None
         self._unknown: dict[ReplicaProtocol, None] = {}
+        self.by_name: Final[dict[str, ReplicaProtocol]] = {}
+        """Each replica's latest connection, which may have closed."""
 
     @property
     def is_open(self) -> bool:
@@ -87,10 +91,11 @@ class ReplicaListener:
         if self.is_serving:
             connection.start_handshake()
 
-    def authenticated(self, connection: ReplicaProtocol) -> None:
+    def authenticated(self, connection: ReplicaProtocol, owed: int) -> None:
         self._unknown.pop(connection, None)
+        self.by_name[connection.name] = connection
         self.monitor.replica_connected(connection.name)
-        self.dispatcher.connected(connection)
+        self.dispatcher.connected(connection, owed)
 
     def disconnected(self, connection: ReplicaProtocol) -> None:
         self._unknown.pop(connection, None)
@@ -98,10 +103,11 @@ class ReplicaListener:
 
 
 class ReplicaProtocol(asyncio.Protocol):
-    """The asyncio protocol for one inbound connection."""
+    """The asyncio protocol for one inbound connection, which may be `inherited` from the previous relay."""
 
-    def __init__(self, listener: ReplicaListener) -> None:
+    def __init__(self, listener: ReplicaListener, inherited: ConnectionState | None = None) -> None:
         self.name = ""
+        self._inherited = inherited
         self._listener = listener
         self._secret = SecretConnection(listener.identity_seed)
         self._reader = MessageReader(MAX_ANSWER_BYTES)
@@ -117,7 +123,7 @@ class ReplicaProtocol(asyncio.Protocol):
         self._transport = stream = cast("asyncio.Transport", transport)
         set_options(stream)
         stream.set_write_buffer_limits(high=UNREAD_BYTES)
-        run_callback(self._listener.fatal, self._listener.accepted, self)
+        run_callback(self._listener.fatal, self._start)
 
     def data_received(self, data: bytes) -> None:
         """Handle received bytes. A `PeerError` closes this connection, and a bug terminates the process."""
@@ -148,7 +154,27 @@ class ReplicaProtocol(asyncio.Protocol):
             self._transport.abort()
             self._listener.monitor.hung_up(self.name or str(self._transport.get_extra_info("peername", ("?",))[0]), why)
 
+    # ---------------------------------------------------------------------------------------------- called by the relay
+
+    def export(self, owed: int) -> OpenConnection | None:
+        keys = self._secret.export()
+        return export(self._transport, SessionState(keys) if keys and self._reader.is_empty else None, owed)
+
+    def release(self) -> None:
+        """Close our descriptor, which leaves the connection open if a successor has one too."""
+        if self._transport is not None:
+            self._transport.abort()
+
     # -------------------------------------------------------------------------------------------------------- internals
+
+    def _start(self) -> None:
+        if self._inherited is None or (keys := self._inherited.session.keys) is None:
+            self._listener.accepted(self)
+        elif self._listener.is_serving:
+            self._secret.resume(keys)
+            self._identified(keys.remote_public_key, self._inherited.owed)
+        else:
+            self.hang_up("the node has disconnected")
 
     def _receive(self, data: bytes) -> None:
         try:
@@ -163,11 +189,11 @@ class ReplicaProtocol(asyncio.Protocol):
         except PeerError as error:
             self.hang_up(str(error))
 
-    def _identified(self, public_key: bytes) -> None:
+    def _identified(self, public_key: bytes, owed: int = 0) -> None:
         self._cancel_timeout()
         self.name = self._listener.replicas.get(public_key, "")
         if self.name:
-            self._listener.authenticated(self)
+            self._listener.authenticated(self, owed)
         else:
             self.hang_up(f"its fingerprint is not in the relay's `replica` setting: {public_key.hex()}")
 

@@ -43,7 +43,7 @@ def relay_identity(path: Path) -> Identity:
 def run_relay(config: RelayConfig) -> int:
     """Run until SIGTERM, SIGINT, SIGHUP or SIGUSR1, and return the exit status: 0 after a signal, or 1 after a bug.
 
-    A second relay that has been started with the same settings then takes over.
+    If a second relay has been started with the same settings, it then takes over the connections.
     """
     harden_process()
     configure_logging(config.log_level, config.log_format)
@@ -73,6 +73,8 @@ async def _serve(config: RelayConfig, identity: Identity, log: Log) -> int:
     start_watchdog(loop.call_later)
     await stop.wait()
     notify("STOPPING=1")
+    if not bugs:
+        await relay.hand_over()
     await end_jobs((relaying, http))
     log.info("stopped")
     return 1 if bugs else 0

@@ -8,7 +8,7 @@ import time
 from collections.abc import Callable
 from contextlib import suppress
 from functools import partial
-from typing import Final
+from typing import Final, TypeVar
 
 from cmkms.common.tcp import listen, loopback_problem
 from cmkms.config.model import ValidatorAddress
@@ -17,13 +17,14 @@ from cmkms.keys.identity import Identity
 from cmkms.keys.types import address_of
 from cmkms.monitoring.events import ConnectionEvent
 from cmkms.monitoring.logs import Log
-from cmkms.monitoring.retry import retry
+from cmkms.monitoring.retry import retry, wait_until
 from cmkms.nodes.connection import Connector, NodeConnection
 from cmkms.nodes.reconnect import NodeLink
 from cmkms.nodes.relay.answers import ValidatorKey
 from cmkms.nodes.relay.config import RelayConfig
 from cmkms.nodes.relay.dispatch import Dispatcher
-from cmkms.nodes.relay.listener import ReplicaListener
+from cmkms.nodes.relay.handover import ConnectionState, OpenConnection, Succession, export
+from cmkms.nodes.relay.listener import ReplicaListener, ReplicaProtocol
 from cmkms.nodes.relay.reporting import RelayMonitor
 from cmkms.nodes.rpc.background import run_detached
 from cmkms.nodes.rpc.client import NodeRpc
@@ -36,8 +37,12 @@ RETRY_SECONDS: Final = 1.0
 TAKEOVER_SECONDS: Final = 3.0
 """How long to retry quickly and without logging, because a relay that is handing over may still have the address."""
 TAKEOVER_RETRY_SECONDS: Final = 0.02
+IDLE_SECONDS: Final = 2.0
+"""How long a handover waits for a moment between two requests. Only a request that is being held takes longer."""
+_IDLE_POLL_SECONDS: Final = 0.001
 OBSERVE_SECONDS: Final = 30.0
 """How often to send the chain state to the replicas while no vote needs it."""
+_Protocol = TypeVar("_Protocol", bound=asyncio.Protocol)
 
 
 class Relay:
@@ -65,19 +70,58 @@ class Relay:
         )
         self._listener = ReplicaListener(identity.seed, config.replicas, self._dispatcher, self.monitor, fatal)
         self._node_rpc = NodeRpc(config.node_rpc, patience=0) if config.node_rpc else None
-        self._link = NodeLink(
-            config.node, RelayCaller(ChainId(""), self, identity.seed, identity, fatal, self._dispatcher), set()
-        )
+        self._caller = RelayCaller(ChainId(""), self, identity.seed, identity, fatal, self._dispatcher)
+        self._link = NodeLink(config.node, self._caller, set())
+        self._succession = Succession(config, identity.node_id)
 
     async def run(self) -> None:
-        """Serve the node until canceled."""
+        """Serve the node until canceled, starting once any relay with the same settings has stopped."""
         try:
+            await self._take_over()
             async with asyncio.TaskGroup() as tasks:
                 for job in (self._link.run, self._keep_listening, self._keep_pinging, self._keep_observing_chain):
                     tasks.create_task(job())
         finally:
             self._listener.disconnect_all("the relay is shutting down")
             self._listener.close()
+            self._succession.close()
+
+    async def _take_over(self) -> None:
+        if self._succession.is_waiting:
+            self._log.info("waiting to take over from the relay that is running")
+        if not (inherited := await self._succession.inherit()):
+            return
+        node, *replicas = inherited
+        self._link.connection = await _adopt(node, partial(RelayedConnection, self._link.address, self._caller))
+        for replica in replicas:
+            await _adopt(replica, partial(ReplicaProtocol, self._listener))
+
+    async def hand_over(self) -> None:
+        """Leave the connections to a relay that is waiting, if there is one. `run` must be canceled next."""
+        if (successor := self._succession.next_successor()) is None:
+            return
+        await wait_until(
+            lambda: not self._listener.is_serving or len(self._export()) > len(self._dispatcher.order),
+            IDLE_SECONDS,
+            _IDLE_POLL_SECONDS,
+        )
+        connections = self._export()
+        if self._succession.hand_over(successor, connections):
+            self._log.info("handed over to another relay", connections=len(connections))
+        else:
+            self._log.warning("the other relay did not take over, so the node and the replicas must reconnect")
+        for replica in self._listener.by_name.values():
+            replica.release()
+        if self._link.connection is not None:
+            self._link.connection.hang_up()
+
+    def _export(self) -> list[OpenConnection]:
+        """Return the connections that are between two messages. Without the node's, the replicas must reconnect."""
+        node = self._link.connection
+        if not isinstance(node, RelayedConnection) or (exported := node.export()) is None:
+            return []
+        replicas = (self._listener.by_name[name].export(owed) for name, owed in self._dispatcher.owed.items())
+        return [exported, *filter(None, replicas)]
 
     def connection(self, event: ConnectionEvent) -> None:
         self.monitor.connection(event)
@@ -136,6 +180,13 @@ class Relay:
                 self._dispatcher.ping()
 
 
+async def _adopt(connection: OpenConnection, resume: Callable[[ConnectionState], _Protocol]) -> _Protocol:
+    loop, sock = asyncio.get_running_loop(), socket.socket(fileno=connection.descriptor)
+    sock.settimeout(0)
+    _, protocol = await loop.connect_accepted_socket(partial(resume, connection.state), sock)
+    return protocol
+
+
 class RelayCaller(Connector, frozen=True):
     """Creates the relay's connections to the node."""
 
@@ -146,11 +197,26 @@ class RelayCaller(Connector, frozen=True):
 
 
 class RelayedConnection(NodeConnection):
-    """A node connection whose requests are forwarded to the replicas."""
+    """A node connection whose requests are forwarded to the replicas. It may be `inherited` from another relay."""
 
-    def __init__(self, address: ValidatorAddress, caller: RelayCaller) -> None:
+    def __init__(
+        self, address: ValidatorAddress, caller: RelayCaller, inherited: ConnectionState | None = None
+    ) -> None:
         super().__init__(address, caller)
         self._dispatcher = caller.dispatcher
+        self._inherited = inherited
+
+    def export(self) -> OpenConnection | None:
+        """Describe this connection for a successor, or return None unless the node is between two requests."""
+        is_idle = self.state == "connected" and self._pending is None
+        return export(self._transport, self._session.export()) if is_idle else None
+
+    def _start(self) -> None:
+        if self._inherited is None:
+            super()._start()
+        else:
+            self._session.resume(self._inherited.session)
+            self._set_connected()
 
     def connection_lost(self, exc: Exception | None) -> None:
         super().connection_lost(exc)
