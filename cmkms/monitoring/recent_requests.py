@@ -32,6 +32,8 @@ from cmkms.monitoring.times import short_duration
 SLOW_SYNC_SECONDS: Final = 0.05
 """Write latency threshold for a slow disk, twice that of a busy host. Every signature waits for a write."""
 
+_VOTING_SECONDS: Final = 2.0
+"""How far a node's last signature may trail another's, since peers report their requests only once a second."""
 _MAX_REQUESTS: Final = 120
 """Requests kept per chain, enough for over a dozen blocks even if a relay sends each to three replicas."""
 _PROTECTED_SECONDS: Final = 300.0
@@ -225,6 +227,13 @@ class RecentRequests:
             return None
         last = requests[-1]
         return last if last.event.result == "refused" or self._clock() - last.when > _NODE_RETRY_SECONDS else None
+
+    def voting_nodes(self, chain_id: ChainId) -> set[str]:
+        """Return the nodes that are at the chain's height, where alone a request can get a signature."""
+        signed = {one.event.who: one for one in self.requests(chain_id) if one.event.is_signed}
+        height = max((one.event.height for one in signed.values()), default=0)
+        since = max((one.when for one in signed.values()), default=0.0) - _VOTING_SECONDS
+        return {node for node, one in signed.items() if one.event.height >= height - 1 or one.when >= since}
 
     def block_seconds(self, chain_id: ChainId) -> float:
         return (self.blocks.get(chain_id) or MissedBlocks()).block_seconds

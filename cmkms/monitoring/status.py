@@ -222,7 +222,12 @@ class Inclusion(Struct, frozen=True):
 
 
 class ValidatorNode(Struct, frozen=True):
-    """One node, as seen by all replicas. `complaint` is set if it last asked for another chain."""
+    """One node, as seen by all replicas.
+
+    Attributes:
+        complaint: Set if it last asked for another chain.
+        is_voting: Whether it is connected, and has obtained a signature at the chain's latest height.
+    """
 
     address: str
     served_by: tuple[str, ...] = ()
@@ -230,6 +235,7 @@ class ValidatorNode(Struct, frozen=True):
     last_height: int | None = None
     is_relay: bool = False
     complaint: str = ""
+    is_voting: bool = False
 
     @property
     def activity(self) -> str:
@@ -338,6 +344,21 @@ class ChainStatus(ChainHealth, frozen=True):
     @property
     def is_unconfirmed(self) -> bool:
         return self.inclusion is not None and self.inclusion.state == "unconfirmed"
+
+    @property
+    def node_activity(self) -> dict[str, str]:
+        """What each node is doing, by address."""
+        if not self.node_advice:
+            return {node.address: node.activity for node in self.nodes}
+        return {node.address: f"{'' if node.is_voting else 'not '}voting, {node.activity}" for node in self.nodes}
+
+    @property
+    def node_advice(self) -> str:
+        """Which of several nodes the validator can do without. Empty if it has only one, or none is voting."""
+        voting = [node.address for node in self.nodes if node.is_voting]
+        if len(voting) > 1:
+            return f"{len(voting)} nodes are voting, so you can remove one"
+        return f"only {voting[0]} is voting, so keep it running" if voting and len(self.nodes) > 1 else ""
 
     @property
     def foreign_nodes(self) -> tuple[str, ...]:

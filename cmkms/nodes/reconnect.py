@@ -79,6 +79,7 @@ class NodeLink:
         self._rejected_since: float | None = None
         """When the node began to reject or drop every connection, or None if the last one was usable."""
         self._requests = 0
+        self._last_remote_id = ""
         # Used only to add jitter to redials.
         self._random = random.Random()  # noqa: S311
 
@@ -114,6 +115,11 @@ class NodeLink:
     @property
     def is_served(self) -> bool:
         return self.connection is not None and self._state == "connected"
+
+    @property
+    def remote_id(self) -> str:
+        """The ID from the latest handshake, or empty if there has been none."""
+        return (self.connection.remote_id if self.connection else "") or self._last_remote_id
 
     def seen(self, chain_id: ChainId) -> NodeSeen:
         """The node's state, as reported to other replicas."""
@@ -168,7 +174,7 @@ class NodeLink:
         self._down.discard(self._name)
         # If this is canceled, `run` closes `self.connection`.
         trouble = await connection.ended
-        self.connection = None
+        self._last_remote_id, self.connection = self.remote_id, None
         self._requests += connection.requests
         if connection.requests or (_is_usable(connection) and self._former and self._former.complaint):
             self._former = connection

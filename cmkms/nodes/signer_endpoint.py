@@ -73,12 +73,15 @@ class ChainKeys:
         self._log = log
         self._sent: dict[str, str] = {}
         """The key that each node was last given, remembered across reconnects."""
+        self._rpcs: Sequence[str] = ()
         self.all, self.validators = keys, ValidatorSets(())
 
     def use(self, keys: Iterable[SigningContext], rpcs: Sequence[str]) -> None:
         """Switch to these keys. `rpcs` are the endpoints used to determine which key is in the validator set."""
-        self.validators.close()
-        self.all, self.validators = tuple(keys), ValidatorSets(rpcs)
+        self.all = tuple(keys)
+        if rpcs != self._rpcs:
+            self.validators.close()
+            self._rpcs, self.validators = rpcs, ValidatorSets(rpcs)
 
     def log_if_changed(self, chain_id: ChainId, node: str, address: str) -> None:
         """Log the key that a node is given, unless it is unchanged or the only one."""
@@ -117,6 +120,9 @@ class SignerEndpoint(NodeConnection):
         self._signing = self._keys.all[0]
         """The key that signs the pending request."""
         self._progress = NodeProgress()
+
+    def is_waiting_for(self, signer: Signer) -> bool:
+        return isinstance(self._pending, PendingRequest) and self._signing.signer is signer
 
     def _serve(self, request: Request) -> None:
         if not isinstance(request, PingRequest) and not self._select_chain(ChainId(request.chain_id)):

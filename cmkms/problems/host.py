@@ -119,6 +119,18 @@ class FormerNodesServed(Problem, frozen=True):
     former: tuple[str, ...]
 
 
+class NewNodeNotVoting(Problem, frozen=True):
+    code = "new-node-not-voting"
+    message = (
+        "{chain}: the new node at {listed} is not requesting votes at the chain's height yet, so this replica keeps "
+        "using {former} until it does"
+    )
+
+    chain: str
+    listed: tuple[str, ...]
+    former: tuple[str, ...]
+
+
 class NoiseIdentityMissing(Problem, frozen=True):
     code = "noise-id-missing"
     message = (

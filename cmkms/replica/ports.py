@@ -143,6 +143,9 @@ class RpcNodes(Protocol):
     def start(self, listener: RpcListener) -> None:
         """Start polling the endpoints."""
 
+    def use(self, urls: Sequence[str], /) -> Sequence[str]:
+        """Switch to these endpoints without disturbing those that stay, and return the names of those that left."""
+
     def ask(self, height: int, /) -> None:
         """Query the endpoints for the votes at `height`, or for their latest blocks if `height` is 0."""
 

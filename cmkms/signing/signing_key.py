@@ -6,7 +6,7 @@ shares (`signing/shares/signing.py`), the signature is aggregated from the repli
 
 from __future__ import annotations
 
-from typing import ClassVar, Final
+from typing import ClassVar
 
 from cmkms.common.reports import Stage
 from cmkms.core.guard.roster_id import key_hash
@@ -55,7 +55,11 @@ class UnsharedKey(SigningKey):
     stage = Stage.KEY_STORE
 
     def __init__(self, key: ConsensusKey) -> None:
-        self._key: Final = GuardedKey(key_hash(key.type_name, key.pub_key), signs_of(key))
+        self.use(key)
+
+    def use(self, key: ConsensusKey) -> None:
+        """Sign with `key`, which may be the same key in another store."""
+        self._key = GuardedKey(key_hash(key.type_name, key.pub_key), signs_of(key))
 
     def sign(self, granted: Granted, on_signature: OnSignature) -> None:
         self._key.sign_vote(granted, on_signature)

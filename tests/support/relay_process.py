@@ -6,6 +6,7 @@ import re
 import signal
 import sys
 import time
+from contextlib import contextmanager
 
 import httpx
 
@@ -49,6 +50,10 @@ class Relay:
         run_cmkms("relay", "--save", "--home", str(self.home), *_replica_options(homes))
 
     @property
+    def process(self):
+        return self._child
+
+    @property
     def pid(self):
         return self._child.pid
 
@@ -57,23 +62,25 @@ class Relay:
 
     def hand_over(self, seconds):
         """Replace the relay with a new process, as install.sh does."""
-        self._start_standby(seconds)
+        self.start_standby(seconds)
         assert self._child.wait_after(signal.SIGUSR1, seconds) == 0, self.logs()
         self._child, self._standby = self._standby, self._child
 
     def replace_after(self, outage, seconds):
         """Stop the relay, and let another take over `outage` seconds later, however long a relay takes to start."""
-        self._start_standby(seconds)
+        self.start_standby(seconds)
         self._standby.send_signal(signal.SIGSTOP)
         self._child.stop()
         time.sleep(outage)
         self._standby.send_signal(signal.SIGCONT)
         self._child, self._standby = self._standby, self._child
 
-    def _start_standby(self, seconds):
+    def start_standby(self, seconds):
+        """Start a second relay, and return its process."""
         self._standby.log.write_text("")
         self._standby.start()
         wait_until(lambda: "relay is up" in self._standby.log.read_text(), seconds, "the standby starts", self.logs)
+        return self._standby
 
     def ready(self):
         """Return True if the relay is connected to the node and to a replica."""
@@ -84,8 +91,13 @@ class Relay:
 
     def first(self):
         """Return the ID of the replica that is serving the node, if any."""
-        replicas = httpx.get(f"http://{self._http}/status").json()["replicas"]
-        return next((replica["id"] for replica in replicas if replica["answers"]), None)
+        return next((replica["id"] for replica in self._replicas() if replica["answers"]), None)
+
+    def connected(self):
+        return [replica["id"] for replica in self._replicas() if replica["connected"]]
+
+    def _replicas(self):
+        return httpx.get(f"http://{self._http}/status").json()["replicas"]
 
     def wait_ready(self, seconds):
         wait_until(self.ready, seconds, "the relay is ready", self.logs)
@@ -99,6 +111,22 @@ class Relay:
 
     def logs(self):
         return self._child.tail()
+
+
+@contextmanager
+def behind_relay(cluster, node, admitted):
+    """Start a stopped cluster behind a relay that lists the `admitted` members."""
+    relay = Relay(cluster.directory / "relay", node.address)
+    relay.initialise({member: cluster.homes[member] for member in admitted})
+    for home in cluster.homes.values():
+        config = home / "config.toml"
+        config.write_text(config.read_text().replace(node.address, relay.address))
+    relay.start()
+    try:
+        cluster.start_all()
+        yield relay
+    finally:
+        relay.kill_9()
 
 
 def _replica_options(homes):

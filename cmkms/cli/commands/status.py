@@ -294,9 +294,12 @@ def _chain(chain: ChainStatus) -> Iterator[_Line]:
     yield _Line(f"{last.height}/{last.round} {last.kind}" if last else "nothing", label="last signed")
     if chain.timeline:
         yield _Line(describe_stages(chain.timeline), label="latency")
+    activity = chain.node_activity
     for index, node in enumerate(chain.nodes):
         served = f"served by {', '.join(node.served_by)}" if node.served_by else "not served"
-        yield _Line(f"{node.address}: {served}, {node.activity}", label=" " if index else "nodes")
+        yield _Line(f"{node.address}: {served}, {activity[node.address]}", label=" " if index else "nodes")
+    if chain.node_advice:
+        yield _Line(chain.node_advice, label=" ")
     if chain.roster is not None:
         yield _Line(chain.roster.summary, label="members")
     if chain.heights_missed:

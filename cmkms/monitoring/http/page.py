@@ -99,7 +99,8 @@ class Page:
             if times
             else "",
             "stages": describe_stages(chain.timeline),
-            "activity": {node.address: node.activity for node in chain.nodes},
+            "activity": chain.node_activity,
+            "node_advice": chain.node_advice,
             "to_do": chain.to_do,
             "plot": _plot(requests),
             "nodes": [(node.address, *status.describe(node, chain)) for node in chain.connections],

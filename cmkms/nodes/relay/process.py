@@ -22,6 +22,7 @@ from cmkms.monitoring.logs import Log, configure_logging
 from cmkms.monitoring.retry import retry, wait_until
 from cmkms.monitoring.unhandled import begin_job, end_jobs, log_unraisable, loop_exception_handler
 from cmkms.nodes.relay.config import RelayConfig
+from cmkms.nodes.relay.handover import Succession
 from cmkms.nodes.relay.relay import RETRY_SECONDS, Relay
 from cmkms.nodes.relay.reporting import RelayMonitor
 
@@ -65,7 +66,7 @@ async def _serve(config: RelayConfig, identity: Identity, log: Log) -> int:
     loop.set_exception_handler(loop_exception_handler(log, fatal))
     for number in (signal.SIGTERM, signal.SIGINT, signal.SIGHUP, signal.SIGUSR1):
         loop.add_signal_handler(number, stop.set)
-    relay = Relay(config, identity, log, fatal)
+    relay = Relay(config, identity, Succession(config, identity.node_id), log, fatal)
     relaying = begin_job(relay.run(), fatal)
     http = begin_job(_serve_http(config.http_addr, relay.monitor, log), fatal)
     log.info("cmkms relay is up", version=__version__, id=identity.node_id)

@@ -49,7 +49,12 @@ class Relay:
     """A relay between one node and the replicas that sign for it."""
 
     def __init__(
-        self, config: RelayConfig, identity: Identity, log: Log, fatal: Callable[[BaseException], None]
+        self,
+        config: RelayConfig,
+        identity: Identity,
+        succession: Succession,
+        log: Log,
+        fatal: Callable[[BaseException], None],
     ) -> None:
         loop = asyncio.get_running_loop()
         self._listen_at = config.listen
@@ -72,7 +77,7 @@ class Relay:
         self._node_rpc = NodeRpc(config.node_rpc, patience=0) if config.node_rpc else None
         self._caller = RelayCaller(ChainId(""), self, identity.seed, identity, fatal, self._dispatcher)
         self._link = NodeLink(config.node, self._caller, set())
-        self._succession = Succession(config, identity.node_id)
+        self._succession = succession
 
     async def run(self) -> None:
         """Serve the node until canceled, starting once any relay with the same settings has stopped."""

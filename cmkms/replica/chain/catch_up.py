@@ -31,7 +31,6 @@ class CatchUp:
 
     def __init__(self, guards: GuardSet, disk: Disk, signatures: Signatures, log: Log) -> None:
         self._guards = guards
-        self._files = guards.files
         self._disk = disk
         self._signatures = signatures
         self._log = log
@@ -61,17 +60,19 @@ class CatchUp:
         event, self._guards.announcement.unapplied_state = "found a state file", None
         why: Problem | None = None
         try:
-            state = home_state(self._files)
+            state = home_state(self._guards.files)
             if state is None:
                 return
             if record is None:
                 event, why = "cannot apply the state file, because this replica has no active guard", StateAtNonMember()
-            elif why := state_objection(self._files, record):
+            elif why := state_objection(self._guards.files, record):
                 event = "the state file in this home was not applied to the guard"
             elif not self._take_state(state, guard, record):
                 why = StateUnknownToMost()
             else:
-                self._warn(event, str(set_state_file_aside(self._files, self._disk, guard.record or record) or ""))
+                self._warn(
+                    event, str(set_state_file_aside(self._guards.files, self._disk, guard.record or record) or "")
+                )
         except OperatorError as error:
             # The file may be incomplete because it is still being copied.
             event, why = "the state file in this home cannot be used", problem_of(error)
@@ -82,10 +83,10 @@ class CatchUp:
 
     def _take_state(self, state: SignState, guard: Guard, record: GuardRecord) -> bool:
         """Raise the local guard to `state`, tell the peers, and return True once a majority of guards reflect it."""
-        beyond = last_known_signature(self._files, record)
+        beyond = last_known_signature(self._guards.files, record)
         if beyond != UNKNOWN:
             guard.raise_to(beyond.hrs, beyond.sign_bytes, elsewhere=True)
-            self._log.warning(SIGNED_ELSEWHERE, chain=self._files.key_id, signed_at=str(beyond.hrs))
+            self._log.warning(SIGNED_ELSEWHERE, chain=self._guards.files.key_id, signed_at=str(beyond.hrs))
         record = guard.record or record
         if state.signature is not None and state.hrs == record.hrs:
             # Peers treat this like any other signature and raise their guards. Announce it even if our guard was
@@ -104,4 +105,4 @@ class CatchUp:
     def _warn(self, event: str, why: str) -> None:
         if why and why != self._logged:
             self._logged = why
-            self._log.warning(event, chain=self._files.key_id, why=why)
+            self._log.warning(event, chain=self._guards.files.key_id, why=why)

@@ -28,20 +28,21 @@ from cmkms.core.guard.custody import Holder
 from cmkms.core.guard.decide import Refused, RefusedBecause
 from cmkms.core.guard.guard import Guard
 from cmkms.core.guard.initial_watermark import UNKNOWN
-from cmkms.core.guard.observation import ChainObservation, Observation
+from cmkms.core.guard.observation import ChainObservation, Observation, VoteObservation
 from cmkms.core.guard.record_format import GuardRecord
 from cmkms.core.guard.roster import IN_SHARES, Roster
 from cmkms.core.guard.roster_id import NO_ROSTER, majority
 from cmkms.core.guard.service import GuardService
 from cmkms.core.guard.status import GuardPhase, ObservedGuard
-from cmkms.core.guard.trust_transitions import NodeFound, NodeLost
+from cmkms.core.guard.trust import Verified
+from cmkms.core.guard.trust_transitions import Interrupted, NodeFound, NodeLost, Observed
 from cmkms.core.guard.verdict import Outcome
 from cmkms.core.membership.files import roster_of
 from cmkms.core.membership.signed_statements import Sign
 from cmkms.core.votes.hrs import HRS, NEVER
 from cmkms.core.votes.names import ChainId, KeyId, signs_for
-from cmkms.keys.consensus import is_async, key_problem
-from cmkms.keys.guard_files import home_state, roster_to_join
+from cmkms.keys.consensus import KeyInShares, is_async, key_problem
+from cmkms.keys.guard_files import GuardFiles, home_state, roster_to_join
 from cmkms.keys.state_file import SignState, initial_watermark
 from cmkms.monitoring.health import ChainView, evaluate
 from cmkms.monitoring.on_chain import OnChain
@@ -72,6 +73,7 @@ from cmkms.signing.quorum import MajorityQuorum
 from cmkms.signing.route_types import LocalLeader, NoLeader, Routing, ViaPeer
 from cmkms.signing.shares.resharing import Sharing
 from cmkms.signing.signer import REFUSE_AFTER_SECONDS, Signer
+from cmkms.signing.signing_key import UnsharedKey
 
 _RPC_RANGE: Final = 1 << 40
 """Request IDs reserved per roster. No quorum can exhaust them, so responses for two rosters never collide."""
@@ -79,6 +81,7 @@ _RPC_RANGE: Final = 1 << 40
 _CONFIRMING: Final = Refused(
     RefusedBecause.NOT_READY, "another signer may be using this key; waiting for the next blocks to confirm"
 )
+_REFUSE_AFTER: Final = {OnOutage.HOLD: None, OnOutage.REFUSE: REFUSE_AFTER_SECONDS}
 _CHANGING: Final = "a membership change is in progress"
 
 
@@ -131,8 +134,7 @@ def open_chain(loaded: LoadedKey, context: ChainContext, sharing: Sharing | None
         context.others,
         Membership(),
         Signatures(),
-        rpc.names,
-        rpc.ask,
+        rpc,
         context.announce,
         partial(ports.synced, loaded.config.chain_id),
         context.on_disabled,
@@ -169,11 +171,10 @@ class Chain:
         environment, log, config = ports.environment, ports.environment.log, loaded.config
         self._context = context
         self.loaded = loaded
-        self.config: Final = config
+        self.config = config
         self.key_id: Final = config.id
         self.chain_id: Final = config.chain_id
-        self.files: Final = loaded.files
-        self.key: Final = loaded.key
+        self.key = loaded.key
         self.sharing: Final = sharing
         self.rpc: Final = rpc
         self.never_signed: Final = never_signed
@@ -226,7 +227,7 @@ class Chain:
             on_repeat=self.skipped_heights.asked_again,
             on_forwarded=partial(ports.metrics.forwarded, self.chain_id),
             custody_problem=lambda: self.custody.cluster_problem,
-            refuse_after=REFUSE_AFTER_SECONDS if config.on_outage is OnOutage.REFUSE else None,
+            refuse_after=_REFUSE_AFTER[config.on_outage],
             first_rpc=context.first_rpc,
             is_rotated=config.is_rotated,
         )
@@ -250,7 +251,44 @@ class Chain:
         self.saved_signature.save()
         self.guard.close()
 
+    # ----------------------------------------------------------------------------------------------------------- reload
+
+    def can_adopt(self, loaded: LoadedKey) -> bool:
+        """Return True if `loaded` is this active key, held in the same form, so that its guard can stay open."""
+        is_same_form = isinstance(loaded.key, KeyInShares) == (self.sharing is not None)
+        is_same_key = (loaded.key.pub_key, loaded.config.is_rotated) == (self.key.pub_key, self.config.is_rotated)
+        return self.is_active and is_same_key and is_same_form
+
+    def adopt(self, loaded: LoadedKey) -> None:
+        """Switch to new settings. Reopening the guard would be an interruption, which can cost a block."""
+        self.loaded, self.config, self._is_due = loaded, loaded.config, True
+        self.guards.files = replace(
+            self.files, state_file=loaded.files.state_file, needs_state=loaded.files.needs_state
+        )
+        self.signer.refuse_after = _REFUSE_AFTER[loaded.config.on_outage]
+        self.transport.raw_bytes.ids = loaded.config.raw_bytes
+        for name in self.rpc.use(loaded.config.rpc):
+            self._forget_endpoint(name)
+        if isinstance(signing := self.transport.key, UnsharedKey) and loaded.key is not self.key:
+            self.key = self.availability.key = loaded.key
+            signing.use(loaded.key)
+            self.signer.restart_pending()  # The previous key store may never respond.
+
+    def _forget_endpoint(self, name: str) -> None:
+        """Discard what an endpoint has shown. It may have been removed for being on another chain, or for lying."""
+        self.on_chain.forget(name)
+        self.proof.forget(name)
+        verifier = self.guard.verifier
+        for nothing in (ChainObservation(self.chain_id, 0), VoteObservation()):
+            verifier.apply(Observed(name, nothing))
+        if not isinstance(verifier.trust, Verified):
+            verifier.apply(Interrupted())
+
     # ----------------------------------------------------------------------------------------------------------- status
+
+    @property
+    def files(self) -> GuardFiles:
+        return self.guards.files
 
     @property
     def roster(self) -> Roster | None:

@@ -198,6 +198,13 @@ class OnChainSignatures:
                 for other in self._others:
                     self._send_to(other.member, ObservedPrecommit(self._guards.key_id, sign_bytes, signature))
 
+    def forget(self, node: str) -> None:
+        """Discard the reports of a node that is no longer in `rpc`, including any jail status that came from it."""
+        for by_node in (self._reports, self._tips, self._voted_then, self._stuck):
+            by_node.pop(node, None)
+        self._contradicted = {one: other for one, other in self._contradicted.items() if node not in {one, other}}
+        self._last_record = OnChain()
+
     def disregard(self, contradicted: Mapping[str, str]) -> None:
         """Stop following these nodes in the status. The last known jail status may have come from one of them."""
         if contradicted.keys() - self._contradicted.keys():

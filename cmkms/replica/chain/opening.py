@@ -30,7 +30,7 @@ from cmkms.replica.home.guard_recovery import set_unused_guards_aside
 from cmkms.replica.home.guard_status import guard_status
 from cmkms.replica.home.key_loading import LoadedKey, noise_identity
 from cmkms.replica.membership.guard_set import Membership
-from cmkms.replica.ports import Ports
+from cmkms.replica.ports import Ports, RpcNodes
 from cmkms.signing.last_signature import Signatures
 
 
@@ -41,8 +41,7 @@ class ReplicaHost(Struct, frozen=True):
     others: OtherReplicas
     membership: Membership
     signatures: Signatures
-    node_names: Sequence[str]
-    ask_nodes: Callable[[int], None]
+    rpc: RpcNodes
     status_changed: Callable[[], None]
     synced: Callable[[float], None]
     on_disabled: Callable[[KeyId, str, bool], None]
@@ -63,6 +62,13 @@ class ReplicaHost(Struct, frozen=True):
     @property
     def released(self) -> bytes | None:
         return None if self.signatures.last is None else self.signatures.last.sign_bytes
+
+    @property
+    def node_names(self) -> Sequence[str]:
+        return self.rpc.names
+
+    def ask_nodes(self, height: int, /) -> None:
+        self.rpc.ask(height)
 
     def decided(self, verdict: Verdict, /) -> None:
         rule = verdict.rule

@@ -49,7 +49,7 @@ class Availability:
     ) -> None:
         """Initialize the evaluator. On the leader, `unanswered` returns why each failing guard is not responding."""
         self._guards = guards
-        self._key = key
+        self.key = key
         self._sharing = sharing
         self._unanswered = unanswered
         self._others = guards.others
@@ -138,7 +138,7 @@ class Availability:
         if self._sharing is not None:
             return NoShare() if self._sharing.lacks(member) else None
         if member == self._others.me:
-            return key_problem(self._key)
+            return key_problem(self.key)
         other = self._others.get(member)
         failing = () if other is None or other.node_info is None else other.node_info.silent
         return _verbatim(next((key.why for key in failing if key.chain_id == self._guards.key_id), None))

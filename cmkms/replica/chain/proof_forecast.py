@@ -79,6 +79,9 @@ class ProofForecast:
             since = now if before is not None and height > before.height else now - max(0.0, self._wall() - block_time)
         self._tips[node] = _Tip(height, since)
 
+    def forget(self, node: str) -> None:
+        self._tips.pop(node, None)
+
     def saw_unknown_vote(self) -> None:
         self._reason = ProofReason.UNKNOWN_VOTE
 

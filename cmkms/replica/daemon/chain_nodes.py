@@ -1,6 +1,7 @@
 """Manage the privval connections to one chain's nodes.
 
-All of the validator's keys share these connections, so a key rotation does not interrupt them.
+All of the validator's keys share these connections, so a key rotation does not interrupt them. Nor does a reload,
+unless it changes a connection's own address or identity.
 """
 
 from __future__ import annotations
@@ -23,12 +24,12 @@ from cmkms.monitoring.events import ConnectionEvent
 from cmkms.monitoring.logs import Log
 from cmkms.monitoring.recent_requests import RecentRequests
 from cmkms.monitoring.request_log import Journal
-from cmkms.monitoring.unhandled import end_jobs
 from cmkms.nodes.reconnect import NodeLink
 from cmkms.nodes.relay.late_copies import REPORT_SECONDS, is_late_copy
-from cmkms.nodes.signer_endpoint import ChainKeys, SigningContext
+from cmkms.nodes.replacement import NodeReplacement, can_replace
+from cmkms.nodes.signer_endpoint import ChainKeys, SignerEndpoint, SigningContext
 from cmkms.problems import Problem, all_of, text_of
-from cmkms.problems.host import FormerNodesServed, NoiseIdentityMissing
+from cmkms.problems.host import FormerNodesServed, NewNodeNotVoting, NoiseIdentityMissing
 from cmkms.replica.chain.chain import Chain
 from cmkms.replica.daemon.fault_isolation import Faults
 from cmkms.replica.daemon.shared_links import LinkUser, SharedLinks
@@ -96,13 +97,15 @@ class ChainNodes:
         """The chain's keys, oldest first."""
         self._recorders: dict[Chain, _RequestRecorder] = {}
         self._job: asyncio.Task[None] | None = None
-        self._former: tuple[NodeLink, ...] = ()
+        self._noise: Identity | None = None
+        self._was_left_out = False
+        self._requeued_for = NodeReplacement()
         self._is_serving = False
         self.links: tuple[NodeLink, ...] = ()
         self.why_no_noise: Problem | None = None
         """The reason, if any, why the `noise://` nodes are not being dialed."""
-        self.roster_changed: Final = asyncio.Event()
-        """Set when the membership changes, or when this replica finds a key missing or gets a Noise identity."""
+        self.changed: Final = asyncio.Event()
+        """Set when the keys, their settings, the membership or the Noise identity may have changed."""
 
     def use(self, served: Sequence[Chain]) -> None:
         """Replace the keys being served. `served` must be ordered oldest first."""
@@ -111,6 +114,13 @@ class ChainNodes:
             key: self._recorders.get(key) or _RequestRecorder(key, self._services, self._is_relay) for key in served
         }
         self._keys.use([self._signing_context(key) for key in served], served[0].config.rpc if served else ())
+        self.changed.set()
+
+    def drop_requests(self, chain: Chain) -> None:
+        """Make the nodes that are waiting for a key that is being reopened send their requests again."""
+        for link in self.links:
+            if isinstance(link.connection, SignerEndpoint) and link.connection.is_waiting_for(chain.signer):
+                link.connection.hang_up()
 
     def _is_relay(self, address: str) -> bool:
         return any(status.relay and status.address == address for status in (link.status() for link in self.links))
@@ -130,62 +140,48 @@ class ChainNodes:
         self._job = self._job or self._services.faults.start(self._chain_id, self._keep)
 
     def disconnect(self) -> list[asyncio.Task[None]]:
-        """Detach and return the job that maintains the connections, for the caller to pass to `end_jobs`."""
-        job, self._job = self._job, None
-        return [] if job is None else [job]
+        """Leave all nodes, and return the jobs that the caller must pass to `end_jobs`."""
+        job, self._job, self.why_no_noise = self._job, None, None
+        return [*self._leave(self.links), *([] if job is None else [job])]
 
     @property
     def _is_left_out(self) -> bool:
         """Whether the cluster signs without this replica, which may soon lose its peers and stall the nodes."""
         return self._chain_id in self._rotation.ineligible or all(chain.is_left_out for chain in self.served)
 
-    @property
-    def _may_dial(self) -> bool:
-        return not self._is_left_out and self._chain_id not in self._rotation.unconfirmed
-
     async def _keep(self) -> None:
-        """Maintain a connection to each node, except while this replica could only mislead or stall them."""
         while True:
-            left_out, may_dial, noise = state = self._dial_state()
-            if may_dial:
-                self._dial(noise)
-            elif left_out:
-                self._services.log.warning("this replica is not a member, so it serves no node", chain=self._chain_id)
-            try:
-                while self._dial_state() == state:
-                    await self.roster_changed.wait()
-                    self.roster_changed.clear()
-            finally:
-                self.why_no_noise = None
-                await end_jobs(self._leave(self.links))
-            self._check_serving()
+            self.changed.clear()
+            self._update_links()
+            await self.changed.wait()
 
-    def _dial_state(self) -> tuple[bool, bool, Identity | None]:
-        return self._is_left_out, self._may_dial, self._noise_identity()
+    def _update_links(self) -> None:
+        """Link to each node, except while this replica could only mislead or stall them. Other links stay open."""
+        first, log, is_left_out = self.served[0], self._services.log, self._is_left_out
+        if is_left_out and not self._was_left_out:
+            log.warning("this replica is not a member, so it serves no node", chain=self._chain_id)
+        self._was_left_out = is_left_out
+        may_dial = not is_left_out and self._chain_id not in self._rotation.unconfirmed
+        wanted = (*first.config.validator_addrs, *first.loaded.replacement.old) if may_dial else ()
+        noise = noise_identity(replace(first.config, validator_addrs=wanted), first.files.home, first.key)
+        if noise is not None or not (may_dial and first.config.has_noise_node):
+            self.why_no_noise = None
+        elif self.why_no_noise is None:
+            self.why_no_noise = NoiseIdentityMissing(self._chain_id, first.files.home.noise_key_file(first.key_id))
+            log.warning(str(self.why_no_noise))
+        plain = {address for address in wanted if address.scheme is not Scheme.NOISE}
+        kept = wanted if noise is not None and noise == self._noise else plain
+        for job in self._leave([link for link in self.links if link.address not in kept]):
+            job.cancel()
+        self._noise, user = noise, LinkUser(self._chain_id, self._keys, self, noise)
+        dialable = (address for address in dict.fromkeys(wanted) if noise is not None or address in plain)
+        self.links = tuple(self._services.links.join(address, user) for address in dialable)
+        self._check_serving()
 
     def _leave(self, links: Sequence[NodeLink]) -> list[asyncio.Task[None]]:
-        """Stop using these links, which include all former ones. Return the jobs that are no longer needed."""
-        self.links, self._former = tuple(link for link in self.links if link not in links), ()
+        """Stop using these links, and return the jobs that are no longer needed."""
+        self.links = tuple(link for link in self.links if link not in links)
         return [job for link in links for job in self._services.links.leave(link, self._chain_id)]
-
-    def _noise_identity(self) -> Identity | None:
-        first = self.served[0]
-        addresses = (*first.config.validator_addrs, *first.loaded.former_nodes)
-        return noise_identity(replace(first.config, validator_addrs=addresses), first.files.home, first.key)
-
-    def _dial(self, noise: Identity | None) -> None:
-        def dialable(addresses: Sequence[ValidatorAddress]) -> list[ValidatorAddress]:
-            return [address for address in addresses if noise is not None or address.scheme is not Scheme.NOISE]
-
-        first = self.served[0]
-        listed, former = dialable(first.config.validator_addrs), dialable(first.loaded.former_nodes)
-        if noise is None and first.config.has_noise_node:
-            self.why_no_noise = NoiseIdentityMissing(self._chain_id, first.files.home.noise_key_file(first.key_id))
-            self._services.log.warning(str(self.why_no_noise))
-        user = LinkUser(self._chain_id, self._keys, self, noise)
-        self.links = tuple(self._services.links.join(address, user) for address in dict.fromkeys((*listed, *former)))
-        self._former = self.links[len(listed) :]
-        self._is_serving |= any(link.is_served for link in self.links)
 
     def connection(self, event: ConnectionEvent) -> None:
         """Implement `ConnectionObserver.connection`."""
@@ -200,14 +196,6 @@ class ChainNodes:
                 served.node_disconnected()
 
     @property
-    def why_former(self) -> Problem | None:
-        """The warning, if any, that we still serve nodes that were removed from the configuration."""
-        if not self.served or not (former := self.served[0].loaded.former_nodes):
-            return None
-        listed = self.served[0].config.validator_addrs
-        return FormerNodesServed(self._chain_id, tuple(map(str, listed)), tuple(map(str, former)))
-
-    @property
     def problems(self) -> list[str]:
         """The current errors on the node connections."""
         links = (link.status() for link in self.links)
@@ -220,16 +208,47 @@ class ChainNodes:
         """The problems with the `rpc` endpoints, which all keys share."""
         return list(dict.fromkeys(problem for served in self.served for problem in served.rpc_problems))
 
-    def leave_former(self) -> None:
-        """Disconnect from removed nodes once a configured node is reachable.
+    # --------------------------------------------------------------------------------------------------- replaced nodes
 
-        A connection that is merely waiting counts as reachable, because a node serves only one signer at a time.
-        """
-        own = [link.seen(self._chain_id) for link in self.links if link not in self._former]
-        if self._former and any(
-            node.state == "served" or (node.state == "waits" and node.seconds >= REACHED_SECONDS) for node in own
-        ):
-            for job in self._leave(self._former):
-                job.cancel()
+    @property
+    def _replacement(self) -> NodeReplacement:
+        return self.served[0].loaded.replacement if self.served else NodeReplacement()
+
+    def _reached(self, addresses: Sequence[ValidatorAddress]) -> list[NodeLink]:
+        """Return the links that have reached their node. Waiting counts, because a node serves one signer at a time."""
+        seen = ((link, link.seen(self._chain_id)) for link in self.links if link.address in addresses)
+        return [
+            link
+            for link, node in seen
+            if node.state == "served" or (node.state == "waits" and node.seconds >= REACHED_SECONDS)
+        ]
+
+    @property
+    def why_former(self) -> Problem | None:
+        """The warning, if any, that we still serve nodes that were replaced in the configuration."""
+        if not (replacement := self._replacement).old:
+            return None
+        problem = NewNodeNotVoting if self._reached(replacement.new) else FormerNodesServed
+        return problem(self._chain_id, tuple(map(str, replacement.new)), tuple(map(str, replacement.old)))
+
+    def leave_former(self) -> None:
+        """Disconnect from the replaced nodes once a new one works."""
+        replacement = self._replacement
+        if not replacement.new or not (new := self._reached(replacement.new)):
+            return
+        old = [link for link in self.links if link.address in replacement.old]
+        if any(can_replace(link, old, self._chain_id, self._services.recent) for link in new):
+            self._services.log.info("leaving the replaced nodes", chain=self._chain_id)
             for served in self.served:
-                served.loaded = replace(served.loaded, former_nodes=())
+                served.loaded = replace(served.loaded, replacement=NodeReplacement())
+            self.changed.set()
+        elif self._requeued_for is not replacement and not self._is_served_by_any_replica(new):
+            # The new address may lead to the same node, which accepts it only once we give up our place in its queue.
+            self._requeued_for = replacement
+            for connection in filter(None, (link.connection for link in old)):
+                if not connection.relay:
+                    connection.hang_up()
+
+    def _is_served_by_any_replica(self, links: Sequence[NodeLink]) -> bool:
+        served = {node.address for seen in self.served[0].nodes.values() for node in seen if node.state == "served"}
+        return any(link.is_served or str(link.address) in served for link in links)

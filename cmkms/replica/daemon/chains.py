@@ -1,4 +1,4 @@
-"""Serve a running replica's chains to their nodes, opening and closing chains on config reload.
+"""Serve a running replica's chains to their nodes, opening, updating and closing chains on config reload.
 
 An error in one chain never affects another.
 """
@@ -27,7 +27,8 @@ from cmkms.replica.daemon.load_errors import LoadErrors
 from cmkms.replica.daemon.node_connections import NodeConnections
 from cmkms.replica.daemon.on_chain_stats import ChainWatch
 from cmkms.replica.daemon.reload_plan import ReloadPlan, Running
-from cmkms.replica.home.key_loading import LoadedKey, with_peer_list
+from cmkms.replica.home.guard_opening import key_objection
+from cmkms.replica.home.key_loading import LoadedKey, noise_identity, with_peer_list
 from cmkms.replica.ports import Ports
 from cmkms.replica.rotation.validator_keys import ValidatorKeys
 
@@ -94,7 +95,9 @@ class ServedChains:
         """Close a chain, even if `_serve` failed partway. `next_key` is the key that is about to replace it, if any."""
         if (nodes := self._nodes.get(chain.chain_id)) is not None:
             others = [key for key in nodes.served if key is not chain]
-            if next_key is not None or not others:  # Otherwise the nodes keep using the other keys.
+            if next_key is not None:
+                nodes.drop_requests(chain)
+            elif not others:
                 await end_jobs(nodes.disconnect())
             nodes.use(others)
         self._replica.remove_chain(chain.key_id)
@@ -182,7 +185,11 @@ class ServedChains:
             del sharings[key_id]
         for key in loaded:
             await asyncio.sleep(0)  # Yield to the other chains' votes.
-            await self._replace(key, errors, is_unused=loads[key.config.id].never_signed)
+            if (served := chains.get(key.config.id)) is not None and served.can_adopt(key):
+                with errors.catching(served.key_id):
+                    self._update(served, key)
+            else:
+                await self._replace(key, errors, is_unused=loads[key.config.id].never_signed)
         self._config.use_chains(
             plan.in_effect([*(key.config for key in loaded), *(one.config for one in chains.values())])
         )
@@ -217,10 +224,24 @@ class ServedChains:
         served, problem = self._replica.chains.get(loaded.config.id), key_problem(loaded.key)
         if served is not None and problem and (served.config == loaded.config or not key_problem(served.key)):
             raise UnavailableError(problem)
+        is_other_key = served is not None and served.is_active and served.key.pub_key != loaded.key.pub_key
+        if is_other_key and not loaded.config.is_rotated:  # A pending key can be replaced by a peer's.
+            raise OperatorError(key_objection(loaded.files))  # As the guard would, but without closing it first.
         return loaded
 
+    def _update(self, chain: Chain, loaded: LoadedKey) -> None:
+        """Apply new settings to a key that keeps its guard open and its nodes connected."""
+        noise_identity(loaded.config, loaded.files.home, loaded.key)  # If this fails, nothing has changed.
+        former, nodes = chain.key, self._nodes[chain.chain_id]
+        if is_async(loaded.key):
+            loaded.key.begin()
+        chain.adopt(loaded)
+        nodes.use(nodes.served)
+        if is_async(former) and former is not chain.key:
+            former.end()
+
     async def _replace(self, loaded: LoadedKey, errors: ChainErrors, *, is_unused: bool = False) -> None:
-        """Replace the served version of a key. On failure, record the error and restore the previous version.
+        """Open a key, closing any served version first. On failure, record the error and restore the previous version.
 
         `is_unused` means that, according to the operator, the key has never signed.
         """
@@ -242,3 +263,5 @@ class ServedChains:
             self._nodes[chain_id].connect()
             if loaded.config.is_rotated:
                 self._replica.key_rotation.synchronise(chain_id)
+        elif chain_id in self._nodes:
+            await end_jobs(self._nodes[chain_id].disconnect())

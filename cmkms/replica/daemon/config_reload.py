@@ -13,7 +13,7 @@ import time
 from typing import Final
 
 from cmkms.config.files import file_version
-from cmkms.config.model import NodeConfig
+from cmkms.config.model import ChainConfig, NodeConfig
 from cmkms.core.errors import CmkmsError
 from cmkms.core.votes.names import KeyId
 from cmkms.keys.consensus import ConsensusKey, key_problem
@@ -99,19 +99,22 @@ class Reloader:
         return self._errors.is_retry_due or self._loader.has_finished_loads or any(map(key_problem, untried))
 
     async def _reload(self, config: NodeConfig, *, is_new: bool) -> None:
-        plan, before = plan_reload(self._chains.running(self._config.removed, self._stale), config), self._open.copy()
+        plan, before = plan_reload(self._chains.running(self._config.removed, self._stale), config), self._in_use()
         self._config.removed.clear()
         self._needs_restart = plan.needs_restart and (is_new or self._needs_restart)
         if plan.needs_restart and is_new:
             self._log.warning("config.toml has changes that require a restart; restart one replica at a time")
         if config.key_stores != plan.old.config.key_stores:
-            self._stale = {key_id: chain.key for key_id, chain in before.items()}
+            self._stale = {key_id: key for key_id, (_, key) in before.items()}
         await self._chains.apply(plan, await self._load(plan, retry_all=is_new))
         self._stale = {
             key_id: chain.key for key_id, chain in self._open.items() if chain.key is self._stale.get(key_id)
         }
-        if before != self._open:
+        if before != self._in_use():
             self._log.info("config.toml has changed", chains=", ".join(self._open))
+
+    def _in_use(self) -> dict[KeyId, tuple[ChainConfig, ConsensusKey]]:
+        return {key_id: (chain.config, chain.key) for key_id, chain in self._open.items()}
 
     async def _load(self, plan: ReloadPlan, *, retry_all: bool) -> dict[KeyId, Load]:
         """Load the plan's keys while their previous versions keep signing, and return the loads that have finished."""

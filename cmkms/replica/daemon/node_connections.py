@@ -45,4 +45,4 @@ class NodeConnections:
 
     def membership_changed(self) -> None:
         for nodes in self.by_chain.values():
-            nodes.roster_changed.set()
+            nodes.changed.set()

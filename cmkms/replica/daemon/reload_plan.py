@@ -45,7 +45,7 @@ class ReloadPlan(Struct, frozen=True):
     Attributes:
         old: The state before the reload.
         config: The configuration with the chains to serve. Errors in the other chains are listed in `faulty`.
-        load: The keys to open, or to reopen with new settings.
+        load: The keys to open, or to give new settings.
         drop: The keys to close.
         unlisted: The keys that stay open although they are no longer in the file.
         needs_restart: Whether a setting that is read only at startup has changed.

@@ -71,6 +71,11 @@ class _Worker:
         self._node.endpoint.disconnect()
 
 
+def _by_name(urls: Sequence[str]) -> dict[str, str]:
+    # The number distinguishes two endpoints on the same host, since the URL path is never shown.
+    return {f"rpc {number} ({NodeRpc(url).name})": url for number, url in enumerate(urls, 1)}
+
+
 class PolledNodes:
     """The daemon's `RpcNodes` implementation. `addresses` holds the addresses of all the validator's keys."""
 
@@ -78,14 +83,31 @@ class PolledNodes:
         self._clock = clock
         self._key = key
         self._addresses = addresses
-        # The number distinguishes two endpoints on the same host, since the URL path is never shown.
-        self._urls = {f"rpc {number} ({NodeRpc(url).name})": url for number, url in enumerate(key.config.rpc, 1)}
-        self.names: Final = tuple(self._urls)
+        self._urls = _by_name(key.config.rpc)
         self._polled: list[_PolledNode] = []
 
+    @property
+    def names(self) -> Sequence[str]:
+        return tuple(self._urls)
+
     def start(self, listener: RpcListener) -> None:
-        for name, url in self._urls.items():
-            self._polled.append(_PolledNode(name, url, self._key, self._addresses, listener, self._clock))
+        self._listener = listener
+        self.use(tuple(self._urls.values()))
+
+    def use(self, urls: Sequence[str], /) -> Sequence[str]:
+        wanted = _by_name(urls)
+        kept = {node.name: node for node in self._polled if wanted.get(node.name) == self._urls[node.name]}
+        removed = [node for node in self._polled if node.name not in kept]
+        self._urls, self._polled = (
+            wanted,
+            [kept.get(name) or self._start_node(name, url) for name, url in wanted.items()],
+        )
+        for node in removed:
+            node.end()
+        return [node.name for node in removed]
+
+    def _start_node(self, name: str, url: str) -> _PolledNode:
+        return _PolledNode(name, url, self._key, self._addresses, self._listener, self._clock)
 
     def ask(self, height: int, /) -> None:
         for node in self._polled:
@@ -187,7 +209,7 @@ class _PolledNode:
             self._observer.wake()
 
     def end(self) -> None:
-        """Stop polling, because the key is no longer being served or is being reopened."""
+        """Stop polling, because the key is being closed or the endpoint has been removed."""
         self._poller.stop()
         self._observer.stop()
 
@@ -237,5 +259,8 @@ class _PolledNode:
             self._is_surveyed = not any(self._observer.wanted.wait(_PAUSE_SECONDS) for _ in self._witness.survey())
 
     def _deliver(self, receive: Callable[..., object], *answer: object) -> None:
-        if not self._poller.is_stopped:  # Both workers stop together.
-            self._loop.call_soon_threadsafe(receive, *answer)
+        def deliver() -> None:
+            if not self._poller.is_stopped:  # Both workers stop together, on the event loop.
+                receive(*answer)
+
+        self._loop.call_soon_threadsafe(deliver)

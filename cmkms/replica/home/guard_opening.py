@@ -255,7 +255,7 @@ def _objections(
         if actual != expected
     ]
     if record.key_hash != files.key_hash:
-        found.append(_key_objection(files))
+        found.append(key_objection(files))
     if marker is None and record.armed and reconstruct_marker(files, record, proofs) is None:
         found.append(MarkerLost(files.path, files.marker_file, files.home.identity_file, recovery_hint(files)))
     elif marker is not None:
@@ -287,7 +287,7 @@ def _under_another_name(files: GuardFiles, index: GuardIndex) -> Problem | None:
     return None
 
 
-def _key_objection(files: GuardFiles) -> Problem:
+def key_objection(files: GuardFiles) -> Problem:
     """Refuse a guard that belongs to another key. It keeps its watermark in case the old key is used again."""
     new = "cmkms init --standalone" if files.alone else "cmkms cluster init --key FILE"
     return OtherConsensusKey(files.key_id, files.path, new)

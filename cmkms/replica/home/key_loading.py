@@ -23,7 +23,7 @@ from cmkms.config.files import is_missing
 from cmkms.config.home import Home
 from cmkms.config.key_reference import FILE, KeyReference
 from cmkms.config.load import default_state_file
-from cmkms.config.model import ChainConfig, NodeConfig, ValidatorAddress
+from cmkms.config.model import ChainConfig, NodeConfig
 from cmkms.config.secret_sources import is_source
 from cmkms.core.errors import OperatorError, SecretFileError, UnavailableError
 from cmkms.core.files import make_private_dir
@@ -36,6 +36,7 @@ from cmkms.keys.identity import Identity, load_identity, write_identity
 from cmkms.keys.loading import KeyStores, Owner
 from cmkms.keys.stores.store import SILENT, KeyLog
 from cmkms.keys.types import KEY_TYPES, WholeKey
+from cmkms.nodes.replacement import NodeReplacement
 from cmkms.signing.shares.epoch import whole_key
 from cmkms.signing.shares.store import KeyMarker, ShareStore, read_key_marker
 
@@ -57,14 +58,14 @@ class LoadedKey(Struct, frozen=True):
 
     Attributes:
         notice: A warning about the key that does not prevent signing.
-        former_nodes: Nodes removed by a config reload, which we keep serving until one of the new nodes connects.
+        replacement: The nodes that a config reload has replaced, which are served until a new one works.
     """
 
     config: ChainConfig
     key: ConsensusKey
     files: GuardFiles
     notice: str = ""
-    former_nodes: tuple[ValidatorAddress, ...] = ()
+    replacement: NodeReplacement = NodeReplacement()
 
 
 def open_shares(config: NodeConfig, key_id: KeyId) -> ShareStore | None:
@@ -147,7 +148,10 @@ def load_key(
         needs_state=chain.names_state and chain.state_file != usual,
         typed=_pinned_identities(config),
     )
-    return LoadedKey(chain, key, files, notice, () if former is None else _former_nodes(config, former))
+    if former is None:
+        return LoadedKey(chain, key, files, notice)
+    nodes = former.replacement.after_edit(former.config.validator_addrs, chain.validator_addrs, config.has_node_at)
+    return LoadedKey(chain, key, files, notice, nodes)
 
 
 def begin_loading(config: NodeConfig, chain: ChainConfig, load: Callable[[], _Result]) -> Future[_Result]:
@@ -185,12 +189,6 @@ def public_key_of(config: NodeConfig, chain: ChainConfig) -> bytes | None:
         return load_key(config, chain, ask=False).key.pub_key
     except KeyNotGeneratedError:
         return None
-
-
-def _former_nodes(config: NodeConfig, former: LoadedKey) -> tuple[ValidatorAddress, ...]:
-    """Return the previously served nodes that no longer appear in any chain's settings."""
-    nodes = (*former.config.validator_addrs, *former.former_nodes)
-    return tuple(addr for addr in nodes if not config.has_node_at(addr))
 
 
 def check_size_limit(stores: KeyStores, chain: ChainConfig, key: KeyReference) -> None:

@@ -51,7 +51,7 @@ class GuardSet:
     """A key's local guard, together with the peers' reports about their guards."""
 
     def __init__(self, files: GuardFiles, local: VotingGuard, others: OtherReplicas, membership: Membership) -> None:
-        self.files: Final = files
+        self.files = files
         self.key_id: Final = files.key_id
         self.chain_id: Final = files.chain_id
         self.local: Final = local

@@ -95,7 +95,8 @@ class ChainStatuses:
         timeline = typical_timeline(self._recent.evidence(chain.chain_id))
         is_slow = sum(timeline.values()) >= min(grace_seconds(blocks.block_seconds), LATE_SECONDS)
         health = self.evaluate(chain, on_chain, is_slow=is_slow)
-        nodes = node_statuses(seen, self._recent.links[chain.chain_id], self._recent.heights[chain.chain_id])
+        links, heights = self._recent.links[chain.chain_id], self._recent.heights[chain.chain_id]
+        nodes = node_statuses(seen, links, heights, self._recent.voting_nodes(chain.chain_id))
         problems = [*spare_node_problems(seen, nodes), *self._block_problems(chain, health)]
         if is_slow:
             problems.append(VotesSlow(short_duration(sum(timeline.values())), describe_stages(timeline)))

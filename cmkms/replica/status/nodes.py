@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Container, Iterator, Mapping, Sequence
 from typing import Final
 
 from cmkms.common.reports import LinkReport, NodeSeen
@@ -18,7 +18,7 @@ _Seen = Mapping[str, tuple[NodeSeen, ...]]
 
 
 def node_statuses(
-    seen: _Seen, links: Mapping[tuple[str, str], LinkReport], heights: Mapping[str, int]
+    seen: _Seen, links: Mapping[tuple[str, str], LinkReport], heights: Mapping[str, int], voting: Container[str]
 ) -> tuple[ValidatorNode, ...]:
     """Return a status for each address. `seen` is keyed by replica, and `links` by replica and address."""
     nodes = []
@@ -34,6 +34,7 @@ def node_statuses(
                 last_height=heights.get(address),
                 is_relay=any(one.is_relay for one in reports),
                 complaint=max((one.complaint for one in reports), default=""),
+                is_voting=bool(serving) and address in voting,
             )
         )
     return tuple(nodes)

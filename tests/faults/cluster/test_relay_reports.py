@@ -3,30 +3,14 @@
 import asyncio
 import json
 import sys
-from contextlib import contextmanager
 
 import pytest
 
 from cmkms.nodes.relay.late_copies import REPORT_SECONDS
 from judge.errors import RemoteSignerError
 from tests.support.network.fault_controls import FaultControls
-from tests.support.relay_process import Relay
+from tests.support.relay_process import behind_relay
 from tests.support.replica_processes import READY, eventually, signed, vote
-
-
-@contextmanager
-def behind_relay(cluster, node, admitted):
-    relay = Relay(cluster.directory / "relay", node.address)
-    relay.initialise({member: cluster.homes[member] for member in admitted})
-    for home in cluster.homes.values():
-        config = home / "config.toml"
-        config.write_text(config.read_text().replace(node.address, relay.address))
-    relay.start()
-    try:
-        cluster.start_all()
-        yield relay
-    finally:
-        relay.kill_9()
 
 
 def chain_status(cluster, member):

@@ -107,6 +107,18 @@ def answer_another_request(request):
 LIES = (refuse, sign_by_another_key, talk_nonsense, answer_another_request)
 
 
+class _NoPredecessor:
+    """A relay's `Succession`. Simulated connections have no descriptors to inherit."""
+
+    is_waiting = False
+
+    async def inherit(self):
+        return []
+
+    def close(self):
+        pass
+
+
 class _Dialler(Connector, frozen=True):
     replica: object
 
@@ -320,12 +332,12 @@ class World:
         self._task = None
 
     def start_relay(self):
-        relay = Relay(self._config, Identity.from_seed(b"r" * 32), self.log, self.bugs.append)
+        relay = Relay(self._config, Identity.from_seed(b"r" * 32), _NoPredecessor(), self.log, self.bugs.append)
         self.monitor, self.chain_state_wanted = relay.monitor, relay._chain_state_wanted
         self._task = on("relay", relay.run())
 
     def hand_over(self):
-        """Start a second relay and let the first one hand over to it, as an upgrade does."""
+        """Start a second relay and stop the first, like an earlier release that cannot pass on its connections."""
         self._predecessor = self._task
         self.start_relay()
         self._predecessor.cancel()

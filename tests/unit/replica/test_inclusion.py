@@ -103,6 +103,6 @@ def test_chain_without_blocks_waits_at_its_initial_height(height, code):
 )
 def test_spare_node_that_only_a_peer_dials_is_reported_if_it_could_not_take_over(state, seconds, height, problems):
     seen = {"a": (NodeSeen("c-1", "first", "served", 60),), "b": (NodeSeen("c-1", "spare", state, seconds),)}
-    nodes = node_statuses(seen, {("a", "first"): LinkReport("c-1", "first", 0.02)}, {"first": 100, "spare": height})
+    nodes = node_statuses(seen, {("a", "first"): LinkReport("c-1", "first", 0.02)}, {"first": 100, "spare": height}, ())
     assert nodes[0].activity == "last requested height 100, round trip 20 ms"
     assert [type(problem).__name__ for problem in spare_node_problems(seen, nodes)] == problems

@@ -1,0 +1,50 @@
+"""Which addresses are still served after a series of edits to `validator_addr`, and which nodes count as voting."""
+
+from itertools import pairwise
+
+import pytest
+
+from cmkms.common.reports import SignEvent
+from cmkms.monitoring.recent_requests import RecentRequests
+from cmkms.nodes.replacement import NodeReplacement
+
+
+@pytest.mark.parametrize(
+    ("lists", "old", "new"),
+    [
+        ("a b", "a", "b"),
+        ("a ab", "", ""),
+        ("ab b", "", ""),
+        ("ax bx", "a", "b"),
+        ("a b b", "a", "b"),
+        ("a b c", "a", "c"),
+        ("a b a", "", ""),
+        ("a b bc b", "a", "b"),
+        ("a b ab b", "", ""),
+        ("ax bx x", "", ""),
+    ],
+)
+def test_address_is_kept_only_while_another_is_meant_to_take_its_place(lists, old, new):
+    replacement = NodeReplacement()
+    for before, after in pairwise(map(tuple, lists.split())):
+        replacement = replacement.after_edit(before, after, after.__contains__)
+    assert replacement == NodeReplacement(tuple(old), tuple(new))
+
+
+@pytest.mark.parametrize(
+    ("height", "seconds", "result", "is_voting"),
+    [
+        (99, 6.0, "replayed", True),
+        (98, 2.0, "signed", True),
+        (98, 2.1, "signed", False),
+        (100, 0.0, "refused", False),
+        (100, 0.0, "gone", False),
+    ],
+)
+def test_node_is_voting_only_if_it_got_one_of_the_latest_signatures(height, seconds, result, is_voting):
+    now = 1000.0
+    recent = RecentRequests("me", ["c-1"], lambda _request: None, lambda: now)
+    recent.signed(SignEvent("c-1", "prevote", height, 0, 2, b"", "new", result))
+    now += seconds
+    recent.signed(SignEvent("c-1", "prevote", 100, 0, 2, b"", "old", "signed"))
+    assert recent.voting_nodes("c-1") == ({"old", "new"} if is_voting else {"old"})
