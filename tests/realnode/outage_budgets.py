@@ -1,4 +1,4 @@
-"""How many blocks each fault of `tests.realnode.outages` may cost.
+"""How many blocks each fault and each procedure of `tests.realnode.outages` may cost.
 
 A budget may rise only if safety requires it, with the reason beside it. A block takes about 1.3 s. Every fourth is ours
 to propose, and the chain waits 3 s for it, so an outage of 4 to 8 s costs up to three blocks.
@@ -8,6 +8,8 @@ from typing import NamedTuple
 
 SINGLE_FAULT = 2
 """Three seconds' worth of blocks, the most that a fault of one replica may cost with the relay."""
+INTERRUPTION = 2
+"""What it costs to verify the guards on this chain: the block in progress, and the new one that proves it has ended."""
 
 
 class Budget(NamedTuple):
@@ -53,4 +55,14 @@ BUDGETS = {
     "two-killed": Budget(3, 3),
     "all-killed": Budget(3, 3),
     "replicas-all-apart": Budget(3, 3),
+    # Routine work is free as long as the node stays connected.
+    "relay-restart": Budget(None, 0),
+    "rpc-edit": Budget(0, 0),
+    "node-move": Budget(0, 0),
+    "rolling-reboot": Budget(INTERRUPTION, 0),
+    # The previous release's relay cannot pass on its connections. From this release on, see `relay-restart`.
+    "upgrade": Budget(INTERRUPTION, INTERRUPTION),
+    # Installing a roster is an interruption. Without the relay, so is the loss of the replica that serves the node.
+    "replica-replaced": Budget(2 * INTERRUPTION, INTERRUPTION),
+    "node-restart": Budget(1 + INTERRUPTION, 1 + INTERRUPTION),
 }

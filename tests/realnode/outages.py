@@ -1,4 +1,4 @@
-"""Measure how many blocks each fault costs, with and without a relay.
+"""Measure how many blocks each fault and each routine procedure costs, with and without a relay.
 
 Usage: `python -m tests.realnode.outages`. Four CometBFT nodes produce a block in just over a second. Three replicas on
 separate hosts (network namespaces) sign for one of them. The other nodes sign locally, so the chain keeps advancing and
@@ -14,8 +14,9 @@ import json
 import random
 import sys
 import time
-from contextlib import AsyncExitStack, asynccontextmanager
+from contextlib import AsyncExitStack, ExitStack, asynccontextmanager, closing
 from dataclasses import dataclass, field
+from functools import partial
 from itertools import pairwise
 from math import ceil
 from pathlib import Path
@@ -25,6 +26,7 @@ from tests.realnode.commits import Flag
 from tests.realnode.networks import four_validators
 from tests.realnode.node import Node, Transport
 from tests.realnode.outage_budgets import BUDGETS
+from tests.realnode.routine_work import Validator
 from tests.support.binaries import COMETBFT_0_38, Unavailable, binary
 from tests.support.network.fault_controls import FaultControls
 from tests.support.network.liveness_cases import CASES, Case, mend, right_dials, slow_disk
@@ -33,6 +35,7 @@ from tests.support.network.stage import DistantCluster
 from tests.support.network.wire import LinkConditions, Network
 from tests.support.provenance import provenance
 from tests.support.relay_process import Relay
+from tests.support.releases import NOW, command_of
 from tests.support.timeouts import wait_until
 
 CHAIN = "outages-1"
@@ -88,8 +91,23 @@ FAULTS = {
     # Faults that need a dedicated disk or destroy the cluster affect a guard, not a connection.
     if not case.disk_bytes and not case.final
 } | {case.name: case for case in _WITH_THE_RELAY}
+PREVIOUS_RELEASE = "5922f8e7"
+ROUTINE = {
+    "rolling-reboot": Validator.rolling_reboot,
+    "upgrade": Validator.upgrade,
+    "relay-restart": Validator.relay_handover,
+    "rpc-edit": Validator.rpc_edit,
+    "node-restart": Validator.node_restart,
+    "node-move": Validator.node_move,
+    "replica-replaced": Validator.membership_change,
+}
+"""Routine work, whose cost comes from verifying the guards. Each therefore has a sentry, in a cluster of its own."""
+CASE_NAMES = (*FAULTS, *ROUTINE)
 ROWS = [
-    (name, how) for name in FAULTS for how in ("without", "with") if how == "with" or BUDGETS[name].direct is not None
+    (name, how)
+    for name in CASE_NAMES
+    for how in ("without", "with")
+    if how == "with" or BUDGETS[name].direct is not None
 ]
 
 
@@ -101,15 +119,23 @@ class Cost:
     seconds: float
 
 
+def _cost(witness, ours, first):
+    """Count the blocks since the height `first` that lack the precommit of the validator with the address `ours`."""
+    commits = witness.check_commits(first, witness.height() - 1)
+    signed = [commit.times[ours] for commit in commits if commit.flags[ours] is Flag.COMMIT]
+    return Cost(len(commits) - len(signed), max(later - sooner for sooner, later in pairwise(signed)))
+
+
+def _make_node(directory, program, name, **how):
+    (directory / name).mkdir()
+    return Node(directory / name, program, **how)
+
+
 class _Nodes:
     """The four validators. To `liveness_cases`, this object is the node, and it controls the first one (ours)."""
 
     def __init__(self, directory, transport):
-        def make(program, name, **how):
-            (directory / name).mkdir()
-            return Node(directory / name, program, **how)
-
-        self.all = four_validators(make, CHAIN, transport=transport, host=NODES)
+        self.all = four_validators(partial(_make_node, directory), CHAIN, transport=transport, host=NODES)
 
     @property
     def ours(self):
@@ -185,19 +211,13 @@ class Stage:
         await self._until(lambda: self.node.witness.height() > undone + 1 and self.node.witness.everybody_voted())
         ended = self.node.witness.height()
         await self._until(lambda: self.node.witness.height() > ended + _BLOCKS_AFTERWARDS)
-        return await asyncio.to_thread(self._count, begun, self.node.witness.height() - 1)
+        return await asyncio.to_thread(_cost, self.node.witness, self.node.ours.validator_address(), begun)
 
     async def _until(self, holds):
         await asyncio.to_thread(wait_until, holds, _PATIENCE, "the chain or its replicas are well", self._logs)
 
     def _logs(self):
         return f"{self.cluster.logs()}\n{self.relay.logs() if self.relay else ''}\n{self.node.ours.logs()}"
-
-    def _count(self, first, last):
-        ours = self.node.ours.validator_address()
-        commits = self.node.witness.check_commits(first, last)
-        signed = [commit.times[ours] for commit in commits if commit.flags[ours] is Flag.COMMIT]
-        return Cost(len(commits) - len(signed), max(later - sooner for sooner, later in pairwise(signed)))
 
 
 @asynccontextmanager
@@ -240,10 +260,33 @@ async def _measure(names, times, *, relayed):
             costs = {}
             for name in names:
                 costs[name] = [await stage.strike(FAULTS[name]) for _ in range(times)]
-                missed, seconds = [cost.missed for cost in costs[name]], [cost.seconds for cost in costs[name]]
-                how = "with the relay" if relayed else "without"
-                print(f"{name:34} {how:15} missed {missed}  at most {max(seconds):.1f} s", flush=True)  # noqa: T201
+                _report(name, costs[name], relayed=relayed)
             return costs
+
+
+def _work(name, *, relayed):
+    """Follow a routine procedure on a new cluster, and return its cost."""
+    with ExitStack() as ended:
+        ended.callback(own_host("nodes").close)
+        directory = Path(ended.enter_context(TemporaryDirectory(prefix="cmkms-routine-")))
+
+        def make_node(*arguments, **how):
+            return ended.enter_context(closing(_make_node(directory, *arguments, **how)))
+
+        program = command_of(PREVIOUS_RELEASE, directory) if name == "upgrade" else NOW
+        validator = Validator(directory, make_node, ended, has_relay=relayed, program=program)
+        sentry, begun = validator.sentry, validator.sentry.height()
+        time.sleep(random.uniform(0.0, 1.0))
+        ROUTINE[name](validator, 0)
+        validator.wait_until_voting()
+        sentry.wait_for_height(sentry.height() + _BLOCKS_AFTERWARDS, _PATIENCE)
+        return _cost(sentry, validator.address, begun)
+
+
+def _report(name, costs, *, relayed):
+    missed, seconds = [cost.missed for cost in costs], max(cost.seconds for cost in costs)
+    how = "with the relay" if relayed else "without"
+    print(f"{name:34} {how:15} missed {missed}  at most {seconds:.1f} s", flush=True)  # noqa: T201
 
 
 def over_budget(found):
@@ -262,7 +305,7 @@ def rows_of_turn(turn):
 
 def _parse(arguments):
     parser = argparse.ArgumentParser(prog="python -m tests.realnode.outages", description=__doc__.splitlines()[0])
-    parser.add_argument("--case", action="append", choices=FAULTS, help="only this fault; repeat for several")
+    parser.add_argument("--case", action="append", choices=CASE_NAMES, help="only this case; repeat for several")
     parser.add_argument("--times", type=int, default=1)
     parser.add_argument("--only", choices=["with", "without"], help="only with the relay, or without")
     parser.add_argument("--turn", type=int, help="only this turn's few rows, or none if this machine cannot run them")
@@ -274,8 +317,12 @@ def main(given):
     begun, found = time.monotonic(), {}
     rows = ROWS if given.turn is None else rows_of_turn(given.turn)
     for how in (given.only,) if given.only else ("without", "with"):
-        names = [name for name in given.case or FAULTS if (name, how) in rows]
-        costs = asyncio.run(_measure(names, given.times, relayed=how == "with")) if names else {}
+        names = [name for name in given.case or CASE_NAMES if (name, how) in rows]
+        faults, relayed = [name for name in names if name in FAULTS], how == "with"
+        costs = asyncio.run(_measure(faults, given.times, relayed=relayed)) if faults else {}
+        for name in filter(ROUTINE.__contains__, names):
+            costs[name] = [_work(name, relayed=relayed) for _ in range(given.times)]
+            _report(name, costs[name], relayed=relayed)
         for name, blows in costs.items():
             reported = {
                 "missed": [blow.missed for blow in blows],

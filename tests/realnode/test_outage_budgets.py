@@ -1,11 +1,11 @@
 """The outage campaign's budgets. These tests need no node."""
 
 from tests.realnode.outage_budgets import BUDGETS, SINGLE_FAULT
-from tests.realnode.outages import FAULTS, ROWS, over_budget, rows_of_turn
+from tests.realnode.outages import CASE_NAMES, ROWS, over_budget, rows_of_turn
 
 
 def test_every_fault_has_a_budget_and_one_replica_costs_at_most_three_seconds():
-    assert BUDGETS.keys() == FAULTS.keys()
+    assert BUDGETS.keys() == {*CASE_NAMES}
     assert max(row.relayed for name, row in BUDGETS.items() if name.startswith(("holder", "follower"))) <= SINGLE_FAULT
 
 

@@ -4,13 +4,12 @@ import base64
 import json
 import re
 import signal
-import sys
 import time
 from contextlib import contextmanager
 
 import httpx
 
-from judge.signer_process import environment, run_cmkms
+from judge.signer_process import CMKMS, environment, run_cmkms
 from tests.support.logged_process import Child
 from tests.support.ports import free_port
 from tests.support.timeouts import wait_until
@@ -19,16 +18,15 @@ from tests.support.timeouts import wait_until
 class Relay:
     """A relay for the node that listens at `node`. Replicas reach it on `host`."""
 
-    def __init__(self, directory, node, *, host="127.0.0.1", node_rpc=None):
+    def __init__(self, directory, node, *, host="127.0.0.1", node_rpc=None, program=CMKMS):
         self._node = node
         self.home = directory / "home"
+        self.program = program
+        """The command that the next relay process runs."""
         self._listen = f"{host}:{free_port()}"
         self._http = f"127.0.0.1:{free_port()}"
-        command = [sys.executable, "-m", "cmkms", "relay", "--home", str(self.home)]
-        command += ["--node-rpc", node_rpc] if node_rpc else []
-        self._child, self._standby = (
-            Child(command, directory / f"{name}.log", environment()) for name in ("relay", "standby")
-        )
+        self._arguments = ("relay", "--home", str(self.home), *(("--node-rpc", node_rpc) if node_rpc else ()))
+        self._child, self._standby = (self._process(directory / f"{name}.log") for name in ("relay", "standby"))
         self.address = f"tcp://{self._listen}"
         """The address that replicas dial, which includes the relay's ID after `initialise`."""
         self.noise_id = None
@@ -77,6 +75,7 @@ class Relay:
 
     def start_standby(self, seconds):
         """Start a second relay, and return its process."""
+        self._standby = self._process(self._standby.log)
         self._standby.log.write_text("")
         self._standby.start()
         wait_until(lambda: "relay is up" in self._standby.log.read_text(), seconds, "the standby starts", self.logs)
@@ -95,6 +94,9 @@ class Relay:
 
     def connected(self):
         return [replica["id"] for replica in self._replicas() if replica["connected"]]
+
+    def _process(self, log):
+        return Child([*self.program, *self._arguments], log, environment())
 
     def _replicas(self):
         return httpx.get(f"http://{self._http}/status").json()["replicas"]

@@ -20,9 +20,6 @@ from tests.support.binaries import TMKMS, binary_or_skip
 from tests.support.machines import on
 from tests.support.timeouts import wait_until
 
-RELAY_HANDOVERS = 2
-"""An upgrade hands the node to a standby relay and back."""
-
 pytestmark = [pytest.mark.realnode, pytest.mark.timeout(800)]
 
 HOME = "/var/lib/cmkms"
@@ -125,7 +122,7 @@ def test_watchdog_restarts_only_the_processes_that_hang(site, chain):
 
 
 @pytest.mark.proof
-def test_rerun_changes_nothing_and_upgrade_costs_at_most_a_block_per_handover(site, chain, archive, newer_archive):
+def test_rerun_changes_nothing_and_upgrade_misses_no_vote(site, chain, archive, newer_archive):
     first, homes, pids = deploy_and_sign(site, chain), read_homes(site), site.pids()
 
     (site.controller / site.variables["cmkms_key_file"]).unlink()
@@ -138,7 +135,7 @@ def test_rerun_changes_nothing_and_upgrade_costs_at_most_a_block_per_handover(si
     site["other-0"].run("ip", "rule", "del", "blackhole")
     site.play()
     assert_running(site, newer_archive)
-    assert len(chain.missed(first, chain.wait_for_vote())) <= RELAY_HANDOVERS
+    assert chain.missed(first, chain.wait_for_vote()) == []
     assert read_homes(site) == homes
 
     site.variables["cmkms_archive"] = str(archive)
@@ -150,9 +147,7 @@ def test_rerun_changes_nothing_and_upgrade_costs_at_most_a_block_per_handover(si
 
 
 @pytest.mark.proof
-def test_upgrade_from_the_released_playbook_costs_at_most_a_block_per_handover(
-    site, chain, archive, build_archive, tmp_path, figure
-):
+def test_upgrade_from_the_released_playbook_misses_no_vote(site, chain, archive, build_archive, tmp_path, figure):
     released, playbook = build_archive(RELEASED_WITH_PLAYBOOK), site.playbook
     with tarfile.open(released) as packed:
         packed.extractall(tmp_path, filter="data")
@@ -166,10 +161,9 @@ def test_upgrade_from_the_released_playbook_costs_at_most_a_block_per_handover(
     assert site.play().warnings == []
     assert_running(site, archive)
     last = chain.wait_for_vote()
-    missed = chain.missed(first, last)
-    assert len(missed) <= RELAY_HANDOVERS
+    assert chain.missed(first, last) == []
     assert read_homes(site) == homes
-    figure(f"{len(missed)} of {last - first + 1} blocks missed")
+    figure(f"0 of {last - first + 1} blocks missed")
 
 
 @pytest.mark.proof
