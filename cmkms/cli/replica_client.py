@@ -125,12 +125,19 @@ def read_status(text: str, where: str) -> NodeStatus:
 
 
 def _get(address: HostPort, where: str) -> str:
+    # These import asyncio, which would slow the start of every command.
+    from cmkms.common.dns import ResolveError, host_named  # noqa: PLC0415
+    from cmkms.common.tcp import dial_blocking  # noqa: PLC0415
+
     # Avoid urllib.request, which would use a proxy and follow redirects.
     connection = HTTPConnection(address.host, address.port, timeout=TIMEOUT_SECONDS)
     try:
+        connection.sock = dial_blocking(host_named(address.host), address.port, TIMEOUT_SECONDS)
         connection.request("GET", "/status", headers={"accept": "application/json"})
         with connection.getresponse() as response:
             content = response.read(MAX_ANSWER_BYTES + 1)
+    except ResolveError as error:
+        raise UnavailableError(f"cannot get the status from {where}: {error}") from None
     except (OSError, HTTPException) as error:
         why = getattr(error, "strerror", None) or str(error) or type(error).__name__
         raise UnavailableError(

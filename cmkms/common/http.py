@@ -1,4 +1,4 @@
-"""Helpers shared by the HTTP clients for key stores and node RPC: bounded reads and actionable connection errors.
+"""Helpers shared by the HTTP clients for key stores and node RPC: connections, bounded reads and actionable errors.
 
 Messages never include any part of a request or response, because either may contain a secret.
 """
@@ -13,10 +13,14 @@ from collections.abc import Iterable, Iterator
 from enum import Enum
 from http import HTTPStatus
 from http.client import BadStatusLine
-from typing import Final, NamedTuple
+from typing import Any, Final, NamedTuple
 
 import urllib3
+from urllib3.connection import HTTPConnection, HTTPSConnection
+from urllib3.exceptions import NameResolutionError
 
+from cmkms.common.dns import ResolveError, host_named
+from cmkms.common.tcp import dial_blocking
 from cmkms.core.errors import Defect, UnavailableError
 
 _CHUNK_BYTES: Final = 64 * 1024
@@ -38,6 +42,43 @@ class TlsRemedies(NamedTuple):
 
     untrusted: str
     client_certificate: str
+
+
+class Connection(HTTPConnection):
+    """An HTTP connection that gets its addresses from our resolver. `turn` is as for `tcp.dial`."""
+
+    def __init__(self, host: str, port: int | None = None, *, turn: int | None = None, **options: Any) -> None:
+        super().__init__(host, port, **options)
+        self._target, self._turn = host_named(host), turn
+
+    def connect(self) -> None:
+        self.sock = dial_blocking(self._target, self.port, self.timeout, self._turn)
+
+
+class TlsConnection(Connection, HTTPSConnection):
+    """The same for HTTPS. It requires an `ssl_context`, which checks the certificate against the host's name."""
+
+    def connect(self) -> None:
+        if self.ssl_context is None or not self.ssl_context.check_hostname:
+            raise ValueError("the TLS context must verify the server")
+        super().connect()
+        self.sock = self.ssl_context.wrap_socket(self.sock, server_hostname=self.host)
+        self.is_verified = True
+
+
+class _Pool(urllib3.HTTPConnectionPool):
+    ConnectionCls = Connection
+
+
+class _TlsPool(urllib3.HTTPSConnectionPool):
+    ConnectionCls = TlsConnection
+
+
+def pool_manager(context: ssl.SSLContext | None, **options: Any) -> urllib3.PoolManager:
+    """Return a pool of direct connections that use our resolver. HTTPS requires a `context`."""
+    manager = urllib3.PoolManager(ssl_context=context, **options)
+    manager.pool_classes_by_scheme = {"http": _Pool, "https": _TlsPool}
+    return manager
 
 
 def stream(response: urllib3.BaseHTTPResponse, deadline: float) -> Iterator[bytes]:
@@ -79,6 +120,14 @@ def collect(chunks: Iterable[bytes], max_bytes: int) -> bytearray:
 
 def cause_of(error: Exception) -> Exception:
     """Return the socket, TLS or protocol error that urllib3 wrapped, or `error` itself if there is none."""
+    link: BaseException | None = error
+    while link is not None:
+        if isinstance(link, ResolveError):
+            return link
+        # urllib3 resolves the names of proxies and of AWS's credential services itself.
+        if isinstance(link, NameResolutionError) and isinstance(link.__cause__, OSError):
+            return ResolveError(link.conn.host, describe(link.__cause__))
+        link = link.__cause__ or link.__context__
     return next(
         (cause for cause in (error.__cause__, *error.args) if isinstance(cause, OSError | BadStatusLine)), error
     )
@@ -115,4 +164,6 @@ def suggest_https(url: str, outcome: Exception | int) -> str:
 
 def describe(cause: Exception) -> str:
     """Return the OS message for a socket error. For other errors, which may contain the URL, return only the type."""
+    if isinstance(cause, TimeoutError):
+        return "timed out"
     return str(cause.strerror or cause) if isinstance(cause, OSError) else type(cause).__name__

@@ -1,6 +1,6 @@
-"""TCP helpers: DNS resolution, dialing by host name (Happy Eyeballs) and listening.
+"""TCP helpers: dialing by host name (Happy Eyeballs) and listening.
 
-A dial uses the last known addresses while the resolver is slow and switches as soon as new addresses are available.
+A dial uses the last known addresses while DNS is slow, and switches as soon as new addresses are available.
 """
 
 from __future__ import annotations
@@ -11,9 +11,13 @@ import ipaddress
 import os
 import socket
 import struct
+from collections import deque
 from collections.abc import Awaitable, Callable, Iterable
+from functools import partial
 from typing import Final, Protocol, TypeVar
 
+from cmkms.common.background import in_background
+from cmkms.common.dns import LOOK_UP_SECONDS, Host, ResolveError, host_named
 from cmkms.config.model import HostPort
 from cmkms.core.errors import UnavailableError
 from cmkms.problems import Problem
@@ -21,9 +25,6 @@ from cmkms.problems.network import ListensOnLoopback
 
 BACKLOG: Final = 64
 """The listen backlog. Connections are accepted within milliseconds."""
-
-LOOK_UP_SECONDS: Final = 1.0
-"""The minimum interval between lookups of one name, because failed dials are retried several times a second."""
 
 HEAD_START_SECONDS: Final = 0.25
 """How long to wait for one address before also trying the next (RFC 8305, section 5)."""
@@ -42,79 +43,62 @@ class _Closable(Protocol):
 _Connection = TypeVar("_Connection", bound=_Closable)
 
 
-class Host:
-    """A host name or IP address. `known` holds its last known IP addresses."""
+async def dial(host: Host, connect: Callable[[str], Awaitable[_Connection]], turn: int | None = None) -> _Connection:
+    """Connect to the first address that accepts, starting over if the name resolves to new addresses.
 
-    def __init__(self, name: str) -> None:
-        self._name = name
-        self._fixed = HostPort(name, 0).is_numeric
-        self.known: tuple[str, ...] = (name,) if self._fixed else ()
-        self._lookup: asyncio.Task[None] | None = None
-        self._looked_up_at = float("-inf")
+    With consecutive values of `turn`, each address of a family is tried first in turn.
 
-    async def get(self) -> tuple[str, ...]:
-        """Return the host's addresses, waiting for the resolver only if none are known yet.
-
-        Raises `OSError` (`socket.gaierror`) or `UnicodeError` if the name has never resolved.
-        """
-        lookup = self._current_lookup()
-        if not self.known and lookup is not None:
-            # Shield the lookup, because it cannot be canceled and the next dial can use its result.
-            await asyncio.shield(lookup)
-        return self.known
-
-    async def dial(self, connect: Callable[[str], Awaitable[_Connection]]) -> _Connection:
-        """Connect to the first address that accepts, starting over if the name resolves to new addresses.
-
-        Raises `ConnectionRefusedError` if every address refuses, `OSError` for other failures, or any error from `get`.
-        """
-        if self._fixed:
-            return await connect(self._name)
-        while True:
-            hosts = await self.get()
-            dialling = asyncio.timeout(None)
-            try:
-                async with dialling:
-                    watching = asyncio.create_task(self._watch_for_new_addresses(hosts, dialling))
-                    try:
-                        return await (connect(hosts[0]) if len(hosts) == 1 else _dial_first(hosts, connect))
-                    finally:
-                        watching.cancel()
-            except TimeoutError:
-                if not dialling.expired():
-                    raise
-
-    async def _watch_for_new_addresses(self, hosts: tuple[str, ...], dialling: asyncio.Timeout) -> None:
-        """Abort the dial as soon as the name resolves to different addresses."""
-        while set(hosts) == set(self.known):
-            if (lookup := self._current_lookup()) is not None:
-                await asyncio.wait({lookup})
-            else:
-                await asyncio.sleep(LOOK_UP_SECONDS)
-        dialling.reschedule(asyncio.get_running_loop().time())
-
-    def _current_lookup(self) -> asyncio.Task[None] | None:
-        loop = asyncio.get_running_loop()
-        if (
-            self._lookup is None
-            and not self._fixed
-            and (not self.known or loop.time() - self._looked_up_at >= LOOK_UP_SECONDS)
-        ):
-            self._lookup = loop.create_task(self._look_up())
-        return self._lookup
-
-    async def _look_up(self) -> None:
-        loop = asyncio.get_running_loop()
-        self._looked_up_at = loop.time()
+    Raises `ConnectionRefusedError` if every address refuses, `ResolveError` if there is none, or another `OSError`.
+    """
+    if host.is_numeric:
+        return await connect(host.name)
+    while True:
+        hosts = await host.get() if turn is None else _rotated(await host.get(), turn)
+        dialling = asyncio.timeout(None)
         try:
-            found = await loop.getaddrinfo(self._name, None, type=socket.SOCK_STREAM)
-            self.known = tuple(dict.fromkeys(str(entry[4][0]) for entry in found))
-        except (OSError, UnicodeError):
-            # Keep using the last known addresses while the resolver is failing.
-            if not self.known:
+            async with dialling:
+                watching = asyncio.create_task(_watch_for_new_addresses(host, hosts, dialling))
+                try:
+                    return await (connect(hosts[0]) if len(hosts) == 1 else _dial_first(hosts, connect))
+                finally:
+                    watching.cancel()
+        except TimeoutError:
+            if not dialling.expired():
                 raise
-        finally:
-            self._lookup = None
+
+
+def dial_blocking(host: Host, port: int, seconds: float | None, turn: int | None = None) -> socket.socket:
+    """Like `dial`, but block, and return a socket whose timeout is `seconds`. That timeout excludes DNS."""
+    host.resolve()
+    if host.is_numeric:
+        sock = socket.create_connection((host.name, port), seconds)
+    else:
+        dialling = dial(host, partial(connect, port=port, seconds=seconds), turn)
+        # This thread may already be running an event loop.
+        sock = in_background("dial", partial(asyncio.run, dialling)).result()
+        sock.settimeout(seconds)
+    sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
+    return sock
+
+
+def _rotated(hosts: tuple[str, ...], turn: int) -> tuple[str, ...]:
+    """Rotate the addresses of each family, whatever order DNS gave them. The preferred family stays first."""
+    rotated = list[str]()
+    for is_ipv6 in dict.fromkeys(":" in host for host in hosts):
+        family = deque(sorted(host for host in hosts if (":" in host) == is_ipv6))
+        family.rotate(-turn)
+        rotated += family
+    return tuple(rotated)
+
+
+async def _watch_for_new_addresses(host: Host, hosts: tuple[str, ...], dialling: asyncio.Timeout) -> None:
+    """Abort the dial as soon as the name resolves to different addresses."""
+    while set(hosts) == set(host.known):
+        if (lookup := host.refresh(LOOK_UP_SECONDS)).done():
+            await asyncio.sleep(HEAD_START_SECONDS)
+        else:
+            await asyncio.wrap_future(lookup)
+    dialling.reschedule(asyncio.get_running_loop().time())
 
 
 async def _dial_first(hosts: tuple[str, ...], connect: Callable[[str], Awaitable[_Connection]]) -> _Connection:
@@ -222,12 +206,10 @@ async def listen(address: HostPort) -> socket.socket:
     try:
         if address.host in {"", "::"}:
             return _listen_everywhere(address)
-        found = await asyncio.get_running_loop().getaddrinfo(
-            address.host, address.port, type=socket.SOCK_STREAM, flags=socket.AI_PASSIVE
-        )
-        return _listen(found[0][0], found[0][4])
-    except (socket.gaierror, UnicodeError) as error:
-        why = f"the name does not resolve ({getattr(error, 'strerror', None) or error})" + _everywhere(address)
+        ip, *_ = await host_named(address.host).get()
+        return _listen(socket.AF_INET6 if ":" in ip else socket.AF_INET, (ip, address.port))
+    except ResolveError as error:
+        why = f"the name does not resolve in DNS ({error.reason})" + _everywhere(address)
     except OSError as error:
         why = _ADVICE.get(error.errno or 0, f"{error.strerror}; choose another address")
         if error.errno == errno.EADDRNOTAVAIL:

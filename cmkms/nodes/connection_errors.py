@@ -9,6 +9,7 @@ from typing import Final
 
 from msgspec import Struct
 
+from cmkms.common.dns import ResolveError
 from cmkms.config.model import HostPort, ValidatorAddress
 from cmkms.core.files import user_name
 from cmkms.core.sandbox_hints import explain_limit, hint_if_hidden, is_contained, is_service
@@ -92,8 +93,8 @@ def from_os_error(error: OSError, address: ValidatorAddress) -> ConnectionProble
         return ConnectionProblem(
             ConnectionProblemKind.UNREACHABLE, f"{error.strerror}. Check the route, tunnel or interface"
         )
-    if type(error).__name__ == "gaierror":
-        return ConnectionProblem(ConnectionProblemKind.UNRESOLVED, f"cannot resolve {address.host}: {error.strerror}")
+    if isinstance(error, ResolveError):
+        return ConnectionProblem(ConnectionProblemKind.UNRESOLVED, str(error))
     return ConnectionProblem(ConnectionProblemKind.UNREACHABLE, (error.strerror or str(error)) + explain_limit(error))
 
 

@@ -14,16 +14,18 @@ from collections.abc import Awaitable, Mapping
 from functools import partial
 from typing import Final
 
+from cmkms.common.dns import host_named
 from cmkms.common.reports import LinkReport, NodeSeen, NodeState
-from cmkms.common.tcp import Host, connect, connect_unix
+from cmkms.common.tcp import connect, connect_unix, dial
 from cmkms.config.model import Scheme, ValidatorAddress
 from cmkms.core.votes.names import ChainId
 from cmkms.monitoring.events import ConnectionEvent
 from cmkms.monitoring.status import ConnectionStatus
 from cmkms.monitoring.times import rfc3339
 from cmkms.nodes.connection import Connector, NodeConnection
-from cmkms.nodes.connection_errors import ConnectionProblem, ConnectionProblemKind, from_os_error
+from cmkms.nodes.connection_errors import ConnectionProblem, from_os_error
 from cmkms.nodes.stale_socket import remove_if_stale, watch_for_exit
+from cmkms.problems import text_of
 
 REDIAL_SECONDS: Final = (0.1, 0.4)
 """The range of the random redial delay, so that replicas that lose a node do not all reconnect at once."""
@@ -64,7 +66,7 @@ class NodeLink:
         self.address, self._name = address, str(address)
         self._down = down
         self.caller = caller
-        self._host = Host(address.host)
+        self._host = host_named(address.host)
         self.connection: NodeConnection | None = None
         """The current connection. If one is set before `run`, the link starts with it instead of dialing."""
         self._trouble: ConnectionProblem | None = None
@@ -142,7 +144,7 @@ class NodeLink:
         connection = self.connection
         if connection is None:
             detail = (self._former.complaint if self._former else "") or (self._trouble.detail if self._trouble else "")
-            since = rfc3339(self._dialling_since)
+            since, detail = rfc3339(self._dialling_since), detail or text_of(self._host.delay)
             return ConnectionStatus(self._name, "dialling", since, detail, requests=self._requests)
         requests = self._requests + connection.requests
         since = rfc3339(connection.since)
@@ -162,14 +164,6 @@ class NodeLink:
             connection = self.connection or await self._dial()
         except OSError as error:
             return self._explain(error)
-        except UnicodeError:
-            self._dial_error = None
-            # Python's IDNA codec fails before any lookup, for example on a label longer than 63 characters.
-            return ConnectionProblem(
-                ConnectionProblemKind.UNRESOLVED,
-                f"{self.address.host} is not a valid host name, because one of its labels is empty or longer "
-                "than 63 characters; correct validator_addr, or use an IP address",
-            )
         self.connection, self._dial_error = connection, None
         self._down.discard(self._name)
         # If this is canceled, `run` closes `self.connection`.
@@ -197,7 +191,7 @@ class NodeLink:
             sock = await connect_unix(address.path)
             _, connection = await loop.create_unix_connection(partial(self.caller.connect, address), sock=sock)
         else:
-            sock = await self._host.dial(self._connect_tcp)
+            sock = await dial(self._host, self._connect_tcp)
             _, connection = await loop.create_connection(partial(self.caller.connect, address), sock=sock)
         return connection
 

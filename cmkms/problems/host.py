@@ -232,13 +232,6 @@ class PythonTooNew(Problem, frozen=True):
 # ---------------------------------------------------------------------------------------- the node and its RPC endpoint
 
 
-class NotAHostName(Problem, frozen=True):
-    code = "wrong-node-address"
-    message = "cannot resolve {host}; correct validator_addr"
-
-    host: str
-
-
 class NodeSendsNothing(Problem, frozen=True):
     code = "wrong-node-address"
     message = (

@@ -1,4 +1,4 @@
-"""Problems with this host's listening sockets, with reaching other guards, and with RPC endpoints."""
+"""Problems with this host's listening sockets and DNS, with reaching other guards, and with RPC endpoints."""
 
 from __future__ import annotations
 
@@ -23,6 +23,13 @@ class PeerPortUnusable(Problem, frozen=True):
     message = "raft_addr: {cause}"
 
     cause: Problem
+
+
+class DnsSlow(Problem, frozen=True):
+    code = "dns"
+    message = "still waiting for DNS to resolve {host}; check the DNS servers in /etc/resolv.conf"
+
+    host: str
 
 
 class RpcRateLimited(Problem, frozen=True):

@@ -13,7 +13,9 @@ def certify(folder, *hosts):
     """Write `ca.pem` for clients and `server.pem`, which includes the private key, and return both paths."""
     key, name = Ed25519PrivateKey.generate(), x509.Name([x509.NameAttribute(NameOID.COMMON_NAME, "of tests")])
     now, day = datetime.now(UTC), timedelta(days=1)
-    names = x509.SubjectAlternativeName([x509.IPAddress(ip_address(host)) for host in hosts])
+    names = x509.SubjectAlternativeName(
+        [x509.DNSName(host) if host.endswith(".test") else x509.IPAddress(ip_address(host)) for host in hosts]
+    )
     builder = x509.CertificateBuilder(name, name, key.public_key(), 1, now - day, now + day)
     certificate = builder.add_extension(names, critical=False).sign(key, None).public_bytes(Encoding.PEM)
     authority, server = folder / "ca.pem", folder / "server.pem"

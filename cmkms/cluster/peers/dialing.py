@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
-import socket
 import ssl
 from collections.abc import Callable
 from typing import Final, TypeVar
@@ -12,6 +11,7 @@ from typing import Final, TypeVar
 from cmkms.cluster.peers.links import PeerLink
 from cmkms.cluster.peers.sockets import HANDSHAKE_SECONDS, LOOP_HANDSHAKE_SECONDS, SHUTDOWN_SECONDS, dial
 from cmkms.cluster.peers.tls import Credentials
+from cmkms.common.dns import ResolveError
 from cmkms.core.sandbox_hints import explain_limit
 
 OTHER_KEY: Final = (
@@ -48,7 +48,7 @@ async def present_certificate(link: PeerLink, credentials: Credentials) -> None:
 
     This lets the peer tell its own operator that the consensus keys differ.
     """
-    with contextlib.suppress(OSError, UnicodeError):
+    with contextlib.suppress(OSError):
         await connect_tls(link, credentials.trusting_any(), _HangUp)
 
 
@@ -61,13 +61,13 @@ async def is_port_closed(link: PeerLink) -> bool:
     """Return True if a peer's host refuses the connection. Any other failure proves nothing."""
     try:
         sock = await dial(link.host, link.peer.addr.port)
-    except (OSError, UnicodeError) as error:
+    except OSError as error:
         return isinstance(error, ConnectionRefusedError)
     sock.close()
     return False
 
 
-def explain_dial_error(error: OSError | UnicodeError, link: PeerLink) -> str:
+def explain_dial_error(error: OSError, link: PeerLink) -> str:
     address = link.peer.addr
     match error:
         case ssl.SSLCertVerificationError():
@@ -85,9 +85,7 @@ def explain_dial_error(error: OSError | UnicodeError, link: PeerLink) -> str:
             return f"the host is up, but cmkms is not running on it: nothing is listening on {address}"
         case ConnectionError():
             return f"{address} closed the connection during the TLS handshake"
-        case UnicodeError():
-            return f"{address.host} is not a valid host name"
-        case socket.gaierror():
-            return f"cannot resolve {address.host}: {error.strerror}"
+        case ResolveError():
+            return str(error)
         case _:
             return f"cannot reach {address}: {error.strerror or error}{explain_limit(error)}"

@@ -13,7 +13,7 @@ from msgspec.structs import replace
 from cmkms.cluster.peers.known_peers import KnownPeer, known_peers
 from cmkms.cluster.peers.link_status import PeerLinkStatus
 from cmkms.cluster.peers.session import Session
-from cmkms.common.tcp import Host
+from cmkms.common.dns import host_named
 from cmkms.config.model import HostPort, Peer
 
 MAX_SUPERSEDED: Final = 64
@@ -33,7 +33,7 @@ class PeerLink:
         self.detail = "never connected"
         self.turns_away = False
         """Whether the peer is running but rejects this replica."""
-        self.host = Host(peer.addr.host)
+        self.host = host_named(peer.addr.host)
         self.peer = peer
         self.known = known_peers((peer,), {}, ())[peer.id]
         self._since = time.time()
@@ -81,7 +81,7 @@ class PeerLink:
             self._dial_at(addrs[(addrs.index(self.peer.addr) + 1) % len(addrs)])
 
     def _dial_at(self, addr: HostPort) -> None:
-        self.peer, self.host = replace(self.peer, addr=addr), Host(addr.host)
+        self.peer, self.host = replace(self.peer, addr=addr), host_named(addr.host)
 
     def is_superseded(self, boot: bytes) -> bool:
         """Return True if the process with this boot nonce has been replaced by a later one."""

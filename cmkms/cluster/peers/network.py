@@ -533,7 +533,7 @@ class PeerNetwork:
         while self._links.get(link.id) is link:
             try:
                 await self._hold_session(link)
-            except (OSError, UnicodeError) as error:
+            except OSError as error:
                 self._unreachable(link, error)
                 link.try_next_address()
             except PeerError as error:
@@ -545,7 +545,7 @@ class PeerNetwork:
         while self._links.get(link.id) is link:
             await asyncio.sleep(CALL_BACK_SECONDS)
             if link.session is None and link.id in self._signing:
-                with suppress(OSError, UnicodeError, PeerError):
+                with suppress(OSError, PeerError):
                     await self._hold_session(link)
 
     async def _hold_session(self, link: PeerLink) -> None:
@@ -571,7 +571,7 @@ class PeerNetwork:
             link.tls_context = self._credentials.dialling(*keys, certified=certified)
         return link.tls_context
 
-    def _unreachable(self, link: PeerLink, error: OSError | UnicodeError) -> None:
+    def _unreachable(self, link: PeerLink, error: OSError) -> None:
         link.turns_away = False
         detail = explain_dial_error(error, link)
         if isinstance(error, ssl.SSLCertVerificationError) and detail != link.detail:

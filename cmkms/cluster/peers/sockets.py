@@ -5,7 +5,8 @@ from __future__ import annotations
 import socket
 from typing import Final
 
-from cmkms.common.tcp import Host, connect
+from cmkms.common import tcp
+from cmkms.common.dns import Host
 
 DIAL_SECONDS: Final = 1.0
 """The connect timeout. A reachable replica responds in one round trip, and the kernel resends a lost SYN after 1 s."""
@@ -34,12 +35,12 @@ def set_options(sock: socket.socket) -> None:
 
 
 async def dial(host: Host, port: int) -> socket.socket:
-    """Connect to a replica. Raises the same errors as `Host.dial`."""
-    return await host.dial(lambda address: _connect(address, port))
+    """Connect to a replica. Raises the same errors as `tcp.dial`."""
+    return await tcp.dial(host, lambda address: _connect(address, port))
 
 
 async def _connect(address: str, port: int) -> socket.socket:
-    sock = await connect(address, port, DIAL_SECONDS)
+    sock = await tcp.connect(address, port, DIAL_SECONDS)
     try:
         set_options(sock)
     except BaseException:

@@ -17,9 +17,11 @@ from typing import Any, Final, TypeVar
 
 from msgspec import convert
 
+from cmkms.common.dns import ResolveError
+from cmkms.common.http import cause_of
 from cmkms.core.errors import CmkmsError, ConfigError, OperatorError, UnavailableError
 from cmkms.keys.stores.credentials import Credentials, Issued
-from cmkms.keys.stores.http_client import check_url
+from cmkms.keys.stores.http_client import check_url, proxy_for
 from cmkms.keys.stores.store import POOL_SIZE, REQUEST_SECONDS, BusyError, MissingKeyError, StoreTable
 
 try:
@@ -27,6 +29,7 @@ try:
     from botocore.config import Config
 
     from cmkms.keys.stores.aws_credentials import AccessKey, ThreadAccessKey, fetch, new_session
+    from cmkms.keys.stores.aws_transport import Transport
 except ImportError:
     raise OperatorError("a key in AWS KMS requires an optional dependency: pip install 'cmkms[aws]'") from None
 
@@ -72,6 +75,7 @@ class Region:
         self.signing_key = ThreadAccessKey()
         self._lock = threading.Lock()
         self._clients: dict[float, Any] = {}
+        self._transports: list[Transport] = []
 
     def client(self, timeout: float) -> Any:
         """Return the botocore client that waits `timeout` seconds for a response. It signs with `signing_key`."""
@@ -81,7 +85,7 @@ class Region:
             return self._clients[timeout]
 
     def close(self) -> None:
-        for client in tuple(self._clients.values()):
+        for client in (*self._clients.values(), *self._transports):
             client.close()
 
     def _log_in(self) -> Issued[AccessKey]:
@@ -109,7 +113,10 @@ class Region:
             max_pool_connections=POOL_SIZE,
         )
         client = session.create_client("kms", region_name=self.name, endpoint_url=endpoint or None, config=config)
-        check_url(table, "endpoint", client.meta.endpoint_url)  # It may have come from AWS_ENDPOINT_URL.
+        check_url(table, "endpoint", url := client.meta.endpoint_url)  # It may have come from AWS_ENDPOINT_URL.
+        if is_local or not proxy_for(url):
+            self._transports.append(transport := Transport(url, session.get_config_variable("ca_bundle"), timeout))
+            client.meta.events.register("before-send", transport.send)
         return client
 
 
@@ -239,6 +246,8 @@ def _explain_failure(error: Exception) -> tuple[type[CmkmsError], str]:
             why = "the AWS profile does not exist; define it in ~/.aws/config of the user that runs cmkms"
         case exceptions.InvalidRegionError():
             kind, why = ConfigError, "the region is not valid; set `region` under [aws-kms] to a name such as us-east-1"
+        case _ if isinstance(cause := cause_of(error), ResolveError):
+            why = str(cause)
         case exceptions.SSLError():
             why = "its certificate is not trusted; check the endpoint, or set AWS_CA_BUNDLE to the issuer's certificate"
         case exceptions.ConnectionError() | exceptions.HTTPClientError():

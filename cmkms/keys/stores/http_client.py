@@ -26,6 +26,7 @@ from urllib3.connection import HTTPConnection
 from urllib3.exceptions import HTTPError
 
 from cmkms.common import http
+from cmkms.common.dns import ResolveError, host_named
 from cmkms.config.model import HostPort
 from cmkms.core.errors import CmkmsError, ConfigError, RefusedError, UnavailableError
 from cmkms.core.json_text import read_json
@@ -44,6 +45,8 @@ _TIMEOUT_SECONDS: Final = 5.0
 """The default timeout for connecting and for each read of a response."""
 _ANSWER_SECONDS: Final = 15.0
 """The timeout for a complete response."""
+_STANDBY_LOOKUP_SECONDS: Final = 60.0
+"""How often unused addresses are resolved, because a standby may first be needed while DNS is down."""
 _MAX_ANSWER_BYTES: Final = 1024 * 1024
 _POOL: Final[Mapping[str, Any]] = {"retries": False, "maxsize": POOL_SIZE}
 _TEMPORARY: Final = frozenset({408, 412, 429, 472, 473})
@@ -80,6 +83,9 @@ class StoreClient:
         urls = [url.strip().rstrip("/").removesuffix(root) for url in table.needed(addr).split(",")]
         self._urls = {url: url.startswith(f"{_SOCKET}/") or check_url(table, addr, url, _OR_SOCKET) for url in urls}
         """Maps each address to whether it is on this host. The last working address comes first."""
+        over_tcp = {url: is_local for url, is_local in self._urls.items() if not url.startswith(_SOCKET)}
+        direct = (url for url, is_local in over_tcp.items() if is_local or not proxy_for(url))
+        self._hosts = [host_named(urlsplit(url).hostname or "") for url in direct]
         self._pools: dict[str, urllib3.PoolManager | urllib3.HTTPConnectionPool] = {}
         self._pools_lock = threading.Lock()
         self.refusal_hint = "the token has expired"
@@ -114,6 +120,10 @@ class StoreClient:
                 raise RefusedError(f"{self.name}: access to {what} was denied (status {status}): {reason}")
             return status, answer
 
+        for host in self._hosts:
+            host.refresh(_STANDBY_LOOKUP_SECONDS)
+        for host in self._hosts[:1]:
+            host.wait()  # A login's deadline must not include DNS.
         return self.credentials.use(request)
 
     def call(
@@ -186,7 +196,7 @@ class StoreClient:
         context = self._tls() if url.startswith("https:") else None
         proxy = None if self._urls[url] else proxy_for(url)
         if proxy is None:
-            return urllib3.PoolManager(ssl_context=context, **_POOL)
+            return http.pool_manager(context, **_POOL)
         credentials = urllib3.util.parse_url(proxy).auth
         proxy_headers = urllib3.make_headers(proxy_basic_auth=credentials) if credentials else None
         return urllib3.ProxyManager(proxy, proxy_headers=proxy_headers, ssl_context=context, **_POOL)
@@ -254,7 +264,8 @@ def check_url(table: StoreTable, setting: str, url: str, alternatives: str = "")
 
 
 def _explain(error: Exception, url: str) -> str:
-    cause = http.cause_of(error)
+    if isinstance(cause := http.cause_of(error), ResolveError):
+        return str(cause)
     unreachable = (
         f"cannot connect: {http.describe(cause)}; check the address and the network{http.suggest_https(url, cause)}"
     )

@@ -1,8 +1,8 @@
 """HTTP requests to one RPC endpoint, which may be slow, rate limited, misconfigured or malicious.
 
-By default every request uses a new connection, so that sampling reaches all backends of a load balancer. The URL often
-contains a provider's API key, so we ignore proxies from the environment, do not follow redirects and keep the key out
-of errors.
+By default every request uses a new connection and the name's next address, so that sampling reaches all backends of a
+load balancer. The URL often contains a provider's API key, so we ignore proxies from the environment, do not follow
+redirects and keep the key out of errors.
 """
 
 from __future__ import annotations
@@ -11,22 +11,24 @@ import socket
 import ssl
 import threading
 import time
-from collections.abc import Callable, Generator, Iterable
+from collections import defaultdict
+from collections.abc import Callable, Generator, Iterable, Iterator
 from contextlib import ExitStack, closing, contextmanager, suppress
 from functools import cache, lru_cache
 from http import HTTPStatus
 from http.client import HTTPException
+from itertools import count
 from string import punctuation
 from typing import Final, NamedTuple
 from urllib.parse import parse_qsl, quote, unquote, urlsplit
 
 import urllib3
-from urllib3.connection import HTTPConnection, HTTPSConnection
 from urllib3.exceptions import HTTPError, InvalidHeader
 
 from cmkms import __version__
 from cmkms.common import http
 from cmkms.common.binary import quoted
+from cmkms.common.dns import ResolveError, host_named
 from cmkms.core.errors import UnavailableError
 from cmkms.problems import Problem
 from cmkms.problems.network import RpcRateLimited
@@ -126,9 +128,12 @@ class Endpoint:
     def __init__(self, url: str, patience: float, *, keep_alive: bool = False) -> None:
         self._url = parts = urlsplit(url)
         self.name: Final = f"{parts.scheme}://{parts.netloc.rpartition('@')[2]}"
+        self.host: Final = host_named(parts.hostname or "")
+        self._turns = defaultdict[str, Iterator[int]](count)
+        """Kept per call, or two calls that alternate would each always reach the same one of two addresses."""
         self._patience = patience
         self._keep_alive = keep_alive
-        self._idle: HTTPConnection | None = None
+        self._idle: http.Connection | None = None
         self._throttle = _throttle_of(url)
         self._headers = {"User-Agent": f"cmkms/{__version__}", "Accept": "application/json", "Accept-Encoding": "gzip"}
         password = unquote(parts.password or "")
@@ -160,6 +165,7 @@ class Endpoint:
 
         Retrying here rather than in the caller lets a sequence of calls resume at the failed call.
         """
+        self.host.wait()
         give_up_at = time.monotonic() + self._patience
         pauses = iter(_RETRY_PAUSES if self._patience else ())
         while True:
@@ -189,7 +195,7 @@ class Endpoint:
         call, deadline = target.partition("?")[0], time.monotonic() + limits.seconds
         try:
             with ExitStack() as cleanup:
-                connection = self._idle or self._connection()
+                connection = self._idle or self._connection(call)
                 self._idle, connection.timeout = None, limits.idle_seconds or limits.seconds
                 cleanup.callback(connection.close)
                 if not connection.is_connected:
@@ -209,11 +215,11 @@ class Endpoint:
         except (HTTPError, HTTPException, OSError, ValueError) as error:
             raise self._connection_error(call, http.cause_of(error), deadline) from None
 
-    def _connection(self) -> HTTPConnection:
-        host, port = self._url.hostname or "", self._url.port
+    def _connection(self, call: str) -> http.Connection:
+        host, port, turn = self.host.name, self._url.port, next(self._turns[call])
         if self._url.scheme == "https":
-            return HTTPSConnection(host, port or 443, ssl_context=_tls_context())
-        return HTTPConnection(host, port or 80)
+            return http.TlsConnection(host, port or 443, turn=turn, ssl_context=_tls_context())
+        return http.Connection(host, port or 80, turn=turn)
 
     def _full_target(self, target: str) -> str:
         full = self._url.path.rstrip("/") + target
@@ -225,11 +231,11 @@ class Endpoint:
         if reason := http.explain_tls(cause, _TLS_REMEDIES):
             _tls_context.cache_clear()  # the operator may be about to add the issuer
             return RpcError(f"{self.name}: {reason}")
+        if isinstance(cause, ResolveError):
+            return RpcError(f"{self.name}: {cause}")
         if isinstance(cause, TimeoutError) or time.monotonic() >= deadline:
             remedy = "check the node's load, and that no firewall blocks this host"
             return RpcError(f"{self.name}: {call} timed out; {remedy}")
-        if isinstance(cause, socket.gaierror):
-            return RpcError(f"{self.name}: cannot resolve the host name: {cause.strerror}; check its spelling and DNS")
         kind = _TransientError if isinstance(cause, ConnectionResetError) else RpcError
         remedy = CHECK_ADDRESS + http.suggest_https(self.name, cause)
         return kind(f"{self.name}: no response: {http.describe(cause)}; {remedy}")

@@ -186,7 +186,8 @@ class _PolledNode:
         trouble: Problem | None = Verbatim(report.trouble) if report.trouble else None
         if report.clock_ahead:
             trouble = ClockAheadOfChain(self._node.name, duration(report.clock_ahead))
-        return self._node.endpoint.throttled or trouble or (self._witness.problem if is_awaited else None)
+        endpoint = self._node.endpoint
+        return endpoint.host.delay or endpoint.throttled or trouble or (self._witness.problem if is_awaited else None)
 
     def ask(self, height: int) -> None:
         """Query the endpoint for the votes at `height`, or for its latest blocks if `height` is 0."""

@@ -107,6 +107,7 @@ def diagnose_witnesses(chain: LoadedKey) -> Iterator[Finding]:
     addresses = {chain.key.address, *retired_addresses(chain.files.home, name)}
     for node in map(NodeRpc, chain.config.rpc):
         witness = RpcObserver(node, chain.config.id, chain.key.address, addresses)
+        node.endpoint.host.wait()
         deadline = time.monotonic() + _SURVEY_SECONDS
         for _ in witness.survey():
             if time.monotonic() > deadline:

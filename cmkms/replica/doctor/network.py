@@ -9,15 +9,16 @@ import asyncio
 from collections.abc import Iterable
 from typing import Final
 
+from cmkms.cluster.peers import sockets
 from cmkms.cluster.peers.dialing import explain_dial_error
 from cmkms.cluster.peers.links import PeerLink
-from cmkms.cluster.peers.sockets import dial
-from cmkms.common.tcp import Host, connect, listen, loopback_problem
+from cmkms.common.dns import host_named
+from cmkms.common.tcp import connect, dial, listen, loopback_problem
 from cmkms.config.model import HostPort, NodeConfig, Peer, Scheme, ValidatorAddress
 from cmkms.core.errors import UnavailableError
 from cmkms.nodes.connection_errors import from_lost_connection, from_os_error
 from cmkms.privval.secret_connection import EPHEMERAL_PREFIX
-from cmkms.problems.host import NodeSendsNothing, NotAHostName, NotANode, WrongScheme
+from cmkms.problems.host import NodeSendsNothing, NotANode, WrongScheme
 from cmkms.replica.doctor import Finding
 from cmkms.replica.home.stored_members import stored_members
 
@@ -45,7 +46,9 @@ async def _check_port(name: str, address: HostPort, others: Iterable[Peer] = ())
     except UnavailableError as error:
         return Finding("bad", name, str(error))
     with sock:
-        resolved = await asyncio.gather(*(Host(other.addr.host).get() for other in others), return_exceptions=True)
+        resolved = await asyncio.gather(
+            *(host_named(other.addr.host).get() for other in others), return_exceptions=True
+        )
         why = loopback_problem(address, sock, [() if isinstance(ips, BaseException) else ips for ips in resolved])
     return Finding("bad", name, str(why)) if why else Finding("good", name, f"{address} is free")
 
@@ -53,8 +56,8 @@ async def _check_port(name: str, address: HostPort, others: Iterable[Peer] = ())
 async def _check_peer(peer: Peer) -> Finding:
     link = PeerLink(peer, dials=False)
     try:
-        (await dial(link.host, peer.addr.port)).close()
-    except (OSError, UnicodeError) as error:
+        (await sockets.dial(link.host, peer.addr.port)).close()
+    except OSError as error:
         return Finding("bad", peer.id, explain_dial_error(error, link))
     return Finding("good", peer.id, f"{peer.addr} accepts connections")
 
@@ -62,12 +65,9 @@ async def _check_peer(peer: Peer) -> Finding:
 async def _check_node(address: ValidatorAddress) -> Finding:
     about = str(address)
     try:
-        async with asyncio.timeout(_DIAL_SECONDS):
-            reader, writer = await _connect(address)
+        reader, writer = await _connect(address)
     except OSError as error:
         return Finding("bad", about, from_os_error(error, address).detail)
-    except UnicodeError:
-        return Finding.of("bad", about, NotAHostName(address.host))
     try:
         async with asyncio.timeout(_FIRST_BYTES_SECONDS):
             received = b"" if address.scheme is Scheme.UNIX else await reader.read(len(EPHEMERAL_PREFIX))
@@ -90,5 +90,7 @@ async def _check_node(address: ValidatorAddress) -> Finding:
 
 async def _connect(address: ValidatorAddress) -> tuple[asyncio.StreamReader, asyncio.StreamWriter]:
     if address.scheme is Scheme.UNIX:
-        return await asyncio.open_unix_connection(address.path)
-    return await asyncio.open_connection(sock=await Host(address.host).dial(lambda host: connect(host, address.port)))
+        async with asyncio.timeout(_DIAL_SECONDS):
+            return await asyncio.open_unix_connection(address.path)
+    sock = await dial(host_named(address.host), lambda host: connect(host, address.port, _DIAL_SECONDS))
+    return await asyncio.open_connection(sock=sock)

@@ -5,31 +5,21 @@ import socket
 
 import pytest
 
-from cmkms.common.tcp import Host, listen, loopback_problem
+from cmkms.common.dns import Host
+from cmkms.common.tcp import dial, listen, loopback_problem
 from cmkms.config.model import HostPort
 from cmkms.core.errors import UnavailableError
-from tests.support.timeouts import within
+from tests.support.dns import fake_dns
+from tests.support.timeouts import eventually, within
 
 ANY_IPV4 = "0.0.0.0"  # noqa: S104 - bound only briefly, on an ephemeral port
 
 
-class Resolver:
-    """A fake for the event loop's resolver that can answer, fail or block."""
-
-    def __init__(self, monkeypatch):
-        self.answer = ["10.0.0.1"]
-        self.asked = 0
-        self.hold = asyncio.Event()
-        self.hold.set()
-        monkeypatch.setattr(asyncio.get_running_loop(), "getaddrinfo", self.getaddrinfo)
-        monkeypatch.setattr("cmkms.common.tcp.LOOK_UP_SECONDS", 0.01)
-
-    async def getaddrinfo(self, host, port, **_):
-        self.asked += 1
-        await self.hold.wait()
-        if self.answer is None:
-            raise socket.gaierror(socket.EAI_AGAIN, f"{host}: try again")
-        return [(socket.AF_INET, socket.SOCK_STREAM, 6, "", (address, port)) for address in self.answer]
+@pytest.fixture
+def dns(monkeypatch):
+    monkeypatch.setattr("cmkms.common.tcp.LOOK_UP_SECONDS", 0.01)
+    with fake_dns("10.0.0.1") as dns:
+        yield dns
 
 
 async def echo(address):
@@ -37,22 +27,20 @@ async def echo(address):
     return address
 
 
-async def test_ip_address_is_never_resolved(monkeypatch):
-    resolver = Resolver(monkeypatch)
-    assert await Host("::1").dial(echo) == "::1"
-    assert resolver.asked == 0
+async def test_ip_address_is_never_resolved(dns):
+    assert await dial(Host("::1"), echo) == "::1"
+    assert dns.asked == 0
 
 
-async def test_dial_switches_to_new_address_while_old_one_hangs(monkeypatch):
-    resolver = Resolver(monkeypatch)
+async def test_dial_switches_to_new_address_while_old_one_hangs(dns):
 
     async def connect(address):
         if address == "10.0.0.1":
-            resolver.answer = ["10.0.0.2"]
+            dns.answer = ["10.0.0.2"]
             await asyncio.Event().wait()
         return address
 
-    assert await Host("node").dial(connect) == "10.0.0.2"
+    assert await dial(Host(dns.name), connect) == "10.0.0.2"
 
 
 class Connection:
@@ -67,8 +55,8 @@ class Connection:
 
 
 @pytest.mark.parametrize("dead_first", [True, False])
-async def test_refusing_address_is_retried_while_another_hangs(monkeypatch, dead_first):
-    Resolver(monkeypatch).answer = ["::bad", "10.0.0.1"] if dead_first else ["10.0.0.1", "::bad"]
+async def test_refusing_address_is_retried_while_another_hangs(dns, monkeypatch, dead_first):
+    dns.answer = ["::bad", "10.0.0.1"] if dead_first else ["10.0.0.1", "::bad"]
     monkeypatch.setattr("cmkms.common.tcp.HEAD_START_SECONDS", 0.01)
     refusals = 3
 
@@ -81,11 +69,11 @@ async def test_refusing_address_is_retried_while_another_hangs(monkeypatch, dead
             raise ConnectionRefusedError
         return Connection(address)
 
-    assert (await asyncio.wait_for(Host("node").dial(connect), within(5))).address == "10.0.0.1"
+    assert (await asyncio.wait_for(dial(Host(dns.name), connect), within(5))).address == "10.0.0.1"
 
 
-async def test_extra_connection_is_closed_if_two_addresses_accept(monkeypatch):
-    Resolver(monkeypatch).answer = ["10.0.0.1", "10.0.0.2"]
+async def test_extra_connection_is_closed_if_two_addresses_accept(dns, monkeypatch):
+    dns.answer = ["10.0.0.1", "10.0.0.2"]
     monkeypatch.setattr("cmkms.common.tcp.HEAD_START_SECONDS", 0.01)
     both, made = asyncio.Barrier(2), []
 
@@ -94,45 +82,48 @@ async def test_extra_connection_is_closed_if_two_addresses_accept(monkeypatch):
         made.append(Connection(address))
         return made[-1]
 
-    kept = await Host("node").dial(connect)
+    kept = await dial(Host(dns.name), connect)
     await asyncio.sleep(0.02)
     assert [connection.closed for connection in made] == [connection is not kept for connection in made]
 
 
-async def test_dial_uses_cached_addresses_while_resolver_is_slow_or_failing(monkeypatch):
-    resolver = Resolver(monkeypatch)
-    host = Host("node")
-    assert await host.dial(echo) == "10.0.0.1"
-    await asyncio.sleep(0.02)
-    resolver.hold.clear()
-    assert await host.dial(echo) == "10.0.0.1"
-    resolver.answer = None
-    resolver.hold.set()
-    await asyncio.sleep(0.02)
-    assert await host.dial(echo) == "10.0.0.1"
+async def test_dial_uses_cached_addresses_while_resolver_is_slow_or_failing(dns):
+    host = Host(dns.name)
+    assert await dial(host, echo) == "10.0.0.1"
+    dns.is_responding.clear()
+    lookup = host.refresh()
+    assert await dial(host, echo) == "10.0.0.1"
+    dns.answer = None
+    dns.is_responding.set()
+    lookup.result()
+    assert await dial(host, echo) == "10.0.0.1"
 
 
-async def test_first_lookup_has_no_timeout(monkeypatch):
-    resolver = Resolver(monkeypatch)
-    resolver.hold.clear()
-    host = Host("node")
-    waiting = asyncio.create_task(host.dial(echo))
-    await asyncio.sleep(0.02)
+async def test_first_lookup_has_no_timeout(dns):
+    dns.is_responding.clear()
+    host = Host(dns.name)
+    waiting = asyncio.create_task(dial(host, echo))
+    await eventually(lambda: dns.asked)
     waiting.cancel()
-    again = asyncio.create_task(host.dial(echo))
+    again = asyncio.create_task(dial(host, echo))
     await asyncio.sleep(0.02)
-    assert resolver.asked == 1
-    resolver.hold.set()
+    assert dns.asked == 1
+    dns.is_responding.set()
     assert await again == "10.0.0.1"
 
 
-async def test_unresolvable_name_fails_on_every_dial(monkeypatch):
-    resolver = Resolver(monkeypatch)
-    resolver.answer = None
-    host = Host("node")
+async def test_unresolvable_name_fails_on_every_dial(dns):
+    dns.answer = None
+    host = Host(dns.name)
     for _ in range(2):
-        with pytest.raises(socket.gaierror, match="node"):
-            await host.dial(echo)
+        with pytest.raises(socket.gaierror, match=dns.name):
+            await dial(host, echo)
+
+
+async def test_each_address_of_the_preferred_family_gets_a_turn(dns):
+    dns.answer = ["10.0.0.2", "::1", "10.0.0.1"]
+    host = Host(dns.name)
+    assert [await dial(host, echo, turn) for turn in range(3)] == ["10.0.0.1", "10.0.0.2", "10.0.0.1"]
 
 
 @pytest.mark.parametrize(

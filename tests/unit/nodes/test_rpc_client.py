@@ -270,11 +270,3 @@ def test_plain_http_to_a_tls_port_suggests_https_for_nodes_and_key_stores(reacti
 
 def test_closed_port_does_not_suggest_https():
     assert "https://" not in failure(f"http://127.0.0.1:{free_port()}")
-
-
-def test_unknown_host_is_reported_as_a_dns_problem(monkeypatch):
-    def fail(*_):
-        raise socket.gaierror(socket.EAI_NONAME, "Name or service not known")
-
-    monkeypatch.setattr(socket, "getaddrinfo", fail)
-    assert "cannot resolve the host name" in failure("http://localhost:26657")

@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import time
 from collections.abc import Callable, Iterable, Mapping
+from concurrent.futures import wait
 from contextlib import suppress
 from functools import partial
 from pathlib import Path
@@ -157,6 +158,7 @@ def activate(
         if history.is_active:
             _resume_active_chain(ReplicaClient(home, history.key_id), history, given, deadline)
             return
+    _wait_for_dns(home, chains.histories.values())
     chains.ensure(partial(_require_rpc, given, time.monotonic() + min(_RPC_RETRY_SECONDS, deadline.remaining / 2)))
     if given.above != NOW:
         chains.each(partial(_starting_point, given))  # Report a bad state file before waiting for a node.
@@ -306,6 +308,13 @@ def _chain_config(home: str | None, key_id: KeyId) -> ChainConfig | None:
     """Return a chain's settings, or None if they were passed as flags to `cmkms start`."""
     config = saved_config(home)
     return None if config is None else next((chain for chain in config.chains if chain.id == key_id), None)
+
+
+def _wait_for_dns(home: str | None, histories: Iterable[KeyHistory]) -> None:
+    """Resolve the names in `rpc`. A replica that has just started needs as long, and later steps have deadlines."""
+    config, keys = saved_config(home), {history.key_id for history in histories}
+    chains = [chain for chain in config.chains if chain.id in keys] if config else []
+    wait({NodeRpc(url).endpoint.host.refresh() for chain in chains for url in chain.rpc})
 
 
 def _is_needed(chain: ChainConfig, history: KeyHistory) -> bool | None:
