@@ -79,7 +79,7 @@ groups:
           summary: "{{ $labels.chain_id }} is halted or idle, and is not waiting for this validator."
           runbook: docs/INCIDENTS.md#chain-halted
       - alert: CmkmsDegraded
-        expr: max by (job, chain_id, code) (cmkms_warning{code!~"misses-shared|node-gave-up"}) unless on (job) cmkms:maintenance
+        expr: max by (job, chain_id, code) (cmkms_warning{code!~"misses-shared|node-gave-up|no-sentry"}) unless on (job) cmkms:maintenance
         for: 2m
         labels: {severity: warning}
         annotations:
@@ -225,6 +225,13 @@ groups:
         annotations:
           summary: "{{ $labels.endpoint }} of {{ $labels.chain_id }} is down or behind. Do not reboot a replica until it is back."
           runbook: docs/INCIDENTS.md#sentry-down
+      - alert: CmkmsNoSentry
+        expr: max by (job, chain_id) (cmkms_warning{code="no-sentry"})
+        for: 2m
+        labels: {severity: warning}
+        annotations:
+          summary: "`rpc` lists only the validator's own node on {{ $labels.chain_id }}. Add a sentry, and do not restore a replica until then."
+          runbook: docs/TROUBLESHOOTING.md#CmkmsNoSentry
       - alert: CmkmsDiskFull
         expr: cmkms_disk_ok == 0
         for: 1m

@@ -25,7 +25,7 @@ _MAX_BACKENDS: Final = 64
 
 
 class _Backend(NamedTuple):
-    validator_address: str
+    validator_address: str | None
     version: str
 
 
@@ -50,8 +50,7 @@ class Backends:
         # An error may come from a sentry that is down, so it resets an unfinished count. A retry would hide it.
         replies, self._own_replies = self._own_replies, self._own_replies if self.is_own_node else 0
         status = self._rpc.status(retry=False)
-        node_id, address = status.node_info.id, status.validator_info.address if status.validator_info else None
-        backend = _Backend((address or "").upper(), status.node_info.version)
+        node_id, backend = status.node_info.id, _Backend(status.validator_address, status.node_info.version)
         if node_id in self._by_id or len(self._by_id) < _MAX_BACKENDS:
             self._by_id[node_id] = backend
         self._own_replies = replies + 1 if self._is_own(backend) else 0

@@ -293,6 +293,14 @@ class NoSentry(Problem, frozen=True):
     chain: str
 
 
+class OnlyOwnNodes(Problem, frozen=True):
+    code = "no-sentry"
+    message = (
+        "`rpc` lists no sentry, only the validator's own node, so a guard could double-sign after a restore or a "
+        "reclaim"
+    )
+
+
 class KeyNeeded(Problem, frozen=True):
     code = "key-needed"
     message = (

@@ -162,6 +162,10 @@ class RpcNodes(Protocol):
         """Return the problems with the endpoints. `is_awaited` is True if a vote is waiting on them."""
 
     @property
+    def are_all_own(self) -> bool:
+        """Whether there are endpoints, and each has shown that it is the validator's own node."""
+
+    @property
     def reports(self) -> Mapping[str, OnChain]:
         """The result of each endpoint's last poll."""
 

@@ -297,6 +297,17 @@ tests:
           - {labels: '{alertname="CmkmsSentryDown"}', value: 1}
           - {labels: '{alertname="CmkmsDiskFull"}', value: 1}
 
+  - name: the only sentry becomes the validator's node, until another is listed
+    interval: 1m
+    input_series:
+      - {series: 'cmkms_can_sign{job="cmkms", chain_id="c-1", instance="a"}', values: 1x10}
+      - {series: 'cmkms_warning{job="cmkms", chain_id="c-1", code="no-sentry", instance="a"}', values: 1x5 stale}
+    promql_expr_test:
+      - expr: count by (alertname) (ALERTS{alertstate="firing"})
+        eval_time: 4m
+        exp_samples: [{labels: '{alertname="CmkmsNoSentry"}', value: 1}]
+      - {expr: count(ALERTS), eval_time: 8m, exp_samples: []}
+
   - name: signing stops on three chains, but only the one that may need our vote pages, and at once
     interval: 1m
     input_series:

@@ -9,11 +9,11 @@ HEIGHT = 9
 HALTED_AT = "2020-01-01T00:00:00Z"
 
 
-def sentry(voters, validator=KEY.address, *, has_time=False, others=0):
+def sentry(voters, validator=KEY.address, *, has_time=False, others=0, is_own=lambda: False):
     """Serve the RPC of a sentry on a chain that is halted at `HEIGHT`, where `voters` have prevoted.
 
     `validator` is the address in the validator set, or a function that returns it. It has a voting power of 1, and
-    `others` is that of the rest.
+    `others` is that of the rest. While `is_own()`, the node is the validator's.
     """
 
     def answer(_method, path, _body):
@@ -25,7 +25,8 @@ def sentry(voters, validator=KEY.address, *, has_time=False, others=0):
         validators = [{"address": address, "voting_power": "1"}]
         validators += [{"address": "11" * 20, "voting_power": str(others)}] if others else []
         results = {
-            "/status": {"node_info": {"network": CHAIN}, "sync_info": sync},
+            "/status": {"node_info": {"network": CHAIN}, "sync_info": sync}
+            | ({"validator_info": {"address": address}} if is_own() else {}),
             "/validators": {"validators": validators, "total": str(len(validators))},
             "/abci_query": {"response": {"code": 6, "codespace": "sdk", "log": "unknown query path"}},
             "/commit": {"signed_header": {"commit": {"signatures": [signature]}}},

@@ -54,6 +54,11 @@ class Status(Struct):
     sync_info: SyncInfo
     validator_info: ValidatorInfo | None = None
 
+    @property
+    def validator_address(self) -> str | None:
+        """The address of the key that the node uses, or None if it reports none."""
+        return self.validator_info.address.upper() if self.validator_info and self.validator_info.address else None
+
 
 # -------------------------------------------------------------------------------------------------------------- /commit
 

@@ -69,6 +69,8 @@ class ValidatorReader:
         self._key_id = key_id
         self._address = address.upper()
         self.blocks: Final = BlockReader(node, self._address)
+        self.node_address: str | None = None
+        """The validator address that the node last reported as its own."""
         self._last, self._statistics_at = OnChain(), -math.inf
         self._params = slashing.Params(0, 0)
         self._params_expire_at = -math.inf
@@ -97,6 +99,7 @@ class ValidatorReader:
         if not signs_for(self._key_id, network):
             other = node.endpoint.quote(network)
             raise RpcError(f"{node.name} is on chain {other}, not {chain_of(self._key_id)}; correct `rpc`")
+        self.node_address = status.validator_address
         height, clock_ahead = sync.latest_block_height, self._clock_check.measure(sync, asked_at)
         last, block_time = self._last, unix(sync.latest_block_time)
         made = "" if block_time is None else rfc3339(block_time)

@@ -18,8 +18,9 @@ from typing import Final
 from cmkms.core.guard.observation import VoteObservation
 from cmkms.monitoring.on_chain import Block, OnChain
 from cmkms.monitoring.times import duration
+from cmkms.nodes.load_balancers import Backends
 from cmkms.nodes.rpc.client import NodeRpc
-from cmkms.nodes.rpc.endpoint import MAX_PAUSE_SECONDS
+from cmkms.nodes.rpc.endpoint import MAX_PAUSE_SECONDS, RpcError
 from cmkms.nodes.rpc.schedule import IDLE_SECONDS, INACTIVE_SECONDS, Poll
 from cmkms.nodes.rpc.validator import ValidatorReader
 from cmkms.nodes.rpc_observer import RpcObserver, Standstill
@@ -129,6 +130,10 @@ class PolledNodes:
         return [problem for node in self._polled if (problem := node.problem(is_awaited=is_awaited))]
 
     @property
+    def are_all_own(self) -> bool:
+        return bool(self._polled) and all(node.is_own for node in self._polled)
+
+    @property
     def reports(self) -> Mapping[str, OnChain]:
         return {node.name: node.report for node in self._polled if node.report is not None}
 
@@ -161,6 +166,7 @@ class _PolledNode:
         self.name: Final = name
         self._node = node = NodeRpc(url, 2 * MAX_PAUSE_SECONDS)
         self._persistent = NodeRpc(url, 2 * MAX_PAUSE_SECONDS, keep_alive=True)
+        self._url, self._addresses = url, addresses
         self._listener = listener
         self.reader: Final = ValidatorReader(self._persistent, key.config.id, key.key.address)
         self._witness = RpcObserver(node, key.config.id, key.key.address, addresses)
@@ -172,6 +178,9 @@ class _PolledNode:
         self.blocks: Mapping[int, Block] = {}
         """The blocks from the last poll, or none if it failed."""
         self.standstill: Standstill | None = None
+        self.is_own = False
+        """Whether the endpoint was last seen to lead only to the validator's own node. This is only for monitoring."""
+        self._classify_at = 0.0
         self._polls: set[Poll] = set()
         self._backoff = _PAUSE_SECONDS
         self._survey_at = 0.0
@@ -231,7 +240,21 @@ class _PolledNode:
         self._deliver(self._listener.included, self.name, included)
         if Poll.STANDSTILL in poll and is_responding:
             self.standstill = self._witness.explain_standstill(report.height)
+        if is_responding:
+            self._classify()
         time.sleep(_THROTTLED_POLL_SECONDS if self._node.endpoint.was_throttled else _PAUSE_SECONDS)
+
+    def _classify(self) -> None:
+        """Update `is_own` after a poll. The observer remembers every former sentry, but a restored replica will not."""
+        if self.reader.node_address not in self._addresses:
+            self.is_own, self._classify_at = False, 0.0
+        elif self._witness.backends.is_own_node:
+            self.is_own = True
+        elif (now := time.monotonic()) >= self._classify_at:
+            self._classify_at, backends = now + IDLE_SECONDS, Backends(NodeRpc(self._url, patience=0), self._addresses)
+            with suppress(RpcError):
+                backends.classify()
+                self.is_own = backends.is_own_node
 
     def _observe(self) -> None:
         if not self._observer.wanted.wait(max(0.0, self._survey_at - time.monotonic())):

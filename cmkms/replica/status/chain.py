@@ -21,6 +21,7 @@ from cmkms.monitoring.times import rfc3339, short_duration
 from cmkms.nodes.rpc.schedule import Pace
 from cmkms.nodes.rpc.validator import MAX_LAG_BLOCKS
 from cmkms.problems import Problem, text_of
+from cmkms.problems.host import OnlyOwnNodes
 from cmkms.problems.inclusion import MissesShared, ProposalsLost, VotesSlow
 from cmkms.replica.chain.chain import Chain
 from cmkms.replica.home.guard_status import guard_status
@@ -100,6 +101,8 @@ class ChainStatuses:
         problems = [*spare_node_problems(seen, nodes), *self._block_problems(chain, health)]
         if is_slow:
             problems.append(VotesSlow(short_duration(sum(timeline.values())), describe_stages(timeline)))
+        if chain.rpc.are_all_own:
+            problems.append(OnlyOwnNodes())
         if task := operator_task(chain, health, on_chain, self._recent.abandoned(chain.chain_id), self._wall()):
             problems.insert(0, task)
             health = health if health.alarm or health.missing else explained_by(health, task)

@@ -1,12 +1,17 @@
 """How a replica reports node problems (no connection, wrong chain, height too far ahead) and maintenance."""
 
+import asyncio
+from itertools import count
+
 import pytest
 
 from cmkms.config.home import Home
 from cmkms.replica.control.client import call
 from cmkms.replica.control.requests import GetKeyHistory
 from judge.errors import RemoteSignerError
+from tests.support.sentry_rpc import HEIGHT, sentry
 from tests.support.standalone_replica import CHAIN, vote
+from tests.support.timeouts import within
 
 
 async def test_activation_without_connected_node_requires_confirmation(replica, listener, monkeypatch):
@@ -52,6 +57,27 @@ async def test_node_of_wrong_chain_is_reported_by_every_command(replica, node):
     assert (await replica.invoke("cluster", "begin", "--never-signed", "--yes")).exit_code == 0
     for words in (("status",), ("status", "--check"), ("doctor",)):
         assert why in (await replica.invoke(*words)).output, words
+
+
+async def test_promotion_of_the_only_sentry_is_a_warning_that_fails_no_check(replica, node):
+    is_promoted = False
+
+    async def observe(*, has_warning):
+        async with asyncio.timeout(within(10)):
+            while ("no-sentry" in (await replica.chain_status())["warnings"]) != has_warning:
+                await node.sign_vote(vote(next(heights)))
+                await asyncio.sleep(0.2)
+        assert ("lists no sentry" in (await replica.invoke("status")).output) == has_warning
+        return [(await replica.invoke(*words)).exit_code for words in (("status", "--check"), ("cluster", "wait"))]
+
+    with sentry((), is_own=lambda: is_promoted) as url:
+        config, heights = replica.home / "config.toml", count(HEIGHT)
+        config.write_text(config.read_text() + f'rpc = "{url}"\n')
+        await replica.start(never_signed=True)
+        await node.sign_vote(vote(next(heights)))
+        exit_codes = await observe(has_warning=False)
+        for is_promoted in (True, False):
+            assert await observe(has_warning=is_promoted) == exit_codes
 
 
 async def test_maintenance_window_is_validated_and_shown_in_status(replica):

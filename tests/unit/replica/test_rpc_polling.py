@@ -1,14 +1,32 @@
 """The daemon's queries for guard verification: when they are sent, and how their responses are dated."""
 
 import asyncio
-from contextlib import closing, contextmanager
+from contextlib import ExitStack, closing, contextmanager, nullcontext
+from itertools import cycle
 from types import SimpleNamespace
+
+import pytest
 
 from cmkms.core.guard.observation import VoteObservation
 from cmkms.replica.daemon.rpc_polling import PolledNodes
 from cmkms.replica.ports import RpcListener
+from tests.support.ports import free_port
 from tests.support.timeouts import eventually, within
-from tests.unit.nodes.vote_rpc import OURS, rpc
+from tests.unit.nodes.vote_rpc import OTHERS, OURS, rpc
+
+
+@contextmanager
+def polling(scene, urls, addresses=(OURS,)):
+    key = SimpleNamespace(config=SimpleNamespace(id="c-1", rpc=urls), key=SimpleNamespace(address=OURS))
+    with closing(PolledNodes(key, addresses, lambda: scene.now)) as scene.nodes:
+        listener = RpcListener(
+            lambda *report: scene.reports.append(report),
+            lambda _, *shown: scene.shown.append(shown),
+            lambda: True,
+            lambda *_: None,
+        )
+        scene.nodes.start(listener)
+        yield
 
 
 @contextmanager
@@ -20,17 +38,8 @@ def polled():
         scene.now += scene.is_asking and "signed_header" in body
         return body
 
-    with rpc(rewrite=delay) as url:
-        key = SimpleNamespace(config=SimpleNamespace(id="c-1", rpc=(url,)), key=SimpleNamespace(address=OURS))
-        with closing(PolledNodes(key, {OURS}, lambda: scene.now)) as scene.nodes:
-            listener = RpcListener(
-                lambda *report: scene.reports.append(report),
-                lambda _, *shown: scene.shown.append(shown),
-                lambda: True,
-                lambda *_: None,
-            )
-            scene.nodes.start(listener)
-            yield scene
+    with rpc(rewrite=delay) as url, polling(scene, [url]):
+        yield scene
 
 
 async def test_responses_are_dated_by_their_queries():
@@ -60,3 +69,49 @@ async def test_tip_is_watched_once_a_second_unless_a_vote_is_querying():
             scene.nodes.watch()
             await asyncio.sleep(0.15)
     assert [shown.height for shown, _ in scene.shown] == [100, 50, 100]
+
+
+async def are_all_own(scene):
+    """Poll every endpoint twice, so that the first poll has been evaluated in full."""
+    for _ in range(2):
+        scene.reports.clear()
+        scene.nodes.ask(0)
+        await eventually(lambda: {name for name, *_ in scene.reports} == {*scene.nodes.names})
+    return scene.nodes.are_all_own
+
+
+def balancer():
+    addresses = cycle([OURS, OURS, OTHERS[0]])
+    return rpc(own=True, rewrite=lambda body: body.replace(OURS, next(addresses)) if "node_info" in body else body)
+
+
+ENDPOINTS = {
+    "own": lambda: rpc(own=True),
+    "retired": lambda: rpc(rewrite=lambda body: body.replace(OTHERS[0], OTHERS[1])),
+    "sentry": rpc,
+    "down": lambda: nullcontext(f"http://127.0.0.1:{free_port()}"),
+    "balancer": balancer,
+}
+
+
+@pytest.mark.parametrize(
+    ("kinds", "expected"),
+    [("", False), ("own retired", True), ("own sentry", False), ("own down", False), ("balancer", False)],
+)
+async def test_lack_of_a_sentry_needs_evidence_from_every_endpoint(kinds, expected):
+    scene = SimpleNamespace(now=100.0, shown=[], reports=[])
+    with ExitStack() as stack:
+        urls = [stack.enter_context(ENDPOINTS[kind]()) for kind in kinds.split()]
+        stack.enter_context(polling(scene, urls, {OURS, OTHERS[1]}))
+        assert await are_all_own(scene) is expected
+
+
+async def test_promoted_sentry_is_noticed_although_its_node_id_changes():
+    scene = SimpleNamespace(now=100.0, shown=[], reports=[], is_promoted=False)
+
+    def promote(body):
+        return body.replace(OTHERS[0], OURS).replace("5e5e", "6f6f") if scene.is_promoted else body
+
+    with rpc(rewrite=promote) as url, polling(scene, [url]):
+        for scene.is_promoted in (False, True, False):
+            assert await are_all_own(scene) is scene.is_promoted
