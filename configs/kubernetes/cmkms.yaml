@@ -98,7 +98,7 @@ spec:
             - {name: home, mountPath: /var/lib/cmkms, subPath: home}
             - {name: config, mountPath: /var/lib/cmkms/config.toml, subPath: config.toml, readOnly: true}
             - {name: key, mountPath: /run/secrets/cmkms, readOnly: true}
-            # This survives container restarts, so that the guard does not have to be verified against the chain.
+            # This survives a container restart, so the guard need not be verified against the chain. Deleting the pod counts as a reboot.
             - {name: memory, mountPath: /dev/shm}
           ports:
             - {name: peers, containerPort: 9430}

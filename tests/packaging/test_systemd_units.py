@@ -8,6 +8,7 @@ from pathlib import Path
 import pytest
 
 CONFIGS = Path(__file__).resolve().parents[2] / "configs"
+DOCS = CONFIGS.parent / "docs"
 UNIT, RELAY = CONFIGS / "cmkms.service", CONFIGS / "cmkms-relay.service"
 HAS_ANALYZE = shutil.which("systemd-analyze") is not None
 
@@ -38,6 +39,15 @@ LimitCORE=0 NoNewPrivileges=yes ProtectSystem=strict CapabilityBoundingSet=
 def test_unit_contains_required_setting(line):
     name, _, value = line.partition("=")
     assert settings()[name] == [value]
+
+
+def test_no_unit_or_recipe_mounts_a_runtime_directory():
+    """It is missing while its service is stopped, and a mount of it goes stale when systemd recreates it."""
+    files = [*CONFIGS.rglob("*.service"), *CONFIGS.rglob("*.md"), *DOCS.rglob("*.md")]
+    mounts = re.compile(r"(?:ReadWrite|ReadOnly|Bind|BindReadOnly)Paths=([^`\n]*)")
+    mounted = {file: " ".join(mounts.findall(file.read_text())) for file in files}
+    assert mounted[DOCS / "CHAINS.md"] == mounted[RELAY] == "/run"
+    assert not [file for file, paths in mounted.items() if "/run/" in paths]
 
 
 @pytest.mark.skipif(not HAS_ANALYZE, reason="no systemd-analyze on this machine")
