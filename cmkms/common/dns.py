@@ -128,7 +128,7 @@ class Host:
         except OSError as error:
             reason = error.strerror or type(error).__name__
             if self.known and not self._failure:
-                _LOG.warning("%s. Its last known address stays in use", ResolveError(self.name, reason))
+                _LOG.warning("using the last known address of %s, because DNS failed: %s", self.name, reason)
             self._failure = reason
         else:
             self.known = tuple(dict.fromkeys(str(entry[4][0]) for entry in found))

@@ -114,13 +114,14 @@ class PeerLink:
     def status(self, now: float) -> PeerLinkStatus:
         """Return the link's status. `now` is the event loop's time."""
         received_at = self._received_at if self.session is None else self.session.received_at
+        delay = self.host.delay if self.session is None else None
         return PeerLinkStatus(
             id=self.id,
             address=str(self.peer.addr),
             connected=self.session is not None,
             since=self._since,
             last_seen=None if received_at is None else max(0.0, now - received_at),
-            detail=self.detail,
+            detail=str(delay or self.detail),
             release=self._release,
             turns_away=self.turns_away,
             round_trip=None if self.session is None else self.session.round_trip,
