@@ -137,8 +137,8 @@ hand_over() {
     [ "$pid" = 0 ] || { kill -USR1 "$pid" && timeout 30 tail --pid="$pid" --sleep-interval=0.1 -f /dev/null; }
 }
 
-# A temporary copy of the service serves the node while the relay restarts, to keep the pause short. Neither relay is
-# stopped unless the other one is running.
+# A temporary copy of the service holds the connections while the relay restarts under its new unit, so nobody
+# reconnects. Neither relay is stopped unless the other one is running.
 restart_relay() (
     trap '' HUP INT TERM
     standby=cmkms-relay-standby

@@ -7,6 +7,7 @@ the same two updates in one block, moving the voting power from the old key to t
 
 import base64
 import json
+import re
 import time
 
 import httpx
@@ -212,9 +213,21 @@ def test_relay_accepts_new_key_that_is_not_in_its_config(make_node, ended, tmp_p
     chain.other.wait_for_height(chain.other.height() + 2, _BLOCKS_SECONDS)
     wait_until(chain.own.everybody_voted, _BLOCKS_SECONDS, "the restarted relay knows the key", chain.relay.logs)
 
-    chain.relay.hand_over(READY_SECONDS)
-    chain.other.wait_for_height(chain.other.height() + 2, _BLOCKS_SECONDS)
-    wait_until(chain.own.everybody_voted, _BLOCKS_SECONDS, "its successor knows the key", chain.relay.logs)
+
+def test_relay_restarts_and_edits_throughout_a_rotation_cost_no_block(make_node, ended, tmp_path, figure):
+    chain = RotationHarness(make_node, ended, relay_in=tmp_path / "relay")
+    chain.start()
+    chain.make_key()
+    changed, rounds = chain.register() + 2, 0
+    while chain.other.height() < changed + _RETIRED_AFTER:
+        rounds += 1
+        for config in (home / "config.toml" for home in chain.cluster.homes.values()):
+            setting = f'on_outage = "{("hold", "refuse")[rounds % 2]}"\n'
+            config.write_text(setting + re.sub(r"(?m)^on_outage = .*\n", "", config.read_text()))
+        chain.relay.hand_over(READY_SECONDS)
+    missed = [height for height, by in chain.signed().items() if by != [chain.addresses[height >= changed]]]
+    figure(f"{rounds} handovers, missed: {missed}")
+    assert missed == [], chain.cluster.logs()
 
 
 def test_noise_id_is_unchanged_by_rotation(make_node, ended, figure):

@@ -4,6 +4,7 @@ One of four validators upgrades and then restarts its replicas twice more, waiti
 After a restart, the guards of the old release wait for reports from other replicas before they sign.
 """
 
+import signal
 import subprocess
 
 import pytest
@@ -23,6 +24,7 @@ RELEASED = "b6824f0b"
 CHAIN = "upgraded-1"
 REPLICAS = ("node-0", "node-1", "node-2")
 SECONDS = 90.0
+WAITING = "waiting to take over"
 BLOCKS_AFTER_THE_RELAY = 2
 """The blocks that may be missed once the relay is back: the one in progress, and one that a guard skips."""
 
@@ -32,7 +34,7 @@ BLOCKS_AFTER_THE_RELAY = 2
     [(("relay", *REPLICAS), True), ((*reversed(REPLICAS), "relay"), False)],
     ids=["the relay first, with a sentry", "the relay last, without a sentry"],
 )
-def test_only_the_relay_restart_may_cost_votes_during_upgrade(make_node, ended, tmp_path, figure, order, has_sentry):
+def test_only_stopping_the_old_relay_may_cost_votes(make_node, ended, tmp_path, figure, order, has_sentry):
     own, other, *_ = nodes = four_validators(make_node, CHAIN)
     released, homes = command_of(RELEASED, tmp_path), {name: tmp_path / "homes" / name for name in REPLICAS}
     relay, running = Relay(tmp_path / "relay", own.laddr), {}
@@ -64,6 +66,12 @@ def test_only_the_relay_restart_may_cost_votes_during_upgrade(make_node, ended, 
     def assert_nothing_was_refused():
         assert "no replica signed the node" not in running["relay"].log.read_text()[logged:], logs()
 
+    def hand_over():
+        former, waiting = running["relay"], running["relay"].log.read_text().count(WAITING)
+        start("relay", NOW)
+        wait_until(lambda: former.log.read_text().count(WAITING) > waiting, SECONDS, "the next relay waits", logs)
+        assert former.wait_after(signal.SIGUSR1, SECONDS) == 0, logs()
+
     for name in (*order, *REPLICAS, *REPLICAS):
         assert_nothing_was_refused()
         stopped_at = other.height()
@@ -75,6 +83,7 @@ def test_only_the_relay_restart_may_cost_votes_during_upgrade(make_node, ended, 
             other.wait_for_height(relay_restart[-1], SECONDS)
             wait_until(other.everybody_voted, SECONDS, "the validator votes", logs)
             logged = len(running["relay"].log.read_text())
+            hand_over()  # From here on, a restart is free, even with replicas of the old release.
     other.wait_for_height(other.height() + 4, SECONDS)
     wait_until(own.everybody_voted, SECONDS, "the validator votes", logs)
 

@@ -25,6 +25,7 @@ from dataclasses import dataclass, field
 from functools import partial
 from typing import Final, Protocol
 
+from msgspec import Struct
 from msgspec.structs import replace
 
 from cmkms.common.timer import Handle, Timer
@@ -96,6 +97,14 @@ class DispatchObserver(Protocol):
 
     def refusal_sent(self, why: str) -> None:
         """Record that a refusal was sent to the node."""
+
+
+class NodeState(Struct, frozen=True):
+    """What the relay has learned from the node's requests: its `NodeProgress`, and its public key if that is known."""
+
+    height: int = 0
+    unvoted: int = 0
+    pub_key: bytes | None = None
 
 
 @dataclass(eq=False, slots=True)
@@ -182,7 +191,7 @@ class Dispatcher:
             if self._node_key.recognize(named) or self._is_retry(request):
                 self._forward(request, respond)
             else:
-                self._dispatch(self._key_request(request.chain_id, named), partial(self._resume, request, respond))
+                self._dispatch(self._key_request(request.chain_id, named), partial(self._continue, request, respond))
 
     def _key_request(self, chain_id: str, named: bytes | None = None) -> PubKeyRequest:
         """Return a request for the key that a vote names or, by default, for the key at the node's height."""
@@ -190,7 +199,7 @@ class Dispatcher:
             return PubKeyRequest(chain_id, named, self._progress.height, unvoted=0)
         return PubKeyRequest(chain_id, self._node_key.address, self._progress.height, max(1, self._progress.unvoted))
 
-    def _resume(self, request: _SignRequest, respond: Respond, key_answer: bytes) -> None:
+    def _continue(self, request: _SignRequest, respond: Respond, key_answer: bytes) -> None:
         """Continue with a request that had to wait for the node's key."""
         if (reason := decode_response(RequestKind.PUB_KEY, key_answer).error) is None:
             self._forward(request, respond)
@@ -228,6 +237,16 @@ class Dispatcher:
         if self._is_open(call) and self._node_key.keep(call.request, call.reports):
             call.answer = self.key.message
             self._finish(call, call.answer)
+
+    def export(self) -> NodeState:
+        key = self._node_key.current
+        return NodeState(self._progress.height, self._progress.unvoted, None if key is None else key.pub_key)
+
+    def resume(self, node: NodeState) -> None:
+        """Continue where the previous relay stopped, which matters if the key is about to be rotated."""
+        self._progress.height, self._progress.unvoted = node.height, node.unvoted
+        if node.pub_key is not None:
+            self._node_key.use(ValidatorKey.of(node.pub_key))
 
     def withdraw(self) -> None:
         """Record that the node has disconnected. Its request stays open, because the node may reconnect and retry."""

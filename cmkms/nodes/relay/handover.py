@@ -23,6 +23,7 @@ from msgspec import Struct, msgpack
 
 from cmkms.core.errors import BrokenInvariantError
 from cmkms.nodes.relay.config import RelayConfig
+from cmkms.nodes.relay.dispatch import NodeState
 from cmkms.privval.session import SessionState
 
 ACCEPT_SECONDS: Final = 2.0
@@ -37,10 +38,11 @@ _CREDENTIALS: Final = struct.Struct("iII")
 
 
 class ConnectionState(Struct, frozen=True):
-    """A connection's session, and the number of responses that the other side has yet to send."""
+    """A connection's session, with the number of responses that a replica still owes, or what is known of the node."""
 
     session: SessionState
     owed: int = 0
+    node: NodeState = NodeState()
 
 
 class OpenConnection(NamedTuple):
@@ -50,11 +52,11 @@ class OpenConnection(NamedTuple):
     state: ConnectionState
 
 
-def export(transport: asyncio.Transport | None, session: SessionState | None, owed: int = 0) -> OpenConnection | None:
-    """Describe a connection for a successor, or return None if it has closed or is partway through a message."""
-    if session is None or transport is None or transport.is_closing() or transport.get_write_buffer_size():
+def export(transport: asyncio.Transport | None, state: ConnectionState) -> OpenConnection | None:
+    """Describe a connection for a successor, or return None if it has closed or has unsent data."""
+    if transport is None or transport.is_closing() or transport.get_write_buffer_size():
         return None
-    return OpenConnection(transport.get_extra_info("socket").fileno(), ConnectionState(session, owed))
+    return OpenConnection(transport.get_extra_info("socket").fileno(), state)
 
 
 class Succession:

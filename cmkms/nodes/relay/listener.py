@@ -157,8 +157,10 @@ class ReplicaProtocol(asyncio.Protocol):
     # ---------------------------------------------------------------------------------------------- called by the relay
 
     def export(self, owed: int) -> OpenConnection | None:
-        keys = self._secret.export()
-        return export(self._transport, SessionState(keys) if keys and self._reader.is_empty else None, owed)
+        """Describe this connection for a successor, or return None unless it is between two messages."""
+        if (keys := self._secret.export()) is None or not self._reader.is_empty:
+            return None
+        return export(self._transport, ConnectionState(SessionState(keys), owed))
 
     def release(self) -> None:
         """Close our descriptor, which leaves the connection open if a successor has one too."""

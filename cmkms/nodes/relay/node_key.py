@@ -35,6 +35,11 @@ class NodeKey:
         self._known = {configured.address: configured}
         self._is_current = False
 
+    @property
+    def current(self) -> ValidatorKey | None:
+        """The key that the node is known to be using on its present connection."""
+        return self.latest if self._is_current else None
+
     def node_left(self) -> None:
         """Record that the node has disconnected. Another signer may give it a different key before it returns."""
         self._is_current = False
@@ -44,7 +49,7 @@ class NodeKey:
         if named is None:
             return self._is_current
         if named in self._known:
-            self._use(self._known[named])
+            self.use(self._known[named])
         return named in self._known
 
     def accept(
@@ -64,16 +69,16 @@ class NodeKey:
             # Waiting for absent replicas at every height would stop a lagging node from catching up.
             is_evident = key.address == self.address and ((self._is_current and is_voting) or reporters >= {*connected})
         if is_accepted := is_evident or len(reporters) >= self._majority:
-            self._use(key)
+            self.use(key)
         return is_accepted
 
     def keep(self, request: Request, reports: KeyReports) -> bool:
         """Stay with the latest key after a timeout, or return False if nothing suggests that the node is using it."""
         if is_plausible := not _is_for_vote(request) and (bool(self.address) or self.latest.address in reports):
-            self._use(self.latest)
+            self.use(self.latest)
         return is_plausible
 
-    def _use(self, key: ValidatorKey) -> None:
+    def use(self, key: ValidatorKey) -> None:
         self.latest, self.address, self._is_current = key, key.address, True
         self._known[self.address] = key
 

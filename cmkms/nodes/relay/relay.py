@@ -213,14 +213,16 @@ class RelayedConnection(NodeConnection):
 
     def export(self) -> OpenConnection | None:
         """Describe this connection for a successor, or return None unless the node is between two requests."""
-        is_idle = self.state == "connected" and self._pending is None
-        return export(self._transport, self._session.export()) if is_idle else None
+        if self.state != "connected" or self._pending is not None or (session := self._session.export()) is None:
+            return None
+        return export(self._transport, ConnectionState(session, node=self._dispatcher.export()))
 
     def _start(self) -> None:
         if self._inherited is None:
             super()._start()
         else:
             self._session.resume(self._inherited.session)
+            self._dispatcher.resume(self._inherited.node)
             self._set_connected()
 
     def connection_lost(self, exc: Exception | None) -> None:
