@@ -353,12 +353,12 @@ class ChainStatus(ChainHealth, frozen=True):
         return {node.address: f"{'' if node.is_voting else 'not '}voting, {node.activity}" for node in self.nodes}
 
     @property
-    def node_advice(self) -> str:
-        """Which of several nodes the validator can do without. Empty if it has only one, or none is voting."""
+    def node_advice(self) -> str | None:
+        """Which of several nodes the validator can do without. None if it has only one, or none is voting."""
         voting = [node.address for node in self.nodes if node.is_voting]
         if len(voting) > 1:
             return f"{len(voting)} nodes are voting, so you can remove one"
-        return f"only {voting[0]} is voting, so keep it running" if voting and len(self.nodes) > 1 else ""
+        return f"only {voting[0]} is voting, so keep it running" if voting and len(self.nodes) > 1 else None
 
     @property
     def foreign_nodes(self) -> tuple[str, ...]:

@@ -112,7 +112,7 @@ class ChainOnlyElsewhere(Problem, frozen=True):
 
 class FormerNodesServed(Problem, frozen=True):
     code = "config-not-applied"
-    message = "{chain}: no node is reachable at {listed}, so the previously configured {former} is still being served"
+    message = "{chain}: no node is reachable at {listed}, so this replica keeps the previous address, {former}"
 
     chain: str
     listed: tuple[str, ...]
@@ -123,7 +123,7 @@ class NewNodeNotVoting(Problem, frozen=True):
     code = "new-node-not-voting"
     message = (
         "{chain}: the new node at {listed} is not requesting votes at the chain's height yet, so this replica keeps "
-        "using {former} until it does"
+        "the previous address, {former}, until it does"
     )
 
     chain: str

@@ -75,6 +75,7 @@ async def test_status_describes_replica_and_chains(served):
                 "last_height": 20,
                 "is_relay": False,
                 "complaint": "",
+                "is_voting": False,
             }
         ],
         "timeline": {"node-link": 0.012, "disk": 0.001},

@@ -16,6 +16,7 @@ from contextlib import suppress
 from typing import Final
 
 from cmkms.core.guard.observation import VoteObservation
+from cmkms.core.votes.names import KeyId
 from cmkms.monitoring.on_chain import Block, OnChain
 from cmkms.monitoring.times import duration
 from cmkms.nodes.load_balancers import Backends
@@ -82,7 +83,7 @@ class PolledNodes:
 
     def __init__(self, key: LoadedKey, addresses: Collection[str], clock: Callable[[], float]) -> None:
         self._clock = clock
-        self._key = key
+        self._key_id, self._address = key.config.id, key.key.address
         self._addresses = addresses
         self._urls = _by_name(key.config.rpc)
         self._polled: list[_PolledNode] = []
@@ -108,7 +109,7 @@ class PolledNodes:
         return [node.name for node in removed]
 
     def _start_node(self, name: str, url: str) -> _PolledNode:
-        return _PolledNode(name, url, self._key, self._addresses, self._listener, self._clock)
+        return _PolledNode(name, url, self._key_id, self._address, self._addresses, self._listener, self._clock)
 
     def ask(self, height: int, /) -> None:
         for node in self._polled:
@@ -157,7 +158,8 @@ class _PolledNode:
         self,
         name: str,
         url: str,
-        key: LoadedKey,
+        key_id: KeyId,
+        address: str,
         addresses: Collection[str],
         listener: RpcListener,
         clock: Callable[[], float],
@@ -168,8 +170,8 @@ class _PolledNode:
         self._persistent = NodeRpc(url, 2 * MAX_PAUSE_SECONDS, keep_alive=True)
         self._url, self._addresses = url, addresses
         self._listener = listener
-        self.reader: Final = ValidatorReader(self._persistent, key.config.id, key.key.address)
-        self._witness = RpcObserver(node, key.config.id, key.key.address, addresses)
+        self.reader: Final = ValidatorReader(self._persistent, key_id, address)
+        self._witness = RpcObserver(node, key_id, address, addresses)
         self._loop = asyncio.get_running_loop()
         self._height = self._voted = 0
         self._wanted_at = -math.inf

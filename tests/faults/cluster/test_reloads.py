@@ -43,10 +43,12 @@ async def run(cluster, *words, member="node-0"):
 
 
 async def test_edited_chain_keeps_signing_and_renewing_its_shares(shared, node):
+    connections = node.endpoint.accepted
     for config in (home / "config.toml" for home in shared.homes.values()):
         config.write_text(f'raw_bytes = "celestia"\n{config.read_text()}')
     await eventually(lambda: logged(shared, "config.toml has changed") == 3, shared.logs)
     await node.sign_vote(vote(2))
+    assert node.endpoint.accepted == connections
     await run(shared, "shares", "renew")
     await node.sign_vote(vote(3))
 
