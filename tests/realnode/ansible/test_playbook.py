@@ -16,6 +16,7 @@ from nacl.signing import SigningKey
 
 from tests.realnode.ansible.chain import deploy_and_sign
 from tests.realnode.ansible.site import REPLICAS
+from tests.realnode.outage_budgets import INTERRUPTION
 from tests.support.binaries import TMKMS, binary_or_skip
 from tests.support.machines import on
 from tests.support.timeouts import wait_until
@@ -147,7 +148,9 @@ def test_rerun_changes_nothing_and_upgrade_misses_no_vote(site, chain, archive, 
 
 
 @pytest.mark.proof
-def test_upgrade_from_the_released_playbook_misses_no_vote(site, chain, archive, build_archive, tmp_path, figure):
+def test_upgrade_from_the_released_playbook_interrupts_the_guards_only_once(
+    site, chain, archive, build_archive, tmp_path, figure
+):
     released, playbook = build_archive(RELEASED_WITH_PLAYBOOK), site.playbook
     with tarfile.open(released) as packed:
         packed.extractall(tmp_path, filter="data")
@@ -161,9 +164,11 @@ def test_upgrade_from_the_released_playbook_misses_no_vote(site, chain, archive,
     assert site.play().warnings == []
     assert_running(site, archive)
     last = chain.wait_for_vote()
-    assert chain.missed(first, last) == []
+    missed = chain.missed(first, last)
+    # The released relay cannot pass on its connections, so the node reconnects once.
+    assert max(missed, default=0) - min(missed, default=0) < INTERRUPTION, missed
     assert read_homes(site) == homes
-    figure(f"0 of {last - first + 1} blocks missed")
+    figure(f"{len(missed)} of {last - first + 1} blocks missed")
 
 
 @pytest.mark.proof
