@@ -101,7 +101,8 @@ test-playbook: $(DEV) ## drill the Ansible playbook on servers in namespaces (re
 .PHONY: chains
 chains: $(DEV) ## build and test against Cosmos SDK and gno.land nodes (requires Go; downloads 1.5 GB)
 	$(BIN)/python -m tests.support.binaries minid gnoland
-	$(PYTEST) -m realnode tests/realnode/test_cosmos_sdk.py tests/realnode/test_chain_upgrades.py tests/realnode/test_gno.py
+	$(PYTEST) -m realnode tests/realnode/test_cosmos_sdk.py tests/realnode/test_chain_upgrades.py tests/realnode/test_gno.py \
+		tests/realnode/test_node_move.py
 
 .PHONY: bench
 bench: $(DEV) ## measure signing latency, against the reference signer if Go is installed, and startup time

@@ -1,0 +1,30 @@
+"""Take commands and settings from the manual, so that a test follows a procedure as it is printed."""
+
+import re
+
+from tests.support.markdown import fences, inline_code, repository, section
+
+
+class Section:
+    """The code spans and the lines of the code blocks under one heading of the manual."""
+
+    def __init__(self, page, heading):
+        text = section((repository() / "docs" / page).read_text(), heading)
+        lines = (line for fence in fences(text) for line in fence.text.replace("\\\n", "").splitlines())
+        self._code = {line.strip().removeprefix("$ ") for line in (*lines, *inline_code(text))}
+
+    def __getitem__(self, prefix):
+        [code] = (code for code in self._code if code.startswith(prefix))
+        return code
+
+
+def with_validator_addr(config, line):
+    """Return a replica's config.toml with `line` in place of its first chain's `validator_addr`."""
+    edited, count = re.subn(r"(?m)^validator_addr = (\[[^]]*\]|.*)", line, config, count=1)
+    assert count == 1
+    return edited
+
+
+def with_addresses(line, **addresses):
+    """Replace the manual's example addresses, each of which is named by its placeholder for the relay's ID."""
+    return re.sub(r"tcp://(\w+)@[\d.:]+", lambda example: addresses[example[1]], line)
