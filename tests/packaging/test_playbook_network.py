@@ -23,7 +23,9 @@ ID = "a" * 40
 def cluster(*dialed):
     *replicas, node = with_homes(hosts(), f"validator_addr = {json.dumps(dialed)}")
     relay = {"relay": "1", "relay_home": "complete", "relay_id": ID, "relay_listen": ":9440"}
-    return SETTINGS["with_settings"](replicas), [node | relay | {"relay_address": "10.0.0.20:9440"}]
+    return SETTINGS["with_settings"](replicas), [
+        node | relay | {"relay_address": "10.0.0.20:9440", "relay_problems": []}
+    ]
 
 
 @pytest.mark.parametrize(
@@ -46,6 +48,12 @@ def test_existing_replica_tests_the_relay_that_it_dials_and_never_a_node(dialed,
 @pytest.mark.parametrize("has_signed", [False, True])
 def test_port_of_a_running_relay_is_borrowed_only_before_the_cutover(has_signed):
     assert PLAN["ports"]("validator", *cluster(), has_signed)["relay"]["stand_in"] is not has_signed
+
+
+@pytest.mark.parametrize("changes", [{"relay_problems": ["The node uses this port."]}, {"relay": ""}])
+def test_port_of_a_refused_or_stopped_relay_is_not_tested(changes):
+    replicas, [node] = cluster()
+    assert PLAN["ports"]("validator", replicas, [node | changes], has_signed=False) == {}
 
 
 def run_module(**arguments):

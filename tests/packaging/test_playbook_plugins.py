@@ -102,6 +102,7 @@ def node(uses=(), **changes):
         "relay_options": [],
         "node_laddr": "unix:///run/cometbft/privval.sock",
         "saved_listen": "",
+        "saved_relay": {},
         "listening": [],
         "configured": [{"source": "config.toml", "address": address} for address in uses],
         "has_node_config": True,
@@ -171,7 +172,7 @@ def survey_of(root, files):
     for name, text in ({"etc/passwd": "gaia:x:999:999::/people/gaia:/bin/sh\n"} | files).items():
         (root / name).parent.mkdir(parents=True, exist_ok=True)
         (root / name).write_text(text)
-    return survey(root, "gaia", "/var/lib/cmkms-relay")
+    return survey(root, "gaia", "/var/lib/cmkms-relay", "hub-4")
 
 
 CONFIG = '# laddr = "tcp://0.0.0.0:1"\npriv_validator_laddr = "tcp://0.0.0.0:1234"\nseeds = "id@seed:2"\n'
@@ -198,6 +199,24 @@ def test_signer_address_is_found_without_a_listening_node(tmp_path, files):
 def test_config_without_a_genesis_file_is_not_taken_for_the_node(tmp_path):
     assert not survey_of(tmp_path, {"root/.gaia/config/config.toml": CONFIG})["has_node_config"]
     assert survey_of(tmp_path, {"root/.gaia/config/genesis.json": "{}"})["has_node_config"]
+
+
+def test_homes_and_units_of_the_chains_node_are_found_without_returning_a_key(tmp_path):
+    files = {
+        "srv/hub/config/config.toml": 'priv_validator_key_file = "keys/own.json"',
+        "srv/hub/config/genesis.json": '{"chain_id": "hub-4"}',
+        "srv/hub/keys/own.json": KEY_FILE,
+        "srv/other/config/config.toml": "",
+        "srv/other/config/genesis.json": '{"chain_id": "other-1"}',
+        UNIT: "User=gaia\nExecStart=/bin/cosmovisor run start\n",
+        "etc/systemd/system/feeder.service": "User=gaia\nExecStart=/bin/feeder\n",
+        "etc/systemd/system/other.service": "User=other\nExecStart=/bin/otherd start\n",
+    }
+    found, home = survey_of(tmp_path, files), tmp_path / "srv/hub"
+    address = json.loads(KEY_FILE)["address"]
+    assert found["node_homes"] == [{"path": str(home), "key_file": f"{home}/keys/own.json", "key_address": address}]
+    assert found["node_units"] == ["gaiad.service"]
+    assert SECRET not in str(found)
 
 
 def test_sockets_of_the_relay_are_not_reported(tmp_path):

@@ -13,15 +13,25 @@ from tests.realnode.commits import Flag, check_commit
 from tests.realnode.other_signers import tmkms_config
 from tests.support.timeouts import wait_until
 
-_SECONDS = 60
-_HOME = "/var/lib/cometbft"
-_KEY = f"{_HOME}/config/priv_validator_key.json"
-_GENESIS = f"{_HOME}/config/genesis.json"
-_RPC_SOCKET = f"{_HOME}/rpc.sock"
+SECONDS = 60
+HOME = "/var/lib/cometbft"
+_KEY = f"{HOME}/config/priv_validator_key.json"
+_GENESIS = f"{HOME}/config/genesis.json"
+RPC_SOCKET = f"{HOME}/rpc.sock"
 """The RPC endpoint for the test, which is outside the servers' network."""
-_NODE_PIDS = f"{_HOME}/pids"
-_UNIT = "/etc/systemd/system/cometbft.service"
-_SETTINGS = f"--proxy_app=persistent_kvstore --p2p.pex=false --rpc.laddr=tcp://0.0.0.0:26657,unix://{_RPC_SOCKET}"
+_NODE_PIDS = f"{HOME}/pids"
+UNIT = "/etc/systemd/system/cometbft.service"
+_SETTINGS = f"--proxy_app=persistent_kvstore --p2p.pex=false --rpc.laddr=tcp://0.0.0.0:26657,unix://{RPC_SOCKET}"
+
+
+def write_unit(server, command):
+    """Give the node's home to its user, and write the unit that runs `command`."""
+    server.run("chown", "-R", "cometbft:", HOME)
+    server.path(UNIT).write_text(
+        "[Unit]\nStartLimitIntervalSec=0\n[Install]\nWantedBy=multi-user.target\n"
+        "[Service]\nUser=cometbft\nRestart=always\nTimeoutStopSec=3\n"
+        f"ExecStartPre=-/bin/rm -f {RPC_SOCKET}\nExecStart=/usr/local/bin/{command}\n"
+    )
 
 
 class Chain:
@@ -33,7 +43,7 @@ class Chain:
         self._node, self._sentry, *_ = self._servers = [site["validator"], *others]
         for server in self._servers:
             shutil.copy(executable, server.path("/usr/local/bin/cometbft"))
-            server.run("cometbft", "init", "--home", _HOME)
+            server.run("cometbft", "init", "--home", HOME)
         self.key = self._node.path(_KEY).read_text()
         drafts = [json.loads(server.path(_GENESIS).read_text()) for server in self._servers]
         self._genesis = drafts[0] | {"chain_id": self._id, "validators": [draft["validators"][0] for draft in drafts]}
@@ -50,14 +60,9 @@ class Chain:
         peers = []
         for server in reversed(self._servers):
             options = f"{_SETTINGS} --p2p.persistent_peers={','.join(peers)}"
-            peers.append(f"{server.run('cometbft', 'show-node-id', '--home', _HOME).strip()}@{server.address}:26656")
+            peers.append(f"{server.run('cometbft', 'show-node-id', '--home', HOME).strip()}@{server.address}:26656")
             server.path(_GENESIS).write_text(json.dumps(self._genesis))
-            server.run("chown", "-R", "cometbft:", _HOME)
-            server.path(_UNIT).write_text(
-                "[Unit]\nStartLimitIntervalSec=0\n[Service]\nUser=cometbft\nRestart=always\nTimeoutStopSec=3\n"
-                f"ExecStartPre=-/bin/rm -f {_RPC_SOCKET}\n"
-                f"ExecStart=/usr/local/bin/cometbft node --home {_HOME} {options}\n"
-            )
+            write_unit(server, f"cometbft node --home {HOME} {options}")
             server.run("systemctl", "start", "cometbft")
         self._wait_for_start()
 
@@ -66,17 +71,17 @@ class Chain:
         self._id = self._genesis["chain_id"] = chain_id
         for server in self._servers:
             server.run("systemctl", "stop", "cometbft")
-            server.run("runuser", "-u", "cometbft", "--", "cometbft", "unsafe-reset-all", "--home", _HOME)
-            server.path(_RPC_SOCKET).unlink(missing_ok=True)
+            server.run("runuser", "-u", "cometbft", "--", "cometbft", "unsafe-reset-all", "--home", HOME)
+            server.path(RPC_SOCKET).unlink(missing_ok=True)
             server.path(_GENESIS).write_text(json.dumps(self._genesis))
         for server in reversed(self._servers):
             server.run("systemctl", "start", "cometbft")
         self._wait_for_start()
 
     def _wait_for_start(self):
-        wait_until(self._sentry.path(_RPC_SOCKET).exists, _SECONDS, "the sentry serves RPC")
-        wait_until(lambda: self.height() > 0, _SECONDS, "the chain starts")
-        wait_until(lambda: not self._ask("status")["sync_info"]["catching_up"], _SECONDS, "the sentry is in sync")
+        wait_until(self._sentry.path(RPC_SOCKET).exists, SECONDS, "the sentry serves RPC")
+        wait_until(lambda: self.height() > 0, SECONDS, "the chain starts")
+        wait_until(lambda: not self._ask("status")["sync_info"]["catching_up"], SECONDS, "the sentry is in sync")
 
     def cut_over(self, run):
         """Apply the settings that the playbook printed."""
@@ -108,9 +113,9 @@ class Chain:
     def supervise_node(self):
         """Run the validator's node under a parent that restarts it within the same unit, as Cosmovisor does."""
         self._node.path("/usr/local/bin/supervise").write_text(
-            f'while :; do rm -f {_RPC_SOCKET}; "$@" & echo $! >>{_NODE_PIDS}; wait; done'
+            f'while :; do rm -f {RPC_SOCKET}; "$@" & echo $! >>{_NODE_PIDS}; wait; done'
         )
-        unit = self._node.path(_UNIT)
+        unit = self._node.path(UNIT)
         unit.write_text(unit.read_text().replace("ExecStart=", "ExecStart=/bin/sh /usr/local/bin/supervise "))
         self._node.run("systemctl", "daemon-reload")
         self.restart_node()
@@ -135,24 +140,24 @@ class Chain:
 
     def _wait_for_blocks(self, count):
         last = self.height() + count
-        wait_until(lambda: self.height() >= last, _SECONDS, "the chain advances")
+        wait_until(lambda: self.height() >= last, SECONDS, "the chain advances")
 
     def _remove_key(self, laddr):
         self._node.path(_KEY).unlink()
-        config = self._node.path(f"{_HOME}/config/config.toml")
+        config = self._node.path(f"{HOME}/config/config.toml")
         config.write_text(re.sub(r"(?m)^priv_validator_laddr.*", laddr, config.read_text()))
 
     def use_signer(self, laddr, unit_lines):
         """Stop the node, remove its key, add these lines to its configuration and its unit, and start it again."""
         self._node.run("systemctl", "stop", "cometbft")
         self._remove_key(laddr)
-        with self._node.path(_UNIT).open("a") as unit:
+        with self._node.path(UNIT).open("a") as unit:
             unit.write("\n".join(unit_lines))
         self._node.run("systemctl", "daemon-reload")
         self._node.run("systemctl", "start", "cometbft")
 
     def _ask(self, method, server=None, **parameters):
-        socket = (server or self._sentry).path(_RPC_SOCKET)
+        socket = (server or self._sentry).path(RPC_SOCKET)
         with httpx.Client(transport=httpx.HTTPTransport(uds=str(socket))) as client:
             return client.get(f"http://sentry/{method}", params=parameters).json()["result"]
 
@@ -168,7 +173,7 @@ class Chain:
     def wait_for_vote(self):
         """Wait until the validator has voted on a block that has yet to be proposed, and return the height."""
         self._wait_for_blocks(3)
-        wait_until(lambda: self.has_voted(self.height()), _SECONDS, "the validator votes")
+        wait_until(lambda: self.has_voted(self.height()), SECONDS, "the validator votes")
         return self.height()
 
     def missed(self, first, last):

@@ -10,6 +10,7 @@ import tarfile
 import pytest
 
 from tests.realnode.ansible.chain import Chain
+from tests.realnode.ansible.sdk_chain import SdkChain
 from tests.realnode.ansible.servers import why_unavailable
 from tests.realnode.ansible.site import Site
 from tests.support.binaries import COMETBFT_0_38, Unavailable, binary
@@ -64,6 +65,17 @@ def chain(site):
     """A chain that has not started yet. The controller has a copy of our validator's key."""
     try:
         chain = Chain(site, binary(COMETBFT_0_38))
+    except Unavailable as reason:
+        pytest.skip(str(reason))
+    (site.controller / site.variables["cmkms_key_file"]).write_text(chain.key)
+    return chain
+
+
+@pytest.fixture
+def sdk_chain(request, site, tmp_path):
+    """Like `chain`, but on the Cosmos SDK."""
+    try:
+        chain = SdkChain(site, tmp_path, **getattr(request, "param", {}))
     except Unavailable as reason:
         pytest.skip(str(reason))
     (site.controller / site.variables["cmkms_key_file"]).write_text(chain.key)

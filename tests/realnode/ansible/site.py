@@ -17,10 +17,14 @@ from pathlib import Path
 
 import yaml
 
+from tests.realnode.ansible.chain import HOME, SECONDS, UNIT
 from tests.realnode.ansible.servers import Network
+from tests.realnode.manual import with_validator_addr
+from tests.support.timeouts import wait_until
 
 ANSIBLE = Path(__file__).resolve().parents[3] / "configs" / "ansible"
 REPLICAS = ("kms-0", "kms-1", "kms-2")
+_NODE_USER = "cometbft"
 _PLAYBOOK_SECONDS = 400
 
 # Ansible passes the host and the command as the last two arguments.
@@ -47,6 +51,12 @@ class Run:
     def warnings(self):
         """The playbook's own warnings, each of which it prints twice."""
         return [line.removeprefix("WARNING: ") for line in dict.fromkeys(self.commands("WARNING"))]
+
+    @property
+    def steps(self):
+        """The lines of the steps that connect a new node."""
+        task = re.search(r"(?s)Show the steps that connect a new node.*?\n\n", self.output)
+        return Run(self.code, task[0]).commands("")
 
     def commands(self, prefix):
         """Return the printed commands that start with `prefix`."""
@@ -90,9 +100,19 @@ class Site(Network):
 
     def add(self, name, address):
         server = super().add(name, address)
-        server.run("useradd", "--system", self.groups["cmkms_nodes"]["hosts"]["validator"]["cmkms_node_user"])
+        server.run("useradd", "--system", _NODE_USER)
         Path(f"{self._ssh}.{address}").write_text(f'exec {shlex.join(server.login)} "$@"\n')
         return server
+
+    def add_node(self, name, address):
+        """Boot a server and list it in `cmkms_nodes`, in place of any earlier one of that name."""
+        self.groups["cmkms_nodes"]["hosts"][name] = {"ansible_host": address, "cmkms_node_user": _NODE_USER}
+        return self.add(name, address)
+
+    def lose(self, name):
+        """Destroy a server, which stays in the inventory."""
+        self[name].destroy()
+        Path(f"{self._ssh}.{self[name].address}").unlink()
 
     def play(self, *options, check=True, **variables):
         """Run the playbook from the controller's directory, which is also its home and holds its temporary files.
@@ -137,6 +157,19 @@ class Site(Network):
     def config(self, name):
         return tomllib.loads(self[name].path("/var/lib/cmkms/config.toml").read_text())
 
+    def set_validator_addr(self, name, line):
+        config = self[name].path("/var/lib/cmkms/config.toml")
+        config.write_text(with_validator_addr(config.read_text(), line))
+
+    def set_laddr(self, name, line):
+        config = self[name].path(f"{HOME}/config/config.toml")
+        config.write_text(re.sub(r"(?m)^priv_validator_laddr.*", line, config.read_text()))
+
+    def add_to_unit(self, name, *lines):
+        """Add lines to the [Service] section of a node's unit."""
+        with self[name].path(UNIT).open("a") as unit:
+            unit.writelines(f"{line}\n" for line in lines)
+
     def unpack(self, name, archive):
         """Unpack a release on a server by hand, and return the path of its installer."""
         shutil.copy(archive, self[name].path("/root/cmkms.tar.gz"))
@@ -165,8 +198,16 @@ class Site(Network):
     def status(self, name=REPLICAS[0]):
         return json.loads(self.cmkms(name, "status", "--json"))
 
+    def wait_for_status(self, name, pattern):
+        def status():
+            return self.cmkms(name, "status")
+
+        wait_until(lambda: re.search(pattern, status()), SECONDS, f"a status that matches {pattern}", status)
+
+    def pid(self, name, unit):
+        return int(self[name].run("systemctl", "show", "--value", "--property=MainPID", unit))
+
     def pids(self):
         """Return the process ID of every cmkms service, by host."""
         units = dict.fromkeys(REPLICAS, "cmkms") | {"validator": "cmkms-relay"}
-        show = ("systemctl", "show", "--value", "--property=MainPID")
-        return {name: int(self[name].run(*show, unit)) for name, unit in units.items()}
+        return {name: self.pid(name, unit) for name, unit in units.items()}

@@ -5,26 +5,16 @@ import re
 
 import pytest
 
+from tests.realnode.ansible.chain import deploy_and_sign
 from tests.realnode.ansible.site import REPLICAS, add_command
-from tests.support.markdown import fences, inline_code, repository, section
+from tests.realnode.manual import Section, with_addresses
+from tests.support.binaries import COMETBFT_0_38, MINID
 
 pytestmark = [pytest.mark.realnode, pytest.mark.proof, pytest.mark.timeout(800)]
+PROGRAMS = (COMETBFT_0_38, MINID)
 
 CMKMS = "sudo -u cmkms cmkms"
 SURVIVORS = REPLICAS[:2]
-
-
-class Section:
-    """The code spans and the lines of the code blocks under one heading of the manual."""
-
-    def __init__(self, page, heading):
-        text = section((repository() / "docs" / page).read_text(), heading)
-        lines = (line for fence in fences(text) for line in fence.text.replace("\\\n", "").splitlines())
-        self._code = {line.strip().removeprefix("$ ") for line in (*lines, *inline_code(text))}
-
-    def __getitem__(self, prefix):
-        [code] = (code for code in self._code if code.startswith(prefix))
-        return code
 
 
 def identity(site, name):
@@ -113,3 +103,49 @@ def test_validator_votes_after_a_cutover_a_compromise_and_a_fork(site, chain, ar
     check_voting(site, chain)
     site["kms-0"].destroy()  # Every vote now needs the new host.
     chain.wait_for_vote()
+
+
+def install_relay(site, name, archive, page):
+    """Install a relay on a new host with the options that a replica prints, and return the address to dial."""
+    printed = re.search(r"--pub-key .*", site.follow("kms-0", page[f"{CMKMS} identity show"]))[0]
+    install = re.sub(r"--pub-key .*", printed, page["sudo cmkms-0.1.0/install.sh"])
+    install = install.replace("cmkms-0.1.0/install.sh", site.unpack(name, archive))
+    return re.search(r"tcp://\w+@[\d.:]+", site.follow(name, install))[0]
+
+
+def edit_replicas(site, line, **addresses):
+    for name in REPLICAS:
+        site.set_validator_addr(name, with_addresses(line, **addresses))
+
+
+def point_at_relay(site, name, page):
+    site.set_laddr(name, page["priv_validator_laddr ="])
+    site.add_to_unit(name, page["RuntimeDirectory"], page["ExecStartPre"])
+    site.follow(name, f"{page['sudo systemctl daemon-reload']}; {page['sudo systemctl restart']}")
+
+
+@pytest.mark.parametrize("shares", [False, True], ids=["whole key", "shares"])
+def test_node_moves_without_missing_a_block_and_is_replaced_once_lost(site, sdk_chain, archive, shares, figure):
+    page = Section("OPERATING.md", "Moving the node")
+    both, only_new = (page[f'validator_addr = ["tcp://{first}'] for first in ("OLD_ID", "NEW_ID"))
+    site.variables["cmkms_shares"] = shares
+    deploy_and_sign(site, sdk_chain)
+    sdk_chain.add_node(site.add("successor", "10.0.0.21"))
+    first = sdk_chain.wait_for_vote()
+
+    new = install_relay(site, "successor", archive, page)
+    edit_replicas(site, both, OLD_ID=node_address(site), NEW_ID=new)
+    point_at_relay(site, "successor", page)
+    site.wait_for_status("kms-0", page["2 nodes are voting,"])
+    site.follow("validator", page["sudo systemctl disable"])
+    edit_replicas(site, only_new, NEW_ID=new)
+    check_voting(site, sdk_chain)
+    last = sdk_chain.height()
+    assert sdk_chain.missed(first, last) == []
+    figure(f"0 of {last - first + 1} blocks missed during the move")
+
+    sdk_chain.add_node(site.add("successor", "10.0.0.21"))  # This destroys the host and reuses its address.
+    edit_replicas(site, only_new, NEW_ID=install_relay(site, "successor", archive, page))
+    point_at_relay(site, "successor", page)
+    site.wait_for_status("kms-0", "^CAN SIGN")
+    check_voting(site, sdk_chain)

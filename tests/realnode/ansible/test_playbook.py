@@ -311,14 +311,12 @@ def test_rerun_after_other_procedures(site, chain, kms):
     assert (rerun.changed, rerun.warnings) == (set(), [])
 
     site["validator"].run("sh", "-ec", "systemctl stop cmkms-relay; rm -r /var/lib/cmkms-relay")
-    stopped = site.play(check=False)
-    assert "tcp://ID@10.0.0.20:26659" in stopped.output
-    [show_id] = stopped.commands("sudo -u cometbft")
-    relay_id = site.follow("validator", show_id).strip()
+    reinstalled = site.play()
+    assert reinstalled.changed == {"validator"}
+    [line] = reinstalled.commands("validator_addr")
+    assert re.fullmatch(r"validator_addr = \['tcp://[0-9a-f]{40}@10.0.0.20:26659'\]", line)
     for name in REPLICAS:
-        site[name].run("sed", "-Ei", f"s|tcp://[0-9a-f]{{40}}@|tcp://{relay_id}@|", f"{HOME}/config.toml")
-        site[name].run("systemctl", "restart", "cmkms")
-    assert site.play().changed == {"validator"}
+        site.set_validator_addr(name, line)
     signatures = kms.calls["Sign"]
     chain.wait_for_vote()
     assert kms.calls["Sign"] >= signatures + 3

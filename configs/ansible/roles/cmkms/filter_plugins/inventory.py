@@ -71,6 +71,7 @@ def describe(host: Facts, ip_addresses: Sequence[str]) -> Facts:
         **{name: text[name] for name in ("id", "peer_port", "relay_port", "node_user")},
         "variables": variables,
         "address": address,
+        "ip_addresses": list(ip_addresses),
         "owns_address": owns_address,
         "peer_address": f"[{address}]:{text['peer_port']}" if ":" in address else f"{address}:{text['peer_port']}",
         "node_laddr": relay_options.get("node", text["node_laddr"]),

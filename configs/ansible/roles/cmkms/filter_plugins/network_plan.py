@@ -25,6 +25,9 @@ def ports(name: str, replicas: Sequence[Facts], nodes: Sequence[Facts], has_sign
             if not (http or "").startswith("ADDRESS:"):
                 found["replica's status page"] = _port(http or "127.0.0.1:8080", "--http-addr in cmkms_init_options")
     for host in nodes:
+        # These fail other checks. The port may be the node's own, or that of a relay that was stopped on purpose.
+        if host["relay_problems"] or (host["relay_home"] == "complete" and not host["relay"]):
+            continue
         if host["name"] == name and host["relay"]:
             # A validator in service needs its relay's port back the moment that its node starts.
             found["relay"] = _port(host["relay_listen"], "listen in the relay's config.toml", stand_in=not has_signed)

@@ -44,7 +44,15 @@ class _Address(NamedTuple):
 
 
 def with_relays(nodes: Sequence[Facts], chain: Facts) -> list[Facts]:
-    """Add `relay_listen`, `relay_address` (which the replicas dial) and `relay_problems` to each node."""
+    """Add the facts about each node's relay.
+
+    Returns:
+        relay_listen: Where the relay listens.
+        relay_address: Where the replicas reach it.
+        relay_laddr: The `priv_validator_laddr` with which the node uses it.
+        uses_relay: Whether the node's settings have that address.
+        relay_problems: The addresses that it must not use.
+    """
     dialed = [_Address.parse(connection["address"]) for connection in chain.get("connections", ())]
     hosts = {node["address"] for node in nodes}
     # A relay's ID that is dialed at an unknown host belongs to a node that has moved.
@@ -82,10 +90,14 @@ def _with_relay(node: Facts, dialed: Sequence[_Address], is_active: bool) -> Fac
     if not node["saved_listen"]:
         problems += _setting_problems(node, is_active)
     overrides = [] if node["saved_listen"] else _option_values(node["relay_options"], "--listen")
+    laddr = node["saved_relay"].get("node", node["node_laddr"])
     return {
         **node,
         "relay_listen": [_join(listen.host, listen.port), *overrides][-1],
         "relay_address": _join(node["address"], listen.port),
+        # The relay names the node's Noise ID, whereas the node names the relay's.
+        "relay_laddr": node.get("noise_laddr") or re.sub(r"^noise://\w+@", "noise://RELAY_ID@", laddr),
+        "uses_relay": _conflict(node, _Address.parse(laddr), configured_only=True) is not None,
         "relay_problems": problems,
     }
 

@@ -93,8 +93,9 @@ def _replica_differences(host: Facts) -> Iterator[str]:
     wanted = {key: value for key, value in host["cluster_settings"].items() if key not in _NOT_IN_CONFIG}
     if set(wanted.get("validator_addr", ())) <= set(saved.get("validator_addr", ())):
         wanted.pop("validator_addr", None)  # The other addresses are the relays'.
-    for _, difference in _differences(wanted | host["replica_settings"], saved):
-        yield f"{difference} Edit /var/lib/cmkms/config.toml and restart cmkms, on one host at a time."
+    for key, difference in _differences(wanted | host["replica_settings"], saved):
+        restart = "" if key == "rpc" else " and restart cmkms, on one host at a time"
+        yield f"{difference} Edit /var/lib/cmkms/config.toml{restart}."
     own = f"{saved.get('id')}={saved.get('peer_address', host['peer_address'])}"
     listed = f"{host['id'] if 'cmkms_id' in host['given'] else saved.get('id')}={host['peer_address']}"
     if own.lower() != listed.lower():

@@ -6,7 +6,8 @@ The module runs on the host's default Python, which may be as old as 3.6.
 
 Args:
     ports: The ports to test on this host, whose `address` is given too. See filter_plugins/network_plan.py.
-    node_rpc: With `ports`, the RPC endpoint of this host's node, whose `height` is returned if it is known.
+    node_rpc: With `ports`, the RPC endpoint of this host's node, whose `height` or `node_problem` is returned if it
+        responds.
     targets: The ports on other hosts to connect to.
     sentries: The RPC endpoints to query, which must serve `chain_id` and keep up with `node_heights`.
     stand_in: The name of the stand-in to start for `ports` or, on its own, to stop.
@@ -151,6 +152,10 @@ class _TestFailedError(Exception):
     """A test has failed. The message gives the cause and the remedy."""
 
 
+class _NotInSyncError(_TestFailedError):
+    """A node has responded, but is not at the tip of the chain."""
+
+
 def _cause(error: Exception) -> str:
     if isinstance(error, (socket.gaierror, UnicodeError)):
         return "the name does not resolve"
@@ -208,15 +213,24 @@ def _query(url: str, chain_id: str, node_heights: "list[int]") -> int:
     except (HTTPException, ValueError, LookupError, TypeError, AttributeError):
         raise _TestFailedError("this is not a node's RPC endpoint, which is usually http://HOST:26657") from None
     if network != chain_id:
-        raise _TestFailedError(f"it is on chain {str(network)[:50]!a}, but cmkms_chain_id is {chain_id}")
+        raise _NotInSyncError(f"it is on chain {str(network)[:50]!a}, but cmkms_chain_id is {chain_id}")
     if is_catching_up:
-        raise _TestFailedError("it is still catching up. Wait until it is in sync")
+        raise _NotInSyncError("it is still catching up. Wait until it is in sync")
     # A node that has lost its peers still claims to be in sync.
     if any(other > height + _MAX_LAG_BLOCKS for other in node_heights):
         raise _TestFailedError(
             f"it is at height {height}, but the validator is at {max(node_heights)}. Check its peers"
         )
     return height
+
+
+def _query_node(url: str, chain_id: str) -> dict:
+    try:
+        return {"height": _query(url, chain_id, [])}
+    except _NotInSyncError as error:
+        return {"node_problem": str(error)}
+    except _TestFailedError:
+        return {}  # The node need not be running.
 
 
 def _origin(url: str) -> str:
@@ -271,8 +285,7 @@ def main() -> None:
     elif given["ports"] is not None:
         found = open_ports(given["ports"], given["address"], given["stand_in"])
         if given["node_rpc"] != "none":
-            with suppress(_TestFailedError):  # The node need not be running.
-                found["height"] = _query(given["node_rpc"], given["chain_id"], [])
+            found.update(_query_node(given["node_rpc"], given["chain_id"]))
         module.exit_json(**found)
     else:
         stop(given["stand_in"])

@@ -1,12 +1,14 @@
 """An Ansible module that lists the addresses in use on a node's host, without changing anything or connecting to them.
 
 A stopped node listens on nothing, so the module also reads the configuration of every node that it can find. It returns
-only addresses, never other content. It runs on the host's default Python, which may be as old as 3.6.
+only addresses and paths, never keys. It runs on the host's default Python, which may be as old as 3.6.
 
 Returns:
     listening: The listening TCP and Unix sockets, except the relay's own.
     configured: Each `address` in a node's settings, with its `source`.
     has_node_config: Whether the home of an initialized node was found.
+    node_homes: The `path`, `key_file` and `key_address` of each such home, unless it belongs to another chain.
+    node_units: The systemd services that start a node as `user`.
     saved_listen: The `listen` setting of an existing relay, or an empty string.
 """
 
@@ -31,6 +33,8 @@ _TCP_LISTEN, _UNIX_LISTEN = "0A", "00010000"
 _ADDRESS = r"unix://[\w./@+-]+|(?:\w+://)?(?:\w+@)?[\w.:\[\]-]*:[0-9]{1,5}\b"
 _SETTING = re.compile(r"""(?m)^\s*([\w-]*(?:laddr|listen_addr|proxy_app)|address)\s*=\s*["'](.*?)["']""")
 _OVERRIDE = re.compile(r"""(?i)[\w.-]*laddr(?:=|\s+)["']?([^\s"']+)""")
+_KEY_FILE = re.compile(r"""(?m)^\s*priv_validator_key_file\s*=\s*["'](.+?)["']""")
+_KEY_ADDRESS = re.compile(r'"address"\s*:\s*"([0-9A-Fa-f]{40})"')
 _HOME = re.compile(r"""(?:--home|--data-dir|HOME|WorkingDirectory)(?:=|\s+)["']?([/~%][^\s"']*)""")
 
 
@@ -107,6 +111,25 @@ def _configured(homes: "list[Path]", launchers: "list[_Launcher]") -> "list[dict
     return [{"source": source, "address": part} for source, part in parts if re.fullmatch(_ADDRESS, part)]
 
 
+def _describe_homes(homes: "list[Path]", chain_id: str) -> "list[dict[str, str]]":
+    found = []
+    for home in homes:
+        genesis = _read(home / "config/genesis.json")
+        # The ID may come after hundreds of megabytes of state.
+        if len(genesis) > _MAX_FILE_BYTES / 2 or chain_id in re.findall(r'"chain_id"\s*:\s*"(.*?)"', genesis):
+            named = _KEY_FILE.search(_read(home / "config/config.toml"))
+            key_file = home / (named.group(1) if named else "config/priv_validator_key.json")
+            address = "".join(_KEY_ADDRESS.findall(_read(key_file))[:1]).upper()
+            found.append({"path": str(home), "key_file": str(key_file), "key_address": address})
+    return found
+
+
+def _node_units(user: str, launchers: "list[_Launcher]") -> "list[str]":
+    patterns = (rf"(?m)^User={re.escape(user)}\s*$", r"(?m)^ExecStart=.* (start|node)(\s|$)")
+    units = (one for one in launchers if one.source.endswith(".service"))
+    return sorted({Path(one.source).name for one in units if all(re.search(line, one.text) for line in patterns)})
+
+
 def _listening(root: Path) -> "list[str]":
     # There are two relay processes during an upgrade.
     relays = (one for one in _glob(root, "proc/[0-9]*") if re.search(r"cmkms relay\b", _read(one / "cmdline")))
@@ -125,7 +148,7 @@ def _listening(root: Path) -> "list[str]":
     return found + [f"unix://{row[-1]}" for row in rows if row[3:4] == [_UNIX_LISTEN] and row[-1].startswith("/")]
 
 
-def survey(root: Path, user: str, relay_home: str) -> "dict[str, object]":
+def survey(root: Path, user: str, relay_home: str, chain_id: str) -> "dict[str, object]":
     """Return the module's result for the file system at `root`, on which the node runs as `user`."""
     launchers = _launchers(root)
     homes = _homes(root, user, launchers)
@@ -135,14 +158,16 @@ def survey(root: Path, user: str, relay_home: str) -> "dict[str, object]":
         "configured": _configured(homes, launchers),
         # Running a chain's command-line client leaves a default config.toml behind, but no genesis file.
         "has_node_config": any(_glob(home, "config/genesis.json") for home in homes),
+        "node_homes": _describe_homes(homes, chain_id),
+        "node_units": _node_units(user, launchers),
         "saved_listen": saved.group(1) if saved else "",
     }
 
 
 def main() -> None:
-    arguments = {"user": {"required": True}, "relay_home": {"required": True}}
+    arguments = {name: {"required": True} for name in ("user", "relay_home", "chain_id")}
     module = AnsibleModule(argument_spec=arguments, supports_check_mode=True)
-    module.exit_json(changed=False, found=survey(Path("/"), module.params["user"], module.params["relay_home"]))
+    module.exit_json(changed=False, found=survey(Path("/"), **module.params))
 
 
 if __name__ == "__main__":

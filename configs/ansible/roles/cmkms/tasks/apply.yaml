@@ -1,7 +1,12 @@
 - name: Install cmkms
   ansible.builtin.import_tasks: install.yaml
 
-- name: Stop if a host has lost its home
+# The remaining replicas may be enough to sign, so a new node must not wait for the lost one.
+- name: Set up the new relays
+  ansible.builtin.include_tasks: relay.yaml
+  when: _cmkms_is_home_missing and _cmkms_chain != {}
+
+- name: Stop if a replica has lost its home
   ansible.builtin.include_tasks: missing_home.yaml
   when: _cmkms_is_home_missing
 
@@ -15,7 +20,7 @@
 
 - name: Upgrade one replica at a time
   ansible.builtin.include_tasks: upgrade.yaml
-  loop: "{{ _cmkms_outdated_replicas }}"
+  loop: "{{ _cmkms_upgraded_replicas }}"
   loop_control:
     loop_var: _cmkms_outdated
 
@@ -27,6 +32,8 @@
 
 - name: Show the remaining steps
   ansible.builtin.debug:
-    msg: "{{ lookup('ansible.builtin.template', 'next_steps.j2').splitlines() }}"
+    msg: >-
+      {{ _cmkms_node_changes | cmkms_cutover_steps(_cmkms_node_facts, _cmkms_key.address, cmkms_chain_id | string, _cmkms_replicas[0],
+         is_new_key=_cmkms_is_new_key, has_sentry='no-sentry' not in _cmkms_sentry_findings | map(attribute='code')) }}
   run_once: true
   when: not _cmkms_has_signed

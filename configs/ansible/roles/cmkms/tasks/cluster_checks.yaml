@@ -1,10 +1,9 @@
 # Starting a service that an operator stopped could bring a second signer online.
 - name: Check that the services are running
-  ansible.builtin.assert:
-    that: _cmkms_problems == []
-    fail_msg: "{{ 'cmkms was reinstalled. ' if _cmkms_was_reinstalled else '' }}{{ _cmkms_problems | join(' ') }}"
-    quiet: true
+  ansible.builtin.set_fact:
+    _cmkms_obstacles: "{{ _cmkms_obstacles + _cmkms_problems | map('regex_replace', '^', _cmkms_prefix) | list }}"
   vars:
+    _cmkms_prefix: "{{ 'cmkms was reinstalled. ' if _cmkms_was_reinstalled else '' }}"
     _cmkms_was_reinstalled: "{{ _cmkms_reinstalled.changed | default(false) }}"
     _cmkms_problems: "{{ _cmkms_checks | rejectattr('ok') | map(attribute='problem') | list }}"
     _cmkms_checks:
@@ -17,6 +16,15 @@
           The relay on {{ inventory_hostname }} is stopped. If the node should use it, start it with
           `sudo {{ _cmkms_release ~ '/install.sh --relay ' ~ _cmkms_host.node_user if _cmkms_was_reinstalled else 'systemctl start cmkms-relay' }}`.
           Otherwise, remove the host from the cmkms_nodes group.
+      # A new identity would cut the replicas off from a relay that still works.
+      - ok: "{{ not _cmkms_is_node or _cmkms_host.relay_home != 'empty' or _cmkms_host.relay == '' }}"
+        problem: >-
+          The relay on {{ inventory_hostname }} is running, but its identity is missing from {{ _cmkms_relay_home }}. Restore that
+          directory. To get a new relay instead, which interrupts signing, run `sudo systemctl stop cmkms-relay`.
+
+- name: Stop if the replicas cannot be queried
+  ansible.builtin.import_tasks: report.yaml
+  when: _cmkms_is_replica_unfit
 
 - name: Protect the keys
   ansible.builtin.import_tasks: key_safety.yaml
@@ -28,19 +36,29 @@
     _cmkms_running: "{{ _cmkms_replica_facts | selectattr('saved') | map(attribute='name') | list }}"
   when: _cmkms_running != []
 
-- name: Compare the inventory with the cluster
-  ansible.builtin.set_fact:
-    _cmkms_warnings: >-
-      {{ (_cmkms_hosts | cmkms_review).warnings + _cmkms_hosts | cmkms_not_applied
-         + (lookup('ansible.builtin.template', 'key_differences.j2') or '').splitlines() | select | list
-         + (_cmkms_unused_relays if _cmkms_has_signed else []) }}
-  run_once: true
-
-- name: Show the warnings before any failure that they may explain
-  ansible.builtin.import_tasks: warnings.yaml
-
 - name: Protect the nodes
   ansible.builtin.import_tasks: node_safety.yaml
 
 - name: Test the network
   ansible.builtin.import_tasks: network.yaml
+
+- name: Compare the inventory with the cluster
+  ansible.builtin.set_fact:
+    _cmkms_warnings: >-
+      {{ (_cmkms_hosts | cmkms_review).warnings + _cmkms_hosts | cmkms_not_applied
+         + (lookup('ansible.builtin.template', 'key_differences.j2') or '').splitlines() | select | list
+         + ((lookup('ansible.builtin.template', 'node_warnings.j2') or '').splitlines() | select | list if _cmkms_has_signed else []) }}
+  run_once: true
+
+- name: Show the warnings before any failure that they may explain
+  ansible.builtin.import_tasks: warnings.yaml
+
+- name: Stop if any check has failed
+  ansible.builtin.import_tasks: report.yaml
+
+# For a cluster that is already signing, this is one of the remaining steps.
+- name: Check that every replica dials every relay
+  ansible.builtin.fail:
+    msg: "{{ _cmkms_unused_relays | join(' ') }}"
+  run_once: true
+  when: not _cmkms_has_signed and _cmkms_unused_relays != []

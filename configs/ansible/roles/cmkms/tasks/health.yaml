@@ -2,8 +2,10 @@
   when: _cmkms_is_replica
   check_mode: false
   block:
+    # --all also waits for a node, which cannot connect before the operator has followed the remaining steps.
     - name: Wait until every replica is healthy
-      ansible.builtin.command: "{{ _cmkms_command }} cluster wait --home {{ _cmkms_home }} --all --skip-inactive"
+      ansible.builtin.command: >-
+        {{ _cmkms_command }} cluster wait --home {{ _cmkms_home }} --skip-inactive {{ '' if _cmkms_awaits_node else '--all' }}
       register: _cmkms_health
       changed_when: false
       failed_when: false  # doctor gets to explain the problem first
@@ -26,6 +28,13 @@
           No problems.
           {% endfor %}
 
+# A failure below, such as a sentry that is down, must not keep the operator from restoring the validator.
+- name: Show the steps for a new node before any failure
+  ansible.builtin.import_tasks: node_steps.yaml
+
+- name: Fail if a replica has a problem
+  when: _cmkms_is_replica
+  block:
     - name: Fail if the cluster is not healthy
       ansible.builtin.fail:
         msg: "{{ _cmkms_health.stderr_lines[-1:] | join }}. See what doctor found above."

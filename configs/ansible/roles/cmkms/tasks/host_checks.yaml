@@ -8,18 +8,17 @@
   run_once: true
 
 - name: Check the hosts
-  ansible.builtin.assert:
-    that: _cmkms_problems == []
-    fail_msg: "{{ _cmkms_problems | join(' ') }}"
-    quiet: true
+  ansible.builtin.set_fact:
+    _cmkms_obstacles: "{{ _cmkms_checks | rejectattr('ok') | map(attribute='problem') | list + _cmkms_prerequisites.problems }}"
   vars:
-    _cmkms_problems: "{{ _cmkms_checks | rejectattr('ok') | map(attribute='problem') | list + _cmkms_prerequisites.problems }}"
     _cmkms_is_founder: "{{ _cmkms_is_replica and _cmkms_is_new_cluster }}"
     _cmkms_checks:
       - ok: "{{ ansible_facts.service_mgr == 'systemd' }}"
         problem: "{{ inventory_hostname }} does not run systemd, which the playbook requires."
       - ok: "{{ not _cmkms_is_node or _cmkms_host.has_node_user }}"
-        problem: "{{ inventory_hostname }} has no user {{ _cmkms_host.node_user }}. Set cmkms_node_user to the account that runs the node."
+        problem: >-
+          {{ inventory_hostname }} has no user {{ _cmkms_host.node_user }}. Create it, or set cmkms_node_user to the account that
+          runs the node.
       - ok: "{{ (_cmkms_host.installed or '0') is version(_cmkms_version, '<=', version_type='pep440') }}"
         problem: >-
           {{ inventory_hostname }} has cmkms {{ _cmkms_host.installed }}, which is newer than {{ _cmkms_archive }}.
@@ -45,5 +44,9 @@
         problem: >-
           cmkms_key_file does not name a file. Set it to the path of the validator's priv_validator_key.json, either absolute
           or relative to {{ inventory_dir }}.
-      - ok: "{{ not _cmkms_is_founder or _cmkms_nodes != [] or 'validator_addr' in _cmkms_cluster_settings }}"
+      - ok: "{{ not _cmkms_is_founder or _cmkms_listed_nodes != [] or 'validator_addr' in _cmkms_cluster_settings }}"
         problem: List the validator's host in the cmkms_nodes group.
+
+- name: Stop if the remaining checks cannot run
+  ansible.builtin.import_tasks: report.yaml
+  when: _cmkms_is_replica_unfit or _cmkms_broken != []

@@ -10,6 +10,7 @@
   cmkms_node_addresses:
     user: "{{ cmkms_node_user }}"
     relay_home: "{{ _cmkms_relay_home }}"
+    chain_id: "{{ cmkms_chain_id | string }}"
   register: _cmkms_addresses
   when: _cmkms_is_node
 

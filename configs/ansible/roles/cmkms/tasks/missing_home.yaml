@@ -1,3 +1,6 @@
+- name: Show the steps for a new node first, because they restore signing
+  ansible.builtin.import_tasks: node_steps.yaml
+
 - name: Show the recovery procedure
   ansible.builtin.debug:
     msg: "{{ lookup('ansible.builtin.template', 'missing_home.j2').splitlines() }}"
@@ -6,7 +9,7 @@
 - name: Stop, because a home is missing
   ansible.builtin.fail:
     msg: >-
-      A home is missing, and no home was changed.
+      A home is missing, and no existing home was changed.
       {{ 'Run the playbook without --check to install cmkms first.' if ansible_check_mode
          else 'Follow the procedure above, then run the playbook again.' }}
   run_once: true

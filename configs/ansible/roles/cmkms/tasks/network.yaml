@@ -28,20 +28,11 @@
     stand_in: "{{ _cmkms_stand_in }}"
 
 - name: Check the connections
-  ansible.builtin.assert:
-    that: _cmkms_problems == []
-    fail_msg: "{{ _cmkms_problems | map('regex_replace', '^', inventory_hostname ~ ': ') | join(' ') }}"
-    quiet: true
+  ansible.builtin.set_fact:
+    _cmkms_obstacles: "{{ _cmkms_obstacles + _cmkms_problems | map('regex_replace', '^', inventory_hostname ~ ': ') | list }}"
   vars:
     _cmkms_problems: >-
       {{ _cmkms_listener.problems + _cmkms_probe.problems | default([])
          + (_cmkms_probe.sentry_problems if _cmkms_is_replica and _cmkms_needs_sentry else []) }}
     # A sentry that is down must not hold up the recovery of a validator, so health.yaml reports it afterwards.
-    _cmkms_needs_sentry: "{{ _cmkms_outdated_replicas != [] if _cmkms_has_signed else not _cmkms_is_new_key }}"
-
-# A cluster that is already signing gets only a warning, because it may be partway through its move to a relay.
-- name: Check that every replica dials every relay
-  ansible.builtin.fail:
-    msg: "{{ _cmkms_unused_relays | join(' ') }}"
-  run_once: true
-  when: not _cmkms_has_signed and _cmkms_unused_relays != []
+    _cmkms_needs_sentry: "{{ _cmkms_upgraded_replicas != [] if _cmkms_has_signed else not _cmkms_is_new_key }}"

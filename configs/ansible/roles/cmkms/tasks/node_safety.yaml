@@ -1,8 +1,8 @@
-- name: Check that the relays would not disturb the nodes
-  ansible.builtin.assert:
-    that: _cmkms_relay.relay_problems == []
-    fail_msg: "{{ _cmkms_relay.relay_problems | join(' ') }}"
-    quiet: true
+- name: Check that the relays would not disturb the nodes, and that no new node has the key
+  ansible.builtin.set_fact:
+    _cmkms_obstacles: >-
+      {{ _cmkms_obstacles + _cmkms_relay.relay_problems
+         + (_cmkms_host | cmkms_key_copies(_cmkms_chain) if _cmkms_has_signed and _cmkms_host.relay_home == 'empty' else []) }}
   when: _cmkms_is_node
 
 # These nodes need not be in the inventory, so the playbook cannot tell whether another signer serves them.

@@ -13,10 +13,10 @@
         change: cmkms {{ _cmkms_version }} would {{ 'replace ' ~ _cmkms_host.installed if _cmkms_host.installed else 'be installed' }}.
       - applies: "{{ _cmkms_is_unfinished and not _cmkms_is_home_missing }}"
         change: A new cluster would be created.
-      - applies: "{{ inventory_hostname in _cmkms_outdated_replicas }}"
+      - applies: "{{ inventory_hostname in _cmkms_upgraded_replicas }}"
         change: The replica would be restarted.
       - applies: "{{ _cmkms_is_node and _cmkms_chain != {} and not _cmkms_is_home_missing and _cmkms_is_relay_outdated }}"
-        change: The relay would be updated.
+        change: The relay would be {{ 'updated' if _cmkms_host.relay_home == 'complete' else 'installed' }}.
 
 - name: Check the existing cluster
   ansible.builtin.include_tasks: "{{ 'missing_home.yaml' if _cmkms_is_home_missing else 'health.yaml' }}"

@@ -10,5 +10,19 @@
       - --listen={{ _cmkms_relay.relay_listen }}
       - --pub-key={{ _cmkms_key.pub_key.value }}
   throttle: 1
+  register: _cmkms_relay_installation
   changed_when: true
-  when: _cmkms_is_node and (_cmkms_is_relay_outdated or _cmkms_reinstalled.changed | default(false))
+  when:
+    - _cmkms_is_node
+    - _cmkms_host.relay_home != 'complete' or not _cmkms_is_home_missing
+    - _cmkms_is_relay_outdated or _cmkms_reinstalled.changed | default(false)
+
+- name: Note the relay's IDs for the remaining steps
+  ansible.builtin.set_fact:
+    _cmkms_host: "{{ _cmkms_host | combine(_cmkms_ids) }}"
+  vars:
+    _cmkms_ids:
+      relay_id: "{{ _cmkms_relay_installation.stdout | regex_findall('tcp://([0-9a-f]{40})@') | first | default(_cmkms_host.relay_id) }}"
+      noise_laddr: "{{ _cmkms_relay_installation.stdout | regex_findall('priv_validator_laddr = .(noise://[^\"]+)') | join }}"
+  no_log: true  # an RPC URL may hold credentials
+  when: _cmkms_relay_installation.stdout is defined

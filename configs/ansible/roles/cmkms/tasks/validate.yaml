@@ -14,7 +14,7 @@
         problem: Unknown variable {{ _cmkms_unknown | join(', ') }}; the variables are {{ _cmkms_known | join(', ') }}.
       - ok: "{{ 1 < _cmkms_replicas | length < 10 }}"
         problem: List three or five hosts in the cmkms_replicas group.
-      - ok: "{{ (_cmkms_replicas + _cmkms_nodes) | difference(ansible_play_hosts) == [] }}"
+      - ok: "{{ (_cmkms_replicas + _cmkms_listed_nodes) | difference(ansible_play_hosts) == [] }}"
         problem: The play must include every replica and node, so do not use --limit or serial.
       - ok: "{{ cmkms_chain_id is not none and cmkms_chain_id | string != '' }}"
         problem: Set cmkms_chain_id to the chain_id in the genesis file.

@@ -5,7 +5,8 @@ ansible_ssh_pipelining: true
 
 _cmkms_known: "{{ lookup('ansible.builtin.file', role_path ~ '/defaults/main.yaml') | from_yaml | select('match', 'cmkms_') | list }}"
 _cmkms_replicas: "{{ groups.cmkms_replicas | default([]) }}"
-_cmkms_nodes: "{{ groups.cmkms_nodes | default([]) }}"
+_cmkms_listed_nodes: "{{ groups.cmkms_nodes | default([]) }}"
+_cmkms_nodes: "{{ _cmkms_listed_nodes | select('in', ansible_play_hosts) | list }}"
 _cmkms_is_replica: "{{ inventory_hostname in _cmkms_replicas }}"
 _cmkms_is_node: "{{ inventory_hostname in _cmkms_nodes }}"
 _cmkms_key_path: "{{ [inventory_dir, cmkms_key_file | default('', true) | string | expanduser] | path_join }}"
@@ -20,7 +21,7 @@ _cmkms_stand_in: cmkms-network-test-{{ inventory_hostname | checksum }}
 _cmkms_release: /usr/local/src/cmkms-{{ _cmkms_version }}
 
 # Derived from the facts that inspect.yaml collects.
-_cmkms_hosts: "{{ ansible_play_hosts_all | map('extract', hostvars, '_cmkms_host') | list }}"
+_cmkms_hosts: "{{ ansible_play_hosts | map('extract', hostvars, '_cmkms_host') | list }}"
 _cmkms_replica_facts: "{{ _cmkms_replicas | map('extract', hostvars, '_cmkms_host') | list | cmkms_with_settings }}"
 _cmkms_node_facts: "{{ _cmkms_nodes | map('extract', hostvars, '_cmkms_host') | list | cmkms_with_relays(_cmkms_chain) }}"
 _cmkms_relay: "{{ _cmkms_node_facts | selectattr('name', 'eq', inventory_hostname) | first }}"
@@ -33,9 +34,15 @@ _cmkms_is_new_cluster: "{{ _cmkms_homes_found | difference(['empty', 'staged']) 
 _cmkms_is_unfinished: "{{ _cmkms_is_new_cluster or _cmkms_homes_found | intersect(['staged', 'unpacking']) != [] }}"
 _cmkms_is_home_missing: >-
   {{ 'complete' in _cmkms_relay_homes_found if _cmkms_is_new_cluster
-     else (_cmkms_homes_found + _cmkms_relay_homes_found) | intersect(['empty', 'incomplete']) != [] }}
+     else _cmkms_homes_found | intersect(['empty', 'incomplete']) != [] }}
 _cmkms_broken: "{{ _cmkms_hosts | selectattr('has_home') | rejectattr('runs') | map(attribute='name') | list }}"
 _cmkms_outdated_replicas: "{{ _cmkms_replica_facts | rejectattr('replica', 'in', ['', _cmkms_version]) | map(attribute='name') | list }}"
+_cmkms_all_problems: >-
+  {{ (_cmkms_listed_nodes | difference(ansible_play_hosts) | map('regex_replace', '^(.+)$', _cmkms_absence) | list
+      + ansible_play_hosts | map('extract', hostvars, '_cmkms_obstacles') | flatten) | unique }}
+_cmkms_absence: >-
+  The playbook could not inspect \1 (see the error under 'Gather facts'). If that host is lost or retired, remove it from cmkms_nodes.
+_cmkms_is_replica_unfit: "{{ _cmkms_replicas | map('extract', hostvars, '_cmkms_obstacles') | select | list != [] }}"
 _cmkms_needs_install: "{{ not _cmkms_host.runs or _cmkms_host.installed != _cmkms_version }}"
 _cmkms_prerequisites: "{{ _cmkms_host | cmkms_prerequisites if _cmkms_needs_install else {'packages': [], 'problems': []} }}"
 
@@ -44,7 +51,7 @@ _cmkms_identities: >-
   {{ _cmkms_replicas | map('extract', hostvars, '_cmkms_identity') | selectattr('stdout', 'defined')
      | map(attribute='stdout') | map('from_json') | list }}
 _cmkms_is_relay_outdated: >-
-  {{ _cmkms_host.relay != _cmkms_version
+  {{ _cmkms_host.relay == '' or (_cmkms_host.relay != _cmkms_version and not _cmkms_postpones_upgrade)
      or _cmkms_host.relay_pins | map('lower') | symmetric_difference(_cmkms_identities | map(attribute='pin')) != [] }}
 _cmkms_chain: >-
   {{ (_cmkms_status.stdout | default('{}', true) | from_json).chains | default([])
@@ -59,6 +66,14 @@ _cmkms_has_signed: "{{ _cmkms_chain.guard.height | default(0) > 0 }}"
 _cmkms_is_new_key: >-
   {{ (cmkms_key_file is falsy) if _cmkms_is_unfinished
      else _cmkms_chain.guard.state | default('unborn') != 'unborn' and not _cmkms_has_signed }}
+_cmkms_node_changes: "{{ _cmkms_replica_facts | cmkms_node_changes(_cmkms_node_facts, _cmkms_chain) }}"
+_cmkms_node_steps: >-
+  {{ _cmkms_node_changes | cmkms_node_steps(cmkms_chain_id | string, (_cmkms_replica_facts | selectattr('saved') | first).name)
+     if _cmkms_has_signed else [] }}
+_cmkms_awaits_node: "{{ _cmkms_has_signed and _cmkms_node_changes.awaits_node }}"
+# An upgrade needs a connected node, and could cost a block during a move.
+_cmkms_postpones_upgrade: "{{ _cmkms_has_signed and _cmkms_node_changes.postpones_upgrade }}"
+_cmkms_upgraded_replicas: "{{ _cmkms_outdated_replicas if _cmkms_outdated_replicas and not _cmkms_postpones_upgrade else [] }}"
 
 # Derived from `cmkms doctor`, which health.yaml runs.
 _cmkms_findings: "{{ _cmkms_doctor.stdout | default('[]', true) | from_json | rejectattr('kind', 'eq', 'good') | list }}"

@@ -1,0 +1,160 @@
+"""What the playbook concludes and prints when the inventory's nodes differ from those that the replicas dial."""
+
+import json
+import runpy
+
+import pytest
+
+from tests.support.packaging.playbook import ROLE, SETTINGS, hosts, with_homes
+
+CHANGES = runpy.run_path(ROLE / "filter_plugins/node_changes.py")
+STEPS = runpy.run_path(ROLE / "filter_plugins/next_steps.py")
+with_relays = runpy.run_path(ROLE / "filter_plugins/relay_addresses.py")["with_relays"]
+
+VALIDATOR = "F" * 40
+SOCKET = "unix:///run/cometbft/privval.sock"
+OLD, NEW = f"tcp://{'a' * 40}@10.0.0.20:9440", f"tcp://{'b' * 40}@10.0.0.21:9440"
+HOME = {"path": "/srv/gaia", "key_file": "/srv/gaia/config/priv_validator_key.json", "key_address": "0" * 40}
+
+
+def new_node(address=NEW, **changes):
+    """Return a node's host after the playbook has installed its relay."""
+    relay_id, _, endpoint = address.removeprefix("tcp://").partition("@")
+    found = {"saved_listen": "", "listening": [], "configured": [], "has_node_config": True}
+    found |= {"name": "new", "relay_id": relay_id, "node_homes": [HOME], "node_units": ["gaiad.service"]}
+    return hosts(validator={"address": endpoint.partition(":")[0], "node_user": "gaia"})[-1] | found | changes
+
+
+def old_node(address=OLD, **changes):
+    settled = {"name": "old", "relay_home": "complete", "configured": [{"source": "config.toml", "address": SOCKET}]}
+    return new_node(address, **settled | changes)
+
+
+class Cluster:
+    """Replicas that dial some addresses and are connected to the `served` ones, and an inventory of `nodes`."""
+
+    def __init__(self, nodes, dialed, served=(), *, config="", variables=()):
+        self.chain = {
+            "chain_id": "testnet-1",
+            "address": VALIDATOR,
+            "guard": {"state": "armed"},
+            "connections": [{"address": address} for address in dialed],
+            "nodes": [{"address": address, "served_by": ["kms1"]} for address in served],
+        }
+        homes = with_homes(hosts(variables)[:3], f"validator_addr = {json.dumps(dialed)}\n{config}")
+        self.replicas, self.nodes = SETTINGS["with_settings"](homes), with_relays(nodes, self.chain)
+        self.changes = CHANGES["node_changes"](self.replicas, self.nodes, self.chain)
+        self.steps = STEPS["node_steps"](self.changes, "testnet-1", "kms0")
+        self.to_copy = [line.strip() for line in self.steps if line.startswith(" " * 5)]
+
+    def warnings(self, *other_chains):
+        return CHANGES["node_warnings"](self.changes, self.replicas, self.chain, [self.chain, *other_chains])
+
+
+POINTING = [
+    f"priv_validator_laddr = '{SOCKET}'",
+    "RuntimeDirectory=cometbft",
+    "ExecStartPre=-/bin/rm -f /run/cometbft/privval.sock",
+    "sudo systemctl daemon-reload",
+    "sudo systemctl restart gaiad.service",
+    "sudo -u cmkms cmkms status",
+]
+
+
+@pytest.mark.parametrize("new", [NEW, OLD.replace("a" * 40, "b" * 40)], ids=["another address", "same address"])
+@pytest.mark.parametrize("lost", [OLD, "tcp://10.0.0.20:26659"], ids=["relay", "no relay"])
+def test_lost_node_is_replaced_on_the_replicas_before_the_new_one_restarts(lost, new):
+    cluster = Cluster([new_node(new, configured=[{"source": "config.toml", "address": ":26659"}])], [lost])
+    assert "NOT SIGNING" in cluster.steps[0]
+    assert cluster.to_copy == [f"validator_addr = ['{new}']", *POINTING]
+    assert cluster.changes["postpones_upgrade"]
+    assert cluster.warnings() == []
+
+
+def test_planned_move_retires_the_old_node_only_after_the_new_one_votes():
+    cluster = Cluster([old_node(), new_node()], [OLD], [OLD])
+    assert cluster.to_copy == [
+        f"validator_addr = ['{OLD}', '{NEW}']",
+        *POINTING,
+        "sudo systemctl disable --now gaiad.service cmkms-relay",
+        f"validator_addr = ['{NEW}']",
+    ]
+    assert cluster.steps[-1].endswith("Remove old from cmkms_nodes in the inventory.")
+
+
+def test_connected_node_is_kept_until_the_end_even_if_the_inventory_has_dropped_it():
+    edits = [line for line in Cluster([new_node()], [OLD], [OLD]).to_copy if line.startswith("validator_addr")]
+    assert edits == [f"validator_addr = ['{OLD}', '{NEW}']", f"validator_addr = ['{NEW}']"]
+
+
+def test_playbook_does_not_choose_between_several_old_nodes():
+    third = f"tcp://{'c' * 40}@10.0.0.22:9440"
+    cluster = Cluster([old_node(), old_node(third, name="third"), new_node()], [OLD, third], [OLD, third])
+    assert cluster.to_copy == [f"validator_addr = ['{OLD}', '{third}', '{NEW}']", *POINTING]
+
+
+def test_later_run_repeats_only_the_steps_that_remain():
+    assert Cluster([new_node(relay_home="complete")], [NEW]).to_copy == POINTING
+
+
+@pytest.mark.parametrize("served", [[OLD], []], ids=["voting", "down"])
+def test_node_that_is_set_up_needs_no_steps_and_excuses_no_check(served):
+    cluster = Cluster([old_node()], [OLD], served)
+    assert (cluster.steps, cluster.warnings()) == ([], [])
+    assert not cluster.changes["awaits_node"]
+    assert not cluster.changes["postpones_upgrade"]
+
+
+def test_address_that_is_left_over_gets_a_warning_unless_the_inventory_names_it():
+    [warning] = Cluster([old_node(NEW)], [OLD, NEW], [NEW]).warnings()
+    assert f"also dial {OLD}" in warning
+    assert f"validator_addr = ['{NEW}']" in warning
+    named = {"init_options": f"--validator-addr {OLD}"}
+    assert Cluster([old_node(NEW)], [OLD, NEW], [NEW], variables=named).warnings() == []
+
+
+@pytest.mark.parametrize(
+    ("changes", "lines"),
+    [
+        ({"node_laddr": "tcp://127.0.0.1:26659"}, ["priv_validator_laddr = 'tcp://127.0.0.1:26659'", *POINTING[-2:]]),
+        ({"node_laddr": "noise://N@[::1]:1"}, ["priv_validator_laddr = 'noise://RELAY_ID@[::1]:1'", *POINTING[-2:]]),
+        ({"node_units": ["a.service", "b.service"]}, [*POINTING[:-2], POINTING[-1]]),
+    ],
+)
+def test_steps_fit_the_node(changes, lines):
+    assert Cluster([new_node(**changes)], [OLD]).to_copy[1:] == lines
+
+
+@pytest.mark.parametrize(
+    ("changes", "config", "warning"),
+    [
+        ({"node_homes": []}, "", "No node for testnet-1 was found on new"),
+        ({}, 'rpc = "http://user:secret@10.0.0.21:26657"', "use the node on new as a sentry"),
+        ({"relay_home": "complete", "node_homes": [HOME | {"key_address": VALIDATOR}]}, "", "is the validator's key"),
+    ],
+)
+def test_new_node_that_needs_attention_gets_a_warning(changes, config, warning):
+    [found] = Cluster([new_node(**changes)], [OLD], config=config).warnings()
+    assert warning in found
+    assert "secret" not in found
+
+
+def test_second_node_on_the_new_host_is_still_a_sentry():
+    assert Cluster([new_node()], [OLD], config='rpc = "http://10.0.0.21:36657"').warnings() == []
+
+
+def test_other_chain_gets_a_warning_only_if_its_node_shares_the_old_host():
+    others = (
+        {"chain_id": name, "connections": [{"address": f"tcp://{host}:9441"}]}
+        for name, host in (("beside-1", "10.0.0.20"), ("apart-1", "10.0.0.40"))
+    )
+    [warning] = Cluster([new_node()], [OLD]).warnings(*others)
+    assert "tcp://10.0.0.20:9441 for beside-1" in warning
+
+
+def test_cutover_of_a_replaced_host_includes_the_edit_of_the_replicas():
+    cluster = Cluster([new_node()], [OLD])
+    arguments = (cluster.changes, cluster.nodes, VALIDATOR, "testnet-1", "kms0")
+    steps = [line.strip() for line in STEPS["cutover_steps"](*arguments, is_new_key=False, has_sentry=False)]
+    assert steps.index(f"validator_addr = ['{NEW}']") < steps.index(POINTING[0])
+    assert steps[-1] == "sudo -u cmkms cmkms cluster activate --from STATE_FILE"

@@ -1,0 +1,169 @@
+"""Move the validator's node, and replace its lost host, with the playbook and only the steps that it prints."""
+
+import re
+import time
+
+import pytest
+
+from tests.realnode.ansible.chain import HOME, deploy_and_sign
+from tests.realnode.ansible.site import REPLICAS
+from tests.support.binaries import MINID
+
+pytestmark = [pytest.mark.realnode, pytest.mark.proof, pytest.mark.timeout(900)]
+PROGRAMS = (MINID,)
+
+KEY_FILE = "/var/lib/cmkms/priv/priv_validator_key.json"
+TCP = "tcp://127.0.0.1:26659"
+
+
+def follow_steps(site, run):
+    """Do what a run printed, in order and on the hosts that it names."""
+    assert f"In {HOME}/config/config.toml:" in " ".join(run.steps)
+    hosts = ()
+    for line in run.steps:
+        if named := re.search(r"\bOn (every replica|[\w-]+(?:, kms-\d)*)", line):
+            hosts = REPLICAS if named[1] == "every replica" else named[1].split(", ")
+        if removed := re.search(r"Remove (\S+) from cmkms_nodes", line):
+            del site.groups["cmkms_nodes"]["hosts"][removed[1]]
+        for host in hosts:
+            follow_line(site, host, line)
+
+
+def follow_line(site, host, line):
+    if line.startswith("validator_addr = "):
+        site.set_validator_addr(host, line)
+    elif line.startswith("priv_validator_laddr = "):
+        site.set_laddr(host, line)
+    elif line.startswith(("RuntimeDirectory=", "ExecStartPre=")):
+        site.add_to_unit(host, line)
+    elif line.startswith("sudo "):
+        site.follow(host, line)
+    elif awaited := re.search(r"shows the node at (\S+) voting", line):
+        site.wait_for_status(host, rf"{awaited[1]}: served by [\w, -]+, voting")
+
+
+def check_settled(site, chain):
+    """Check that the validator votes, that every replica says so, and that the playbook has nothing left to do."""
+    first = chain.wait_for_vote()
+    later = site.play()
+    assert (later.changed, later.warnings, later.steps) == (set(), [], [])
+    assert chain.missed(first, chain.height()) == []
+    for name in REPLICAS:
+        assert site.cmkms(name, "status").startswith("CAN SIGN, and 1 more replica can fail")
+
+
+@pytest.mark.parametrize(
+    ("shares", "variables"), [(False, {}), (True, {"cmkms_node_laddr": TCP})], ids=["whole key", "shares over TCP"]
+)
+def test_planned_move_misses_no_block_and_restarts_no_replica(site, sdk_chain, shares, variables, figure):
+    site.variables |= {"cmkms_shares": shares, **variables}
+    deploy_and_sign(site, sdk_chain)
+    sdk_chain.add_node(site.add_node("successor", "10.0.0.21"))
+    first, pids = sdk_chain.wait_for_vote(), site.pids()
+
+    added = site.play()
+    assert (added.changed, added.warnings) == ({"successor"}, [])
+    assert site.pids() == pids
+    follow_steps(site, added)
+    site["validator"].destroy()
+    check_settled(site, sdk_chain)
+
+    last = sdk_chain.height()
+    assert sdk_chain.missed(first, last) == []
+    assert [site.pid(name, "cmkms") for name in REPLICAS] == [pids[name] for name in REPLICAS]
+    figure(f"0 of {last - first + 1} blocks missed")
+
+
+@pytest.mark.parametrize(
+    ("shares", "address"), [(False, "10.0.0.21"), (True, "10.0.0.20")], ids=["whole key", "shares at the same address"]
+)
+def test_one_run_and_its_steps_restore_signing_after_the_host_is_lost(site, sdk_chain, shares, address, figure):
+    site.variables["cmkms_shares"] = shares
+    deploy_and_sign(site, sdk_chain)
+    sdk_chain.add_node(site.add_node("validator", address))
+
+    first, started_at = sdk_chain.height(), time.monotonic()
+    replaced = site.play()
+    seconds = time.monotonic() - started_at
+    assert (replaced.changed, replaced.warnings) == ({"validator"}, [])
+    assert site.cmkms("kms-0", "status").startswith("MISSING BLOCKS")
+    follow_steps(site, replaced)
+    site.wait_for_status("kms-0", "^CAN SIGN")
+    missed = sdk_chain.missed(first, sdk_chain.wait_for_vote())
+    check_settled(site, sdk_chain)
+    figure(f"the run took {seconds:.0f} s, and {len(missed)} blocks were missed from its start")
+
+
+def test_recovery_reports_every_problem_at_once_and_needs_no_sentry_or_upgrade(site, sdk_chain, newer_archive):
+    deploy_and_sign(site, sdk_chain)
+    pids = site.pids()
+    site.lose("validator")
+    host = site.add_node("successor", "10.0.0.21")
+    sdk_chain.add_node(host)
+    site.variables["cmkms_archive"] = str(newer_archive)
+
+    key = host.path(f"{HOME}/config/priv_validator_key.json")
+    dummy = key.read_text()
+    key.write_text(sdk_chain.key)  # The running node does not read it again.
+    site.host_variables("successor")["cmkms_node_user"] = "nobody-else"
+    host.drop_replies(9440, to=site["kms-2"])
+    refused = site.play(check=False)
+    assert (refused.code, refused.changed) == (4, set())
+    output = refused.output
+    assert "could not inspect validator" in output
+    assert "successor has no user nobody-else" in output
+    assert f"{HOME}/config/priv_validator_key.json on successor is the validator's key" in output
+    assert "kms-2: cannot reach the relay on successor" in output
+
+    del site.groups["cmkms_nodes"]["hosts"]["validator"]
+    key.write_text(dummy)
+    site.host_variables("successor")["cmkms_node_user"] = "cometbft"
+    host.run("ip", "rule", "del", "blackhole")
+    for name in REPLICAS:
+        site["other-0"].drop_replies(26657, to=site[name])
+    replaced = site.play(check=False)
+    assert replaced.code == 2
+    assert "kms-0: cannot use the sentry" in replaced.output
+    assert "is postponed until the new node votes" in replaced.warnings[0]
+    assert site.play("--check", check=False).steps == replaced.steps
+
+    follow_steps(site, replaced)
+    sdk_chain.wait_for_vote()
+    assert [site.pid(name, "cmkms") for name in REPLICAS] == [pids[name] for name in REPLICAS]
+
+
+@pytest.mark.parametrize("sdk_chain", [{"other_stake": 1}], ids=["half of the stake"], indirect=True)
+def test_promoted_sentry_resumes_a_halted_chain_beside_a_second_chain(site, sdk_chain):
+    site.variables["cmkms_rpc"] = [site.variables["cmkms_rpc"], "http://10.0.0.21:26657"]
+    sdk_chain.start()
+    sdk_chain.add_node(site.add("sentry", "10.0.0.21"))
+    sdk_chain.cut_over(site.play())
+    site.cmkms("kms-0", "cluster", "activate", "--yes", "--chain-waits", "--confirm", "sdk-1")
+    sdk_chain.wait_for_vote()
+    for name in REPLICAS:
+        site.cmkms(name, "chain", "add", "second-1", "--validator-addr", "tcp://10.0.0.20:9441", "--key", KEY_FILE)
+
+    site.lose("validator")
+    site.groups["cmkms_nodes"]["hosts"] = {"sentry": site.host_variables("validator") | {"ansible_host": "10.0.0.21"}}
+    promoted = site.play()
+    sentry_warning, chain_warning = promoted.warnings
+    assert "use the node on sentry as a sentry" in sentry_warning
+    assert "tcp://10.0.0.20:9441 for second-1" in chain_warning
+    follow_steps(site, promoted)
+    first = sdk_chain.wait_for_vote()
+    assert sdk_chain.missed(first, sdk_chain.wait_for_vote()) == []
+    assert site.config("kms-0")["chain"][1]["validator_addr"] == ["tcp://10.0.0.20:9441"]
+
+
+def test_new_node_does_not_wait_for_a_replica_that_was_lost_with_the_old_one(site, sdk_chain):
+    deploy_and_sign(site, sdk_chain)
+    site.add("kms-2", site["kms-2"].address)
+    sdk_chain.add_node(site.add_node("validator", "10.0.0.21"))
+
+    stopped = site.play(check=False)
+    assert (stopped.code, stopped.changed) == (2, {"kms-2", "validator"})
+    follow_steps(site, stopped)
+    sdk_chain.wait_for_vote()
+    [init] = stopped.commands("sudo -u cmkms cmkms init")
+    site.follow("kms-2", init)
+    assert site.config("kms-2")["validator_addr"] == site.config("kms-0")["validator_addr"]
