@@ -38,20 +38,19 @@ def precommit(height, extension_bytes):
 
 
 async def test_votes_are_signed_while_the_leader_is_killed(moved, kms, node, oracle):
-    await eventually(lambda: moved.holder() == moved.connected_to(node.address) is not None, moved.logs)
-    heights, before = range(3, 23), kms.calls["Sign"]
-    leader = await asyncio.to_thread(moved.wait_holder, READY)
+    heights, before, killed = range(3, 23), kms.calls["Sign"], []
 
     def kill_leader_during_request(_operation, _arguments):
         if kms.calls["Sign"] >= before + 20:
             kms.recover()
-            moved.kill(leader)
+            killed.append(moved.wait_holder(READY))
+            moved.kill(killed[0])
 
     kms.fault = kill_leader_during_request
     for height in heights:
         await signed(node, vote(height))
         await signed(node, precommit(height, 100))
-    assert moved.alive == moved.others(leader)
+    assert moved.alive == moved.others(killed[0])
     assert kms.calls["Sign"] - before >= 3 * len(heights)
     assert oracle.violations == []
 
