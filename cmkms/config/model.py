@@ -148,6 +148,11 @@ class ValidatorAddress(Struct, frozen=True):
     node_id: str | None = None
 
     @property
+    def endpoint(self) -> ValidatorAddress:
+        """This address without its node ID."""
+        return ValidatorAddress(self.scheme, self.host, self.port, self.path)
+
+    @property
     def warning(self) -> Problem | None:
         """A warning if this address is probably wrong."""
         if self.scheme is Scheme.UNIX:

@@ -355,10 +355,11 @@ class ChainStatus(ChainHealth, frozen=True):
     @property
     def node_advice(self) -> str | None:
         """Which of several nodes the validator can do without. None if it has only one, or none is voting."""
-        voting = [node.address for node in self.nodes if node.is_voting]
+        listed = {link.address for link in self.connections}  # A peer may have another address for the same node.
+        voting = [node.address for node in self.nodes if node.is_voting and node.address in listed]
         if len(voting) > 1:
             return f"{len(voting)} nodes are voting, so you can remove one"
-        return f"only {voting[0]} is voting, so keep it running" if voting and len(self.nodes) > 1 else None
+        return f"only {voting[0]} is voting, so keep it running" if voting and len(listed) > 1 else None
 
     @property
     def foreign_nodes(self) -> tuple[str, ...]:

@@ -181,6 +181,9 @@ class NodeConnection(asyncio.Protocol):
     def kernel_round_trip(self) -> float:
         return kernel_round_trip(self._transport)
 
+    def rename(self, address: ValidatorAddress) -> None:
+        self._address, self._name = address, str(address)
+
     def hang_up(self) -> None:
         """Reset the connection. The node then tries its next signer after 0.1 s, compared with 0.2 s after a FIN."""
         self._end(ConnectionProblem(ConnectionProblemKind.CLOSED, "closed by cmkms"))

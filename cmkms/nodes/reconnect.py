@@ -123,6 +123,18 @@ class NodeLink:
         """The ID from the latest handshake, or empty if there has been none."""
         return (self.connection.remote_id if self.connection else "") or self._last_remote_id
 
+    def is_served_at(self, address: ValidatorAddress) -> bool:
+        """Return True if the open connection is the one that dialing `address` would give."""
+        return (
+            self.is_served and address.endpoint == self.address.endpoint and address.node_id in {None, self.remote_id}
+        )
+
+    def rename(self, address: ValidatorAddress) -> None:
+        """Switch to an address for which `is_served_at` holds, without reconnecting."""
+        self.address, self._name = address, str(address)
+        if self.connection is not None:
+            self.connection.rename(address)
+
     def seen(self, chain_id: ChainId) -> NodeSeen:
         """The node's state, as reported to other replicas."""
         connection = self.connection

@@ -170,6 +170,7 @@ class Validator:
         relay.initialise(self._homes)
         self._ended.callback(relay.kill_9)
         relay.start()
+        wait_until(lambda: "relay is up" in relay.logs(), SECONDS, "the relay starts", relay.logs)
 
     def _list_nodes(self, *addresses):
         self._edit(lambda text: re.sub(r"(?m)^validator_addr = .*$", f"validator_addr = {json.dumps(addresses)}", text))

@@ -69,6 +69,12 @@ class SharedLinks:
         link.caller = context
         return link
 
+    def rename(self, link: NodeLink, address: ValidatorAddress) -> None:
+        """Move a link to another address of the same connection, unless that has a link already."""
+        if address not in self._links:
+            self._users[address], self._links[address] = self._users.pop(link.address), self._links.pop(link.address)
+            link.rename(address)
+
     def leave(self, link: NodeLink, chain_id: ChainId) -> list[asyncio.Task[None]]:
         """Stop serving a chain over a link. If it was the last one, return the link's job for the caller to end."""
         users = self._users[link.address]

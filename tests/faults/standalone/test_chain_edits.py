@@ -119,25 +119,42 @@ async def test_status_tells_when_a_node_can_go_and_removing_it_takes_effect_at_o
     await shows(replica, lambda text: node.address not in text)
 
 
+@pytest.fixture
+def relay(replica, node):
+    relay = Relay(replica.folder / "relay", node.address)
+    relay.initialise({"node-0": replica.home}, replica.key_file(CHAIN))
+    relay.start()
+    replica.chains = {CHAIN: [relay.address]}
+    replica.configure()
+    yield relay
+    relay.kill_9()
+
+
+async def test_only_an_id_that_the_relay_does_not_have_closes_its_connection(replica, node, new, relay):
+    await replica.start(never_signed=True)
+    assert await signs(node, vote(1))
+    endpoint = relay.address.partition("@")[2]
+    for height, addresses in enumerate(([f"tcp://{endpoint}"], [relay.address, new.address]), 2):
+        await list_nodes(replica, *addresses)
+        await shows(replica, lambda text: f"{addresses[0]}: served" in text and "previous" not in text)  # noqa: B023
+        assert await signs(node, vote(10 * height))
+    assert (relay.logs().count("replica connected"), len(replica.events("the guard is verified"))) == (1, 1)
+    await list_nodes(replica, f"tcp://{'0' * 40}@{endpoint}", new.address)
+    await replica.logged("but the address specifies")
+
+
 @pytest.mark.slow
 @pytest.mark.parametrize("has_relay", [False, True], ids=["directly", "through a relay"])
-async def test_another_address_of_the_same_node_takes_over(replica, node, has_relay):
-    relay = Relay(replica.folder / "relay", node.address)
+async def test_another_address_of_the_same_node_takes_over(request, replica, node, has_relay):
     if has_relay:
-        relay.initialise({"node-0": replica.home}, replica.key_file(CHAIN))
-        relay.start()
-        replica.chains = {CHAIN: [relay.address]}
-        replica.configure()
-    try:
-        await replica.start(never_signed=True)
-        assert await signs(node, vote(1))
-        (address,) = replica.chains[CHAIN]
-        await list_nodes(replica, renamed := address.replace("127.0.0.1", "localhost"))
-        async with asyncio.timeout(4 * PATIENCE):
-            while not replica.events("leaving the replaced nodes"):
-                await node.sign_vote(vote(1))
-                await asyncio.sleep(0.2)
-        await shows(replica, lambda text: f"{renamed}: served" in text and address not in text)
-        assert await signs(node, precommit(1))
-    finally:
-        relay.kill_9()
+        request.getfixturevalue("relay")
+    await replica.start(never_signed=True)
+    assert await signs(node, vote(1))
+    (address,) = replica.chains[CHAIN]
+    await list_nodes(replica, renamed := address.replace("127.0.0.1", "localhost"))
+    async with asyncio.timeout(4 * PATIENCE):
+        while not replica.events("leaving the replaced nodes"):
+            await node.sign_vote(vote(1))
+            await asyncio.sleep(0.2)
+    await shows(replica, lambda text: f"{renamed}: served" in text and address not in text)
+    assert await signs(node, precommit(1))
