@@ -56,8 +56,13 @@ def launch(make_node, ended, powers, initial_height):
 def test_chain_launches_and_gets_the_validators_votes(make_node, ended, powers, initial_height):
     _, ours, sentry = launch(make_node, ended, powers, initial_height)
     sentry.wait_for_height(initial_height + 10, _BLOCKS_SECONDS)
-    commits = sentry.check_commits(initial_height + 7, initial_height + 9)
-    assert Flag.COMMIT in {commit.flags[ours.validator_address()] for commit in commits}
+
+    def flags(last):
+        return {commit.flags[ours.validator_address()] for commit in sentry.check_commits(initial_height + 7, last)}
+
+    # A node whose key is not needed votes nil whenever the deciding precommit reaches it before the block does.
+    assert flags(initial_height + 9) & {Flag.COMMIT, Flag.NIL}
+    wait_until(lambda: Flag.COMMIT in flags(sentry.height() - 1), _BLOCKS_SECONDS, "a vote for a block", ours.logs)
 
 
 def test_only_validator_resumes_after_a_reboot_that_left_a_vote_unsigned(make_node, ended):

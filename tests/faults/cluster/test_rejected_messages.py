@@ -53,14 +53,15 @@ async def test_oversized_extension_fails_on_leader_and_follower_but_next_vote_is
         serving = cluster.replica(cluster.connected_to(node.address))
         home = ("--home", str(serving.home))
         # Leadership follows the node's votes. The first one may arrive before the leader knows who has a node.
-        height = 1
+        # They all stay at one height, because heights without a precommit would count as missed blocks.
+        round_ = 0
         async with asyncio.timeout(READY):
             while await asyncio.to_thread(cluster.holder) != serving.id:
-                await signed(node, vote(height := height + 1))
-        await reject_then_sign(node, height + 1)
+                await signed(node, vote(1, round_ := round_ + 1))
+        await reject_then_sign(node, 2)
         await asyncio.to_thread(serving.command, "cluster", "handover", *home)
         await asyncio.to_thread(cluster.wait_holder, READY, other_than=serving.id)
-        await reject_then_sign(node, height + 3)
+        await reject_then_sign(node, 4)
         status = await asyncio.to_thread(serving.command, "status", *home)
     assert status.startswith("CAN SIGN")
     assert "rejected a message of 2,525 bytes" in status
