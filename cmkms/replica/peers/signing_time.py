@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Iterable, Mapping
 from math import inf
 from operator import attrgetter
 from typing import Final
@@ -20,12 +20,18 @@ from cmkms.replica.ports import Ports, Send
 
 MARGIN_SECONDS: Final = 0.02
 """The smallest difference between two times that matters."""
+_OUTLIER_SECONDS: Final = MARGIN_SECONDS / 2
+"""The excess at which a key store is timed again. The other parts of a signing time need the rest of the margin."""
 _LOW, _HIGH = attrgetter("low"), attrgetter("high")
 _Pick = Callable[[Durations], float]
 
 
 def is_much_lower(seconds: float, than: float) -> bool:
     return seconds < than / 2 < inf and seconds <= than - MARGIN_SECONDS
+
+
+def _has_outlier(key: AsyncKey) -> bool:
+    return key.durations.low + _OUTLIER_SECONDS < key.durations.high < inf
 
 
 class SigningTimeMeter:
@@ -39,6 +45,7 @@ class SigningTimeMeter:
         self._pauses = Durations()
         self._due_at = inf
         self._probes = Allowance(burst=3, per_second=0.1)
+        self._rechecks = Allowance(burst=6, per_second=1 / 600)  # A store may always vary, and charge for each request.
         self.sessions: Mapping[str, Session] = {}
         self.low = SigningTime(0.0, 0.0, 0.0, 0.0)
         """The estimate from what has repeatedly been slow. A replica judges itself by this one."""
@@ -58,12 +65,20 @@ class SigningTimeMeter:
                 self._send(member, self.high)
 
     def received(self, other: OtherReplica, time: SigningTime) -> None:
-        """Store a peer's time. If the leader's key store seems slower, probe ours, which may be the same one."""
+        """Store a peer's time. If it is the leader's, probe our key store where the comparison is in doubt."""
         other.signing_time = time
-        is_slower = self.high.store == inf or is_much_lower(self.low.store, time.store)
-        keys = [key for key in self._stored_keys if not key.problem] if is_slower else []
-        if keys and other.member == self._others.leader()[0] and self._probes.take(None, self._others.clock()):
-            self._ports.random.choice(keys).sign_soon(PROBE, lambda _signature: None)
+        if other.member != self._others.leader()[0]:
+            return
+        if self.high.store == inf or is_much_lower(self.low.store, time.store):
+            self._probe(self._stored_keys, self._probes)  # Its store may be the same as ours.
+        elif self.high.store > time.store + _OUTLIER_SECONDS:
+            # A follower rarely uses its store, so one slow request, often the first, would count for over a minute.
+            self._probe(filter(_has_outlier, self._stored_keys), self._rechecks)
+
+    def _probe(self, keys: Iterable[AsyncKey], allowance: Allowance) -> None:
+        """Time one more request for one of these keys."""
+        if (usable := [key for key in keys if not key.problem]) and allowance.take(None, self._others.clock()):
+            self._ports.random.choice(usable).sign_soon(PROBE, lambda _signature: None)
 
     def round_trip(self, member: str, pick: _Pick = _LOW) -> float:
         """Return the round-trip time to a peer. An earlier release ignores echoes, but the kernel measures it too."""

@@ -3,16 +3,20 @@
 import asyncio
 import json
 from base64 import b64decode, b64encode
+from contextlib import suppress
 from dataclasses import replace
 
 import pytest
 
 from cmkms.config.home import Home
+from cmkms.core.errors import OperatorError
 from cmkms.keys.file import load_key_file
 from cmkms.keys.identity import load_identity
+from cmkms.replica.control.client import call
+from cmkms.replica.control.requests import HandOver
 from judge.errors import RemoteSignerError
 from judge.values import MessageType
-from tests.support.replica_processes import READY, signed, vote
+from tests.support.replica_processes import READY, eventually, signed, vote
 from tests.support.web_server import web
 
 LIMIT = 2019
@@ -29,6 +33,13 @@ def transit(key):
         return 200, json.dumps({"data": {"signature": f"vault:v1:{b64encode(key.sign(message)).decode()}"}}).encode()
 
     return answer
+
+
+def takes_the_lead(cluster, replica):
+    """Ask for the leadership, which does not follow the node by itself while a busy host makes the store seem slow."""
+    with suppress(OperatorError):  # It leads already, or an election is under way.
+        call(Home(replica.home).control_socket, HandOver(to=replica.id))
+    return cluster.holder() == replica.id
 
 
 async def reject_then_sign(node, height):
@@ -52,12 +63,7 @@ async def test_oversized_extension_fails_on_leader_and_follower_but_next_vote_is
         await signed(node, vote(1))
         serving = cluster.replica(cluster.connected_to(node.address))
         home = ("--home", str(serving.home))
-        # Leadership follows the node's votes. The first one may arrive before the leader knows who has a node.
-        # They all stay at one height, because heights without a precommit would count as missed blocks.
-        round_ = 0
-        async with asyncio.timeout(READY):
-            while await asyncio.to_thread(cluster.holder) != serving.id:
-                await signed(node, vote(1, round_ := round_ + 1))
+        await eventually(lambda: takes_the_lead(cluster, serving), cluster.logs, READY)
         await reject_then_sign(node, 2)
         await asyncio.to_thread(serving.command, "cluster", "handover", *home)
         await asyncio.to_thread(cluster.wait_holder, READY, other_than=serving.id)

@@ -2,6 +2,7 @@
 
 import pytest
 
+from cmkms.keys.stores.async_key import PROBE_SECONDS
 from tests.sim.cluster.cluster import Cluster
 from tests.sim.cluster.control import operate
 from tests.sim.cluster.operators import begin_change, change
@@ -28,6 +29,47 @@ def test_leadership_follows_node_within_one_second(cluster):
         node.connect(cluster.others[0])
         node.begin()
         assert cluster.run(1.0, until=lambda: cluster.holder == node.connected)
+
+
+def slow_down_a_followers_store(folder, seconds):
+    """Return a cluster with key stores, and the host of a follower whose only request so far took this long."""
+    cluster = Cluster(folder, sentries=2)
+    for host in cluster.hosts.values():
+        host.store_seconds = 0.005
+    cluster.up()
+    serve_a_node(cluster, cluster.holder)
+    cluster.sentries[0].give_up()
+    host = cluster.hosts[cluster.others[0]]
+    cluster.kill(host.name)
+    host.store_seconds = seconds
+    cluster.start(host.name)
+    assert cluster.run(5.0, until=lambda: bool(cluster.process(host.name).chain.key.durations))
+    return cluster, host
+
+
+@pytest.mark.parametrize("seconds", [0.015, 0.024, 0.026, 0.1, 0.4, 0.9])
+def test_one_slow_key_store_request_does_not_keep_leadership_from_the_node(tmp_path, seconds):
+    cluster, host = slow_down_a_followers_store(tmp_path, seconds)
+    host.store_seconds = 0.005
+    serve_a_node(cluster, host.name)
+    assert cluster.run(5.0, until=lambda: cluster.holder == host.name)
+
+
+@pytest.mark.parametrize("jitter", [0.0, 0.1])
+def test_key_store_that_stays_slow_gets_neither_the_leadership_nor_endless_probes(tmp_path, jitter):
+    cluster, host = slow_down_a_followers_store(tmp_path, 0.2)
+
+    def vary():
+        host.store_seconds = 0.2 + cluster.random.uniform(0, jitter)
+        cluster.events.later(0.1, vary)
+
+    vary()
+    serve_a_node(cluster, host.name, pace=2.0)
+    cluster.run(8.0)
+    requests = cluster.process(host.name).chain.key.durations
+    before = len(requests)
+    assert not cluster.run(PROBE_SECONDS, until=lambda: cluster.holder == host.name)
+    assert len(requests) <= before + 1 < requests.maxlen
 
 
 def test_leadership_does_not_flap_between_two_nodes(cluster):
