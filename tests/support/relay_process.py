@@ -12,6 +12,7 @@ import httpx
 from judge.signer_process import CMKMS, environment, run_cmkms
 from tests.support.logged_process import Child
 from tests.support.ports import free_port
+from tests.support.replica_processes import READY, eventually
 from tests.support.timeouts import wait_until
 
 
@@ -61,6 +62,9 @@ class Relay:
     def hand_over(self, seconds):
         """Replace the relay with a new process, as install.sh does."""
         self.start_standby(seconds)
+        self.switch_to_standby(seconds)
+
+    def switch_to_standby(self, seconds):
         assert self._child.wait_after(signal.SIGUSR1, seconds) == 0, self.logs()
         self._child, self._standby = self._standby, self._child
 
@@ -129,6 +133,14 @@ def behind_relay(cluster, node, admitted):
         yield relay
     finally:
         relay.kill_9()
+
+
+async def accepted_by(node, relay):
+    """Wait until a simulated node has accepted the relay.
+
+    An earlier request could queue behind a ping that times out. Like CometBFT, the node then drops the new connection.
+    """
+    await eventually(lambda: node.endpoint.accepted, relay.logs, READY)
 
 
 def _replica_options(homes):

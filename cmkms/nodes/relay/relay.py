@@ -22,7 +22,7 @@ from cmkms.nodes.connection import Connector, NodeConnection
 from cmkms.nodes.reconnect import NodeLink
 from cmkms.nodes.relay.answers import ValidatorKey
 from cmkms.nodes.relay.config import RelayConfig
-from cmkms.nodes.relay.dispatch import Dispatcher
+from cmkms.nodes.relay.dispatch import HELD_SECONDS, Dispatcher
 from cmkms.nodes.relay.handover import ConnectionState, OpenConnection, Succession, export
 from cmkms.nodes.relay.listener import ReplicaListener, ReplicaProtocol
 from cmkms.nodes.relay.reporting import RelayMonitor
@@ -37,9 +37,9 @@ RETRY_SECONDS: Final = 1.0
 TAKEOVER_SECONDS: Final = 3.0
 """How long to retry quickly and without logging, because a relay that is handing over may still have the address."""
 TAKEOVER_RETRY_SECONDS: Final = 0.02
-IDLE_SECONDS: Final = 2.0
-"""How long a handover waits for a moment between two requests. Only a request that is being held takes longer."""
-_IDLE_POLL_SECONDS: Final = 0.001
+FLUSH_SECONDS: Final = 0.1
+"""How long a handover keeps the node waiting for a replica's connection that is partway through a message."""
+_POLL_SECONDS: Final = 0.001
 OBSERVE_SECONDS: Final = 30.0
 """How often to send the chain state to the replicas while no vote needs it."""
 _Protocol = TypeVar("_Protocol", bound=asyncio.Protocol)
@@ -105,11 +105,8 @@ class Relay:
         """Leave the connections to a relay that is waiting, if there is one. `run` must be canceled next."""
         if (successor := self._succession.next_successor()) is None:
             return
-        await wait_until(
-            lambda: not self._listener.is_serving or len(self._export()) > len(self._dispatcher.order),
-            IDLE_SECONDS,
-            _IDLE_POLL_SECONDS,
-        )
+        if isinstance(node := self._link.connection, RelayedConnection) and await node.drain():
+            await wait_until(lambda: len(self._export()) > len(self._dispatcher.order), FLUSH_SECONDS, _POLL_SECONDS)
         connections = self._export()
         if self._succession.hand_over(successor, connections):
             self._log.info("handed over to another relay", connections=len(connections))
@@ -210,6 +207,24 @@ class RelayedConnection(NodeConnection):
         super().__init__(address, caller)
         self._dispatcher = caller.dispatcher
         self._inherited = inherited
+        self._is_draining = False
+
+    async def drain(self) -> bool:
+        """Answer any pending request, and leave the next one unread for a successor.
+
+        Reading continues until then, so that a lost node is noticed at once. Return False if the node is not
+        connected, or gives up first.
+        """
+        if self.state == "connected":
+            self._is_draining = True
+            await wait_until(lambda: self.ended.done() or self._pause_if_idle(), HELD_SECONDS, _POLL_SECONDS)
+        return self._pause_if_idle()
+
+    def _pause_if_idle(self) -> bool:
+        if self._transport is None or self.export() is None:
+            return False
+        self._transport.pause_reading()
+        return True
 
     def export(self) -> OpenConnection | None:
         """Describe this connection for a successor, or return None unless the node is between two requests."""
@@ -236,6 +251,8 @@ class RelayedConnection(NodeConnection):
     def _answered(self, answer: bytes) -> None:
         self._answer_pending(answer)
         self._handle_queued()
+        if self._is_draining:
+            self._pause_if_idle()  # The next request may arrive before `drain` looks again.
 
     def _drop_pending(self) -> None:
         self._pending = None

@@ -8,7 +8,7 @@ from tempfile import TemporaryDirectory
 import pytest
 
 from judge.node import SimulatedNode, witnesses
-from tests.support.relay_process import behind_relay
+from tests.support.relay_process import accepted_by, behind_relay
 from tests.support.replica_processes import CHAIN, READY, events, eventually, signed, vote
 
 
@@ -31,6 +31,7 @@ async def relay(unborn, node):
     """A relay that all replicas have connected to, and through which height 1 was signed."""
     with behind_relay(unborn, node, unborn.members) as relay:
         await asyncio.to_thread(unborn.wait_ready, READY)
+        await accepted_by(node, relay)
         await signed(node, vote(1))
         await eventually(lambda: relay.ready() and len(relay.connected()) == 3, relay.logs, READY)
         yield relay
@@ -46,7 +47,8 @@ def connections(cluster):
 async def test_handover_under_load_closes_no_connection(unborn, node, relay):
     before, heights = (node.endpoint.accepted, connections(unborn)), count(2)
     for _ in range(2):
-        handover = asyncio.create_task(asyncio.to_thread(relay.hand_over, READY))
+        await asyncio.to_thread(relay.start_standby, READY)
+        handover = asyncio.create_task(asyncio.to_thread(relay.switch_to_standby, READY))
         while not handover.done():
             await node.sign_vote(vote(next(heights)))
         await handover

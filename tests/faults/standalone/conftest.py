@@ -8,6 +8,7 @@ import pytest
 from judge.node import SimulatedNode
 from judge.oracle import Oracle
 from tests.support.node_peers import Listener
+from tests.support.relay_process import Relay
 from tests.support.standalone_replica import CHAIN, KEY, OTHER, SECRET, SEED, Replica
 
 ENCODINGS = (
@@ -58,3 +59,15 @@ async def other(oracle):
     async with SimulatedNode("tcp://127.0.0.1:0", OTHER, witness=oracle) as other:
         other.knows(KEY.pub_key)
         yield other
+
+
+@pytest.fixture
+def relay(replica, node):
+    """A running relay for the node, which the replica is configured to dial."""
+    relay = Relay(replica.folder / "relay", node.address)
+    relay.initialise({"node-0": replica.home}, replica.key_file(CHAIN))
+    relay.start()
+    replica.chains = {CHAIN: [relay.address]}
+    replica.configure()
+    yield relay
+    relay.kill_9()

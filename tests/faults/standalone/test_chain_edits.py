@@ -10,7 +10,7 @@ from cmkms.replica.control.client import call
 from cmkms.replica.control.requests import Reload
 from judge.errors import RemoteSignerError
 from judge.node import SimulatedNode
-from tests.support.relay_process import Relay
+from tests.support.relay_process import accepted_by
 from tests.support.replica_processes import eventually
 from tests.support.sentry_rpc import HEIGHT, sentry
 from tests.support.standalone_replica import CHAIN, KEY, OTHER, PATIENCE, precommit, signs, vote
@@ -119,19 +119,9 @@ async def test_status_tells_when_a_node_can_go_and_removing_it_takes_effect_at_o
     await shows(replica, lambda text: node.address not in text)
 
 
-@pytest.fixture
-def relay(replica, node):
-    relay = Relay(replica.folder / "relay", node.address)
-    relay.initialise({"node-0": replica.home}, replica.key_file(CHAIN))
-    relay.start()
-    replica.chains = {CHAIN: [relay.address]}
-    replica.configure()
-    yield relay
-    relay.kill_9()
-
-
 async def test_only_an_id_that_the_relay_does_not_have_closes_its_connection(replica, node, new, relay):
     await replica.start(never_signed=True)
+    await accepted_by(node, relay)
     assert await signs(node, vote(1))
     endpoint = relay.address.partition("@")[2]
     for height, addresses in enumerate(([f"tcp://{endpoint}"], [relay.address, new.address]), 2):
@@ -141,6 +131,51 @@ async def test_only_an_id_that_the_relay_does_not_have_closes_its_connection(rep
     assert (relay.logs().count("replica connected"), len(replica.events("the guard is verified"))) == (1, 1)
     await list_nodes(replica, f"tcp://{'0' * 40}@{endpoint}", new.address)
     await replica.logged("but the address specifies")
+
+
+async def edit_and_hand_over(replica, relay, setting):
+    await edit(replica, (replica.home / "config.toml").read_text().replace("[[chain]]", f"[[chain]]\n{setting}"))
+    await asyncio.to_thread(relay.hand_over, PATIENCE)
+
+
+@pytest.mark.slow
+async def test_routine_work_neither_verifies_a_restored_guard_nor_interrupts_it_afterward(replica, node, relay):
+    await replica.start(never_signed=True)
+    await accepted_by(node, relay)
+    assert await signs(node, vote(1))
+    await replica.stop()
+    backup = shutil.copytree(replica.home, replica.folder / "backup")
+    await replica.start()
+    await replica.logged("validator connected")
+    for height in (2, 5):
+        assert await signs(node, vote(height))
+    await replica.stop()
+    shutil.rmtree(replica.home)
+    backup.rename(replica.home)
+    await replica.start()
+    await replica.logged("validator connected")
+    await edit_and_hand_over(replica, relay, 'raw_bytes = "celestia"')
+    assert not await signs(node, precommit(5))
+    assert await signs(node, vote(6))
+    await edit_and_hand_over(replica, relay, 'on_outage = "refuse"')
+    assert await signs(node, vote(60))
+    assert (node.endpoint.accepted, len(replica.events("the guard is verified"))) == (1, 1)
+
+
+@pytest.mark.slow
+async def test_routine_work_does_not_interrupt_a_key_in_a_store(kms, replica, node, relay):
+    config = replica.home / "config.toml"
+    config.write_text(f"{config.read_text()}\n{kms.table}")
+    config.chmod(0o600)
+    await replica.cmkms("key", "move", "--to", "aws-kms:alias/validator")
+    await replica.start(never_signed=True)
+    await accepted_by(node, relay)
+    assert await signs(node, vote(1))
+    await edit_and_hand_over(replica, relay, 'rpc = "http://127.0.0.1:1"')
+    before = kms.calls["Sign"]
+    assert await signs(node, vote(10))
+    assert kms.calls["Sign"] > before
+    assert (node.endpoint.accepted, len(replica.events("the guard is verified"))) == (1, 1)
 
 
 @pytest.mark.slow
