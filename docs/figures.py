@@ -31,7 +31,7 @@ SUMMARIES = {
     "power": "{cuts:,} power failures, {signatures:,} signatures, {violations} violations",
     "fuzzing": "{decoders} decoders, {inputs:,} inputs, {failures} failures",
     "precommits": "{blocks:,} blocks, {holders_killed} leaders killed, {missed} precommits missed",
-    "outages": "{cases} kinds of fault, [no double-sign](#missed-blocks-with-and-without-the-relay)",
+    "outages": "{cases} faults and procedures, [no double-sign](#missed-blocks-with-and-without-the-relay)",
     "soak": "{blocks:,} blocks, {leaders_killed} leaders killed, no precommit missed, [no leak](#soak-test)",
 }
 """What each campaign's row says. Where a claim has no figure, a failure ends the run before it writes a result."""
@@ -52,6 +52,7 @@ def pages() -> dict[Path, str]:
             "Soak test": _soak(),
             "Signing gaps by fault": _gaps(),
             "Missed blocks with and without the relay": _outages(),
+            "Routine work": _outages(),
         },
         DOCS.parent / "benchmarks/README.md": {
             "Signing latency": _latency(),
@@ -66,7 +67,7 @@ def fill(page: str, sections: dict[str, Rows]) -> str:
     """Fill in the first table of each section. Every row must name exactly one result."""
     for heading, rows in sections.items():
         cells = dict(rows)
-        table = re.search(rf"(?ms)^## {heading}\n.*?^\|---[^\n]*\n((?:\|[^\n]*\n)+)", page)
+        table = re.search(rf"(?ms)^##+ {heading}\n.*?^\|---[^\n]*\n((?:\|[^\n]*\n)+)", page)
         if table is None:
             raise ValueError(f'there is no table under the heading "{heading}"')
         lines = []
