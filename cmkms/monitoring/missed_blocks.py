@@ -9,6 +9,7 @@ from __future__ import annotations
 
 from collections import deque
 from collections.abc import Iterable, Mapping
+from enum import StrEnum
 from typing import Final, NamedTuple
 
 from msgspec import Struct
@@ -37,7 +38,8 @@ so the miss keeps the cause of the block before it."""
 _STALE_BLOCKS: Final = 5
 _STALE_SECONDS: Final = 10.0
 """After this long without a new miss, the chain has halted or cannot be seen, and a later signature ends the streak."""
-_MAX_RUNS: Final = 20
+_MAX_RUNS: Final = HEIGHTS
+"""Enough for every recent miss to keep its cause."""
 _CLOCK_SAMPLES: Final = 20
 
 
@@ -98,6 +100,36 @@ class Missing(Struct, frozen=True):
     @property
     def why(self) -> str:
         return describe(self.cause, self.detail)
+
+
+class BlockState(StrEnum):
+    """What became of the validator's precommit at one height."""
+
+    SIGNED = "signed"
+    MISSED = "missed"
+    NOT_DUE = "not-due"
+    UNCHECKED = "unchecked"
+
+
+_STATES: Final = {
+    Presence.SIGNED: BlockState.SIGNED,
+    Presence.MISSED: BlockState.MISSED,
+    Presence.OUTSIDE: BlockState.NOT_DUE,
+}
+
+
+class StripBlock(NamedTuple):
+    """One of the recent heights.
+
+    Attributes:
+        run: The run that a missed block belongs to, if its cause is known.
+        is_confirmed: Whether a final commit shows the state. Otherwise it is inferred from the requests.
+    """
+
+    height: int
+    state: BlockState
+    run: MissRun | None = None
+    is_confirmed: bool = False
 
 
 class _Provisional(NamedTuple):
@@ -297,6 +329,23 @@ class MissedBlocks:
             return self._settled
         provisional = (run for _, run in self._provisional.values() if run is not None and run.last <= self._confirmed)
         return _joined([*self._settled, *provisional])
+
+    def strip(self) -> list[StripBlock]:
+        """Return the last `HEIGHTS` heights, oldest first. A new chain has fewer, and one not yet seen has none."""
+        end = max(self._newest, self._tip.height, *self.shown) + 1
+        start = max(end - HEIGHTS, 1)
+        runs = {height: run for run in self.runs for height in range(max(run.first, start), run.last + 1)}
+        return [self._strip_block(height, runs.get(height)) for height in range(start, end)]
+
+    def _strip_block(self, height: int, run: MissRun | None) -> StripBlock:
+        if (block := self.shown.get(height)) is not None:
+            state = _STATES[block.presence]
+            return StripBlock(height, state, run if state is BlockState.MISSED else None, is_confirmed=True)
+        if run is not None:
+            return StripBlock(height, BlockState.MISSED, run)
+        # A timely signature stands in for the commit only if no node has ever shown the chain.
+        is_signed = not self._tip.height and self._in_time.get(height)
+        return StripBlock(height, BlockState.SIGNED if is_signed else BlockState.UNCHECKED)
 
     def tally(self, report: OnChain | None) -> tuple[int, int]:
         """Return `(missed, counted)` heights, reconciled with the chain's own count.

@@ -5,6 +5,7 @@ import pytest
 from cmkms.cluster.peers.messages import DelayReport, TimingReport, decode, encode
 from cmkms.common.reports import MAX_REPORTED, LinkReport, SignEvent, Stage, Stall
 from cmkms.monitoring.miss_causes import CAUSE_OF, CAUSES, MissCause, code_of, describe
+from cmkms.monitoring.missed_blocks import BlockState
 from cmkms.monitoring.on_chain import Block, OnChain, Presence
 from cmkms.monitoring.recent_requests import RecentRequests
 from cmkms.nodes.rpc.agreement import combine_blocks
@@ -350,3 +351,28 @@ def test_cause_of_an_unconfirmed_miss_is_looked_for_only_once_it_is_final():
     world.now += 3
     assert len(world.votes.settle(world.a.evidence(CHAIN)._replace(spans=CountedSpans()))) == 4
     assert searches
+
+
+def test_strip_shows_what_the_final_commits_say():
+    world = World().sign(1).miss(1)
+    world.block(Presence.OUTSIDE)
+    strip = world.sign(2).votes.strip()
+    assert [block.height for block in strip] == [*range(world.height - 99, world.height + 1)]
+    assert [block.state for block in strip[-6:]] == ["unchecked", "signed", "missed", "not-due", "signed", "unchecked"]
+    assert all(block.is_confirmed is (block.state is not BlockState.UNCHECKED) for block in strip)
+
+
+def test_every_miss_in_the_strip_keeps_its_cause():
+    world = World().sign(1)
+    for _ in range(55):
+        world.miss(1, at_commit=world.ask).sign(1)
+    missed = [block for block in world.votes.strip() if block.state is BlockState.MISSED]
+    assert [block.run.cause for block in missed] == [MissCause.NOT_INCLUDED] * 50
+
+
+def test_strip_without_a_sentry_is_inferred_from_the_requests():
+    world = World(has_sentry=False)
+    assert world.votes.strip() == []
+    strip = world.sign(3).miss(1).sign(3).votes.strip()
+    assert [block.state for block in strip[-5:]] == ["signed", "missed", "signed", "signed", "signed"]
+    assert not any(block.is_confirmed for block in strip)
