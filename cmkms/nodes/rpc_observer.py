@@ -44,8 +44,8 @@ CometBFT prints `Vote{3:` and the first 12 digits of the address, and Sei prints
 `String` in `types/vote.go`).
 """
 _ANY_VOTE: Final = re.compile(rb'"Vote\{')
-_PREVOTE_STEP: Final = Raw(b"4")
-"""`RoundStepPrevote` in CometBFT's `consensus/types/round_state.go`."""
+_NEW_ROUND_STEP, _PREVOTE_STEP, _COMMIT_STEP = Raw(b"2"), Raw(b"4"), Raw(b"8")
+"""See CometBFT's `consensus/types/round_state.go`. A node stays in the first only while it waits for transactions."""
 _ADDRESS: Final = re.compile(rb'"([0-9A-F]{40})"')
 _SHORT_ADDRESS: Final = 12
 
@@ -77,12 +77,13 @@ class Standstill(Struct, frozen=True):
     Attributes:
         problem: Why it shows nothing.
         height: The height that it is voting on. Before the first block, that is the chain's initial height.
-        peers: The number of its peers that are at its height.
-        peers_height: The height that its peers have reached if they are ahead, or else 0.
+        peers: The number of its peers that have stopped at the same block.
+        peers_height: The height that its peers have reached if they have committed a later block, or else 0.
         voted: This key's last vote at the current height.
         awaits_vote: Whether the current round lacks a vote that this key should have cast by now.
         needs_key: Whether the chain cannot advance without this key.
         is_own: Whether the node is the validator's own.
+        is_idle: Whether it is waiting for transactions, and has a peer for each of the other validators.
     """
 
     tip: int
@@ -94,13 +95,15 @@ class Standstill(Struct, frozen=True):
     awaits_vote: bool = False
     needs_key: bool = False
     is_own: bool = False
+    is_idle: bool = False
 
 
 class _Power(NamedTuple):
-    """The validator's voting power, and that of the whole set."""
+    """The validator's voting power, and the power and size of the whole set."""
 
     own: int
     total: int
+    validators: int
 
     @property
     def is_needed(self) -> bool:
@@ -186,29 +189,33 @@ class RpcObserver:
         try:
             status = self._node.status()
             self._check_versions({status.node_info.version, *self.backends.versions})
-            dump, needs_key = self._node.consensus_state(), self._read_power().is_needed
+            dump, power = self._node.consensus_state(), self._read_power()
         except RpcError as error:
             return Standstill(tip, Verbatim(str(error)))
         state = dump.round_state
         if not _is_understood(state):
             return Standstill(tip, Verbatim(str(self._node.malformed("/dump_consensus_state"))))
         heights = sorted(peer.peer_state.round_state.height for peer in dump.peers or ())
-        level = heights.count(state.height)
+        # At an upgrade, a node stores the last block but stays at its height. Upgraded nodes wait at the next one.
+        undecided = max(tip + 1, state.height + (state.step == _COMMIT_STEP))
+        level = sum(max(undecided - 1, 1) <= height <= undecided for height in heights)
         # A single peer can claim any height, so it takes two to outweigh several others.
         ahead = min(heights[-2 if level > 1 else -1 :], default=0)
         voted = max(self._own_votes(state), default=NEVER)
         due = [hrs for hrs in _votes_matching(_ANY_VOTE, state) if hrs.round == state.round]
-        if needs_key and state.step == _PREVOTE_STEP:
+        if power.is_needed and state.step == _PREVOTE_STEP:
             due.append(HRS(state.height, max(state.round, 0), Step.PREVOTE))
+        holds_up_peers = power.is_needed and ahead > state.height
         return Standstill(
             tip,
             height=state.height,
             peers=level,
-            peers_height=ahead if ahead > state.height else 0,
+            peers_height=ahead if ahead > undecided else 0,
             voted=voted,
-            awaits_vote=state.height > tip and voted < max(due, default=NEVER),
-            needs_key=needs_key,
-            is_own=status.validator_info is not None and status.validator_info.address in self._addresses,
+            awaits_vote=holds_up_peers or (state.height > tip and voted < max(due, default=NEVER)),
+            needs_key=power.is_needed,
+            is_own=status.validator_address in self._addresses,
+            is_idle=state.step == _NEW_ROUND_STEP and level >= power.validators - 1,
         )
 
     def survey(self) -> Iterator[None]:
@@ -260,7 +267,8 @@ class RpcObserver:
 
     def _read_power(self) -> _Power:
         powers = self._node.all_powers()
-        return _Power(max(powers.get(address, 0) for address in tuple(self._addresses)), sum(powers.values()))
+        own = max(powers.get(address, 0) for address in tuple(self._addresses))
+        return _Power(own, sum(powers.values()), len(powers))
 
     def _check_versions(self, versions: set[str]) -> None:
         if hanging := versions & HANGING_VERSIONS:

@@ -100,7 +100,11 @@ def _why_stopped(tip: int, shown: Sequence[Standstill], seen: Observations) -> P
         return AwaitsRefusedVote(vote.kind, vote.height, vote.round, vote.detail)
     # A chain that needs our votes cannot have gone on without us, however few peers a sentry has.
     own_peers = min(seen.own_nodes - 1, _MAX_OWN_PEERS)
-    witnesses = [one for one in shown if one.needs_key or one.peers > (_MAX_SENTRIES if one.is_own else own_peers)]
+    witnesses = [
+        one
+        for one in shown
+        if one.needs_key or ((one.is_idle or one.peers > _MAX_SENTRIES) if one.is_own else one.peers > own_peers)
+    ]
     if not witnesses:
         return SentryIsolated(tip, max(one.peers for one in shown))
     return AwaitsVote(tip + 1) if any(one.awaits_vote for one in witnesses) else ChainHalted(tip)

@@ -40,12 +40,15 @@ def rpc(
     network="c-1",
     version="0.38.27",
     power=1,
+    others=1,
+    step=4,
     node_id="5e" * 20,
     rewrite=lambda body: body,
 ):
     """Yield the URL of a fake node that has produced a block every second."""
 
     validators = [{"address": OTHERS[0], "voting_power": "20"}, {"address": OURS, "voting_power": str(power)}]
+    validators += [{"address": address, "voting_power": "20"} for address in OTHERS[1:others]]
 
     def commit(height):
         made = rfc3339(time.time() - (newest - height))
@@ -63,7 +66,7 @@ def rpc(
             for number in range(at[1] + 1)
         ]
         proposer = {"proposer": {"address": OURS if proposes else OTHERS[0]}, "validators": validators}
-        state = {"height": str(at[0]), "round": at[1], "step": 4, "votes": rounds, "validators": proposer}
+        state = {"height": str(at[0]), "round": at[1], "step": step, "votes": rounds, "validators": proposer}
         state["proposal"] = {"height": str(at[0]), "round": at[1]} if proposes else None
         return {"round_state": state, "peers": [{"peer_state": {"round_state": {"height": str(one)}}} for one in peers]}
 
@@ -75,7 +78,7 @@ def rpc(
                 info = {"id": node_id, "network": network, "version": version}
                 return {"node_info": info, "sync_info": sync, "validator_info": me}
             case "/validators":
-                return {"validators": validators, "total": "2"}
+                return {"validators": validators, "total": str(len(validators))}
             case "/commit":
                 return commit(int(query["height"][0]))
             case "/dump_consensus_state" if shows:

@@ -14,6 +14,8 @@ NOW, MAX_AGE = 1e9, 10.0
 AT_TIP = OnChain(height=99)
 PREVOTE = SignEvent("c-1", "prevote", 100, 1, 2, b"", "node", "signed")
 REFUSED = replace(PREVOTE, result="refused", reason="conflict")
+UPGRADE = {"at": (99, 0), "step": 8}
+IDLE = {"at": (100, 0), "step": 2, "own": True, "others": 3}
 
 
 def signed(first, last, newest_at=NOW):
@@ -73,6 +75,16 @@ def by_another(body):
         pytest.param({"peers": (100, 100, 100, 101, 101)}, None, "left-behind", id="most peers missed it too"),
         pytest.param({"votes": [(1, 1)], "rewrite": by_another}, None, "vote-awaited", id="others have voted"),
         pytest.param({"power": 20}, None, "vote-awaited", id="nobody can vote without us"),
+        pytest.param(UPGRADE | {"peers": (99, 99, 100, 100)}, None, "no-vote-due", id="some peers have upgraded"),
+        pytest.param(UPGRADE, None, "no-vote-due", id="all peers have upgraded"),
+        pytest.param({"peers": (99, 99, 99)}, None, "no-vote-due", id="we have upgraded first"),
+        pytest.param({"step": 8, "peers": (101, 101)}, None, "no-vote-due", id="upgrade block is not stored yet"),
+        pytest.param(UPGRADE | {"power": 20}, None, "vote-awaited", id="upgraded peers need us"),
+        pytest.param(UPGRADE | {"peers": (99, 99, 101, 101)}, None, "left-behind", id="one block after the upgrade"),
+        pytest.param(IDLE, None, "no-vote-due", id="idle and fully connected"),
+        pytest.param(IDLE | {"peers": (100, 100)}, None, "sentry-isolated", id="idle and one peer short"),
+        pytest.param(IDLE | {"step": 4}, None, "sentry-isolated", id="small chain that is not idle"),
+        pytest.param(IDLE | {"peers": (101, 101, 101)}, None, "left-behind", id="only our node is idle"),
         pytest.param({}, REFUSED, "refused-vote-awaited", id="refused"),
         pytest.param({}, replace(PREVOTE, height=101), "chain-unseen", id="our node has moved on"),
         pytest.param({"shows": False}, None, "chain-unseen", id="call is blocked"),
