@@ -180,6 +180,7 @@ format: $(DEV) ## format the code and apply ruff's automatic fixes
 docs: $(RUNTIME) ## generate the reference pages, and copy the published results into their tables
 	$(BIN)/python docs/commands.py
 	$(BIN)/python docs/troubleshooting.py
+	$(BIN)/python -m tests.support.gallery
 	$(BIN)/python -m docs.tables
 	$(BIN)/python docs/figures.py
 

@@ -81,6 +81,7 @@ class Code(StrEnum):
     NOT_READY = "not-ready"
     KEY_FAILS = "key-fails"
     TOO_FEW = "too-few"
+    CUT_OFF = "cut-off"
     NO_LEADER = "no-leader"
     LEADER_CUT_OFF = "leader-cut-off"
     NO_ANSWER = "no-answer"
@@ -145,6 +146,7 @@ class ReplicaHealth(Struct, frozen=True):
     left: bool = False
     away: bool = False
     remedy: Remedy | None = None
+    diagnosis: str = ""
 
     @property
     def trouble(self) -> str:
@@ -239,6 +241,9 @@ class ChainHealth(Struct, frozen=True, kw_only=True):
     """The code of the underlying problem, which may be more specific than `code`."""
     remedy: Remedy | None = None
     """The command that fixes that problem, if there is one."""
+    diagnosis: str = ""
+    instruction: str = ""
+    """That problem's text, divided into what is wrong and what to do. Both are empty in earlier releases."""
     missing: Missing | None = None
     """The blocks that the chain is committing without this validator, even if the cluster can sign."""
     held: MissCause | None = None
@@ -260,11 +265,6 @@ class ChainHealth(Struct, frozen=True, kw_only=True):
         if self.spare > 0:
             return f"{starts}and {self.spare} more replica{'s' if self.spare > 1 else ''} can fail"
         return f"{starts}but signing will stop if one more replica fails"
-
-    @property
-    def lacking(self) -> tuple[str, ...]:
-        """A line for each replica that is not taking part, with the reason and remedy."""
-        return tuple(f"{part.replica}: {why}" for part in self.parts if (why := part.trouble or part.node))
 
 
 class Health(Struct, frozen=True):
@@ -344,15 +344,15 @@ _V = TypeVar("_V", bound=ChainHealth)
 def explained_by(verdict: _V, worst: Problem) -> _V:
     """Return `verdict` with the code and remedy of `worst`."""
     cause = worst.cause if isinstance(worst, NotReady) else worst
+    verdict = replace(verdict, diagnosis=worst.diagnosis, instruction=worst.instruction)
     return replace(verdict, code=worst.code, cause=cause.code, remedy=worst.remedy)
 
 
 def _rendered(part: Participant) -> ReplicaHealth:
     problem = part.trouble or part.node
     guard, key, node = map(text_of, (part.guard, part.key, part.node))
-    return ReplicaHealth(
-        part.replica, guard, key, node, part.left, part.away, None if problem is None else problem.remedy
-    )
+    health = ReplicaHealth(part.replica, guard, key, node, part.left, part.away)
+    return health if problem is None else replace(health, remedy=problem.remedy, diagnosis=problem.diagnosis)
 
 
 @lru_cache(maxsize=32)

@@ -31,6 +31,7 @@ from cmkms.monitoring.miss_causes import MissCause
 from cmkms.monitoring.on_chain import OnChain
 from cmkms.monitoring.status import ChainStatus, NodeStatus
 from cmkms.monitoring.times import unix
+from cmkms.monitoring.verdict import verdict_of
 from cmkms.problems.host import DiskFull, DiskUnwritable
 
 DOUBLE_SIGN_REASONS: Final = ("conflict", "regression", "sealed", "held", "proposal")
@@ -200,6 +201,7 @@ _GAUGES: Final = {
         "Blocks missed so far, by the latest cause, while the validator is missing blocks; otherwise absent."
     ),
     "cmkms_missing_blocks_seconds": "Time since the first of those blocks was missed; otherwise absent.",
+    "cmkms_verdict": "Always 1, labeled with the headline of `cmkms status` and the code of its main problem.",
     "cmkms_inclusion": "Always 1, labeled with what is known about the votes reaching the chain.",
     "cmkms_signing_overdue": "1 if no new height has been signed for several blocks, although a vote may be due.",
     "cmkms_warning": "1 for each problem that does not keep the replicas from signing; otherwise absent.",
@@ -293,7 +295,9 @@ def _gauges(status: NodeStatus) -> Iterator[tuple[str, dict[str, str], float | N
         yield "cmkms_peer_round_trip_seconds", {"peer": peer.id}, peer.round_trip_seconds
     for chain in status.chains:
         labels: dict[str, str] = {"chain_id": chain.chain_id}
-        last = chain.last_signed
+        last, verdict = chain.last_signed, verdict_of(status, chain)
+        outcome = verdict.outcome.name.lower().replace("_", "-")
+        yield "cmkms_verdict", labels | {"outcome": outcome, "code": verdict.code}, 1
         yield "cmkms_last_signed_height", labels, last.height if last else 0
         yield "cmkms_last_signed_round", labels, last.round if last else 0
         yield "cmkms_last_signed_step", labels, last.step if last else 0

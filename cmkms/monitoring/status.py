@@ -21,12 +21,13 @@ from cmkms.core.votes.names import ChainId
 from cmkms.monitoring.health import ChainHealth, Code
 from cmkms.monitoring.missed_blocks import MissRun
 from cmkms.monitoring.on_chain import OnChain
-from cmkms.monitoring.times import short_duration, to_second
-from cmkms.problems import Problem, Remedy, text_of
+from cmkms.monitoring.times import short_duration
+from cmkms.problems import Problem, Remedy
 from cmkms.problems.keys import RelayListsFormerMembers
 
 _MAX_NAMED: Final = 4
 
+_ENDPOINT: Final = re.compile(r"(\w+://\S+): (.*)")
 _VARIABLE_PARTS: Final = re.compile(r"\w+://\S+|\S+:\d+|\b[0-9A-F]{40}\b|(?<![\w-])\d[\d.]*")
 
 
@@ -35,6 +36,11 @@ def group_by_text(pairs: Iterable[tuple[str, str]]) -> dict[str, list[str]]:
     for text, name in pairs:
         found.setdefault(text, []).append(name)
     return found
+
+
+def merge_subjects(problems: Iterable[tuple[str, str]]) -> tuple[str, ...]:
+    """Return a line for each text in the `(text, subject)` pairs, which starts with all of its subjects."""
+    return tuple(f"{', '.join(names)}: {text}" for text, names in group_by_text(problems).items())
 
 
 def name_some(names: Sequence[str]) -> str:
@@ -180,15 +186,6 @@ class RosterStatus(Struct, frozen=True):
     together: int
     since: str = ""
     approved_by: tuple[str, ...] = ()
-
-    @property
-    def summary(self) -> str:
-        together = f"quorum {self.together}, " if len(self.members) > 1 else ""
-        since = f"since {to_second(self.since)} UTC" if self.since else ""
-        approved = f"approved on {', '.join(self.approved_by)}" if self.approved_by else ""
-        return ", ".join(
-            filter(None, (f"{', '.join(self.members)}; {together}membership version {self.number}", since, approved))
-        )
 
 
 class KeyStatus(Struct, frozen=True):
@@ -346,11 +343,11 @@ class ChainStatus(ChainHealth, frozen=True):
         return self.inclusion is not None and self.inclusion.state == "unconfirmed"
 
     @property
-    def node_activity(self) -> dict[str, str]:
-        """What each node is doing, by address."""
-        if not self.node_advice:
-            return {node.address: node.activity for node in self.nodes}
-        return {node.address: f"{'' if node.is_voting else 'not '}voting, {node.activity}" for node in self.nodes}
+    def has_stalled(self) -> bool:
+        """Whether votes are overdue. Without `rpc`, that is known only once there has been one."""
+        if self.inclusion is None or not self.inclusion.is_overdue:
+            return False
+        return self.is_unconfirmed or (self.inclusion.state == "unchecked" and bool(self.signed_at))
 
     @property
     def node_advice(self) -> str | None:
@@ -368,15 +365,11 @@ class ChainStatus(ChainHealth, frozen=True):
         return tuple(f"{address}: {complaint}" for address, complaint in found.items())
 
     @property
-    def node_lines(self) -> tuple[str, ...]:
-        """Why the nodes are not connected."""
-        return self.foreign_nodes or tuple(f"{link.address}: {link.detail}" for link in self.connections if link.detail)
-
-    @property
     def rpc_lines(self) -> tuple[str, ...]:
         """The problems with the `rpc` endpoints. Earlier releases report a problem only if all endpoints fail."""
         problems = self.rpc_problems or (self.on_chain.trouble if self.on_chain else "",)
-        return tuple(f"rpc: {problem}" for problem in problems if problem)
+        found = ((_ENDPOINT.match(problem), problem) for problem in problems if problem)
+        return merge_subjects((named[2], f"rpc {named[1]}") if named else (text, "rpc") for named, text in found)
 
     @property
     def jail(self) -> Literal["", "Jailed", "Tombstoned"]:
@@ -392,11 +385,6 @@ class ChainStatus(ChainHealth, frozen=True):
         if link is None or self.roster is None or link.relay_quorum <= majority(len(self.roster.members)):
             return None
         return RelayListsFormerMembers(link.address, link.relay_quorum, self.roster.members)
-
-    @property
-    def to_do(self) -> tuple[str, ...]:
-        """The operator's outstanding tasks for the key, the guard and the relay."""
-        return tuple(filter(None, (self.key_notice, self.guard.reason, text_of(self.relay_notice))))
 
 
 class LeaseStatus(Struct, frozen=True):
@@ -474,6 +462,8 @@ class ProblemStatus(Struct, frozen=True):
 
     code: str
     remedy: Remedy | None = None
+    diagnosis: str = ""
+    instruction: str = ""
 
 
 class NodeStatus(Struct, frozen=True):
@@ -585,13 +575,6 @@ class NodeStatus(Struct, frozen=True):
         why = "not served by any replica; it is using another signer or is unresponsive"
         return "bad" if node.address == chain.elsewhere else "doubt", why
 
-    def obstacles(self) -> list[str]:
-        """Return the reasons why the cluster cannot sign or is in danger of double-signing, if any."""
-        if not self.chains:
-            return ["no chains are configured"]
-        unable = ((chain.chain_id, chain.waiting_for) for chain in self.chains if not chain.can_sign)
-        return [*dict.fromkeys((*self.dangers, *summarize_problems(unable)))]
-
     def missing(self) -> list[str]:
         """Describe the replicas that are disconnected or not ready for a chain, and any tasks for the operator."""
         offline = [f"{peer.id}: {peer.absence}" for peer in self.peers if not peer.connected]
@@ -611,20 +594,9 @@ class NodeStatus(Struct, frozen=True):
             )
         return offline + unarmed + self.left_to_do()
 
-    def unserved(self) -> list[str]:
-        """Describe the chains that have no node, if they have signed before or their node is on another chain."""
-        silent = (
-            chain
-            for chain in self.chains
-            if (chain.last_signed or chain.foreign_nodes) and chain.can_sign and not self.served(chain)
-        )
-        why = "no node is connected, so nothing is being signed"
-        return [*summarize_problems((chain.chain_id, "; ".join((why, *chain.foreign_nodes))) for chain in silent)]
-
-    def missed(self) -> list[str]:
-        """Describe the chains that are advancing without their validator's votes."""
-        missing = ((chain, chain.missing) for chain in self.chains if chain.missing and not chain.jail)
-        return [f"{chain.chain_id}: {blocks.extent(chain.on_chain)}: {blocks.why}" for chain, blocks in missing]
+    def has_lost_node(self, chain: ChainStatus) -> bool:
+        """Return True if a chain has no node, and has signed before or its node is on another chain."""
+        return bool(chain.last_signed or chain.foreign_nodes) and not self.served(chain)
 
     def left_to_do(self) -> list[str]:
         """Return the operator's tasks for guards that are active, such as dealing with a refused state file."""
@@ -634,11 +606,6 @@ class NodeStatus(Struct, frozen=True):
             for guard in replica.guards
             if guard.state == "armed" and guard.reason
         ]
-
-    @property
-    def dangers(self) -> tuple[str, ...]:
-        """A warning, with its remedy, for each chain on which another signer is or may be using the key."""
-        return tuple(summarize_problems((chain.chain_id, chain.alarm) for chain in self.chains if chain.is_danger))
 
 
 def status_json(status: NodeStatus) -> str:

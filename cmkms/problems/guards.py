@@ -48,10 +48,8 @@ class OneGuardOfSeveral(Problem, frozen=True):
 
 class GuardLost(Problem, frozen=True):
     code = "guard-lost"
-    message = (
-        "the guard for chain {chain} is lost: {marker} shows that it was activated, but {path} does not exist. Do "
-        "NOT restore it from a backup. What to do: {recovery}"
-    )
+    message = "the guard for chain {chain} is lost: {marker} shows that it was activated, but {path} does not exist"
+    advice = "Do NOT restore it from a backup. To recover: {recovery}"
 
     chain: str
     marker: PurePath
@@ -63,8 +61,9 @@ class PromisesLost(Problem, frozen=True):
     code = "guard-lost"
     message = (
         "the guard for chain {chain} was taking part in a membership change, and the record of its promises next to "
-        "{marker} is missing or corrupt. What to do: {recovery}"
+        "{marker} is missing or corrupt"
     )
+    advice = "To recover: {recovery}"
 
     chain: str
     marker: PurePath
@@ -73,10 +72,8 @@ class PromisesLost(Problem, frozen=True):
 
 class MarkerLost(Problem, frozen=True):
     code = "guard-mismatch"
-    message = (
-        "{path} is active, but its membership is unknown; restore {marker} and {identity} from this home's backup. "
-        "If there is no backup: {recovery}"
-    )
+    message = "{path} is active, but its membership is unknown"
+    advice = "restore {marker} and {identity} from this home's backup. If there is no backup: {recovery}"
 
     path: PurePath
     marker: PurePath
@@ -86,10 +83,8 @@ class MarkerLost(Problem, frozen=True):
 
 class ForeignGuard(Problem, frozen=True):
     code = "guard-mismatch"
-    message = (
-        "{path} is the guard for {what} {actual!r}, but the configuration specifies {expected!r}; correct the "
-        "configuration, or: {recovery}"
-    )
+    message = "{path} is the guard for {what} {actual!r}, but the configuration specifies {expected!r}"
+    advice = "correct the configuration, or: {recovery}"
 
     path: PurePath
     what: str
@@ -100,7 +95,8 @@ class ForeignGuard(Problem, frozen=True):
 
 class MarkerMismatch(Problem, frozen=True):
     code = "guard-mismatch"
-    message = "the guard {path} does not match {marker} ({reason}). If either was restored or copied: {recovery}"
+    message = "the guard {path} does not match {marker} ({reason})"
+    advice = "If either was restored or copied: {recovery}"
 
     path: PurePath
     marker: PurePath
@@ -120,11 +116,11 @@ class OtherIdentity(Problem, frozen=True):
 
 class OtherConsensusKey(Problem, frozen=True):
     code = "other-consensus-key"
-    message = (
-        "this home has signed for chain {chain} with a different consensus key ({path}). If the wrong key file was "
-        "copied here, restore the old one. If the validator has a new key, it needs new homes: create them with "
-        "`{init}` and start them in place of these. Only if that key has never signed, run `cmkms cluster activate "
-        "--never-signed`"
+    message = "this home has signed for chain {chain} with a different consensus key ({path})"
+    advice = (
+        "If the wrong key file was copied here, restore the old one. If the validator has a new key, it needs new "
+        "homes: create them with `{init}` and start them in place of these. Only if that key has never signed, run "
+        "`cmkms cluster activate --never-signed`"
     )
 
     chain: str
@@ -134,10 +130,8 @@ class OtherConsensusKey(Problem, frozen=True):
 
 class KeyHasAnotherName(Problem, frozen=True):
     code = "guard-mismatch"
-    message = (
-        "{name} uses the same key as {other}, whose guard is {path}, and a key can have only one guard. Use the name "
-        "{other}, or run `cmkms key rotate` to get a new key"
-    )
+    message = "{name} uses the same key as {other}, whose guard is {path}, and a key can have only one guard"
+    advice = "Use the name {other}, or run `cmkms key rotate` to get a new key"
 
     name: str
     other: str
@@ -148,9 +142,9 @@ class GuardRestored(Problem, frozen=True):
     code = "guard-rolled-back"
     message = (
         "the guard for chain {chain} is at {watermark}, but {path} contains this key's signature at {signed}, so an "
-        "older guard has been restored. The key may have signed even more than that file shows. What to do: "
-        "{recovery}"
+        "older guard has been restored. The key may have signed even more than that file shows"
     )
+    advice = "To recover: {recovery}"
 
     chain: str
     watermark: HRS
@@ -184,8 +178,9 @@ class PeerListShortened(Problem, frozen=True):
     code = "guard-mismatch"
     message = (
         "the peer list contains only {replica}, but {others} may also sign for chain {key_id}. Editing the peer list "
-        "does not change the membership; restore the old peer list, run {run}, and only then shorten the list"
+        "does not change the membership"
     )
+    advice = "restore the old peer list, run {run}, and only then shorten the list"
     command = "cmkms cluster change {chain} --member {replica}"
     first = "restore the old peer list"
 
@@ -198,10 +193,10 @@ class PeerListShortened(Problem, frozen=True):
 class FoundersUnlisted(Problem, frozen=True):
     code = "guard-mismatch"
     message = (
-        "an activation was started here with {missing}, which may have completed it and be signing, but the peer "
-        "list no longer includes them. Restore the old peer list or, if they will never sign, start over with a new "
-        "home"
+        "an activation was started here with {missing}, which may have completed it and be signing, but the peer list "
+        "no longer includes them"
     )
+    advice = "Restore the old peer list or, if they will never sign, start over with a new home"
 
     missing: tuple[str, ...]
 
@@ -219,9 +214,8 @@ class ReplicaRemoved(Problem, frozen=True):
 
 class StateAhead(Problem, frozen=True):
     code = "signed-by-another"
-    message = (
-        "{path} is at {signed}, {reason}, so another signer has used this key since. Stop that signer, then run {run}"
-    )
+    message = "{path} is at {signed}, {reason}, so another signer has used this key since"
+    advice = "Stop that signer, then run {run}"
     command = "cmkms state import --home {home} {chain} {path}"
     first = "stop the other signer and this replica"
 
@@ -234,10 +228,8 @@ class StateAhead(Problem, frozen=True):
 
 class StateAheadOfCluster(Problem, frozen=True):
     code = "signed-by-another"
-    message = (
-        "{path} is at {signed}, {reason}, so another signer has used this key since. Stop that signer and every "
-        "replica, then run {run} (and the same on every other replica)"
-    )
+    message = "{path} is at {signed}, {reason}, so another signer has used this key since"
+    advice = "Stop that signer and every replica, then run {run} (and the same on every other replica)"
     command = "cmkms state import --home {home} {chain} {path}"
     run_on = EVERY_REPLICA
     first = "stop the other signer and every replica"
@@ -294,19 +286,22 @@ class Silent(Problem, frozen=True):
 
 class ChainNotServed(Problem, frozen=True):
     code = "chain-not-served"
-    message = "it does not serve this chain; add the chain there (`cmkms chain add --help`), or remove it on every host"
+    message = "it does not serve this chain"
+    advice = "add the chain there (`cmkms chain add --help`), or remove it on every host"
     command = "cmkms chain add --help"
 
 
 class NoShare(Problem, frozen=True):
     code = "no-share"
-    message = "it has no key share; run {run} to give it one"
+    message = "it has no key share"
+    advice = "run {run} to give it one"
     command = "cmkms shares renew"
 
 
 class GuardIsNew(Problem, frozen=True):
     code = "guard-not-member"
-    message = "its guard is new and not yet a member; run {run} there"
+    message = "its guard is new and not yet a member"
+    advice = "run {run} there"
     command = "cmkms cluster renew-guard {replica}"
     run_on = "{replica}"
 
@@ -317,22 +312,21 @@ class HomeIsNew(Problem, frozen=True):
     """A replica that has a member's ID but a new identity. It cannot approve its own admission."""
 
     code = "home-not-member"
-    message = (
-        "its home was recreated, so it is not yet a member; run {run} on an active member, with the line that "
-        "`cmkms identity show` prints on {replica}"
-    )
+    message = "its home was recreated, so it is not yet a member"
+    advice = "run {run} on an active member, with the line that `cmkms identity show` prints on {replica}"
     command = "cmkms cluster add LINE"
     run_on = "an active member"
+    first = "copy the LINE that `cmkms identity show` prints on the new host"
 
     replica: str
 
 
 class LocalGuardIsNew(Problem, frozen=True):
     code = "guard-not-member"
-    message = (
-        "this guard is new and not yet a member; run {run} here or, if the whole home was recreated, "
-        "`cmkms cluster add LINE` on an active member. If "
-        "no active member remains, permanently stop every replica, then create a new cluster and activate it above "
+    message = "this guard is new and not yet a member"
+    advice = (
+        "run {run} here or, if the whole home was recreated, `cmkms cluster add LINE` on an active member. If no "
+        "active member remains, permanently stop every replica, then create a new cluster and activate it above "
         "everything that was signed"
     )
     command = "cmkms cluster renew-guard {replica}"
@@ -340,32 +334,30 @@ class LocalGuardIsNew(Problem, frozen=True):
     replica: str
 
 
-class PeerGuardDisabled(Problem, frozen=True):
-    code = "guard-disabled"
-    message = "its guard is disabled: {reason}; fix the cause, then run {run} there"
+class PeerGuardFaulty(Problem, frozen=True):
+    advice = "{first}, then run {run} there"
     command = "cmkms cluster renew-guard {replica}"
     run_on = "{replica}"
+    first = "fix the cause"
 
     replica: str
+
+
+class PeerGuardDisabled(PeerGuardFaulty, frozen=True):
+    code = "guard-disabled"
+    message = "its guard is disabled: {reason}"
+
     reason: str
 
 
-class PeerGuardRolledBack(Problem, frozen=True):
+class PeerGuardRolledBack(PeerGuardFaulty, frozen=True):
     code = "guard-rolled-back"
-    message = "its guard was rolled back; fix the cause, then run {run} there"
-    command = "cmkms cluster renew-guard {replica}"
-    run_on = "{replica}"
-
-    replica: str
+    message = "its guard was rolled back"
 
 
-class PeerHomeOutdated(Problem, frozen=True):
+class PeerHomeOutdated(PeerGuardFaulty, frozen=True):
     code = "guard-rolled-back"
-    message = "its home predates the last membership change; fix the cause, then run {run} there"
-    command = "cmkms cluster renew-guard {replica}"
-    run_on = "{replica}"
-
-    replica: str
+    message = "its home predates the last membership change"
 
 
 class PeerHasOtherRoster(Problem, frozen=True):
@@ -380,41 +372,41 @@ class PeerHasOtherRoster(Problem, frozen=True):
 
 class KeyExported(Problem, frozen=True):
     code = "key-exported"
-    message = "this key was exported to another signer. Once that signer is permanently stopped, run {run}"
+    message = "this key was exported to another signer"
+    advice = "Once that signer is permanently stopped, run {run}"
     command = "cmkms cluster activate"
     first = "make sure that the other signer is permanently stopped"
 
 
 class KeyTaken(Problem, frozen=True):
     code = "key-taken"
-    message = (
-        "another signer was detected using this key, so signing has stopped. Find and permanently stop that "
-        "signer, then run {run}"
-    )
+    message = "another signer was detected using this key, so signing has stopped"
+    advice = "Find and permanently stop that signer, then run {run}"
     command = "cmkms cluster activate"
     first = "find and permanently stop the other signer"
 
 
 class GuardExported(KeyExported, frozen=True):
-    message = "its key was exported to another signer; once that signer is permanently stopped, run {run}"
+    message = "its key was exported to another signer"
+    advice = "once that signer is permanently stopped, run {run}"
 
 
 class GuardTaken(KeyTaken, frozen=True):
-    message = "it stopped because another signer was using the key; permanently stop that signer, then run {run}"
+    message = "it stopped because another signer was using the key"
+    advice = "permanently stop that signer, then run {run}"
 
 
 class ReclaimExportedKey(KeyExported, frozen=True):
-    message = (
-        "the key has been exported to another signer; once that signer is permanently stopped, reclaim the key with "
-        "{run}"
-    )
+    message = "the key has been exported to another signer"
+    advice = "once that signer is permanently stopped, reclaim the key with {run}"
     command = "cmkms cluster activate {chain}"
 
     chain: str
 
 
 class ReclaimTakenKey(KeyTaken, frozen=True):
-    message = "another signer was detected using this key; permanently stop it, then reclaim the key with {run}"
+    message = "another signer was detected using this key"
+    advice = "permanently stop it, then reclaim the key with {run}"
     command = "cmkms cluster activate {chain}"
 
     chain: str
@@ -436,7 +428,7 @@ class GuardAwaitsProof(Problem, frozen=True):
 
 class SentriesSilent(Problem, frozen=True):
     code = "sentry-silent"
-    message = "the vote is on hold until {nodes} can show whether this key has signed height {height}"
+    message = "the vote is on hold until {nodes:and} can show whether this key has signed height {height}"
 
     nodes: tuple[str, ...]
     height: int

@@ -42,7 +42,8 @@ class JobFailed(Problem, frozen=True):
 
 class RestartNeeded(Problem, frozen=True):
     code = "restart-needed"
-    message = "config.toml has a change that requires a restart; restart the replicas one at a time"
+    message = "config.toml has a change that requires a restart"
+    advice = "{first}, then run {run} on one replica at a time"
     command = "sudo systemctl restart cmkms"
     first = "make sure that `cmkms config check` passes"
 
@@ -66,10 +67,8 @@ class SettingsNotApplied(Problem, frozen=True):
 
 class ChainUnlisted(Problem, frozen=True):
     code = "config-not-applied"
-    message = (
-        "{chain}: this chain is no longer in config.toml, but will be served until this replica restarts. Add it "
-        "back, or run {run} to stop signing for it"
-    )
+    message = "{chain}: this chain is no longer in config.toml, but will be served until this replica restarts"
+    advice = "Add it back, or run {run} to stop signing for it"
     command = "cmkms chain remove {chain}"
 
     chain: str
@@ -134,9 +133,9 @@ class NewNodeNotVoting(Problem, frozen=True):
 class NoiseIdentityMissing(Problem, frozen=True):
     code = "noise-id-missing"
     message = (
-        "{chain}: this replica cannot derive a Noise ID, so it serves no noise:// node until a member sends it one. If "
-        "no member has one, put a node_key.json at {file} and restart this replica"
+        "{chain}: this replica cannot derive a Noise ID, so it serves no noise:// node until a member sends it one"
     )
+    advice = "If no member has one, put a node_key.json at {file} and restart this replica"
 
     chain: str
     file: PurePath
@@ -178,7 +177,8 @@ class UnsafeDiskAllowed(Problem, frozen=True):
 
 class DiskUnwritable(Problem, frozen=True):
     code = "disk-fails"
-    message = "cannot write to {path}: {reason}. Free up space or replace the disk"
+    message = "cannot write to {path}: {reason}"
+    advice = "Free up space or replace the disk"
 
     path: PurePath
     reason: str
@@ -188,8 +188,9 @@ class DiskFull(Problem, frozen=True):
     code = "disk-full"
     message = (
         "the disk that holds {path} is running out of {resource}, so the history may be incomplete and membership "
-        "changes may fail. Delete something outside the home"
+        "changes may fail"
     )
+    advice = "Free up space, but delete nothing in that directory"
 
     path: PurePath
     resource: str

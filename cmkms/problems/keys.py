@@ -176,9 +176,9 @@ class ForeignKey(Problem, frozen=True):
 class RelayListsFormerMembers(Problem, frozen=True):
     code = "relay-lists-former-members"
     message = (
-        "the relay at {address} needs {needed} replicas to accept a rotated key because it still lists former "
-        "members. List only {members} in its `replica` setting, and restart it"
+        "the relay at {address} needs {needed} replicas to accept a rotated key because it still lists former members"
     )
+    advice = "List only {members} in its `replica` setting, and restart it"
 
     address: str
     needed: int

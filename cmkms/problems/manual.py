@@ -72,9 +72,10 @@ def entries() -> Iterator[Entry]:
     return (entry for section in sections() for entry in section.entries)
 
 
-def remedy_for(code: str) -> str | None:
-    """Return a code's general remedy as plain text, or None if this release does not know the code."""
-    return next((plain(entry.remedy) for entry in entries() if code in entry.names), None)
+@cache
+def remedy_for(code: str) -> str:
+    """Return a code's general remedy as plain text, which is empty if this release does not know the code."""
+    return next((plain(entry.remedy) for entry in entries() if code in entry.names), "")
 
 
 def plain(markdown: str) -> str:
@@ -94,9 +95,9 @@ def _descendants(base: type[Problem]) -> Iterator[type[Problem]]:
         yield from (kind, *_descendants(kind))
 
 
-def outline(kind: type[Problem]) -> str:
-    """Return a problem's message with each parameter replaced by `ANY_TEXT`."""
-    return "".join(text + ANY_TEXT * (name is not None) for text, name, _, _ in Formatter().parse(kind.message))
+def outline(template: str) -> str:
+    """Return a problem's template with each parameter replaced by `ANY_TEXT`."""
+    return "".join(text + ANY_TEXT * (name is not None) for text, name, _, _ in Formatter().parse(template))
 
 
 def pattern(quote: str) -> str:
@@ -125,7 +126,8 @@ def _score(entry: Entry, text: str) -> int:
     """Score how well an entry matches `text`, returning 0 if it does not match at all."""
     if text.lower() in entry.symptoms.lower():
         return len(text)
-    messages = [outline(kind) for kind in problem_types() if kind.code == entry.code]
+    kinds = [kind for kind in problem_types() if kind.code == entry.code]
+    messages = [outline(template) for kind in kinds for template in (kind.template(), kind.message)]
     known = [*entry.quotes, *(one for one in messages if len(one) >= _MIN_PATTERN_LETTERS or one == text)]
     if matching := [one for one in known if _compiled(one).search(text)]:
         return max(map(len, matching))

@@ -26,7 +26,8 @@ class Inactive(Problem, frozen=True):
 
 class NotActivated(Problem, frozen=True):
     code = "not-ready"
-    message = "this cluster has not been activated; {first}, then run {run} on one replica"
+    message = "this cluster has not been activated"
+    advice = "{first}, then run {run} on one replica"
     command = "cmkms cluster activate {chain}"
     run_on = ANY_REPLICA
     first = STOP_OLD_SIGNER
@@ -36,7 +37,8 @@ class NotActivated(Problem, frozen=True):
 
 class GuardNotActivated(Problem, frozen=True):
     code = "not-ready"
-    message = "not activated yet; {first}, then run {run} on one replica while all of them are running"
+    message = "not activated yet"
+    advice = "{first}, then run {run} on one replica while all of them are running"
     command = "cmkms cluster activate {chain}"
     run_on = ANY_REPLICA
     first = STOP_OLD_SIGNER
@@ -115,9 +117,12 @@ class RosterForgotten(Problem, frozen=True):
 class RosterLost(Problem, frozen=True):
     code = "guard-not-member"
     message = (
-        "membership version {roster} is active, but this replica lost it in a restart, and one member's guard file "
-        "has changed since. To admit this replica, run `cmkms cluster change` on an active member. Until then, the "
-        "others sign without it if they form a majority"
+        "membership version {roster} is active, but this replica lost it in a restart, and one member's guard file has "
+        "changed since"
+    )
+    advice = (
+        "To admit this replica, run `cmkms cluster change` on an active member. Until then, the others sign without it "
+        "if they form a majority"
     )
 
     roster: RosterId
@@ -125,10 +130,8 @@ class RosterLost(Problem, frozen=True):
 
 class KeysDiffer(Problem, frozen=True):
     code = "activation-blocked"
-    message = (
-        "{member} and {local} have different consensus keys for chain {chain}, but all replicas need the same one. "
-        "Copy the correct key to the affected replica and restart it"
-    )
+    message = "{member} and {local} have different consensus keys for chain {chain}, but all replicas need the same one"
+    advice = "Copy the correct key to the affected replica and restart it"
 
     member: str
     chain: str
@@ -137,10 +140,8 @@ class KeysDiffer(Problem, frozen=True):
 
 class CopiedHome(Problem, frozen=True):
     code = "activation-blocked"
-    message = (
-        "{members:and} have the same {what}, so one home is a copy of the other. Create a new home for one of them "
-        "with cmkms init"
-    )
+    message = "{members:and} have the same {what}, so one home is a copy of the other"
+    advice = "Create a new home for one of them with cmkms init"
 
     members: tuple[str, ...]
     what: str
@@ -150,9 +151,12 @@ class ActivatedWithoutGuard(Problem, frozen=True):
     code = "guard-not-member"
     message = (
         "{members:are} already active ({moving}membership version {roster}), and the guard of {local} is new and not "
-        "yet a member. To admit it, run `cmkms cluster change` on an active member. Until then, the others sign "
-        "without it if they form a majority. If none of them can sign any more, permanently stop every replica, "
-        "then create a new cluster and run `cmkms cluster activate --above now`"
+        "yet a member"
+    )
+    advice = (
+        "To admit it, run `cmkms cluster change` on an active member. Until then, the others sign without it if they "
+        "form a majority. If none of them can sign any more, permanently stop every replica, then create a new cluster "
+        "and run `cmkms cluster activate --above now`"
     )
     command = "cmkms cluster change"
     run_on = "an active member"
@@ -187,17 +191,16 @@ class NeverSignedDisputed(Problem, frozen=True):
 
 class CorrectAndRestart(Problem, frozen=True):
     code = "activation-blocked"
-    message = "{cause}. Correct the affected replica and restart it; nothing has been signed yet"
+    message = "{cause}"
+    advice = "Correct the affected replica and restart it; nothing has been signed yet"
 
     cause: Problem
 
 
 class ActivationFailed(Problem, frozen=True):
     code = "activation-failed"
-    message = (
-        "the activation cannot complete because {cause}. Nothing was signed. Stop {members:and}, run {run} there, "
-        "and restart"
-    )
+    message = "the activation cannot complete because {cause}. Nothing was signed"
+    advice = "Stop {members:and}, run {run} there, and restart"
     command = "cmkms cluster retry-activation --restart --home HOME {chain}"
     run_on = "{members:and}"
     first = "stop the replica"
@@ -231,7 +234,8 @@ class OtherStart(Problem, frozen=True):
 
 class DisabledBeforeActivation(Problem, frozen=True):
     code = "guard-disabled"
-    message = "{reason}. Fix its disk, stop the replica, run {run} there, and start it again"
+    message = "{reason}"
+    advice = "Fix its disk, stop the replica, run {run} there, and start it again"
     command = "cmkms guard replace --home HOME {chain}"
     first = "fix the disk and stop the replica"
 
@@ -266,7 +270,8 @@ class ChangeWaits(Problem, frozen=True):
 
 class ApprovalsMissing(Problem, frozen=True):
     code = "members-changing"
-    message = "{missing} more {approvals} needed; run the same command on {missing} of {members}"
+    message = "{missing} more {approvals} needed"
+    advice = "run the same command on {missing} of {members}"
 
     missing: int
     members: tuple[str, ...]
@@ -321,7 +326,8 @@ class TooFewOldMembers(Problem, frozen=True):
 
 class MembersOffline(Problem, frozen=True):
     code = "members-changing"
-    message = "{members} is offline; restart it, or replace it first in a separate change"
+    message = "{members} is offline"
+    advice = "restart it, or replace it first in a separate change"
 
     members: tuple[str, ...]
 
@@ -336,7 +342,8 @@ class MemberRejects(Problem, frozen=True):
 
 class ClocksDiffer(Problem, frozen=True):
     code = "members-changing"
-    message = "the clocks of {member} and {local} differ; synchronize them"
+    message = "the clocks of {member} and {local} differ"
+    advice = "synchronize them"
 
     member: str
     local: str

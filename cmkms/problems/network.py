@@ -7,10 +7,8 @@ from cmkms.problems.problem import Problem
 
 class ListensOnLoopback(Problem, frozen=True):
     code = "this-machine"
-    message = (
-        "{address} is reachable only from this host, because {host} resolves to {ip} here. Use `:{port}` to listen "
-        "on all interfaces, and restart"
-    )
+    message = "{address} is reachable only from this host, because {host} resolves to {ip} here"
+    advice = "Use `:{port}` to listen on all interfaces, and restart"
 
     address: str
     host: str
@@ -106,10 +104,7 @@ class TooFewGuards(Problem, frozen=True):
 
 class ReplicasTooFar(Problem, frozen=True):
     code = "replicas-too-far"
-    message = (
-        "a round trip to the other replicas takes {seconds:.2g} s, but at most {limit:g} s is supported; check the "
-        "network between the replicas, and their CPU load"
-    )
+    message = "a round trip to the other replicas takes {seconds:.2g} s, but at most {limit:g} s is supported"
 
     seconds: float
     limit: float

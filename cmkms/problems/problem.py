@@ -3,7 +3,8 @@
 from __future__ import annotations
 
 import shlex
-from collections.abc import Iterable
+from collections.abc import Callable, Iterable
+from operator import attrgetter
 from typing import ClassVar, Final
 
 from msgspec import Struct
@@ -31,7 +32,7 @@ class Remedy(Struct, frozen=True, omit_defaults=True):
         """Format the remedy for an operator on the replica `here`, quoted so that it can be pasted into a shell."""
         first = f"{self.first}, then " if self.first else ""
         where = f" on {self.replica}" if self.replica not in {"", here} else ""
-        return f"{first}`{shlex.join(self.command)}`{where}"
+        return f"{first}run `{shlex.join(self.command)}`{where}"
 
 
 class Problem(Struct, frozen=True):
@@ -42,7 +43,9 @@ class Problem(Struct, frozen=True):
 
     Attributes:
         code: The stable name of its entry in `manual.toml`, shared by problems with the same cause and remedy.
-        message: The message template, in which `{run}` stands for the command.
+        message: The template that says what is wrong.
+        advice: The template that says what to do, in which `{run}` stands for the command. It follows the message, as a
+            separate sentence if it is capitalized.
         command: The template for the command that resolves it, if any. Each word remains one argument.
         run_on: The template for `Remedy.replica`.
         first: See `Remedy.first`.
@@ -50,12 +53,28 @@ class Problem(Struct, frozen=True):
 
     code: ClassVar[str]
     message: ClassVar[str]
+    advice: ClassVar[str] = ""
     command: ClassVar[str] = ""
     run_on: ClassVar[str] = ""
     first: ClassVar[str] = ""
 
     def __str__(self) -> str:
-        return self.message.format_map(_Parameters(self))
+        return self.template().format_map(_Parameters(self))
+
+    @classmethod
+    def template(cls) -> str:
+        return (". " if cls.advice[:1].isupper() else "; ").join(filter(None, (cls.message, cls.advice)))
+
+    @property
+    def diagnosis(self) -> str:
+        """What is wrong, without this problem's advice or that of its causes."""
+        return self.message.format_map(_Parameters(self, attrgetter("diagnosis")))
+
+    @property
+    def instruction(self) -> str:
+        """This problem's advice, or else the first advice among its causes. Empty if there is none."""
+        nested = (cause.instruction for cause in self.causes)
+        return self.advice.format_map(_Parameters(self)) or next(filter(None, nested), "")
 
     @property
     def causes(self) -> tuple[Problem, ...]:
@@ -74,23 +93,24 @@ class Problem(Struct, frozen=True):
 
     @property
     def run(self) -> str:
-        remedy = self.remedy
-        return Remedy(remedy.command if remedy else ()).render()
+        return f"`{shlex.join(remedy.command)}`" if (remedy := self.remedy) else ""
 
 
 class _Parameters:
-    def __init__(self, problem: Problem) -> None:
-        self._problem = problem
+    def __init__(self, problem: Problem, describe: Callable[[Problem], str] = str) -> None:
+        self._problem, self._describe = problem, describe
 
     def __getitem__(self, name: str) -> object:
         value = getattr(self._problem, name)
-        return _List(value) if isinstance(value, tuple) else value
+        if isinstance(value, Problem):
+            return self._describe(value)
+        return _List(value, self._describe) if isinstance(value, tuple) else value
 
 
 class _List:
-    def __init__(self, items: tuple[object, ...]) -> None:
+    def __init__(self, items: tuple[object, ...], describe: Callable[[Problem], str]) -> None:
         self._separator = "; " if any(isinstance(item, Problem) for item in items) else ", "
-        self._items = [str(item) for item in items]
+        self._items = [describe(item) if isinstance(item, Problem) else str(item) for item in items]
 
     def __format__(self, style: str) -> str:
         most = self._separator.join(self._items[:-1])

@@ -11,40 +11,32 @@ from cmkms.problems.problem import EVERY_REPLICA, Problem
 
 class RivalCluster(Problem, frozen=True):
     code = "another-signer"
-    message = (
-        "another signer is using this key: {replicas:and}, which is not part of this cluster. Stop that signer "
-        "permanently"
-    )
+    message = "another signer is using this key: {replicas:are} not part of this cluster"
+    advice = "Stop that signer permanently"
 
     replicas: tuple[str, ...]
 
 
 class SignedElsewhere(Problem, frozen=True):
     code = "another-signer"
-    message = (
-        "another signer is using this key: the chain has a signature at height {height} that no replica issued. Stop "
-        "that signer permanently"
-    )
+    message = "another signer is using this key: the chain has a signature at height {height} that no replica issued"
+    advice = "Stop that signer permanently"
 
     height: int
 
 
 class NodeTaken(Problem, frozen=True):
     code = "node-taken"
-    message = (
-        "the node at {address} is using another signer or is not responding. Stop that signer permanently, or "
-        "restart the node"
-    )
+    message = "the node at {address} is using another signer or is not responding"
+    advice = "Stop any other signer permanently. If there is none, restart the node"
 
     address: str
 
 
 class NodePerhapsTaken(Problem, frozen=True):
     code = "node-taken"
-    message = (
-        "the node at {address} is using another signer or is not responding, unless {offline:or} is serving it. Stop "
-        "that signer permanently, or restart the node"
-    )
+    message = "the node at {address} is using another signer or is not responding, unless {offline:or} is serving it"
+    advice = NodeTaken.advice
 
     address: str
     offline: tuple[str, ...]
@@ -52,14 +44,12 @@ class NodePerhapsTaken(Problem, frozen=True):
 
 class OldSignerSigns(Problem, frozen=True):
     code = "not-ready"
-    message = "the old signer is still signing with this key. Stop it first, and make sure it cannot restart"
+    message = "the old signer is still signing with this key"
 
 
 class NodeUsesOldSigner(Problem, frozen=True):
     code = "not-ready"
-    message = (
-        "the node at {address} is still using the old signer. Stop that signer first, and make sure it cannot restart"
-    )
+    message = "the node at {address} is still using the old signer"
 
     address: str
 
@@ -150,7 +140,8 @@ class UnansweredWithoutReplica(Problem, frozen=True):
 
 class ReachesNoNode(Problem, frozen=True):
     code = "reaches-no-node"
-    message = "it cannot reach any node, so it could not take over from another replica; run {run} there"
+    message = "it cannot reach any node, so it could not take over from another replica"
+    advice = "run {run} there"
     command = "cmkms doctor"
     run_on = "{replica}"
 
@@ -159,9 +150,10 @@ class ReachesNoNode(Problem, frozen=True):
 
 class NotListed(Problem, frozen=True):
     code = "not-listed"
-    message = (
-        "this host is not known to {peers}. If the cluster is already active, run {run} there, with the line that "
-        "`cmkms identity show` prints here"
+    message = "this host is not known to {peers}"
+    advice = (
+        "If the cluster is already active, run {run} on one of its members, with the line that `cmkms identity show` "
+        "prints here"
     )
     command = "cmkms cluster add LINE"
     run_on = "an active member"
@@ -171,10 +163,8 @@ class NotListed(Problem, frozen=True):
 
 class TurnedAway(Problem, frozen=True):
     code = "turned-away"
-    message = (
-        "this host has been replaced or removed: it is being rejected by {peers}. If that was intended, stop it "
-        "permanently with {run}"
-    )
+    message = "this host has been replaced or removed: it is being rejected by {peers}"
+    advice = "If that was intended, stop it permanently with {run}"
     command = "sudo systemctl disable --now cmkms"
 
     peers: tuple[str, ...]
@@ -182,7 +172,8 @@ class TurnedAway(Problem, frozen=True):
 
 class Removed(Problem, frozen=True):
     code = "removed"
-    message = "{replica} was removed from {chains} and no longer signs for it; stop it and delete its key"
+    message = "{replica} was removed from {chains} and no longer signs for it"
+    advice = "stop this replica and delete its key"
 
     replica: str
     chains: str
@@ -195,18 +186,17 @@ class NodeHangs(Problem, frozen=True):
     code = "node-hangs"
     message = (
         "the node at {address} is not responding: it sends no requests to any replica, and no other signer is using "
-        "this key. Restart the node"
+        "this key"
     )
+    advice = "Restart the node"
 
     address: str
 
 
 class NodeVotesNil(Problem, frozen=True):
     code = "node-votes-nil"
-    message = (
-        "the node voted nil at the last {heights} heights, so it is too slow or has lost its peers. Check its log, "
-        "CPU, disk and peers"
-    )
+    message = "the node voted nil at the last {heights} heights, so it is too slow or has lost its peers"
+    advice = "Check its log, CPU, disk and peers"
 
     heights: int
 
@@ -225,9 +215,9 @@ class HeightSkipped(Problem, frozen=True):
     code = "height-skipped"
     message = (
         "height {height} is being skipped because this key may have signed it, before a restore or through another "
-        "signer, and the chain appears to be waiting there. Only if the key has not signed at that height anywhere, "
-        "run {run}, then restart the node"
+        "signer, and the chain appears to be waiting there"
     )
+    advice = "Only if the key has not signed at that height anywhere, run {run}, then restart the node"
     command = "cmkms chain allow-height {chain} {height}"
     first = "make sure that the key has not signed at that height anywhere"
 
@@ -237,19 +227,20 @@ class HeightSkipped(Problem, frozen=True):
 
 class QuorumAwaitsBlock(Problem, frozen=True):
     code = "awaiting-proof"
-    message = "too few guards can vote, because they may have lost votes. Signing resumes after the next block"
+    message = "too few guards can vote, because they may have lost votes"
+    advice = "Wait for the next block, after which signing resumes"
 
 
-_IF_UNSIGNED: Final = "Only if no host was restored or moved, and no other signer has voted at height {height} or above"
+_IF_UNSIGNED: Final = (
+    "Only if no host was restored or moved, and no other signer has voted at height {height} or above, run {run}"
+)
 _CONFIRM: Final = "cmkms chain allow-height {chain} {height}"
 _CHECK_FIRST: Final = "make sure that no host was restored or moved, and that no other signer has voted there"
 
 
 class QuorumAwaitsProof(QuorumAwaitsBlock, frozen=True):
-    message = (
-        "too few guards can vote, because they may have lost votes, and no endpoint has shown them a new block. "
-        f"{_IF_UNSIGNED}, run {{run}}"
-    )
+    message = "too few guards can vote, because they may have lost votes, and no endpoint has shown them a new block"
+    advice = _IF_UNSIGNED
     command = _CONFIRM
     first = _CHECK_FIRST
 
@@ -261,8 +252,9 @@ class ConfirmationNeeded(Problem, frozen=True):
     code = "confirmation-needed"
     message = (
         "the next vote will not be signed, because the guards may have lost votes and no endpoint shows the chain "
-        f"advancing. {_IF_UNSIGNED}, run {{run}}"
+        "advancing"
     )
+    advice = _IF_UNSIGNED
     command = _CONFIRM
     first = _CHECK_FIRST
 
@@ -281,10 +273,8 @@ class NodeGaveUp(Problem, frozen=True):
 
 class NodeGaveUpBeforeConfirmation(Problem, frozen=True):
     code = "node-gave-up"
-    message = (
-        "the node has stopped asking for its vote at height {height}, and a restart voids the confirmation. Stop the "
-        "node. Only if the confirmation still holds, repeat it with {run}. Then start the node"
-    )
+    message = "the node has stopped asking for its vote at height {height}, and a restart voids the confirmation"
+    advice = "Stop the node. Only if the confirmation still holds, repeat it with {run}. Then start the node"
     command = "cmkms chain allow-height {chain} {confirmed}"
     first = "stop the node"
 
@@ -295,10 +285,8 @@ class NodeGaveUpBeforeConfirmation(Problem, frozen=True):
 
 class NodeTooHigh(Problem, frozen=True):
     code = "node-too-high"
-    message = (
-        "the node is requesting height {asked}, which is too far above the last signed height, {signed}. Only if "
-        "the chain really is at that height, stop each replica in turn and run {run}"
-    )
+    message = "the node is requesting height {asked}, which is too far above the last signed height, {signed}"
+    advice = "Only if the chain really is at that height, stop each replica in turn and run {run}"
     command = "cmkms chain allow-height {chain} {asked}"
     run_on = EVERY_REPLICA
     first = "check that the chain really is at that height and stop the replica"
@@ -318,10 +306,8 @@ class StartsLater(Problem, frozen=True):
 
 class RoundBehind(Problem, frozen=True):
     code = "round-behind"
-    message = (
-        "the node is requesting round {asked} of height {height}, but the key has signed up to round {signed}. No "
-        "action is needed; signing resumes in round {next_round}"
-    )
+    message = "the node is requesting round {asked} of height {height}, but the key has signed up to round {signed}"
+    advice = "No action is needed; signing resumes in round {next_round}"
 
     height: int
     asked: int
@@ -344,8 +330,9 @@ class ChainReset(Problem, frozen=True):
     code = "chain-reset"
     message = (
         "the node is requesting height {asked}, but the key has signed up to {signed}, so the chain seems to have "
-        "restarted. Only if this is a testnet that was reset, run {run} on every replica"
+        "restarted"
     )
+    advice = "Only if this is a testnet that was reset, run {run} on every replica"
     command = "cmkms cluster reset-watermark --to 0 {chain}"
     run_on = EVERY_REPLICA
     first = "make sure that this is a testnet that was reset"
@@ -359,8 +346,9 @@ class StandaloneChainReset(Problem, frozen=True):
     code = "chain-reset"
     message = (
         "the node is requesting height {asked}, but the key has signed up to {signed}, so the chain seems to have "
-        "restarted. Only if this is a testnet that was reset, stop this replica and run {run}"
+        "restarted"
     )
+    advice = "Only if this is a testnet that was reset, stop this replica and run {run}"
     command = "cmkms guard replace --lower --above 0 {chain}"
     first = "make sure that this is a testnet that was reset and stop this replica"
 
@@ -376,7 +364,7 @@ class NoValidator(Problem, frozen=True):
     code = "no-validator"
     message = (
         "this key is not in the chain's validator set, so its votes do not count: the validator has not been "
-        "created, has too little stake, or uses a different key (see `cmkms key show`)"
+        "created, has too little stake, or uses a different key"
     )
 
 

@@ -82,7 +82,12 @@ def test_every_quoted_message_exists_in_the_code():
     """Rewording a message requires updating its entry."""
     alerts = [f"{ANY}{rule['alert']}" for rule in ALERTS if "alert" in rule]
     said = "\n".join(
-        [*texts(), *map(outline, problem_types()), *alerts, *(f"peer {state}" for state in LinkState)]
+        [
+            *texts(),
+            *(outline(kind.template()) for kind in problem_types()),
+            *alerts,
+            *(f"peer {state}" for state in LinkState),
+        ]
     ).lower()
     page = (repository() / "docs/TROUBLESHOOTING.md").read_text()
     of_others = "".join(part for part in page.split("\n## ") if part.startswith(("Node log messages", "The service")))

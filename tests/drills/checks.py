@@ -7,6 +7,7 @@ import time
 
 from tests.drills.outcomes import DEADLINE_SECONDS, DrillError, require, until
 from tests.drills.terminal import together
+from tests.support.screens import unwrapped
 
 _STREAK = 3
 """Consecutive blocks that must contain our precommit. Isolated misses are normal on a busy host."""
@@ -74,7 +75,7 @@ async def _follow_advice(site):
         if await _discrepancy(site, machine):
             asked_at = time.monotonic()
             printed = (await site.terminal.attempt(machine, "status")).out
-            advice = "\n".join(re.findall(r"^What to do.*", printed, re.MULTILINE))
+            advice = "\n".join(re.findall(r"^What to do.*", unwrapped(printed), re.MULTILINE))
             # Every step that loses a guard or stops signing also repairs it, so drastic advice indicates a bug.
             if not _DRASTIC_ADVICE.search(advice) and await site.terminal.follow(advice, machine, asked_at):
                 return

@@ -1,14 +1,18 @@
 """The HTML status page at `/`: its content, escaping and live updates in a real browser."""
 
 import asyncio
+import html
+import re
 import shutil
 
 import pytest
 from msgspec.structs import replace
 
 from cmkms.common.reports import SignEvent
-from cmkms.monitoring.on_chain import OnChain
-from tests.support.statuses import peer
+from cmkms.monitoring.on_chain import Block, Presence
+from cmkms.monitoring.verdict import summary
+from tests.support.states import ALL_STATES, Cluster
+from tests.support.statuses import MISSING, peer
 from tests.support.timeouts import within
 
 CHROMIUM = shutil.which("chromium")
@@ -26,23 +30,43 @@ async def test_page_shows_refused_requests(served):
     assert "Refused: prevote 21/0 on testnet-1: cmkms already signed a different block there" in text
 
 
-async def test_votes_lost_before_recovery_are_not_shown_as_a_problem(served):
-    """Otherwise the advice to activate the cluster would stay on the page in red after it had been followed."""
-    lost = SignEvent("testnet-1", "prevote", 21, 0, 2, b"", "x", "gone", "outage", "run `cmkms cluster begin`", 5.0)
-    served.recent.signed(lost)
-    chain = served.status.chains[0]
-    for since, is_trouble in (("2023-11-14T22:13:20.000Z", True), ("2100-01-01T00:00:00.000Z", False)):
-        served.status = replace(served.status, chains=(replace(chain, since=since),))
-        assert ('<p class="bad">' in (await served.client.get("/")).text) is is_trouble
+async def test_strip_shows_the_last_100_blocks_with_the_cause_of_each_miss(served):
+    blocks = served.recent.blocks["testnet-1"]
+    shown = {
+        height: Block(Presence.MISSED if height == 150 else Presence.SIGNED, 0, height) for height in range(100, 200)
+    }
+    blocks.observe(shown, 0.0, 10.0)
+    blocks.requested(200)
+    blocks.settle(served.recent.evidence("testnet-1"))
+    cells = re.findall(
+        r'<li class="(\S+)" tabindex="-1" title="Block (\d+): (.*?)"', (await served.client.get("/")).text
+    )
+    assert [int(height) for _, height, _ in cells] == [*range(101, 201)]
+    assert [cell for cell in cells if cell[0] != "signed"] == [
+        ("missed", "150", f"missed; {html.escape(blocks.runs[0].why)}"),
+        ("unchecked", "200", "not yet checked"),
+    ]
 
 
-async def test_missed_blocks_come_from_the_chain_if_known(served):
-    chain = replace(served.status.chains[0], heights_missed=3, heights_counted=100)
-    served.status = replace(served.status, chains=(chain,))
-    assert "missed 3 of the last 100 heights" in (await served.client.get("/")).text
-    counted = replace(chain, on_chain=OnChain(height=100, signed=99, missed=12, window=10_000, may_miss=9_500))
-    served.status = replace(served.status, chains=(counted,))
-    assert "missed 12 of the last 10000 blocks, and can miss 9488 more" in (await served.client.get("/")).text
+@pytest.mark.parametrize(("missed", "is_amber"), [(23, False), (4750, False), (4751, True)])
+async def test_past_misses_are_amber_only_if_jail_is_near(served, missed, is_amber):
+    served.status = Cluster().on_chain(missed=missed).chain(misses=MISSING.misses).status()
+    text = (await served.client.get("/")).text
+    assert (f"missed {missed} of the last 10000 blocks" in text, 'class="doubt"' in text) == (True, is_amber)
+
+
+async def test_own_count_of_misses_stands_in_for_the_chains(served):
+    served.status = Cluster().without_rpc(1).chain(heights_missed=3, heights_counted=100).status()
+    assert "3 of the last 100 heights" in (await served.client.get("/")).text
+
+
+async def test_page_renders_the_verdict_in_every_state(served):
+    for state in ALL_STATES.values():
+        served.status = state(Cluster()).status()
+        verdict, text = summary(served.status), (await served.client.get("/")).text
+        assert f'class="{verdict.tone}" role="status">\n<h1>{verdict.outcome}</h1>' in text
+        assert verdict.advice in html.unescape(re.sub("</?code>", "`", text))
+        assert text.count("What to do") == bool(verdict.advice)
 
 
 @pytest.mark.skipif(CHROMIUM is None, reason="needs the browser `chromium`")

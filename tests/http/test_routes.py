@@ -43,7 +43,7 @@ async def test_status_describes_replica_and_chains(served):
     guard |= {"sequence": 61, "height": 20, "round": 0, "step": 3, "sealed": False, "max_height": None, "fuse": None}
     node = {"address": "tcp://10.0.0.20:26659", "state": "connected", "requests": 61}
     roster = {"number": 1, "members": [*"abc"], "together": 2, "approved_by": [*"ab"]}
-    part = empty("guard", "key", "node") | {"left": False, "away": False, "remedy": None}
+    part = empty("guard", "key", "node", "diagnosis") | {"left": False, "away": False, "remedy": None}
     troubles = empty("waiting_for", "key_notice", "key_silent_since", "elsewhere", "alarm", "notice", "code", "cause")
     assert chain == {
         "chain_id": "testnet-1",
@@ -89,7 +89,7 @@ async def test_status_describes_replica_and_chains(served):
         "parts": [part | {"replica": replica} for replica in "abc"],
         **dict.fromkeys(("nil_heights", "heights_missed", "heights_counted"), 0),
         **troubles,
-        **empty("since", "signed_at", "rotation"),
+        **empty("since", "signed_at", "rotation", "diagnosis", "instruction"),
         **{name: [] for name in ("keys", "misses", "rpc")},
         **dict.fromkeys(("missing", "held")),
         "awaits_block": False,

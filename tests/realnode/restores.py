@@ -13,6 +13,7 @@ from tests.realnode.chain import READY_SECONDS, kill_all, replicas_for
 from tests.realnode.commits import Flag
 from tests.realnode.networks import four_validators
 from tests.support.relay_process import Relay
+from tests.support.screens import unwrapped
 from tests.support.timeouts import wait_until
 
 _BLOCKS_SECONDS = 90.0
@@ -93,7 +94,11 @@ class RestoreHarness:
 
         def has_advice():
             with suppress(SignerProcessError):  # The replica may still be starting.
-                found.extend(re.findall(rf"{after}.*`cmkms (chain allow-height (\S+) \d+)", self.run("status")))
+                found.extend(
+                    re.findall(
+                        rf"{after}.*\nWhat to do.*`cmkms (chain allow-height (\S+) \d+)", unwrapped(self.run("status"))
+                    )
+                )
             return found
 
         wait_until(has_advice, _BLOCKS_SECONDS, "the status asks for a confirmation", self.cluster.logs)

@@ -175,7 +175,7 @@ def test_cutover_advice_says_to_stop_the_old_signer_first(chain, ended, figure):
     validator.wait_until_signing()
     validator.cluster.start_all(never_signed=())
     validator.wait_for("the warning", lambda: "old signer is still signing" in validator.run("status").stdout)
-    assert "What to do: permanently stop the old signer, if there is one, then" in validator.run("status").stdout
+    assert "What to do: Permanently stop the old signer, if there is one, then" in validator.run("status").stdout
 
     stopped_at = chain.height()
     chain.ours.stop()

@@ -13,6 +13,7 @@ from judge.signer_cluster import HomesBy
 from tests.realnode import sdk_faults as faults
 from tests.realnode.sdk import SdkChain
 from tests.support.binaries import MINID, REFERENCE_SIGNER, Unavailable
+from tests.support.screens import unwrapped
 
 pytestmark = [
     pytest.mark.realnode,
@@ -137,14 +138,14 @@ def _assert_shown_everywhere(site, cause):
     # Without a sentry, the misses show only once the node has moved past several refused heights.
     site.wait_for("missing blocks", lambda: site.status()["missing"])
     page, printed, check = site.get("/").text, site.run("status").stdout, site.run("status", "--check")
-    headline = printed.partition("\n\n")[0]
+    headline = unwrapped(printed.partition("\n\n")[0])
     assert headline.startswith("MISSING BLOCKS")
     assert (site.sentry.address if site.status()["on_chain"]["trouble"] else "left until jail") in headline
     assert "<h1>Missing blocks</h1>" in page
     assert check.returncode == 1
     for text in (headline, html.unescape(page), check.stderr):
         assert describe(cause, "") in text
-    entry = "no-relay" if site.relay and cause is MissCause.NO_NODE else code_of(cause)
+    entry = ("no-relay" if site.relay else "no-node") if cause is MissCause.NO_NODE else code_of(cause)
     assert cause is MissCause.NO_QUORUM or remedy_for(entry) in headline
 
 

@@ -10,6 +10,7 @@ import shutil
 import httpx
 import pytest
 
+from cmkms.monitoring.tables import without_node_ids
 from judge.signer_cluster import CmkmsCluster, HomesBy
 from tests.realnode.chain import READY_SECONDS
 from tests.realnode.manual import Section, with_addresses, with_validator_addr
@@ -121,8 +122,10 @@ class Move:
         """Check that every replica reports a healthy validator with only the new node, and that nothing was slashed."""
 
         def is_settled(status):
-            nodes = re.findall(r"(\S+): (?:not )?served", status.partition("This replica")[0])
-            return status.startswith("CAN SIGN, and 1 more replica can fail") and nodes == [self.new_relay.address]
+            nodes = re.findall(r"(\S+): (?:not )?served", status)
+            return status.startswith("CAN SIGN, and 1 more replica can fail") and nodes == [
+                without_node_ids(self.new_relay.address)
+            ]
 
         self.wait_for("a healthy status", lambda: all(is_settled(self.status(one)) for one in self.cluster.members))
         blocks = (self.other.ask("block", height=str(height)) for height in range(1, self.other.height()))
@@ -136,7 +139,7 @@ def test_planned_move_misses_no_block(tmp_path, ended, homes_by, figure):
     first = move.wait_for_votes(1)
     move.new_relay = move.install_relay(move.new)
     move.edit_replicas("OLD_ID")
-    assert f"only {move.old_address} is voting, so keep it running" in move.status()
+    assert f"only {without_node_ids(move.old_address)} is voting, so keep it running" in move.status()
 
     move.point_at_relay()
     move.wait_for("the status shows both nodes voting", lambda: PAGE["2 nodes are voting,"] in move.status())

@@ -24,6 +24,7 @@ from cmkms.monitoring.http.page import Page
 from cmkms.monitoring.metrics import Metrics
 from cmkms.monitoring.recent_requests import RecentRequests
 from cmkms.monitoring.status import NodeStatus, status_json
+from cmkms.monitoring.verdict import obstacles
 
 REST_RATIO: Final = 4.0
 """Pause after each response, as a multiple of the time it took to render.
@@ -53,8 +54,8 @@ def create_app(
         # A readiness probe for load balancers and, with `?all`, for rolling restarts. Never use it to trigger a
         # restart.
         status = status_of(request)
-        obstacles = status.obstacles() + (status.missing() if "all" in request.query_params else [])
-        return PlainTextResponse("\n".join(obstacles) or "ok", 503 if obstacles else 200)
+        reasons = obstacles(status) + (status.missing() if "all" in request.query_params else [])
+        return PlainTextResponse("\n".join(reasons) or "ok", 503 if reasons else 200)
 
     return serve_pages(
         address,

@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import re
 from base64 import b64encode
+from collections import Counter
 from functools import cache
 from hashlib import sha256
 from math import log10
@@ -17,18 +18,26 @@ from typing import Any, Final
 
 from jinja2 import Environment, StrictUndefined, Template
 
-from cmkms.monitoring.advice import advice
-from cmkms.monitoring.headline import Outcome, Row, chain_rows, chain_summaries, headline, table
 from cmkms.monitoring.history import History
+from cmkms.monitoring.missed_blocks import BlockState, StripBlock
 from cmkms.monitoring.recent_requests import SLOW_SYNC_SECONDS, RecentRequests
 from cmkms.monitoring.status import ChainStatus, NodeStatus
-from cmkms.monitoring.timeline import CompletedRequest, describe_stages
-from cmkms.monitoring.times import duration, rfc3339, short_duration, unix
+from cmkms.monitoring.tables import Row, chain_facts, chain_rows, replica_rows, without_node_ids
+from cmkms.monitoring.timeline import CompletedRequest
+from cmkms.monitoring.times import duration, rfc3339, short_duration, to_minute, unix
+from cmkms.monitoring.verdict import summary
 from cmkms.problems.manual import sections
 
 _DASH: Final = "\u2013"
 
-_FRESH_SECONDS: Final = 900
+_BLOCK_STYLES: Final = {
+    "signed": "signed",
+    "unconfirmed": "signed, inclusion not checked",
+    "missed": "missed",
+    "not-due": "no vote due",
+    "unchecked": "not yet checked",
+}
+"""The legend of the block strip, by CSS class."""
 
 _BARS: Final = 60
 _BAR_WIDTH: Final = 10
@@ -47,7 +56,7 @@ class Page:
 
     def render(self, status: NodeStatus) -> str:
         now = rfc3339(time())
-        shown, worst = headline(status), next((chain for chain, _ in chain_summaries(status)), None)
+        verdict = summary(status)
         pages = {peer.id: peer.page for peer in status.peers}
         return self._template.render(
             id=status.id,
@@ -55,26 +64,17 @@ class Page:
             uptime=duration(status.uptime_seconds),
             day=now[:10],
             time=now[11:19],
-            tone=shown.tone,
-            title=f"{shown.verdict} {shown.count}".strip(),
-            lines=[*filter(None, [shown.prospects, *shown.lines, shown.evidence])],
-            runs=[(chains, run.split("`")) for chains, run in advice(status, shown)],
-            since=shown.since,
-            lasts="" if (since := unix(shown.since)) is None else duration(max(0.0, time() - since)),
-            trouble=self._last_lost_vote(shown.since) if shown.verdict == Outcome.CAN_SIGN else "",
-            parts=[] if worst is None else [not part.trouble for part in worst.parts],
-            replicas=[self._replica(row, pages.get(row.id, "")) for row in table(status)],
+            verdict=verdict,
+            title=f"{verdict.outcome} {verdict.count}".strip(),
+            brief=without_node_ids,
+            lasts="" if (since := unix(verdict.since)) is None else duration(max(0.0, time() - since)),
+            maintenance=to_minute(status.maintenance),
+            replicas=[self._replica(row, pages.get(row.id, "")) for row in replica_rows(status)],
             # With several chains, show only one row each, because the page is rendered on the event loop that signs.
-            chains=[self._chain(chain, status) for chain in status.chains] if len(status.chains) == 1 else [],
+            chain=self._chain(status.chains[0], status) if len(status.chains) == 1 else None,
             rows=chain_rows(status, time()) if len(status.chains) > 1 else [],
             events=self._history.latest,
         )
-
-    def _last_lost_vote(self, since: str) -> str:
-        """Return the latest recent history entry about a failed request, for display while the cluster can sign."""
-        since = max(since, rfc3339(time() - _FRESH_SECONDS))
-        lost = (entry for entry in self._history.latest if entry.kind == "bad" and entry.time >= since)
-        return next((f"{entry.time[11:16]} {entry.text}" for entry in lost), "")
 
     def _replica(self, row: Row, page: str) -> dict[str, Any]:
         sync = self._recent.sync_seconds.get(row.id, 0.0) if row.node else 0.0
@@ -83,39 +83,23 @@ class Page:
 
     def _chain(self, chain: ChainStatus, status: NodeStatus) -> dict[str, Any]:
         requests = self._recent.requests(chain.chain_id)[-_BARS:]
-        signed = [request for request in requests if request.event.is_signed]
-        last, times = chain.last_signed, [request.event.seconds for request in signed]
-        ago = f", {duration(max(0.0, time() - signed[-1].when))} ago" if signed else ""
+        times = [request.event.seconds for request in requests if request.event.is_signed]
+        known = self._recent.blocks.get(chain.chain_id)
+        blocks = [(block, _style(block)) for block in (known.strip() if known else ())]
+        counts = Counter(style for _, style in blocks)
         return {
             "id": chain.chain_id,
-            "height": _height(last.height) if last else _DASH,
-            "last": f"{last.kind}, round {last.round}{ago}" if last else "nothing signed yet",
-            "missed": _missed(chain),
-            "has_missed": bool(chain.heights_missed or (chain.on_chain and chain.on_chain.missed)),
+            "blocks": [(block, style, _BLOCK_STYLES[style]) for block, style in blocks],
+            "legend": [(style, counts[style], text) for style, text in _BLOCK_STYLES.items() if counts[style]],
             "misses": chain.misses[::-1],
-            "checked": chain.on_chain.describe_age(time()) if chain.on_chain else "",
-            "roster": "" if chain.roster is None else f"members: {chain.roster.summary}",
-            "latency": f"latency p50 {short_duration(median(times))}, max {short_duration(max(times))}"
-            if times
-            else "",
-            "stages": describe_stages(chain.timeline),
-            "activity": chain.node_activity,
-            "node_advice": chain.node_advice,
-            "to_do": chain.to_do,
+            "facts": [*chain_facts(status, chain, time())],
+            "latency": times and f"median {short_duration(median(times))}, maximum {short_duration(max(times))}",
             "plot": _plot(requests),
-            "nodes": [(node.address, *status.describe(node, chain)) for node in chain.connections],
         }
 
 
-def _missed(chain: ChainStatus) -> str:
-    """Describe the missed blocks as counted by the chain, falling back on our own count of missed heights."""
-    if chain.on_chain is not None and (counted := chain.on_chain.describe_missed()):
-        return counted
-    return f"missed {chain.heights_missed} of the last {chain.heights_counted} heights" if chain.heights_missed else ""
-
-
-def _height(height: int) -> str:
-    return f"{height:,}".replace(",", "\u202f")
+def _style(block: StripBlock) -> str:
+    return "unconfirmed" if block.state is BlockState.SIGNED and not block.is_confirmed else block.state
 
 
 def _plot(requests: tuple[CompletedRequest, ...]) -> dict[str, Any]:

@@ -84,7 +84,7 @@ class StatusReporter:
             chains=self._chain_statuses(),
             maintenance=self._history.maintained_until,
             troubles=tuple(map(str, problems)),
-            problems=tuple(ProblemStatus(problem.code, problem.remedy) for problem in problems),
+            problems=tuple(ProblemStatus(one.code, one.remedy, one.diagnosis, one.instruction) for one in problems),
         )
         if len(config.peers) == 1:
             return standalone
@@ -156,7 +156,8 @@ class StatusReporter:
 
     def _error_status(self, key_id: KeyId, error: CmkmsError) -> ChainStatus:
         guard = OwnGuardStatus("refused", str(self._config.started.home.guard_file(key_id)))
-        return ChainStatus(self._shown_name(key_id), "", PubKey("", ""), guard, waiting_for=str(error))
+        status, problem = ChainStatus(self._shown_name(key_id), "", PubKey("", ""), guard), problem_of(error)
+        return replace(status, waiting_for=str(error), diagnosis=problem.diagnosis, instruction=problem.instruction)
 
     def _shown_name(self, key_id: KeyId) -> ChainId:
         """Return the display name of an unserved key. A key from `config.toml` keeps its name, including any suffix."""

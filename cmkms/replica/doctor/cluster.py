@@ -10,9 +10,11 @@ from msgspec.structs import replace
 
 from cmkms.core.votes.hrs import MAX_HEIGHT
 from cmkms.core.votes.names import signs_for
-from cmkms.monitoring.headline import headline, table
-from cmkms.monitoring.health import exclusion
+from cmkms.monitoring.health import Code, exclusion
 from cmkms.monitoring.status import NodeStatus, PeerStatus
+from cmkms.monitoring.tables import replica_rows
+from cmkms.monitoring.times import to_minute
+from cmkms.monitoring.verdict import summary, verdicts
 from cmkms.nodes.rpc.agreement import combine
 from cmkms.nodes.rpc.client import NodeRpc
 from cmkms.nodes.rpc.endpoint import RpcError
@@ -39,23 +41,23 @@ _SURVEY_SECONDS: Final = 3.0
 
 
 def diagnose_cluster(status: NodeStatus) -> Iterator[Finding]:
-    summary, lacking = headline(status), {line for chain in status.chains for line in chain.lacking}
-    verdict = f"{summary.verdict.lower()} {summary.count}".strip()
-    verdict = ", ".join(filter(None, (verdict, summary.prospects)))
-    yield Finding(summary.tone, "signing", "; ".join(filter(None, (verdict, summary.evidence))), summary.code or "")
-    notes = {row.id: "; ".join(row.notes) for row in table(status)}
-    found = [_diagnose_peer(peer, notes[peer.id]) for peer in status.peers]
-    for chain in status.chains:
-        found += (Finding("doubt", chain.chain_id, what) for what in chain.to_do)
+    overall = summary(status)
+    headline = overall.headline.replace(overall.outcome.upper(), overall.outcome.lower(), 1)
+    yield Finding(overall.tone, "signing", "; ".join(filter(None, (headline, overall.evidence))), overall.code)
+    if status.maintenance:
+        yield Finding("doubt", "signing", f"maintenance until {to_minute(status.maintenance)} UTC")
+    for chain, verdict in verdicts(status):
+        if verdict.reasons and verdict.code != Code.NO_SPARE:  # Each replica has a finding of its own below.
+            yield Finding(verdict.tone, "signing", f"{chain.chain_id}: {verdict.explanation}", verdict.code)
+        yield from (Finding("doubt", "signing", f"{chain.chain_id}: {other}") for other in verdict.others)
+        for part in chain.parts if verdict.is_ready or chain.code == Code.TOO_FEW else ():
+            if (why := part.trouble or part.node) and not part.away:
+                yield Finding("bad", "signing", f"{part.replica}: {why}")
         for node in chain.connections:
             tone, text = status.describe(node, chain)
-            found.append(Finding(tone, node.address, text))
-    reported = [f"{finding.about}: {finding.text}" for finding in found]
-    for line in summary.lines:
-        if not any(finding.startswith(line) for finding in reported):
-            announced = status.maintenance and line == summary.lines[-1]
-            yield Finding("doubt" if announced else "bad" if line in lacking else summary.tone, "signing", line)
-    yield from found
+            yield Finding(tone, node.address, text)
+    notes = {row.id: "; ".join(row.notes) for row in replica_rows(status)}
+    yield from (_diagnose_peer(peer, notes[peer.id], status.version) for peer in status.peers)
 
 
 def diagnose_guard(loaded: LoadedKey) -> Finding:
@@ -74,9 +76,10 @@ def diagnose_guard(loaded: LoadedKey) -> Finding:
     return Finding("bad", chain, f"guard: {problem}" + f". What to do: {hint}" * (not has_hint), code)
 
 
-def _diagnose_peer(peer: PeerStatus, notes: str) -> Finding:
+def _diagnose_peer(peer: PeerStatus, notes: str, release: str) -> Finding:
     if not peer.connected:
         return Finding("bad", peer.id, peer.absence)
+    notes += "; upgrade the older one" * (peer.release not in {"", release})
     return Finding("doubt" if notes else "good", peer.id, notes or f"connected, cmkms {peer.release}")
 
 

@@ -105,7 +105,8 @@ class ChainStatuses:
             problems.append(OnlyOwnNodes())
         if task := operator_task(chain, health, on_chain, self._recent.abandoned(chain.chain_id), self._wall()):
             problems.insert(0, task)
-            health = health if health.alarm or health.missing else explained_by(health, task)
+            kept = {"code": health.code, "cause": health.cause} if health.missing else {}
+            health = health if health.alarm else replace(explained_by(health, task), **kept)
         warnings = group_by_text((problem.code, str(problem)) for problem in problems)
         if Code.NODE_GAVE_UP in warnings or self._recent.unanswered_seconds(chain.chain_id) > _OVERDUE_SECONDS:
             inclusion = replace(inclusion, is_overdue=True)  # A signature that no node received does not count.

@@ -51,6 +51,8 @@ def on_standby(status: ChainStatus, chain: Chain, running: Chain) -> ChainStatus
         code=health.code,
         cause=health.cause,
         remedy=health.remedy,
+        diagnosis=health.diagnosis,
+        instruction=health.instruction,
         notice="",
         missing=None,
         on_chain=None,

@@ -22,6 +22,7 @@ from tests.drills.steps import (
     step,
 )
 from tests.drills.terminal import together
+from tests.support.screens import unwrapped
 
 _PENDING = Need(lambda layout: layout.pending, "no key is pending")
 _NONE_PENDING = Need(lambda layout: not layout.pending, "a key is pending")
@@ -205,7 +206,7 @@ async def _refuse_behind_outdated_relay(site, machine, command):
     await site.restart_relay([*site.machines, *former])
 
     async def problem():
-        printed = (await site.terminal.attempt(machine, "status")).out
+        printed = unwrapped((await site.terminal.attempt(machine, "status")).out)
         return "" if "`replica` setting" in printed else f"the status does not report the relay's list: {printed}"
 
     await until(problem)

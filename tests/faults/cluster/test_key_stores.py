@@ -7,6 +7,7 @@ import pytest
 
 from tests.support.key_stores import SOFTHSM, OpenBao, make_token
 from tests.support.replica_processes import READY, eventually, signed, vote, warnings
+from tests.support.screens import unwrapped
 from tests.support.timeouts import within
 
 SECRET = "a-s3cret-of-the-store"
@@ -70,7 +71,7 @@ async def test_status_on_leader_reports_failed_hsm_of_a_follower(cluster, node, 
 
     def shown():
         home = cluster.replica(holder).home
-        return cluster.replica(holder).command("status", "--home", str(home))
+        return unwrapped(cluster.replica(holder).command("status", "--home", str(home)))
 
     await eventually(lambda: "pkcs11:validator: token 'cmkms'" in shown(), shown, within(60))
     (tmp_path / "unplugged").rename(tmp_path / "tokens")

@@ -17,6 +17,7 @@ from cmkms.replica.control.requests import HandOver
 from judge.errors import RemoteSignerError
 from judge.values import MessageType
 from tests.support.replica_processes import READY, eventually, signed, vote
+from tests.support.screens import unwrapped
 from tests.support.web_server import web
 
 LIMIT = 2019
@@ -68,6 +69,6 @@ async def test_oversized_extension_fails_on_leader_and_follower_but_next_vote_is
         await asyncio.to_thread(serving.command, "cluster", "handover", *home)
         await asyncio.to_thread(cluster.wait_holder, READY, other_than=serving.id)
         await reject_then_sign(node, 4)
-        status = await asyncio.to_thread(serving.command, "status", *home)
+        status = unwrapped(await asyncio.to_thread(serving.command, "status", *home))
     assert status.startswith("CAN SIGN")
     assert "rejected a message of 2,525 bytes" in status

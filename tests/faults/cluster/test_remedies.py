@@ -15,13 +15,14 @@ from cmkms.replica.replica import HEARTBEAT_SECONDS
 from judge.signer_process import SignerProcessError
 from tests.support.ports import free_port
 from tests.support.replica_processes import CHAIN, READY, eventually
+from tests.support.screens import unwrapped
 
 pytestmark = [pytest.mark.timeout(300)]
 
 THREE = ("node-0", "node-1", "node-2")
 _COMMANDS = re.compile(r"`(?:sudo )?((?:cmkms|systemctl) [^`]+)`")
 _ADVISED = re.compile(
-    r"`(?:sudo )?((?:cmkms|systemctl) (?!doctor|status|history|key check)[^`]+)`(?: on (node-[0-9]))?"
+    r"`(?:sudo )?((?:cmkms|systemctl) (?!doctor|status|history|key check)[^`]+)`(?: on (node-\d(?: and node-\d)*))?"
 )
 
 
@@ -117,7 +118,7 @@ async def test_problem_is_reported_and_fixed_by_its_remedy(operator, quote):
 
     def reported():
         try:
-            return re.search(pattern(quote.strip("… ")), machines[where].run("status")) is not None
+            return re.search(pattern(quote.strip("… ")), unwrapped(machines[where].run("status"))) is not None
         except SignerProcessError:
             return False  # That replica is not running.
 
@@ -146,12 +147,13 @@ async def test_command_advised_by_status_fixes_the_problem(operator, trouble):
     await asyncio.to_thread(bring_about, machines)
 
     def advised():
-        said = re.search(r"What to do: (.*)", machines["node-0"].run("status"))
+        said = re.search(r"What to do: (.*)", unwrapped(machines["node-0"].run("status")))
         return _ADVISED.findall(said[1]) if said else []
 
     await eventually(lambda: any(found.startswith(begins) for found, _ in advised()), machines.logs, READY)
-    for command, name in advised():
-        await asyncio.to_thread(type_it, machines, name or "node-0", command)
+    for command, names in advised():
+        for name in names.split(" and "):
+            await asyncio.to_thread(type_it, machines, name or "node-0", command)
     await eventually(lambda: not advised(), machines.logs, READY)
     await operator.the_chain_goes_on()
 
@@ -169,12 +171,12 @@ async def test_recreated_home_is_admitted_by_the_advised_command(operator):
 
     def advised():
         try:
-            return "its home was recreated" in machines["node-0"].run("status")
+            return "its home was recreated" in unwrapped(machines["node-0"].run("status"))
         except SignerProcessError:
             return False  # The replica is still starting.
 
     await eventually(advised, machines.logs, READY)
-    assert "renew-guard" not in machines["node-0"].run("status")
+    assert "renew-guard" not in unwrapped(machines["node-0"].run("status"))
     await asyncio.to_thread(type_it, machines, "node-0", "cmkms cluster add LINE")
     await eventually(lambda: not advised(), machines.logs, READY)
     await operator.the_chain_goes_on()

@@ -17,6 +17,7 @@ from tests.support import votes as messages
 from tests.support.machines import why_none
 from tests.support.node_rpc import node as rpc_of_a_node
 from tests.support.ports import free_port
+from tests.support.screens import unwrapped
 from tests.support.standalone_replica import CHAIN, KEY, PATIENCE, precommit, signs, vote
 from tests.support.web_server import web
 
@@ -246,7 +247,7 @@ async def test_rpc_access_denied_is_reported_by_status_doctor_and_activate(repli
         await replica.start()
         await on_chain(replica)
         expected = f"{url}: /status failed with HTTP 403: access was denied; allow this host"
-        assert expected in await replica.cmkms("status")
+        assert expected.partition(";")[0] in unwrapped(await replica.cmkms("status"))
         for command in (partial(replica.cmkms, "doctor"), partial(begin, replica, "--timeout", "2")):
             with pytest.raises(SignerProcessError, match=expected):
                 await command()

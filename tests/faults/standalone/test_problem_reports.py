@@ -9,6 +9,7 @@ from cmkms.config.home import Home
 from cmkms.replica.control.client import call
 from cmkms.replica.control.requests import GetKeyHistory
 from judge.errors import RemoteSignerError
+from tests.support.screens import unwrapped
 from tests.support.sentry_rpc import HEIGHT, sentry
 from tests.support.standalone_replica import CHAIN, vote
 from tests.support.timeouts import within
@@ -56,7 +57,7 @@ async def test_node_of_wrong_chain_is_reported_by_every_command(replica, node):
     assert why in (await replica.invoke(*begin)).output
     assert (await replica.invoke("cluster", "begin", "--never-signed", "--yes")).exit_code == 0
     for words in (("status",), ("status", "--check"), ("doctor",)):
-        assert why in (await replica.invoke(*words)).output, words
+        assert why in unwrapped((await replica.invoke(*words)).output), words
 
 
 async def test_promotion_of_the_only_sentry_is_a_warning_that_fails_no_check(replica, node):

@@ -39,7 +39,7 @@ def follow_line(site, host, line):
     elif line.startswith("sudo "):
         site.follow(host, line)
     elif awaited := re.search(r"shows the node at (\S+) voting", line):
-        site.wait_for_status(host, rf"{awaited[1]}: served by [\w, -]+, voting")
+        site.wait_for_status(host, rf"{awaited[1]}: served, voting")
 
 
 def check_settled(site, chain):

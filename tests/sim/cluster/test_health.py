@@ -21,6 +21,10 @@ def verdicts(cluster):
     return {process.host.name: evaluate_chain(process.chain.situation) for process in cluster.running}
 
 
+def lacking(verdict):
+    return tuple(f"{part.replica}: {why}" for part in verdict.parts if (why := part.trouble or part.node))
+
+
 def common_status(cluster):
     """Assert that all replicas agree, and return whether they can sign and how many more may fail."""
     [alike] = {(verdict.can_sign, verdict.spare) for verdict in verdicts(cluster).values()}
@@ -91,7 +95,7 @@ def test_replica_without_share_adds_no_fault_tolerance(tmp_path):
     holder, (one, other) = cluster.holder, cluster.others
     lose_share(cluster, one)
     assert common_status(cluster) == (True, 0)
-    assert verdicts(cluster)[holder].lacking == (
+    assert lacking(verdicts(cluster)[holder]) == (
         f"{one}: it has no key share; run `cmkms shares renew` to give it one",
     )
     lose_share(cluster, other)
@@ -134,7 +138,7 @@ def test_home_from_before_last_change_is_reported_with_remedy(tmp_path):
     cluster.start()
     cluster.run(5)
     assert common_status(cluster) == (True, 0)
-    [[why]] = {verdict.lacking for verdict in verdicts(cluster).values()}
+    [[why]] = {lacking(verdict) for verdict in verdicts(cluster).values()}
     assert why.startswith(f"{old}: its home predates the last membership change; ")
     assert f"`cmkms cluster renew-guard {old}`" in why
 

@@ -4,9 +4,10 @@ import pytest
 
 from cmkms.common.reports import ProofReason, SignEvent
 from cmkms.core.votes.hrs import end_of
-from cmkms.monitoring.headline import Outcome, headline, table
 from cmkms.monitoring.health import Code
 from cmkms.monitoring.status import NodeStatus
+from cmkms.monitoring.tables import replica_rows
+from cmkms.monitoring.verdict import Outcome, summary
 from cmkms.replica.status.chain import ChainStatuses
 from tests.sim.cluster.operators import change, renew_guard
 from tests.sim.cluster.shorthands import restart, stop_node
@@ -37,7 +38,7 @@ def halted(life):
 
 def shown(chain):
     replica = NodeStatus("node-0", "", 0, is_leader=True, chains=(chain,))
-    return headline(replica).verdict, table(replica)[0].guard
+    return summary(replica).outcome, replica_rows(replica)[0].guard
 
 
 @DEPLOYMENTS
@@ -205,7 +206,7 @@ def test_confirmation_after_a_refusal_says_at_once_how_to_restart_the_node(tmp_p
     do(life, "open", height=4)
     (chain,) = statuses(life)
     assert (shown(chain)[0], chain.inclusion.is_overdue) == (Outcome.NODE_GAVE_UP, True)
-    assert chain.remedy.render() == f"stop the node, then `{CONFIRM} 4`"
+    assert chain.remedy.render() == f"stop the node, then run `{CONFIRM} 4`"
 
 
 def test_node_that_was_restarted_as_advised_is_not_told_to_stop_again(tmp_path):

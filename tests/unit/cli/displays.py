@@ -5,7 +5,7 @@ import re
 from contextlib import redirect_stdout
 from http.client import HTTPConnection
 
-from cmkms.cli.commands.status import print_status
+from cmkms.cli.status_screen import print_status
 from cmkms.cli.terminal import CommandPrefix
 
 

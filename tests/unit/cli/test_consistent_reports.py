@@ -10,6 +10,7 @@ from cmkms import alive
 from cmkms.monitoring.health import Code
 from cmkms.monitoring.on_chain import OnChain
 from cmkms.problems.signing import NoValidator
+from tests.support.screens import unwrapped
 from tests.support.statuses import CHAIN, STATUS
 from tests.unit.cli.displays import page
 from tests.unit.cli.fake_replica import FakeReplica
@@ -50,7 +51,7 @@ def test_all_commands_and_pages_report_the_same_problem(ready, changed, codes):
         served.status = replace(STATUS, chains=(replace(CHAIN, connections=CHAIN.connections[:1], **changed),))
         for name, words in COMMANDS.items():
             ran = ready.at_home(*words)
-            assert (ran.code, text in ran.out + ran.err) == (codes.get(name, 0), True), (name, ran)
+            assert (ran.code, text in unwrapped(ran.out) + ran.err) == (codes.get(name, 0), True), (name, ran)
         assert text in unescape(page(served, "/")[1])
         code, body = page(served, "/readyz")
         assert (code, text in body) == (codes["/readyz"], code == 503)

@@ -1,4 +1,4 @@
-"""Problems on a replica's own host, such as unusable addresses, which `cmkms status` lists first."""
+"""Problems on a replica's own host, such as unusable addresses, which its peers cannot see."""
 
 import socket
 import subprocess
@@ -9,9 +9,11 @@ import pytest
 from msgspec.structs import replace
 
 from cmkms.config.home import Home
-from cmkms.monitoring.headline import headline
 from cmkms.monitoring.health import Code
+from cmkms.monitoring.status import ProblemStatus
+from cmkms.monitoring.verdict import summary
 from tests.support.ports import free_port
+from tests.support.screens import unwrapped
 from tests.support.statuses import CHAIN, STATUS
 from tests.support.timeouts import wait_until
 
@@ -36,7 +38,7 @@ def first_lines(operator, *words):
     """Wait until `cmkms status` succeeds, and return its output without the headline."""
     ran = []
     wait_until(lambda: ran.append(operator.at_home("status", *words)) or ran[-1].code == 0, what=ran)
-    return ran[-1].out.splitlines()[1:]
+    return unwrapped(ran[-1].out).splitlines()[1:]
 
 
 @pytest.mark.parametrize("wrong", ["taken", "not here"])
@@ -49,10 +51,10 @@ def test_unusable_listen_address_is_reported_with_its_effect(ready, wrong):
                 lambda: "the status page and metrics are unavailable" in "".join(first_lines(ready)),
                 what="its HTTP address is tried",
             )
-            first, second, *_ = first_lines(ready)
+            first, _, second, *_ = first_lines(ready)
     assert first.startswith(f"- the other replicas cannot connect to a: raft_addr: cannot listen on {raft_addr}: ")
     assert second.startswith(
-        f"- the status page and metrics are unavailable: http_addr: cannot listen on {http_addr}: "
+        f"Also: the status page and metrics are unavailable: http_addr: cannot listen on {http_addr}: "
     )
 
 
@@ -61,21 +63,23 @@ def test_unavailable_control_socket_is_reported_and_retried(ready, monkeypatch):
     in_the_way.mkdir(parents=True)
     in_the_way.parent.chmod(0o700)
     with started(ready, f"{AT}:{free_port()}", http_addr):
-        assert first_lines(ready, "--http-addr", http_addr)[0].startswith(
-            "- the control socket is unavailable, so CLI commands will not work: "
+        assert first_lines(ready, "--http-addr", http_addr)[2].startswith(
+            "Also: the control socket is unavailable, so CLI commands will not work: "
         )
         in_the_way.rmdir()
         assert not any("control socket is unavailable" in line for line in first_lines(ready))
 
 
-def test_only_danger_outranks_local_problems():
+def test_only_danger_outranks_an_unreachable_peer_port():
     trouble = "the other replicas cannot connect to a: raft_addr"
     cannot = replace(CHAIN, can_sign=False, waiting_for="b is gone", code=Code.TOO_FEW)
     danger = replace(CHAIN, code=Code.NODE_TAKEN, alarm="another signer")
     for chain, first, code in (
         (CHAIN, trouble, Code.THIS_MACHINE),
         (cannot, trouble, Code.THIS_MACHINE),
-        (danger, "testnet-1: another signer", Code.NODE_TAKEN),
+        (danger, "another signer", Code.NODE_TAKEN),
     ):
-        shown = headline(replace(STATUS, chains=(chain,), troubles=(trouble,)))
-        assert (shown.lines[0], shown.code, shown.tone == "good") == (first, code, False)
+        shown = summary(
+            replace(STATUS, chains=(chain,), troubles=(trouble,), problems=(ProblemStatus(Code.THIS_MACHINE),))
+        )
+        assert (shown.reasons[0], shown.code, shown.tone == "good") == (first, code, False)

@@ -6,9 +6,10 @@ from contextlib import redirect_stdout
 import pytest
 from msgspec.structs import replace
 
-from cmkms.cli.commands.status import print_status
-from cmkms.monitoring.headline import headline, table
+from cmkms.cli.status_screen import print_status
 from cmkms.monitoring.health import Code
+from cmkms.monitoring.tables import replica_rows
+from cmkms.monitoring.verdict import summary
 from cmkms.problems.signing import NoValidator
 from tests.support.statuses import CHAIN, STATUS, peer
 from tests.unit.cli.displays import page, terminal
@@ -43,16 +44,18 @@ def test_problems_come_first_and_each_chain_has_a_line(monkeypatch):
         "- osmosis-1: the HSM is gone",
         "- juno-1: no node is connected: unix:///run/n.sock: no such socket",
     ]
-    assert any(line.startswith("What to do for juno-1: Start the node.") for line in lines)
+    assert [line.partition(",")[0] for line in lines if "What to do" in line] == [
+        "What to do for osmosis-1: Restore access to the key"
+    ]
     [begin] = [number for number, line in enumerate(lines) if line.startswith("chain ")]
     named = [line.split()[0] for line in lines[begin + 1 : begin + 31]]
-    assert named[:4] == ["osmosis-1", "juno-1", "a-chain-with-a-name-of-\u2026", "good-0"]
+    assert named[:4] == ["osmosis-1", "juno-1", "a-chain-with-a-nam\u2026gth-1", "good-0"]
 
 
 def test_short_terminal_shows_fewer_chains(monkeypatch):
     whole, low = (terminal(monkeypatch, chains(TROUBLE), height) for height in (100, 40))
     assert (len(low), low[:20]) == (39, whole[:20])
-    assert f"{len(whole) + 1 - len(low)} more chains; run `cmkms chain list` to see them all." in low
+    assert low[-1] == "Some lines do not fit; `cmkms chain list` shows more."
     assert any(line.startswith("osmosis-1") for line in terminal(monkeypatch, chains(TROUBLE), 5))
 
 
@@ -61,16 +64,16 @@ def test_problem_shared_by_all_chains_is_shown_once():
     with redirect_stdout(shown):
         print_status(chains({f"bad-{number}": {"can_sign": False, "waiting_for": "too few"} for number in range(30)}))
     lines = shown.getvalue().splitlines()
-    assert lines[:2] == ["CANNOT SIGN for any of 30 chains", "- too few"]
+    assert lines[:2] == ["CANNOT SIGN for 30 of 30 chains", "- too few"]
     assert sum("too few" in line for line in lines) == 1
 
 
 def test_similar_problems_are_merged():
     below = "signing starts at height {}, as you set with `--above`; the node is at {}"
     few = {f"new-{number}": {"can_sign": False, "waiting_for": below.format(121, 90 + number)} for number in range(3)}
-    assert len(headline(chains(few)).lines) == 3
+    assert len(summary(chains(few)).reasons) == 3
     many = {f"new-{number}": {"can_sign": False, "waiting_for": below.format(number, 7)} for number in range(9)}
-    assert headline(chains(many)).lines == (
+    assert summary(chains(many)).reasons == (
         f"new-0: {below.format(0, 7)}. Similar problems on new-1, new-2, new-3 and 5 more",
     )
 
@@ -79,13 +82,13 @@ def test_guard_states_are_counted_per_replica():
     status = chains(TROUBLE)
     first, _, *others = status.peers[0].guards
     guards = (replace(first, state="refused", reason="its disk is full"), *others)
-    rows = table(replace(status, peers=(peer("b", guards=guards), status.peers[1])))
+    rows = replica_rows(replace(status, peers=(peer("b", guards=guards), status.peers[1])))
     assert [row.guard for row in rows] == ["ready", "28 ready, 1 unusable, 1 missing", "ready"]
 
 
 def test_chain_without_fault_tolerance_is_named():
-    shown = headline(chains({"juno-1": {"spare": 0, "code": Code.NO_SPARE}}))
-    assert (shown.count, shown.prospects) == (
+    shown = summary(chains({"juno-1": {"spare": 0, "code": Code.NO_SPARE}}))
+    assert (shown.count, shown.extent) == (
         "for 30 of 30 chains",
         "but signing will stop if one more replica fails for juno-1",
     )
@@ -126,5 +129,5 @@ def test_status_page_lists_all_chains_and_details_one(served):
     shown = page(served, "/")[1]
     assert "Can sign for 28 of 30 chains" in shown
     assert shown.index('<a href="?chain=osmosis-1">') < shown.index('<a href="?chain=good-0">')
-    assert "<svg viewBox" in page(served, "/?chain=juno-1")[1]
+    assert '<section id="validator">' in page(served, "/?chain=juno-1")[1]
     assert page(served, "/?chain=nope")[0] == 404

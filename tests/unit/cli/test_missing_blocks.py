@@ -5,14 +5,15 @@ from msgspec.structs import replace
 
 from cmkms.common.reports import NodeSeen, SignEvent, Stage, Stall
 from cmkms.core.votes.hrs import HRS, Step
-from cmkms.monitoring.advice import advice
-from cmkms.monitoring.headline import headline, table
 from cmkms.monitoring.health import ChainView, Code, Participant, ReplicaHealth, evaluate_chain
 from cmkms.monitoring.miss_causes import MissCause
 from cmkms.monitoring.on_chain import OnChain
 from cmkms.monitoring.status import Inclusion, PeerGuardStatus, ProblemStatus
+from cmkms.monitoring.tables import replica_rows
+from cmkms.monitoring.verdict import summary
 from cmkms.problems import Verbatim
 from cmkms.problems.manual import remedy_for
+from tests.support.screens import unwrapped
 from tests.support.statuses import CHAIN, MISSING, STATUS, peer
 from tests.unit.cli.displays import page
 
@@ -26,12 +27,12 @@ def status_of(operator, served, *words):
 def test_headline_leads_with_the_count_the_blocks_left_and_the_cause(operator, served):
     served.status = replace(STATUS, chains=(MISSING,))
     printed = status_of(operator, served).out
-    assert printed.splitlines()[:3] == [
+    assert unwrapped(printed).splitlines()[:3] == [
         HEADLINE,
-        "- testnet-1: the node never asked for the vote",
+        "- the node never asked for the vote",
         f"What to do: {remedy_for('missed-node-silent')}",
     ]
-    assert "70 blocks (21 to 90): the node never asked for the vote" in printed
+    assert printed.count("the node never asked") == 1
     assert "<h1>Missing blocks</h1>" in page(served, "/")[1]
     assert "70 blocks (21 to 90): the node never asked for the vote" in page(served, "/")[1]
 
@@ -55,7 +56,7 @@ def test_one_chain_that_misses_blocks_leads_the_headline_of_many(operator, serve
 
 def test_local_problem_does_not_displace_the_cause():
     status = replace(STATUS, chains=(MISSING,), troubles=("the disk is full",), problems=(ProblemStatus("disk-full"),))
-    assert (headline(status).lines[-1], headline(status).code) == ("the disk is full", "missed-node-silent")
+    assert (summary(status).others[-1], summary(status).code) == ("the disk is full", "missed-node-silent")
 
 
 @pytest.mark.parametrize(
@@ -63,7 +64,7 @@ def test_local_problem_does_not_displace_the_cause():
     [({"code": Code.ANOTHER_SIGNER}, "Danger"), ({"on_chain": OnChain(is_jailed=True)}, "Jailed")],
 )
 def test_worse_news_comes_first(changed, verdict):
-    assert headline(replace(STATUS, chains=(replace(MISSING, **changed),))).verdict == verdict
+    assert summary(replace(STATUS, chains=(replace(MISSING, **changed),))).outcome == verdict
 
 
 def test_lost_quorum_is_remedied_with_the_command_for_the_missing_replica():
@@ -72,7 +73,7 @@ def test_lost_quorum_is_remedied_with_the_command_for_the_missing_replica():
     status = replace(
         STATUS, chains=(replace(MISSING, can_sign=False, code=Code.TOO_FEW, parts=parts, missing=missing),)
     )
-    assert advice(status, headline(status))[0][1].startswith("`sudo systemctl start cmkms` on b")
+    assert summary(status).advice.startswith("Run `sudo systemctl start cmkms` on b and c")
 
 
 def test_peers_text_stays_text_on_the_page(served):
@@ -89,9 +90,9 @@ def test_vote_that_waits_for_a_sentry_is_not_blamed_on_the_quorum(guard):
     chain = replace(CHAIN, **{name: getattr(health, name) for name in health.__struct_fields__})
     unverified = (PeerGuardStatus("testnet-1", "armed", 1, 60, 20, 0, 2, may_have_lost_votes=True),)
     status = replace(STATUS, chains=(chain,), peers=(peer("b", guards=unverified),))
-    assert headline(status).lines[0].endswith("rpc 1 is not responding")
-    assert advice(status, headline(status)) == [("", remedy_for("missed-verification"))]
-    assert (chain.held, table(status)[1].guard) == (MissCause.VERIFICATION, "unverified at 20")
+    assert summary(status).reasons[0].endswith("rpc 1 is not responding")
+    assert summary(status).advice == remedy_for("missed-verification")
+    assert (chain.held, replica_rows(status)[1].guard) == (MissCause.VERIFICATION, "unverified at 20")
 
 
 def test_node_that_ignores_every_replica_is_hung_if_the_chain_shows_no_signature():
@@ -109,7 +110,7 @@ def test_node_that_ignores_every_replica_is_hung_if_the_chain_shows_no_signature
         (Inclusion("unchecked", "inclusion is not checked"), "CAN SIGN", "doubt", 0),
         (Inclusion("not-due", "halted", code="no-vote-due"), "CAN SIGN", "doubt", 0),
         (Inclusion("unconfirmed", "no sentry", code="chain-unseen"), "VOTES UNCONFIRMED", "doubt", 1),
-        (Inclusion("unconfirmed", "left behind", code="left-behind", is_overdue=True), "VOTES UNCONFIRMED", "bad", 1),
+        (Inclusion("unconfirmed", "left behind", code="left-behind", is_overdue=True), "NOT SIGNING", "bad", 1),
     ],
 )
 def test_only_a_vote_in_a_block_is_green(operator, served, others, inclusion, verdict, tone, code):
@@ -135,12 +136,12 @@ def test_nodes_round_trip_and_height_are_shown_everywhere(operator, served):
         (MissCause.VERIFICATION, {}, "verification-pending"),
         (MissCause.VERIFICATION, {"rpc_problems": ("it is down",)}, "missed-verification"),
         (MissCause.NO_NODE, {}, "missed-no-node"),
-        (MissCause.NO_NODE, {"nodes": (replace(CHAIN.nodes[0], is_relay=True),)}, "no-relay"),
+        (MissCause.NO_NODE, {"served": 0, "nodes": (replace(CHAIN.nodes[0], is_relay=True),)}, "no-relay"),
     ],
 )
 def test_advice_names_a_sentry_or_a_relay_only_if_it_is_involved(cause, changed, entry):
     status = replace(STATUS, chains=(replace(MISSING, missing=replace(MISSING.missing, cause=cause), **changed),))
-    assert advice(status, headline(status)) == [("", remedy_for(entry))]
+    assert summary(status).advice == remedy_for(entry)
 
 
 @pytest.mark.parametrize(

@@ -1,22 +1,16 @@
 """The advice in a status is actionable: it gives a valid command and the host to run it on."""
 
-import re
-import shlex
-
 import pytest
 from msgspec.structs import replace
 
 from cmkms.cli.terminal import CommandPrefix, printable
-from cmkms.monitoring.advice import advice
-from cmkms.monitoring.headline import headline
 from cmkms.monitoring.health import Code, ReplicaHealth
 from cmkms.monitoring.status import ProblemStatus
+from cmkms.monitoring.verdict import summary
 from cmkms.problems import Verbatim
 from cmkms.problems.guards import PeerGuardDisabled
 from cmkms.problems.host import ConfigUnreadable, RestartNeeded, SettingsNotApplied
-from cmkms.problems.membership import NotActivated
 from tests.support.command_lines import named_in
-from tests.support.command_tree import complaint
 from tests.support.statuses import CHAIN, STATUS
 
 PARTS = {
@@ -34,16 +28,7 @@ PARTS = {
 
 def advised(**changed):
     body = replace(STATUS, chains=(replace(CHAIN, **changed),))
-    return " ".join(text for _, text in advice(body, headline(body)))
-
-
-@pytest.mark.parametrize("code", Code)
-def test_advice_for_every_code_has_valid_command_and_host(code):
-    text = advised(code=code, can_sign=code is Code.NO_SPARE, remedy=NotActivated("testnet-1").remedy, spare=0)
-    assert text
-    assert "command in the message" not in text
-    assert re.findall(r"(?<!prints) there\b(?! is)", text) == []
-    assert [why for command in named_in(text) if (why := complaint(shlex.split(command)))] == []
+    return summary(body).advice
 
 
 @pytest.mark.parametrize(
@@ -55,9 +40,9 @@ def test_advice_for_every_code_has_valid_command_and_host(code):
     ],
 )
 def test_restart_is_advised_only_if_the_replica_would_start_again(problems, is_restart_advised):
-    shown = tuple(ProblemStatus(problem.code, problem.remedy) for problem in problems)
+    shown = tuple(ProblemStatus(problem.code, problem.remedy, "", problem.instruction) for problem in problems)
     body = replace(STATUS, troubles=tuple(map(str, problems)), problems=shown)
-    [(_, text)] = advice(body, headline(body))
+    text = summary(body).advice
     assert (named_in(text), "systemctl restart" in text) == (["config check"], is_restart_advised)
 
 

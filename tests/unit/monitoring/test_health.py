@@ -124,7 +124,7 @@ def test_replica_that_reaches_no_node_adds_no_fault_tolerance():
     away, gone = NodeSeen("c-1", "tcp://n", "away", 3), NodeSeen("c-1", "tcp://n", "away", 60)
     assert evaluate_chain(ChainView(parts, 2, nodes={"a": (SERVED,), "b": (away,), "c": (away,)})).spare == 1
     verdict = evaluate_chain(ChainView(parts, 2, nodes={"a": (SERVED,), "b": (gone, WAITED), "c": (gone,)}))
-    assert (verdict.spare, len(verdict.lacking)) == (1, 1)
+    assert (verdict.spare, sum(bool(part.node) for part in verdict.parts)) == (1, 1)
     both = evaluate_chain(ChainView(parts, 2, nodes={"a": (SERVED,), "b": (gone,), "c": (gone,)}))
     assert (both.can_sign, both.spare) == (True, 0)
     assert both.parts[1].remedy == Remedy(("cmkms", "doctor"), "b")

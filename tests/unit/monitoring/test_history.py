@@ -4,13 +4,13 @@ import pytest
 from msgspec.structs import replace
 
 from cmkms.common.reports import Maintenance, SignEvent
-from cmkms.monitoring.headline import table
 from cmkms.monitoring.history import MAX_FILE_BYTES, History, read_history
 from cmkms.monitoring.miss_causes import MissCause
 from cmkms.monitoring.missed_blocks import MissRun
 from cmkms.monitoring.on_chain import OnChain
 from cmkms.monitoring.recent_requests import RecentRequests
 from cmkms.monitoring.status import LeaseStatus
+from cmkms.monitoring.tables import replica_rows
 from cmkms.monitoring.timeline import CompletedRequest
 from tests.support.statuses import CHAIN, STATUS, peer
 
@@ -46,7 +46,7 @@ def test_history_and_status_give_both_times_when_a_slow_leader_is_replaced(tmp_p
     for status in (STATUS, stepping_down, moved):
         history.record_changes(status, {})
     assert [entry.text for entry in history.latest] == [f"c is the leader (term 8) {reason}"]
-    assert [(row.id, row.notes) for row in table(moved) if row.notes] == [("c", (f"took over {reason}",))]
+    assert [(row.id, row.notes) for row in replica_rows(moved) if row.notes] == [("c", (f"took over {reason}",))]
 
 
 def test_missed_blocks_are_grouped_by_cause(tmp_path):

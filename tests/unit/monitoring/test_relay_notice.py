@@ -5,7 +5,8 @@ from msgspec.structs import replace
 
 from cmkms.cli.commands.key_rotation import _check_relays
 from cmkms.core.errors import OperatorError
-from tests.support.statuses import CHAIN
+from cmkms.monitoring.verdict import summary
+from tests.support.statuses import CHAIN, STATUS
 
 
 def behind_relay(quorum):
@@ -16,13 +17,13 @@ def behind_relay(quorum):
 @pytest.mark.parametrize("quorum", [0, 1, 2])
 def test_relay_that_needs_at_most_a_majority_is_not_reported(quorum, capsys):
     _check_relays(behind_relay(quorum))
-    assert (behind_relay(quorum).to_do, capsys.readouterr().err) == ((), "")
+    assert (behind_relay(quorum).relay_notice, capsys.readouterr().err) == (None, "")
 
 
 def test_relay_that_needs_every_member_gets_a_warning(capsys):
     _check_relays(behind_relay(3))
     assert "unix:///run/n.sock needs 3 replicas" in capsys.readouterr().err
-    assert behind_relay(3).to_do == (str(behind_relay(3).relay_notice),)
+    assert summary(replace(STATUS, chains=(behind_relay(3),))).explanation == str(behind_relay(3).relay_notice)
 
 
 def test_relay_that_needs_more_than_all_members_prevents_rotation():

@@ -2,16 +2,12 @@
 
 import re
 import shlex
-from pathlib import PurePath
-from typing import get_args, get_origin, get_type_hints
 
 import pytest
 
 from cmkms.cli.terminal import CommandPrefix, printable
 from cmkms.core.errors import OperatorError
-from cmkms.core.guard.roster_id import NO_ROSTER, RosterId
-from cmkms.core.votes.hrs import HRS, end_of
-from cmkms.problems import Problem, Remedy, Verbatim, all_of, problem_of
+from cmkms.problems import Remedy, Verbatim, all_of, problem_of
 from cmkms.problems.guards import GuardIsNew, Offline
 from cmkms.problems.manual import entries, outline, problem_types, search
 from cmkms.problems.membership import ReadyToBegin
@@ -19,30 +15,11 @@ from cmkms.problems.problem import ANY_REPLICA, EVERY_REPLICA
 from cmkms.problems.shares import SplitNotOrdered, TooManyUnconfirmed
 from cmkms.problems.signing import AtReplica, NodeTooHigh, TooFew
 from tests.support.command_tree import complaint
-
-HOSTILE = "a b;$(c) {d}"
-SAMPLES = {
-    str: HOSTILE,
-    int: 7,
-    float: 7.0,
-    bool: True,
-    PurePath: PurePath(HOSTILE),
-    HRS: end_of(7),
-    RosterId: NO_ROSTER,
-}
-
-
-def sample(kind):
-    if get_origin(kind) is tuple:
-        return (sample(get_args(kind)[0]),) * 2
-    if kind in SAMPLES or kind is Problem:
-        return SAMPLES.get(kind, Verbatim("a cause"))
-    types = get_type_hints(kind)
-    return kind(*(sample(types[name]) for name in kind.__struct_fields__))
+from tests.support.problems import sample
 
 
 def test_each_message_renders_and_explain_finds_its_code():
-    worded = [kind for kind in problem_types() if len(outline(kind)) > 15]
+    worded = [kind for kind in problem_types() if len(outline(kind.template())) > 15]
     assert len(worded) > 100
     assert [kind for kind in worded if kind.code not in [entry.code for entry in search(str(sample(kind)))[:3]]] == []
 
@@ -51,14 +28,14 @@ def test_each_command_exists_and_survives_the_shell():
     for kind in filter(lambda kind: kind.command, problem_types()):
         remedy = sample(kind).remedy
         assert len(remedy.command) == len(kind.command.split())
-        assert tuple(shlex.split(Remedy(remedy.command).render().strip("`"))) == remedy.command
+        assert tuple(shlex.split(sample(kind).run.strip("`"))) == remedy.command
         assert remedy.command[0] != "cmkms" or not complaint(list(remedy.command[1:])), kind
 
 
 def test_terminal_adds_the_local_home_only_if_the_remedy_runs_locally(monkeypatch):
     monkeypatch.setattr(CommandPrefix, "after", " --home /here")
     objections = {SplitNotOrdered, TooManyUnconfirmed}  # Raised on one replica and shown on another.
-    kinds = [kind for kind in problem_types() if kind.command.startswith("cmkms") and "{run}" in kind.message]
+    kinds = [kind for kind in problem_types() if kind.command.startswith("cmkms") and "{run}" in kind.template()]
     kinds = [kind for kind in kinds if "--home" not in kind.command and kind not in objections]
     completed = {kind for kind in kinds if sample(kind).run not in printable(sample(kind))}
     assert completed == {kind for kind in kinds if kind.run_on in {"", ANY_REPLICA, EVERY_REPLICA}}
@@ -67,7 +44,7 @@ def test_terminal_adds_the_local_home_only_if_the_remedy_runs_locally(monkeypatc
 
 def advice():
     """Return every message in the catalog, and every remedy in the manual."""
-    messages = [str(sample(kind)) for kind in problem_types() if len(outline(kind)) > 15]
+    messages = [str(sample(kind)) for kind in problem_types() if len(outline(kind.template())) > 15]
     return messages + [entry.remedy for entry in entries() if entry.remedy]
 
 
@@ -91,8 +68,8 @@ def test_message_contains_the_quoted_command():
 def test_remedy_names_the_replica_unless_it_is_the_local_one():
     remedy = Remedy(("cmkms", "doctor"), "b", "stop it")
     assert (remedy.render("a"), remedy.render("b")) == (
-        "stop it, then `cmkms doctor` on b",
-        "stop it, then `cmkms doctor`",
+        "stop it, then run `cmkms doctor` on b",
+        "stop it, then run `cmkms doctor`",
     )
 
 
@@ -120,6 +97,13 @@ def test_only_activation_and_reclaiming_a_key_advise_cluster_activate():
     first_activation = {"not-ready", "old-signer-runs", "begin-chain-left-out"}
     new_cluster = {"guard-not-member", "other-consensus-key"}
     reclaiming = {"key-exported", "key-taken"}
-    advised = {kind.code for kind in problem_types() if "cluster activate" in f"{kind.message} {kind.command}"}
+    advised = {kind.code for kind in problem_types() if "cluster activate" in f"{kind.template()} {kind.command}"}
     advised |= {entry.code for entry in entries() if "cluster activate" in entry.remedy}
     assert advised - first_activation - new_cluster == reclaiming
+
+
+def test_diagnosis_and_instruction_divide_a_nested_problem():
+    problem = AtReplica("c", GuardIsNew("c"))
+    assert problem.diagnosis == "c: its guard is new and not yet a member"
+    assert problem.instruction == "run `cmkms cluster renew-guard c` there"
+    assert str(problem) == f"{problem.diagnosis}; {problem.instruction}"

@@ -35,7 +35,6 @@ from cmkms.cli.home_setup import (
 from cmkms.cli.migration.export import EXPORT_WARNING
 from cmkms.cli.options import HomeDir, MaybeChain, StatusAddr, Timeout, argument, flag, parse_given, takes_settings
 from cmkms.cli.replica_client import ReplicaClient, ask_status
-from cmkms.cli.terminal import printable
 from cmkms.cli.waiting import Deadline, NotYetError
 from cmkms.common.hardening import harden_process
 from cmkms.config.files import is_missing
@@ -54,6 +53,7 @@ from cmkms.keys.guard_files import state_at
 from cmkms.keys.state_file import MAX_STATE_FILE_BYTES, parse_state
 from cmkms.keys.types import ED25519, WholeKey, signed_by
 from cmkms.monitoring.status import NodeStatus
+from cmkms.monitoring.verdict import obstacles, one_line_each, verdicts
 from cmkms.replica.control.requests import (
     HandOver,
 )
@@ -254,9 +254,12 @@ def wait(
             status = status.restricted_to(set(status.chain_ids) - inactive)
             if not status.chains:
                 return status
-        more = status.missing() + status.unserved() if every else []
-        if obstacles := status.obstacles() + _newer_states(home, status) + more:
-            raise NotYetError("; ".join(obstacles))
+        unserved = (
+            (one, verdict) for one, verdict in verdicts(status) if verdict.is_ready and status.has_lost_node(one)
+        )
+        more = status.missing() + one_line_each(unserved) if every else []
+        if reasons := obstacles(status) + _newer_states(home, status) + more:
+            raise NotYetError("; ".join(reasons))
         return status
 
     status = Deadline(seconds).wait_for(able_to_sign)
@@ -264,8 +267,6 @@ def wait(
         print_can_sign(status)
     else:
         typer.echo("All replicas are connected, and no chain has been activated yet.")
-    for what in status.left_to_do():
-        typer.echo(printable(what), err=True)
 
 
 def handover(

@@ -1,0 +1,116 @@
+"""Lay out `cmkms status`, so that the status of one chain fits a standard terminal."""
+
+from __future__ import annotations
+
+import re
+import shutil
+import sys
+import textwrap
+import time
+from collections.abc import Iterator
+from typing import Final, NamedTuple
+
+import typer
+
+from cmkms.cli.tables import aligned
+from cmkms.cli.terminal import printable
+from cmkms.config.shortening import excerpt
+from cmkms.monitoring.status import NodeStatus
+from cmkms.monitoring.tables import Priority, chain_facts, chain_rows, replica_rows, without_node_ids
+from cmkms.monitoring.times import duration, to_minute, to_second, unix
+from cmkms.monitoring.verdict import summary
+
+COLORS: Final = {"good": "green", "doubt": "yellow", "soft": "yellow", "bad": "red"}
+_COLUMNS, _ROWS = 100, 24
+_MAX_PROBLEM_CHARS: Final = 700
+"""Upper bound on one problem, which leaves room for the advice."""
+_CHAIN_WIDTH: Final = 23
+_MIN_CHAINS: Final = 3
+"""Number of chains to show even when the terminal is too short."""
+
+
+class _Line(NamedTuple):
+    """A paragraph of output, which wraps to the right of its `label`."""
+
+    text: str = ""
+    tone: str = ""
+    priority: Priority = Priority.ESSENTIAL
+    label: str = ""
+
+
+def print_status(status: NodeStatus) -> None:
+    """Print the status, leaving out the least important lines if it would scroll the headline out of view."""
+    columns, height = shutil.get_terminal_size() if sys.stdout.isatty() else (_COLUMNS, sys.maxsize)
+    columns, has_many = min(columns, _COLUMNS), len(status.chains) > 1
+    lines = [*_verdict(status), _Line(), *_replicas(status), _Line(), *_chains(status)]
+    version = f"{status.id}, cmkms {status.version}, up {duration(status.uptime_seconds)}"
+    lines.append(_Line(version, priority=Priority.DETAIL, label="this replica "))
+    shown = {index: _wrapped(line, columns) for index, line in enumerate(lines)}
+    commands = "`cmkms chain list`" if has_many else "`cmkms doctor`"
+    for index in sorted(shown, key=lambda index: (lines[index].priority, -index)):
+        fits = sum(map(len, shown.values())) <= (height - 1 if has_many else _ROWS)
+        if fits or lines[index].priority is Priority.ESSENTIAL:
+            break
+        del shown[index]
+        if lines[index].priority > Priority.DETAIL:
+            shown[len(lines)] = _wrapped(_Line(f"Some lines do not fit; {commands} shows more."), columns)
+    typer.echo("\n".join(row for rows in shown.values() for row in rows))
+
+
+def _wrapped(line: _Line, columns: int) -> list[str]:
+    """Wrap a line, but never inside a command, which the operator may want to copy."""
+    text = re.sub("`[^`]*`", lambda command: command[0].replace(" ", "\0"), without_node_ids(printable(line.text)))
+    wrapper = textwrap.TextWrapper(columns, line.label, " " * (len(line.label) or 2), break_on_hyphens=False)
+    wrapper.break_long_words = "\0" not in text
+    return [typer.style(row.replace("\0", " "), fg=COLORS.get(line.tone)) for row in wrapper.wrap(text)] or [""]
+
+
+def _verdict(status: NodeStatus) -> Iterator[_Line]:
+    verdict = summary(status)
+    yield _Line(verdict.headline, verdict.tone)
+    for index, reason in enumerate(verdict.reasons):
+        priority = Priority.HIGH if index else Priority.ESSENTIAL
+        yield _Line(excerpt(reason, _MAX_PROBLEM_CHARS), verdict.tone, priority, "- ")
+    if verdict.advice:
+        yield _Line(f"What to do{verdict.advice_for and ' for '}{verdict.advice_for}: {verdict.advice}")
+    for other in verdict.others:
+        yield _Line(f"Also: {excerpt(other, _MAX_PROBLEM_CHARS)}", "doubt", Priority.NORMAL)
+    if verdict.evidence:
+        yield _Line(verdict.evidence)
+    if (since := unix(verdict.since)) is not None:
+        yield _Line(f"since {to_second(verdict.since)} UTC, {duration(max(0.0, time.time() - since))}")
+    if status.maintenance:
+        yield _Line(f"maintenance until {to_minute(status.maintenance)} UTC", "doubt")
+
+
+def _replicas(status: NodeStatus) -> Iterator[_Line]:
+    leader, rows = f"leader (term {status.lease.epoch})" if status.lease else "leader", replica_rows(status)
+    names = ("replica", "role", "node", "guard", "round trip" if status.peers else "")
+    header, *cells = aligned(
+        names, ((r.id, leader if r.is_leader else "", r.node, r.guard, r.round_trip) for r in rows)
+    )
+    yield _Line(header)
+    for text, row in zip(cells, rows, strict=True):
+        yield _Line(text, row.tone, Priority.HIGH)
+        yield from (_Line(note, "doubt", Priority.LOW, "  ") for note in row.notes)
+
+
+def _chains(status: NodeStatus) -> Iterator[_Line]:
+    if len(status.chains) == 1:
+        for fact in chain_facts(status, status.chains[0], time.time()):
+            yield _Line(fact.text, fact.tone, fact.priority, f"{fact.label:13}")
+        return
+    rows = chain_rows(status, time.time())
+    header, *cells = aligned(
+        ("chain", "state", "last signed", "nodes", "missed"),
+        (
+            (excerpt(r.id, _CHAIN_WIDTH), r.state, ", ".join(filter(None, (r.height, r.ago))), r.nodes, r.missed)
+            for r in rows
+        ),
+    )
+    yield _Line(header)
+    for index, (text, row) in enumerate(zip(cells, rows, strict=True)):
+        yield _Line(
+            text, "" if row.tone == "good" else row.tone, Priority.ESSENTIAL if index < _MIN_CHAINS else Priority.LOW
+        )
+    yield from (_Line(), _Line("Run `cmkms status CHAIN` for one chain's details and advice."))

@@ -1,0 +1,387 @@
+"""A status for every state that an operator can meet, evaluated by the replica's own rules from the real messages."""
+
+from pathlib import PurePath
+
+from msgspec.structs import asdict, replace
+
+from cmkms.common.reports import KeyState, NodeSeen, SignEvent, Stage, Stall
+from cmkms.config.syntax import parse_validator_addr
+from cmkms.core.votes.hrs import HRS, NEVER, Step, end_of
+from cmkms.monitoring.health import ChainView, Participant, evaluate_chain, explained_by
+from cmkms.monitoring.miss_causes import MissCause
+from cmkms.monitoring.missed_blocks import Missing, MissRun
+from cmkms.monitoring.on_chain import OnChain
+from cmkms.monitoring.status import (
+    ChainStatus,
+    ConnectionStatus,
+    Inclusion,
+    KeyStatus,
+    LastSigned,
+    LeaseStatus,
+    NodeStatus,
+    OwnGuardStatus,
+    PeerGuardStatus,
+    PeerStatus,
+    ProblemStatus,
+    PubKey,
+    RosterStatus,
+    RpcStatus,
+    ValidatorNode,
+)
+from cmkms.monitoring.times import rfc3339, unix
+from cmkms.nodes.connection_errors import from_os_error
+from cmkms.nodes.rpc.endpoint import CHECK_ADDRESS
+from cmkms.problems import Verbatim, guards, host, inclusion, membership, network, signing
+from cmkms.replica.status.inclusion import unchecked
+
+NOW = unix("2026-12-21T03:00:00Z")
+CHAIN, HEIGHT = "cosmoshub-4", 28_104_512
+ADDRESS = "7B3A2F19C4D85E60A1B7F3920C6D4E8851AF07D3"
+RELAY, SPARE = (f"tcp://{'5e' * 20}@10.0.0.{number}:9440" for number in (20, 21))
+SENTRIES = ("http://10.0.0.30:26657", "http://10.0.0.31:26657")
+HOME = PurePath("/var/lib/cmkms")
+SENTRY_DOWN = f"no response: Connection refused; {CHECK_ADDRESS}"
+STORE_DOWN = "Vault at https://10.0.0.40:8200 is sealed"
+SLOW_VOTE = "node link 1.9 s, guards 2.1 ms"
+GUARD_STATES = {guards.PeerGuardDisabled: "fused", guards.GuardLost: "refused", membership.Inactive: "unborn"}
+GUARD_STATES |= dict.fromkeys((guards.GuardIsNew, guards.HomeIsNew), "unborn")
+
+
+def ago(seconds):
+    return rfc3339(NOW - seconds)
+
+
+class Cluster:
+    """The view from kms-0 of a healthy cluster. Each method applies a fault, and returns the cluster."""
+
+    def __init__(self, size=3):
+        self.names = [f"kms-{number}" for number in range(size)]
+        self.peers, self.majority = self.names[1:], self.names[(size - 1) // 2 :]
+        self._parts = {name: Participant(name) for name in self.names}
+        self._report = OnChain(HEIGHT - 1, HEIGHT - 2, 23, 10_000, 9_500, observed_at=ago(2))
+        self._view, self._chain, self._replica, self._peers = {}, {}, {}, {name: {} for name in self.peers}
+        self._nodes, self._warnings, self._local, self._silent = {RELAY: "served"}, [], [], ()
+        self.included(HEIGHT - 2)
+
+    def view(self, **changed):
+        self._view |= changed
+        return self
+
+    def chain(self, **changed):
+        self._chain |= changed
+        return self
+
+    def replica(self, **changed):
+        self._replica |= changed
+        return self
+
+    def peer(self, *names, **changed):
+        for name in names:
+            self._peers[name] |= changed
+        return self
+
+    def on_chain(self, **changed):
+        self._report = replace(self._report, **changed)
+        return self
+
+    def part(self, *names, **changed):
+        self._parts |= {name: replace(self._parts[name], **changed) for name in names}
+        return self
+
+    def node(self, state, address=RELAY):
+        self._nodes[address] = state
+        return self
+
+    def warn(self, problem):
+        self._warnings.append(problem)
+        return self
+
+    def local(self, problem):
+        self._local.append(problem)
+        return self
+
+    def stop(self, *names):
+        for name in names:
+            why = f"the host is up, but cmkms is not running on it: nothing is listening on 10.0.0.1{name[-1]}:9430"
+            self.peer(name, connected=False, last_seen_seconds=95, detail=why, guards=())
+        return self.part(*names, guard=guards.Offline(), away=True)
+
+    def leaderless(self):
+        return self.view(why_no_leader=signing.Electing()).replica(leader_id="", lease=None)
+
+    def hold(self, problem, guard=None):
+        return self.view(first=problem, is_able=False).part(*self.names, guard=guard).stall()
+
+    def inactive(self):
+        self.hold(membership.NotActivated(CHAIN), membership.Inactive()).view(passed=NEVER)
+        return self.node("away").chain(last_signed=None, signed_at="", roster=None, timeline={})
+
+    def refuse(self, reason, height, round_=0):
+        event = SignEvent(CHAIN, "prevote", height, round_, 2, b"", RELAY, "refused", reason)
+        return self.view(refused=event).stall()
+
+    def included(self, height):
+        self.on_chain(height=height + 1, signed=height)
+        return self.chain(inclusion=Inclusion("included", f"block {height} has this validator's precommit", height))
+
+    def unconfirmed(self, problem, state="unconfirmed", *, is_overdue=False):
+        return self.chain(inclusion=Inclusion(state, str(problem), HEIGHT - 2, problem.code, is_overdue))
+
+    def stall(self, problem=None):
+        return self.unconfirmed(problem or inclusion.NoRecentVote(HEIGHT), is_overdue=True).chain(signed_at=ago(95))
+
+    def miss(self, cause, detail=""):
+        self.view(missing=Missing(15, None, False, cause, detail, ago(90))).stall()  # noqa: FBT003
+        self.on_chain(height=HEIGHT + 16, signed=0, missed=38)
+        return self.chain(misses=(MissRun(HEIGHT + 1, HEIGHT + 15, cause, detail, ago(90)),))
+
+    def jail(self, **changed):
+        self.on_chain(**{"is_jailed": True, "is_outside": True, "signed": 0, "height": HEIGHT + 600} | changed)
+        return self.chain(inclusion=Inclusion("not-due", "no vote is due outside the active set"), signed_at=ago(3600))
+
+    def lose_sentries(self, count=2):
+        self._silent = SENTRIES[:count]
+        if count == len(SENTRIES):
+            self._report = OnChain(trouble=SENTRY_DOWN)
+            self.unconfirmed(inclusion.ChainUnseen())
+        return self
+
+    def without_rpc(self, age):
+        known = replace(unchecked(NOW - age, NOW), is_overdue=age > 60)
+        return self.view(on_chain=None).chain(on_chain=None, rpc=(), inclusion=known, signed_at=ago(age))
+
+    def status(self):
+        problems = (ProblemStatus(one.code, one.remedy, one.diagnosis, one.instruction) for one in self._local)
+        leader = self.names[len(self.names) > 1]
+        status = NodeStatus("kms-0", "0.2.0", 1_040_000, leader == "kms-0", leader, chains=(self._chain_status(),))
+        status = replace(status, troubles=tuple(map(str, self._local)), problems=tuple(problems))
+        lease = LeaseStatus(leader, 7, 0.4) if self.peers else None
+        return replace(status, **{"lease": lease, "peers": tuple(map(self._peer, self.peers))} | self._replica)
+
+    def _guard(self, name):
+        state = GUARD_STATES.get(type(self._parts[name].guard), "armed")
+        return state, HEIGHT if state in {"armed", "fused"} else 0
+
+    def _peer(self, name):
+        state, height = self._guard(name)
+        is_unverified = isinstance(self._parts[name].guard, guards.GuardAwaitsProof)
+        guard = PeerGuardStatus(CHAIN, state, 1, 1, height, 0, 3, may_have_lost_votes=is_unverified)
+        peer = PeerStatus(
+            name, "", connected=True, since="", release="0.2.0", guards=(guard,), round_trip_seconds=0.0012
+        )
+        return replace(peer, nodes=[*self._nodes.values()].count("served"), **self._peers[name])
+
+    def _health(self):
+        seen = tuple(NodeSeen(CHAIN, address, state, 95) for address, state in self._nodes.items())
+        view = ChainView(
+            tuple(self._parts.values()),
+            len(self.majority),
+            holder="kms-1" if self.peers else "",
+            nodes={name: seen for name, part in self._parts.items() if not part.away},
+            passed=HRS(HEIGHT, 0, Step.PREVOTE),
+            on_chain=self._report.newest_signed,
+            chain_id=CHAIN,
+            standing=self._report,
+        )
+        health = evaluate_chain(replace(view, **self._view))
+        tasks = [
+            one for one in self._warnings if one.code in {signing.NodeGaveUp.code, signing.ConfirmationNeeded.code}
+        ]
+        return replace(explained_by(health, *tasks) if tasks else health, since=ago(86_400 if health.can_sign else 95))
+
+    def _connection(self, address, state):
+        if state == "served":
+            return ConnectionStatus(address, "connected", "", relay=self._replica.get("leader_id", "kms-1") or "kms-0")
+        if state == "waits":
+            return ConnectionStatus(address, "waiting", "")
+        refused = from_os_error(ConnectionRefusedError(), parse_validator_addr(address))
+        return ConnectionStatus(address, "dialling", "", refused.detail)
+
+    def _chain_status(self):
+        served = ValidatorNode("", tuple(self.names), 0.0008, HEIGHT, is_relay=True, is_voting=True)
+        state, height = self._guard("kms-0")
+        unserved = ValidatorNode("", last_height=height or None, is_relay=True)
+        status = ChainStatus(
+            CHAIN,
+            ADDRESS,
+            PubKey("ed25519", ""),
+            OwnGuardStatus(state, "", height=height),
+            connections=tuple(self._connection(*node) for node in self._nodes.items()),
+            nodes=tuple(
+                replace(served if how == "served" else unserved, address=at) for at, how in self._nodes.items()
+            ),
+            last_signed=LastSigned(HEIGHT, 0, 3, "", ""),
+            signed_at=ago(1.2),
+            on_chain=self._report,
+            roster=RosterStatus(1, tuple(self.names), len(self.majority)),
+            rpc=tuple(RpcStatus(name, name not in self._silent) for name in SENTRIES),
+            rpc_problems=tuple(f"{name}: {SENTRY_DOWN}" for name in self._silent),
+            timeline={Stage.GUARDS: 0.0021, Stage.NODE_LINK: 0.0008, Stage.DISK: 0.0006},
+            warnings={problem.code: str(problem) for problem in self._warnings},
+            **asdict(self._health()),
+        )
+        return replace(status, **self._chain)
+
+
+def rotating(cluster):
+    new = ADDRESS[::-1]
+    return cluster.chain(
+        keys=(KeyStatus(ADDRESS, KeyState.SIGNING), KeyStatus(new, KeyState.PENDING)),
+        rotation=f"the pending key {new} is ready and will start signing two blocks after its transaction, which "
+        "`cmkms key rotate` prints",
+    )
+
+
+def _on_other_chain(cluster):
+    complaint = f"the node is asking for chain 'provider', but its address is configured for {CHAIN!r}"
+    return cluster.node("away").stall().chain(connections=(ConnectionStatus(RELAY, "refused", "", complaint),))
+
+
+def _cut_off(cluster):
+    return cluster.stop(*cluster.peers).leaderless().peer(*cluster.peers, detail="")
+
+
+def _turned_away(cluster):
+    return _cut_off(cluster).peer(*cluster.peers, turns_away=True).node("away")
+
+
+_LOST = guards.GuardLost(
+    CHAIN, HOME / f"priv/born/{CHAIN}.json", HOME / f"data/{CHAIN}/guard", guards.RenewGuardHint(HOME, "kms-0")
+)
+_LOOPBACK = host.Unreachable("kms-0", network.ListensOnLoopback("kms-0:9430", "kms-0", 9430, "127.0.1.1"))
+_SLOW_DISK = host.DiskSlow("3.0 s", "3.0 s")
+_UNPROVEN = guards.GuardAwaitsProof(HEIGHT + 1)
+_CONFLICT = "cmkms already signed a different block there"
+
+STATES = {
+    "Signing": {
+        "Healthy": lambda c: c,
+        "A standalone replica without `rpc`": lambda _: Cluster(1).without_rpc(1.2),
+        "A maintenance window": lambda c: c.replica(maintenance=ago(-3600)),
+        "A key rotation": rotating,
+        "A second node": lambda c: c.node("served", SPARE),
+        "The other side of a hard fork": lambda c: c.chain(
+            inclusion=Inclusion("standby", "on standby, because its node is running cosmoshub-5"), on_chain=None
+        ),
+        "A halted chain": lambda c: c.stall().unconfirmed(inclusion.ChainHalted(HEIGHT - 1), "not-due"),
+        "Every validator misses blocks": lambda c: c.warn(inclusion.MissesShared("6 of the last 20")),
+    },
+    "Signing, with something to repair": {
+        "A stopped replica": lambda c: c.stop("kms-2"),
+        "Only two members": lambda _: Cluster(2),
+        "A disabled guard": lambda c: c.part("kms-2", guard=guards.PeerGuardDisabled("kms-2", "Input/output error")),
+        "A lost guard": lambda c: c.part("kms-0", guard=_LOST),
+        "A recreated home": lambda c: c.part("kms-2", guard=guards.HomeIsNew("kms-2")),
+        "A replica without a share": lambda c: c.view(shared=True).part("kms-2", key=guards.NoShare()),
+        "A replica without its key store": lambda c: c.part("kms-2", key=Verbatim(STORE_DOWN)),
+        "A replica that cannot reach the node": lambda c: c.part("kms-2", node=signing.ReachesNoNode("kms-2")),
+        "A broken link between two replicas": lambda c: c.peer(
+            "kms-2", connected=False, reported_by="kms-1", detail="no response", round_trip_seconds=None
+        ),
+        "One sentry down": lambda c: c.lose_sentries(1),
+        "Both sentries unreachable": lambda c: c.lose_sentries(),
+        "No sentry in `rpc`": lambda c: c.warn(host.OnlyOwnNodes()),
+        "No vote in a block yet": lambda c: c.unconfirmed(inclusion.NoRecentVote(HEIGHT - 1)).on_chain(signed=0),
+        "A spare node down": lambda c: c.node("away", SPARE).warn(inclusion.SpareNodeDown(SPARE)),
+        "Slow votes": lambda c: c.warn(inclusion.VotesSlow("1.9 s", SLOW_VOTE)).chain(
+            timeline={Stage.NODE_LINK: 1.9, Stage.GUARDS: 0.0021}
+        ),
+        "Nil votes": lambda c: c.view(nil_heights=12),
+        "Lost proposals": lambda c: c.warn(inclusion.ProposalsLost(2, HEIGHT - 40)),
+        "An edit that needs a restart": lambda c: c.local(host.RestartNeeded()),
+        "An invalid edit": lambda c: c.local(host.ConfigUnreadable(Verbatim("line 12: unknown setting 'rcp'"))),
+        "A full disk": lambda c: c.local(host.DiskFull(HOME, "space")),
+        "Several unrelated problems": lambda c: c.stop("kms-2").lose_sentries(1).local(host.RestartNeeded()),
+    },
+    "Another signer": {
+        "Its signature is on the chain": lambda c: c.hold(guards.KeyTaken(), guards.GuardTaken()).view(
+            signed_elsewhere=HEIGHT + 1
+        ),
+        "A second cluster has the key": lambda c: c.view(rivals=("old-0",)),
+        "The node ignores every replica": lambda c: c.node("waits").stall(),
+        "The key has yet to be reclaimed": lambda c: c.hold(guards.KeyTaken(), guards.GuardTaken()),
+        "An exported key": lambda c: c.hold(guards.KeyExported(), guards.GuardExported()).node("waits"),
+        "Before the cutover": lambda c: c.inactive().view(awaits_cut_over=True),
+    },
+    "The replicas cannot sign": {
+        "No quorum": lambda c: c.stop(*c.majority).leaderless().stall(),
+        "An election": lambda c: c.leaderless(),
+        "A partitioned leader": lambda c: c.view(is_able=False),
+        "A sealed key store": lambda c: c.view(is_able=False, key=Verbatim(STORE_DOWN)).part(
+            *c.names, key=Verbatim(STORE_DOWN)
+        ),
+        "An unexplained wait": lambda c: c.view(unanswered_seconds=8),
+        "A membership change that waits": lambda c: c.hold(
+            membership.ChangeWaits(membership.NewMemberOffline("kms-3"))
+        ),
+        "This replica is partitioned": lambda c: _cut_off(c).stall().included(HEIGHT + 15),
+        "This replica's disk is slow": lambda c: _cut_off(c).local(_SLOW_DISK),
+        "This replica listens on loopback": lambda c: _cut_off(c).local(_LOOPBACK),
+        "This replica is new": lambda c: _turned_away(c.inactive()),
+        "This replica was replaced": _turned_away,
+        "This replica was removed": lambda c: c.hold(guards.ReplicaRemoved(tuple(c.peers), CHAIN)).chain(
+            roster=RosterStatus(2, tuple(c.peers), 2)
+        ),
+    },
+    "Waiting for proof": {
+        "A vote waits for a sentry": lambda c: c.hold(guards.SentriesSilent(SENTRIES, HEIGHT + 1)).lose_sentries(),
+        "The guards wait for a block": lambda c: c.hold(signing.QuorumAwaitsBlock(), _UNPROVEN),
+        "No block is coming": lambda c: c.hold(signing.QuorumAwaitsProof(CHAIN, HEIGHT + 1), _UNPROVEN),
+        "A reboot during a halt": lambda c: c.node("away").stall().warn(signing.ConfirmationNeeded(CHAIN, HEIGHT + 1)),
+        "A skipped height": lambda c: c.view(skipped=HEIGHT + 1).stall(),
+        "The node gave up": lambda c: c.stall().warn(signing.NodeGaveUp(HEIGHT + 1)),
+        "The node gave up before the confirmation": lambda c: c.stall().warn(
+            signing.NodeGaveUpBeforeConfirmation(CHAIN, HEIGHT + 1, HEIGHT + 1)
+        ),
+    },
+    "The node is not voting": {
+        "A stopped node": lambda c: c.node("away").stall(),
+        "A node on another chain": _on_other_chain,
+        "A restored node": lambda c: c.refuse("regression", HEIGHT - 900),
+        "A node in an earlier round": lambda c: c.refuse("regression", HEIGHT).view(
+            passed=HRS(HEIGHT, 3, Step.PREVOTE)
+        ),
+        "A node below the starting height": lambda c: c.refuse("sealed", HEIGHT).view(passed=end_of(HEIGHT + 19)),
+        "A node far ahead": lambda c: c.refuse("ceiling", 3 * HEIGHT),
+        "A reset testnet": lambda c: c.refuse("regression", 1),
+        "Both sentries down": lambda c: c.lose_sentries().stall(inclusion.ChainUnseen()),
+        "An isolated sentry": lambda c: c.stall(inclusion.SentryIsolated(HEIGHT - 1, 1)),
+        "A missed upgrade": lambda c: c.stall(inclusion.LeftBehind(HEIGHT - 1, HEIGHT + 15)),
+        "The chain waits for the vote": lambda c: c.stall(inclusion.AwaitsVote(HEIGHT)),
+        "The chain waits for a refused vote": lambda c: c.stall(
+            inclusion.AwaitsRefusedVote("prevote", HEIGHT, 1, _CONFLICT)
+        ),
+        "No votes, and no `rpc`": lambda c: c.without_rpc(95),
+    },
+    "Missing blocks": {
+        "A hung node": lambda c: c.miss(MissCause.NODE_SILENT).node("waits"),
+        "A lagging node": lambda c: c.miss(MissCause.NODE_LATE, "it is behind the chain"),
+        "Votes that do not spread": lambda c: c.miss(MissCause.NOT_INCLUDED),
+        "No node": lambda c: c.miss(MissCause.NO_NODE, f"no replica could reach {RELAY}").node("away"),
+        "A slow link to the node": lambda c: (
+            c.miss(MissCause.NODE_LINK, SLOW_VOTE)
+            .warn(inclusion.VotesSlow("1.9 s", SLOW_VOTE))
+            .chain(timeline={Stage.NODE_LINK: 1.9, Stage.GUARDS: 0.0021})
+        ),
+        "The wrong chain ID": lambda c: _on_other_chain(c).miss(MissCause.OTHER_CHAIN),
+        "A jump in height": lambda c: c.refuse("ceiling", 3 * HEIGHT).miss(MissCause.TOO_HIGH),
+        "A majority of the replicas down": lambda c: c.stop(*c.majority).leaderless().miss(MissCause.NO_QUORUM),
+        "Slow replicas": lambda c: c.miss(MissCause.SLOW_REPLICAS, "the leader was waiting for kms-0, kms-2"),
+        "A long membership change": lambda c: c.miss(MissCause.MEMBERSHIP),
+        "Unverified guards": lambda c: c.miss(MissCause.VERIFICATION, "the guards were waiting for a new block"),
+        "A failing key store": lambda c: c.miss(MissCause.KEY_STORE, STORE_DOWN).view(
+            unanswered_seconds=90, stall=Stall(Stage.KEY_STORE, STORE_DOWN)
+        ),
+        "Slow disks": lambda c: c.miss(MissCause.DISK, "a write on kms-1 took 3.0 s"),
+        "Conflicting votes": lambda c: c.miss(MissCause.CONFLICT, _CONFLICT),
+        "No evidence": lambda c: c.miss(MissCause.UNKNOWN, "this replica has no record of the requests at that time"),
+    },
+    "Outside the validator set": {
+        "Not a validator": lambda c: c.jail(is_jailed=False, window=0),
+        "Jailed": lambda c: c.jail(jailed_until=ago(-400)),
+        "Jailed, and the outage continues": lambda c: c.jail().stop(*c.majority).leaderless(),
+        "Tombstoned": lambda c: c.jail(is_tombstoned=True),
+    },
+}
+"""For each section of the gallery, the function that brings a `Cluster` into each state."""
+ALL_STATES = {title: apply for section in STATES.values() for title, apply in section.items()}
