@@ -15,7 +15,7 @@ import typer
 from cmkms.cli.tables import aligned
 from cmkms.cli.terminal import printable
 from cmkms.config.shortening import excerpt
-from cmkms.monitoring.status import NodeStatus
+from cmkms.monitoring.status import NodeStatus, merge_subjects
 from cmkms.monitoring.tables import Priority, chain_facts, chain_rows, replica_rows, without_node_ids
 from cmkms.monitoring.times import duration, to_minute, to_second, unix
 from cmkms.monitoring.verdict import summary
@@ -42,7 +42,7 @@ def print_status(status: NodeStatus) -> None:
     """Print the status, leaving out the least important lines if it would scroll the headline out of view."""
     columns, height = shutil.get_terminal_size() if sys.stdout.isatty() else (_COLUMNS, sys.maxsize)
     columns, has_many = min(columns, _COLUMNS), len(status.chains) > 1
-    lines = [*_verdict(status), _Line(), *_replicas(status), _Line(), *_chains(status)]
+    lines = [*_verdict(status), _Line(), *_replicas(status, columns), _Line(), *_chains(status)]
     version = f"{status.id}, cmkms {status.version}, up {duration(status.uptime_seconds)}"
     lines.append(_Line(version, priority=Priority.DETAIL, label="this replica "))
     shown = {index: _wrapped(line, columns) for index, line in enumerate(lines)}
@@ -83,16 +83,16 @@ def _verdict(status: NodeStatus) -> Iterator[_Line]:
         yield _Line(f"maintenance until {to_minute(status.maintenance)} UTC", "doubt")
 
 
-def _replicas(status: NodeStatus) -> Iterator[_Line]:
+def _replicas(status: NodeStatus, columns: int) -> Iterator[_Line]:
     leader, rows = f"leader (term {status.lease.epoch})" if status.lease else "leader", replica_rows(status)
-    names = ("replica", "role", "node", "guard", "round trip" if status.peers else "")
-    header, *cells = aligned(
-        names, ((r.id, leader if r.is_leader else "", r.node, r.guard, r.round_trip) for r in rows)
-    )
-    yield _Line(header)
-    for text, row in zip(cells, rows, strict=True):
-        yield _Line(text, row.tone, Priority.HIGH)
-        yield from (_Line(note, "doubt", Priority.LOW, "  ") for note in row.notes)
+    names = ("replica", "role", "node", "guard", "round trip")
+    cells = [(row.id, leader if row.is_leader else "", row.node, row.guard, row.round_trip) for row in rows]
+    if len(next(aligned(names, cells))) > columns or not any(row.round_trip for row in rows):
+        names, cells = (*names[:-1], ""), [(*row[:-1], "") for row in cells]
+    for text, row in zip(aligned(names, cells), (None, *rows), strict=True):
+        yield _Line(text, row.tone if row else "", Priority.HIGH)
+    for note in merge_subjects((note, row.id) for row in rows for note in row.notes):
+        yield _Line(note, priority=Priority.LOW, label="  ")
 
 
 def _chains(status: NodeStatus) -> Iterator[_Line]:

@@ -158,8 +158,10 @@ def _row(status: NodeStatus, replica: PeerStatus, *, reaches_node: bool) -> Row:
     is_leader = replica.id == status.leader_id and bool(status.peers)
     if not replica.connected and not replica.reported_by:
         seen = replica.last_seen_seconds
-        since = "never seen" if seen is None else f"last seen {duration(seen)} ago"
-        return Row(replica.id, is_leader, f"NOT CONNECTED, {since}", "bad", "", tuple(filter(None, [replica.detail])))
+        state = "NOT CONNECTED, never seen" if seen is None else f"NOT CONNECTED for {duration(seen)}"
+        # Without their addresses, replicas that have the same problem share one note.
+        why = replica.detail.replace(replica.address, "its address") if replica.address else replica.detail
+        return Row(replica.id, is_leader, state, "bad", "", (why,) if why else ())
     # A guard that needs no proof is normally verified by the next vote, so mention that only if the chain is suffering.
     suspect = {one.chain_id for one in status.chains if one.missing or not one.can_sign or one.needs_proof(replica.id)}
     states = [

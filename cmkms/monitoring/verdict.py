@@ -170,7 +170,7 @@ def _able(chain: ChainStatus, found: list[Concern]) -> Verdict:
         else known.text
     )
     tone = "bad" if chain.alarm else "good" if is_good else "doubt"
-    return Verdict(Outcome.CAN_SIGN, chain.prospects, chain.since, tone, evidence=evidence)
+    return Verdict(Outcome.CAN_SIGN, chain.prospects, "" if found else chain.since, tone, evidence=evidence)
 
 
 def summary(status: NodeStatus) -> Verdict:

@@ -226,19 +226,10 @@ class StateAhead(Problem, frozen=True):
     chain: str
 
 
-class StateAheadOfCluster(Problem, frozen=True):
-    code = "signed-by-another"
-    message = "{path} is at {signed}, {reason}, so another signer has used this key since"
+class StateAheadOfCluster(StateAhead, frozen=True):
     advice = "Stop that signer and every replica, then run {run} (and the same on every other replica)"
-    command = "cmkms state import --home {home} {chain} {path}"
     run_on = EVERY_REPLICA
     first = "stop the other signer and every replica"
-
-    path: PurePath
-    signed: HRS
-    reason: str
-    home: PurePath
-    chain: str
 
 
 class StateUnreadable(Problem, frozen=True):

@@ -35,15 +35,9 @@ class NotActivated(Problem, frozen=True):
     chain: str
 
 
-class GuardNotActivated(Problem, frozen=True):
-    code = "not-ready"
+class GuardNotActivated(NotActivated, frozen=True):
     message = "not activated yet"
     advice = "{first}, then run {run} on one replica while all of them are running"
-    command = "cmkms cluster activate {chain}"
-    run_on = ANY_REPLICA
-    first = STOP_OLD_SIGNER
-
-    chain: str
 
 
 class GuardAwaitsMembers(Problem, frozen=True):

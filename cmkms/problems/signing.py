@@ -2,8 +2,6 @@
 
 from __future__ import annotations
 
-from typing import Final
-
 from cmkms.problems.problem import EVERY_REPLICA, Problem
 
 # ------------------------------------------------------------------------------------------------------- another signer
@@ -33,12 +31,9 @@ class NodeTaken(Problem, frozen=True):
     address: str
 
 
-class NodePerhapsTaken(Problem, frozen=True):
-    code = "node-taken"
+class NodePerhapsTaken(NodeTaken, frozen=True):
     message = "the node at {address} is using another signer or is not responding, unless {offline:or} is serving it"
-    advice = NodeTaken.advice
 
-    address: str
     offline: tuple[str, ...]
 
 
@@ -231,35 +226,24 @@ class QuorumAwaitsBlock(Problem, frozen=True):
     advice = "Wait for the next block, after which signing resumes"
 
 
-_IF_UNSIGNED: Final = (
-    "Only if no host was restored or moved, and no other signer has voted at height {height} or above, run {run}"
-)
-_CONFIRM: Final = "cmkms chain allow-height {chain} {height}"
-_CHECK_FIRST: Final = "make sure that no host was restored or moved, and that no other signer has voted there"
-
-
 class QuorumAwaitsProof(QuorumAwaitsBlock, frozen=True):
     message = "too few guards can vote, because they may have lost votes, and no endpoint has shown them a new block"
-    advice = _IF_UNSIGNED
-    command = _CONFIRM
-    first = _CHECK_FIRST
+    advice = (
+        "Only if no host was restored or moved, and no other signer has voted at height {height} or above, run {run}"
+    )
+    command = "cmkms chain allow-height {chain} {height}"
+    first = "make sure that no host was restored or moved, and that no other signer has voted there"
 
     chain: str
     height: int
 
 
-class ConfirmationNeeded(Problem, frozen=True):
+class ConfirmationNeeded(QuorumAwaitsProof, frozen=True):
     code = "confirmation-needed"
     message = (
         "the next vote will not be signed, because the guards may have lost votes and no endpoint shows the chain "
         "advancing"
     )
-    advice = _IF_UNSIGNED
-    command = _CONFIRM
-    first = _CHECK_FIRST
-
-    chain: str
-    height: int
 
 
 class NodeGaveUp(Problem, frozen=True):
@@ -342,19 +326,11 @@ class ChainReset(Problem, frozen=True):
     signed: int
 
 
-class StandaloneChainReset(Problem, frozen=True):
-    code = "chain-reset"
-    message = (
-        "the node is requesting height {asked}, but the key has signed up to {signed}, so the chain seems to have "
-        "restarted"
-    )
+class StandaloneChainReset(ChainReset, frozen=True):
     advice = "Only if this is a testnet that was reset, stop this replica and run {run}"
     command = "cmkms guard replace --lower --above 0 {chain}"
+    run_on = ""
     first = "make sure that this is a testnet that was reset and stop this replica"
-
-    chain: str
-    asked: int
-    signed: int
 
 
 # -------------------------------------------------------------------------------------------------------- the validator

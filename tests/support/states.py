@@ -103,7 +103,9 @@ class Cluster:
     def stop(self, *names):
         for name in names:
             why = f"the host is up, but cmkms is not running on it: nothing is listening on 10.0.0.1{name[-1]}:9430"
-            self.peer(name, connected=False, last_seen_seconds=95, detail=why, guards=())
+            self.peer(
+                name, connected=False, last_seen_seconds=95, address=why.rsplit(maxsplit=1)[-1], detail=why, guards=()
+            )
         return self.part(*names, guard=guards.Offline(), away=True)
 
     def leaderless(self):
