@@ -10,10 +10,9 @@ import ssl
 import time
 import zlib
 from collections.abc import Iterable, Iterator
-from enum import Enum
 from http import HTTPStatus
 from http.client import BadStatusLine
-from typing import Any, Final, NamedTuple
+from typing import Any, Final
 
 import urllib3
 from urllib3.connection import HTTPConnection, HTTPSConnection
@@ -21,27 +20,17 @@ from urllib3.exceptions import NameResolutionError
 
 from cmkms.common.dns import ResolveError, host_named
 from cmkms.common.tcp import dial_blocking
-from cmkms.core.errors import Defect, UnavailableError
+from cmkms.common.tls_errors import causes
+from cmkms.core.errors import UnavailableError
 
 _CHUNK_BYTES: Final = 64 * 1024
-_CLIENT_CERTIFICATE_ERRORS: Final = ("CERTIFICATE_REQUIRED", "HANDSHAKE_FAILURE", "BAD_CERTIFICATE", "UNKNOWN_CA")
-"""OpenSSL's names for the alerts sent by a server that requires a client certificate."""
-_PLAINTEXT_ERRORS: Final = ("WRONG_VERSION_NUMBER", "RECORD_LAYER_FAILURE")
-"""OpenSSL's names for the errors caused by a plaintext response to a TLS handshake."""
 
-# urllib3's warning about malformed response headers includes the full URL.
+# urllib3 warns about malformed response headers with the full URL, and about a full pool while many keys are loaded.
 logging.getLogger("urllib3").setLevel(logging.ERROR)
 
 
 class LimitError(UnavailableError):
     """A response exceeded its size limit or its deadline."""
-
-
-class TlsRemedies(NamedTuple):
-    """Client-specific advice on how to trust a certificate authority and how to present a client certificate."""
-
-    untrusted: str
-    client_certificate: str
 
 
 class Connection(HTTPConnection):
@@ -120,37 +109,15 @@ def collect(chunks: Iterable[bytes], max_bytes: int) -> bytearray:
 
 def cause_of(error: Exception) -> Exception:
     """Return the socket, TLS or protocol error that urllib3 wrapped, or `error` itself if there is none."""
-    link: BaseException | None = error
-    while link is not None:
+    for link in causes(error):
         if isinstance(link, ResolveError):
             return link
         # urllib3 resolves the names of proxies and of AWS's credential services itself.
         if isinstance(link, NameResolutionError) and isinstance(link.__cause__, OSError):
             return ResolveError(link.conn.host, describe(link.__cause__))
-        link = link.__cause__ or link.__context__
     return next(
         (cause for cause in (error.__cause__, *error.args) if isinstance(cause, OSError | BadStatusLine)), error
     )
-
-
-class TlsFailure(Enum):
-    """The TLS errors for which we can suggest a fix."""
-
-    UNTRUSTED = "its certificate is not trusted ({}); {}"
-    CLIENT_CERTIFICATE = "it requires a trusted client certificate; {}"
-    PLAINTEXT = "it does not speak TLS; check the port, and whether the URL should start with http://"
-
-
-def explain_tls(cause: Exception, remedies: TlsRemedies) -> Defect | None:
-    """Return the cause and fix for a known TLS error, or None for any other error."""
-    if isinstance(cause, ssl.SSLCertVerificationError):
-        return Defect(TlsFailure.UNTRUSTED, (cause.verify_message, remedies.untrusted))
-    reason = str(getattr(cause, "reason", "")) if isinstance(cause, ssl.SSLError) else ""
-    if any(name in reason for name in _CLIENT_CERTIFICATE_ERRORS):
-        return Defect(TlsFailure.CLIENT_CERTIFICATE, (remedies.client_certificate,))
-    if any(name in reason for name in _PLAINTEXT_ERRORS):
-        return Defect(TlsFailure.PLAINTEXT)
-    return None
 
 
 def suggest_https(url: str, outcome: Exception | int) -> str:

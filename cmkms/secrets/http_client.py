@@ -13,6 +13,7 @@ from typing import Any, Final
 import httpx
 from msgspec import Struct
 
+from cmkms.common.tls_errors import explain_tls
 from cmkms.core.errors import ConfigError, PeerError, UnavailableError
 from cmkms.keys.ed25519 import verify
 from cmkms.secrets.encoding import SIGNATURE_HEADER, decoded, from_base64, signed_reply
@@ -102,13 +103,10 @@ async def fetch(
                     break
     except TimeoutError:
         raise UnavailableError(f"{url}: no response within {seconds:g} s") from None
-    except (httpx.HTTPError, httpx.InvalidURL, UnicodeError) as error:
-        why = str(error) or type(error).__name__
-        if "CERTIFICATE_VERIFY_FAILED" in why:
-            raise PeerError(
-                f"{url}: the certificate is not trusted; pass its certificate authority with --ca-file"
-            ) from None
-        raise UnavailableError(f"{url}: {why}") from None
+    except (httpx.HTTPError, httpx.InvalidURL, UnicodeError, ssl.SSLError) as error:
+        why = explain_tls(error, "pass its certificate authority with --ca-file") or str(error)
+        kind = PeerError if "CERTIFICATE_VERIFY_FAILED" in str(error) else UnavailableError
+        raise kind(f"{url}: {why or type(error).__name__}") from None
     except Exception as error:
         # httpx does not translate every error from the layers below it. On uvloop, for example, a connection that is
         # reset just after it was established raises AttributeError.

@@ -9,10 +9,10 @@ from cryptography.hazmat.primitives.serialization import Encoding, NoEncryption,
 from cryptography.x509.oid import NameOID
 
 
-def certify(folder, *hosts):
+def certify(folder, *hosts, age_days=0):
     """Write `ca.pem` for clients and `server.pem`, which includes the private key, and return both paths."""
     key, name = Ed25519PrivateKey.generate(), x509.Name([x509.NameAttribute(NameOID.COMMON_NAME, "of tests")])
-    now, day = datetime.now(UTC), timedelta(days=1)
+    now, day = datetime.now(UTC) - timedelta(days=age_days), timedelta(days=1)
     names = x509.SubjectAlternativeName(
         [x509.DNSName(host) if host.endswith(".test") else x509.IPAddress(ip_address(host)) for host in hosts]
     )

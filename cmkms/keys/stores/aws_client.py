@@ -19,6 +19,7 @@ from msgspec import convert
 
 from cmkms.common.dns import ResolveError
 from cmkms.common.http import cause_of
+from cmkms.common.tls_errors import explain_tls
 from cmkms.core.errors import CmkmsError, ConfigError, OperatorError, UnavailableError
 from cmkms.keys.stores.credentials import Credentials, Issued
 from cmkms.keys.stores.http_client import check_url, proxy_for
@@ -47,6 +48,7 @@ _TEMPORARY: Final = frozenset(
 )
 _NOT_FOUND: Final = "NotFoundException"
 """AWS KMS is eventually consistent, so another of its servers may well know the key."""
+_TLS_FAILED: Final = "the TLS connection failed; check the endpoint, and that any AWS_CA_BUNDLE is a readable PEM file"
 _KEY_ARN: Final = re.compile(r"arn:[a-z-]+:kms:[a-z0-9-]+:\d{12}:key/[\w-]+", re.ASCII)
 _UNKNOWN_CREDENTIALS: Final = frozenset(
     {"IncompleteSignature", "InvalidClientTokenId", "InvalidSignatureException", "UnrecognizedClientException"}
@@ -249,7 +251,7 @@ def _explain_failure(error: Exception) -> tuple[type[CmkmsError], str]:
         case _ if isinstance(cause := cause_of(error), ResolveError):
             why = str(cause)
         case exceptions.SSLError():
-            why = "its certificate is not trusted; check the endpoint, or set AWS_CA_BUNDLE to the issuer's certificate"
+            why = explain_tls(error, "set AWS_CA_BUNDLE to the issuer's certificate") or _TLS_FAILED
         case exceptions.ConnectionError() | exceptions.HTTPClientError():
             why = f"cannot connect: {type(error).__name__}; check the region, the endpoint and the network"
         case _:

@@ -8,7 +8,6 @@ from __future__ import annotations
 
 import ipaddress
 import json
-import logging
 import re
 import socket
 import ssl
@@ -27,6 +26,7 @@ from urllib3.exceptions import HTTPError
 
 from cmkms.common import http
 from cmkms.common.dns import ResolveError, host_named
+from cmkms.common.tls_errors import explain_tls
 from cmkms.config.model import HostPort
 from cmkms.core.errors import CmkmsError, ConfigError, RefusedError, UnavailableError
 from cmkms.core.json_text import read_json
@@ -34,9 +34,6 @@ from cmkms.core.sandbox_hints import hint_if_hidden, is_service
 from cmkms.keys.stores.credentials import Credentials, Issued
 from cmkms.keys.stores.rejections import Rejections
 from cmkms.keys.stores.store import POOL_SIZE, BusyError, StoreTable
-
-# It warns whenever more than `POOL_SIZE` requests were in flight, as they are while many keys are loaded.
-logging.getLogger("urllib3").setLevel(logging.ERROR)
 
 Login = Issued[Mapping[str, str]]
 """The headers that authenticate requests, and their lifetime."""
@@ -59,10 +56,8 @@ _DENIED: Final = frozenset({HTTPStatus.UNAUTHORIZED, HTTPStatus.FORBIDDEN})
 _SOCKET: Final = "unix://"
 """The address prefix for a local agent that listens on a Unix socket."""
 _OR_SOCKET: Final = ", or unix:///PATH for an agent on this host"
-_TLS_REMEDIES: Final = http.TlsRemedies(
-    untrusted="set ca_file to the certificate of the CA that issued it",
-    client_certificate="set client_cert to the certificate and client_key to its key",
-)
+_TO_TRUST: Final = "set ca_file to the certificate of the CA that issued it"
+_TO_IDENTIFY: Final = "set client_cert to the certificate and client_key to its key"
 
 
 class StoreClient:
@@ -266,10 +261,8 @@ def check_url(table: StoreTable, setting: str, url: str, alternatives: str = "")
 def _explain(error: Exception, url: str) -> str:
     if isinstance(cause := http.cause_of(error), ResolveError):
         return str(cause)
-    unreachable = (
-        f"cannot connect: {http.describe(cause)}; check the address and the network{http.suggest_https(url, cause)}"
-    )
-    return str(http.explain_tls(cause, _TLS_REMEDIES) or unreachable)
+    remedy = f"check the address and the network{http.suggest_https(url, cause)}"
+    return explain_tls(cause, _TO_TRUST, _TO_IDENTIFY) or f"cannot connect: {http.describe(cause)}; {remedy}"
 
 
 class _SocketConnection(HTTPConnection):

@@ -29,6 +29,7 @@ from cmkms import __version__
 from cmkms.common import http
 from cmkms.common.binary import quoted
 from cmkms.common.dns import ResolveError, host_named
+from cmkms.common.tls_errors import explain_tls
 from cmkms.core.errors import UnavailableError
 from cmkms.problems import Problem
 from cmkms.problems.network import RpcRateLimited
@@ -46,10 +47,8 @@ _MIN_SECRET_CHARS: Final = 6
 """URL components shorter than this, such as `rpc` or `v1`, are not redacted from a node's messages."""
 
 CHECK_ADDRESS: Final = "check that this is the RPC endpoint of a running CometBFT node (usually on port 26657)"
-_TLS_REMEDIES: Final = http.TlsRemedies(
-    untrusted="check the host name, and add the issuer to the system's trust store or point SSL_CERT_FILE at it",
-    client_certificate="cmkms does not present one to nodes, so use a password in the URL or a tunnel instead",
-)
+_TO_TRUST: Final = "add the issuer to the system's trust store, or point SSL_CERT_FILE at it"
+_TO_IDENTIFY: Final = "cmkms does not present one to nodes, so use a password in the URL or a tunnel instead"
 
 
 class RpcError(UnavailableError):
@@ -228,7 +227,7 @@ class Endpoint:
         return quote(full, safe=punctuation)
 
     def _connection_error(self, call: str, cause: Exception, deadline: float) -> RpcError:
-        if reason := http.explain_tls(cause, _TLS_REMEDIES):
+        if reason := explain_tls(cause, _TO_TRUST, _TO_IDENTIFY):
             _tls_context.cache_clear()  # the operator may be about to add the issuer
             return RpcError(f"{self.name}: {reason}")
         if isinstance(cause, ResolveError):
