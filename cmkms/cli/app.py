@@ -27,6 +27,7 @@ from cmkms import __version__
 from cmkms.cli.compat import RENAMED_COMMANDS, add_aliases, upgrade_arguments
 from cmkms.cli.help import SectionedGroup, complete_help
 from cmkms.cli.terminal import EXIT_FAILED, EXIT_OPERATOR, CommandPrefix, printable
+from cmkms.common.systemd import CriticalStream, is_journal
 from cmkms.config.redaction import REDACTED, is_key
 from cmkms.config.settings import HOME
 from cmkms.config.shortening import shorten_lines
@@ -134,6 +135,9 @@ class _Commands(SectionedGroup):
         name, _, rest = super().resolve_command(ctx, args)
         if name is None:
             return name, None, rest
+        if name in _DAEMONS and is_journal(2):
+            # The log bypasses `sys.stderr`, which carries only what ends a service: an error or a traceback.
+            sys.stderr = CriticalStream(sys.stderr.buffer, "utf-8", "backslashreplace", line_buffering=True)
         command = _load(name)
         return name, command, _normalize(command, rest)
 

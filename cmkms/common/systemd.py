@@ -1,9 +1,11 @@
-"""systemd integration: readiness and watchdog notifications (sd_notify(3)), and the command that starts a replica."""
+"""systemd integration: notifications (sd_notify(3)), journal priorities, and the command that starts a replica."""
 
 from __future__ import annotations
 
 import contextlib
+import io
 import os
+import re
 import socket
 from collections.abc import Callable, Mapping
 from pathlib import Path
@@ -20,6 +22,33 @@ _UNITS: Final = (
 _HOME: Final = Path("/var/lib/cmkms")
 """The home directory that our systemd unit uses."""
 _PINGS_PER_TIMEOUT: Final = 4
+_PRIORITIES: Final = {"debug": "<7>", "info": "<6>", "warning": "<4>", "error": "<3>", "critical": "<2>"}
+"""The prefixes from which journald takes a line's priority (sd-daemon(3)). It files any other line as `info`."""
+_LINE_START: Final = re.compile(r"^(?=.)", re.MULTILINE)
+
+
+def is_journal(fd: int) -> bool:
+    """Return True if `fd` leads to the journal. A process with redirected output inherits the variable too."""
+    with contextlib.suppress(OSError):
+        stream = os.fstat(fd)
+        return os.environ.get("JOURNAL_STREAM") == f"{stream.st_dev}:{stream.st_ino}"
+    return False
+
+
+def with_priority(level: str, text: str) -> str:
+    return _LINE_START.sub(_PRIORITIES[level], text)
+
+
+class CriticalStream(io.TextIOWrapper):
+    """A stream to the journal whose lines are all critical, even if they are written in pieces."""
+
+    _is_mid_line = False
+
+    def write(self, text: str, /) -> int:
+        marked = with_priority("critical", text)
+        super().write(marked.removeprefix(_PRIORITIES["critical"]) if self._is_mid_line else marked)
+        self._is_mid_line = not text.endswith("\n") if text else self._is_mid_line
+        return len(text)
 
 
 def start_command(home: Path) -> str:

@@ -18,6 +18,7 @@ from collections.abc import Mapping
 from functools import lru_cache
 from typing import Any, Final
 
+from cmkms.common.systemd import is_journal, with_priority
 from cmkms.config.shortening import shorten
 from cmkms.monitoring.compat import event_fields
 
@@ -67,7 +68,7 @@ class _Sink:
         if log_format == "auto":
             log_format = "console" if os.isatty(fd) else "json"
         self._json, self._colours = log_format == "json", log_format == "console"
-        self._fd = fd
+        self._fd, self._is_journal = fd, is_journal(fd)
         self._buffer = b""
         self._lost = 0
         # Reentrant, because a signal handler that logs may interrupt a write on the same thread.
@@ -82,12 +83,14 @@ class _Sink:
         try:
             line = self._line(level, event, fields)
         except Exception as error:  # noqa: BLE001 - a field's `__str__` may raise anything
-            line = self._line("error", "a log line could not be rendered", {"error": type(error).__name__})
+            level = "error"
+            line = self._line(level, "a log line could not be rendered", {"error": type(error).__name__})
         with self._lock:
             self._flush()
+            data = self._encode(level, line)
             if self._lost:
-                line = f"{self._line('warning', 'log lines were lost', {'lost': self._lost})}\n{line}"
-            data = line[:_MAX_LINE_CHARS].encode("utf-8", "backslashreplace") + b"\n"
+                notice = self._line("warning", "log lines were lost", {"lost": self._lost})
+                data = self._encode("warning", notice) + data
             if len(self._buffer) + len(data) > _MAX_BUFFER_BYTES:
                 self._lost += 1
             else:
@@ -97,6 +100,10 @@ class _Sink:
     def render(self, level: str, event: str, fields: dict[str, object]) -> str:
         """Return the event as a line of JSON, or an empty string if the log uses another format."""
         return self._line(level, event, fields) if self._json else ""
+
+    def _encode(self, level: str, line: str) -> bytes:
+        text = f"{line[:_MAX_LINE_CHARS]}\n"
+        return (with_priority(level, text) if self._is_journal else text).encode("utf-8", "backslashreplace")
 
     def _flush(self) -> None:
         """Write as much as the reader will accept without blocking."""
