@@ -20,6 +20,13 @@ groups:
         expr: >-
           (min by (job) (cmkms_maintenance_until_seconds)
           or min by (job) (last_over_time(cmkms_maintenance_until_seconds[1d]))) > time()
+      - record: cmkms:scraped_in_maintenance
+        # A warning that looks back would fire for planned work as soon as the window ends. While its range overlaps a window, it
+        # therefore adds up the changes between scrapes instead, and skips those with either scrape inside the window.
+        expr: cmkms_maintenance_until_seconds > timestamp(cmkms_maintenance_until_seconds)
+      - record: cmkms:another_signer_confirmed
+        # CmkmsAnotherSigner then replaces the pages about its consequences. One replica can raise it, but cannot hide the others.
+        expr: sum by (job, chain_id) (cmkms_another_signer) >= 2 or min by (job, chain_id) (cmkms_another_signer) == 1
       - record: cmkms:before_cut_over
         # The cluster is not activated and no node is sending it requests, so another signer is still in use.
         expr: max by (job, chain_id) (cmkms_activated) == 0 unless sum by (job, chain_id) (cmkms_privval_connected) > 0
@@ -28,7 +35,7 @@ groups:
         # report has been removed.
         expr: >-
           (min by (job, chain_id) (cmkms_can_sign) == 0 and sum by (job, chain_id) (cmkms_can_sign) < 2)
-          unless cmkms:before_cut_over
+          unless cmkms:before_cut_over unless cmkms:another_signer_confirmed
           or max by (job, chain_id) (last_over_time(cmkms_can_sign[1d]) and on (job, instance) up == 0) * 0
           unless max by (job, chain_id) (cmkms_can_sign)
           or max by (job, chain_id) (last_over_time(cmkms_can_sign[1d])) * 0
@@ -40,8 +47,8 @@ groups:
           summary: Signing has stopped for {{ $labels.chain_id }}. Run `cmkms status` on any replica. If none responds, none is running.
           runbook: docs/INCIDENTS.md#missing-blocks
       - alert: CmkmsAnotherSigner
+        # This needs no `for`: a node that is down or restarting does not set the metric.
         expr: max by (job, chain_id) (cmkms_another_signer) == 1
-        for: 1m
         labels: {severity: critical}
         annotations:
           summary: "DANGER, double-sign risk: another signer may be using the key for {{ $labels.chain_id }}. Stop it now. `cmkms status` shows where."
@@ -51,7 +58,7 @@ groups:
         # The 30 s that a node may take to restart count from the first miss, whereas `for` would count from its detection.
         expr: >-
           max by (job, chain_id) (cmkms_missing_blocks unless ignoring (cause) cmkms_missing_blocks_seconds < 30)
-          unless cmkms:before_cut_over
+          unless cmkms:before_cut_over unless cmkms:another_signer_confirmed
         labels: {severity: critical}
         annotations:
           summary: >-
@@ -66,7 +73,7 @@ groups:
           or min by (job, chain_id) (delta(cmkms_last_signed_height[5m]) and cmkms_last_signed_height offset 5m) == 0
           and sum by (job, chain_id) (delta(cmkms_last_signed_height[5m]) > bool 0) < 2
           unless on (job, chain_id) cmkms_signing_overdue)
-          unless cmkms:before_cut_over unless max by (job, chain_id) (cmkms_in_validator_set) == 0
+          unless cmkms:before_cut_over unless cmkms:another_signer_confirmed unless max by (job, chain_id) (cmkms_in_validator_set) == 0
         labels: {severity: critical}
         annotations:
           summary: Nothing new is being signed for {{ $labels.chain_id }}, and the chain is not known to be halted. `cmkms status` shows why.
@@ -86,7 +93,7 @@ groups:
           summary: "The validator on {{ $labels.chain_id }} has the problem {{ $labels.code }}. `cmkms status` shows what to do."
           runbook: docs/TROUBLESHOOTING.md#CmkmsDegraded
       - alert: CmkmsNoNode
-        expr: sum by (job, chain_id) (cmkms_privval_connected) == 0 unless cmkms:before_cut_over
+        expr: sum by (job, chain_id) (cmkms_privval_connected) == 0 unless cmkms:before_cut_over unless cmkms:another_signer_confirmed
         for: 2m
         labels: {severity: critical}
         annotations:
@@ -139,7 +146,13 @@ groups:
           runbook: docs/INCIDENTS.md#host-lost
       - alert: CmkmsVotesLost
         expr: >-
-          sum by (job, chain_id) (increase(cmkms_sign_requests_total{result="gone"}[10m])) > 0
+          sum by (job, chain_id) (
+            increase(cmkms_sign_requests_total{result="gone"}[10m]) unless on (job) last_over_time(cmkms:maintenance[11m])
+            or sum_over_time((
+              cmkms_sign_requests_total{result="gone"} - cmkms_sign_requests_total{result="gone"} offset 5s > 0
+              unless on (job, instance) (cmkms_maintenance_until_seconds > time() or cmkms:scraped_in_maintenance offset 5s)
+            )[10m:5s])
+          ) > 0
           unless on (job) cmkms:maintenance
         labels: {severity: warning}
         annotations:
@@ -149,7 +162,13 @@ groups:
         # Fire only while the count is rising, because it falls slowly.
         expr: >-
           max by (job, chain_id) (cmkms_heights_missed) > 5
-          and max by (job, chain_id) (delta(cmkms_heights_missed[10m])) > 0
+          and max by (job, chain_id) (
+            delta(cmkms_heights_missed[10m]) unless on (job) last_over_time(cmkms:maintenance[11m])
+            or sum_over_time((
+              cmkms_heights_missed - cmkms_heights_missed offset 5s > 0
+              unless on (job, instance) (cmkms_maintenance_until_seconds > time() or cmkms:scraped_in_maintenance offset 5s)
+            )[10m:5s]) > 5
+          ) > 0
           unless on (job) cmkms:maintenance
         labels: {severity: warning}
         annotations:
@@ -173,8 +192,16 @@ groups:
           runbook: docs/INCIDENTS.md#missing-blocks
       - alert: CmkmsVotesLate
         expr: >-
-          sum by (job) (increase(cmkms_sign_duration_seconds_count[10m]))
-          - sum by (job) (increase(cmkms_sign_duration_seconds_bucket{le=~"1(\\.0)?"}[10m])) > 0.5
+          sum by (job) (
+            increase(cmkms_sign_duration_seconds_count[10m])
+            - ignoring (le) increase(cmkms_sign_duration_seconds_bucket{le=~"1(\\.0)?"}[10m])
+            unless on (job) last_over_time(cmkms:maintenance[11m])
+            or sum_over_time((
+              cmkms_sign_duration_seconds_count - cmkms_sign_duration_seconds_count offset 5s - ignoring (le)
+              (cmkms_sign_duration_seconds_bucket{le=~"1(\\.0)?"} - cmkms_sign_duration_seconds_bucket{le=~"1(\\.0)?"} offset 5s) > 0
+              unless on (job, instance) (cmkms_maintenance_until_seconds > time() or cmkms:scraped_in_maintenance offset 5s)
+            )[10m:5s])
+          ) > 0.5
           unless on (job) cmkms:maintenance
         labels: {severity: warning}
         annotations:
@@ -254,7 +281,15 @@ groups:
           summary: The 99th percentile of signing latency is above 0.25 s. Check the replicas' network, disks and CPU.
           runbook: docs/TROUBLESHOOTING.md#CmkmsSlow
       - alert: CmkmsLeaseMoves
-        expr: quantile by (job) (0.5, delta(cmkms_raft_term[15m])) > 5 unless on (job) cmkms:maintenance
+        expr: >-
+          quantile by (job) (0.5,
+            delta(cmkms_raft_term[15m]) unless on (job) last_over_time(cmkms:maintenance[16m])
+            or sum_over_time((
+              cmkms_raft_term - cmkms_raft_term offset 5s
+              unless on (job, instance) (cmkms_maintenance_until_seconds > time() or cmkms:scraped_in_maintenance offset 5s)
+            )[15m:5s])
+          ) > 5
+          unless on (job) cmkms:maintenance
         labels: {severity: warning}
         annotations:
           summary: The leader keeps changing. `cmkms history` shows why. Check the network and CPU, or increase default_ttl.

@@ -109,19 +109,78 @@ tests:
           - {labels: '{job="cmkms", chain_id="c-1"}', value: 1}
           - {labels: '{job="cmkms-b", chain_id="c-2"}', value: 1}
 
-  - name: a forgotten signer has the node
+  - name: a forgotten signer has the node, which pages at once and alone
     interval: 1m
     input_series:
-      - {series: 'cmkms_can_sign{job="cmkms", chain_id="c-1", instance="a"}', values: 0x10}
-      - {series: 'cmkms_another_signer{job="cmkms", chain_id="c-1", instance="a"}', values: 1x10}
-      - {series: 'cmkms_privval_connected{job="cmkms", chain_id="c-1", instance="a"}', values: 0x10}
+      - {series: 'cmkms_can_sign{job="cmkms", chain_id="c-1", instance="a"}', values: 1 0x9}
+      - {series: 'cmkms_privval_connected{job="cmkms", chain_id="c-1", instance="a"}', values: 1 0x9}
+      - {series: 'cmkms_signing_overdue{job="cmkms", chain_id="c-1", instance="a"}', values: 0 1x9}
+      - {series: 'cmkms_missing_blocks{job="cmkms", chain_id="c-1", instance="a"}', values: _ 9x9}
+      - {series: 'cmkms_another_signer{job="cmkms", chain_id="c-1", instance="a"}', values: 0 1x9}
     promql_expr_test:
-      - expr: count by (alertname) (ALERTS{alertstate="firing"})
+      - expr: count by (alertname) (last_over_time(ALERTS{alertstate="firing"}[1h]))
+        eval_time: 1m
+        exp_samples:
+          - {labels: '{alertname="CmkmsAnotherSigner"}', value: 1}
+      - expr: count by (alertname) (last_over_time(ALERTS{alertstate="firing"}[1h]))
+        eval_time: 9m
+        exp_samples:
+          - {labels: '{alertname="CmkmsAnotherSigner"}', value: 1}
+
+  - name: two replicas of three see another signer, and the outage pages only once it is gone
+    interval: 1m
+    input_series:
+      - {series: 'cmkms_can_sign{job="cmkms", chain_id="c-1", instance="a"}', values: 1 0x9}
+      - {series: 'cmkms_privval_connected{job="cmkms", chain_id="c-1", instance="a"}', values: 1 0x9}
+      - {series: 'cmkms_signing_overdue{job="cmkms", chain_id="c-1", instance="a"}', values: 0 1x9}
+      - {series: 'cmkms_missing_blocks{job="cmkms", chain_id="c-1", instance="a"}', values: _ 9x9}
+      - {series: 'cmkms_another_signer{job="cmkms", chain_id="c-1", instance="a"}', values: 0 1x4 0x4}
+      - {series: 'cmkms_another_signer{job="cmkms", chain_id="c-1", instance="b"}', values: 0 1x4 0x4}
+      - {series: 'cmkms_another_signer{job="cmkms", chain_id="c-1", instance="c"}', values: 0x10}
+    promql_expr_test:
+      - expr: count by (alertname) (last_over_time(ALERTS{alertstate="firing"}[1h]))
         eval_time: 5m
+        exp_samples:
+          - {labels: '{alertname="CmkmsAnotherSigner"}', value: 1}
+      - expr: count by (alertname) (last_over_time(ALERTS{alertstate="firing"}[1h]))
+        eval_time: 9m
         exp_samples:
           - {labels: '{alertname="CmkmsAnotherSigner"}', value: 1}
           - {labels: '{alertname="CmkmsCannotSign"}', value: 1}
           - {labels: '{alertname="CmkmsNoNode"}', value: 1}
+          - {labels: '{alertname="CmkmsSignsNothing"}', value: 1}
+          - {labels: '{alertname="CmkmsMissingBlocks"}', value: 1}
+
+  - name: one replica cannot hide an outage by reporting another signer
+    interval: 1m
+    input_series:
+      - {series: 'cmkms_can_sign{job="cmkms", chain_id="c-1", instance="a"}', values: 1 0x9}
+      - {series: 'cmkms_privval_connected{job="cmkms", chain_id="c-1", instance="a"}', values: 1 0x9}
+      - {series: 'cmkms_signing_overdue{job="cmkms", chain_id="c-1", instance="a"}', values: 0 1x9}
+      - {series: 'cmkms_missing_blocks{job="cmkms", chain_id="c-1", instance="a"}', values: _ 9x9}
+      - {series: 'cmkms_another_signer{job="cmkms", chain_id="c-1", instance="a"}', values: 0x10}
+      - {series: 'cmkms_another_signer{job="cmkms", chain_id="c-1", instance="b"}', values: 0x10}
+      - {series: 'cmkms_another_signer{job="cmkms", chain_id="c-1", instance="c"}', values: 1x10}
+    promql_expr_test:
+      - expr: count by (alertname) (last_over_time(ALERTS{alertstate="firing"}[1h]))
+        eval_time: 4m
+        exp_samples:
+          - {labels: '{alertname="CmkmsAnotherSigner"}', value: 1}
+          - {labels: '{alertname="CmkmsCannotSign"}', value: 1}
+          - {labels: '{alertname="CmkmsNoNode"}', value: 1}
+          - {labels: '{alertname="CmkmsSignsNothing"}', value: 1}
+          - {labels: '{alertname="CmkmsMissingBlocks"}', value: 1}
+
+  - name: a node restarts
+    interval: 1m
+    input_series:
+      - {series: 'cmkms_can_sign{job="cmkms", chain_id="c-1", instance="a"}', values: 1x5}
+      - {series: 'cmkms_privval_connected{job="cmkms", chain_id="c-1", instance="a"}', values: 1 0 1x3}
+      - {series: 'cmkms_another_signer{job="cmkms", chain_id="c-1", instance="a"}', values: 0x5}
+    promql_expr_test:
+      - expr: count by (alertname) (last_over_time(ALERTS{alertstate="firing"}[1h]))
+        eval_time: 5m
+        exp_samples: []
 
   - name: each alert fires while its cause lasts, for 20 minutes, and ends with it
     interval: 1m
@@ -131,10 +190,11 @@ tests:
       - {series: 'cmkms_peer_connected{job="cmkms", peer="b", instance="a"}', values: 0x19 1x40}
       # Nothing is signed for c-1.
       - {series: 'cmkms_can_sign{job="cmkms", chain_id="c-1", instance="a"}', values: 0x19 1x40}
-      - {series: 'cmkms_another_signer{job="cmkms", chain_id="c-1", instance="a"}', values: 1x19 0x40}
       - {series: 'cmkms_privval_connected{job="cmkms", chain_id="c-1", instance="a"}', values: 0x19 1x40}
       - {series: 'cmkms_in_validator_set{job="cmkms", chain_id="c-4", instance="a"}', values: 0x19 1x40}
       - {series: 'cmkms_last_signed_height{job="cmkms", chain_id="c-1", instance="a"}', values: 100x19 109+9x40}
+      # Another signer has the key for c-5.
+      - {series: 'cmkms_another_signer{job="cmkms", chain_id="c-5", instance="a"}', values: 1x19 0x40}
       # The validator is jailed on c-3, and tombstoned on c-4.
       - {series: 'cmkms_in_validator_set{job="cmkms", chain_id="c-3", instance="a"}', values: 0x19 1x40}
       - {series: 'cmkms_jailed{job="cmkms", chain_id="c-3", instance="a"}', values: 1x19 0x40}
@@ -332,3 +392,75 @@ tests:
           - {labels: '{alertname="CmkmsChainHalted", chain_id="halted", severity="warning"}', value: 1}
           - {labels: '{alertname="CmkmsNoValidator", chain_id="inactive", severity="warning"}', value: 1}
           - {labels: '{alertname="CmkmsDegraded", chain_id="two-nodes", severity="warning"}', value: 1}
+
+  - name: events from the first to the last moment of a window do not warn after it is ended
+    interval: 1m
+    input_series:
+      - {series: 'cmkms_can_sign{job="cmkms", chain_id="c-1", instance="a"}', values: 1x25}
+      - {series: 'cmkms_maintenance_until_seconds{job="cmkms", instance="a"}', values: 0 0 3600x2 0x20}
+      - {series: 'cmkms_sign_requests_total{job="cmkms", chain_id="c-1", result="gone", instance="a"}', values: 0 0 1 2 3 4x20}
+      - {series: 'cmkms_sign_duration_seconds_count{job="cmkms", instance="a"}', values: 0 0 1 2 3 4x20}
+      - {series: 'cmkms_sign_duration_seconds_bucket{job="cmkms", le="1.0", instance="a"}', values: 0x25}
+      - {series: 'cmkms_heights_missed{job="cmkms", chain_id="c-1", instance="a"}', values: 0 0 9 18 27 36x20}
+      - {series: 'cmkms_raft_term{job="cmkms", instance="a"}', values: 0 0 9 18 27 36x20}
+    promql_expr_test:
+      - expr: count by (alertname) (last_over_time(ALERTS{alertstate="firing"}[1h]))
+        eval_time: 25m
+        exp_samples: []
+
+  - name: events in a window that expires do not add to five after it
+    interval: 1m
+    input_series:
+      - {series: 'cmkms_can_sign{job="cmkms", chain_id="c-1", instance="a"}', values: 1x25}
+      - {series: 'cmkms_maintenance_until_seconds{job="cmkms", instance="a"}', values: 0 0 270x2 0x20}
+      - {series: 'cmkms_sign_requests_total{job="cmkms", chain_id="c-1", result="gone", instance="a"}', values: 0 0 1 2 3 4x20}
+      - {series: 'cmkms_sign_duration_seconds_count{job="cmkms", instance="a"}', values: 0 0 1 2 3 4x20}
+      - {series: 'cmkms_sign_duration_seconds_bucket{job="cmkms", le="1.0", instance="a"}', values: 0x25}
+      - {series: 'cmkms_heights_missed{job="cmkms", chain_id="c-1", instance="a"}', values: 0 0 9 18 27 36 41x19}
+      - {series: 'cmkms_raft_term{job="cmkms", instance="a"}', values: 0 0 9 18 27 36 41x19}
+    promql_expr_test:
+      - expr: count by (alertname) (last_over_time(ALERTS{alertstate="firing"}[1h]))
+        eval_time: 25m
+        exp_samples: []
+
+  - name: events right after a window warn at once
+    interval: 1m
+    input_series:
+      - {series: 'cmkms_can_sign{job="cmkms", chain_id="c-1", instance="a"}', values: 1x25}
+      - {series: 'cmkms_maintenance_until_seconds{job="cmkms", instance="a"}', values: 0 0 3600x2 0x20}
+      - {series: 'cmkms_sign_requests_total{job="cmkms", chain_id="c-1", result="gone", instance="a"}', values: 0 0 1 2 3 4 5}
+      - {series: 'cmkms_sign_duration_seconds_count{job="cmkms", instance="a"}', values: 0 0 1 2 3 4 5}
+      - {series: 'cmkms_sign_duration_seconds_bucket{job="cmkms", le="1.0", instance="a"}', values: 0x25}
+      - {series: 'cmkms_heights_missed{job="cmkms", chain_id="c-1", instance="a"}', values: 0 0 9 18 27 36 42}
+      - {series: 'cmkms_raft_term{job="cmkms", instance="a"}', values: 0 0 9 18 27 36 42}
+    promql_expr_test:
+      - expr: count by (alertname) (last_over_time(ALERTS{alertstate="firing"}[1h]))
+        eval_time: 5m
+        exp_samples: []
+      - expr: count by (alertname) (last_over_time(ALERTS{alertstate="firing"}[1h]))
+        eval_time: 6m
+        exp_samples:
+          - {labels: '{alertname="CmkmsVotesLost"}', value: 1}
+          - {labels: '{alertname="CmkmsVotesLate"}', value: 1}
+          - {labels: '{alertname="CmkmsHeightsMissed"}', value: 1}
+          - {labels: '{alertname="CmkmsLeaseMoves"}', value: 1}
+
+  - name: a restart after a window neither warns nor hides the next event
+    interval: 1m
+    input_series:
+      - {series: 'cmkms_can_sign{job="cmkms", chain_id="c-1", instance="a"}', values: 1x25}
+      - {series: 'cmkms_maintenance_until_seconds{job="cmkms", instance="a"}', values: 0 0 3600x2 0x20}
+      - {series: 'cmkms_sign_requests_total{job="cmkms", chain_id="c-1", result="gone", instance="a"}', values: 0 0 1 2 3 4 0 1}
+      - {series: 'cmkms_sign_duration_seconds_count{job="cmkms", instance="a"}', values: 0 0 1 2 3 4 0 1}
+      - {series: 'cmkms_sign_duration_seconds_bucket{job="cmkms", le="1.0", instance="a"}', values: 0x25}
+      - {series: 'cmkms_heights_missed{job="cmkms", chain_id="c-1", instance="a"}', values: 0x25}
+      - {series: 'cmkms_raft_term{job="cmkms", instance="a"}', values: 0x25}
+    promql_expr_test:
+      - expr: count by (alertname) (last_over_time(ALERTS{alertstate="firing"}[1h]))
+        eval_time: 6m
+        exp_samples: []
+      - expr: count by (alertname) (last_over_time(ALERTS{alertstate="firing"}[1h]))
+        eval_time: 7m
+        exp_samples:
+          - {labels: '{alertname="CmkmsVotesLost"}', value: 1}
+          - {labels: '{alertname="CmkmsVotesLate"}', value: 1}
