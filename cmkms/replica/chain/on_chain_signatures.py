@@ -3,7 +3,7 @@
 Every signature is verified, no matter which replica reports it. If the cluster did not issue it, the guard's watermark
 must be raised. We conclude that another signer is using the key if the cluster signed something different at that HRS,
 or if a majority of guards are verified and confirm that they are still below it. After two such heights, the key counts
-as taken.
+as taken. The warning ends early if the key is reclaimed and a later block has a precommit that the cluster issued.
 
 This module only reports its findings. `Chain` applies them to the guard.
 """
@@ -18,7 +18,7 @@ from typing import Final, NamedTuple
 from msgspec.structs import replace
 
 from cmkms.cluster.peers.messages import IncludedPrecommit, ObservedPrecommit
-from cmkms.core.guard.custody import NEVER_TRANSFERRED, Holder
+from cmkms.core.guard.custody import NEVER_TRANSFERRED, Custody, Holder
 from cmkms.core.guard.messages import Peek, Peeked
 from cmkms.core.guard.roster import Roster, Watermark
 from cmkms.core.guard.roster_id import majority
@@ -127,6 +127,9 @@ class OnChainSignatures:
         """Each peer's latest response when asked for its watermark."""
         self._elsewhere: set[int] = set()
         """Heights signed by another signer."""
+        self._last_elsewhere = self._resolved = (0, 0)
+        """The roster number and height of its last vote, and of the last one whose warning a reclaim has ended."""
+        self._custody_at_warning = NEVER_TRANSFERRED
         self._seen_at = 0.0
         self._stopped_at = 0
         self._confirming_until = 0.0
@@ -151,6 +154,10 @@ class OnChainSignatures:
     @property
     def _voted_height(self) -> int:
         return voted_height(self._guards.local.record, self._signatures.last)
+
+    @property
+    def _custody(self) -> Custody:
+        return self._guards.claim.custody or NEVER_TRANSFERRED
 
     def _newest(self, reports: Iterable[OnChain]) -> OnChain | None:
         newest = max(reports, key=lambda reported: (not reported.trouble, reported.height), default=None)
@@ -237,9 +244,14 @@ class OnChainSignatures:
         ours = self._signatures.precommits.get(hrs)
         if self._is_from_before(hrs) or self._was_reset(sign_bytes):
             return
-        if ours is not None and ours != sign_bytes:
+        if ours == sign_bytes:
+            # Without a reclaim, our vote may merely have been quicker than the other signer's.
+            is_later = self.signed_elsewhere and (self._signatures.roster_number, hrs.height) > self._last_elsewhere
+            if is_later and self._custody.is_ours and self._custody > self._custody_at_warning:
+                self._resolved = self._last_elsewhere
+        elif ours is not None:
             self._found_elsewhere(hrs)
-        elif ours is None and (not self._unchecked or hrs > self._unchecked[-1].hrs):
+        elif not self._unchecked or hrs > self._unchecked[-1].hrs:
             self._unchecked.append(_Sighting(hrs, sign_bytes, self._others.clock(), self._guards.roster))
             self._ask_lagging_guards(self._unchecked[-1])
 
@@ -295,7 +307,7 @@ class OnChainSignatures:
         if was_reset_since or sum(claim.hrs >= hrs for claim in sure) >= needed or self._is_from_before(hrs):
             return None
         # A peer that was quicker to detect the other signer has raised its watermark since, but still denies the vote.
-        own, reported = guards.claim.custody or NEVER_TRANSFERRED, filter(None, (claim.custody for claim in claims))
+        own, reported = self._custody, filter(None, (claim.custody for claim in claims))
         stopped = sum(custody > own and custody.holder is Holder.TAKEN for custody in reported)
         if stopped + sum(claim.hrs < hrs for claim in sure) >= denying:
             self._found_elsewhere(hrs)
@@ -321,17 +333,18 @@ class OnChainSignatures:
                 self._send_to(member, Peek(_request_id(self._others.clock()), NO_TERM, self._guards.key_id))
 
     def _found_elsewhere(self, hrs: HRS) -> None:
-        now = self._others.clock()
+        now, position = self._others.clock(), (self._signatures.roster_number, hrs.height)
         if hrs.height not in self._elsewhere:
             self._environment.log.critical(
                 "another signer uses this key", chain=self._guards.key_id, signed_at=str(hrs)
             )
-        if not self.signed_elsewhere:
+        if not self.signed_elsewhere and position > self._resolved:
+            self._custody_at_warning = self._custody
             self._confirming_until = now + CONFIRMING_SECONDS
             for seconds in range(_AGAIN_SECONDS, CONFIRMING_SECONDS, _AGAIN_SECONDS):
                 self._environment.timer(seconds, lambda: self._ask_nodes(0))
         self._elsewhere.add(hrs.height)
-        self._seen_at = now
+        self._seen_at, self._last_elsewhere = now, max(self._last_elsewhere, position)
         if self._is_conclusive:
             self._confirming_until = math.inf  # Hold every vote until the finding has been applied.
 
@@ -346,6 +359,6 @@ class OnChainSignatures:
 
     @property
     def signed_elsewhere(self) -> int:
-        """The last height signed by another signer, or 0 if none was seen recently."""
+        """The last height signed by another signer, or 0 if none was seen recently or a reclaim has succeeded."""
         is_recent = self._others.clock() < self._seen_at + WARNING_SECONDS
-        return max(self._elsewhere, default=0) if is_recent else 0
+        return self._last_elsewhere[1] if is_recent and self._last_elsewhere > self._resolved else 0

@@ -11,6 +11,7 @@ from cmkms.core.guard.disk_operations import Disk
 from cmkms.core.guard.initial_watermark import InitialWatermark, WatermarkKind
 from cmkms.core.guard.status import with_custody
 from cmkms.core.votes.hrs import end_of
+from cmkms.monitoring.on_chain import OnChain
 from cmkms.problems.guards import GuardExported, GuardTaken, KeyExported, KeyTaken
 from cmkms.problems.signing import NotReady
 from cmkms.replica.chain.on_chain_signatures import CONFIRMING_SECONDS
@@ -417,3 +418,53 @@ class TestTakeover:
         start(cluster, THIRD)
         assert custodies(cluster) == {Custody(2)}
         assert signs_after_node_restart(cluster, 12)
+
+
+class TestWarningAfterTakeover:
+    @staticmethod
+    def commit(cluster, *votes):
+        """Have one replica read blocks with these precommits, and return the heights that the replicas warn about."""
+        reader = cluster.process(THIRD)
+        signed = [(data, KEY.sign(data)) for _, data in map(hrs_and_sign_bytes, votes)]
+        reader.run(partial(reader.chain.observe_report, "sentry", OnChain(votes[-1].vote.height), signed))
+        cluster.run(2)
+        return {process.chain.on_chain.signed_elsewhere for process in cluster.running}
+
+    @staticmethod
+    def sign(cluster, height):
+        for process in cluster.running:
+            process.host.besieged = True
+        assert cluster.ask(precommit(height)).signed
+        cluster.run(1)
+        return precommit(height)
+
+    @pytest.fixture(params=[0, 2], ids=["whole key", "shares"])
+    def reclaimed(self, tmp_path, request):
+        cluster = signed_up_to(tmp_path, 8, 3, request.param)
+        for height in (9, 10, 11):
+            self.sign(cluster, height)
+        assert self.commit(cluster, precommit(10, seconds=7), precommit(11, seconds=7)) == {11}
+        stop_node(cluster)
+        reclaim(cluster)
+        assert signs_after_node_restart(cluster, 12)
+        return cluster
+
+    def test_it_ends_everywhere_only_once_a_later_block_has_our_vote(self, reclaimed):
+        assert self.commit(reclaimed, precommit(9)) == {11}
+        assert self.commit(reclaimed, self.sign(reclaimed, 14)) == {0}
+
+    def test_lagging_sentry_neither_revives_it_nor_holds_votes(self, reclaimed):
+        self.commit(reclaimed, self.sign(reclaimed, 14))
+        assert self.commit(reclaimed, precommit(11, seconds=7)) == {0}
+        assert not any(process.chain.on_chain.is_confirming for process in reclaimed.running)
+
+    def test_it_returns_with_the_other_signer_and_signing_stops_again(self, reclaimed):
+        *_, newest = (self.sign(reclaimed, height) for height in (14, 15, 16))
+        assert self.commit(reclaimed, newest) == {0}
+        assert self.commit(reclaimed, precommit(14, seconds=7), newest) == {14}
+        assert self.commit(reclaimed, precommit(15, seconds=7)) == {15}
+        assert custodies(reclaimed) == {Custody(3, Holder.TAKEN)}
+
+    def test_our_vote_does_not_end_it_without_a_reclaim(self, cluster):
+        self.sign(cluster, 11)
+        assert self.commit(cluster, precommit(11, seconds=7), self.sign(cluster, 12)) == {11}
