@@ -12,7 +12,7 @@ from typing import Any, Final
 
 from cmkms.cli.terminal import CommandPrefix
 from cmkms.config.directory_kind import NEW, DirectoryKind, Folder, classify_folder
-from cmkms.config.home import as_user
+from cmkms.config.home import IF_EXISTING, as_user
 from cmkms.config.load import find_log_format
 from cmkms.config.settings import HOME, RELAY_HOME
 from cmkms.config.value_sources import Flags, adopt_settings, find_home
@@ -67,7 +67,9 @@ def _remedy(found: Folder) -> str:
     where = shlex.quote(str(found.path))
     match found.kind:
         case DirectoryKind.MISSING | DirectoryKind.EMPTY | DirectoryKind.OTHER:
-            return f". Check --home, or create a home with `cmkms init --home {where}`"
+            return f". {IF_EXISTING.format('replica')}. Only for a new replica, run `cmkms init --home {where}`"
+        case DirectoryKind.DANGLING:
+            return ""
         case DirectoryKind.CLOSED:
             if found.closed is not None and found.closed != found.path and found.path.stat().st_uid == os.geteuid():
                 # This usually means that the home was copied as root.

@@ -49,6 +49,7 @@ class DirectoryKind(Enum):
     """The kinds of directory. Each value completes a sentence that starts with the path."""
 
     MISSING = "does not exist"
+    DANGLING = "relies on a symlink whose target does not exist; mount that disk, or correct the link"
     EMPTY = "is empty"
     CLOSED = "belongs to another user"
     REPLICA = "is a cmkms replica's home"
@@ -118,8 +119,9 @@ def _home_around(path: Path) -> Path | None:
 def _inspect(path: Path) -> Folder:
     try:
         return _classify(path)
-    except FileNotFoundError:
-        return Folder(path, DirectoryKind.MISSING)
+    except FileNotFoundError as error:
+        is_dangling = any(one.is_symlink() and not one.exists() for one in (Path(error.filename), *path.parents))
+        return Folder(path, DirectoryKind.DANGLING if is_dangling else DirectoryKind.MISSING)
     except NotADirectoryError:
         return Folder(path, DirectoryKind.OTHER if path.is_file() else DirectoryKind.MISSING)
     except PermissionError as error:
@@ -155,7 +157,7 @@ def _cmkms_home_kind(home: Home, names: set[str], keys: set[str]) -> DirectoryKi
     if not names & {home.priv_dir.name, home.config_file.name} or keys & _SIGNERS.keys():
         return None
     for folder in (home.priv_dir, home.data_dir):
-        with suppress(FileNotFoundError):
+        if folder.name in names:
             os.listdir(folder)  # noqa: PTH208 - raises if the directory is unreadable
     if home.key_servers_file.exists():
         return DirectoryKind.KEY_SERVER

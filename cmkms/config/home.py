@@ -36,6 +36,8 @@ from cmkms.core.files import (
 )
 from cmkms.core.votes.names import ChainId, KeyId, chain_of
 
+IF_EXISTING: Final = "If this host already has a {}, mount its disk or correct --home"
+"""The first advice for a missing home. Creating another would abandon the identity and state in the real one."""
 _CURRENT_FILES: Final = "..data"
 """The symlink to the current version of the files in a Kubernetes volume."""
 
@@ -330,7 +332,8 @@ def check_private_dir(path: Path) -> None:
         try:
             folder = _open_folder(path, opened)
         except OSError as error:
-            raise OperatorError(f"{path}: {error.strerror}; create the home with: cmkms init") from None
+            advice = f"{IF_EXISTING.format('replica')}. Only for a new replica, run `cmkms init`"
+            raise OperatorError(f"{path}: {error.strerror}. {advice}") from None
         mode = os.fstat(folder).st_mode
         if mode & stat.S_ISVTX and mode & 0o022:
             raise SecretFileError(f"{path} is shared by all users; a home needs a private directory")

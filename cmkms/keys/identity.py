@@ -54,9 +54,9 @@ def load_identity(path: Path) -> Identity:
     """Load the identity key. Raises `SecretFileError` on failure."""
     if is_missing(path):
         raise SecretFileError(
-            f"{path}: no such file; `cmkms init --home {quote(str(path.parent.parent))}` creates one without changing "
-            "anything else. If this home had an identity before, restore it from your backup instead, because the "
-            "other replicas expect it"
+            f"{path}: no such file. If this home had an identity, mount its disk or restore the file from your backup, "
+            "because the other replicas expect it. Otherwise, "
+            f"`cmkms init --home {quote(str(path.parent.parent))}` creates one without changing anything else"
         )
     document = parse_key_document(read_secret(path, MAX_KEY_FILE_BYTES), path, _EXPECTED)
     return Identity.from_seed(decode_entry(document.get("priv_key"), "priv_key", {_KEY_TYPE: seed_of}, path))

@@ -17,7 +17,8 @@ from typing import Final
 from msgspec import Struct
 from msgspec.structs import replace
 
-from cmkms.config.home import Home
+from cmkms.config.files import is_missing
+from cmkms.config.home import IF_EXISTING, Home
 from cmkms.config.model import HostPort, LogFormat, LogLevel, Scheme, ValidatorAddress
 from cmkms.config.settings import (
     IDENTITY,
@@ -88,6 +89,8 @@ def load_relay_config(flags: RelayFlags, environ: Mapping[str, str]) -> RelayCon
         log_format=reader.one(LOG_FORMAT, parse_log_format),
         values=tuple(reader.values),
     )
+    if reader.given(NODE) is None and reader.given(REPLICA) is None and is_missing(home.config_file):
+        reader.problems.insert(0, f"{home.config_file} does not exist. {IF_EXISTING.format('relay')}")
     raise_problems(reader.problems)
     raise_problems(_problems(config, replicas))
     return replace(config, replicas={key: name for name, key in replicas})

@@ -16,10 +16,12 @@ def open_home(path: Path, *, create: bool = True) -> Home:
     home, found = Home(path), classify_folder(path)
     if found.kind is DirectoryKind.CLOSED and found.closed == path:
         raise OperatorError(f"{found.description}. Run {as_user(found.owner)}")
+    if found.kind is DirectoryKind.DANGLING:
+        raise OperatorError(found.description)
     if found.kind not in {*NEW, DirectoryKind.KEY_SERVER} and not is_missing(home.config_file):
         raise OperatorError(f"{found.description}; a key server needs its own directory, so choose another --home")
     if not create and is_missing(home.key_servers_file):
-        raise OperatorError(f"{path} is not a key server's home directory; specify it with --home")
+        raise OperatorError(f"{path} is not a key server's home directory; mount its disk or correct --home")
     for folder in (home.path, home.data_dir, home.priv_dir):
         open_private_dir(folder)
     if is_missing(home.key_servers_file):

@@ -32,7 +32,7 @@ def test_missing_identity_is_reported_with_a_working_remedy(operator):
     identity = operator.home / "priv" / "identity_key.json"
     identity.unlink()
     ran = operator.at_home("identity", "show")
-    assert (ran.code, f"{identity}: no such file; `cmkms init --home" in ran.err) == (2, True)
+    assert (ran.code, f"{identity}: no such file. If this home had an identity, mount" in ran.err) == (2, True)
     (command,) = re.findall("`cmkms (init --home [^`]+)`", ran.err)
     assert operator.run(*shlex.split(command)).code == 0
     assert operator.at_home("identity", "show").code == 0
