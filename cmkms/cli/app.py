@@ -27,7 +27,6 @@ from cmkms import __version__
 from cmkms.cli.compat import RENAMED_COMMANDS, add_aliases, upgrade_arguments
 from cmkms.cli.help import SectionedGroup, complete_help
 from cmkms.cli.terminal import EXIT_FAILED, EXIT_OPERATOR, CommandPrefix, printable
-from cmkms.common.systemd import CriticalStream, is_journal
 from cmkms.config.redaction import REDACTED, is_key
 from cmkms.config.settings import HOME
 from cmkms.config.shortening import shorten_lines
@@ -129,6 +128,8 @@ class _Commands(SectionedGroup):
 
     def resolve_command(self, ctx: Any, args: list[str]) -> Any:
         """Look up and load a subcommand, raising OperatorError with a suggestion for common mistakes."""
+        from cmkms.common.systemd import CriticalStream, is_journal  # noqa: PLC0415 - `--help` does not need it
+
         _refuse_foreign(args)
         if args[0] not in _COMMANDS and (commands := _commands_named(args[0])):
             raise OperatorError(f"no such command '{args[0]}'; did you mean {' or '.join(commands)}?")
