@@ -164,25 +164,22 @@ def plain(limit: int, *, least: int = 0) -> Sized[str]:
 _PLAIN: Final = re.compile(rb"[0-9A-Za-z_:.-]*")
 
 
-def one_line(text: str) -> str:
-    """Collapse text from a peer onto one line, removing control characters."""
-    if not text.isprintable():
-        text = "".join(char if char.isprintable() else " " for char in text)
-    return " ".join(text.split())
+def inert(text: object) -> str:
+    """Make text from another host or a device safe to include in a message.
+
+    Control characters could forge a line, and backticks mark the commands that cmkms recommends and completes.
+    """
+    line = str(text).replace("`", "'")
+    return line if line.isprintable() else "".join(char if char.isprintable() else " " for char in line)
 
 
-_WORD: Final = re.compile(r"[\w:/.@%+#\[\]-]*")
-_QUOTED: Final = re.compile(r'"[^"`]*"')
-_MARKS: Final = str.maketrans('"`', "''")
+_WORD_OR_QUOTED: Final = re.compile(r'[\w:/.@%+#\[\]-]*|"[^"]*"')
 
 
 def quoted(text: str) -> str:
-    """Quote text from a peer so that it cannot escape the quotes. A single word, such as an address, is left as is.
-
-    Backticks are replaced, because they mark the commands that cmkms recommends and completes.
-    """
-    line = one_line(text)
-    return line if _WORD.fullmatch(line) or _QUOTED.fullmatch(line) else f'"{line.translate(_MARKS)}"'
+    """Make text `inert` and put it in quotes that it cannot escape. A single word, such as an address, needs none."""
+    line = " ".join(inert(text).split())
+    return line if _WORD_OR_QUOTED.fullmatch(line) and "`" not in text else '"' + line.replace('"', "'") + '"'
 
 
 def sentence(limit: int) -> Sized[str]:

@@ -18,6 +18,7 @@ import urllib3
 from urllib3.connection import HTTPConnection, HTTPSConnection
 from urllib3.exceptions import NameResolutionError
 
+from cmkms.common.binary import inert
 from cmkms.common.dns import ResolveError, host_named
 from cmkms.common.tcp import dial_blocking
 from cmkms.common.tls_errors import causes
@@ -133,4 +134,4 @@ def describe(cause: Exception) -> str:
     """Return the OS message for a socket error. For other errors, which may contain the URL, return only the type."""
     if isinstance(cause, TimeoutError):
         return "timed out"
-    return str(cause.strerror or cause) if isinstance(cause, OSError) else type(cause).__name__
+    return inert(cause.strerror or cause) if isinstance(cause, OSError) else type(cause).__name__

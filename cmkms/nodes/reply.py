@@ -6,6 +6,7 @@ from typing import Final
 
 from msgspec.structs import replace
 
+from cmkms.common.binary import inert
 from cmkms.common.reports import SignEvent, SignKind, SignResult
 from cmkms.core.votes.names import ChainId
 from cmkms.core.votes.signbytes import parse_sign_bytes
@@ -47,7 +48,7 @@ def encode_answer(request: SignVoteRequest | SignProposalRequest, sign_bytes: by
 
 def describe_wrong_chain(chain_id: str, served: str) -> str:
     """Return the error message for a node that asks for a different chain than its address is configured for."""
-    shown = chain_id[:_MAX_SHOWN_CHAIN_ID]
+    shown = inert(chain_id[:_MAX_SHOWN_CHAIN_ID])
     return f"the node is asking for chain {shown!r}, but its address is configured for {served!r}; correct one of them"
 
 

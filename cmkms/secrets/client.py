@@ -20,9 +20,10 @@ import httpx
 import msgspec
 from cryptography.hazmat.primitives.asymmetric import rsa
 from cryptography.hazmat.primitives.serialization import Encoding, PublicFormat
-from msgspec.structs import replace
+from msgspec.structs import asdict, replace
 from nacl.signing import SigningKey
 
+from cmkms.common.binary import inert
 from cmkms.core.errors import CmkmsError, OperatorError, PeerError, UnavailableError
 from cmkms.core.json_text import read_json_as
 from cmkms.secrets.answers import (
@@ -340,9 +341,12 @@ class KMSClient:
         async def ask(url: str) -> ServerStatus | str:
             try:
                 status = await self._ask(http, "GET", f"{url}/status", ServerStatus)
-                return replace(status, apart=int(abs(time.time() - status.time)) if status.time else 0)
             except CmkmsError as error:
                 return str(error)
+            texts = {name: inert(value) for name, value in asdict(status).items() if isinstance(value, str)}
+            holders = {inert(holder): inert(state) for holder, state in status.holders.items()}
+            apart = int(abs(time.time() - status.time)) if status.time else 0
+            return replace(status, **texts, holders=holders, apart=apart)
 
         async with new_http(self._ca_file, proxies=True) as http:
             return dict(zip(self._urls, await asyncio.gather(*map(ask, self._urls)), strict=True))
@@ -433,7 +437,7 @@ class KMSClient:
         try:
             if answer.status != httpx.codes.OK:
                 refusal = read_json_as(answer.body, dict[str, str])
-                why, operator = refusal["error"], refusal.get("operator", "")
+                why, operator = inert(refusal["error"]), refusal.get("operator", "")
                 if digest and self._has_signed(operator, answer, digest):
                     raise _NoShareError(f"{url}: {why}", operator)
                 if answer.status == httpx.codes.NOT_FOUND:
@@ -445,7 +449,7 @@ class KMSClient:
                 raise answer.retry_error(f"{url}: HTTP status {answer.status}") from None
             raise PeerError(f"{url}: not a valid key server response (HTTP status {answer.status})") from None
         if self._public_keys and not self._has_signed(parsed.operator, answer, digest):
-            why = f"the response is not signed with the configured key for key server {parsed.operator}"
+            why = f"the response is not signed with the configured key for key server {inert(parsed.operator)}"
             raise PeerError(f"{url}: {why}")
         return parsed
 

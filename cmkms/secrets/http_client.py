@@ -13,6 +13,7 @@ from typing import Any, Final
 import httpx
 from msgspec import Struct
 
+from cmkms.common.binary import inert
 from cmkms.common.tls_errors import explain_tls
 from cmkms.core.errors import ConfigError, PeerError, UnavailableError
 from cmkms.keys.ed25519 import verify
@@ -104,7 +105,7 @@ async def fetch(
     except TimeoutError:
         raise UnavailableError(f"{url}: no response within {seconds:g} s") from None
     except (httpx.HTTPError, httpx.InvalidURL, UnicodeError, ssl.SSLError) as error:
-        why = explain_tls(error, "pass its certificate authority with --ca-file") or str(error)
+        why = explain_tls(error, "pass its certificate authority with --ca-file") or inert(error)
         kind = PeerError if "CERTIFICATE_VERIFY_FAILED" in str(error) else UnavailableError
         raise kind(f"{url}: {why or type(error).__name__}") from None
     except Exception as error:

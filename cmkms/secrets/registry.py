@@ -13,6 +13,7 @@ from typing import Any, Final
 
 import httpx
 
+from cmkms.common.binary import inert
 from cmkms.core.errors import CmkmsError, ConfigError, UnavailableError
 from cmkms.core.json_text import read_json
 from cmkms.secrets.config import Operator
@@ -76,7 +77,7 @@ def read_listing(answer: Any) -> Mapping[str, Operator]:
     """Parse a JSON-RPC response into key servers by ID. Raises `UnavailableError` if it is invalid."""
     try:
         if "error" in answer:
-            raise UnavailableError(f"the chain returned an error: {str(answer['error'])[:200]}")
+            raise UnavailableError(f"the chain returned an error: {inert(answer['error'])[:200]}")
         data = bytes.fromhex(answer["result"].removeprefix("0x"))
         start = _number(data, 0)
         count = _number(data, start)

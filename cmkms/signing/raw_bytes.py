@@ -9,6 +9,7 @@ from __future__ import annotations
 from collections.abc import Collection
 from typing import Final
 
+from cmkms.common.binary import inert
 from cmkms.core.errors import CmkmsError
 from cmkms.core.key import OnSignature
 from cmkms.core.votes.names import KeyId, signs_for
@@ -54,7 +55,7 @@ class RawBytes:
             raise RawBytesRefusedError("a raw bytes request must have a unique ID")
         if request.unique_id not in self.ids:
             raise RawBytesRefusedError(
-                f"raw_bytes in config.toml does not list the ID {request.unique_id[:_MAX_SHOWN]!r}"
+                f"raw_bytes in config.toml does not list the ID {inert(request.unique_id[:_MAX_SHOWN])!r}"
             )
         if not request.raw_bytes:
             raise RawBytesRefusedError("there is nothing to sign: the raw bytes are empty")

@@ -17,6 +17,7 @@ from typing import Any, Final, TypeVar
 
 from msgspec import convert
 
+from cmkms.common.binary import inert
 from cmkms.common.dns import ResolveError
 from cmkms.common.http import cause_of
 from cmkms.common.tls_errors import explain_tls
@@ -228,7 +229,7 @@ def _explain_response(  # noqa: C901 - one case for each error code
             kind = _DeniedError
             why = f"AWS rejected the credentials ({code}); check the access key, its secret and this host's clock"
         case _:
-            why = f"{error.operation_name} failed ({code}); if this persists, look up the request in AWS CloudTrail"
+            why = f"{error.operation_name} failed ({inert(code)}); if this persists, look up the request in CloudTrail"
     return kind, why
 
 

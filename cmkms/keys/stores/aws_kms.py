@@ -19,6 +19,7 @@ from cryptography.hazmat.primitives.hashes import SHA256
 from cryptography.hazmat.primitives.serialization import load_der_public_key
 from msgspec import Struct
 
+from cmkms.common.binary import inert
 from cmkms.core.errors import AlreadyThereError, CmkmsError, OperatorError, UnavailableError
 from cmkms.keys.ed25519 import SEED_BYTES
 from cmkms.keys.stores.async_key import DeferredKey
@@ -116,8 +117,8 @@ class AwsKms(SigningStore):
         found = client.call("get_public_key", _PublicKey, KeyId=name)
         if found.key_spec != _KEY_SPEC:
             raise OperatorError(
-                f"aws-kms:{name} has the key spec {found.key_spec}, but cmkms needs {_KEY_SPEC} (Ed25519); correct "
-                "the name"
+                f"aws-kms:{name} has the key spec {inert(found.key_spec)}, but cmkms needs {_KEY_SPEC} (Ed25519); "
+                "correct the name"
             )
         _RESOLVED[place] = found
         return found
@@ -178,7 +179,7 @@ def _create_empty(client: KmsClient, name: str, alias: str, description: str) ->
             _once_visible(name, partial(client.call, "create_alias", object, AliasName=alias, TargetKeyId=arn))
     except CmkmsError as error:
         raise type(error)(
-            f"{error}. The new key {arn} is still empty, and can be deleted unless it has an alias"
+            f"{error}. The new key {inert(arn)} is still empty, and can be deleted unless it has an alias"
         ) from None
     del _EMPTY_KEYS[name, description]
 

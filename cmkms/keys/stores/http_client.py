@@ -25,6 +25,7 @@ from urllib3.connection import HTTPConnection
 from urllib3.exceptions import HTTPError
 
 from cmkms.common import http
+from cmkms.common.binary import inert
 from cmkms.common.dns import ResolveError, host_named
 from cmkms.common.tls_errors import explain_tls
 from cmkms.config.model import HostPort
@@ -224,7 +225,7 @@ class StoreClient:
                 raise UnavailableError("redirects to another path; check the name and the address")
             target = "://".join(urlsplit(location)[:2])
             hint = "" if target in self._urls else f"; if that server is yours, add it to {self._addr}"
-            raise UnavailableError(f"redirects to {target}{hint}")
+            raise UnavailableError(f"redirects to {inert(target)}{hint}")
         try:
             answer = read_json(content or b"{}")
         except ValueError:

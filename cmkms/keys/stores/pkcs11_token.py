@@ -19,6 +19,7 @@ from typing import Any, Final
 import pkcs11
 
 from cmkms.common.background import in_background
+from cmkms.common.binary import inert
 from cmkms.core.errors import ConfigError, CredentialError, UnavailableError
 from cmkms.keys.stores.async_key import PROBE_SECONDS
 from cmkms.keys.stores.rejections import Rejections
@@ -198,4 +199,4 @@ class Token:
         tokens = pkcs11.lib(self._path).get_tokens()
         names = [getattr(token, attribute) for token in tokens if attribute == "label" or token.label == self._label]
         shown = [repr(name.decode(errors="replace") if isinstance(name, bytes) else name) for name in names if name]
-        return " or ".join(shown) or "none"
+        return inert(" or ".join(shown)) or "none"

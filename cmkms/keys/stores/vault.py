@@ -132,10 +132,10 @@ def _refuse_deleted(name: str, answer: Mapping[str, Any]) -> None:
     `undelete` reverses `delete`, but nothing reverses `destroy` (see secret/kv/kv-v2 in Vault's API documentation).
     """
     match answer:
-        case {"data": {"metadata": {"version": version, "destroyed": True}}}:
+        case {"data": {"metadata": {"version": int(version), "destroyed": True}}}:
             lost = f"vault:{name}: version {version} was destroyed and cannot be restored"
             raise MissingKeyError(f"{lost}; write the key again from your backup with: vault kv put {name} @KEYFILE")
-        case {"data": {"metadata": {"version": version}}}:
+        case {"data": {"metadata": {"version": int(version)}}}:
             back = f"restore it with: vault kv undelete -versions={version} {name}"
             raise MissingKeyError(
                 f"vault:{name} has been deleted; {back}, or remove it permanently with: vault kv metadata delete {name}"

@@ -19,6 +19,7 @@ from cryptography.hazmat.primitives.hashes import SHA256
 from cryptography.hazmat.primitives.keywrap import aes_key_wrap_with_padding
 from cryptography.hazmat.primitives.serialization import load_pem_public_key
 
+from cmkms.common.binary import inert
 from cmkms.core.errors import AlreadyThereError, OperatorError, RefusedError, UnavailableError
 from cmkms.keys.stores.async_key import DeferredKey, Sign
 from cmkms.keys.stores.store import (
@@ -64,7 +65,7 @@ class Transit(SigningStore):
                 known = {b64decode(version["public_key"]).hex(): int(number) for number, version in versions.items()}
             case {"data": {"type": kind}}:
                 raise OperatorError(
-                    f"vault-transit:{name} is a key of type {kind}, but a validator needs a non-derived ed25519 key"
+                    f"vault-transit:{name} is a key of type {inert(kind)}, but cmkms needs a non-derived ed25519 key"
                 )
             case _:
                 raise MissingKeyError(

@@ -10,6 +10,7 @@ from typing import Final
 from prometheus_client import Counter, Gauge, Histogram, generate_latest
 
 from cmkms import __version__
+from cmkms.common.binary import inert
 from cmkms.monitoring.events import ConnectionEvent
 from cmkms.monitoring.logs import Log
 from cmkms.monitoring.metrics import new_registry
@@ -78,11 +79,11 @@ class RelayMonitor:
     def refused(self, replica: str, why: str) -> None:
         self._refusals.labels(replica).inc()
         if times := self._repeats["refusals"].should_log((replica, why), time.monotonic()):
-            self._log.warning("replica refused a request", replica=replica, reason=why[:_MAX_SHOWN], times=times)
+            self._log.warning("replica refused a request", replica=replica, reason=inert(why[:_MAX_SHOWN]), times=times)
 
     def refusal_sent(self, why: str) -> None:
         self._requests.labels("refused").inc()
-        self._log.warning("no replica signed the node's request", reason=why[:_MAX_SHOWN])
+        self._log.warning("no replica signed the node's request", reason=inert(why[:_MAX_SHOWN]))
 
     def connection(self, event: ConnectionEvent) -> None:
         self.node_state = event.state

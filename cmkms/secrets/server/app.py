@@ -27,6 +27,7 @@ from starlette.types import ASGIApp, Receive, Scope, Send
 from uvicorn.middleware.proxy_headers import ProxyHeadersMiddleware
 
 from cmkms import __version__
+from cmkms.common.binary import inert
 from cmkms.config.shortening import shorten
 from cmkms.core.errors import CmkmsError, OperatorError, PeerError
 from cmkms.monitoring.http.page import load_template
@@ -389,8 +390,8 @@ class _Routes:
         path, address = request.scope["path"], _address(request)
         status = error.status if isinstance(error, ProofError) else 500
         self._metrics.count(path, status)
-        # The message may quote a token, whose JSON can hold text that is not valid Unicode.
-        reason = shorten(str(error).encode(errors="backslashreplace").decode())
+        # The message may quote a token, whose JSON can hold any text, even invalid Unicode.
+        reason = shorten(inert(error))
         if self._refusals.should_log((path, address, reason), time.monotonic()):
             _log.info("refused", path=path, address=address, reason=reason)
         if isinstance(error, _NoShareError) and error.rsa_digest:

@@ -25,11 +25,12 @@ from msgspec.structs import replace
 from nacl.signing import SigningKey
 from starlette.types import ASGIApp
 
+from cmkms.common.binary import inert
 from cmkms.common.hardening import harden_process
 from cmkms.common.systemd import notify
 from cmkms.common.tcp import listen
 from cmkms.config.files import file_version, is_missing
-from cmkms.config.home import Home
+from cmkms.config.home import IF_EXISTING, Home
 from cmkms.config.model import HostPort
 from cmkms.core.errors import CmkmsError, ConfigError, DiskError, PeerError, UnavailableError
 from cmkms.core.files import read_bounded, user_name, write_durably
@@ -257,7 +258,7 @@ class Server:
                 return service
             raise ConfigError(
                 f"{self._options.config}: the public_key for key server {self.id} does not match the key in this home "
-                "directory"
+                f"directory. {IF_EXISTING.format('key server')}"
             )
         return service
 
@@ -544,6 +545,6 @@ def _raise_file_limit() -> int:
 def _error_of(status: int, body: bytes) -> PeerError:
     """Convert another key server's error response into an exception."""
     with suppress(ValueError, KeyError, TypeError):
-        if reason := str(read_json(body)["error"])[:300]:
+        if reason := inert(read_json(body)["error"])[:300]:
             return PeerError(reason)
     return PeerError(f"HTTP status {status}")

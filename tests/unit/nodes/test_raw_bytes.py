@@ -100,6 +100,7 @@ async def test_raw_bytes_are_signed_without_a_quorum_and_logged_by_id(seat, tmp_
     [
         (message(chain="other-1"), b"signs for a different chain"),
         (message(unique_id="other"), b"does not list the ID 'other'"),
+        (message(unique_id="`cmkms init`"), b"does not list the ID \"'cmkms init'\""),
         (message(unique_id=""), b"must have a unique ID"),
         (message(content=b""), b"the raw bytes are empty"),
         (message(content=bytes(MAX_RAW_BYTES + 1)), b"but the limit is"),
