@@ -179,7 +179,8 @@ _WORD_OR_QUOTED: Final = re.compile(r'[\w:/.@%+#\[\]-]*|"[^"]*"')
 def quoted(text: str) -> str:
     """Make text `inert` and put it in quotes that it cannot escape. A single word, such as an address, needs none."""
     line = " ".join(inert(text).split())
-    return line if _WORD_OR_QUOTED.fullmatch(line) and "`" not in text else '"' + line.replace('"', "'") + '"'
+    is_safe = "`" not in text and _WORD_OR_QUOTED.fullmatch(line)
+    return line if is_safe else '"' + line.replace('"', "'") + '"'
 
 
 def sentence(limit: int) -> Sized[str]:

@@ -390,10 +390,10 @@ class _Routes:
         path, address = request.scope["path"], _address(request)
         status = error.status if isinstance(error, ProofError) else 500
         self._metrics.count(path, status)
-        # The message may quote a token, whose JSON can hold any text, even invalid Unicode.
-        reason = shorten(inert(error))
+        # The message may quote a token, whose JSON can hold text that is not valid Unicode.
+        reason = shorten(str(error).encode(errors="backslashreplace").decode())
         if self._refusals.should_log((path, address, reason), time.monotonic()):
-            _log.info("refused", path=path, address=address, reason=reason)
+            _log.info("refused", path=path, address=address, reason=inert(reason))
         if isinstance(error, _NoShareError) and error.rsa_digest:
             return self._reply({"operator": self._server.id, "error": reason}, error.rsa_digest, status)
         headers = {"retry-after": str(error.seconds)} if isinstance(error, _BusyError) else None
