@@ -24,6 +24,11 @@ def missing(at):
     return at / "home"
 
 
+def unmounted(at):
+    (at / "home").symlink_to(at / "disk" / "home")
+    return at / "home"
+
+
 def empty(at):
     (at / "home").mkdir()
     return at / "home"
