@@ -295,10 +295,11 @@ class NodeConfig:
         found = [warning for chain in self.chains if (warning := chain.warning)]
         found += [warning for chain in self.chains for addr in chain.validator_addrs if (warning := addr.warning)]
         found += [warning for chain in self.chains for warning in chain.ignored_addrs]
-        if count > 1 and (count - 1) // 2 == 0:
+        tolerated = (count - 1) // 2
+        if count > 1 and not tolerated:
             found.append(TwoReplicas())
         elif count % 2 == 0:
-            found.append(EvenReplicaCount(count))
+            found.append(EvenReplicaCount(count, count - 1, count + 1, tolerated, tolerated + 1))
         own = self.own_peer.addr
         if count > 1 and not self.raft_addr.reached_at(own):
             found.append(ListenAddressDiffers(str(self.raft_addr), str(own)))

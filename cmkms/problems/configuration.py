@@ -57,22 +57,10 @@ class EvenReplicaCount(_ConfigWarning, frozen=True):
     )
 
     count: int
-
-    @property
-    def fewer(self) -> int:
-        return self.count - 1
-
-    @property
-    def more(self) -> int:
-        return self.count + 1
-
-    @property
-    def tolerated(self) -> int:
-        return (self.count - 1) // 2
-
-    @property
-    def tolerated_by_more(self) -> int:
-        return self.tolerated + 1
+    fewer: int
+    more: int
+    tolerated: int
+    tolerated_by_more: int
 
 
 class ListenAddressDiffers(_ConfigWarning, frozen=True):

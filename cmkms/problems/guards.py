@@ -70,8 +70,11 @@ class PromisesLost(Problem, frozen=True):
     recovery: Problem
 
 
-class MarkerLost(Problem, frozen=True):
+class _GuardMismatch(Problem, frozen=True):
     code = "guard-mismatch"
+
+
+class MarkerLost(_GuardMismatch, frozen=True):
     message = "{path} is active, but its membership is unknown"
     advice = "restore {marker} and {identity} from this home's backup. If there is no backup: {recovery}"
 
@@ -81,8 +84,7 @@ class MarkerLost(Problem, frozen=True):
     recovery: Problem
 
 
-class ForeignGuard(Problem, frozen=True):
-    code = "guard-mismatch"
+class ForeignGuard(_GuardMismatch, frozen=True):
     message = "{path} is the guard for {what} {actual!r}, but the configuration specifies {expected!r}"
     advice = "correct the configuration, or: {recovery}"
 
@@ -93,8 +95,7 @@ class ForeignGuard(Problem, frozen=True):
     recovery: Problem
 
 
-class MarkerMismatch(Problem, frozen=True):
-    code = "guard-mismatch"
+class MarkerMismatch(_GuardMismatch, frozen=True):
     message = "the guard {path} does not match {marker} ({reason})"
     advice = "If either was restored or copied: {recovery}"
 
@@ -104,8 +105,7 @@ class MarkerMismatch(Problem, frozen=True):
     recovery: Problem
 
 
-class OtherIdentity(Problem, frozen=True):
-    code = "guard-mismatch"
+class OtherIdentity(_GuardMismatch, frozen=True):
     message = (
         "it was activated with a different identity key from the one in {identity}; restore the old identity key "
         "from a backup"
@@ -128,8 +128,7 @@ class OtherConsensusKey(Problem, frozen=True):
     init: str
 
 
-class KeyHasAnotherName(Problem, frozen=True):
-    code = "guard-mismatch"
+class KeyHasAnotherName(_GuardMismatch, frozen=True):
     message = "{name} uses the same key as {other}, whose guard is {path}, and a key can have only one guard"
     advice = "Use the name {other}, or run `cmkms key rotate` to get a new key"
 
@@ -167,15 +166,11 @@ class GuardDisabled(Problem, frozen=True):
     reason: str
 
 
-class OnlyGuardDisabled(Problem, frozen=True):
-    code = "guard-disabled"
+class OnlyGuardDisabled(GuardDisabled, frozen=True):
     message = "this guard is disabled: {reason}"
 
-    reason: str
 
-
-class PeerListShortened(Problem, frozen=True):
-    code = "guard-mismatch"
+class PeerListShortened(_GuardMismatch, frozen=True):
     message = (
         "the peer list contains only {replica}, but {others} may also sign for chain {key_id}. Editing the peer list "
         "does not change the membership"
@@ -190,8 +185,7 @@ class PeerListShortened(Problem, frozen=True):
     chain: str
 
 
-class FoundersUnlisted(Problem, frozen=True):
-    code = "guard-mismatch"
+class FoundersUnlisted(_GuardMismatch, frozen=True):
     message = (
         "an activation was started here with {missing}, which may have completed it and be signing, but the peer list "
         "no longer includes them"

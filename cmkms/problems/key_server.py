@@ -86,14 +86,11 @@ class KeyLost(KeyServerProblem, frozen=True):
     holders: tuple[str, ...]
 
 
-class KeyRecoverable(KeyServerProblem, frozen=True):
+class KeyRecoverable(KeyLost, frozen=True):
     message = (
         "the master key is lost: {threshold} shares are needed, and only those of {holders} remain; restore it with "
         "`cmkms kms-server recover`"
     )
-
-    threshold: int
-    holders: tuple[str, ...]
 
 
 # -------------------------------------------------------------------------------- degraded, but still holding its share

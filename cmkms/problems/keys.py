@@ -54,66 +54,58 @@ class KeyNotStored(Problem, frozen=True):
     cause: Problem
 
 
-class RpcMissing(Problem, frozen=True):
+class _RotationWaits(Problem, frozen=True):
     code = "rotation-waits"
+
+
+class RpcMissing(_RotationWaits, frozen=True):
     message = "its config.toml has no `rpc` endpoint from which to learn which key is voting; add one"
 
 
-class RpcNotCurrent(Problem, frozen=True):
-    code = "rotation-waits"
+class RpcNotCurrent(_RotationWaits, frozen=True):
     message = "none of its `rpc` endpoints is up to date"
 
 
-class RpcUnusable(Problem, frozen=True):
-    code = "rotation-waits"
+class RpcUnusable(_RotationWaits, frozen=True):
     message = "none of its `rpc` endpoints is up to date ({reason})"
 
     reason: str
 
 
-class GeneratingKey(Problem, frozen=True):
-    code = "rotation-waits"
+class GeneratingKey(_RotationWaits, frozen=True):
     message = "the replicas are generating it"
 
 
-class StoringKey(Problem, frozen=True):
-    code = "rotation-waits"
+class StoringKey(_RotationWaits, frozen=True):
     message = "the new key is being stored"
 
 
-class NewKeyInactive(Problem, frozen=True):
-    code = "rotation-waits"
+class NewKeyInactive(_RotationWaits, frozen=True):
     message = "its guards are not active yet"
 
 
-class NewKeyBlocked(Problem, frozen=True):
-    code = "rotation-waits"
+class NewKeyBlocked(_RotationWaits, frozen=True):
     message = "its guards cannot be activated. Run {run} and start over"
     command = "cmkms key rotate --abort"
 
 
-class NewKeyHasOtherMembers(Problem, frozen=True):
-    code = "rotation-waits"
+class NewKeyHasOtherMembers(NewKeyBlocked, frozen=True):
     message = "its membership differs from that of the signing key. Run {run} and start over"
-    command = "cmkms key rotate --abort"
 
 
-class AwaitingKeyReports(Problem, frozen=True):
-    code = "rotation-waits"
+class AwaitingKeyReports(_RotationWaits, frozen=True):
     message = "waiting for {members}"
 
     members: tuple[str, ...]
 
 
-class MembersOutdated(Problem, frozen=True):
-    code = "rotation-waits"
+class MembersOutdated(_RotationWaits, frozen=True):
     message = "upgrade {members} from an earlier release of cmkms first"
 
     members: tuple[str, ...]
 
 
-class OtherPendingKey(Problem, frozen=True):
-    code = "rotation-waits"
+class OtherPendingKey(_RotationWaits, frozen=True):
     message = "{member} has a pending key that this replica does not have. Run {run} on {member}"
     command = "cmkms key rotate --abort"
     run_on = "{member}"
@@ -121,13 +113,11 @@ class OtherPendingKey(Problem, frozen=True):
     member: str
 
 
-class NotAMember(Problem, frozen=True):
-    code = "rotation-waits"
+class NotAMember(_RotationWaits, frozen=True):
     message = "this replica is not a member; run the command on one that is"
 
 
-class MembersNeedKey(Problem, frozen=True):
-    code = "rotation-waits"
+class MembersNeedKey(_RotationWaits, frozen=True):
     message = "every member needs the new key; start {members} (currently offline)"
 
     members: tuple[str, ...]
@@ -136,38 +126,36 @@ class MembersNeedKey(Problem, frozen=True):
 # --------------------------------------------------------------------------------- reasons for discarding a pending key
 
 
-class RotationAborted(Problem, frozen=True):
+class _KeyDiscarded(Problem, frozen=True):
     code = "key-discarded"
+
+
+class RotationAborted(_KeyDiscarded, frozen=True):
     message = "the rotation was aborted"
 
 
-class MembersChanged(Problem, frozen=True):
-    code = "key-discarded"
+class MembersChanged(_KeyDiscarded, frozen=True):
     message = "the membership has changed since it was created"
 
 
-class KeySuperseded(Problem, frozen=True):
-    code = "key-discarded"
+class KeySuperseded(_KeyDiscarded, frozen=True):
     message = "a newer key was created"
 
 
-class EndedAtMember(Problem, frozen=True):
-    code = "key-discarded"
+class EndedAtMember(_KeyDiscarded, frozen=True):
     message = "it is {state} on {member}"
 
     state: str
     member: str
 
 
-class ConcurrentKey(Problem, frozen=True):
-    code = "key-discarded"
+class ConcurrentKey(_KeyDiscarded, frozen=True):
     message = "{member} created another key at the same time"
 
     member: str
 
 
-class ForeignKey(Problem, frozen=True):
-    code = "key-discarded"
+class ForeignKey(_KeyDiscarded, frozen=True):
     message = "someone else signed block {height} with it, so a replica may be compromised"
 
     height: int

@@ -14,8 +14,11 @@ STOP_OLD_SIGNER: Final = "permanently stop the old signer, if there is one"
 # ----------------------------------------------------------------------------------------------------------- activation
 
 
-class Starting(Problem, frozen=True):
+class _ActivationWaits(Problem, frozen=True):
     code = "activation-waits"
+
+
+class Starting(_ActivationWaits, frozen=True):
     message = "starting up"
 
 
@@ -40,65 +43,56 @@ class GuardNotActivated(NotActivated, frozen=True):
     advice = "{first}, then run {run} on one replica while all of them are running"
 
 
-class GuardAwaitsMembers(Problem, frozen=True):
-    code = "activation-waits"
+class GuardAwaitsMembers(_ActivationWaits, frozen=True):
     message = "not activated yet; waiting for the other replicas in membership version {roster}"
 
     roster: RosterId
 
 
-class PredecessorInactive(Problem, frozen=True):
-    code = "activation-waits"
+class PredecessorInactive(_ActivationWaits, frozen=True):
     message = "the guard for the key in use is not active on this replica"
 
 
-class AwaitingMembers(Problem, frozen=True):
-    code = "activation-waits"
+class AwaitingMembers(_ActivationWaits, frozen=True):
     message = "waiting for {absent:and}"
 
     absent: tuple[str, ...]
 
 
-class MemberGuardUnusable(Problem, frozen=True):
-    code = "activation-waits"
+class MemberGuardUnusable(_ActivationWaits, frozen=True):
     message = "{member} cannot use its guard: {cause}"
 
     member: str
     cause: Problem
 
 
-class ReadyToBegin(Problem, frozen=True):
-    code = "activation-waits"
+class ReadyToBegin(_ActivationWaits, frozen=True):
     message = "{members:are} ready for activation"
 
     members: tuple[str, ...]
 
 
-class AwaitingAgreement(Problem, frozen=True):
-    code = "activation-waits"
+class AwaitingAgreement(_ActivationWaits, frozen=True):
     message = "waiting for {members:and} to agree that this key starts {start}"
 
     members: tuple[str, ...]
     start: str
 
 
-class Agreed(Problem, frozen=True):
-    code = "activation-waits"
+class Agreed(_ActivationWaits, frozen=True):
     message = "{members:and} agree that this key starts {start}"
 
     members: tuple[str, ...]
     start: str
 
 
-class AwaitingBinding(Problem, frozen=True):
-    code = "activation-waits"
+class AwaitingBinding(_ActivationWaits, frozen=True):
     message = "waiting for {members:and} to record the key's starting height"
 
     members: tuple[str, ...]
 
 
-class RosterForgotten(Problem, frozen=True):
-    code = "activation-waits"
+class RosterForgotten(_ActivationWaits, frozen=True):
     message = (
         "membership version {roster} is active, but this replica lost it in a restart and must reconnect to "
         "{absent:and}"
@@ -122,8 +116,11 @@ class RosterLost(Problem, frozen=True):
     roster: RosterId
 
 
-class KeysDiffer(Problem, frozen=True):
+class _ActivationBlocked(Problem, frozen=True):
     code = "activation-blocked"
+
+
+class KeysDiffer(_ActivationBlocked, frozen=True):
     message = "{member} and {local} have different consensus keys for chain {chain}, but all replicas need the same one"
     advice = "Copy the correct key to the affected replica and restart it"
 
@@ -132,8 +129,7 @@ class KeysDiffer(Problem, frozen=True):
     local: str
 
 
-class CopiedHome(Problem, frozen=True):
-    code = "activation-blocked"
+class CopiedHome(_ActivationBlocked, frozen=True):
     message = "{members:and} have the same {what}, so one home is a copy of the other"
     advice = "Create a new home for one of them with cmkms init"
 
@@ -165,8 +161,7 @@ class ActivatedWithoutGuard(Problem, frozen=True):
         return "moving to " * self.is_moving
 
 
-class UnusableStart(Problem, frozen=True):
-    code = "activation-blocked"
+class UnusableStart(_ActivationBlocked, frozen=True):
     message = "the state that {member} reports for chain {chain} cannot be used: {reason}"
 
     member: str
@@ -174,8 +169,7 @@ class UnusableStart(Problem, frozen=True):
     reason: str
 
 
-class NeverSignedDisputed(Problem, frozen=True):
-    code = "activation-blocked"
+class NeverSignedDisputed(_ActivationBlocked, frozen=True):
     message = "according to {claimants:and}, this key has never signed, but {member} has a record of {signed}"
 
     claimants: tuple[str, ...]
@@ -183,8 +177,7 @@ class NeverSignedDisputed(Problem, frozen=True):
     signed: HRS
 
 
-class CorrectAndRestart(Problem, frozen=True):
-    code = "activation-blocked"
+class CorrectAndRestart(_ActivationBlocked, frozen=True):
     message = "{cause}"
     advice = "Correct the affected replica and restart it; nothing has been signed yet"
 
@@ -250,20 +243,21 @@ class JoinsAfterwards(Problem, frozen=True):
 # --------------------------------------------------------------------------------------------------- membership changes
 
 
-class Changing(Problem, frozen=True):
+class _MembersChanging(Problem, frozen=True):
     code = "members-changing"
+
+
+class Changing(_MembersChanging, frozen=True):
     message = "a membership change is about to complete"
 
 
-class ChangeWaits(Problem, frozen=True):
-    code = "members-changing"
+class ChangeWaits(_MembersChanging, frozen=True):
     message = "a membership change is in progress: {cause}"
 
     cause: Problem
 
 
-class ApprovalsMissing(Problem, frozen=True):
-    code = "members-changing"
+class ApprovalsMissing(_MembersChanging, frozen=True):
     message = "{missing} more {approvals} needed"
     advice = "run the same command on {missing} of {members}"
 
@@ -275,67 +269,58 @@ class ApprovalsMissing(Problem, frozen=True):
         return "approval" if self.missing == 1 else "approvals"
 
 
-class DealingShares(Problem, frozen=True):
-    code = "members-changing"
+class DealingShares(_MembersChanging, frozen=True):
     message = "new key shares are being generated"
 
 
-class NewMemberOffline(Problem, frozen=True):
-    code = "members-changing"
+class NewMemberOffline(_MembersChanging, frozen=True):
     message = "{member} is not connected"
 
     member: str
 
 
-class NewMemberUnusable(Problem, frozen=True):
-    code = "members-changing"
+class NewMemberUnusable(_MembersChanging, frozen=True):
     message = "{member}'s guard cannot be used: {reason}"
 
     member: str
     reason: str
 
 
-class NewMemberNotReady(Problem, frozen=True):
-    code = "members-changing"
+class NewMemberNotReady(_MembersChanging, frozen=True):
     message = "{member} has not yet reported that it is ready to join"
 
     member: str
 
 
-class TooFewNewMembers(Problem, frozen=True):
-    code = "members-changing"
+class TooFewNewMembers(_MembersChanging, frozen=True):
     message = "only {present} of the {needed} members needed for the new quorum are online"
 
     present: int
     needed: int
 
 
-class TooFewOldMembers(Problem, frozen=True):
-    code = "members-changing"
+class TooFewOldMembers(_MembersChanging, frozen=True):
     message = "only {present} of the {needed} members needed for the current quorum are online"
 
     present: int
     needed: int
 
 
-class MembersOffline(Problem, frozen=True):
-    code = "members-changing"
+class MembersOffline(_MembersChanging, frozen=True):
     message = "{members} is offline"
     advice = "restart it, or replace it first in a separate change"
 
     members: tuple[str, ...]
 
 
-class MemberRejects(Problem, frozen=True):
-    code = "members-changing"
+class MemberRejects(_MembersChanging, frozen=True):
     message = "{member} reports: {reason}"
 
     member: str
     reason: str
 
 
-class ClocksDiffer(Problem, frozen=True):
-    code = "members-changing"
+class ClocksDiffer(_MembersChanging, frozen=True):
     message = "the clocks of {member} and {local} differ"
     advice = "synchronize them"
 

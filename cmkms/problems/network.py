@@ -30,8 +30,11 @@ class DnsSlow(Problem, frozen=True):
     host: str
 
 
-class RpcRateLimited(Problem, frozen=True):
+class _RpcFails(Problem, frozen=True):
     code = "rpc-fails"
+
+
+class RpcRateLimited(_RpcFails, frozen=True):
     message = (
         "{endpoint}: {call} was rate-limited (HTTP {status}); exempt the replicas from the limit, or use your own "
         "sentry"
@@ -42,13 +45,11 @@ class RpcRateLimited(Problem, frozen=True):
     status: int
 
 
-class NodeCatchingUp(Problem, frozen=True):
-    code = "rpc-fails"
+class NodeCatchingUp(_RpcFails, frozen=True):
     message = "the node is still catching up"
 
 
-class NodeHasNoRecentBlock(Problem, frozen=True):
-    code = "rpc-fails"
+class NodeHasNoRecentBlock(_RpcFails, frozen=True):
     message = (
         "its latest block is {age} old, so the chain is halted, the node has no peers, or this host's clock is ahead"
     )
@@ -56,8 +57,7 @@ class NodeHasNoRecentBlock(Problem, frozen=True):
     age: str
 
 
-class NodeStuck(Problem, frozen=True):
-    code = "rpc-fails"
+class NodeStuck(_RpcFails, frozen=True):
     message = (
         "{endpoint} is stuck at height {height} while this validator keeps voting; check that node's log and peers"
     )
@@ -66,8 +66,7 @@ class NodeStuck(Problem, frozen=True):
     height: int
 
 
-class NodeContradicted(Problem, frozen=True):
-    code = "rpc-fails"
+class NodeContradicted(_RpcFails, frozen=True):
     message = "{endpoint} shows blocks that {other} contradicts; check which chain each of them is following"
 
     endpoint: str

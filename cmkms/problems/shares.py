@@ -17,23 +17,25 @@ class SharesWait(Problem, frozen=True):
     code = "shares-wait"
 
 
+class _WaitsForReplicas(SharesWait, frozen=True):
+    replicas: tuple[str, ...]
+
+
 # ---------------------------------------------------------------------------------------------------- the approved list
 
 
-class FingerprintMissing(SharesWait, frozen=True):
+class FingerprintMissing(_WaitsForReplicas, frozen=True):
     message = (
         "{replicas} cannot receive a share without a fingerprint in {me}'s peer list; add the entry that `cmkms "
         "identity show` prints there"
     )
 
-    replicas: tuple[str, ...]
     me: str
 
 
-class IdentityMismatch(SharesWait, frozen=True):
+class IdentityMismatch(_WaitsForReplicas, frozen=True):
     message = "{replicas} cannot receive a share because its identity key does not match {me}'s peer list"
 
-    replicas: tuple[str, ...]
     me: str
 
 
@@ -41,30 +43,27 @@ class SingleHolder(SharesWait, frozen=True):
     message = "a single host would hold the whole key"
 
 
-class OtherListsDiffer(SharesWait, frozen=True):
+class OtherListsDiffer(_WaitsForReplicas, frozen=True):
     message = (
         "resharing is on hold until you run the same command on {replicas}. This replica's list is {members}, with a "
         "threshold of {threshold}"
     )
 
-    replicas: tuple[str, ...]
     members: tuple[str, ...]
     threshold: int
 
 
-class MembersNotListed(SharesWait, frozen=True):
+class MembersNotListed(_WaitsForReplicas, frozen=True):
     message = "{replicas} is a member but is not in {me}'s peer list; run {run} there"
     command = "cmkms cluster add LINE"
     run_on = "{me}"
 
-    replicas: tuple[str, ...]
     me: str
 
 
-class FormerMembersListed(SharesWait, frozen=True):
+class FormerMembersListed(_WaitsForReplicas, frozen=True):
     message = "{replicas} is no longer a member; run {run} on {me}"
 
-    replicas: tuple[str, ...]
     me: str
 
     @property
@@ -101,22 +100,16 @@ class KeyExistsElsewhere(SharesWait, frozen=True):
     how_to_join: Problem
 
 
-class FoundersOffline(SharesWait, frozen=True):
+class FoundersOffline(_WaitsForReplicas, frozen=True):
     message = "the key will be generated once all holders are connected; still missing: {replicas}"
 
-    replicas: tuple[str, ...]
 
-
-class RecipientsOffline(SharesWait, frozen=True):
+class RecipientsOffline(_WaitsForReplicas, frozen=True):
     message = "the shares cannot be renewed while these replicas are offline: {replicas}"
 
-    replicas: tuple[str, ...]
 
-
-class HoldersOffline(SharesWait, frozen=True):
+class HoldersOffline(_WaitsForReplicas, frozen=True):
     message = "too few share holders are connected; missing: {replicas}"
-
-    replicas: tuple[str, ...]
 
 
 class TooFewDealers(SharesWait, frozen=True):
@@ -159,10 +152,8 @@ class ThresholdDiffers(SharesWait, frozen=True):
     proposed: int
 
 
-class RecipientsLeftOut(SharesWait, frozen=True):
+class RecipientsLeftOut(_WaitsForReplicas, frozen=True):
     message = "{replicas} would not receive a share"
-
-    replicas: tuple[str, ...]
 
 
 class SplitNotOrdered(SharesWait, frozen=True):
@@ -228,10 +219,8 @@ class PartyReplaced(SharesWait, frozen=True):
     replica: str
 
 
-class PartiesTimedOut(SharesWait, frozen=True):
+class PartiesTimedOut(_WaitsForReplicas, frozen=True):
     message = "timed out waiting for {replicas}"
-
-    replicas: tuple[str, ...]
 
 
 class ListChanged(SharesWait, frozen=True):
