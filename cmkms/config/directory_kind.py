@@ -46,21 +46,21 @@ _LOST_AND_FOUND: Final = "lost+found"
 
 
 class DirectoryKind(Enum):
-    """The kinds of directory. Each value completes a sentence that starts with the path."""
+    """The kinds of directory. Each value is the template for `Folder.description`."""
 
-    MISSING = "does not exist"
-    DANGLING = "relies on a symlink whose target does not exist; mount that disk, or correct the link"
-    EMPTY = "is empty"
-    CLOSED = "belongs to another user"
-    REPLICA = "is a cmkms replica's home"
-    IN_PLACE = "is a Go CometKMS home"
+    MISSING = "there is no home directory at {path}"
+    DANGLING = "{path} relies on a symlink whose target does not exist; mount that disk, or correct the link"
+    EMPTY = "{path} is empty"
+    CLOSED = "{closed} is owned by user {owner} and is not readable by user {user}"
+    REPLICA = "{path} is a cmkms replica's home"
+    IN_PLACE = "{path} is a Go CometKMS home"
     """A home that `cmkms init` can convert in place."""
-    RELAY = "is a relay's home"
-    KEY_SERVER = "is a key server's home"
-    SIGNER = "is another signer's home"
-    HOMES = "contains several homes"
-    PART = "is inside a home"
-    OTHER = "is not a home directory"
+    RELAY = "{path} is a relay's home"
+    KEY_SERVER = "{path} is a key server's home"
+    SIGNER = "{path} is the home of {signer}"
+    HOMES = "{path} contains the homes {homes}"
+    PART = "{path} is inside the home {homes}"
+    OTHER = "{path} is not a home directory"
 
 
 NEW: Final = frozenset({DirectoryKind.MISSING, DirectoryKind.EMPTY, DirectoryKind.OTHER})
@@ -86,18 +86,10 @@ class Folder(Struct, frozen=True):
     @property
     def description(self) -> str:
         """A description of the directory, as a sentence without final punctuation."""
-        if self.kind is DirectoryKind.MISSING:
-            return f"there is no home directory at {self.path}"
-        if self.kind is DirectoryKind.CLOSED:
-            owner, user = map(user_name, (self.owner, os.geteuid()))
-            return f"{self.closed} is owned by user {owner} and is not readable by user {user}"
-        if self.kind is DirectoryKind.SIGNER:
-            return f"{self.path} is the home of {self.signer}"
-        if self.kind is DirectoryKind.HOMES:
-            return f"{self.path} contains the homes {', '.join(self.homes)}"
-        if self.kind is DirectoryKind.PART:
-            return f"{self.path} is inside the home {self.homes[0]}"
-        return f"{self.path} {self.kind.value}"
+        owner, user = map(user_name, (self.owner, os.geteuid()))
+        return self.kind.value.format(
+            path=self.path, signer=self.signer, closed=self.closed, homes=", ".join(self.homes), owner=owner, user=user
+        )
 
 
 def classify_folder(path: Path) -> Folder:
