@@ -93,7 +93,7 @@ class Problem(Struct, frozen=True):
 
     @property
     def run(self) -> str:
-        return f"`{shlex.join(remedy.command)}`" if (remedy := self.remedy) else ""
+        return f"`{shlex.join(remedy.command if (remedy := self.remedy) else ())}`"
 
 
 class _Parameters:

@@ -13,6 +13,7 @@ from tests.support.sources import sources
 
 FORMATTERS = {
     "cmkms/cli/commands/cluster/activate.py: _last_known",
+    "cmkms/cli/home_check.py: _remedy",
     "cmkms/cli/tables.py: short_address",
     "cmkms/config/home.py: _remedy_for_mount",
     "cmkms/config/toml_mistakes.py: _hint_for_line",
@@ -22,11 +23,12 @@ FORMATTERS = {
     "cmkms/core/sandbox_hints.py: hint_if_hidden",
     "cmkms/keys/stores/pkcs11_token.py: _hint",
     "cmkms/keys/stores/vault.py: _hint",
-    "cmkms/monitoring/http/page.py: _last_lost_vote",
-    "cmkms/monitoring/http/page.py: _missed",
     "cmkms/monitoring/logs.py: render",
     "cmkms/monitoring/on_chain.py: describe_age",
     "cmkms/monitoring/on_chain.py: describe_missed",
+    "cmkms/monitoring/tables.py: _age",
+    "cmkms/problems/manual.py: remedy_for",
+    "cmkms/problems/problem.py: instruction",
     "cmkms/problems/problem.py: text_of",
 }
 """Functions that build part of a message and return an empty string if they have nothing to add."""

@@ -45,6 +45,17 @@ async def shows(replica, holds):
             await asyncio.sleep(0.1)
 
 
+async def serves(replica, address):
+    """Wait until `address` is served and no previous one is kept, and return the addresses of all nodes."""
+    async with asyncio.timeout(2 * PATIENCE):
+        while True:
+            status = await replica.status()
+            nodes = {node["address"]: node["served_by"] for node in status["chains"][0]["nodes"]}
+            if nodes.get(address) and not status["troubles"]:
+                return [*nodes]
+            await asyncio.sleep(0.1)
+
+
 async def test_no_setting_interrupts_the_node_or_the_guard(replica, node, new):
     await replica.start(never_signed=True)
     assert await signs(node, vote(1))
@@ -126,7 +137,7 @@ async def test_only_an_id_that_the_relay_does_not_have_closes_its_connection(rep
     endpoint = relay.address.partition("@")[2]
     for height, addresses in enumerate(([f"tcp://{endpoint}"], [relay.address, new.address]), 2):
         await list_nodes(replica, *addresses)
-        await shows(replica, lambda text: f"{addresses[0]}: served" in text and "previous" not in text)  # noqa: B023
+        await serves(replica, addresses[0])
         assert await signs(node, vote(10 * height))
     assert (relay.logs().count("replica connected"), len(replica.events("the guard is verified"))) == (1, 1)
     await list_nodes(replica, f"tcp://{'0' * 40}@{endpoint}", new.address)
@@ -191,5 +202,5 @@ async def test_another_address_of_the_same_node_takes_over(request, replica, nod
         while not replica.events("leaving the replaced nodes"):
             await node.sign_vote(vote(1))
             await asyncio.sleep(0.2)
-    await shows(replica, lambda text: f"{renamed}: served" in text and address not in text)
+    assert await serves(replica, renamed) == [renamed]
     assert await signs(node, precommit(1))
