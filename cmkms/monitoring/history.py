@@ -326,7 +326,7 @@ class History:
             before, after = "Refused: ", f": {_REFUSALS.get(event.reason, event.detail or event.reason)}"
             if event.reason == "regression":
                 # One of two nodes may lag permanently, which is harmless.
-                last = self._last_regression.get((topic, name), 0.0)
+                last = self._last_regression.get((topic, name), -_LAG_REPEAT_SECONDS)
                 self._last_regression[topic, name] = request.when
                 if request.when - last < _LAG_REPEAT_SECONDS:
                     return

@@ -2,13 +2,14 @@
 
 Final commits have the last word on whether a block was missed. While no node shows the chain, the requests stand in for
 it: a height counts as missed if the node moves on without a timely precommit. A miss is reported at once, but its cause
-is settled only after the peers have had time to report what they saw. All times are Unix times.
+is settled only after the peers have had time to report what they saw. Only a block's time is a Unix time.
 """
 
 from __future__ import annotations
 
+import time
 from collections import deque
-from collections.abc import Iterable, Mapping
+from collections.abc import Callable, Iterable, Mapping
 from enum import StrEnum
 from typing import Final, NamedTuple
 
@@ -138,9 +139,10 @@ class _Provisional(NamedTuple):
 
 
 class MissedBlocks:
-    """One chain's missed blocks."""
+    """One chain's missed blocks. Every `now` is a monotonic time, and `wall` returns the Unix time."""
 
-    def __init__(self) -> None:
+    def __init__(self, wall: Callable[[], float] = time.time) -> None:
+        self._wall = wall
         self._delays: deque[float] = deque(maxlen=_CLOCK_SAMPLES)
         """For each recent tip, this host's time when it was first seen minus the block's time."""
         self.block_seconds = estimate_block_seconds({})
@@ -163,7 +165,7 @@ class MissedBlocks:
         self.shown: Mapping[int, Block] = {}
         self._tip, self._observed_at = Tip(), 0.0
         self.included = Tip()
-        """The latest block in which this replica itself has found our precommit, dated by this host's clock."""
+        """The latest block in which this replica itself has found our precommit, dated by the monotonic clock."""
         self.lost_proposals: set[int] = set()
         """The heights since our last block at which we voted, but our turn to propose came to nothing."""
         self._settled: list[MissRun] = []
@@ -238,7 +240,8 @@ class MissedBlocks:
         if own > self.included.height:
             # Seeing a block appear dates it however wrong this host's clock is.
             is_new = own > self._tip.height > 0 and now - self._observed_at <= max_age
-            self.included = Tip(own, now - (newest - own) * self.block_seconds if is_new else times.get(own))
+            age = (newest - own) * self.block_seconds if is_new else abs(self._wall() - times.get(own, 0.0))
+            self.included = Tip(own, now - age)
         self._note_proposals(signed)
         self.shown = {height: block for height, block in blocks.items() if block.presence is not Presence.UNKNOWN}
         self._tip, self._observed_at = tip, now
@@ -283,13 +286,14 @@ class MissedBlocks:
         previous = self._settled[-1] if self._settled else None
         for height, (seen_at, _) in sorted(self._provisional.items()):
             is_confirmed = height <= self._confirmed
-            is_final = abs(now - seen_at) >= (_SETTLE_SECONDS if is_confirmed else _INFERRED_SETTLE_SECONDS)
+            is_final = now - seen_at >= (_SETTLE_SECONDS if is_confirmed else _INFERRED_SETTLE_SECONDS)
             if not (is_confirmed or is_final):
                 continue  # Nothing shows its cause yet, and finding one on every tick would delay votes.
             block, commit = self.shown.get(height), None
             if block is not None and block.time is not None and offset is not None:
                 commit = Commit(block.round, block.time + offset, self.block_seconds)
-            run = MissRun(height, height, *attribute(height, commit, evidence), rfc3339(commit.time if commit else now))
+            since = rfc3339(self._wall() - (now - commit.time if commit else 0.0))
+            run = MissRun(height, height, *attribute(height, commit, evidence), since)
             if is_final:
                 del self._provisional[height]
                 settled.append(run)
@@ -364,7 +368,7 @@ class MissedBlocks:
         if not (runs := self.runs):
             return None
         last, streaks, precommitted = runs[-1], _streaks(runs), self._precommitted
-        is_stale = abs(now - self._missed_at) > max(_STALE_SECONDS, _STALE_BLOCKS * self.block_seconds)
+        is_stale = now - self._missed_at > max(_STALE_SECONDS, _STALE_BLOCKS * self.block_seconds)
         if precommitted > last.last and is_stale:
             return None
         first = streaks[-1][0]

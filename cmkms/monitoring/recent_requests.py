@@ -57,11 +57,6 @@ _MAX_LINKS: Final = 64
 _ALL_CHAINS: Final = ChainId("")
 
 
-def _age(now: float, when: float) -> float:
-    """Return the seconds since `when`, within bounds that hold even if the clock was set in between."""
-    return min(max(now - when, 0.0), _NODE_RETRY_SECONDS)
-
-
 class RecentRequests:
     """Tracks recent requests and disk latency."""
 
@@ -70,13 +65,15 @@ class RecentRequests:
         me: str,
         chains: Iterable[ChainId],
         noticed: Callable[[CompletedRequest], None],
-        clock: Callable[[], float] = time.time,
+        clock: Callable[[], float] = time.monotonic,
+        wall: Callable[[], float] = time.time,
     ) -> None:
-        """Initialize the tracker. Only requests for `chains` are kept, and `clock` returns the Unix time."""
+        """Initialize the tracker. Only requests for `chains` are kept, and all times are from the monotonic `clock`."""
         self._me = me
-        self._clock = clock
+        self.clock: Final = clock
+        self._wall = wall
         self._requests = {chain_id: deque[CompletedRequest]() for chain_id in chains}
-        self.blocks: Final = {chain_id: MissedBlocks() for chain_id in self._requests}
+        self.blocks: Final = {chain_id: MissedBlocks(wall) for chain_id in self._requests}
         self._spans = defaultdict[ChainId, Spans](Spans)
         self.links: Final = defaultdict[ChainId, dict[tuple[str, str], LinkReport]](dict)
         """The latest measurement of each chain's links, by replica and address."""
@@ -87,9 +84,9 @@ class RecentRequests:
         self.failed_disks: Final[set[str]] = set()
         """The replicas on which a guard's write has failed."""
         self._complete_since = clock()
-        """The Unix time since which this replica has heard of every request."""
+        """The time since which this replica has heard of every request."""
         self._evicted_until: dict[ChainId, float] = {}
-        """The Unix time up to which a chain's requests may have been evicted."""
+        """The time up to which a chain's requests may have been evicted."""
         self._unsent: deque[tuple[SignEvent, float]] = deque()
         self._unsent_spans = deque[tuple[ChainId, Span]](maxlen=MAX_TIMINGS)
         self._unsent_links = deque[LinkReport](maxlen=MAX_TIMINGS)
@@ -104,16 +101,16 @@ class RecentRequests:
 
     def begin_chain(self, chain_id: ChainId) -> None:
         self._requests.setdefault(chain_id, deque())
-        self.blocks.setdefault(chain_id, MissedBlocks())
+        self.blocks.setdefault(chain_id, MissedBlocks(self._wall))
 
     def signed(self, event: SignEvent) -> None:
         """Record a local request that was answered, or abandoned because its node disconnected."""
-        self._unsent.append((event, now := self._clock()))
-        self._record(self._me, event, now)
+        self._unsent.append((event, now := self.clock()))
+        self._record(self._me, event, now, self._wall())
 
     def spent(self, chain_id: ChainId, where: Stall, seconds: float, age: float = 0.0, *, share: bool = True) -> None:
         """Record a span that ended `age` seconds ago. Unset `share` if the peers can see it for themselves."""
-        end = self._clock() - age
+        end = self.clock() - age
         self._spans[chain_id].record(span := Span(where.stage, end - seconds, end, where.detail))
         if share and seconds >= _REPORTED_SECONDS:
             self._unsent_spans.append((chain_id, span))
@@ -133,7 +130,7 @@ class RecentRequests:
         """Handle a peer's measurements."""
         for span in timings.spans:
             if span.chain_id in self._requests or span.chain_id == _ALL_CHAINS:
-                end = self._clock() - span.age
+                end = self.clock() - span.age
                 self._spans[span.chain_id].record(
                     Span(span.stage, end - span.seconds, end, span.detail, is_local=False)
                 )
@@ -151,7 +148,7 @@ class RecentRequests:
 
     def heard(self, member: str, sync_seconds: float, events: tuple[SignEvent, ...]) -> None:
         self._peer_sync_seconds[member] = sync_seconds
-        before, self._reported_at = self._reported_at, self._clock()
+        before, self._reported_at = self._reported_at, self.clock()
         if self._reported_at - before > _SILENT_SECONDS:
             self._complete_since = self._reported_at
             for chain_id, blocks in self.blocks.items():
@@ -161,7 +158,7 @@ class RecentRequests:
                     blocks.skip_unseen()
         # Earlier releases report no ages.
         for event, age in zip(events, chain(self._peer_ages.pop(member, ()), repeat(0.0)), strict=False):
-            self._record(member, event, self._reported_at - age)
+            self._record(member, event, self._reported_at - age, self._wall() - age)
 
     def lost(self, member: str) -> None:
         """Handle a peer's disconnection. Any signatures that it issued since its last report are unknown."""
@@ -173,11 +170,11 @@ class RecentRequests:
 
     def take_unsent(self) -> tuple[tuple[SignEvent, ...], Delays, Timings]:
         """Return the next report for the peers, with up to `MAX_REPORTED` local requests."""
-        now = self._clock()
+        now = self.clock()
         requests = [self._unsent.popleft() for _ in range(min(len(self._unsent), MAX_REPORTED))]
-        delays = Delays(tuple(_age(now, when) for _, when in requests), has_disk_failed=self._me in self.failed_disks)
+        delays = Delays(tuple(now - when for _, when in requests), has_disk_failed=self._me in self.failed_disks)
         spans = (
-            SpanReport(chain_id, span.stage, span.detail, span.end - span.start, _age(now, span.end))
+            SpanReport(chain_id, span.stage, span.detail, span.end - span.start, now - span.end)
             for chain_id, span in self._unsent_spans
         )
         timings = Timings(tuple(spans), tuple(self._unsent_links))
@@ -192,11 +189,11 @@ class RecentRequests:
     def evidence(self, chain_id: ChainId) -> Evidence:
         since = max(self._complete_since, self._evicted_until.get(chain_id, 0.0))
         spans = *self._spans[chain_id], *self._spans[_ALL_CHAINS]
-        return Evidence(self.requests(chain_id), spans, since, self._clock())
+        return Evidence(self.requests(chain_id), spans, since, self.clock())
 
     def stall(self, chain_id: ChainId) -> Stall | None:
         """Return the root cause of the stall that is going on, if any."""
-        now, stalls = self._clock(), self._spans[chain_id].stalls
+        now, stalls = self.clock(), self._spans[chain_id].stalls
         if not any(stall.end >= now - _ONGOING_SECONDS for stall in stalls):
             return None
         seconds, details = self.evidence(chain_id).timeline(now - _ONGOING_SECONDS - STALL_SECONDS, now)
@@ -208,17 +205,15 @@ class RecentRequests:
     def quiet(self, chain_id: ChainId) -> float:
         """Return the seconds since a node last sent a request."""
         requests = self._requests.get(chain_id)
-        return self._clock() - requests[-1].when if requests else inf
+        return self.clock() - requests[-1].when if requests else inf
 
-    def signed_at(self, chain_id: ChainId) -> float | None:
-        """Return the Unix time of the last signature, or None if unknown."""
-        signed = (one.when for one in reversed(self.requests(chain_id)) if one.event.is_signed)
-        return next(signed, None)
+    def last_signed(self, chain_id: ChainId) -> CompletedRequest | None:
+        return next((one for one in reversed(self.requests(chain_id)) if one.event.is_signed), None)
 
     def unanswered_seconds(self, chain_id: ChainId) -> float:
         """Return how long the nodes have been waiting for a signature, in seconds."""
         since, last = self._unanswered.get(chain_id, (0.0, 0.0))
-        return last - since if self._clock() - last <= _NODE_RETRY_SECONDS else 0.0
+        return last - since if self.clock() - last <= _NODE_RETRY_SECONDS else 0.0
 
     def abandoned(self, chain_id: ChainId) -> CompletedRequest | None:
         """Return the last request if it got no signature, and its node is no longer repeating it."""
@@ -226,7 +221,7 @@ class RecentRequests:
         if not requests or any(one.event.is_signed and one.event.hrs >= requests[-1].event.hrs for one in requests):
             return None
         last = requests[-1]
-        return last if last.event.result == "refused" or self._clock() - last.when > _NODE_RETRY_SECONDS else None
+        return last if last.event.result == "refused" or self.clock() - last.when > _NODE_RETRY_SECONDS else None
 
     def voting_nodes(self, chain_id: ChainId) -> set[str]:
         """Return the nodes that are at the chain's height, where alone a request can get a signature."""
@@ -243,8 +238,8 @@ class RecentRequests:
         """Each replica's median guard write latency in seconds, or 0 if unknown."""
         return self._peer_sync_seconds | {self._me: median(self.writes) if len(self.writes) >= _MIN_SYNCS else 0.0}
 
-    def _record(self, member: str, event: SignEvent, now: float) -> None:
-        """Record a request that ended at the Unix time `now`."""
+    def _record(self, member: str, event: SignEvent, now: float, unix_time: float) -> None:
+        """Record a request that ended at `now`."""
         if event.chain_id not in self._requests:
             return
         self._keep_height(member, event)
@@ -258,7 +253,7 @@ class RecentRequests:
             self._unanswered.pop(event.chain_id, None)
             self.blocks[event.chain_id].signed(event, now - since, now, is_hearsay=member != self._me)
         link = self.links[event.chain_id].get((member, event.who))
-        request = CompletedRequest(now, member, event, now - since, link.round_trip if link else 0.0)
+        request = CompletedRequest(now, member, event, now - since, link.round_trip if link else 0.0, unix_time)
         self._keep_request(event.chain_id, request)
         self._noticed(request)
 
@@ -266,8 +261,8 @@ class RecentRequests:
         requests = self._requests[chain_id]
         requests.append(request)
         if len(requests) > _MAX_REQUESTS:
-            now = self._clock()  # A peer chooses the time of the requests that it reports.
-            is_expired = abs(now - requests[0].when) > _PROTECTED_SECONDS
+            now = self.clock()  # A peer chooses the time of the requests that it reports.
+            is_expired = now - requests[0].when > _PROTECTED_SECONDS
             evicted = requests[0] if is_expired else to_evict(requests, attrgetter("at"))
             requests.remove(evicted)
             self._evicted_until[chain_id] = min(now, max(evicted.when, self._evicted_until.get(chain_id, 0.0)))

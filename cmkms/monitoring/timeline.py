@@ -1,7 +1,7 @@
 """Work out where a vote's time went, from the spans of time that the replicas have measured.
 
 A node waits for its signer before it does anything else, so one stalled vote also costs the blocks that the node never
-asks about. A timeline can therefore be drawn for any period, and not only for a request. All times are Unix times.
+asks about. A timeline can therefore be drawn for any period, and not only for a request. All times are monotonic.
 """
 
 from __future__ import annotations
@@ -75,6 +75,7 @@ class CompletedRequest(NamedTuple):
         at: The replica that received it from the node.
         waited: Seconds that the node waited for a signature, including earlier unanswered attempts.
         round_trip: The round-trip time between that replica and the node.
+        unix_time: `when` by the wall clock, for display only.
     """
 
     when: float
@@ -82,6 +83,7 @@ class CompletedRequest(NamedTuple):
     event: SignEvent
     waited: float
     round_trip: float = 0.0
+    unix_time: float = 0.0
 
     @property
     def asked_at(self) -> float:

@@ -22,6 +22,7 @@ from cmkms.core.errors import BrokenInvariantError, PeerError
 from cmkms.core.votes.names import ChainId
 from cmkms.keys.identity import Identity
 from cmkms.monitoring.events import ConnectionEvent
+from cmkms.monitoring.times import Moment
 from cmkms.monitoring.unhandled import run_callback
 from cmkms.nodes.connection_errors import ConnectionProblem, ConnectionProblemKind, from_lost_connection
 from cmkms.nodes.reply import ERROR_CODE
@@ -110,13 +111,13 @@ class NodeConnection(asyncio.Protocol):
         self._pending: object = None
         """The request that is awaiting a response, or None."""
         self._received_at = 0.0
-        self._timing = RequestTiming()
+        self._timing = RequestTiming(time.time() - time.monotonic())
         self._timer: asyncio.TimerHandle | None = None
         self._last_data_at = 0.0
         self._trouble: ConnectionProblem | None = None
         self.ended: asyncio.Future[ConnectionProblem] = self._loop.create_future()
         self.state = "waiting"
-        self.since = time.time()
+        self.since = Moment.now()
         self.remote_id = ""
         self.requests = 0
         self._last_chain_state = b""
@@ -175,7 +176,7 @@ class NodeConnection(asyncio.Protocol):
     @property
     def round_trip(self) -> float:
         """The estimated round-trip time to the node, in seconds."""
-        return max(self.kernel_round_trip, self._timing.round_trip(time.time()))
+        return max(self.kernel_round_trip, self._timing.round_trip(time.monotonic()))
 
     @property
     def kernel_round_trip(self) -> float:
@@ -220,7 +221,7 @@ class NodeConnection(asyncio.Protocol):
         match event:
             case SendBytes(data=data):
                 self._write(data)
-                self._timing.responded(time.time())
+                self._timing.responded(time.monotonic())
             case HandshakeDone(remote_id=remote_id):
                 self._check_remote_id(remote_id)
             case PingRequest(chain_state=state) if state and state != self._last_chain_state:
@@ -250,19 +251,19 @@ class NodeConnection(asyncio.Protocol):
             case PingRequest(relay=relay, quorum=quorum):
                 self.relay, self.relay_quorum = relay, quorum
                 if relay and self.requests == 1:
-                    self._timing.greeted(time.time())
+                    self._timing.greeted(time.monotonic())
                 self._write(self._session.reply(encode_ping_response()))
             case RequestUndecodable(kind=kind, reason=reason):
                 self._send_message(encode_error_response(kind, ERROR_CODE, reason))
                 is_supported = isinstance(kind, RequestKind)
                 self._report_refusal(RejectedBecause.UNDECODABLE.value if is_supported else "unsupported", reason)
             case _:
-                self._timing.received(request, time.time())
+                self._timing.received(request, time.monotonic())
                 self._serve(request)
 
     def _send_message(self, message: bytes) -> None:
         self._write(self._session.reply(message))
-        self._timing.responded(time.time())
+        self._timing.responded(time.monotonic())
 
     def _write(self, data: bytes) -> None:
         if self._transport is not None and not self._transport.is_closing():
@@ -302,7 +303,7 @@ class NodeConnection(asyncio.Protocol):
 
     def _set_state(self, state: str) -> None:
         self.state = state
-        self.since = time.time()
+        self.since = Moment.now()
         event = ConnectionEvent(self._caller.chain_id, self._name, state, remote_id=self.remote_id)
         self._caller.observer.connection(event)
 

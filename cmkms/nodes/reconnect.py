@@ -9,7 +9,6 @@ from __future__ import annotations
 import asyncio
 import random
 import socket
-import time
 from collections.abc import Awaitable, Mapping
 from functools import partial
 from typing import Final
@@ -21,7 +20,7 @@ from cmkms.config.model import Scheme, ValidatorAddress
 from cmkms.core.votes.names import ChainId
 from cmkms.monitoring.events import ConnectionEvent
 from cmkms.monitoring.status import ConnectionStatus
-from cmkms.monitoring.times import rfc3339
+from cmkms.monitoring.times import Moment, rfc3339
 from cmkms.nodes.connection import Connector, NodeConnection
 from cmkms.nodes.connection_errors import ConnectionProblem, from_os_error
 from cmkms.nodes.stale_socket import remove_if_stale, watch_for_exit
@@ -54,7 +53,7 @@ def redial_delay(now: float, fraction: float, bounds: tuple[float, float]) -> fl
 
 def _is_usable(connection: NodeConnection) -> bool:
     """Return True if the connection has carried requests for our chain, or has settled in the node's backlog."""
-    is_standby = connection.state == "waiting" and time.time() - connection.since >= _REJECTED_SECONDS
+    is_standby = connection.state == "waiting" and connection.since.age >= _REJECTED_SECONDS
     return not connection.complaint and (connection.requests > 0 or is_standby)
 
 
@@ -77,8 +76,8 @@ class NodeLink:
 
         A node that cannot get its key exits, and the resulting "nothing is listening" error would hide the cause.
         """
-        self._dialling_since = time.time()
-        self._rejected_since: float | None = None
+        self._dialling_since = Moment.now()
+        self._rejected_since: Moment | None = None
         """When the node began to reject or drop every connection, or None if the last one was usable."""
         self._requests = 0
         self._last_remote_id = ""
@@ -97,7 +96,7 @@ class NodeLink:
                         self.caller.chain_id, self._name, "dialling", trouble.kind.value, trouble.detail
                     )
                 self.caller.observer.connection(event)
-                if time.time() - self._dialling_since >= DOWN_SECONDS:
+                if self._dialling_since.age >= DOWN_SECONDS:
                     down.add(self._name)
                 is_slow = len(down) > MANY_DOWN and self._name in down
                 bounds = SLOW_REDIAL_SECONDS if is_slow else REDIAL_SECONDS
@@ -143,7 +142,7 @@ class NodeLink:
         # Each attempt would otherwise restart the count, and look like a standby connection until it is rejected.
         if self._rejected_since is not None and (connection is None or not _is_usable(connection)):
             state, since = "away", self._rejected_since
-        return NodeSeen(chain_id, self._name, state, int(max(0.0, time.time() - since)))
+        return NodeSeen(chain_id, self._name, state, int(since.age))
 
     def measure(self, chain_id: ChainId) -> LinkReport | None:
         """Describe the latest connection that carried requests, if any has."""
@@ -154,12 +153,12 @@ class NodeLink:
 
     def status(self) -> ConnectionStatus:
         connection = self.connection
+        since = rfc3339((connection.since if connection else self._dialling_since).unix)
         if connection is None:
             detail = (self._former.complaint if self._former else "") or (self._trouble.detail if self._trouble else "")
-            since, detail = rfc3339(self._dialling_since), detail or text_of(self._host.delay)
+            detail = detail or text_of(self._host.delay)
             return ConnectionStatus(self._name, "dialling", since, detail, requests=self._requests)
         requests = self._requests + connection.requests
-        since = rfc3339(connection.since)
         relay = connection.relay, connection.relay_quorum
         return ConnectionStatus(
             self._name, self._state, since, connection.complaint, connection.remote_id, requests, *relay
@@ -184,7 +183,7 @@ class NodeLink:
         self._requests += connection.requests
         if connection.requests or (_is_usable(connection) and self._former and self._former.complaint):
             self._former = connection
-        self._dialling_since = time.time()
+        self._dialling_since = Moment.now()
         self._rejected_since = None if _is_usable(connection) else self._rejected_since or self._dialling_since
         return trouble
 

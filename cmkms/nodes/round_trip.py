@@ -23,9 +23,10 @@ _VALID_SECONDS: Final = 30.0
 
 
 class RequestTiming:
-    """The timing of one connection's requests, excluding pings. All times are Unix times."""
+    """The timing of one connection's requests, excluding pings. Times are monotonic, from the Unix time `epoch`."""
 
-    def __init__(self) -> None:
+    def __init__(self, epoch: float) -> None:
+        self._epoch = epoch
         self._responded_at: float | None = None
         self._pauses = deque[float](maxlen=_HISTORY)
         self._ages = deque[float](maxlen=_HISTORY)
@@ -45,7 +46,7 @@ class RequestTiming:
         if self._responded_at is not None:
             self._pauses.append(now - self._responded_at)
         if vote is not None and vote.timestamp.nanos:  # A timestamp in whole seconds is too coarse.
-            self._ages.append(now - vote.timestamp.seconds - vote.timestamp.nanos / 1e9)
+            self._ages.append(self._epoch + now - vote.timestamp.seconds - vote.timestamp.nanos / 1e9)
         self._steps.append(vote.type if vote else None)
         self._measured_at = now
 

@@ -7,7 +7,6 @@ unless it changes a connection's own address or identity.
 from __future__ import annotations
 
 import asyncio
-import time
 from collections import Counter
 from collections.abc import Callable, Sequence
 from functools import partial
@@ -72,7 +71,7 @@ class _RequestRecorder:
             self._record(event)
 
     def _record_unless_copy(self, event: SignEvent) -> None:
-        if not is_late_copy(event, self._recent.requests(event.chain_id), time.time()):
+        if not is_late_copy(event, self._recent.requests(event.chain_id), self._recent.clock()):
             self._record(event)
 
     def _record(self, event: SignEvent) -> None:

@@ -6,7 +6,6 @@ An error in one chain never affects another.
 from __future__ import annotations
 
 import asyncio
-import time
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from typing import Final
 
@@ -142,7 +141,7 @@ class ServedChains:
                 if keys := self._nodes[chain_id].served:
                     try:
                         links = self._nodes[chain_id].links
-                        watch.tick(time.monotonic(), self._key_in_use(keys), keys, links, len(self._watches))
+                        watch.tick(self._ports.recent.clock(), self._key_in_use(keys), keys, links, len(self._watches))
                     except Exception as error:  # noqa: BLE001 - keep watching the other chains
                         self._services.faults.report(chain_id, error)
 

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import math
-import time
 from collections.abc import Callable, Sequence
 from typing import Final
 
@@ -67,7 +66,7 @@ class ChainWatch:
         if self._seen is None:
             self._signed_at_start = height
         elif height != self._seen[1]:
-            self._blocks.advanced_at = time.time()
+            self._blocks.advanced_at = now
         # Nothing changes on most ticks, and there may be a hundred chains.
         polls = report and (report, in_use.rpc.reports)
         if polls and (self._seen is None or polls != self._seen[0]):
@@ -79,7 +78,7 @@ class ChainWatch:
         blocks = self._blocks
         if has_changed or not blocks.is_settled or self._recent.quiet(self._chain_id) < 2 * _LINK_SECONDS:
             self._note_misses(report)
-        is_urgent = not blocks.is_settled and blocks.missing(time.time()) is None
+        is_urgent = not blocks.is_settled and blocks.missing(now) is None
         if report is not None and (has_changed or is_urgent or now >= self._schedule.quiet_until):
             missed, _ = blocks.tally(None)
             activity = Activity(
@@ -143,13 +142,13 @@ class ChainWatch:
             # The key may have signed above the chain's height, and will then miss the blocks in between.
             self._blocks.start_after(min(self._signed_at_start - 1, max(blocks)))
             self._has_blocks = True
-        self._blocks.observe(blocks, time.time(), Pace(self._blocks.block_seconds, chains).max_age)
+        self._blocks.observe(blocks, self._recent.clock(), Pace(self._blocks.block_seconds, chains).max_age)
 
     def _note_misses(self, report: OnChain | None) -> None:
         blocks = self._blocks
         if report is not None and not report.trouble and report.is_outside:
             blocks.skip_unseen()
-        blocks.infer(time.time(), is_blind=report is None or bool(report.trouble))
+        blocks.infer(self._recent.clock(), is_blind=report is None or bool(report.trouble))
         if not blocks.is_settled:
             for miss in blocks.settle(self._recent.evidence(self._chain_id)):
                 self._on_miss(self._chain_id, miss)

@@ -54,7 +54,7 @@ from cmkms.replica.daemon.shared_links import SharedLinks
 from cmkms.replica.daemon.shutdown import Lifecycle
 from cmkms.replica.daemon.startup import load_keys, remove_unfinished_writes, require_a_chain, starting
 from cmkms.replica.daemon.status import StatusReporter
-from cmkms.replica.daemon.system_ports import Schedule, system_ports
+from cmkms.replica.daemon.system_ports import Schedule, boottime, system_ports
 from cmkms.replica.doctor.home import check_home
 from cmkms.replica.home.guard_recovery import set_guard_aside
 from cmkms.replica.home.key_loading import LoadedKey
@@ -161,7 +161,7 @@ class _Daemon:
         self._faults = faults = Faults(log, lifecycle.fatal)
         self._history = history = History(config.home.history_file)
         metrics, load_errors = Metrics(config.chain_ids), LoadErrors(log)
-        recent = RecentRequests(config.id, config.chain_ids, history.request)
+        recent = RecentRequests(config.id, config.chain_ids, history.request, boottime)
         links = SharedLinks(keys.identity, faults, live.chains_at)
         services = NodeServices(keys.identity, Journal(Log(), metrics), recent, log, faults, links)
         nodes, key_home = NodeConnections(config, history), KeyKeeper(live, load_errors, log, history, faults)

@@ -57,8 +57,8 @@ class ChainStatuses:
     def evaluate(self, chain: Chain, on_chain: OnChain | None, *, is_slow: bool = False) -> ChainHealth:
         """Evaluate whether the cluster can sign, and whether the nodes are requesting votes that it may sign."""
         recent, name = self._recent, chain.chain_id
-        refused, blocks = persistent_refusal(recent.requests(name), self._wall()), recent.blocks[name]
-        missing = blocks.missing(self._wall())
+        refused, blocks = persistent_refusal(recent.requests(name), self._clock()), recent.blocks[name]
+        missing = blocks.missing(self._clock())
         verdict = evaluate_chain(
             replace(
                 chain.situation,
@@ -90,7 +90,7 @@ class ChainStatuses:
             hrs = released.hrs
             signature = b64encode(released.signature).decode()
             last = LastSigned(hrs.height, hrs.round, int(hrs.step), signature, released.sign_bytes.hex().upper())
-        blocks, signed_at = self._recent.blocks[chain.chain_id], self._recent.signed_at(chain.chain_id)
+        blocks, signed = self._recent.blocks[chain.chain_id], self._recent.last_signed(chain.chain_id)
         missed, counted = blocks.tally(on_chain)
         seen, inclusion = chain.nodes, self._inclusion(chain, on_chain)
         timeline = typical_timeline(self._recent.evidence(chain.chain_id))
@@ -103,7 +103,7 @@ class ChainStatuses:
             problems.append(VotesSlow(short_duration(sum(timeline.values())), describe_stages(timeline)))
         if chain.rpc.are_all_own:
             problems.append(OnlyOwnNodes())
-        if task := operator_task(chain, health, on_chain, self._recent.abandoned(chain.chain_id), self._wall()):
+        if task := operator_task(chain, health, on_chain, self._recent.abandoned(chain.chain_id), self._clock()):
             problems.insert(0, task)
             kept = {"code": health.code, "cause": health.cause} if health.missing else {}
             health = health if health.alarm else replace(explained_by(health, task), **kept)
@@ -119,7 +119,7 @@ class ChainStatuses:
             pub_key=PubKey(chain.key.type_name, b64encode(chain.key.pub_key).decode()),
             guard=replace(guard_status(chain.guard), reason=text_of(chain.guards.note)),
             last_signed=last,
-            signed_at="" if signed_at is None else rfc3339(signed_at),
+            signed_at="" if signed is None else rfc3339(signed.unix_time),
             heights_missed=missed,
             heights_counted=counted,
             misses=tuple(blocks.runs[-_SHOWN_RUNS:]),
@@ -143,8 +143,8 @@ class ChainStatuses:
         self._excused_at[chain] = self._clock()
 
     def _inclusion(self, chain: Chain, report: OnChain | None) -> Inclusion:
-        recent, config, now = self._recent, chain.config, self._wall()
-        blocks, signed_at = recent.blocks[chain.chain_id], recent.signed_at(chain.chain_id)
+        recent, config, now = self._recent, chain.config, self._clock()
+        blocks, signed = recent.blocks[chain.chain_id], recent.last_signed(chain.chain_id)
         if config.rpc:
             # Of several nodes, the one that is furthest ahead counts.
             latest = {
@@ -160,17 +160,17 @@ class ChainStatuses:
             )
             inclusion = evaluate_inclusion(seen, now)
         else:
-            inclusion = unchecked(signed_at, now)
+            inclusion = unchecked(signed.when if signed else None, now)
         if inclusion.state == "not-due" or not chain.is_active:
             self.excuse(chain)
-        idle = min(self._clock() - self._excused_at.get(chain, chain.opened_at), abs(now - blocks.advanced_at))
+        idle = now - max(self._excused_at.get(chain, chain.opened_at), blocks.advanced_at)
         return replace(inclusion, is_overdue=idle > max(_OVERDUE_BLOCKS * blocks.block_seconds, _OVERDUE_SECONDS))
 
     def _block_problems(self, chain: Chain, health: ChainHealth) -> Iterator[Problem]:
         blocks = self._recent.blocks[chain.chain_id]
         if len(lost := blocks.lost_proposals) >= _LOST_PROPOSALS:
             yield ProposalsLost(len(lost), max(lost))
-        if health.missing is None and (shared := blocks.missing(self._wall())):
+        if health.missing is None and (shared := blocks.missing(self._clock())):
             yield MissesShared(shared.extent(None))
 
     def _awaits_block(self, chain: Chain) -> bool:

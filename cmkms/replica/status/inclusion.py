@@ -68,7 +68,7 @@ def evaluate_inclusion(seen: Observations, now: float) -> Inclusion:
         return Inclusion("not-due", "no vote is due outside the active set", height)
     # A lagging sentry keeps showing blocks that are new to it, so their age is also measured in the node's heights.
     lag = seen.last_vote.height - height - MAX_LAG_BLOCKS if seen.last_vote and seen.last_vote.is_signed else 0
-    if time is not None and max(abs(now - time), lag * seen.blocks.block_seconds) <= seen.max_age:
+    if time is not None and max(now - time, lag * seen.blocks.block_seconds) <= seen.max_age:
         return Inclusion("included", f"block {height} has this validator's precommit", height)
     problem = _why_absent(seen)
     return Inclusion(

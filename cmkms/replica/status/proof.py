@@ -20,7 +20,7 @@ from cmkms.replica.ports import Environment
 def operator_task(
     chain: Chain, health: ChainHealth, report: OnChain | None, abandoned: CompletedRequest | None, now: float
 ) -> Problem | None:
-    """Return what keeps running replicas from signing the next vote, if anything. `now` is a Unix time."""
+    """Return what keeps running replicas from signing the next vote, if anything. `now` is a monotonic time."""
     if not health.can_sign or (report is not None and exclusion(report)):
         return None
     available = [part.replica for part in health.parts if not part.guard]

@@ -333,7 +333,7 @@ class Process:
 
     def _ports(self):
         host = self.host
-        recent = RecentRequests(host.name, [CHAIN], lambda _request: None, host.wall)
+        recent = RecentRequests(host.name, [CHAIN], lambda _request: None, host.clock, host.wall)
         return Ports(
             environment=Environment(host.clock, host.wall, self.later, partial(self.later, 0.0), Log(host)),
             every=self._every,

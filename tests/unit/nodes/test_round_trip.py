@@ -12,18 +12,19 @@ from cmkms.nodes.round_trip import RequestTiming
 from cmkms.privval.messages import PubKeyRequest
 from tests.support.votes import precommit, prevote
 
+EPOCH = 1e9
 USUAL_WORK = (0.3, 1.0, 0.2)
 
 
 class Node:
     def __init__(self, skew=0.0):
-        self.timing, self.now, self.skew = RequestTiming(), 1e9 + 0.123, skew
+        self.timing, self.now, self.skew = RequestTiming(EPOCH), 0.123, skew
 
     def run(self, inbound=0.0, outbound=0.0, work=USUAL_WORK):
         """Go through three heights, working for so long before each request, and return the estimate."""
         for request, seconds in [*zip((PubKeyRequest("c-1"), prevote(1), precommit(1)), work, strict=True)] * 3:
             self.now += outbound + seconds
-            stamp = Timestamp(*divmod(int((self.now + self.skew) * 1e9), 10**9))
+            stamp = Timestamp(*divmod(int((EPOCH + self.now + self.skew) * 1e9), 10**9))
             is_vote = hasattr(request, "vote")
             self.now += inbound
             self.timing.received(

@@ -23,7 +23,7 @@ def signed(first, last, newest_at=NOW):
 
 
 def evaluate(*polls, report=AT_TIP, standstills=(), vote=None, after=0.0):
-    blocks = MissedBlocks()
+    blocks = MissedBlocks(lambda: NOW)
     for shown in polls:
         blocks.observe(shown, NOW, MAX_AGE)
     return evaluate_inclusion(Observations(blocks, report, standstills, vote, 2, MAX_AGE), NOW + after)
