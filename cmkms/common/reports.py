@@ -134,6 +134,14 @@ class Timings(Struct, frozen=True):
     links: tuple[LinkReport, ...] = ()
 
 
+class Reach(Struct, frozen=True):
+    """A replica's report that its connection to a chain's node was alive for `seconds`, until `age` seconds ago."""
+
+    chain_id: ChainId
+    seconds: float
+    age: float
+
+
 class Delays(Struct, frozen=True):
     """What has delayed a replica's votes since its last report.
 

@@ -13,6 +13,7 @@ import socket
 import struct
 from collections import deque
 from collections.abc import Awaitable, Callable, Iterable
+from contextlib import suppress
 from functools import partial
 from typing import Final, Protocol, TypeVar
 
@@ -30,8 +31,8 @@ HEAD_START_SECONDS: Final = 0.25
 """How long to wait for one address before also trying the next (RFC 8305, section 5)."""
 
 _NON_BLOCKING: Final = socket.SOCK_STREAM | socket.SOCK_NONBLOCK
-_TCP_INFO: Final = struct.Struct("=68xI76xI")
-"""`tcpi_rtt` and `tcpi_min_rtt` in Linux's `struct tcp_info`, in microseconds."""
+_TCP_INFO: Final = struct.Struct("=56xI8xI76xI")
+"""`tcpi_last_ack_recv` (ms), `tcpi_rtt` and `tcpi_min_rtt` (microseconds) in Linux's `struct tcp_info`."""
 _DELAYED_ACK_SECONDS: Final = 0.04
 """How much the smoothed estimate can exceed the real time, because the other end does not reply to a response."""
 
@@ -260,13 +261,20 @@ def _listen(family: int, address: tuple[object, ...], *, dual_stack: bool = Fals
     return sock
 
 
+def _tcp_info(transport: asyncio.BaseTransport | None) -> tuple[int, ...]:
+    info = b""
+    if transport is not None and not transport.is_closing():
+        with suppress(OSError):
+            info = transport.get_extra_info("socket").getsockopt(socket.IPPROTO_TCP, socket.TCP_INFO, _TCP_INFO.size)
+    return _TCP_INFO.unpack(info.ljust(_TCP_INFO.size, b"\0"))
+
+
+def kernel_silence(transport: asyncio.BaseTransport | None) -> float:
+    """Return the seconds since the other host's last acknowledgment, or 0 for a Unix socket or a closed one."""
+    return _tcp_info(transport)[0] / 1e3
+
+
 def kernel_round_trip(transport: asyncio.BaseTransport | None) -> float:
     """Return the kernel's estimate in seconds, or 0 for a Unix socket or a closed one."""
-    if transport is None or transport.is_closing():
-        return 0.0
-    try:
-        info = transport.get_extra_info("socket").getsockopt(socket.IPPROTO_TCP, socket.TCP_INFO, _TCP_INFO.size)
-    except OSError:
-        return 0.0
-    smoothed, least = _TCP_INFO.unpack(info.ljust(_TCP_INFO.size, b"\0"))
+    _, smoothed, least = _tcp_info(transport)
     return float(max(min(least, smoothed) / 1e6, smoothed / 1e6 - _DELAYED_ACK_SECONDS))

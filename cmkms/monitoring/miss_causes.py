@@ -78,6 +78,7 @@ _CATCH_UP_SECONDS: Final = 2.0
 _QUICK_SECONDS: Final = 0.1
 """The signer is never blamed for less than this, however fast the chain is."""
 _UNRECORDED: Final = MissCause.UNKNOWN, "this replica has no record of the requests at that time"
+UNPROVEN: Final = MissCause.UNKNOWN, "nothing shows that the connection to the node was working at that time"
 
 
 def describe(cause: MissCause, detail: str) -> str:
@@ -121,6 +122,9 @@ def attribute(height: int, commit: Commit | None, evidence: Evidence) -> tuple[M
         return _REFUSALS[refused[-1].reason], refused[-1].detail
     if delay := _find_delay(commit, signed, evidence):
         return delay
+    is_reached = any(start <= commit.time - _CATCH_UP_SECONDS and deadline <= end for start, end in evidence.reached)
+    if not is_reached and (signed is None or signed.received_at >= deadline):
+        return _UNRECORDED if commit.time < evidence.since else UNPROVEN
     if signed is not None:
         stages = f"no stage of signing explains it ({describe_stages(evidence.timeline_of(signed).seconds)})"
         late = f"it asked {short_duration(max(0.0, signed.asked_at - commit.time))} after most validators, and {stages}"

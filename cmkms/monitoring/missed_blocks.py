@@ -17,9 +17,9 @@ from msgspec import Struct
 from msgspec.structs import replace
 
 from cmkms.common.reports import SignEvent
-from cmkms.monitoring.miss_causes import Commit, MissCause, attribute, describe, grace_seconds
+from cmkms.monitoring.miss_causes import UNPROVEN, Commit, MissCause, attribute, describe, grace_seconds
 from cmkms.monitoring.on_chain import HEIGHTS, Block, OnChain, Presence, Tip, estimate_block_seconds, is_reset
-from cmkms.monitoring.timeline import Evidence
+from cmkms.monitoring.timeline import REACH_LAG_SECONDS, Evidence
 from cmkms.monitoring.times import rfc3339
 
 STREAK: Final = 3
@@ -63,6 +63,11 @@ class MissRun(Struct, frozen=True):
     @property
     def count(self) -> int:
         return self.last - self.first + 1
+
+    @property
+    def is_unproven(self) -> bool:
+        """Whether the node would be blamed, if its connection were known to have been alive."""
+        return (self.cause, self.detail) == UNPROVEN
 
     @property
     def heights(self) -> str:
@@ -294,11 +299,13 @@ class MissedBlocks:
                 commit = Commit(block.round, block.time + offset, self.block_seconds)
             since = rfc3339(self._wall() - (now - commit.time if commit else 0.0))
             run = MissRun(height, height, *attribute(height, commit, evidence), since)
-            if is_final:
+            awaits_proof = is_confirmed and run.is_unproven and now - seen_at < REACH_LAG_SECONDS
+            if is_final and not awaits_proof:
                 del self._provisional[height]
                 settled.append(run)
             else:
-                if run.cause in _NOT_ASKED and previous is not None and previous.last == height - 1:
+                is_open = awaits_proof or run.cause in _NOT_ASKED
+                if is_open and previous is not None and previous.last == height - 1 and not previous.is_unproven:
                     run = replace(run, cause=previous.cause, detail=previous.detail)
                 self._provisional[height] = _Provisional(seen_at, run)
             previous = run

@@ -17,6 +17,7 @@ from cmkms.common.reports import (
     MAX_TIMINGS,
     Delays,
     LinkReport,
+    Reach,
     SignEvent,
     SpanReport,
     Stage,
@@ -26,7 +27,7 @@ from cmkms.common.reports import (
 from cmkms.core.votes.names import ChainId
 from cmkms.monitoring.eviction import to_evict
 from cmkms.monitoring.missed_blocks import MissedBlocks
-from cmkms.monitoring.timeline import STALL_SECONDS, CompletedRequest, Evidence, Span, Spans
+from cmkms.monitoring.timeline import STALL_SECONDS, CompletedRequest, Evidence, Period, Span, Spans
 from cmkms.monitoring.times import short_duration
 
 SLOW_SYNC_SECONDS: Final = 0.05
@@ -52,6 +53,11 @@ _SILENT_SECONDS: Final = 3 * _REPORT_SECONDS
 _ONGOING_SECONDS: Final = 1.5 * _REPORT_SECONDS
 _REPORTED_SECONDS: Final = 0.001
 """Shorter spans are not worth reporting to the peers."""
+_BLOCKED_SECONDS: Final = 1.0
+"""A single write that takes this long makes the peers disconnect."""
+_SLOW_DISK_SECONDS: Final = 15.0
+"""How long a disk counts as slow after the last evidence. A replica that has lost its peers has nothing to write."""
+_MAX_PERIODS: Final = 16
 _MAX_LINKS: Final = 64
 """Upper bound on the links and nodes of one chain, because a peer can report any address."""
 _ALL_CHAINS: Final = ChainId("")
@@ -90,6 +96,13 @@ class RecentRequests:
         self._unsent: deque[tuple[SignEvent, float]] = deque()
         self._unsent_spans = deque[tuple[ChainId, Span]](maxlen=MAX_TIMINGS)
         self._unsent_links = deque[LinkReport](maxlen=MAX_TIMINGS)
+        self._reached = defaultdict[ChainId, deque[Period]](lambda: deque(maxlen=_MAX_PERIODS))
+        self._unsent_reached: dict[ChainId, Period] = {}
+        self.pause = Period(-inf, -inf)
+        """When this process last failed to run."""
+        self._slow_writes: dict[str, tuple[float, float]] = {}
+        """The latency of each replica's disk when it last stalled the replica, and when that became known."""
+        self._heard_at = {me: inf}
         self._peer_ages: dict[str, tuple[float, ...]] = {}
         self.writes: Final = Durations()
         self._peer_sync_seconds: dict[str, float] = {}
@@ -117,6 +130,8 @@ class RecentRequests:
 
     def synced(self, chain_id: ChainId, seconds: float) -> None:
         self.writes.record(seconds)
+        if seconds >= STALL_SECONDS and (seconds >= _BLOCKED_SECONDS or self.writes.low >= STALL_SECONDS):
+            self._slow_writes[self._me] = seconds, self.clock()
         if seconds < SLOW_SYNC_SECONDS:
             self.spent(chain_id, Stall(Stage.DISK), seconds)
         else:  # A write blocks the event loop.
@@ -125,6 +140,19 @@ class RecentRequests:
     def measured(self, link: LinkReport) -> None:
         self._keep_link(self._me, link)
         self._unsent_links.append(link)
+
+    def reached(self, chain_id: ChainId, period: Period) -> None:
+        """Record that a local connection to a node was alive throughout `period`."""
+        if period.start <= period.end:
+            self._unsent_reached[chain_id] = period
+            self._keep_reached(chain_id, period)
+
+    def heard_vitals(self, member: str, slow_write: float, reaches: Iterable[Reach]) -> None:
+        self._slow_writes[member] = slow_write, (now := self.clock())
+        for reach in reaches:
+            if reach.chain_id in self._requests and reach.age < _SILENT_SECONDS:
+                end = now - reach.age  # We may have missed the requests of any time that earlier reports did not cover.
+                self._keep_reached(reach.chain_id, Period(end - min(reach.seconds, _SILENT_SECONDS), end))
 
     def timed(self, member: str, timings: Timings) -> None:
         """Handle a peer's measurements."""
@@ -147,7 +175,7 @@ class RecentRequests:
             self.failed_disks.add(member)
 
     def heard(self, member: str, sync_seconds: float, events: tuple[SignEvent, ...]) -> None:
-        self._peer_sync_seconds[member] = sync_seconds
+        self._peer_sync_seconds[member], self._heard_at[member] = sync_seconds, self.clock()
         before, self._reported_at = self._reported_at, self.clock()
         if self._reported_at - before > _SILENT_SECONDS:
             self._complete_since = self._reported_at
@@ -182,6 +210,10 @@ class RecentRequests:
         self._unsent_links.clear()
         return tuple(event for event, _ in requests), delays, timings
 
+    def take_reaches(self) -> tuple[Reach, ...]:
+        periods, self._unsent_reached = self._unsent_reached, {}
+        return tuple(Reach(chain_id, end - start, self.clock() - end) for chain_id, (start, end) in periods.items())
+
     @property
     def has_unsent(self) -> bool:
         return bool(self._unsent)
@@ -189,7 +221,21 @@ class RecentRequests:
     def evidence(self, chain_id: ChainId) -> Evidence:
         since = max(self._complete_since, self._evicted_until.get(chain_id, 0.0))
         spans = *self._spans[chain_id], *self._spans[_ALL_CHAINS]
-        return Evidence(self.requests(chain_id), spans, since, self.clock())
+        requests, links = self.requests(chain_id), self.links[chain_id]
+        # A relay or a second node stays connected here while the requests go to a replica that we no longer hear.
+        is_bypassed = requests and any(one.is_relay or one.address != requests[-1].event.who for one in links.values())
+        until = self._heard_at[requests[-1].at] if is_bypassed else inf
+        reached = [Period(start, min(end, until)) for start, end in self._reached[chain_id]]
+        return Evidence(requests, spans, since, self.clock(), reached)
+
+    def unreached_seconds(self, chain_id: ChainId) -> float:
+        """Return the seconds since any replica was known to reach one of the chain's nodes."""
+        return min([self.quiet(chain_id), *(self.clock() - period.end for period in self._reached[chain_id])])
+
+    def slow_write(self, member: str) -> float:
+        """Return a replica's write latency if its disk has recently stalled it, or else 0."""
+        seconds, when = self._slow_writes.get(member, (0.0, 0.0))
+        return seconds if self.clock() - when <= _SLOW_DISK_SECONDS else 0.0
 
     def stall(self, chain_id: ChainId) -> Stall | None:
         """Return the root cause of the stall that is going on, if any."""
@@ -266,6 +312,13 @@ class RecentRequests:
             evicted = requests[0] if is_expired else to_evict(requests, attrgetter("at"))
             requests.remove(evicted)
             self._evicted_until[chain_id] = min(now, max(evicted.when, self._evicted_until.get(chain_id, 0.0)))
+
+    def _keep_reached(self, chain_id: ChainId, period: Period) -> None:
+        periods = self._reached[chain_id]
+        for other in [one for one in periods if one.start <= period.end and period.start <= one.end]:
+            periods.remove(other)
+            period = Period(min(period.start, other.start), max(period.end, other.end))
+        periods.append(period)
 
     def _keep_link(self, member: str, link: LinkReport) -> None:
         links = self.links[link.chain_id]

@@ -19,11 +19,20 @@ STALL_SECONDS: Final = 0.25
 """The length from which a span counts as a stall. A signature normally takes a few milliseconds."""
 LATE_SECONDS: Final = 1.0
 """The latency from which a signature is logged as a warning. CometBFT waits 1 s for a round's votes by default."""
+REACH_LAG_SECONDS: Final = 3.5
+"""How long it may take to learn that a node was reachable: a keepalive, a sample and a peer's report."""
 _JITTER_SECONDS: Final = 0.1
 _MAX_STALLS, _MAX_SPANS = 64, 256
 _STAGES: Final = tuple(Stage)
 _AWAIT_DISK: Final = frozenset({Stage.QUORUM, Stage.GUARDS, Stage.LEADER, Stage.PROCESSING})
 """A write counts only while a vote is in one of these stages, because one slow disk need not delay anything."""
+
+
+class Period(NamedTuple):
+    """A period of time."""
+
+    start: float
+    end: float
 
 
 class Span(NamedTuple):
@@ -112,6 +121,8 @@ class Evidence(NamedTuple):
     spans: Sequence[Span]
     since: float
     now: float
+    reached: Sequence[Period]
+    """When a request from a node would have arrived, and this replica would have heard of it."""
 
     def timeline(self, start: float, end: float) -> Timeline:
         """Divide a period among the stages. Where spans overlap, the stage that comes first in `Stage` counts."""

@@ -12,16 +12,18 @@ import struct
 import time
 from collections import deque
 from collections.abc import Callable
+from math import inf
 from typing import Final, Protocol, cast
 
 from msgspec import Struct
 
-from cmkms.common.tcp import kernel_round_trip
+from cmkms.common.tcp import kernel_round_trip, kernel_silence
 from cmkms.config.model import Scheme, ValidatorAddress
 from cmkms.core.errors import BrokenInvariantError, PeerError
 from cmkms.core.votes.names import ChainId
 from cmkms.keys.identity import Identity
 from cmkms.monitoring.events import ConnectionEvent
+from cmkms.monitoring.link_watch import Pulse
 from cmkms.monitoring.times import Moment
 from cmkms.monitoring.unhandled import run_callback
 from cmkms.nodes.connection_errors import ConnectionProblem, ConnectionProblemKind, from_lost_connection
@@ -50,10 +52,10 @@ _OPTIONS: Final = (
     # front so that it also applies if the process is killed.
     (socket.SO_LINGER, struct.pack("ii", 1, 0), socket.SOL_SOCKET),
     (socket.SO_KEEPALIVE, 1, socket.SOL_SOCKET),
-    # Detect a dead peer after 5 + 3 * 2 seconds, even in a listen backlog, where nothing is read.
-    (socket.TCP_KEEPIDLE, 5, socket.IPPROTO_TCP),
-    (socket.TCP_KEEPINTVL, 2, socket.IPPROTO_TCP),
-    (socket.TCP_KEEPCNT, 3, socket.IPPROTO_TCP),
+    # Probe every second, which tells a hung node from a dead link, even in a listen backlog, where nothing is read.
+    (socket.TCP_KEEPIDLE, 1, socket.IPPROTO_TCP),
+    (socket.TCP_KEEPINTVL, 1, socket.IPPROTO_TCP),
+    (socket.TCP_KEEPCNT, 9, socket.IPPROTO_TCP),
     (socket.TCP_USER_TIMEOUT, 10_000, socket.IPPROTO_TCP),
     (socket.TCP_NODELAY, 1, socket.IPPROTO_TCP),
 )
@@ -181,6 +183,14 @@ class NodeConnection(asyncio.Protocol):
     @property
     def kernel_round_trip(self) -> float:
         return kernel_round_trip(self._transport)
+
+    @property
+    def pulse(self) -> Pulse | None:
+        """The latest sign of life, or None while a relay awaits a response and therefore sends no pings."""
+        # A hung relay's kernel still acknowledges keepalives.
+        silence = min(self._loop.time() - self._last_data_at, inf if self.relay else kernel_silence(self._transport))
+        since = self.since.monotonic if self.state == "connected" and not self.complaint else None
+        return None if self.relay and self._pending is not None else Pulse(silence, self._name, since, bool(self.relay))
 
     def rename(self, address: ValidatorAddress) -> None:
         self._address, self._name = address, str(address)

@@ -17,6 +17,25 @@ class Unreachable(Problem, frozen=True):
     cause: Problem
 
 
+class DiskSlow(Problem, frozen=True):
+    code = "disk-slow"
+    message = "the disk on {replica} is slow: a write took {seconds:.1f} s, which stalls the replica"
+    command = "iostat -x 5"
+    run_on = "{replica}"
+
+    replica: str
+    seconds: float
+
+
+class ReplicaPaused(Problem, frozen=True):
+    code = "replica-paused"
+    message = "{replica} did not run for {seconds:.1f} s, so its peers may only appear to be offline"
+    command = "vmstat 5"
+
+    replica: str
+    seconds: float
+
+
 class NoStatusPage(Problem, frozen=True):
     code = "service-degraded"
     message = "the status page and metrics are unavailable: http_addr: {reason}"
@@ -196,7 +215,7 @@ class DiskFull(Problem, frozen=True):
     resource: str
 
 
-class DiskSlow(Problem, frozen=True):
+class WritesSlow(Problem, frozen=True):
     code = "disk-fails"
     message = (
         "writes take {median} (maximum {longest}), and every signature waits for one. Use a local SSD with little "

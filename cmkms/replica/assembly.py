@@ -12,7 +12,7 @@ from functools import partial
 from typing import Final, NamedTuple
 
 from cmkms import __version__
-from cmkms.cluster.peers.messages import DelayReport, HelloMember, Message, Report, Shares, TimingReport
+from cmkms.cluster.peers.messages import DelayReport, HelloMember, Message, Report, Shares, TimingReport, VitalsReport
 from cmkms.cluster.peers.network import PeerNetwork
 from cmkms.cluster.timing import Timing
 from cmkms.common.reports import Delays, Timings
@@ -146,10 +146,12 @@ def _report_requests(replica: Replica, network: PeerNetwork, ports: Ports) -> No
     """Send the peers every request since the last call. They would count an omitted precommit as a missed block."""
     network.settle_contacts()
     events, delays, timings = ports.recent.take_unsent()
+    vitals = VitalsReport(ports.recent.slow_write(replica.others.me), ports.recent.take_reaches())
     messages = (
         TimingReport(timings) if timings != Timings() else None,
         DelayReport(delays) if delays != Delays() else None,
         Report(ports.recent.sync_seconds[replica.others.me], events),
+        vitals if vitals.slow_write or vitals.reaches else None,
     )
     for message in filter(None, messages):
         for member in replica.others.names:

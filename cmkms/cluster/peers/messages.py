@@ -49,6 +49,7 @@ from cmkms.common.reports import (
     NodeSeen,
     NodeState,
     ProofReason,
+    Reach,
     SignEvent,
     SignKind,
     SignResult,
@@ -180,6 +181,7 @@ STAGE: Final = numbered(
 SPAN: Final = Record(SpanReport, chain_id=CHAIN_ID, stage=STAGE, detail=TEXT, seconds=SECONDS, age=SECONDS)
 LINK: Final = Record(LinkReport, chain_id=CHAIN_ID, address=TEXT, round_trip=SECONDS, is_relay=FLAG, complaint=TEXT)
 TIMINGS: Final = Record(Timings, spans=Many("H", MAX_TIMINGS, SPAN), links=Many("H", MAX_TIMINGS, LINK))
+REACH: Final = Record(Reach, chain_id=CHAIN_ID, seconds=SECONDS, age=SECONDS)
 DELAYS: Final = Record(
     Delays,
     ages=Many("B", MAX_REPORTED, SECONDS),
@@ -410,6 +412,13 @@ class TimingReport(OwnMessage, frozen=True):
     """Precedes a `Report` with the stages of its votes and the links to the nodes. Optional, and for display."""
 
     timings: Annotated[Timings, TIMINGS]
+
+
+class VitalsReport(OwnMessage, frozen=True):
+    """The sender's write latency if that stalls it, and its live connections to nodes. Optional, and for display."""
+
+    slow_write: Seconds
+    reaches: Annotated[tuple[Reach, ...], Many("H", MAX_GUARDS, REACH)] = ()
 
 
 class ProofReport(OwnMessage, frozen=True):
@@ -793,6 +802,7 @@ MESSAGES: Final = OneOf[Message](
         165: Record(PeerList),
         167: Record(ProofReport),
         168: Record(SigningTime),  # Earlier releases send 166, which must not be reused.
+        169: Record(VitalsReport),
     },
     optional_from=FIRST_OPTIONAL,
 )

@@ -14,6 +14,7 @@ from cmkms.core.guard.status import GuardPhase
 from cmkms.core.votes.names import ChainId, KeyId, number_of
 from cmkms.keys.consensus import ConsensusKey, is_async, key_problem
 from cmkms.monitoring.missed_blocks import MissRun
+from cmkms.monitoring.timeline import STALL_SECONDS, Period
 from cmkms.monitoring.unhandled import end_jobs
 from cmkms.nodes.rpc.schedule import TICK_SECONDS
 from cmkms.replica.assembly import Assembly, authorities_of, build_sharing, peer_list
@@ -135,13 +136,18 @@ class ServedChains:
 
     async def keep_watching(self) -> None:
         """Keep the on-chain statistics and the missed blocks up to date, until canceled."""
+        recent = self._ports.recent
         while True:
-            await asyncio.sleep(TICK_SECONDS * min(_MAX_TICKS, self._replica.slowdown))
+            seconds = TICK_SECONDS * min(_MAX_TICKS, self._replica.slowdown)
+            due_at = recent.clock() + seconds
+            await asyncio.sleep(seconds)
+            if recent.clock() - due_at >= STALL_SECONDS:
+                recent.pause = Period(due_at, recent.clock())
             for chain_id, watch in self._watches.items():
                 if keys := self._nodes[chain_id].served:
                     try:
                         links = self._nodes[chain_id].links
-                        watch.tick(self._ports.recent.clock(), self._key_in_use(keys), keys, links, len(self._watches))
+                        watch.tick(recent.clock(), self._key_in_use(keys), keys, links, len(self._watches))
                     except Exception as error:  # noqa: BLE001 - keep watching the other chains
                         self._services.faults.report(chain_id, error)
 

@@ -8,6 +8,8 @@ from typing import Final
 
 from cmkms.common.reports import Stage, Stall
 from cmkms.core.votes.names import ChainId
+from cmkms.monitoring.health import node_served_elsewhere
+from cmkms.monitoring.link_watch import LinkWatch
 from cmkms.monitoring.missed_blocks import MissRun
 from cmkms.monitoring.on_chain import OnChain
 from cmkms.monitoring.recent_requests import RecentRequests
@@ -53,10 +55,11 @@ class ChainWatch:
         self._retirement = retirement
         self._on_miss = on_miss
         self._schedule = RefreshSchedule()
+        self._link_watch = LinkWatch(chain_id, recent)
         self._seen: tuple[object, int] | None = None
         self._followed: str | None = None
         self._measured_at = -math.inf
-        self._was_unserved = self._has_blocks = False
+        self._was_unserved = self._is_waiting = self._is_ignored = self._has_blocks = False
         self._signed_at_start = 0
 
     def tick(self, now: float, in_use: Chain, keys: Sequence[Chain], links: Sequence[NodeLink], chains: int) -> None:
@@ -75,6 +78,8 @@ class ChainWatch:
         self._note_stages(keys)
         if now >= self._measured_at + _LINK_SECONDS:
             self._note_links(now, in_use, links)
+        pulses = [pulse for link in links if link.connection and (pulse := link.connection.pulse)]
+        self._link_watch.tick(pulses, is_waiting=self._is_waiting, is_ignored=self._is_ignored)
         blocks = self._blocks
         if has_changed or not blocks.is_settled or self._recent.quiet(self._chain_id) < 2 * _LINK_SECONDS:
             self._note_misses(report)
@@ -118,8 +123,12 @@ class ChainWatch:
                 detail = f"a round trip to {report.address} takes {short_duration(report.round_trip)}"
                 recent.spent(chain_id, Stall(Stage.NODE_LINK, detail), (PAUSES + 1) * report.round_trip + _LINK_SECONDS)
             recent.measured(report)
+        self._is_waiting = False
         if (self._blocks.shown or recent.quiet(chain_id) < math.inf) and not in_use.is_served:
             stall = why_unserved(in_use, recent.failed_disks, recent.links[chain_id].values())
+            self._is_waiting = stall is None
+        is_complete = self._is_waiting and not any(part.away for part in in_use.availability.parts)
+        self._is_ignored = is_complete and node_served_elsewhere(in_use.nodes) is not None
         if stall is not None:
             seconds = now - self._measured_at if self._was_unserved else _LINK_SECONDS / 2
             recent.spent(chain_id, stall, seconds, share=False)

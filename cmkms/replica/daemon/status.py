@@ -38,7 +38,7 @@ from cmkms.replica.daemon.on_chain_stats import validator_report
 from cmkms.replica.ports import Ports
 from cmkms.replica.rotation.validator_keys import ValidatorKeys
 from cmkms.replica.status.chain import ChainStatuses, rpc_statuses
-from cmkms.replica.status.peers import peer_statuses
+from cmkms.replica.status.peers import own_stall, peer_statuses
 from cmkms.replica.status.rotation import key_statuses, missing_key, rotation_note
 from cmkms.replica.status.standby import on_standby, running_instead, siblings_of
 
@@ -73,7 +73,9 @@ class StatusReporter:
 
     def status(self) -> NodeStatus:
         """Return this replica's state and its view of the peers. A standalone replica is its own leader."""
-        config, replica, problems = self._config.started, self._replica, self._local_problems()
+        config, replica = self._config.started, self._replica
+        stall = own_stall(replica.others, self._ports.recent)
+        problems = [*filter(None, (stall, *self._local_problems()))]
         standalone = NodeStatus(
             id=config.id,
             version=__version__,
@@ -95,6 +97,9 @@ class StatusReporter:
         # A removed replica may still be in the peer list.
         members = replica.others.identities
         shown = [link for link in links if link.connected or link.id in members or not members]
+        peers = peer_statuses(shown, replica.others)
+        if stall:  # A peer that gives up on a stalled handshake seems to reject it.
+            peers = tuple(replace(peer, turns_away=False, detail="") if peer.turns_away else peer for peer in peers)
         return replace(
             standalone,
             is_leader=replica.leadership.leads,
@@ -103,8 +108,8 @@ class StatusReporter:
             term=replica.leadership.term,
             lease=lease,
             handover=replica.placement.handover,
-            peers=tuple(map(self._by_chain, peer_statuses(shown, replica.others))),
-            advice=text_of(replica.latency_problem),
+            peers=tuple(map(self._by_chain, peers)),
+            advice="" if stall else text_of(replica.latency_problem),  # A stall inflates every round trip.
         )
 
     def log_reminders(self) -> None:

@@ -18,7 +18,7 @@ from cmkms.config.files import is_missing
 from cmkms.config.model import NodeConfig
 from cmkms.monitoring.recent_requests import SLOW_SYNC_SECONDS
 from cmkms.monitoring.times import short_duration
-from cmkms.problems.host import ClockUnsynchronized, DiskSlow, DiskUnwritable, PythonTooNew, PythonUnoptimized
+from cmkms.problems.host import ClockUnsynchronized, DiskUnwritable, PythonTooNew, PythonUnoptimized, WritesSlow
 from cmkms.replica.doctor import Finding
 
 _WRITES: Final = 25
@@ -92,4 +92,4 @@ def _diagnose_disk(config: NodeConfig) -> Finding:
     usual, longest = short_duration(median(times)), short_duration(max(times))
     if median(times) < SLOW_SYNC_SECONDS:
         return Finding("good", "disk", f"median write latency is {usual} (maximum {longest})")
-    return Finding.of("doubt", "disk", DiskSlow(usual, longest))
+    return Finding.of("doubt", "disk", WritesSlow(usual, longest))

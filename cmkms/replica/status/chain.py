@@ -30,6 +30,7 @@ from cmkms.replica.ports import Environment
 from cmkms.replica.status.inclusion import Observations, evaluate_inclusion, unchecked
 from cmkms.replica.status.nodes import node_statuses, spare_node_problems
 from cmkms.replica.status.patterns import is_shared, persistent_refusal, typical_timeline
+from cmkms.replica.status.peers import explain_absence
 from cmkms.replica.status.proof import operator_task, proof_evidence
 
 _FIRST_BLOCK_SECONDS: Final = 20.0
@@ -58,10 +59,11 @@ class ChainStatuses:
         """Evaluate whether the cluster can sign, and whether the nodes are requesting votes that it may sign."""
         recent, name = self._recent, chain.chain_id
         refused, blocks = persistent_refusal(recent.requests(name), self._clock()), recent.blocks[name]
-        missing = blocks.missing(self._clock())
+        view, missing = chain.situation, blocks.missing(self._clock())
         verdict = evaluate_chain(
             replace(
-                chain.situation,
+                view,
+                parts=tuple(explain_absence(part, recent) for part in view.parts),
                 nodes=chain.nodes,
                 on_chain=on_chain and on_chain.newest_signed,
                 signed_elsewhere=chain.on_chain.signed_elsewhere,

@@ -63,9 +63,9 @@ def is_shared(blocks: MissedBlocks, missing: Missing, report: OnChain | None) ->
         ((block.absent & ~offline).bit_count() - (block.presence is Presence.MISSED)) / (block.validators - 1)
         for block in read
     )
-    ours = [CAUSES[run.cause] for run in blocks.runs for height in recent if run.first <= height <= run.last]
+    ours = [run for run in blocks.runs for height in recent if run.first <= height <= run.last]
     return (
         len(ours) / len(recent) <= _SHARED_RATIO * others / len(read)
-        and sum(not cause.may_be_shared for cause in ours) < STREAK
+        and sum(not (CAUSES[run.cause].may_be_shared or run.is_unproven) for run in ours) < STREAK
         and (missing.of_last is not None or missing.blocks <= _SHARED_STREAK)
     )

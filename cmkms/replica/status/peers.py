@@ -4,14 +4,42 @@ from __future__ import annotations
 
 from collections.abc import Iterable
 from contextlib import suppress
+from typing import Final
 
-from cmkms.cluster.peer_state import OtherReplica, OtherReplicas
+from msgspec.structs import replace
+
+from cmkms.cluster.peer_state import SILENT_SECONDS, OtherReplica, OtherReplicas
 from cmkms.cluster.peers.link_status import PeerLinkStatus
 from cmkms.config.syntax import parse_listen_addr
 from cmkms.core.guard.status import GuardPhase, GuardStatus
+from cmkms.monitoring.health import Participant
+from cmkms.monitoring.recent_requests import RecentRequests
 from cmkms.monitoring.status import PeerGuardStatus, PeerStatus
 from cmkms.monitoring.times import rfc3339
+from cmkms.problems import Problem
+from cmkms.problems.guards import Offline, Silent
+from cmkms.problems.host import DiskSlow, ReplicaPaused
 from cmkms.replica.home.guard_status import guard_state_name
+
+_RECONNECT_SECONDS: Final = 3.0
+"""How long after a pause the peers may still appear to be offline."""
+
+
+def own_stall(others: OtherReplicas, recent: RecentRequests) -> Problem | None:
+    """Return what has stalled this replica, and may make its healthy peers appear to be offline."""
+    if seconds := recent.slow_write(others.me):
+        return DiskSlow(others.me, seconds)
+    start, end = recent.pause
+    if recent.clock() - end > _RECONNECT_SECONDS or end - start < SILENT_SECONDS:
+        return None
+    heard = {others.me, *(other.member for other in others if not others.is_silent(other))}
+    return None if heard.issuperset(others.members) else ReplicaPaused(others.me, end - start)
+
+
+def explain_absence(part: Participant, recent: RecentRequests) -> Participant:
+    """Put a peer's absence down to its disk, if it has just reported that to be slow."""
+    seconds = recent.slow_write(part.replica) if isinstance(part.guard, Offline | Silent) else 0.0
+    return replace(part, guard=DiskSlow(part.replica, seconds)) if seconds else part
 
 
 def peer_statuses(links: Iterable[PeerLinkStatus], others: OtherReplicas) -> tuple[PeerStatus, ...]:

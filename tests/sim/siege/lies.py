@@ -19,6 +19,7 @@ from cmkms.cluster.peers.messages import (
     Report,
     TimingReport,
     UnsignedHeight,
+    VitalsReport,
     WatermarkUpdate,
     encode,
 )
@@ -27,6 +28,7 @@ from cmkms.common.reports import (
     LinkReport,
     NodeSeen,
     ProofReason,
+    Reach,
     SignEvent,
     SpanReport,
     Stage,
@@ -96,6 +98,7 @@ def samples(liar, others):
         ActivationProgress(CHAIN, others, NEVER),
         Contacts((Contact(others[-1], "127.0.0.1", 9, bytes(32)),)),
         DelayReport(Delays((0.5,), (SpanReport(CHAIN, Stage.FAILED_DISK, "why", 2.0, 0.25),), 0.75)),
+        VitalsReport(3.0, (Reach(CHAIN, 2.0, 0.25),)),
         TimingReport(Timings((SpanReport(CHAIN, Stage.DISK, "", 2.0, 0.25),), (LinkReport(CHAIN, "n", 0.5),))),
         IncludedPrecommit(CHAIN, height, b"vote"),
         PeerList((HelloMember("node-9", "ab" * 32),)),

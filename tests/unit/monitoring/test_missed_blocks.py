@@ -4,10 +4,13 @@ import pytest
 
 from cmkms.cluster.peers.messages import DelayReport, TimingReport, decode, encode
 from cmkms.common.reports import MAX_REPORTED, LinkReport, SignEvent, Stage, Stall
+from cmkms.monitoring.link_watch import LinkWatch, Pulse
 from cmkms.monitoring.miss_causes import CAUSE_OF, CAUSES, MissCause, code_of, describe
 from cmkms.monitoring.missed_blocks import BlockState
 from cmkms.monitoring.on_chain import Block, OnChain, Presence
 from cmkms.monitoring.recent_requests import RecentRequests
+from cmkms.monitoring.timeline import Period
+from cmkms.monitoring.times import unix
 from cmkms.nodes.rpc.agreement import combine_blocks
 from cmkms.problems.manual import remedy_for, search
 from cmkms.replica.status.patterns import is_shared
@@ -22,10 +25,20 @@ class World:
 
     def __init__(self, clock_offset=0.0, *, has_sentry=True):
         self.now, self.height, self._has_sentry = 1e9, FIRST - 1, has_sentry
-        self.a = RecentRequests("a", [CHAIN], lambda _request: None, lambda: self.now + clock_offset)
+        self.wall_step, self.is_partitioned = 0.0, False
+        clocks = lambda: self.now + clock_offset, lambda: self.now + self.wall_step
+        self.a = RecentRequests("a", [CHAIN], lambda _request: None, *clocks)
         self.b = RecentRequests("b", [CHAIN], lambda _request: None, lambda: self.now)
         self.blocks, self.counted = {}, []
         self.votes = self.a.blocks[CHAIN]
+        self.watch, self.pulse = LinkWatch(CHAIN, self.b), Pulse(0.0, "node", served_since=0.0)
+        self.is_ignored, self.outage = False, Period(0.0, 0.0)
+        self.sample()
+
+    def sample(self):
+        start, end = self.outage
+        pulse = self.pulse._replace(silence=self.now - start) if start < self.now < end else self.pulse
+        self.watch.tick([pulse], is_waiting=pulse.served_since is None, is_ignored=self.is_ignored)
 
     def ask(self, height=None, result="signed", *, kind="precommit", seconds=0.002, reason=""):
         self.b.signed(SignEvent(CHAIN, kind, height or self.height, 0, 3, b"", "node", result, reason, "", seconds))
@@ -45,10 +58,15 @@ class World:
             self.poll()
 
     def poll(self):
+        self.sample()
         events, delays, timings = self.b.take_unsent()
+        if self.is_partitioned:
+            self.read_chain()
+            return
         self.a.timed("b", decode(encode(TimingReport(timings))).timings)
         self.a.delayed("b", decode(encode(DelayReport(delays))).delays)
         self.a.heard("b", 0.0, events)
+        self.a.heard_vitals("b", 0.0, self.b.take_reaches())
         self.read_chain()
 
     def read_chain(self):
@@ -72,6 +90,10 @@ class World:
     @property
     def missing(self):
         return self.votes.missing(self.a.evidence(CHAIN).now)
+
+    @property
+    def causes(self):
+        return {miss.cause for miss in self.counted}
 
     @property
     def runs(self):
@@ -376,3 +398,65 @@ def test_strip_without_a_sentry_is_inferred_from_the_requests():
     strip = world.sign(3).miss(1).sign(3).votes.strip()
     assert [block.state for block in strip[-5:]] == ["signed", "missed", "signed", "signed", "signed"]
     assert not any(block.is_confirmed for block in strip)
+
+
+@pytest.mark.parametrize("has_sentry", [True, False])
+@pytest.mark.parametrize(("blocks", "cause"), [(1, MissCause.UNKNOWN), (4, MissCause.NODE_LINK)])
+def test_node_is_not_blamed_for_an_outage_of_its_link(blocks, cause, has_sentry):
+    world = World(has_sentry=has_sentry).sign(5)
+    world.outage = Period(world.now - 0.5, world.now + 2 * blocks + 0.5)
+    assert world.miss(blocks).sign(4).causes == {cause}
+
+
+@pytest.mark.parametrize(("silence", "cause"), [(1.4, MissCause.NODE_LATE), (1.6, MissCause.UNKNOWN)])
+def test_late_request_is_blamed_on_the_node_only_without_a_gap_in_the_keepalives(silence, cause):
+    world = World().sign(5)
+    world.outage = Period(world.now + 1 - silence, world.now + 1.5)
+    assert world.miss(1, each_second=world.ask).sign(4).causes == {cause}
+
+
+def test_node_is_not_blamed_across_a_reconnection():
+    world = World().sign(5)
+    world.pulse = world.pulse._replace(served_since=world.now)
+    assert world.miss(1).sign(4).causes == {MissCause.UNKNOWN}
+
+
+def test_node_is_not_blamed_while_its_replica_was_paused():
+    world = World().sign(5)
+    world.b.pause = Period(world.now, world.now + 0.9)
+    assert world.miss(1, each_second=world.ask).sign(4).causes == {MissCause.UNKNOWN}
+
+
+@pytest.mark.parametrize("has_relay", [False, True])
+def test_follower_that_cannot_hear_the_serving_replica_does_not_blame_the_node(has_relay):
+    world = World().sign(5)
+    world.is_partitioned = True
+    if has_relay:
+        world.a.measured(LinkReport(CHAIN, "node", 0.0, is_relay=True))
+        world.a.reached(CHAIN, Period(0.0, world.now + 60))
+    assert world.miss(6, at_commit=world.ask).causes == {MissCause.UNKNOWN}
+
+
+@pytest.mark.parametrize(("is_relay_hung", "cause"), [(False, MissCause.NODE_SILENT), (True, MissCause.NODE_LINK)])
+def test_cause_of_a_hang_outlasts_the_connection(is_relay_hung, cause):
+    world = World().sign(5)
+    world.pulse = world.pulse._replace(is_relay=True)
+    if is_relay_hung:
+        world.outage = Period(world.now - 0.5, world.now + 14.5)
+    world.miss(7).pulse = Pulse(0.0, "node", served_since=None)
+    world.miss(5).is_ignored = True
+    assert world.miss(8).causes == {cause}
+
+
+@pytest.mark.parametrize("step", [3600.0, 0.8, -0.8, -3600.0])
+def test_step_of_the_wall_clock_moves_only_the_displayed_time(step):
+    world = World().sign(5)
+    world.wall_step, began = step, world.now
+    assert world.miss(5, at_commit=world.ask).causes == {MissCause.NOT_INCLUDED}
+    assert unix(world.missing.since) == pytest.approx(began + step, abs=0.01)
+
+
+def test_node_is_blamed_as_soon_as_its_connection_is_known_to_be_alive():
+    world = World().sign(5)
+    world.b.pause = Period(world.now, world.now + 0.9)
+    assert world.miss(4).missing.cause is MissCause.NODE_SILENT

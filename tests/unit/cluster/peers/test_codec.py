@@ -42,6 +42,7 @@ from cmkms.cluster.peers.messages import (
     Status,
     TimingReport,
     UnsignedHeight,
+    VitalsReport,
     WatermarkUpdate,
     decode,
     encode,
@@ -54,6 +55,7 @@ from cmkms.common.reports import (
     Maintenance,
     NodeSeen,
     ProofReason,
+    Reach,
     SignEvent,
     SpanReport,
     Stage,
@@ -167,6 +169,7 @@ MESSAGES = (
         1_700_000_000, tuple(UnverifiedGuard(CHAIN, why, 1_600_000_000, 9, is_confirmed=True) for why in ProofReason)
     ),
     SigningTime(0.25, 0.5, 0.125, inf),
+    VitalsReport(3.0, (Reach(CHAIN, 2.0, 0.25),)),
 )
 
 
