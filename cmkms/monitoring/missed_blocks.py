@@ -7,7 +7,6 @@ is settled only after the peers have had time to report what they saw. Only a bl
 
 from __future__ import annotations
 
-import time
 from collections import deque
 from collections.abc import Callable, Iterable, Mapping
 from enum import StrEnum
@@ -146,7 +145,7 @@ class _Provisional(NamedTuple):
 class MissedBlocks:
     """One chain's missed blocks. Every `now` is a monotonic time, and `wall` returns the Unix time."""
 
-    def __init__(self, wall: Callable[[], float] = time.time) -> None:
+    def __init__(self, wall: Callable[[], float]) -> None:
         self._wall = wall
         self._delays: deque[float] = deque(maxlen=_CLOCK_SAMPLES)
         """For each recent tip, this host's time when it was first seen minus the block's time."""

@@ -200,9 +200,10 @@ class RecentRequests:
         """Return the next report for the peers, with up to `MAX_REPORTED` local requests."""
         now = self.clock()
         requests = [self._unsent.popleft() for _ in range(min(len(self._unsent), MAX_REPORTED))]
-        delays = Delays(tuple(now - when for _, when in requests), has_disk_failed=self._me in self.failed_disks)
+        ages = tuple(max(0.0, now - when) for _, when in requests)  # A peer rejects even a rounding error below 0.
+        delays = Delays(ages, has_disk_failed=self._me in self.failed_disks)
         spans = (
-            SpanReport(chain_id, span.stage, span.detail, span.end - span.start, now - span.end)
+            SpanReport(chain_id, span.stage, span.detail, span.end - span.start, max(0.0, now - span.end))
             for chain_id, span in self._unsent_spans
         )
         timings = Timings(tuple(spans), tuple(self._unsent_links))
@@ -277,7 +278,7 @@ class RecentRequests:
         return {node for node, one in signed.items() if one.event.height >= height - 1 or one.when >= since}
 
     def block_seconds(self, chain_id: ChainId) -> float:
-        return (self.blocks.get(chain_id) or MissedBlocks()).block_seconds
+        return (self.blocks.get(chain_id) or MissedBlocks(self._wall)).block_seconds
 
     @property
     def sync_seconds(self) -> Mapping[str, float]:

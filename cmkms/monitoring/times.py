@@ -2,29 +2,12 @@
 
 from __future__ import annotations
 
-import time
 from contextlib import suppress
 from datetime import UTC, datetime
-from typing import NamedTuple
 
 _EARLIEST = -62_135_596_800.0
 _LATEST = 253_402_300_799.0
 """Timestamps are clamped to the years 1 to 9999, because a corrupt file may contain any number."""
-
-
-class Moment(NamedTuple):
-    """A point in time whose age is unaffected by a step of the wall clock."""
-
-    unix: float
-    monotonic: float
-
-    @classmethod
-    def now(cls) -> Moment:
-        return cls(time.time(), time.monotonic())
-
-    @property
-    def age(self) -> float:
-        return time.monotonic() - self.monotonic
 
 
 def rfc3339(unix: float) -> str:

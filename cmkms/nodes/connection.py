@@ -13,7 +13,7 @@ import time
 from collections import deque
 from collections.abc import Callable
 from math import inf
-from typing import Final, Protocol, cast
+from typing import Final, NamedTuple, Protocol, cast
 
 from msgspec import Struct
 
@@ -24,7 +24,6 @@ from cmkms.core.votes.names import ChainId
 from cmkms.keys.identity import Identity
 from cmkms.monitoring.events import ConnectionEvent
 from cmkms.monitoring.link_watch import Pulse
-from cmkms.monitoring.times import Moment
 from cmkms.monitoring.unhandled import run_callback
 from cmkms.nodes.connection_errors import ConnectionProblem, ConnectionProblemKind, from_lost_connection
 from cmkms.nodes.reply import ERROR_CODE
@@ -66,6 +65,21 @@ def set_options(stream: asyncio.Transport) -> None:
     connection = stream.get_extra_info("socket")
     for option, value, level in _OPTIONS:
         connection.setsockopt(level, option, value)
+
+
+class Moment(NamedTuple):
+    """A point in time whose age is unaffected by a step of the wall clock."""
+
+    unix: float
+    monotonic: float
+
+    @classmethod
+    def now(cls) -> Moment:
+        return cls(time.time(), time.monotonic())
+
+    @property
+    def age(self) -> float:
+        return time.monotonic() - self.monotonic
 
 
 class ConnectionObserver(Protocol):

@@ -20,8 +20,8 @@ from cmkms.config.model import Scheme, ValidatorAddress
 from cmkms.core.votes.names import ChainId
 from cmkms.monitoring.events import ConnectionEvent
 from cmkms.monitoring.status import ConnectionStatus
-from cmkms.monitoring.times import Moment, rfc3339
-from cmkms.nodes.connection import Connector, NodeConnection
+from cmkms.monitoring.times import rfc3339
+from cmkms.nodes.connection import Connector, Moment, NodeConnection
 from cmkms.nodes.connection_errors import ConnectionProblem, from_os_error
 from cmkms.nodes.stale_socket import remove_if_stale, watch_for_exit
 from cmkms.problems import text_of

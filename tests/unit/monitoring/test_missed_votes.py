@@ -8,7 +8,7 @@ from cmkms.monitoring.recent_requests import RecentRequests
 
 def votes(*signed):
     """Return the missed and counted heights after these `(height, kind, seconds waited)` signatures."""
-    found = MissedBlocks()
+    found = MissedBlocks(lambda: 0.0)
     for height, kind, waited in signed:
         found.signed(SignEvent("c-1", kind, height, 0, 3, b"", "node", "signed"), waited, 0.0)
     return found.tally(None)
@@ -32,7 +32,7 @@ def test_count_restarts_after_testnet_reset():
 
 
 def test_nil_heights_are_counted_until_a_vote_for_a_block():
-    found = MissedBlocks()
+    found = MissedBlocks(lambda: 0.0)
     for height, round_, block in ((10, 0, b""), (11, 0, b""), (11, 1, b""), (12, 0, b"")):
         found.signed(SignEvent("c-1", "precommit", height, round_, 3, block, "node", "signed"), 0.01, 0.0)
     assert (found.nil_heights, found.tally(None)[0]) == (3, 0)
@@ -108,7 +108,7 @@ def shown(presence, *heights):
 
 
 def test_outage_without_requests_is_counted_from_the_chain():
-    found = MissedBlocks()
+    found = MissedBlocks(lambda: 0.0)
     sign(found, 10, 11, 12)
     found.observe(shown(Presence.MISSED, *range(13, 26)), 0.0, 10.0)
     assert found.tally(None)[0] == 13
@@ -117,14 +117,14 @@ def test_outage_without_requests_is_counted_from_the_chain():
 
 
 def test_chain_overrides_a_gap_in_the_requests():
-    found = MissedBlocks()
+    found = MissedBlocks(lambda: 0.0)
     sign(found, 10, 11, 20, 21)
     found.observe(shown(Presence.OUTSIDE, *range(12, 16)) | shown(Presence.SIGNED, *range(16, 21)), 0.0, 10.0)
     assert found.tally(None) == (0, 6)
 
 
 def test_tally_follows_the_chains_count_which_resets_on_jail():
-    found = MissedBlocks()
+    found = MissedBlocks(lambda: 0.0)
     sign(found, 10, 11, 31)
     assert found.tally(None) == (19, 20)
     assert found.tally(OnChain(window=10_000, missed=0)) == (0, 20)
@@ -132,7 +132,7 @@ def test_tally_follows_the_chains_count_which_resets_on_jail():
 
 
 def test_absurd_height_from_a_node_is_dropped_at_the_next_report():
-    found = MissedBlocks()
+    found = MissedBlocks(lambda: 0.0)
     found.observe(shown(Presence.MISSED, 10**15), 0.0, 10.0)
     found.observe(shown(Presence.SIGNED, 12), 1.0, 10.0)
     assert found.tally(None)[0] == 0
