@@ -17,7 +17,7 @@ from cmkms.monitoring.missed_blocks import Missing
 from cmkms.monitoring.status import ChainStatus, NodeStatus, ProblemStatus, merge_subjects
 from cmkms.problems import Problem, Remedy, Verbatim
 from cmkms.problems.guards import KeyTaken, SentriesSilent
-from cmkms.problems.host import DiskSlow, NoiseIdentityMissing, RestartNeeded
+from cmkms.problems.host import DiskSlow, NoiseIdentityMissing, ReplicaPaused, RestartNeeded
 from cmkms.problems.inclusion import ChainHalted, ChainUnseen, MissesShared, ProposalsLost, VotesSlow
 from cmkms.problems.manual import remedy_for
 from cmkms.problems.network import ReplicasTooFar
@@ -27,12 +27,14 @@ _DOCTOR: Final = Remedy(("cmkms", "doctor"))
 _KEY_CHECK: Final = Remedy(("cmkms", "key", "check"), first="restore access to the key")
 _START: Final = Remedy(("sudo", "systemctl", "start", "cmkms"))
 
-ISOLATING: Final = frozenset({Code.THIS_MACHINE, DiskSlow.code, ReplicasTooFar.code})
+_STALLS: Final = frozenset({DiskSlow.code, ReplicaPaused.code})
+ISOLATING: Final = frozenset({*_STALLS, Code.THIS_MACHINE, ReplicasTooFar.code})
 """Local problems that make healthy peers look unresponsive."""
 _VAGUE: Final = frozenset({Code.NO_ANSWER, Code.NO_LEADER, Code.LEADER_CUT_OFF})
 """Obstacles that say only that the replicas are not responding."""
+_UNANSWERED: Final = (MissCause.NO_QUORUM, MissCause.SLOW_REPLICAS, MissCause.DISK)
 _STOPPED_GUARDS: Final = frozenset({MissCause.NO_QUORUM, MissCause.DISK, MissCause.VERIFICATION})
-_RPC_FAILS: Final = "rpc-fails"
+_RPC_FAILS, _LINK_DOWN = "rpc-fails", "link-down"
 _TASKS: Final = (Code.CONFIRMATION_NEEDED, Code.NODE_GAVE_UP)
 
 
@@ -55,6 +57,8 @@ def concerns(status: NodeStatus, chain: ChainStatus) -> list[Concern]:
     if not found:
         return [Concern(Code.NO_SPARE, ())] if chain.code == Code.NO_SPARE else []
     main, *others = sorted(dict.fromkeys(found), key=lambda one: one.code in {MissesShared.code, ChainHalted.code})
+    if main.code in {*_STALLS, code_of(MissCause.DISK)}:
+        others = [one for one in others if one.code not in {*_STALLS, Code.NO_SPARE, VotesSlow.code, _LINK_DOWN}]
     return [main, *(_rpc_facts(chain) if one.code == _RPC_FAILS else one for one in others)]
 
 
@@ -85,6 +89,9 @@ def _why_excluded(status: NodeStatus, chain: ChainStatus) -> Concern | None:
 
 def _outage(status: NodeStatus, chain: ChainStatus, local: list[Concern]) -> Concern | None:
     missing = None if chain.jail else chain.missing
+    stall = next((one for one in local if one.code in _STALLS), None)
+    if stall and missing and missing.cause is MissCause.DISK:
+        return _cause(status, chain, missing)
     if not chain.can_sign or chain.alarm:
         obstacle = _obstacle(status, chain)
         obstacle = obstacle if missing is None else _obstacle_or_cause(status, chain, obstacle, missing)
@@ -95,13 +102,14 @@ def _outage(status: NodeStatus, chain: ChainStatus, local: list[Concern]) -> Con
         return _cause(status, chain, missing)
     if not status.served(chain):
         return next((one for one in local if one.code == NoiseIdentityMissing.code), _no_node(chain))
-    return None if chain.jail else _unconfirmed(chain)
+    return stall or (None if chain.jail else _unconfirmed(chain))
 
 
 def _why_cut_off(status: NodeStatus, chain: ChainStatus, local: list[Concern]) -> Concern | None:
     """Return the evidence, if there is any, that the peers only look unresponsive from this host."""
     away, known = [part.replica for part in chain.parts if part.away], chain.inclusion
-    if chain.code not in {*_VAGUE, Code.TOO_FEW} and not (away and chain.guard.state == "unborn"):
+    is_unanswered = (chain.cause or chain.code) in {*_VAGUE, Code.TOO_FEW, *map(code_of, _UNANSWERED)}
+    if not is_unanswered and not (away and chain.guard.state == "unborn"):
         return None
     if cause := next((one for one in local if one.code in ISOLATING), None):
         return cause
@@ -223,7 +231,7 @@ def _local(status: NodeStatus) -> Iterator[Concern]:
         yield Concern(ReplicasTooFar.code, (status.advice,))
     for peer in filter(lambda peer: peer.reported_by, status.peers):
         why = f"{status.id} is not connected to {peer.id}, although {peer.reported_by} is: {peer.detail}"
-        yield Concern("link-down", (why,))
+        yield Concern(_LINK_DOWN, (why,))
 
 
 def _replicas(status: NodeStatus, parts: Iterable[ReplicaHealth]) -> Concern | None:

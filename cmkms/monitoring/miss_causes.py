@@ -54,7 +54,7 @@ CAUSES: Final[Mapping[MissCause, Cause]] = {
     MissCause.NODE_LATE: Cause("the node asked for the vote too late", may_be_shared=True),
     MissCause.NOT_INCLUDED: Cause("the vote was signed in time, but not included", may_be_shared=True),
     MissCause.NO_NODE: Cause("no node was connected", (Stage.CONNECTION,)),
-    MissCause.NODE_LINK: Cause("the link between the signer and the node was slow", (Stage.NODE_LINK,)),
+    MissCause.NODE_LINK: Cause("the link between the signer and the node was slow or down", (Stage.NODE_LINK,)),
     MissCause.OTHER_CHAIN: Cause("the node asked for another chain", (Stage.CHAIN_ID,), ("unknown_chain",)),
     MissCause.TOO_HIGH: Cause("the height was too far above the last signed one", (), ("ceiling",), is_general=True),
     MissCause.NO_QUORUM: Cause("there was no quorum", (Stage.QUORUM,), is_general=True),

@@ -22,6 +22,7 @@ class DiskSlow(Problem, frozen=True):
     message = "the disk on {replica} is slow: a write took {seconds:.1f} s, which stalls the replica"
     command = "iostat -x 5"
     run_on = "{replica}"
+    first = "stop whatever else is writing to that disk"
 
     replica: str
     seconds: float

@@ -8,7 +8,7 @@ from cmkms.common.reports import KeyState, NodeSeen, SignEvent, Stage, Stall
 from cmkms.config.syntax import parse_validator_addr
 from cmkms.core.votes.hrs import HRS, NEVER, Step, end_of
 from cmkms.monitoring.health import ChainView, Participant, evaluate_chain, explained_by
-from cmkms.monitoring.miss_causes import MissCause
+from cmkms.monitoring.miss_causes import UNPROVEN, MissCause
 from cmkms.monitoring.missed_blocks import Missing, MissRun
 from cmkms.monitoring.on_chain import OnChain
 from cmkms.monitoring.status import (
@@ -251,7 +251,7 @@ _LOST = guards.GuardLost(
     CHAIN, HOME / f"priv/born/{CHAIN}.json", HOME / f"data/{CHAIN}/guard", guards.RenewGuardHint(HOME, "kms-0")
 )
 _LOOPBACK = host.Unreachable("kms-0", network.ListensOnLoopback("kms-0:9430", "kms-0", 9430, "127.0.1.1"))
-_SLOW_DISK = host.DiskSlow("3.0 s", "3.0 s")
+_SLOW_DISK = host.DiskSlow("kms-0", 3.0)
 _UNPROVEN = guards.GuardAwaitsProof(HEIGHT + 1)
 _CONFLICT = "cmkms already signed a different block there"
 
@@ -270,6 +270,8 @@ STATES = {
     },
     "Signing, with something to repair": {
         "A stopped replica": lambda c: c.stop("kms-2"),
+        "A peer's disk is slow": lambda c: c.part("kms-2", guard=host.DiskSlow("kms-2", 3.0)),
+        "A slow disk here hides a peer": lambda c: c.part("kms-2", guard=guards.Silent()).local(_SLOW_DISK),
         "Only two members": lambda _: Cluster(2),
         "A disabled guard": lambda c: c.part("kms-2", guard=guards.PeerGuardDisabled("kms-2", "Input/output error")),
         "A lost guard": lambda c: c.part("kms-0", guard=_LOST),
@@ -318,6 +320,7 @@ STATES = {
         ),
         "This replica is partitioned": lambda c: _cut_off(c).stall().included(HEIGHT + 15),
         "This replica's disk is slow": lambda c: _cut_off(c).local(_SLOW_DISK),
+        "This replica was paused": lambda c: _cut_off(c).local(host.ReplicaPaused("kms-0", 4.0)),
         "This replica listens on loopback": lambda c: _cut_off(c).local(_LOOPBACK),
         "This replica is new": lambda c: _turned_away(c.inactive()),
         "This replica was replaced": _turned_away,
@@ -365,6 +368,7 @@ STATES = {
             .warn(inclusion.VotesSlow("1.9 s", SLOW_VOTE))
             .chain(timeline={Stage.NODE_LINK: 1.9, Stage.GUARDS: 0.0021})
         ),
+        "A network outage": lambda c: c.miss(MissCause.NODE_LINK, f"nothing arrived from {RELAY}"),
         "The wrong chain ID": lambda c: _on_other_chain(c).miss(MissCause.OTHER_CHAIN),
         "A jump in height": lambda c: c.refuse("ceiling", 3 * HEIGHT).miss(MissCause.TOO_HIGH),
         "A majority of the replicas down": lambda c: c.stop(*c.majority).leaderless().miss(MissCause.NO_QUORUM),
@@ -374,9 +378,9 @@ STATES = {
         "A failing key store": lambda c: c.miss(MissCause.KEY_STORE, STORE_DOWN).view(
             unanswered_seconds=90, stall=Stall(Stage.KEY_STORE, STORE_DOWN)
         ),
-        "Slow disks": lambda c: c.miss(MissCause.DISK, "a write on kms-1 took 3.0 s"),
+        "Slow disks": lambda c: _cut_off(c).miss(MissCause.DISK, "a write on kms-0 took 3.0 s").local(_SLOW_DISK),
         "Conflicting votes": lambda c: c.miss(MissCause.CONFLICT, _CONFLICT),
-        "No evidence": lambda c: c.miss(MissCause.UNKNOWN, "this replica has no record of the requests at that time"),
+        "No evidence": lambda c: c.miss(*UNPROVEN),
     },
     "Outside the validator set": {
         "Not a validator": lambda c: c.jail(is_jailed=False, window=0),

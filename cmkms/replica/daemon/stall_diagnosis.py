@@ -22,7 +22,7 @@ def why_held(chain: Chain, pending: PendingRequest, failed_disks: Container[str]
     view, vote = chain.situation, pending.vote
     health = evaluate(view)
     if (stopped := chain.custody.problem or chain.rivals.why_stopped) or chain.on_chain.is_confirming:
-        return Stall(Stage.CUSTODY, text_of(stopped) or "another signer may be using this key")
+        return Stall(Stage.CUSTODY, stopped.diagnosis if stopped else "another signer may be using this key")
     if chain.guards.is_closed:
         return Stall(Stage.MEMBERSHIP, text_of(view.first))
     if pending.stage is Stage.KEY_STORE:
@@ -73,8 +73,8 @@ def _why_unable(view: ChainView, health: Health, failed_disks: Container[str]) -
     if health.obstacle is None:
         return None
     if view.key:
-        return Stall(Stage.KEY_STORE, str(health.obstacle))
+        return Stall(Stage.KEY_STORE, health.obstacle.diagnosis)
     if isinstance(view.first, QuorumAwaitsBlock):
         return Stall(Stage.VERIFICATION, "the guards were waiting for a new block")
     is_disk = sum(part.replica not in failed_disks for part in view.parts) < view.needed
-    return Stall(Stage.FAILED_DISK if is_disk else Stage.QUORUM, str(health.obstacle))
+    return Stall(Stage.FAILED_DISK if is_disk else Stage.QUORUM, health.obstacle.diagnosis)
