@@ -26,6 +26,7 @@ from cmkms.problems.signing import NotListed, Removed, TurnedAway
 _DOCTOR: Final = Remedy(("cmkms", "doctor"))
 _KEY_CHECK: Final = Remedy(("cmkms", "key", "check"), first="restore access to the key")
 _START: Final = Remedy(("sudo", "systemctl", "start", "cmkms"))
+_NODE_IS_BACK: Final = "wait a few blocks, because the node is back. If it disconnects again, read its log"
 
 _STALLS: Final = frozenset({DiskSlow.code, ReplicaPaused.code})
 ISOLATING: Final = frozenset({*_STALLS, Code.THIS_MACHINE, ReplicasTooFar.code})
@@ -153,9 +154,13 @@ def _obstacle_or_cause(status: NodeStatus, chain: ChainStatus, obstacle: Concern
 
 
 def _cause(status: NodeStatus, chain: ChainStatus, missing: Missing) -> Concern:
-    if missing.cause is MissCause.NO_NODE and not status.served(chain):
-        return (found := _no_node(chain))._replace(reasons=(describe(missing.cause, "; ".join(found.reasons)),))
-    return _with_sentries(chain, Concern(code_of(missing.cause), (missing.why,)))
+    cause = Concern(code_of(missing.cause), (missing.why,))
+    if missing.cause is not MissCause.NO_NODE:
+        return _with_sentries(chain, cause)
+    if status.served(chain) or any(link.state == "waiting" for link in chain.connections):  # The node is running.
+        lacking = _replicas(status, chain.parts) or Concern("", (), _NODE_IS_BACK)
+        return cause._replace(reasons=cause.reasons + lacking.reasons, instruction=lacking.instruction)
+    return (found := _no_node(chain))._replace(reasons=(describe(missing.cause, "; ".join(found.reasons)),))
 
 
 def _with_sentries(chain: ChainStatus, concern: Concern) -> Concern:

@@ -28,6 +28,10 @@ class DiskSlow(Problem, frozen=True):
     seconds: float
 
 
+class PeerDiskSlow(DiskSlow, frozen=True):
+    message = "its disk is slow: a write took {seconds:.1f} s, which stalls the replica"
+
+
 class ReplicaPaused(Problem, frozen=True):
     code = "replica-paused"
     message = "{replica} did not run for {seconds:.1f} s, so its peers may only appear to be offline"

@@ -270,7 +270,7 @@ STATES = {
     },
     "Signing, with something to repair": {
         "A stopped replica": lambda c: c.stop("kms-2"),
-        "A peer's disk is slow": lambda c: c.part("kms-2", guard=host.DiskSlow("kms-2", 3.0)),
+        "A peer's disk is slow": lambda c: c.part("kms-2", guard=host.PeerDiskSlow("kms-2", 3.0)),
         "A slow disk here hides a peer": lambda c: c.part("kms-2", guard=guards.Silent()).local(_SLOW_DISK),
         "Only two members": lambda _: Cluster(2),
         "A disabled guard": lambda c: c.part("kms-2", guard=guards.PeerGuardDisabled("kms-2", "Input/output error")),
@@ -363,6 +363,10 @@ STATES = {
         "A lagging node": lambda c: c.miss(MissCause.NODE_LATE, "it is behind the chain"),
         "Votes that do not spread": lambda c: c.miss(MissCause.NOT_INCLUDED),
         "No node": lambda c: c.miss(MissCause.NO_NODE, f"no replica could reach {RELAY}").node("away"),
+        "A node that has just come back": lambda c: c.miss(MissCause.NO_NODE, f"no replica could reach {RELAY}"),
+        "A node that lost its replica": lambda c: c.stop("kms-2").miss(
+            MissCause.NO_NODE, "the node had yet to switch from kms-2 to another replica"
+        ),
         "A slow link to the node": lambda c: (
             c.miss(MissCause.NODE_LINK, SLOW_VOTE)
             .warn(inclusion.VotesSlow("1.9 s", SLOW_VOTE))

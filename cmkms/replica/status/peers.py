@@ -18,7 +18,7 @@ from cmkms.monitoring.status import PeerGuardStatus, PeerStatus
 from cmkms.monitoring.times import rfc3339
 from cmkms.problems import Problem
 from cmkms.problems.guards import Offline, Silent
-from cmkms.problems.host import DiskSlow, ReplicaPaused
+from cmkms.problems.host import DiskSlow, PeerDiskSlow, ReplicaPaused
 from cmkms.replica.home.guard_status import guard_state_name
 
 _RECONNECT_SECONDS: Final = 3.0
@@ -39,7 +39,7 @@ def own_stall(others: OtherReplicas, recent: RecentRequests) -> Problem | None:
 def explain_absence(part: Participant, recent: RecentRequests) -> Participant:
     """Put a peer's absence down to its disk, if it has just reported that to be slow."""
     seconds = recent.slow_write(part.replica) if isinstance(part.guard, Offline | Silent) else 0.0
-    return replace(part, guard=DiskSlow(part.replica, seconds)) if seconds else part
+    return replace(part, guard=PeerDiskSlow(part.replica, seconds)) if seconds else part
 
 
 def peer_statuses(links: Iterable[PeerLinkStatus], others: OtherReplicas) -> tuple[PeerStatus, ...]:

@@ -135,7 +135,7 @@ def test_nodes_round_trip_and_height_are_shown_everywhere(operator, served):
     [
         (MissCause.VERIFICATION, {}, "verification-pending"),
         (MissCause.VERIFICATION, {"rpc_problems": ("it is down",)}, "missed-verification"),
-        (MissCause.NO_NODE, {}, "missed-no-node"),
+        (MissCause.NO_NODE, {"served": 0}, "no-node"),
         (MissCause.NO_NODE, {"served": 0, "nodes": (replace(CHAIN.nodes[0], is_relay=True),)}, "no-relay"),
     ],
 )
