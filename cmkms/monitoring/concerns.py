@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import re
 from collections.abc import Iterable, Iterator
+from itertools import repeat
 from typing import Final, NamedTuple
 
 from msgspec.structs import replace
@@ -26,6 +27,7 @@ from cmkms.problems.signing import NotListed, Removed, TurnedAway
 _DOCTOR: Final = Remedy(("cmkms", "doctor"))
 _KEY_CHECK: Final = Remedy(("cmkms", "key", "check"), first="restore access to the key")
 _START: Final = Remedy(("sudo", "systemctl", "start", "cmkms"))
+_IF_CUT_OFF: Final = "check this host's network. If those replicas are in fact stopped, find and stop the other signer"
 _NODE_IS_BACK: Final = "wait a few blocks, because the node is back. If it disconnects again, read its log"
 
 _STALLS: Final = frozenset({DiskSlow.code, ReplicaPaused.code})
@@ -34,7 +36,9 @@ ISOLATING: Final = frozenset({*_STALLS, Code.THIS_MACHINE, ReplicasTooFar.code})
 _VAGUE: Final = frozenset({Code.NO_ANSWER, Code.NO_LEADER, Code.LEADER_CUT_OFF})
 """Obstacles that say only that the replicas are not responding."""
 _UNANSWERED: Final = (MissCause.NO_QUORUM, MissCause.SLOW_REPLICAS, MissCause.DISK)
+"""The same for a vote that is on hold."""
 _STOPPED_GUARDS: Final = frozenset({MissCause.NO_QUORUM, MissCause.DISK, MissCause.VERIFICATION})
+"""Causes of a miss for which the current obstacle gives the specifics."""
 _RPC_FAILS, _LINK_DOWN = "rpc-fails", "link-down"
 _TASKS: Final = (Code.CONFIRMATION_NEEDED, Code.NODE_GAVE_UP)
 
@@ -52,9 +56,17 @@ class Concern(NamedTuple):
         return f"{text[0].upper()}{text[1:].removesuffix('.')}."
 
 
-def concerns(status: NodeStatus, chain: ChainStatus) -> list[Concern]:
-    local = [*_local(status)]
-    found = [*_stopping(status, chain, local), *_degrading(status, chain), *_surroundings(status, chain), *local]
+def concerns(status: NodeStatus) -> Iterator[tuple[ChainStatus, list[Concern]]]:
+    local, left_to_do = [*_local(status)], status.left_to_do()
+    for chain in status.chains:
+        stopping = [*_stopping(status, chain, local)]
+        tasks = [Concern(Verbatim.code, (task,)) for task in left_to_do.get(chain.chain_id, ())]
+        # A node must not be started before a state file has been applied.
+        urgent = tasks + stopping if chain.can_sign and not (chain.alarm or status.served(chain)) else stopping + tasks
+        yield chain, _ranked(chain, [*urgent, *_degrading(status, chain), *_surroundings(status, chain), *local])
+
+
+def _ranked(chain: ChainStatus, found: list[Concern]) -> list[Concern]:
     if not found:
         return [Concern(Code.NO_SPARE, ())] if chain.code == Code.NO_SPARE else []
     main, *others = sorted(dict.fromkeys(found), key=lambda one: one.code in {MissesShared.code, ChainHalted.code})
@@ -117,7 +129,7 @@ def _why_cut_off(status: NodeStatus, chain: ChainStatus, local: list[Concern]) -
     last = max(chain.signed_height, chain.guard.height)  # The peers may have signed one more height, and then stopped.
     if len(away) >= chain.needed and known and known.state == "included" and known.height > last + 1:
         why = f"{status.id} cannot reach {', '.join(away)}, but {known.text}"
-        return Concern(Code.CUT_OFF, (why,), "check this host's network and firewall")
+        return Concern(Code.CUT_OFF, (why,), _IF_CUT_OFF)
     return None
 
 
@@ -136,7 +148,7 @@ def _obstacle(status: NodeStatus, chain: ChainStatus) -> Concern:
             return Concern(code, reasons, lacking.instruction)
         case Code.KEY_FAILS:
             return Concern(code, reasons, replace(_KEY_CHECK, replica=status.leader_id).render(status.id))
-        case Code.NOT_READY if chain.cause and chain.notice:
+        case _ if chain.notice and chain.guard.state == "unborn":  # The old signer may still be running.
             return Concern(code, (*reasons, chain.notice), chain.instruction)
         case Code.NOT_READY if not chain.cause:  # Earlier releases used this code for any precondition.
             return Concern(Verbatim.code, reasons)
@@ -146,7 +158,7 @@ def _obstacle(status: NodeStatus, chain: ChainStatus) -> Concern:
 def _obstacle_or_cause(status: NodeStatus, chain: ChainStatus, obstacle: Concern, missing: Missing) -> Concern:
     """Choose between the current obstacle and the cause of the last miss, whichever is more specific."""
     is_specific = chain.instruction or chain.code == Code.TOO_FEW or CAUSES[missing.cause].is_general
-    if not is_specific or chain.code in {*_VAGUE, Code.KEY_FAILS, Code.NODE_HANGS}:
+    if not is_specific or chain.code in {*_VAGUE, Code.NODE_HANGS}:
         return _cause(status, chain, missing)
     first, *others = obstacle.reasons
     first = describe(missing.cause, first) if missing.cause in _STOPPED_GUARDS else first
@@ -195,7 +207,6 @@ def _unconfirmed(chain: ChainStatus) -> Concern | None:
 def _degrading(status: NodeStatus, chain: ChainStatus) -> Iterator[Concern]:
     """Yield the problems that do not stop the votes."""
     is_up = chain.can_sign and not chain.is_danger
-    yield from (Concern(Verbatim.code, (task,)) for task in status.restricted_to({chain.chain_id}).left_to_do())
     is_voting = is_up and not (chain.missing or chain.operator_task or chain.has_stalled)
     if chain.notice and not chain.jail and (is_voting or (chain.on_chain and chain.on_chain.is_outside)):
         yield Concern(chain.code, ((is_voting and chain.diagnosis) or chain.notice,))
@@ -227,9 +238,7 @@ def _surroundings(status: NodeStatus, chain: ChainStatus) -> Iterator[Concern]:
 
 def _local(status: NodeStatus) -> Iterator[Concern]:
     """Yield this host's problems. A restart comes last, because the others may keep the replica from starting."""
-    problems = zip(
-        status.troubles, status.problems or [ProblemStatus(Verbatim.code)] * len(status.troubles), strict=True
-    )
+    problems = zip(status.troubles, status.problems or repeat(ProblemStatus(Verbatim.code)), strict=False)
     for text, problem in sorted(problems, key=lambda one: one[1].code == RestartNeeded.code):
         yield Concern(problem.code, (problem.diagnosis or text,), problem.instruction)
     if status.advice:
@@ -244,8 +253,9 @@ def _replicas(status: NodeStatus, parts: Iterable[ReplicaHealth]) -> Concern | N
     if not (lacking := sorted((one for one in parts if one.trouble or one.node), key=lambda one: not one.away)):
         return None
     remedy = _remedy(lacking[0])
-    where = remedy.replica or " and ".join(part.replica for part in lacking if _remedy(part) == remedy)
-    instruction = replace(remedy, replica=where).render(status.id)
+    # A problem's own remedy may change the whole cluster, so it must not run on several replicas at once.
+    names = [part.replica for part in (lacking[:1] if lacking[0].remedy else lacking) if _remedy(part) == remedy]
+    instruction = replace(remedy, replica=remedy.replica or " and ".join(names)).render(status.id)
     if remedy == _START:
         instruction += ". If it is running already, check the network"
     return Concern(Code.NO_SPARE, merge_subjects((_why_lacking(part), part.replica) for part in lacking), instruction)

@@ -31,7 +31,7 @@ from cmkms.monitoring.miss_causes import MissCause
 from cmkms.monitoring.on_chain import OnChain
 from cmkms.monitoring.status import ChainStatus, NodeStatus
 from cmkms.monitoring.times import unix
-from cmkms.monitoring.verdict import verdict_of
+from cmkms.monitoring.verdict import verdicts
 from cmkms.problems.host import DiskFull, DiskUnwritable
 
 DOUBLE_SIGN_REASONS: Final = ("conflict", "regression", "sealed", "held", "proposal")
@@ -293,9 +293,9 @@ def _gauges(status: NodeStatus) -> Iterator[tuple[str, dict[str, str], float | N
     for peer in status.peers:
         yield "cmkms_peer_connected", {"peer": peer.id}, peer.connected
         yield "cmkms_peer_round_trip_seconds", {"peer": peer.id}, peer.round_trip_seconds
-    for chain in status.chains:
+    for chain, verdict in verdicts(status):
         labels: dict[str, str] = {"chain_id": chain.chain_id}
-        last, verdict = chain.last_signed, verdict_of(status, chain)
+        last = chain.last_signed
         outcome = verdict.outcome.name.lower().replace("_", "-")
         yield "cmkms_verdict", labels | {"outcome": outcome, "code": verdict.code}, 1
         yield "cmkms_last_signed_height", labels, last.height if last else 0

@@ -592,20 +592,20 @@ class NodeStatus(Struct, frozen=True):
             unarmed.append(
                 f"{self.id}: guard for {name_some(starting)} is waiting for the first block since it started"
             )
-        return offline + unarmed + self.left_to_do()
+        return offline + unarmed + [task for tasks in self.left_to_do().values() for task in tasks]
 
     def has_lost_node(self, chain: ChainStatus) -> bool:
         """Return True if a chain has no node, and has signed before or its node is on another chain."""
         return bool(chain.last_signed or chain.foreign_nodes) and not self.served(chain)
 
-    def left_to_do(self) -> list[str]:
-        """Return the operator's tasks for guards that are active, such as dealing with a refused state file."""
-        return [
-            f"{replica.id}: guard for {guard.chain_id} is active, but needs attention: {guard.reason}"
+    def left_to_do(self) -> dict[str, list[str]]:
+        """Return each chain's tasks for guards that are active, such as dealing with a refused state file."""
+        return group_by_text(
+            (guard.chain_id, f"{replica.id}: guard for {guard.chain_id} is active, but needs attention: {guard.reason}")
             for replica in self.replicas
             for guard in replica.guards
             if guard.state == "armed" and guard.reason
-        ]
+        )
 
 
 def status_json(status: NodeStatus) -> str:

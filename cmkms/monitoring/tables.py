@@ -12,7 +12,8 @@ from typing import Final, Literal, NamedTuple
 from msgspec import Struct
 
 from cmkms.common.reports import KeyState
-from cmkms.monitoring.status import ChainStatus, NodeStatus, PeerStatus, Tone, describe_guard
+from cmkms.core.votes.names import ChainId
+from cmkms.monitoring.status import ChainStatus, NodeStatus, PeerGuardStatus, PeerStatus, Tone, describe_guard
 from cmkms.monitoring.timeline import describe_stages
 from cmkms.monitoring.times import duration, short_duration, unix
 from cmkms.monitoring.verdict import Outcome, Verdict, verdicts
@@ -164,10 +165,8 @@ def _row(status: NodeStatus, replica: PeerStatus, *, reaches_node: bool) -> Row:
         return Row(replica.id, is_leader, state, "bad", "", (why,) if why else ())
     # A guard that needs no proof is normally verified by the next vote, so mention that only if the chain is suffering.
     suspect = {one.chain_id for one in status.chains if one.missing or not one.can_sign or one.needs_proof(replica.id)}
-    states = [
-        "unverified" if guard.may_have_lost_votes and guard.chain_id in suspect else guard.state
-        for guard in replica.guards
-    ]
+    idle = {one.chain_id for one in status.chains for part in one.parts if part.replica == replica.id and part.guard}
+    states = [_guard_state(guard, suspect, idle) for guard in replica.guards]
     states += ["missing"] * (len(status.chains) - len(states)) if states else []
     troubles = {*states} - {"armed"}
     notes = [f"took over {status.handover}"] if is_leader and status.handover else []
@@ -187,6 +186,12 @@ def _row(status: NodeStatus, replica: PeerStatus, *, reaches_node: bool) -> Row:
         tuple(notes),
         "" if replica.round_trip_seconds is None else short_duration(replica.round_trip_seconds),
     )
+
+
+def _guard_state(guard: PeerGuardStatus, suspect: set[ChainId], idle: set[ChainId]) -> str:
+    if guard.may_have_lost_votes and guard.chain_id in suspect:
+        return "unverified"
+    return "not voting" if guard.state == "armed" and guard.chain_id in idle else guard.state
 
 
 def _height(status: NodeStatus, replica: PeerStatus) -> int:

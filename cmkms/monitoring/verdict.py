@@ -15,7 +15,15 @@ from msgspec.structs import replace
 from cmkms.core.votes.hrs import NEVER
 from cmkms.monitoring.concerns import ISOLATING, Concern, concerns
 from cmkms.monitoring.health import Code
-from cmkms.monitoring.status import ChainStatus, NodeStatus, Tone, group_by_message, name_some, summarize_problems
+from cmkms.monitoring.status import (
+    ChainStatus,
+    Inclusion,
+    NodeStatus,
+    Tone,
+    group_by_message,
+    name_some,
+    summarize_problems,
+)
 from cmkms.problems import Verbatim
 from cmkms.problems.inclusion import ChainUnseen, MissesShared
 from cmkms.problems.manual import remedy_for
@@ -89,7 +97,8 @@ class Verdict(Struct, frozen=True):
 
 def verdicts(status: NodeStatus) -> list[tuple[ChainStatus, Verdict]]:
     """Return each chain with its verdict, worst first."""
-    return sorted(((chain, verdict_of(status, chain)) for chain in status.chains), key=lambda one: _rank(*one))
+    found = ((chain, _verdict(status, chain, problems)) for chain, problems in concerns(status))
+    return sorted(found, key=lambda one: _rank(*one))
 
 
 def _rank(chain: ChainStatus, verdict: Verdict) -> tuple[int, ...]:
@@ -97,14 +106,12 @@ def _rank(chain: ChainStatus, verdict: Verdict) -> tuple[int, ...]:
     return urgency, _TONES.index(verdict.tone), not verdict.reasons, chain.spare or 0
 
 
-def verdict_of(status: NodeStatus, chain: ChainStatus) -> Verdict:
-    found = concerns(status, chain)
+def _verdict(status: NodeStatus, chain: ChainStatus, found: list[Concern]) -> Verdict:
+    verdict = _outage(status, chain, found) or _able(chain, found)
     is_ready = chain.can_sign and not chain.is_danger
     is_failing = chain.missing or chain.jail or status.has_lost_node(chain)
     passes_check = is_ready and not is_failing and (not chain.is_unconfirmed or _is_voting_unseen(chain))
-    verdict = replace(
-        _outage(status, chain, found) or _able(chain, found), is_ready=is_ready, passes_check=passes_check
-    )
+    verdict = replace(verdict, is_ready=is_ready, passes_check=passes_check)
     if not found:
         return verdict
     main, said = found[0], "\n".join(found[0].reasons)
@@ -159,16 +166,9 @@ def _able(chain: ChainStatus, found: list[Concern]) -> Verdict:
     if chain.is_unconfirmed:
         extent = "although they are being signed" if _is_voting_unseen(chain) else "although the replicas can sign"
         return Verdict(Outcome.UNCONFIRMED, extent, tone="doubt")
-    known = chain.inclusion
-    needs_attention = any(concern.code != MissesShared.code for concern in found)
-    is_good = known is not None and known.state in {"included", "standby"} and not needs_attention
-    evidence = (
-        "inclusion is not checked by this replica's release"
-        if known is None
-        else ""
-        if known.state == "not-due"
-        else known.text
-    )
+    known = chain.inclusion or Inclusion("unchecked", "inclusion is not checked by this replica's release")
+    is_good = known.state in {"included", "standby"} and all(one.code == MissesShared.code for one in found)
+    evidence = "" if known.state == "not-due" else known.text
     tone = "bad" if chain.alarm else "good" if is_good else "doubt"
     return Verdict(Outcome.CAN_SIGN, chain.prospects, "" if found else chain.since, tone, evidence=evidence)
 

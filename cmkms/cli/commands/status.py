@@ -27,6 +27,7 @@ EXIT_DANGER: Final = 3
 """Exit code of `--check` when another signer is, or may be, using the key."""
 
 _CHECK_PREFIXES: Final = {Outcome.CANNOT_SIGN: "cannot sign", Outcome.NO_NODE: "warning"}
+_NO_NODE: Final = frozenset({"no-node", "no-relay"})
 
 _MAX_EXPLANATIONS: Final = 3
 """Maximum number of results from `explain`, since a short word can match many entries."""
@@ -76,11 +77,13 @@ def status(
 
 def _check(chain: str | None, home: str | None, http_addr: str | None) -> None:
     body = ask_status(home, http_addr).only(chain)
+    if not body.chains:
+        raise UnavailableError("cannot sign: no chains are configured")
     failing = [(one, verdict) for one, verdict in verdicts(body) if not verdict.passes_check]
     for outcome, alike in groupby(failing, key=lambda one: one[1].outcome):
         for line in one_line_each(alike):
             typer.echo(f"{_CHECK_PREFIXES.get(outcome, outcome.upper())}: {printable(line)}", err=True)
-    if failing or not body.chains:
+    if failing:
         raise typer.Exit(EXIT_DANGER if any(one.is_danger for one, _ in failing) else EXIT_FAILED)
     print_can_sign(body)
 
@@ -102,9 +105,8 @@ def print_can_sign(body: NodeStatus) -> None:
     has_task = any(chain.operator_task for chain in body.chains)
     typer.echo(f"{'waiting for an operator' if has_task else 'can sign'}: {can_sign_sentence(body)}")
     # A new cluster passes the check before it has a node, which is no cause for a warning.
-    worded = [(one, verdict) for one, verdict in verdicts(body) if verdict.why]
-    warnings = one_line_each(one for one in worded if one[1].outcome is not Outcome.NO_NODE or not one[1].passes_check)
-    for warning in (*warnings, *summary(body).others):
+    worded = [one for one in verdicts(body) if one[1].why and not (one[1].passes_check and one[1].code in _NO_NODE)]
+    for warning in (*one_line_each(worded), *summary(body).others):
         typer.echo(printable(f"warning: {warning}"), err=True)
 
 

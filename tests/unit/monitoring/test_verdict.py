@@ -4,6 +4,7 @@ import pytest
 from msgspec.structs import replace
 
 from cmkms.monitoring.metrics import Metrics
+from cmkms.monitoring.status import OwnGuardStatus
 from cmkms.monitoring.verdict import Outcome, obstacles, summary
 from cmkms.problems import Verbatim, guards, host, inclusion
 from tests.support.states import ALL_STATES, CHAIN, HEIGHT, HOME, Cluster
@@ -78,3 +79,14 @@ def test_problem_that_replicas_share_appears_once():
     verdict = summary(cluster.status())
     assert verdict.reasons == ("kms-3, kms-4: its guard is new and not yet a member",)
     assert verdict.advice == "Run `cmkms cluster renew-guard kms-3` on kms-3."
+
+
+def test_starting_the_node_is_not_advised_before_a_state_file_is_applied():
+    guard = OwnGuardStatus("armed", "", reason=str(guards.StateUnknownToMost()))
+    verdict = verdict_in("A stopped node", lambda cluster: cluster.chain(guard=guard))
+    assert ("do not start a node" in verdict.why, "Start the node" in verdict.advice) == (True, False)
+
+
+def test_command_that_changes_the_cluster_is_advised_on_one_replica():
+    cluster = Cluster(5).view(shared=True).part("kms-3", "kms-4", key=guards.NoShare())
+    assert summary(cluster.status()).advice == "Run `cmkms shares renew` on kms-3."
