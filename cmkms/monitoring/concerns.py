@@ -22,7 +22,7 @@ from cmkms.problems.host import DiskSlow, NoiseIdentityMissing, ReplicaPaused, R
 from cmkms.problems.inclusion import ChainHalted, ChainUnseen, MissesShared, ProposalsLost, VotesSlow
 from cmkms.problems.manual import remedy_for
 from cmkms.problems.network import ReplicasTooFar
-from cmkms.problems.signing import NotListed, Removed, TurnedAway
+from cmkms.problems.signing import NotListed, QuorumAwaitsBlock, Removed, TurnedAway
 
 _DOCTOR: Final = Remedy(("cmkms", "doctor"))
 _KEY_CHECK: Final = Remedy(("cmkms", "key", "check"), first="restore access to the key")
@@ -110,7 +110,7 @@ def _outage(status: NodeStatus, chain: ChainStatus, local: list[Concern]) -> Con
         obstacle = obstacle if missing is None else _obstacle_or_cause(status, chain, obstacle, missing)
         return _why_cut_off(status, chain, local) or obstacle
     if task := next((code for code in _TASKS if code in chain.warnings), None):
-        return Concern(task, (chain.diagnosis or chain.operator_task,), chain.instruction)
+        return _with_sentries(chain, Concern(task, (chain.diagnosis or chain.operator_task,), chain.instruction))
     if missing is not None:
         return _cause(status, chain, missing)
     if not status.served(chain):
@@ -177,6 +177,12 @@ def _cause(status: NodeStatus, chain: ChainStatus, missing: Missing) -> Concern:
 
 def _with_sentries(chain: ChainStatus, concern: Concern) -> Concern:
     """Blame the sentries for a wait only if one is failing, or they show no new blocks."""
+    needs_proof = concern.code in {QuorumAwaitsBlock.code, Code.CONFIRMATION_NEEDED}
+    if needs_proof and chain.rpc and not any(endpoint.is_up for endpoint in chain.rpc):
+        # A sentry's proof is safer than an operator's confirmation.
+        fallback = f" Failing that, {concern.advice[0].lower()}{concern.advice[1:]}" if chain.remedy else ""
+        reasons = concern.reasons + _rpc_facts(chain).reasons
+        return Concern(concern.code, reasons, remedy_for(code_of(MissCause.VERIFICATION)) + fallback)
     if concern.code not in {SentriesSilent.code, code_of(MissCause.VERIFICATION)}:
         return concern
     if chain.rpc and not chain.rpc_lines and (chain.missing or not chain.is_unconfirmed):

@@ -96,7 +96,8 @@ class RestoreHarness:
             with suppress(SignerProcessError):  # The replica may still be starting.
                 found.extend(
                     re.findall(
-                        rf"{after}.*\nWhat to do.*`cmkms (chain allow-height (\S+) \d+)", unwrapped(self.run("status"))
+                        rf"(?s){after}.*What to do.*`cmkms (chain allow-height (\S+) \d+)",
+                        unwrapped(self.run("status")),
                     )
                 )
             return found

@@ -1,6 +1,7 @@
 """On a real Cosmos SDK chain, every injected fault is reported with the right cause within five blocks."""
 
 import html
+import re
 import shutil
 from collections import Counter
 from concurrent.futures import ThreadPoolExecutor
@@ -146,7 +147,9 @@ def _assert_shown_everywhere(site, cause):
     for text in (headline, html.unescape(page), check.stderr):
         assert describe(cause, "") in text
     entry = ("no-relay" if site.relay else "no-node") if cause is MissCause.NO_NODE else code_of(cause)
-    assert cause is MissCause.NO_QUORUM or remedy_for(entry) in headline
+    advice = "`cmkms cluster renew-guard" if "guard is disabled" in headline else remedy_for(entry)
+    assert cause is MissCause.NO_QUORUM or advice in re.sub(r" --home [^`]+", "", headline)
+    assert (headline.count("What to do"), len(printed.splitlines()) <= 24) == (1, True)
 
 
 def _assert_recorded(site, cause, missed, during, figure):

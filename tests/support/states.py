@@ -332,6 +332,9 @@ STATES = {
         "A vote waits for a sentry": lambda c: c.hold(guards.SentriesSilent(SENTRIES, HEIGHT + 1)).lose_sentries(),
         "The guards wait for a block": lambda c: c.hold(signing.QuorumAwaitsBlock(), _UNPROVEN),
         "No block is coming": lambda c: c.hold(signing.QuorumAwaitsProof(CHAIN, HEIGHT + 1), _UNPROVEN),
+        "A reboot while the sentries are down": lambda c: c.hold(
+            signing.QuorumAwaitsProof(CHAIN, HEIGHT + 1), _UNPROVEN
+        ).lose_sentries(),
         "A reboot during a halt": lambda c: c.node("away").stall().warn(signing.ConfirmationNeeded(CHAIN, HEIGHT + 1)),
         "A skipped height": lambda c: c.view(skipped=HEIGHT + 1).stall(),
         "The node gave up": lambda c: c.stall().warn(signing.NodeGaveUp(HEIGHT + 1)),
