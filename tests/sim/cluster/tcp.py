@@ -135,7 +135,7 @@ class End:
     def getsockopt(self, *_):
         """Return a `struct tcp_info` with the round-trip time."""
         microseconds = round(1e6 * self._network.round_trip(*self.out.route))
-        return _TCP_INFO.pack(microseconds, microseconds)
+        return _TCP_INFO.pack(0, microseconds, microseconds)
 
     def getpeercert(self, _binary_form, /):
         return self.far.certificate

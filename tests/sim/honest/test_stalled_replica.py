@@ -63,3 +63,10 @@ def test_step_of_the_wall_clock_does_not_make_signing_overdue(cluster, step):
     process.ports.recent.blocks[CHAIN].advanced_at = process.host.clock()
     process.host.wall_jump += step
     assert not status(process).inclusion.is_overdue
+
+
+def test_peers_whose_connections_were_just_lost_are_not_reported_as_distant(cluster):
+    replica = cluster.running[0].replica
+    replica.adapt_timing({})
+    replica.run_periodic()
+    assert replica.latency_problem is None
