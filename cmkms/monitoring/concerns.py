@@ -212,13 +212,12 @@ def _unconfirmed(chain: ChainStatus) -> Concern | None:
 
 def _degrading(status: NodeStatus, chain: ChainStatus) -> Iterator[Concern]:
     """Yield the problems that do not stop the votes."""
-    is_up = chain.can_sign and not chain.is_danger
-    is_voting = is_up and not (chain.missing or chain.operator_task or chain.has_stalled)
+    is_voting = chain.is_ready and not (chain.missing or chain.operator_task or chain.has_stalled)
     if chain.notice and not chain.jail and (is_voting or (chain.on_chain and chain.on_chain.is_outside)):
         yield Concern(chain.code, ((is_voting and chain.diagnosis) or chain.notice,))
-    if is_up and (lacking := _replicas(status, chain.parts)):
+    if chain.is_ready and (lacking := _replicas(status, chain.parts)):
         yield lacking
-    if is_up and chain.key_notice and not any(part.key == chain.key_notice for part in chain.parts):
+    if chain.is_ready and chain.key_notice and not any(part.key == chain.key_notice for part in chain.parts):
         yield Concern("key-unavailable", (chain.key_notice,))
     if is_voting and (slow := chain.warnings.get(VotesSlow.code)) and chain.timeline:
         yield Concern(VotesSlow.code, (slow,), remedy_for(code_of(CAUSE_OF[next(iter(chain.timeline))])))

@@ -254,6 +254,10 @@ class ChainHealth(Struct, frozen=True, kw_only=True):
         return self.code in DANGERS
 
     @property
+    def is_ready(self) -> bool:
+        return self.can_sign and not self.is_danger
+
+    @property
     def prospects(self) -> str:
         """A phrase that gives the fault tolerance and, before the first signature, the starting height."""
         is_unused = self.next.height > 0 and (self.next.round, self.next.step) == (0, Step.PROPOSE)

@@ -60,8 +60,7 @@ class Verdict(Struct, frozen=True):
         reasons: The main problem, for which there is a `code` in the manual, and `advice`.
         others: Unrelated and less urgent problems.
         evidence: The block that justifies a green headline, or why there is none if that is not a problem.
-        is_ready: Whether the replicas can sign, and suspect no other signer.
-        passes_check: Whether, in addition, votes are being signed or none is due.
+        passes_check: Whether the replicas are ready, and votes are being signed or none is due.
         count: In a summary, a phrase such as "for 23 of 24 chains". The advice is for the chains in `advice_for`.
     """
 
@@ -74,7 +73,6 @@ class Verdict(Struct, frozen=True):
     advice: str = ""
     others: tuple[str, ...] = ()
     evidence: str = ""
-    is_ready: bool = False
     passes_check: bool = False
     count: str = ""
     advice_for: str = ""
@@ -108,10 +106,9 @@ def _rank(chain: ChainStatus, verdict: Verdict) -> tuple[int, ...]:
 
 def _verdict(status: NodeStatus, chain: ChainStatus, found: list[Concern]) -> Verdict:
     verdict = _outage(status, chain, found) or _able(chain, found)
-    is_ready = chain.can_sign and not chain.is_danger
     is_failing = chain.missing or chain.jail or status.has_lost_node(chain)
-    passes_check = is_ready and not is_failing and (not chain.is_unconfirmed or _is_voting_unseen(chain))
-    verdict = replace(verdict, is_ready=is_ready, passes_check=passes_check)
+    passes_check = chain.is_ready and not is_failing and (not chain.is_unconfirmed or _is_voting_unseen(chain))
+    verdict = replace(verdict, passes_check=passes_check)
     if not found:
         return verdict
     main, said = found[0], "\n".join(found[0].reasons)
@@ -221,5 +218,5 @@ def one_line_each(found: Iterable[tuple[ChainStatus, Verdict]]) -> list[str]:
 
 def obstacles(status: NodeStatus) -> list[str]:
     """Return the reasons why the cluster cannot sign or is in danger of double-signing, if any."""
-    unready = (one for one in verdicts(status) if not one[1].is_ready)
+    unready = verdicts(status.restricted_to({chain.chain_id for chain in status.chains if not chain.is_ready}))
     return one_line_each(unready) if status.chains else ["no chains are configured"]

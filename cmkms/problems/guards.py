@@ -26,6 +26,7 @@ class RenewGuardHint(Problem, frozen=True):
         "guard as long as they form a majority"
     )
     command = "cmkms cluster renew-guard --home {home} {replica}"
+    first = "make sure that nobody restores the guard from a backup"
 
     home: PurePath
     replica: str

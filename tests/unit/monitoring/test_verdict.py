@@ -18,7 +18,7 @@ def verdict_in(state, change=lambda cluster: cluster):
 def test_readiness_and_metrics_render_the_verdict(state):
     status = ALL_STATES[state](Cluster()).status()
     verdict, metrics = summary(status), Metrics([]).expose(status).decode()
-    assert obstacles(status) == ([] if verdict.is_ready else [f"{CHAIN}: {verdict.explanation}"])
+    assert obstacles(status) == ([] if status.chains[0].is_ready else [f"{CHAIN}: {verdict.explanation}"])
     outcome = verdict.outcome.name.lower().replace("_", "-")
     assert f'cmkms_verdict{{chain_id="{CHAIN}",code="{verdict.code}",outcome="{outcome}"}} 1.0' in metrics
     assert not (verdict.tone == "bad" and verdict.passes_check)
@@ -57,7 +57,7 @@ def test_check_passes_without_a_sentry_only_while_the_node_advances(change, outc
 @pytest.mark.parametrize(("lead", "is_start_advised"), [(1, True), (2, False)])
 def test_peers_are_not_blamed_once_a_later_block_shows_them_signing(lead, is_start_advised):
     verdict = verdict_in("No quorum", lambda cluster: cluster.included(HEIGHT + lead))
-    assert ("systemctl start" in verdict.advice, verdict.is_ready) == (is_start_advised, False)
+    assert ("systemctl start" in verdict.advice, verdict.passes_check) == (is_start_advised, False)
 
 
 @pytest.mark.parametrize("state", ["No quorum", "A stopped replica", "A stopped node", "A hung node", "Jailed"])

@@ -254,9 +254,7 @@ def wait(
             status = status.restricted_to(set(status.chain_ids) - inactive)
             if not status.chains:
                 return status
-        unserved = (
-            (one, verdict) for one, verdict in verdicts(status) if verdict.is_ready and status.has_lost_node(one)
-        )
+        unserved = ((one, verdict) for one, verdict in verdicts(status) if one.is_ready and status.has_lost_node(one))
         more = status.missing() + one_line_each(unserved) if every else []
         if reasons := obstacles(status) + _newer_states(home, status) + more:
             raise NotYetError("; ".join(reasons))
