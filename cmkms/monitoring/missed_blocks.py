@@ -172,6 +172,8 @@ class MissedBlocks:
         """The latest block in which this replica itself has found our precommit, dated by the monotonic clock."""
         self.lost_proposals: set[int] = set()
         """The heights since our last block at which we voted, but our turn to propose came to nothing."""
+        self.maintained_through = 0
+        """The last height of the latest maintenance window."""
         self._settled: list[MissRun] = []
         self._provisional: dict[int, _Provisional] = {}
         self._forgotten = 0
@@ -187,6 +189,9 @@ class MissedBlocks:
     def start_after(self, height: int) -> None:
         """Ignore the misses up to `height`, which an earlier process has recorded."""
         self._forgotten = max(self._forgotten, height)
+
+    def note_maintenance(self) -> None:
+        self.maintained_through = max(self._newest, self._tip.height)
 
     def skip_unseen(self) -> None:
         """Resume counting at the next requested height, because peers may have signed without reporting it."""

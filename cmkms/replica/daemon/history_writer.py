@@ -75,6 +75,9 @@ class HistoryKeeper:
         for other in replica.others:
             if other.node_info is not None:
                 history.maintain(other.node_info.maintenance)
+        if history.maintained_until:
+            for blocks in self._recent.blocks.values():
+                blocks.note_maintenance()
         chains = [(chain.on_chain.penalties, chain.is_served) for chain in replica.chains.values()]
         changes = replica.changes, chains
         if changes != self._recorded or not history.is_written or now >= self._steady_until:

@@ -170,7 +170,7 @@ class ChainStatuses:
 
     def _block_problems(self, chain: Chain, health: ChainHealth) -> Iterator[Problem]:
         blocks = self._recent.blocks[chain.chain_id]
-        if len(lost := blocks.lost_proposals) >= _LOST_PROPOSALS:
+        if len(lost := blocks.lost_proposals) >= _LOST_PROPOSALS and max(lost) > blocks.maintained_through:
             yield ProposalsLost(len(lost), max(lost))
         if health.missing is None and (shared := blocks.missing(self._clock())):
             yield MissesShared(shared.extent(None))

@@ -4,7 +4,9 @@ import pytest
 from msgspec.structs import replace
 
 from cmkms.monitoring.history import History
+from cmkms.monitoring.on_chain import Block, Presence
 from cmkms.replica.daemon.history_writer import HISTORY_SECONDS, HistoryKeeper
+from cmkms.replica.status.chain import ChainStatuses
 from tests.support.statuses import CHAIN, STATUS
 from tests.unit.replica.homes import activated_home
 
@@ -19,8 +21,8 @@ class Sampler:
     def __init__(self, folder):
         self.lone = activated_home(folder).start()
         self.status, self.builds, self._now = NO_NODE, 0, 0.0
-        self._history = History(folder / "history")
-        self._keeper = HistoryKeeper(self._history, self.lone.replica, self._build, self.lone.ports)
+        self.history = History(folder / "history")
+        self._keeper = HistoryKeeper(self.history, self.lone.replica, self._build, self.lone.ports)
 
     def _build(self):
         self.builds += 1
@@ -31,8 +33,8 @@ class Sampler:
         for _ in range(times):
             self._now += HISTORY_SECONDS
             self._keeper.sample(self._now)
-            self._history.write()
-        return next((entry.text for entry in self._history.latest), None)
+            self.history.write()
+        return next((entry.text for entry in self.history.latest), None)
 
 
 @pytest.fixture
@@ -66,3 +68,19 @@ def test_slow_disk_is_recorded_at_the_next_sample_during_an_outage(sampler):
     sampler.sample(6)
     sampler.lone.ports.recent.heard("node-1", 0.06, ())
     assert sampler.sample(1).startswith("The disk on node-1 is slow")
+
+
+def test_proposals_lost_in_maintenance_warn_only_once_another_is_lost(sampler):
+    ports, (chain,) = sampler.lone.ports, sampler.lone.replica.chains.values()
+
+    def warns_after_losing(*heights):
+        lost = dict.fromkeys(heights, Block(Presence.SIGNED, 1, None, lost_turn=True))
+        ports.recent.blocks[chain.chain_id].observe(lost, now=0.0, max_age=60.0)
+        sampler.sample(1)
+        return "proposals-lost" in ChainStatuses(ports.recent, ports.environment).status(chain, None).warnings
+
+    sampler.history.announce(3600)
+    assert not warns_after_losing(10, 14)
+    sampler.history.announce(0)
+    assert not warns_after_losing()
+    assert warns_after_losing(15)
