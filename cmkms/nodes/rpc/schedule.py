@@ -74,6 +74,7 @@ class Activity(NamedTuple):
         missed: The number of recent heights without a precommit.
         is_urgent: Whether a block was just missed, so that the next ones decide whether to alert.
         read_by_peer: The last block in which a peer has found our precommit.
+        is_unconfirmed: Whether this replica has found no recent one. It then checks a peer's report out of turn.
     """
 
     address: str
@@ -83,6 +84,7 @@ class Activity(NamedTuple):
     missed: int
     is_urgent: bool = False
     read_by_peer: int = 0
+    is_unconfirmed: bool = False
 
 
 class RefreshSchedule:
@@ -105,7 +107,7 @@ class RefreshSchedule:
         if not report.trouble or report.is_behind:
             if report.height != self._tip[0]:
                 self._tip = report.height, now
-            if self._is_our_turn(activity, pace):
+            if self._is_our_turn(activity, report, pace):
                 due_at[Poll.TURN] = self._turn_at + max(_ROUTINE_SECONDS, pace.chains * _SECONDS_PER_CHAIN)
             if activity.is_active and not report.is_outside and self._voted_at <= self._polled_at:
                 due_at[Poll.STANDSTILL | Poll.THOROUGH] = self._next_probe(report, pace)
@@ -122,11 +124,12 @@ class RefreshSchedule:
         self.quiet_until = min(self.quiet_until, min(due_at.values()) - TICK_SECONDS / 2)
         return poll
 
-    def _is_our_turn(self, activity: Activity, pace: Pace) -> bool:
+    def _is_our_turn(self, activity: Activity, report: OnChain, pace: Pace) -> bool:
         period, last = min(pace.replicas, _MAX_TURNS), self._turn_height
         # A turn reads the commit two heights back. A peer that reported nothing in its turn may have found a miss.
         is_peer_silent = activity.height > max(last, activity.read_by_peer + 2) + 1
-        return is_peer_silent or (activity.height + pace.rank) // period != (last + pace.rank) // period
+        is_news = activity.is_unconfirmed and activity.read_by_peer > report.signed and activity.height > last
+        return is_peer_silent or is_news or (activity.height + pace.rank) // period != (last + pace.rank) // period
 
     def _next_probe(self, report: OnChain, pace: Pace) -> float:
         """Return when to ask why there is no new block: before the last one stops counting, and then less often."""
@@ -144,7 +147,7 @@ class RefreshSchedule:
         is_voting, self.quiet_until = now <= stalls_at, stalls_at
         has_returned = is_voting and not report.signed
         state = (
-            activity._replace(height=0, is_urgent=False, read_by_peer=0),
+            activity._replace(height=0, is_urgent=False, read_by_peer=0, is_unconfirmed=False),
             has_returned,
             report.missed,
             report.is_outside,

@@ -86,6 +86,8 @@ class ChainWatch:
         is_urgent = not blocks.is_settled and blocks.missing(now) is None
         if report is not None and (has_changed or is_urgent or now >= self._schedule.quiet_until):
             missed, _ = blocks.tally(None)
+            me, peers = in_use.guards.others.me, in_use.guards.others.names
+            pace = Pace(blocks.block_seconds, chains, sum(peer < me for peer in peers), len(peers) + 1)
             activity = Activity(
                 in_use.key.address,
                 in_use.is_active,
@@ -94,9 +96,8 @@ class ChainWatch:
                 missed,
                 is_urgent,
                 in_use.on_chain.read_by_peer,
+                is_unconfirmed=blocks.included.time is None or now - blocks.included.time > pace.max_age,
             )
-            me, peers = in_use.guards.others.me, in_use.guards.others.names
-            pace = Pace(blocks.block_seconds, chains, sum(peer < me for peer in peers), len(peers) + 1)
             if poll := self._schedule.take_poll(now, activity, report, pace):
                 in_use.rpc.poll(poll, height)
             if Poll.STATISTICS in poll and len(keys) > 1:  # A rotation compares the keys' latest blocks.

@@ -53,6 +53,14 @@ def test_blocks_of_a_voting_validator_are_read_as_often_as_the_number_of_chains_
     assert median(found := gaps(replica.polls(600, kind=Poll.TURN))) == max(found) == gap
 
 
+@pytest.mark.parametrize("rank", range(3))
+def test_recovery_that_a_peer_reports_is_checked_out_of_turn(rank):
+    replica = Replica()
+    replica.rank, replica.activity = rank, replica.activity._replace(is_unconfirmed=True)
+    assert replica.polls(10, kind=Poll.TURN)[0] <= BLOCK_SECONDS
+    assert not replica.polls(60, votes=False, kind=Poll.TURN)
+
+
 @pytest.mark.parametrize("block_seconds", [1.05, 1.36, 1.7, 5.9])
 def test_blocks_are_read_on_time_when_votes_fall_between_ticks(block_seconds):
     replica = Replica()
