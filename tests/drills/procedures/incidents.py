@@ -32,8 +32,10 @@ def _ignoring_removal(program):
     """Return a modified build that goes on serving nodes after its replica has been removed."""
     source = Path(mkdtemp(dir=program.source.parent))
     shutil.copytree(program.source / "cmkms", source / "cmkms")
-    with (source / "cmkms/replica/daemon/chain_nodes.py").open("a") as module:
-        module.write("\nassert ChainNodes._may_dial\nChainNodes._may_dial = True\n")
+    module = source / "cmkms/replica/daemon/chain_nodes.py"
+    text, count = re.subn(r"may_dial = .+", "may_dial = True", module.read_text())
+    assert count == 1, f"the thief's patch no longer fits {module.name}"
+    module.write_text(text)
     return Program(source)
 
 
