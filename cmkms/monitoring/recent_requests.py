@@ -100,6 +100,7 @@ class RecentRequests:
         self._unsent_reached: dict[ChainId, Period] = {}
         self.pause = Period(-inf, -inf)
         """When this process last failed to run."""
+        self._write_blocked_until = -inf
         self._slow_writes: dict[str, tuple[float, float]] = {}
         """The latency of each replica's disk when it last stalled the replica, and when that became known."""
         self._heard_at = {me: inf}
@@ -130,8 +131,10 @@ class RecentRequests:
 
     def synced(self, chain_id: ChainId, seconds: float) -> None:
         self.writes.record(seconds)
-        if seconds >= STALL_SECONDS and (seconds >= _BLOCKED_SECONDS or self.writes.low >= STALL_SECONDS):
-            self._slow_writes[self._me] = seconds, self.clock()
+        if seconds >= STALL_SECONDS:
+            self._write_blocked_until = self.clock()
+            if seconds >= _BLOCKED_SECONDS or self.writes.low >= STALL_SECONDS:
+                self._slow_writes[self._me] = seconds, self.clock()
         if seconds < SLOW_SYNC_SECONDS:
             self.spent(chain_id, Stall(Stage.DISK), seconds)
         else:  # A write blocks the event loop.
@@ -149,6 +152,8 @@ class RecentRequests:
 
     def heard_vitals(self, member: str, slow_write: float, reaches: Iterable[Reach]) -> None:
         self._slow_writes[member] = slow_write, (now := self.clock())
+        if now - max(self._write_blocked_until, self.pause.end) < STALL_SECONDS:
+            return  # The report may have waited to be read, and would vouch for that time too. The next one covers it.
         for reach in reaches:
             if reach.chain_id in self._requests and reach.age < _SILENT_SECONDS:
                 end = now - reach.age  # We may have missed the requests of any time that earlier reports did not cover.

@@ -3,7 +3,7 @@
 import pytest
 
 from cmkms.cluster.peers.messages import DelayReport, TimingReport, decode, encode
-from cmkms.common.reports import MAX_REPORTED, LinkReport, SignEvent, Stage, Stall
+from cmkms.common.reports import MAX_REPORTED, LinkReport, Reach, SignEvent, Stage, Stall
 from cmkms.monitoring.link_watch import LinkWatch, Pulse
 from cmkms.monitoring.miss_causes import CAUSE_OF, CAUSES, MissCause, code_of, describe
 from cmkms.monitoring.missed_blocks import BlockState
@@ -460,3 +460,15 @@ def test_node_is_blamed_as_soon_as_its_connection_is_known_to_be_alive():
     world = World().sign(5)
     world.b.pause = Period(world.now, world.now + 0.9)
     assert world.miss(4).missing.cause is MissCause.NODE_SILENT
+
+
+@pytest.mark.parametrize(("write_seconds", "is_evidence"), [(0.24, True), (0.25, False), (0.8, False)])
+def test_report_that_waited_behind_a_write_does_not_vouch_for_the_link(write_seconds, is_evidence):
+    now = 100.0
+    recent = RecentRequests("node-0", ["test-1"], lambda _: None, lambda: now)
+    recent.synced("test-1", write_seconds)
+    recent.heard_vitals("node-1", 0.0, [Reach("test-1", 60.0, 0.0)])
+    assert bool(recent.evidence("test-1").reached) is is_evidence
+    now += 1
+    recent.heard_vitals("node-1", 0.0, [Reach("test-1", 61.0, 0.0)])
+    assert any(start < 99 and end == now for start, end in recent.evidence("test-1").reached)
