@@ -25,7 +25,7 @@ JOBS ?= $(shell expr 2 \* $$(nproc))
 # Keep the tree's order, in which the quick files come last, so that no worker is left with a long file at the end.
 AT_ONCE := -n $(JOBS) --maxprocesses 4 --dist loadfile --no-loadscope-reorder
 # These suites run old scripts and inject faults on real and simulated clusters, and account for half of the total test time.
-FAULT_SUITES := tests/drills/released tests/faults tests/matrix tests/sim
+FAULT_SUITES := tests/drills/released tests/faults tests/matrix tests/sim tests/secrets/test_predicted_access.py
 
 # Pass SEED, SEEDS, REPLICAS, SECONDS, WITHOUT and OUT to `make sim` as options. Use SIM_ARGS for others, such as --shrink.
 SIM_GIVEN = $(if $(SEED),--seed $(SEED)) $(if $(SEEDS),--seeds $(SEEDS)) $(if $(REPLICAS),--replicas $(REPLICAS)) \

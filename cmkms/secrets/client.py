@@ -6,9 +6,10 @@ import asyncio
 import hashlib
 import json
 import logging
+import os
 import time
 from collections import Counter
-from collections.abc import Callable, Coroutine, Iterable, Mapping, Sequence
+from collections.abc import Callable, Collection, Coroutine, Iterable, Mapping, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass, field
 from functools import partial
@@ -26,6 +27,7 @@ from nacl.signing import SigningKey
 from cmkms.common.binary import inert
 from cmkms.core.errors import CmkmsError, OperatorError, PeerError, UnavailableError
 from cmkms.core.json_text import read_json_as
+from cmkms.secrets.access import MAX_APPS_PER_REQUEST, Access, AccessReport, AccessRequest
 from cmkms.secrets.answers import (
     Joined,
     KeyAnswer,
@@ -56,7 +58,7 @@ from cmkms.secrets.publications import (
 )
 from cmkms.secrets.registry import read_registry
 from cmkms.secrets.releases import MAX_NAME, with_values
-from cmkms.secrets.review import prepare_secrets, review
+from cmkms.secrets.review import prepare_secrets, refuse_malformed, review
 from cmkms.signing.shares.shamir import usual_threshold
 
 _ATTEST_SECONDS: Final = 10.0
@@ -67,7 +69,7 @@ _CLOCK_SECONDS: Final = 60
 _RSA_BITS: Final = 2048
 _LAUNCHER: Final = "/run/container_launcher/teeserver.sock"
 
-_T = TypeVar("_T", KeyAnswer, Part, ServerStatus, PublicationAccepted, ReleaseHistory, SealedInventory)
+_T = TypeVar("_T", KeyAnswer, Part, ServerStatus, PublicationAccepted, ReleaseHistory, SealedInventory, AccessReport)
 _Same = TypeVar("_Same", KeyAnswer, ReleaseHistory, PublicationAccepted)
 _R = TypeVar("_R")
 
@@ -94,7 +96,7 @@ class _NoShareError(UnavailableError):
         self.operator = operator
 
 
-class _NotFoundError(OperatorError):
+class NotFoundError(OperatorError):
     """A key server does not know the application, or runs an earlier release that lacks the route."""
 
 
@@ -183,6 +185,10 @@ class KMSClient:
     def get_status(self) -> Mapping[str, ServerStatus | str]:
         """Return each key server's status, or the error that prevented fetching it, by URL."""
         return _run(self._find_status())
+
+    def get_access(self, apps: Sequence[str], skip: Collection[str] = ()) -> Mapping[str, AccessReport | CmkmsError]:
+        """Return each key server's report on these applications, or its error, by URL. `skip` lists URLs to omit."""
+        return _run(self._find_access(apps, [url for url in self._urls if url not in skip]))
 
     def encrypt(self, app_id: str, data: bytes) -> str:
         """Encrypt `data` for an application, and return the ciphertext in base64."""
@@ -276,7 +282,10 @@ class KMSClient:
                 f"the releases and their secrets take {size} bytes, but the limit is {MAX_PUBLICATION_BYTES}; list "
                 "fewer images, since each has its own copy of the secrets"
             )
-        if warnings := [*warnings, *review(releases, _run(self._find_inventory(app_id, SigningKey(key))), key)]:
+        current = _run(self._find_inventory(app_id, SigningKey(key)))
+        if env is not None and current is not None:
+            refuse_malformed(env, current, key)
+        if warnings := [*warnings, *review(releases, current, key)]:
             warn(warnings)
         body = msgspec.json.encode(publish(releases, self._next_number(app_id), key))
         # Every acceptance counts, so treat all responses as one group.
@@ -288,16 +297,22 @@ class KMSClient:
 
     def get_history(self, app_id: str) -> tuple[ReleaseChange, ...]:
         """Return the changes to an application's releases that a threshold of key servers report."""
+        return self.get_history_and_access(app_id)[0]
+
+    def get_history_and_access(self, app_id: str) -> tuple[tuple[ReleaseChange, ...], dict[str, Access]]:
+        """Return the history, and the application's access on each key server that has responded, by server ID."""
         _check_name(app_id)
         found, polling = _run(self._agreed("GET", history_path(app_id), ReleaseHistory, attrgetter("changes")))
+        access = {answer.operator: answer.access for answer in polling.answers.values() if answer.access}
         if found is not None:
-            return found[0].changes
+            return found[0].changes, access
         histories = {answer.operator: answer.changes for answer in polling.answers.values()}.values()
         if len(histories) < self._needed:
             raise self._too_few(polling)
         _log.warning("the key servers' histories differ; entries that too few of them have are left out")
         counts = Counter(change for history in histories for change in {*history})
-        return tuple(sorted((one for one, count in counts.items() if count >= self._needed), key=attrgetter("number")))
+        agreed = (change for change, count in counts.items() if count >= self._needed)
+        return tuple(sorted(agreed, key=attrgetter("number"))), access
 
     def _next_number(self, app_id: str) -> int:
         """Return the current time, unless the last publication was in the same second or had a faster clock.
@@ -323,7 +338,7 @@ class KMSClient:
             return servers(most_common_answer(answers, common)) + count_outdated() >= self._needed
 
         def count_outdated() -> int:
-            return sum(isinstance(error, _NotFoundError) for error in polling.errors.values())
+            return sum(isinstance(error, NotFoundError) for error in polling.errors.values())
 
         async with new_http(self._ca_file, proxies=True) as http:
             polling = Polling(self._urls, ask, self.patience)
@@ -350,6 +365,22 @@ class KMSClient:
 
         async with new_http(self._ca_file, proxies=True) as http:
             return dict(zip(self._urls, await asyncio.gather(*map(ask, self._urls)), strict=True))
+
+    async def _find_access(self, apps: Sequence[str], urls: Sequence[str]) -> Mapping[str, AccessReport | CmkmsError]:
+        async def ask(url: str) -> AccessReport | CmkmsError:
+            reports = list[AccessReport]()
+            try:
+                for start in range(0, len(apps) or 1, MAX_APPS_PER_REQUEST):
+                    request = AccessRequest([*apps[start : start + MAX_APPS_PER_REQUEST]], os.urandom(16).hex())
+                    body = msgspec.json.encode(request)
+                    report = await self._ask(http, "POST", f"{url}/access", AccessReport, request.nonce, content=body)
+                    reports.append(report)
+            except CmkmsError as error:
+                return error
+            return replace(reports[-1], apps={app: one for report in reports for app, one in report.apps.items()})
+
+        async with new_http(self._ca_file, proxies=True) as http:
+            return dict(zip(urls, await asyncio.gather(*map(ask, urls)), strict=True))
 
     async def _agreed(
         self, method: str, path: str, kind: type[_Same], common: Callable[[_Same], object], body: bytes | None = None
@@ -441,7 +472,7 @@ class KMSClient:
                 if digest and self._has_signed(operator, answer, digest):
                     raise _NoShareError(f"{url}: {why}", operator)
                 if answer.status == httpx.codes.NOT_FOUND:
-                    raise _NotFoundError(why)
+                    raise NotFoundError(why)
                 raise answer.retry_error(f"{url}: {why}") if answer.is_temporary else OperatorError(why)
             parsed = read_json_as(answer.body, answer_type)
         except (ValueError, KeyError):

@@ -36,6 +36,7 @@ from __future__ import annotations
 
 import hashlib
 import json
+import os
 from collections.abc import Iterable, Iterator, Mapping
 from functools import cached_property
 from ipaddress import IPv4Network, IPv6Network
@@ -125,7 +126,17 @@ class Service(Struct, frozen=True, dict=True):
     warnings: tuple[str, ...] = ()
     """Warnings about settings that are dangerous but still accepted."""
     unapproved_developers: Mapping[str, bytes] = {}
-    """The keys that the file lists in place of those that this server has pinned, by application."""
+    """The keys that the file lists in place of those that this server has pinned, or empty where it lists none."""
+    pinned_developers: Mapping[str, bytes] = {}
+    """The keys that this server has pinned, including those of applications that have left the file."""
+    unread_file: Path | None = None
+    """The file of signed releases, if it was skipped."""
+    is_trial: bool = False
+    """Whether the file was read for the development chain."""
+
+    @property
+    def applications(self) -> list[str]:
+        return sorted({*self.releases, *self.developers})
 
     @cached_property
     def digest(self) -> str:
@@ -184,10 +195,11 @@ def _operators(content: _File, path: Path | None, chain_id: int) -> Mapping[str,
     return operators
 
 
-def read_service(path: Path | None, chain_id: int) -> Service:
+def read_service(path: Path | None, chain_id: int, *, skip_unreadable: bool = False) -> Service:
     """Read the configuration file, or raise `ConfigError`.
 
-    Without a file, the development chain defaults to three key servers and two applications.
+    Without a file, the development chain defaults to three key servers and two applications. `skip_unreadable` accepts
+    a developer's or an application's copy, which comes without the file of signed releases.
     """
     content = read_table(path, _File) if path else _TRIAL if chain_id == DEV_CHAIN else _File()
     operators = _operators(content, path, chain_id)
@@ -197,10 +209,12 @@ def read_service(path: Path | None, chain_id: int) -> Service:
     releases, files = content.release, [path] if path else []
     for file in files:
         check_developers(releases, content.developers, file, all_signed=False)
-    if path and content.releases:
-        files.append(path.parent / content.releases)
-        more = read_table(files[1], ReleaseFile).release
-        check_developers(more, content.developers, files[1], all_signed=True)
+    signed = path.parent / content.releases if path and content.releases else None
+    unread = signed if signed and skip_unreadable and not os.access(signed, os.R_OK) else None
+    if signed and not unread:
+        files.append(signed)
+        more = read_table(signed, ReleaseFile).release
+        check_developers(more, content.developers, signed, all_signed=True)
         releases += more
     return Service(
         operators,
@@ -213,6 +227,8 @@ def read_service(path: Path | None, chain_id: int) -> Service:
         content.handed_over,
         tuple(files),
         tuple(warn_without_claims(releases)) if tokens else (),
+        unread_file=unread,
+        is_trial=chain_id == DEV_CHAIN,
     )
 
 

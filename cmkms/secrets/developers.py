@@ -25,6 +25,16 @@ def hand_over(app_id: str, key: bytes, successor: bytes) -> str:
     return to_base64(SigningKey(key).sign(signed_fields("cmkms developer", app_id, successor.hex())).signature)
 
 
+def needs_approval(app_id: str, pinned: bytes, service: Service) -> bool:
+    """Return True if a file takes an application away from its pinned developer without that developer's signature."""
+    if not pinned:
+        return False
+    if (key := service.developers.get(app_id)) is None:
+        return app_id in service.releases
+    signed = signed_fields("cmkms developer", app_id, key.hex())
+    return key != pinned and not verify(pinned, signed, service.handed_over.get(app_id, b""))
+
+
 class Developers:
     """The developer keys that this server has pinned on first use (TOFU), stored in its home directory.
 
@@ -40,21 +50,19 @@ class Developers:
 
         Those applications keep their previous releases. May raise `DiskError`.
         """
-        accepted, refused = self._read(), list[str]()
-        on_disk = dict(accepted)
-        for app in sorted({*new.developers} | ({*accepted} & {*new.releases})):
-            key = new.developers.get(app, b"")
-            if app not in accepted or accepted[app] == key or _is_handed_over(app, accepted[app], key, new.handed_over):
-                accepted[app] = key
-            else:
-                refused.append(app)
+        on_disk = self._read()
+        refused = [app for app in sorted(on_disk) if needs_approval(app, on_disk[app], new)]
+        accepted = on_disk | {app: key for app, key in new.developers.items() if app not in refused}
         if accepted != on_disk:
             self._write(accepted)
         before = last.releases if last else {}
         releases = {app: before.get(app, ()) if app in refused else some for app, some in new.releases.items()}
         developers = {app: key for app, key in accepted.items() if app in new.developers or app in refused}
-        unapproved = {app: key for app, key in new.developers.items() if app in refused}
-        return replace(new, releases=releases, developers=developers, unapproved_developers=unapproved), refused
+        unapproved = {app: new.developers.get(app, b"") for app in refused}
+        service = replace(
+            new, releases=releases, developers=developers, unapproved_developers=unapproved, pinned_developers=accepted
+        )
+        return service, refused
 
     def accept(self, app_id: str, key: bytes) -> None:
         """Pin `key` for an application. An empty key removes the need for signatures. May raise `CmkmsError`."""
@@ -74,9 +82,3 @@ class Developers:
 
     def _write(self, accepted: Mapping[str, bytes]) -> None:
         write_durably(self.path, json.dumps({app: key.hex() for app, key in accepted.items()}).encode())
-
-
-def _is_handed_over(app_id: str, key: bytes, successor: bytes, signatures: Mapping[str, bytes]) -> bool:
-    return bool(successor) and verify(
-        key, signed_fields("cmkms developer", app_id, successor.hex()), signatures.get(app_id, b"")
-    )

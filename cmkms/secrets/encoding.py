@@ -7,10 +7,13 @@ applications and key servers sign.
 from __future__ import annotations
 
 import base64
+import hashlib
 import json
 import re
 from collections.abc import Callable
 from typing import Final
+
+import msgspec
 
 _SHA256: Final = re.compile(r"(?:sha256:)?([0-9a-f]{64})")
 
@@ -41,6 +44,10 @@ def image_digest(text: str) -> str:
     """Normalize an image digest to the form that registries use: `sha256:` followed by lowercase hex."""
     found = _SHA256.fullmatch(text.strip().lower())
     return f"sha256:{found[1]}" if found else text
+
+
+def digest_of(value: object) -> str:
+    return hashlib.sha256(msgspec.json.encode(value, order="sorted")).hexdigest()[:32]
 
 
 SIGNATURE_HEADER: Final = "kms-signature"

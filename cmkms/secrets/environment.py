@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import json
 import re
-from collections.abc import Mapping
+from collections.abc import Iterable, Mapping
 from io import StringIO
 from typing import Final
 
@@ -23,6 +23,11 @@ _MAX_TOTAL_BYTES: Final = 2 * 1024 * 1024
 _REFERENCE: Final = re.compile(r"\$\{[A-Za-z_][^${}]*[$}]|\$(?P<bare>[A-Za-z_]\w*)")
 _SINGLE_QUOTED: Final = re.compile(r"[^=]*=\s*'")
 _LINE_BREAK: Final = re.compile(r"\r\n?|\n")
+_VARIABLE_LINE: Final = re.compile(r"[ \t]*[A-Za-z_][\w.-]*[ \t]*=|export |[A-Z][A-Z0-9_]+(?:[ \t:]|$)")
+"""Matches an assignment, or a conventional name that has lost its equals sign."""
+_OTHER_FORMAT: Final = re.compile(r"---|<[?!A-Za-z]|\[")
+"""Matches the first line of PEM, a YAML document, XML, an INI or TOML section, or a JSON array."""
+_CONTROL: Final = re.compile(r"[\x00-\x08\x0e-\x1f]")
 
 
 def read_environment(data: bytes) -> dict[str, str]:
@@ -34,6 +39,22 @@ def read_environment(data: bytes) -> dict[str, str]:
     found = _from_json(text) if _is_json(text) else _from_lines(text)
     check_variables(found)
     return found
+
+
+def resembles_variables(data: bytes, names: Iterable[str]) -> bool:
+    """Tell variables that `read_environment` rejects (True) from another format. `names` are the expected variables."""
+    text = normalize_utf8(data).decode(errors="replace")
+    if "\N{REPLACEMENT CHARACTER}" in text and _CONTROL.search(text):
+        return False  # It is binary, rather than text in another encoding.
+    if _is_json(text):
+        try:
+            return not any(isinstance(value, dict | list) for value in read_json(text).values())
+        except ValueError:
+            return True
+    lines, prefixes = [line for line in text.splitlines() if line.strip()[:1] not in {"", "#", ";"}], tuple(names)
+    if lines and _OTHER_FORMAT.match(lines[0]):
+        return False
+    return any(_VARIABLE_LINE.match(line) or line.startswith(prefixes) for line in lines)
 
 
 def warn_about_references(data: bytes) -> list[str]:

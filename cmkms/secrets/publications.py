@@ -6,7 +6,6 @@ developer, so nobody else can modify it, omit part of it or roll back to an earl
 
 from __future__ import annotations
 
-import hashlib
 from collections.abc import Iterable, Mapping
 from functools import cached_property
 from itertools import accumulate, pairwise
@@ -19,8 +18,9 @@ from nacl.signing import SigningKey
 
 from cmkms.core.errors import ConfigError
 from cmkms.keys.ed25519 import verify
+from cmkms.secrets.access import Access, Published
 from cmkms.secrets.differences import differences
-from cmkms.secrets.encoding import decoded, from_base64, signed_fields
+from cmkms.secrets.encoding import decoded, digest_of, from_base64, signed_fields
 from cmkms.secrets.releases import MAX_NAME, Release, ReleaseFile, by_image
 from cmkms.secrets.toml_tables import read_text
 
@@ -80,10 +80,11 @@ class PublicationAccepted(Struct, frozen=True):
 
 
 class ReleaseHistory(Struct, frozen=True):
-    """The response to `GET /history/APP`."""
+    """The response to `GET /history/APP`. Earlier releases omit `access`."""
 
     operator: str
     changes: tuple[ReleaseChange, ...]
+    access: Access | None = None
 
     @property
     def common(self) -> object:
@@ -157,6 +158,11 @@ class PublicationLog(Struct, frozen=True, dict=True):
         return decoded(bytes.fromhex, self.signers[self.newest])
 
     @cached_property
+    def published(self) -> Published[Release]:
+        releases = () if self.revocation else self.newest.parsed
+        return Published(self.newest.number, self.signer, releases, bool(self.revocation))
+
+    @cached_property
     def version(self) -> str:
         """A digest that is equal on all servers that give the application the same releases."""
         return digest_of([self.newest.number, self.newest.releases])
@@ -164,10 +170,6 @@ class PublicationLog(Struct, frozen=True, dict=True):
     @cached_property
     def digest(self) -> str:
         return digest_of(self)
-
-
-def digest_of(value: object) -> str:
-    return hashlib.sha256(msgspec.json.encode(value, order="sorted")).hexdigest()[:32]
 
 
 def build_log(signers: Mapping[Publication, str], known: Iterable[ReleaseChange]) -> PublicationLog:

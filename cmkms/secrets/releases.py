@@ -9,20 +9,42 @@ from __future__ import annotations
 import json
 import re
 from collections.abc import Iterable, Mapping, Sequence
+from functools import cached_property
 from pathlib import Path
 from typing import Annotated, Final
 
+from msgspec import Struct
 from nacl.signing import SigningKey
 from pydantic import AfterValidator, Field
 
 from cmkms.config.files import normalize_utf8
 from cmkms.core.errors import ConfigError
 from cmkms.keys.ed25519 import verify
-from cmkms.secrets.encoding import decoded, from_base64, image_digest, to_base64
+from cmkms.secrets.encoding import decoded, digest_of, from_base64, image_digest, to_base64
 from cmkms.secrets.toml_tables import PublicKey, Table, read_table
 
 MAX_NAME: Final = 128
 """Maximum length of an application ID, in characters."""
+_KEY_PREFIX: Final = 16
+"""The number of base64 characters that identify a key. Nobody can find another key with the same 96 bits."""
+
+
+class ReleaseSummary(Struct, frozen=True):
+    """Enough of a release to compare it with another, without revealing its contents.
+
+    Attributes:
+        image_id: A digest of the application and the image.
+        keys: The first characters of each key.
+        claims: A digest of the required claims, or empty if there are none.
+        secrets: A digest of the environment.
+        image: The image itself, if the release is published and therefore appears in the public history.
+    """
+
+    image_id: str
+    keys: tuple[str, ...]
+    claims: str
+    secrets: str
+    image: str = ""
 
 
 class Release(Table):
@@ -42,6 +64,15 @@ class Release(Table):
         keys = [to_base64(key) for key in self.keys]
         fields = [self.app_id, self.image_digest, self.encrypted_env, self.public_env, keys, self.claims]
         return json.dumps(["cmkms release", *fields], sort_keys=True).encode()
+
+    @cached_property
+    def summary(self) -> ReleaseSummary:
+        return ReleaseSummary(
+            digest_of([self.app_id, self.image_digest]),
+            tuple(to_base64(key)[:_KEY_PREFIX] for key in self.keys),
+            digest_of([self.image_digest, self.claims]) if self.claims else "",
+            digest_of([self.image_digest, self.encrypted_env, self.public_env]),
+        )
 
 
 class ReleaseFile(Table):

@@ -1,7 +1,7 @@
 """Check releases before they are published, so that a publication never breaks an application unannounced.
 
-Only a publication that would lose secrets is refused. Anything else gets a warning, because it may be intended: an
-application that calls `retrieve_secrets` can use secrets in any format.
+A publication is refused only if it would lose secrets, or replace variables with malformed ones. Anything else gets a
+warning, because it may be intended: an application that calls `retrieve_secrets` can use secrets in any format.
 
 Not even the developer can decrypt published secrets. To tell which of them the next publication removes, each one
 starts with a comment that lists their names, encrypted to the developer's key.
@@ -24,7 +24,7 @@ from cmkms.core.json_text import read_json_as
 from cmkms.secrets.config import warn_without_claims
 from cmkms.secrets.encoding import decoded, from_base64, to_base64
 from cmkms.secrets.encryption import is_ciphertext
-from cmkms.secrets.environment import check_variables, read_environment, warn_about_references
+from cmkms.secrets.environment import check_variables, read_environment, resembles_variables, warn_about_references
 from cmkms.secrets.inventory import Inventory, ReleaseOutline
 from cmkms.secrets.publications import read_releases
 from cmkms.secrets.releases import Release, by_image
@@ -71,6 +71,23 @@ def prepare_secrets(env: bytes, key: bytes) -> PreparedSecrets:
     comment = f"{_NAMES_PREFIX}{to_base64(_box(key).encrypt(json.dumps(names).encode()))}\n"
     # Clients in other languages do not expect a byte order mark.
     return PreparedSecrets(normalize_utf8(env), comment, warn_about_references(env))
+
+
+def refuse_malformed(env: bytes, current: Inventory, key: bytes) -> None:
+    """Raise `OperatorError` if `env` has a typo, and would replace a publication that consists of variables."""
+    log = current.log or current.revoked
+    if log is None or not log.newest.releases.startswith(_NAMES_PREFIX) or _BASE64.fullmatch(env):
+        return
+    names = _secret_names(log.newest.releases, key)  # None if a former developer listed them.
+    try:
+        read_environment(env)
+    except OperatorError as error:
+        if names != frozenset() and resembles_variables(env, names or ()):
+            raise OperatorError(
+                f"--env: {error}, so `cmkms kms-client run` would fail. Nothing was published; correct the file. If "
+                "the application now parses another format, omit --env and set encrypted_env to the output of "
+                "`cmkms kms-client encrypt`"
+            ) from None
 
 
 def _secret_names(text: str, key: bytes) -> frozenset[str] | None:

@@ -75,25 +75,65 @@ def test_publication_that_would_lose_the_secrets_is_refused(client, releases, en
     assert len(client.get_history("bank")) == 1
 
 
-NOT_VARIABLES = {
+PEM = b"-----BEGIN KEY-----\nswordfish\nswordfish==\n-----END KEY-----\n"
+MALFORMED = {
     "malformed-line": (b"A=1\nswordfish\n", "line 2"),
-    "nested-json": (b'{"database": {"password": "swordfish"}}', "not a JSON object of strings"),
-    "pem": (b"-----BEGIN KEY-----\nswordfish\n-----END KEY-----\n", "line 1"),
-    "base64": (b"swordfish" * 3 + b"=\n", "all secrets will be replaced"),
-    "binary": (b"A=swordfish\xff", "not UTF-8"),
-    "byte-order-mark": (b"\xff\xfeswordfish!", "line 1"),
-    "nul": (b"swordfish\0=1", "NUL"),
+    "only-line": (b"# production\nPASSWORD swordfish\n", "line 2"),
+    "colon": (b"PASSWORD: swordfish\n", "line 1"),
+    "open-quote": (b'export token="swordfish\n', "line 1"),
+    "unquoted-pem": (b"KEY=" + PEM, "line 2"),
+    "merge-conflict": (b"<<<<<<< HEAD\nA=swordfish\n=======\nA=1\n>>>>>>> main\n", "line 1"),
+    "powershell": ("A=1\r\nswordfish\r\n".encode("utf-16"), "line 2"),
+    "latin-1": (b"A=swordfish\xff", "not UTF-8"),
+    "nul": (b"A=swordfish\0", "NUL"),
+    "trailing-comma": (b'{"A": "swordfish",}', "not a JSON object of strings"),
     "invalid-name": (b'{"A=swordfish": ""}', "contains ="),
     "lone-surrogate": (b'{"A": "swordfish\\ud800"}', "not valid Unicode"),
     "long-variable": (b"A=" + b"swordfish" * 15_000, "128 KiB"),
 }
+OTHER_FORMATS = {
+    "nested-json": (b'{"database": {"password": "swordfish"}}', "not a JSON object of strings"),
+    "pem": (PEM, "line 1"),
+    "yaml": (b"database:\n  password: swordfish\n", "line 1"),
+    "ini": (b"# production\n[database]\npassword = swordfish\n", "line 2"),
+    "xml": (b'<database\n  password="swordfish"/>\n', "line 1"),
+    "base64": (b"swordfish" * 3 + b"=\n", "all secrets will be replaced"),
+    "binary": (b"\x01\xff\nA=swordfish", "not UTF-8"),
+    "byte-order-mark": (b"\xff\xfeswordfish!", "line 1"),
+    "nul": (b"swordfish\0=1", "NUL"),
+}
 
 
-@pytest.mark.parametrize(("env", "why"), NOT_VARIABLES.values(), ids=NOT_VARIABLES)
+@pytest.mark.parametrize(("env", "why"), OTHER_FORMATS.values(), ids=OTHER_FORMATS)
 def test_other_data_is_published_unchanged_with_a_warning(client, env, why):
     warnings = warnings_for(client, RELEASE, env)
     assert (why in warnings[0], client.retrieve_secrets("bank").env) == (True, env)
     assert "swordfish" not in str(warnings + warnings_for(client, RELEASE, ENV))
+
+
+@pytest.mark.parametrize(("env", "why"), MALFORMED.values(), ids=MALFORMED)
+def test_malformed_variables_are_refused_only_if_they_would_replace_variables(client, env, why):
+    with pytest.raises(OperatorError, match=why) as refused:
+        client.publish(RELEASE, DEVELOPER, env=env)
+    assert len(client.get_history("bank")) == 1
+    client.publish(f'{RELEASE}encrypted_env = "{client.encrypt("bank", env)}"', DEVELOPER)  # as the error advises
+    warnings = warnings_for(client, RELEASE, env)
+    assert (why in warnings[0], client.retrieve_secrets("bank").env) == (True, env)
+    assert "swordfish" not in f"{refused.value} {warnings}"
+
+
+def test_typo_is_recognized_by_the_published_name(client):
+    with pytest.raises(OperatorError, match="line 1"):
+        client.publish(RELEASE, DEVELOPER, env=b"PASSWORDswordfish")
+
+
+@pytest.mark.parametrize("is_revoked", [False, True])
+def test_typo_is_refused_after_a_hand_over(client, servers, is_revoked):
+    for server in servers if is_revoked else ():
+        server.published.apply_config(replace(server.service, developers={}))
+    configure(servers, developers={"bank": bytes(SigningKey(SUCCESSOR).verify_key)})
+    with pytest.raises(OperatorError, match="line 1"):
+        client.publish(RELEASE, SUCCESSOR, env=b"PASSWORD swordfish")
 
 
 def test_empty_file_is_accepted_if_there_are_no_secrets_to_lose(client):

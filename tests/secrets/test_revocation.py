@@ -1,6 +1,8 @@
 """A revoked publication never returns, and one key server's word revokes nothing that the others serve."""
 
 import asyncio
+import subprocess
+import sys
 from itertools import permutations
 
 import httpx
@@ -14,7 +16,7 @@ from cmkms.secrets.encoding import to_base64
 from cmkms.secrets.inventory import InventoryRequest, SealedInventory
 from cmkms.secrets.publications import Revocation
 from cmkms.secrets.releases import Release
-from cmkms.secrets.server.published import PublishedReleases
+from cmkms.secrets.server.published import REVOCATIONS_FILE, PublishedReleases
 from tests.secrets.publishing import (
     DEVELOPER,
     SUCCESSOR,
@@ -30,6 +32,7 @@ from tests.secrets.publishing import (
     pinned_servers,
     publication,
 )
+from tests.support.releases import unpack
 from tests.support.timeouts import eventually
 
 
@@ -82,6 +85,38 @@ def test_only_a_new_publication_undoes_a_revocation(server, stored, revoke):
     assert images(server) == []
     accept(server, 2)
     assert images(server) == ["2"]
+
+
+PUBLISH_ANOTHER_APP = """
+import sys
+from pathlib import Path
+from nacl.signing import SigningKey
+from cmkms.secrets.config import Service
+from cmkms.secrets.publications import publish
+from cmkms.secrets.server.published import PublishedReleases
+
+service = Service({}, {}, 60, developers={"shop": bytes(SigningKey(bytes(32)).verify_key)})
+PublishedReleases(Path(sys.argv[1])).accept(publish(sys.argv[2], 1, bytes(32)), service)
+"""
+
+
+def test_revocation_survives_a_rollback_to_a_build_that_drops_it(server, stored, tmp_path):
+    supersede(server)
+    stored.with_name(REVOCATIONS_FILE).unlink()  # This leaves what 5922f8e7 stored.
+    PublishedReleases(stored).save()
+    unpack("860733bd", tmp_path)
+    command = sys.executable, "-c", PUBLISH_ANOTHER_APP, stored, publication(1, app="shop").releases
+    subprocess.run(command, cwd=tmp_path, check=True)
+    assert "revocation" not in stored.read_text()
+    logs = PublishedReleases(stored).logs
+    assert (logs["bank"], bool(logs["shop"].revocation)) == (server.published.logs["bank"], False)
+
+
+def test_recorded_revocation_does_not_affect_the_next_publication(server, stored):
+    delist(server)
+    accept(server, 2)
+    server.published = PublishedReleases(stored)
+    assert (images(server), server.published.access("bank", server.service).revoked) == (["2"], (1,))
 
 
 def test_delisting_does_not_revive_the_file_that_the_publication_replaced(server):

@@ -8,8 +8,8 @@ from __future__ import annotations
 
 import asyncio
 import time
-from collections.abc import AsyncGenerator, Awaitable, Callable, Mapping, Sequence
-from contextlib import asynccontextmanager
+from collections.abc import AsyncGenerator, Awaitable, Callable, Generator, Mapping, Sequence
+from contextlib import asynccontextmanager, contextmanager
 from functools import lru_cache, partial
 from http import HTTPStatus
 from pathlib import Path
@@ -36,6 +36,7 @@ from cmkms.monitoring.rate_limit import RepeatFilter
 from cmkms.monitoring.times import duration
 from cmkms.problems import text_of
 from cmkms.problems.key_server import CatchingUp
+from cmkms.secrets.access import AccessReport, AccessRequest
 from cmkms.secrets.answers import ShareState
 from cmkms.secrets.config import DEV_CHAIN
 from cmkms.secrets.encoding import SIGNATURE_HEADER, from_base64, signed_reply, to_base64
@@ -173,6 +174,7 @@ class _Routes:
             Route("/releases", self._limited(everybody, self.publish), methods=["POST"]),
             Route("/publications", self._limited(key_servers, self.inventory), methods=["POST"]),
             Route("/history/{app_id:path}", self._limited(everybody, self.history)),
+            Route("/access", self._limited(everybody, self.access), methods=["POST"]),
             Route("/", self._limited(everybody, self.page)),
             Route("/pubkey", self._limited(everybody, self.pubkey)),
             Route("/status", self._limited(everybody, self.status)),
@@ -197,7 +199,19 @@ class _Routes:
             await asyncio.sleep(0)  # Let the event loop send the previous response.
             if time.monotonic() - request.state.since > _QUEUE_SECONDS:
                 self._overload.take("")
+            with self._explaining_revocation(app_id):
+                yield
+
+    @contextmanager
+    def _explaining_revocation(self, app_id: str) -> Generator[None]:
+        """If no release admits the caller and the publication is revoked, add that to the error."""
+        try:
             yield
+        except ProofError as error:
+            access = self._server.published.access(app_id, self._server.service)
+            if access.is_revoked and error.status in {HTTPStatus.FORBIDDEN, HTTPStatus.NOT_FOUND}:
+                raise ProofError(error.status, f"{error}: {access.describe()}") from None
+            raise
 
     def _limited(self, rate: _RateLimit, answer: Callable[[Request], Awaitable[Response]]) -> Callable[..., Any]:
         async def limited(request: Request) -> Response:
@@ -253,6 +267,7 @@ class _Routes:
         if not releases:
             # In development mode, the application should keep retrying until its secrets have been encrypted.
             is_pending = self._server.chain_id == DEV_CHAIN and not self._server.service.releases
+            is_pending &= app_id not in self._server.published.logs
             raise ProofError(503 if is_pending else 404, f"app_id: no release found for {app_id}")
         return releases
 
@@ -268,7 +283,7 @@ class _Routes:
         answers = self._current(sealing.digest)
         return {"encrypted_partial_sig": sealing.seal(write(answers.part(release.app_id)))} | answers.common
 
-    def _reply(self, body: dict[str, Any], rsa_digest: str = "", status: int = 200) -> Response:
+    def _reply(self, body: object, rsa_digest: str = "", status: int = 200) -> Response:
         data = msgspec.json.encode(body)
         signature = self._server.key.sign(signed_reply(data, rsa_digest)).signature
         headers = {SIGNATURE_HEADER: to_base64(signature)}
@@ -312,10 +327,18 @@ class _Routes:
         return self._reply({"operator": self._server.id, "sealed": inventory.seal(query.public_key)}, query.nonce)
 
     async def history(self, request: Request) -> Response:
-        changes = self._server.published.changes(request.path_params["app_id"])
-        return self._reply({"operator": self._server.id, "changes": changes})
+        published, app_id = self._server.published, request.path_params["app_id"]
+        access = published.access(app_id, self._server.service)
+        return self._reply({"operator": self._server.id, "access": access, "changes": published.changes(app_id)})
 
     # ---------------------------------------------------------------------------------------------------- public routes
+
+    async def access(self, request: Request) -> Response:
+        query = _read(AccessRequest, await _body(request, _MAX_BODY_BYTES))
+        service, published = self._server.service, self._server.published
+        apps = {app: published.access(app, service) for app in dict.fromkeys(query.apps)}
+        revoked = sum(bool(log.revocation) for log in published.logs.values())
+        return self._reply(AccessReport(self._server.id, apps, len(service.applications), revoked), query.nonce)
 
     async def pubkey(self, _request: Request) -> Response:
         answers, operator = self._current(), self._server.id
@@ -350,7 +373,7 @@ class _Routes:
     async def page(self, _request: Request) -> Response:
         counts = {f"requests {result}": count for result, count in self._metrics.counts().items()}
         service, published = self._server.service, self._server.published
-        releases = sum(len(published.releases(app, service)) for app in {*service.releases, *service.developers})
+        releases = sum(len(published.releases(app, service)) for app in service.applications)
         context = _page(self._status(), self._server.catch_up.differing())
         return HTMLResponse(
             self._template.render(context, counts={"releases": releases} | counts), headers=self._headers

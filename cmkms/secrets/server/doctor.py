@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import time
 from collections import Counter
-from collections.abc import Iterator, Mapping
+from collections.abc import Collection, Iterator, Mapping
 from itertools import chain
 from pathlib import Path
 from typing import Final
@@ -33,7 +33,7 @@ _SETTLE_SECONDS: Final = 4.0
 def diagnose_file(service: Service, path: Path) -> Iterator[Finding]:
     """Summarize the configuration file, and report dangerous settings."""
     releases = sum(map(len, service.releases.values()))
-    summary = f"key servers: {len(service.operators)}, applications: {len(service.releases)}, releases: {releases}"
+    summary = f"key servers: {len(service.operators)}, applications: {len(service.applications)}, releases: {releases}"
     yield Finding("good", str(path), summary)
     for warning in (*service.warnings, *find_defects(chain.from_iterable(service.releases.values()))):
         yield Finding("doubt", str(path), warning)
@@ -45,8 +45,7 @@ def diagnose_changes(old: Service, new: Service, path: Path) -> Iterator[Finding
     """Report the changes in a new configuration, with a warning that each operator must check any new developer key."""
     for change in changes(old, new):
         doubtful = change.is_developer_key and change.edit is not Edit.ADDED
-        effect = ", which permanently revokes its published releases" * (doubtful and change.edit is Edit.REMOVED)
-        yield Finding("doubt" if doubtful else "good", f"differs from {path}", f"{change}{effect}")
+        yield Finding("doubt" if doubtful else "good", f"differs from {path}", str(change))
 
 
 async def diagnose_issuer(service: Service, ca_file: Path | None) -> Finding | None:
@@ -90,7 +89,10 @@ def find_outliers(reported: Mapping[str, ServerStatus | str]) -> dict[str, str]:
     return outliers
 
 
-def diagnose_servers(reported: Mapping[str, ServerStatus | str], service: Service) -> Iterator[Finding]:
+def diagnose_servers(
+    reported: Mapping[str, ServerStatus | str], service: Service, locked_out: Collection[str] = ()
+) -> Iterator[Finding]:
+    """Diagnose each key server, and say whether applications, other than those `locked_out`, get their secrets."""
     statuses = {url: status for url, status in reported.items() if isinstance(status, ServerStatus)}
     outliers = find_outliers(reported)
     for url, status in reported.items():
@@ -100,16 +102,16 @@ def diagnose_servers(reported: Mapping[str, ServerStatus | str], service: Servic
         yield Finding("doubt", "releases", text)
     if others := [status.operator for status in statuses.values() if status.file not in {"", service.digest}]:
         text = (
-            f"the configuration file on key server {', '.join(others)} differs from this one; copy the same file "
-            "to all servers"
+            f"the configuration in effect on key server {', '.join(others)} differs from this file; copy the same file "
+            "to all servers or, if they have it, see above for why they do not accept it. Until then, applications may "
+            "be unable to retrieve their secrets"
         )
-        yield Finding(
-            "bad", "files", f"{text}. While the files differ, applications may be unable to retrieve their secrets"
-        )
+        yield Finding("bad", "files", text)
     having, needed = count_shares(reported)
     count = f"{having} of {len(reported)} key servers have a share" + " and agree" * bool(outliers)
     if refuses_tokens := any(status.refuses_tokens for status in statuses.values()):
         count += " and can verify tokens"
+    can = "can retrieve their secrets" + f" (except {', '.join(sorted(locked_out))})" * bool(locked_out)
     if having < needed:
         what_to_do = "start the ones that are offline, or remove the lost ones from the configuration file"
         text = (
@@ -118,11 +120,11 @@ def diagnose_servers(reported: Mapping[str, ServerStatus | str], service: Servic
         yield Finding("bad", "applications", f"cannot retrieve their secrets{' with a token' * refuses_tokens}: {text}")
     elif others or silent:
         text = f"{count}, and {needed} are needed"
-        yield Finding("doubt", "applications", f"can retrieve their secrets if the servers' releases agree: {text}")
+        yield Finding("doubt", "applications", f"{can} if the servers' releases agree: {text}")
     elif having == needed:
-        yield Finding("doubt", "applications", f"can retrieve their secrets, but no more key servers can fail: {count}")
+        yield Finding("doubt", "applications", f"{can}, but no more key servers can fail: {count}")
     else:
-        yield Finding("good", "applications", f"can retrieve their secrets: {count}, and {needed} are needed")
+        yield Finding("good", "applications", f"{can}: {count}, and {needed} are needed")
 
 
 def count_shares(reported: Mapping[str, ServerStatus | str]) -> tuple[int, int]:

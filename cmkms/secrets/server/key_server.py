@@ -280,12 +280,17 @@ class Server:
                 "--home",
                 str(self._home.path),
             )
+            remedy = (
+                "sign the new key with the old one, using cmkms kms-client hand-over"
+                if service.unapproved_developers[app]
+                else "to lock the application out, remove its [[release]] tables too"
+            )
             self._log.error(
                 "the configuration file names a different developer; ignoring that developer's releases",
                 app=app,
                 what_to_do=(
-                    "sign the new key with the old one, using cmkms kms-client hand-over; or, at the developer's "
-                    f"request, run this on every host: {join([*accept, *where, '--', app])}"
+                    f"{remedy}; or, at the developer's request, run this on every host: "
+                    f"{join([*accept, *where, '--', app])}"
                 ),
             )
         return service

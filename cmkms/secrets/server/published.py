@@ -24,11 +24,18 @@ from cmkms.core.errors import CmkmsError, DiskError, OperatorError
 from cmkms.core.files import read_bounded, write_durably
 from cmkms.core.json_text import read_json_as
 from cmkms.monitoring.logs import Log
+from cmkms.secrets.access import Access, Published, effective_releases
 from cmkms.secrets.config import Service
-from cmkms.secrets.publications import Publication, PublicationLog, ReleaseChange, Revocation, build_log, digest_of
+from cmkms.secrets.encoding import digest_of
+from cmkms.secrets.publications import Publication, PublicationLog, ReleaseChange, Revocation, build_log
 from cmkms.secrets.releases import Release, by_application
 from cmkms.secrets.server.revocation import revocation_by_config, revocation_by_peers
 
+REVOCATIONS_FILE: Final = "revocations.json"
+"""A second record of the revocations, by application and publication number, stored beside the logs.
+
+A build that predates revocations drops them when it rewrites the logs, but leaves this file alone.
+"""
 _MAX_BYTES: Final = 64 * 1024 * 1024
 
 _T = TypeVar("_T")
@@ -39,13 +46,14 @@ class PublishedReleases:
     """The releases that developers have published, stored in this key server's home directory."""
 
     def __init__(self, path: Path) -> None:
-        self._path, self._is_saved = path, True
-        try:
-            self._logs = read_json_as(read_bounded(path, _MAX_BYTES), dict[str, PublicationLog])
-        except FileNotFoundError:
-            self._logs = {}
-        except ValueError as error:
-            raise CmkmsError(f"cannot read {path}: {error}") from None
+        self._path, self._revocations_path = path, path.with_name(REVOCATIONS_FILE)
+        stored = _read(path, dict[str, PublicationLog])
+        self._revocations = _read(self._revocations_path, dict[str, dict[int, Revocation]])
+        self._logs = {
+            app: replace(log, revocation=self._revocations.get(app, {}).get(log.newest.number, log.revocation))
+            for app, log in stored.items()
+        }
+        self._is_saved = self._logs == stored and self._revocations == self._revocations_of(self._logs)
 
     @property
     def logs(self) -> Mapping[str, PublicationLog]:
@@ -56,14 +64,23 @@ class PublishedReleases:
         return digest_of(versions_in_effect(self._logs))
 
     def releases(self, app_id: str, service: Service) -> Sequence[Release]:
-        """Return an application's releases, preferring those published by its developer to those in the file."""
-        log, in_file = self._logs.get(app_id), service.releases.get(app_id, ())
-        if log is None:
-            return in_file
-        if log.revocation:
-            # The publication replaced whatever its key had signed in the file, and that must not return either.
-            return () if log.signer == service.developers.get(app_id) else in_file
-        return log.newest.parsed or in_file
+        """Return an application's effective releases."""
+        published = self._logs[app_id].published if app_id in self._logs else None
+        return effective_releases(service.developers.get(app_id, b""), service.releases.get(app_id, ()), published)
+
+    def access(self, app_id: str, service: Service) -> Access:
+        """Return the inputs of `releases`, in a form that may be made public."""
+        access, published = Access.from_file(app_id, service), None
+        if log := self._logs.get(app_id):
+            summaries = tuple(replace(one.summary, image=one.image_digest) for one in log.published.releases)
+            published = Published(log.newest.number, log.signer, summaries, bool(log.revocation))
+        return replace(
+            access,
+            listed=service.unapproved_developers.get(app_id, access.developer),
+            pinned=service.pinned_developers.get(app_id, access.developer),
+            published=published,
+            revoked=tuple(self._revocations.get(app_id, ())),
+        )
 
     def apply_config(self, service: Service) -> None:
         """Revoke the publications that a new configuration ends. This takes effect even if `save` then fails."""
@@ -170,8 +187,30 @@ class PublishedReleases:
     def _write(self, logs: dict[str, PublicationLog]) -> None:
         if len(data := msgspec.json.encode(logs)) > _MAX_BYTES:
             raise DiskError(f"the published releases of all applications would exceed {_MAX_BYTES} bytes")
+        if (revocations := self._revocations_of(logs)) != self._revocations:
+            write_durably(self._revocations_path, msgspec.json.encode(revocations))
+            self._revocations = revocations
         write_durably(self._path, data)
         self._logs, self._is_saved = logs, True
+
+    def _revocations_of(self, logs: Mapping[str, PublicationLog]) -> dict[str, dict[int, Revocation]]:
+        """Return the revocations in these logs' histories. Only that of the newest publication needs its proof."""
+        found = defaultdict[str, dict[int, Revocation]](dict)
+        for app, log in logs.items():
+            if known := self._revocations.get(app):
+                found[app] = {change.number: Revocation() for change in log.changes[:-1] if change.number in known}
+            if log.revocation:
+                found[app][log.newest.number] = log.revocation
+        return {app: some for app, some in found.items() if some}
+
+
+def _read(path: Path, form: type[dict[str, _T]]) -> dict[str, _T]:
+    try:
+        return read_json_as(read_bounded(path, _MAX_BYTES), form)
+    except FileNotFoundError:
+        return {}
+    except ValueError as error:
+        raise CmkmsError(f"cannot read {path}: {error}") from None
 
 
 def versions_in_effect(logs: Mapping[str, PublicationLog]) -> dict[str, str]:

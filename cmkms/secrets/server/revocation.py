@@ -15,6 +15,7 @@ from __future__ import annotations
 
 from collections.abc import Collection
 
+from cmkms.secrets.access import file_revokes
 from cmkms.secrets.config import Service
 from cmkms.secrets.publications import PublicationLog, Revocation
 from cmkms.signing.shares.shamir import usual_threshold
@@ -23,10 +24,10 @@ from cmkms.signing.shares.shamir import usual_threshold
 def revocation_by_config(log: PublicationLog, service: Service) -> Revocation | None:
     """Apply rule 1."""
     app_id = log.newest.app_id
-    if app_id not in service.developers:
-        return Revocation()
-    releases = service.releases.get(app_id)
-    return Revocation.by(releases[0]) if releases and log.signer != service.developers[app_id] else None
+    developer, in_file = service.developers.get(app_id, b""), service.releases.get(app_id, ())
+    if not file_revokes(log.signer, developer, in_file):
+        return None
+    return Revocation.by(in_file[0]) if developer else Revocation()
 
 
 def revocation_by_peers(
@@ -40,7 +41,7 @@ def revocation_by_peers(
         if is_relevant and other.revocation and other.revocation.is_signed_by(developer, app_id):
             return other.revocation
     # We would not serve a publication by a former or an unapproved key, but it still shows that ours is outdated.
-    keys = {log.signer, developer, service.unapproved_developers.get(app_id, developer)}
+    keys = {log.signer, developer, service.unapproved_developers.get(app_id) or developer}
     later = (one for peer in peers for one in peer.signers if one.app_id == app_id and one.number > number)
     if any(publication.is_signed_by(key) for publication in later for key in keys):
         return Revocation()

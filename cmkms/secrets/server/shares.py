@@ -15,6 +15,7 @@ from cmkms.keys.identity import create_identity
 from cmkms.secrets.curve import G2
 from cmkms.secrets.server.home import open_home
 from cmkms.secrets.server.master_key import KEY_NAME
+from cmkms.secrets.server.published import REVOCATIONS_FILE
 from cmkms.signing.shares.epoch import Epoch
 from cmkms.signing.shares.group import Group
 from cmkms.signing.shares.store import KeyMarker, ShareStore, open_kept, read_key_marker
@@ -73,7 +74,7 @@ def recover_shares(
 def _write(path: Path, epoch: Epoch, survivor: Home, group: Group) -> Path:
     home = open_home(path)
     # The new servers would not take one peer's word for these.
-    for file in (survivor.developers_file, survivor.releases_file):
+    for file in (survivor.developers_file, survivor.releases_file, survivor.data_dir / REVOCATIONS_FILE):
         if not is_missing(file):
             write_durably(home.data_dir / file.name, file.read_bytes())
     store = ShareStore(home, KEY_NAME, KeyMarker(), group=group)

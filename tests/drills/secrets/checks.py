@@ -61,6 +61,11 @@ async def _wait_for_doctor(site):
         doctor = "kms-server", "doctor", "--json", "--config", site.servers[0].config
         findings = (await site.terminal.attempt(None, *doctor)).json()
         doubts = [one["text"] for one in findings if one["kind"] != "good" and "no fault tolerance" not in one["text"]]
+        # Only a key server that has had the publication knows of its revocation, so the warning is optional.
+        revoked = {app for app, _ in site.revoked} - {*site.passwords}
+        for one in findings:
+            if one["about"].split()[0] in revoked and "has been revoked" in one["text"]:
+                doubts.remove(one["text"])
         is_expected = not doubts if has_spare else len(doubts) == 1 and "no more key servers can fail" in doubts[0]
         return not is_expected and f"doctor reports {findings}"
 

@@ -92,11 +92,28 @@ async def delist(site):
         site.developers[app] = developer.public
         await _reload(site)
 
+    del site.developers[app]
+    if not site.upgrades:
+        await _preview_revocation(site, app)
     async with site.any_server().offline():
         site.revoke(app)
-        del site.developers[app]
         await _reload(site)
         await _once_upgraded(site, relist)
+    if not site.upgrades:
+        await site.wait()
+        history = await site.run("kms-client", "history", "--app-id", app)
+        require("[revoked" in history.out, f"the history of {app} shows no revocation")
+
+
+async def _preview_revocation(site, app):
+    """Before the new file is installed, `check` names the one key that it locks out, and `doctor` fails."""
+    installed = site.servers[0].config
+    (new := installed.with_name("next.toml")).write_text(site.config_text)
+    check = await site.terminal.run(None, "kms-server", "check", "--config", new, "--against", installed)
+    effects = re.findall(r"(\S+): .* with key (\S+)\.\.\. (.*)", check.out)
+    require(effects == [(app, site.app_keys[app].public[:16], "loses access")], f"check predicts {effects}")
+    doctor = await site.terminal.attempt(None, "kms-server", "doctor", "--config", new)
+    require(doctor.status == 1 and "install it on every key server" in doctor.out, f"doctor reports {doctor.out}")
 
 
 async def _once_upgraded(site, action):

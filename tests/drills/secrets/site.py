@@ -153,10 +153,14 @@ class Site(Workspace):
         shutil.rmtree(server.home)
         self.servers.remove(server)
 
+    @property
+    def config_text(self):
+        text = _toml(self.settings) + "".join(server.entry for server in self.servers)
+        return f"{text}[developers]\n{_toml(self.developers)}[handed_over]\n{_toml(self.handed_over)}"
+
     def distribute(self):
         """Install the current configuration everywhere."""
-        text = _toml(self.settings) + "".join(server.entry for server in self.servers)
-        text += f"[developers]\n{_toml(self.developers)}[handed_over]\n{_toml(self.handed_over)}"
+        text = self.config_text
         for server in self.hosts:
             _install(server.config.with_name("signed.toml"), self.signed)
             _install(server.config, text)

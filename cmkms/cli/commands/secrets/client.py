@@ -28,6 +28,7 @@ from cmkms.config.home import read_secret
 from cmkms.core.errors import CmkmsError, OperatorError, SecretFileError
 from cmkms.core.files import read_bounded, write_durably
 from cmkms.monitoring.times import rfc3339
+from cmkms.secrets.access import merge_by_server
 from cmkms.secrets.client import KMSClient, confidential_space
 from cmkms.secrets.developers import hand_over as signed_hand_over
 from cmkms.secrets.encoding import from_base64, to_base64
@@ -196,10 +197,18 @@ def release(
 @kms_client.command()
 @takes(KeyServers)
 def history(servers: KeyServers, app_id: _AppId) -> None:
-    """Show when an application's releases were published, by whom, and what changed."""
-    for change in servers.client().get_history(app_id):
+    """Show when an application's releases were published, by whom, and what changed.
+
+    Marks the revoked publications, and ends by saying, on standard error, which releases are in effect.
+    """
+    changes, access = servers.client().get_history_and_access(app_id)
+    revoked = dict(merge_by_server({server: one.revoked for server, one in access.items()}))
+    for change in changes:
         by = to_base64(bytes.fromhex(change.by))
-        typer.echo(printable(f"{rfc3339(change.number)} by {by}: {'; '.join(change.what) or 'nothing'}"))
+        mark = f" [revoked{revoked[change.number]}]" if change.number in revoked else ""
+        typer.echo(printable(f"{rfc3339(change.number)} by {by}: {'; '.join(change.what) or 'nothing'}{mark}"))
+    for text, where in merge_by_server({server: [one.describe()] for server, one in access.items()}):
+        typer.echo(printable(f"{app_id}{where}: {text}"), err=True)
 
 
 @kms_client.command()
@@ -210,7 +219,8 @@ def hand_over(
 ) -> None:
     """Transfer an application to another developer's key.
 
-    Prints the lines to add to the key servers' shared configuration file.
+    Prints the lines to add to the key servers' shared configuration file. If the developer publishes, remove the
+    application's releases from that file: signing them with the new key would revoke the publication.
     """
     try:
         successor = bytes(VerifyKey(from_base64(to)))

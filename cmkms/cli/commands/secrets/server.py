@@ -14,24 +14,25 @@ from typing import Annotated, Any, Final
 
 import typer
 from msgspec import Struct, to_builtins
-from msgspec.structs import asdict
+from msgspec.structs import asdict, replace
 from typer.core import TyperGroup
 
 from cmkms.cli.commands.secrets.options import CaFile, KeyServers, setting
 from cmkms.cli.options import Output, OutputFormat, argument, flag, takes
 from cmkms.cli.terminal import EXIT_FAILED, print_findings, print_json, printable
 from cmkms.config.home import Home
-from cmkms.core.errors import ConfigError
+from cmkms.core.errors import CmkmsError, ConfigError
 from cmkms.keys.identity import load_identity
 from cmkms.monitoring.times import duration
 from cmkms.problems.key_server import CatchingUp
 from cmkms.replica.doctor import Finding
 from cmkms.secrets import KMSClient
 from cmkms.secrets.answers import ServerStatus, ShareState
-from cmkms.secrets.config import http_address, read_service
+from cmkms.secrets.config import DEV_CHAIN, Service, http_address, read_service
 from cmkms.secrets.developers import Developers
 from cmkms.secrets.encoding import to_base64
 from cmkms.secrets.server.app import create_app
+from cmkms.secrets.server.audit import Reports, locked_out, predict_access, verify_access
 from cmkms.secrets.server.dev import serve_here
 from cmkms.secrets.server.doctor import (
     count_shares,
@@ -50,6 +51,10 @@ from cmkms.secrets.server.shares import recover_shares
 _LAST_PORT: Final = 65535
 _USUAL_CHAIN: Final = 1
 _INSTALLED_FILE: Final = Path("/etc/kms-server/kms.toml")
+_QUIET_SECONDS: Final = 15.0
+"""How long `wait` stays silent before it says what it is waiting for, which may need the operator's help."""
+_CHECK_SECONDS: Final = 3.0
+"""How long `check` waits for the key servers. It also runs before they are set up, and where they are out of reach."""
 
 
 class _Server(TyperGroup):
@@ -237,17 +242,36 @@ def wait(
     servers: KeyServers,
     timeout: Annotated[int, flag("--timeout SECONDS", "Timeout in seconds.", min=0)] = 900,
 ) -> None:
-    """Wait until every key server has a current share and the same published releases.
+    """Wait until every key server is up to date.
 
-    Use this before restarting or removing a server. Exits with 1 on timeout.
+    Each must have a current share and the same published releases, and serve nothing that --config does not allow. Use
+    this after installing a file, and before restarting or removing a server. Exits with 1 on timeout.
     """
-    client, end = servers.client(), time.monotonic() + timeout
-    while missing := _describe_unready(client.get_status()):
-        if time.monotonic() > end:
+    client, start, has_explained = servers.client(), time.monotonic(), False
+    while True:
+        statuses, findings = client.get_status(), list[Finding]()
+        if servers.config and servers.config.is_file():
+            # Read it each time, because it may be the installed file, and be replaced while we wait.
+            service = read_service(servers.config, DEV_CHAIN, skip_unreadable=True)
+            findings += verify_access(_ask_online(client, service, statuses), service)
+        missing = [*_describe_unready(statuses), *(f"{one.about}: {one.text}" for one in findings if one.kind == "bad")]
+        if not missing:
+            break
+        if time.monotonic() > start + timeout:
             typer.echo("\n".join(map(printable, missing)), err=True)
             raise typer.Exit(EXIT_FAILED)
+        if not has_explained and time.monotonic() > start + _QUIET_SECONDS:
+            typer.echo("\n".join(printable(f"still waiting: {reason}") for reason in missing), err=True)
+            has_explained = True
         time.sleep(1)
+    for finding in findings:
+        if finding.kind == "doubt":
+            typer.echo(printable(f"warning: {finding.about}: {finding.text}"), err=True)
     typer.echo("All key servers have a share.")
+
+
+def _ask_online(client: KMSClient, service: Service, statuses: Mapping[str, ServerStatus | str]) -> Reports:
+    return client.get_access(service.applications, [url for url, state in statuses.items() if isinstance(state, str)])
 
 
 def _describe_unready(statuses: Mapping[str, ServerStatus | str]) -> list[str]:
@@ -263,7 +287,9 @@ _File = Annotated[Path, setting("--config FILE", "The shared configuration file.
 
 
 @kms_server.command()
+@takes(KeyServers, without=("url", "config"))
 def check(
+    servers: KeyServers,
     config: _File,
     chain_id: _ChainId = None,
     against: Annotated[
@@ -273,15 +299,29 @@ def check(
 ) -> None:
     """Validate a configuration file before deploying it.
 
-    Exits with 2 if the key servers would reject it.
+    Asks the key servers what they serve now, and shows who would gain or lose access. Exits with 2 if they would reject
+    the file.
     """
     chain = chain_id or _USUAL_CHAIN
 
     def diagnose() -> Iterator[Finding]:
         service = read_service(config, chain)
         yield from diagnose_file(service, config)
-        if against != _INSTALLED_FILE or against.is_file():
-            yield from diagnose_changes(read_service(against, chain), service, against)
+        old = read_service(against, chain) if against != _INSTALLED_FILE or against.is_file() else None
+        if old is not None:
+            yield from diagnose_changes(old, service, against)
+        current = old if old and old.operators else service
+        yield from predict_access(ask(current, {*service.applications, *(old or service).applications}), old, service)
+
+    def ask(current: Service, apps: set[str]) -> Reports:
+        if not (current.operators or servers.registry):
+            return {}
+        try:
+            client = replace(servers, config=current.files[0]).client()
+            client.patience = _CHECK_SECONDS
+            return client.get_access(sorted(apps))
+        except CmkmsError as error:
+            return {servers.rpc_url: error}
 
     print_findings(diagnose(), output)
 
@@ -316,7 +356,11 @@ def doctor(config: _File, chain_id: _ChainId = 1, ca_file: CaFile = None, output
         yield from diagnose_file(service, config)
         if found := asyncio.run(diagnose_issuer(service, ca_file)):
             yield found
-        yield from diagnose_servers(survey(KMSClient(config=config, ca_file=ca_file)), service)
+        client = KMSClient(config=config, ca_file=ca_file)
+        statuses = survey(client)
+        reports = _ask_online(client, service, statuses)
+        yield from verify_access(reports, service)
+        yield from diagnose_servers(statuses, service, locked_out(reports))
 
     print_findings(diagnose(), output)
 
