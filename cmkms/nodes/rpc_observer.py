@@ -23,10 +23,10 @@ from cmkms.core.votes.hrs import HRS, NEVER, Step
 from cmkms.core.votes.names import KeyId, signs_for
 from cmkms.monitoring.times import unix
 from cmkms.nodes.load_balancers import SAMPLES, Backends
-from cmkms.nodes.rpc.client import HANGING_VERSIONS, TIMEOUT_SECONDS, NodeRpc
+from cmkms.nodes.rpc.client import HANGING_VERSIONS, TIMEOUT_SECONDS, MalformedError, NodeRpc
 from cmkms.nodes.rpc.commit_dates import CommitDates
 from cmkms.nodes.rpc.endpoint import RpcError
-from cmkms.nodes.rpc.replies import RoundState, SignedHeader
+from cmkms.nodes.rpc.replies import ConsensusState, RoundState, SignedHeader
 from cmkms.problems import Problem, Verbatim
 
 _SETTLED_SECONDS: Final = 0.3
@@ -44,6 +44,7 @@ CometBFT prints `Vote{3:` and the first 12 digits of the address, and Sei prints
 `String` in `types/vote.go`).
 """
 _ANY_VOTE: Final = re.compile(rb'"Vote\{')
+_VOTE_STEPS: Final = {b"Prevote": Step.PREVOTE, b"Precommit": Step.PRECOMMIT}
 _NEW_ROUND_STEP, _PREVOTE_STEP, _COMMIT_STEP = Raw(b"2"), Raw(b"4"), Raw(b"8")
 """See CometBFT's `consensus/types/round_state.go`. A node stays in the first only while it waits for transactions."""
 _ADDRESS: Final = re.compile(rb'"([0-9A-F]{40})"')
@@ -114,6 +115,14 @@ class _Power(NamedTuple):
         return self.own == self.total > 0
 
 
+class _UnknownFormatError(RpcError):
+    """A node's votes cannot all be read. `voted` is the last one by this key that was recognized among them."""
+
+    def __init__(self, message: str, voted: HRS | None) -> None:
+        super().__init__(message)
+        self.voted: Final = voted
+
+
 class RpcObserver:
     """Queries one RPC endpoint about one chain and validator address. Only `show` needs the `key_id`.
 
@@ -135,6 +144,10 @@ class RpcObserver:
         self._since = 0.0
         self.problem: Problem | None = None
         """Why the last `show` was incomplete, or None if it was complete."""
+        self.unreadable: Problem | None = None
+        """Set if the last votes that the endpoint sent had an unknown format. This is only for monitoring."""
+        self._author = f":{address[:_SHORT_ADDRESS]}(?:{address[_SHORT_ADDRESS:]})? ".encode()
+        """The pattern for this key's address in the text of a vote."""
 
     def show(self, height: int) -> Iterator[Observation]:
         """Yield observations about a vote at `height`: the blocks, any corrections to them, and a sentry's votes."""
@@ -185,16 +198,14 @@ class RpcObserver:
         return blocks[-1] if blocks else None, self.problem
 
     def explain_standstill(self, tip: int) -> Standstill:
-        """Ask why the node has no block after `tip`. This changes no state, so any thread may call it."""
+        """Ask why the node has no block after `tip`. This changes only `unreadable`, so any thread may call it."""
         try:
             status = self._node.status()
             self._check_versions({status.node_info.version, *self.backends.versions})
-            dump, power = self._node.consensus_state(), self._read_power()
+            dump, power = self._read_state(tip + 1), self._read_power()
         except RpcError as error:
             return Standstill(tip, Verbatim(str(error)))
         state = dump.round_state
-        if not _is_understood(state):
-            return Standstill(tip, Verbatim(str(self._node.malformed("/dump_consensus_state"))))
         heights = sorted(peer.peer_state.round_state.height for peer in dump.peers or ())
         # At an upgrade, a node stores the last block but stays at its height. Upgraded nodes wait at the next one.
         undecided = max(tip + 1, state.height + (state.step == _COMMIT_STEP))
@@ -224,6 +235,11 @@ class RpcObserver:
             for _ in range(SAMPLES):
                 yield
                 self.backends.sample()
+
+    def check_format(self) -> None:
+        """Request the votes only to update `unreadable`. Any thread may call this."""
+        with suppress(RpcError):
+            self._read_state(0)
 
     def _observe_blocks(self, height: int | None) -> tuple[ChainObservation, SignedHeader | None]:
         """Return the blocks with an estimated date, and the commit that it is based on."""
@@ -289,15 +305,13 @@ class RpcObserver:
 
     def _read_votes(self, height: int) -> Iterator[VoteObservation]:
         """Yield this key's last vote up to `height`, and the position that the node shares with its peers."""
-        dump = self._node.consensus_state(_BALANCED_SECONDS if self.backends.has_own_node else TIMEOUT_SECONDS)
+        try:
+            dump = self._read_state(height, _BALANCED_SECONDS if self.backends.has_own_node else TIMEOUT_SECONDS)
+        except _UnknownFormatError as error:
+            yield VoteObservation(voted=error.voted)
+            raise
         state = dump.round_state
-        voted = max(self._own_votes(state), default=None) if state.height <= height else None
-        if not _is_understood(state):
-            yield VoteObservation(voted=voted)  # A vote by this key counts even next to unparseable ones.
-            raise RpcError(
-                f"{self._node.name}: it reports votes in an unknown format, so it cannot be used as a sentry; report "
-                "the chain to the cmkms maintainers"
-            )
+        voted = self._last_vote(state, height)
         position = state.height, max(state.round, 0)
         peers = [peer.peer_state.round_state.height for peer in dump.peers or ()]
         # A vote that the sentry lacks would come from a peer at its height. On a chain with no other validator, that
@@ -313,10 +327,38 @@ class RpcObserver:
             self._position, self._since = position, now
         yield VoteObservation(position if now >= self._since + _SETTLED_SECONDS else (state.height, -1), voted)
 
+    def _read_state(self, height: int, idle_seconds: float = TIMEOUT_SECONDS) -> ConsensusState:
+        """Return a consensus state in which every author is known, or raise `RpcError`.
+
+        Any other response can still object to a vote at `height`, so `_UnknownFormatError` carries what it shows.
+        """
+        try:
+            dump = self._node.consensus_state(idle_seconds)
+        except MalformedError as error:
+            voted = self._last_vote_in_text(error.body, height)
+        else:
+            if _is_understood(dump.round_state):
+                self.unreadable = None
+                return dump
+            voted = self._last_vote(dump.round_state, height)
+        message = (
+            f"{self._node.name}: it reports votes in an unknown format, so it cannot be used as a sentry; report the "
+            "chain to the cmkms maintainers"
+        )
+        self.unreadable = Verbatim(message)
+        raise _UnknownFormatError(message, voted)
+
+    def _last_vote(self, state: RoundState, height: int) -> HRS | None:
+        return max(self._own_votes(state), default=None) if state.height <= height else None
+
+    def _last_vote_in_text(self, body: bytes | bytearray, height: int) -> HRS | None:
+        """Find this key's last vote at `height` in a response of any structure. A vote's text states its own HRS."""
+        votes = re.finditer(rb"%b%d/(\d{1,9})/\w*+\((Prevote|Precommit)\)" % (self._author, height), body)
+        return max((HRS(height, int(vote[1]), _VOTE_STEPS[bytes(vote[2])]) for vote in votes), default=None)
+
     def _own_votes(self, state: RoundState) -> Iterator[HRS]:
         """Yield the HRS of each vote or proposal by this key at the node's height."""
-        short, rest = self._address[:_SHORT_ADDRESS], self._address[_SHORT_ADDRESS:]
-        yield from _votes_matching(re.compile(f":{short}(?:{rest})? ".encode()), state)
+        yield from _votes_matching(re.compile(self._author), state)
         if state.proposal is not None and _proposer(state) == self._address:
             yield HRS(state.height, max(state.proposal.round, 0), Step.PROPOSE)
 
@@ -329,9 +371,13 @@ def _votes_matching(pattern: re.Pattern[bytes], state: RoundState) -> Iterator[H
 
 
 def _proposer(state: RoundState) -> str | None:
-    """Return the address of the round's proposer, or None if it is missing or has an unknown format."""
-    proposer = state.validators.proposer if state.validators else None
-    found = proposer and _ADDRESS.fullmatch(memoryview(proposer.address))
+    """Return the address of the proposal's author, or None if it is missing or has an unknown format.
+
+    From 6.5, Sei's validator set names a proposer that its consensus ignores, so the proposal takes precedence.
+    """
+    scheduled = state.validators.proposer if state.validators else None
+    address = (state.proposal and state.proposal.proposer_address) or (scheduled and scheduled.address)
+    found = _ADDRESS.fullmatch(memoryview(address or b""))
     return found[1].decode() if found else None
 
 

@@ -29,6 +29,10 @@ _BACKFILL_SECONDS: Final = 1.0
 _SET_BLOCKS: Final = 20
 """For how many blocks a validator set is reused if the commits fit it. Its hash changes with every delegation."""
 _MAX_VOTERS: Final = 1000
+_ORDER_BLOCKS: Final = 20
+"""How many blocks on either side of a lost turn are compared with the predicted order of proposers."""
+_MAX_ROUNDS: Final = 100
+"""Upper bound on the rounds of one height whose proposers are predicted."""
 
 
 class Precommit(NamedTuple):
@@ -51,6 +55,7 @@ class _Entry(NamedTuple):
     precommit: Precommit | None = None
     voters: frozenset[str | None] | None = None
     set_hash: str = ""
+    proposer: str = ""
 
 
 class _ValidatorSet(NamedTuple):
@@ -151,8 +156,27 @@ class BlockReader:
                 return block._replace(presence=Presence.OUTSIDE if is_member is False else Presence.MISSED)
         elif block.presence is Presence.SIGNED and block.round > 0 and height > 1:
             with suppress(RpcError):
-                return block._replace(lost_turn=self._address in self._node.proposers(height, block.round))
+                return block._replace(lost_turn=self._address in self._failed_proposers(height, block.round))
         return block
+
+    def _failed_proposers(self, height: int, rounds: int) -> list[str]:
+        """Return the proposers of the first `rounds` rounds, or none unless the nearby blocks confirm the prediction.
+
+        A chain may report CometBFT's priorities and yet select its proposers differently, as Sei does from 6.5.
+        """
+        near = {at: one for at, one in self._entries.items() if one.proposer and abs(at - height) <= _ORDER_BLOCKS}
+        if height not in near:
+            return []
+        first = min(min(near) + 1, height)
+        # Each failed round passes the turn to the next height's proposer, who may propose an earlier block again.
+        turns = {
+            at: slice(at - first, at - first + min(one.block.round, _MAX_ROUNDS) + 1)
+            for at, one in near.items()
+            if at >= first
+        }
+        order = self._node.proposers(first - 1, max(turn.stop for turn in turns.values()))
+        is_confirmed = all(near[at].proposer in order[turn] for at, turn in turns.items())
+        return order[turns[height]][:rounds] if is_confirmed else []
 
     def _read(self, height: int, *, may_skip: bool) -> _Entry:
         known = self._entries.get(height)
@@ -184,6 +208,7 @@ class BlockReader:
             None if ours is None else _precommit(self._chain_id, commit, ours),
             frozenset(signature.validator_address for signature in present[:_MAX_VOTERS]),
             header.validators_hash if header else "",
+            header.proposer_address if header else "",
         )
 
 

@@ -8,7 +8,7 @@ from http import HTTPStatus
 from typing import Final, TypeVar
 from urllib.parse import quote
 
-from msgspec import Raw, Struct
+from msgspec import Raw, Struct, ValidationError
 from msgspec.json import decode
 
 from cmkms.nodes.rpc import replies
@@ -36,6 +36,8 @@ _PER_PAGE: Final = 100
 _MAX_PAGES: Final = 10
 _NANOSECONDS: Final = 10**9
 
+_INVALID_PARAMS: Final = Raw(b"-32602")
+"""The JSON-RPC error code for arguments that the node cannot parse."""
 _UNKNOWN_REQUEST: Final = frozenset({("sdk", 6), ("store", 4), ("", 6)})
 """The codespaces and codes with which a Cosmos SDK application rejects a store or query path that it does not have."""
 _MISSING_VERSION: Final = "version does not exist"
@@ -58,12 +60,25 @@ class _Envelope(Struct):
 class _Error(Struct):
     """A JSON-RPC error."""
 
+    code: Raw = Raw()
     message: str = ""
     data: str | None = None
 
 
 class _CallFailedError(RpcError):
     """The node responded with a JSON-RPC error."""
+
+
+class _InvalidParamsError(_CallFailedError):
+    """The node cannot parse the call's arguments."""
+
+
+class MalformedError(RpcError):
+    """cmkms cannot interpret a response. Its `body` may take megabytes, so the error should not be kept."""
+
+    def __init__(self, message: str, body: bytes | bytearray) -> None:
+        super().__init__(message)
+        self.body: Final = body
 
 
 class NodeRpc:
@@ -76,6 +91,7 @@ class NodeRpc:
         self.endpoint: Final = Endpoint(url, patience, keep_alive=keep_alive)
         self.name: Final = self.endpoint.name
         self._known_paths: set[str] = set()
+        self._hex_prefix = "0x"
 
     def status(self, seconds: float = TIMEOUT_SECONDS, *, retry: bool = True) -> replies.Status:
         return self._call("/status", replies.Status, Limits(_SMALL_BYTES, seconds), retry=retry)
@@ -98,18 +114,18 @@ class NodeRpc:
         """Like `powers`, but reject an incomplete set."""
         return {address: validator.voting_power for address, validator in self._complete_set(height).items()}
 
-    def proposers(self, height: int, rounds: int) -> set[str]:
-        """Return the proposers of the first `rounds` rounds at `height`, or none if the node omits the priorities.
+    def proposers(self, height: int, turns: int) -> list[str]:
+        """Predict the proposers of the `turns` heights after `height`, or none if the node omits the priorities.
 
         This follows `IncrementProposerPriority` in CometBFT's `types/validator_set.go`, for an unchanged set.
         """
-        validators, proposers = self._complete_set(height - 1), set[str]()
+        validators, proposers = self._complete_set(height), list[str]()
         priorities = {
             key: one.proposer_priority for key, one in validators.items() if one.proposer_priority is not None
         }
-        for _ in range(min(rounds, len(priorities))):
+        for _ in range(turns if priorities else 0):
             priorities = {key: priority + validators[key].voting_power for key, priority in priorities.items()}
-            proposers.add(proposer := max(sorted(priorities), key=priorities.__getitem__))
+            proposers.append(proposer := max(sorted(priorities), key=priorities.__getitem__))
             priorities[proposer] -= sum(one.voting_power for one in validators.values())
         return proposers
 
@@ -168,8 +184,11 @@ class NodeRpc:
         The SDK also uses "unknown request" for errors that have no code of their own, so for a path that has worked
         before, it counts as a failure.
         """
-        target = f"/abci_query?path=%22{quote(path)}%22" + (f"&data=0x{data.hex()}" if data else "")
-        response = self._call(target, replies.QueryResult, Limits(_SMALL_BYTES, TIMEOUT_SECONDS)).response
+        try:
+            response = self._query(path, data)
+        except _InvalidParamsError:  # CometBFT requires the prefix, and Sei rejects it.
+            self._hex_prefix = "" if self._hex_prefix else "0x"
+            response = self._query(path, data)
         if (response.codespace, response.code) in _UNKNOWN_REQUEST and path not in self._known_paths:
             return None
         if response.code or _MISSING_VERSION in response.log:
@@ -178,9 +197,13 @@ class NodeRpc:
         self._known_paths.add(path)
         return response.value or b""
 
-    def malformed(self, call: str) -> RpcError:
+    def _query(self, path: str, data: bytes) -> replies.QueryResponse:
+        target = f"/abci_query?path=%22{quote(path)}%22" + (f"&data={self._hex_prefix}{data.hex()}" if data else "")
+        return self._call(target, replies.QueryResult, Limits(_SMALL_BYTES, TIMEOUT_SECONDS)).response
+
+    def malformed(self, call: str, body: bytes | bytearray = b"") -> MalformedError:
         """Return the error for a response that cmkms cannot interpret."""
-        return RpcError(f"{self.name}: the response to {call} has an unexpected format; {CHECK_ADDRESS}")
+        return MalformedError(f"{self.name}: the response to {call} has an unexpected format; {CHECK_ADDRESS}", body)
 
     def _call(self, target: str, result: type[_Result], limits: Limits, *, retry: bool = True) -> _Result:
         call = target.partition("?")[0]
@@ -189,21 +212,28 @@ class NodeRpc:
             with suppress(ValueError, RecursionError):
                 envelope = decode(body, type=_Envelope)
                 if envelope.message or envelope.error not in (Raw(), Raw(b"null")):
-                    reason = self.endpoint.quote(_error_text(envelope.error or Raw(body)))
-                    raise _CallFailedError(f"{self.name}: {call} failed with {reason}; see the node's log")
+                    error = _decode_error(envelope.error or Raw(body))
+                    kind = _InvalidParamsError if error.code == _INVALID_PARAMS else _CallFailedError
+                    reason = self.endpoint.quote(error.data or error.message)
+                    raise kind(f"{self.name}: {call} failed with {reason}; see the node's log")
                 if status == HTTPStatus.OK:
-                    return decode(envelope.result or body, type=result, strict=False)
+                    try:
+                        return decode(envelope.result or body, type=result, strict=False)
+                    except ValidationError:
+                        if b'"Height"' in body:
+                            renamed = replies.with_cometbft_names(bytes(envelope.result or body))
+                            return decode(renamed, type=result, strict=False)
         if status != HTTPStatus.OK:
             raise RpcError(f"{self.name}: {call} failed with HTTP {status}; see the node's log")
-        raise self.malformed(call)
+        raise self.malformed(call, body)
 
 
-def _error_text(error: Raw) -> str:
-    """Return the message of a JSON-RPC error. Raises `ValueError` if its format is unknown."""
+def _decode_error(error: Raw) -> _Error:
+    """Decode a JSON-RPC error. Raises `ValueError` if its format is unknown."""
     if len(error) > _SMALL_BYTES:
         raise ValueError("the error is too long")
     decoded: _Error | str = decode(error, type=_Error | str)
-    return decoded if isinstance(decoded, str) else decoded.data or decoded.message
+    return _Error(message=decoded) if isinstance(decoded, str) else decoded
 
 
 def evidence_age(rpcs: Iterable[str]) -> tuple[int, float]:

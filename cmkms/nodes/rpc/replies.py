@@ -107,6 +107,7 @@ class Header(Struct):
     """A block's header."""
 
     validators_hash: _Short = ""
+    proposer_address: _Short = ""
 
 
 class SignedHeader(Struct):
@@ -213,9 +214,10 @@ class LastCommit(Struct):
 
 
 class Proposal(Struct):
-    """The proposal that the node has received for its current round."""
+    """The proposal that the node has received for its current round. Only Sei's names its author."""
 
     round: _Round
+    proposer_address: Raw = Raw()
 
 
 class Proposer(Struct):
@@ -266,6 +268,19 @@ class ConsensusState(Struct):
 
     round_state: RoundState
     peers: list[Peer] | None
+
+
+_GO_NAMES: Final = {
+    **{name.title().replace("_", ""): name for name in RoundState.__struct_fields__},
+    "PRS": "round_state",
+}
+
+
+def with_cometbft_names(body: bytes) -> bytes:
+    """Rename the fields of a consensus state that appear under their Go names, as they do from Sei 6.3."""
+    for go_name, name in _GO_NAMES.items():
+        body = body.replace(f'"{go_name}"'.encode(), f'"{name}"'.encode())
+    return body
 
 
 _TRANSACTIONS: Final = re.compile(rb'"txs" ?: ?\[')

@@ -182,7 +182,7 @@ class _PolledNode:
         self.standstill: Standstill | None = None
         self.is_own = False
         """Whether the endpoint was last seen to lead only to the validator's own node. This is only for monitoring."""
-        self._classify_at = 0.0
+        self._classify_at = self._recheck_at = 0.0
         self._polls: set[Poll] = set()
         self._backoff = _PAUSE_SECONDS
         self._survey_at = 0.0
@@ -198,7 +198,8 @@ class _PolledNode:
         if report.clock_ahead:
             trouble = ClockAheadOfChain(self._node.name, duration(report.clock_ahead))
         endpoint = self._node.endpoint
-        return endpoint.host.delay or endpoint.throttled or trouble or (self._witness.problem if is_awaited else None)
+        awaited = self._witness.problem if is_awaited else None
+        return endpoint.host.delay or endpoint.throttled or trouble or awaited or self._witness.unreadable
 
     def ask(self, height: int) -> None:
         """Query the endpoint for the votes at `height`, or for its latest blocks if `height` is 0."""
@@ -244,7 +245,14 @@ class _PolledNode:
             self.standstill = self._witness.explain_standstill(report.height)
         if is_responding:
             self._classify()
+            self._recheck_format()
         time.sleep(_THROTTLED_POLL_SECONDS if self._node.endpoint.was_throttled else _PAUSE_SECONDS)
+
+    def _recheck_format(self) -> None:
+        """Request unreadable votes again now and then, so that the warning ends once the endpoint is repaired."""
+        if self._witness.unreadable and (now := self._clock()) >= self._recheck_at:
+            self._recheck_at = now + IDLE_SECONDS
+            self._witness.check_format()
 
     def _classify(self) -> None:
         """Update `is_own` after a poll. The observer remembers every former sentry, but a restored replica will not."""

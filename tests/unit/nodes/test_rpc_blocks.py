@@ -13,6 +13,8 @@ from cmkms.nodes.rpc.schedule import Poll
 from tests.support.web_server import web
 
 OURS, OTHER, OFFLINE = "AB" * 20, "CD" * 20, "EF" * 20
+ORDER = (OURS, OFFLINE, OTHER)
+"""The proposer, by the sum of the height and round modulo 3."""
 LETTERS = {
     Presence.SIGNED: "s",
     Presence.MISSED: "m",
@@ -29,7 +31,7 @@ class Node:
 
     def __init__(self):
         self.blocks, self.calls, self.forbidden, self.pruned = "", [], "", 0
-        self.reader, self.round = None, 0
+        self.reader, self.round, self.proposers = None, 0, {}
 
     def answer(self, _method, target, _body):
         url = urlsplit(target)
@@ -40,8 +42,9 @@ class Node:
         letter = self.blocks[height - 1]
         if url.path == "/validators":
             rows = [
-                {"address": address, "voting_power": "1", "proposer_priority": str(priority)}
-                for priority, address in enumerate((OFFLINE, *[OURS] * (letter != "o"), OTHER), -1)
+                {"address": address, "voting_power": "1", "proposer_priority": str((height - turn) % 3 - 1)}
+                for turn, address in enumerate(ORDER)
+                if address != OURS or letter != "o"
             ]
             return 200, json.dumps({"result": {"validators": rows, "total": str(len(rows))}}).encode()
         present = {"block_id_flag": 2, "validator_address": OTHER, "timestamp": f"2026-01-01T00:00:{height % 60:02}Z"}
@@ -53,6 +56,8 @@ class Node:
             else [{"block_id_flag": 1}] * (letter == "m")
         )
         commit = {"signed_header": {"commit": {"height": str(height), "round": self.round, "signatures": signatures}}}
+        proposer = self.proposers.get(height, ORDER[(height + self.round) % 3])
+        commit["signed_header"]["header"] = {"proposer_address": proposer}
         return 200, json.dumps({"result": commit | {"canonical": height < len(self.blocks)}}).encode()
 
     def poll(self, more, poll=Poll.TURN):
@@ -140,6 +145,20 @@ def test_peers_cannot_keep_a_replica_from_reading_commits_itself(node, poll, rea
 
 @pytest.mark.parametrize(("round_", "is_lost"), [(0, False), (1, False), (2, True)])
 def test_turn_to_propose_is_lost_if_a_later_round_commits(node, round_, is_lost):
-    node.round = round_  # Our validator has the second highest priority, so it proposes in round 1.
+    node.round = round_  # At height 2, our validator proposes in round 1.
     node.poll("sss")
     assert node.reader.find_misses(is_outside=False).final[2].lost_turn is is_lost
+
+
+@pytest.mark.parametrize(
+    ("proposers", "is_lost"),
+    [({}, True), ({9: OTHER}, False), ({5: OURS}, False), ({9: ""}, False)],
+    ids=["usual order", "this block deviates", "an earlier block deviates", "no proposer is named"],
+)
+def test_turn_is_lost_only_if_the_blocks_follow_the_priorities(node, proposers, is_lost):
+    node.proposers = proposers
+    node.poll("s" * 9)
+    node.round = 1
+    node.poll("s")
+    assert node.reader.find_misses(is_outside=False).final[9].lost_turn is is_lost
+    assert [path for path, _ in node.calls].count("/validators") <= 1

@@ -125,12 +125,13 @@ def test_huge_string_is_never_decoded_and_no_failed_response_is_retained(field):
     dump = f"{{{field % text}}}".encode()
 
     def answer(_method, path, _data):
-        return (200, dump) if path == "/dump_consensus_state" else GOOD
+        # A chain without blocks has no commit to request first.
+        return 200, dump if path == "/dump_consensus_state" else GOOD[1].replace(b'"7"', b'"0"')
 
     with web(answer) as url:
         witness = RpcObserver(NodeRpc(url), "c-1", "AB" * 20)
         _, peak = peak_memory(lambda: [[*witness.show(MAX_HEIGHT)] for _ in range(3)])
-    assert ("unexpected format" in str(witness.problem), peak < 12 * MIB) == (True, True)
+    assert ("unknown format" in str(witness.problem), peak < 12 * MIB) == (True, True)
 
 
 def test_response_with_too_many_objects_is_not_decoded():
@@ -270,3 +271,19 @@ def test_plain_http_to_a_tls_port_suggests_https_for_nodes_and_key_stores(reacti
 
 def test_closed_port_does_not_suggest_https():
     assert "https://" not in failure(f"http://127.0.0.1:{free_port()}")
+
+
+@pytest.mark.parametrize(("accepted", "requests"), [("0x01ab", 2), ("01ab", 3)], ids=["CometBFT", "Sei"])
+def test_query_keeps_the_hex_format_that_the_node_accepts(accepted, requests):
+    paths = []
+
+    def answer(_method, path, _data):
+        paths.append(path)
+        if path.endswith(f"&data={accepted}"):
+            return 200, b'{"response":{"value":"b2s="}}'
+        return 200, b'{"code":-32602,"message":"Invalid params","data":"encoding/hex: invalid byte"}'
+
+    with web(answer) as url:
+        node = NodeRpc(url)
+        assert [node.query("/store/slashing/key", b"\x01\xab") for _ in range(2)] == [b"ok"] * 2
+    assert len(paths) == requests

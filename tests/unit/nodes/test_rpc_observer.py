@@ -11,7 +11,7 @@ from cmkms.core.guard.observation import ChainObservation, VoteObservation
 from cmkms.core.votes.hrs import HRS, NEVER, Step
 from cmkms.nodes.rpc.client import NodeRpc
 from cmkms.nodes.rpc_observer import RpcObserver, pack, unpack
-from tests.unit.nodes.vote_rpc import OURS, blocks_in, doctor, node, rpc, votes_in
+from tests.unit.nodes.vote_rpc import OTHERS, OURS, blocks_in, doctor, node, rpc, votes_in
 
 
 def settled(witness, height=100):
@@ -37,11 +37,41 @@ def as_sei(body):
     return json.dumps(json.loads(body)["result"]).replace(f"Vote{{1:{OURS[:12]} ", f"Vote{{index=1:{OURS} ")
 
 
+def as_sei_6_3(body, author=None):
+    """Like `as_sei`, with Go's field names in the consensus state, and optionally a proposal by `author`."""
+    result = json.loads(as_sei(body))
+    if state := result.get("round_state"):
+        state |= {"height": int(state["height"]), "proposal": author and {"round": 1, "proposer_address": author}}
+        result["round_state"] = {name.title(): value for name, value in state.items()}
+        for peer in result["peers"]:
+            peer["peer_state"] = {"PRS": {"Height": peer["peer_state"]["round_state"]["height"], "Proposal": False}}
+    return json.dumps(result)
+
+
+@pytest.mark.parametrize("rewrite", [as_sei, as_sei_6_3])
 @pytest.mark.parametrize(("votes", "voted"), [([], None), ([(0, 1), (0, 2)], HRS(100, 0, Step.PRECOMMIT))])
-def test_sei_sentry_shows_the_last_vote_of_this_key(votes, voted):
-    with node(votes=votes, rewrite=as_sei) as witness:
+def test_sei_sentry_shows_the_last_vote_of_this_key(votes, voted, rewrite):
+    with node(votes=votes, rewrite=rewrite) as witness:
         reported = settled(witness)
     assert reported == VoteObservation((100, 1), voted)
+
+
+@pytest.mark.parametrize(("author", "voted"), [(OURS, HRS(100, 1, Step.PROPOSE)), (OTHERS[0], None)])
+def test_author_in_a_proposal_overrides_the_proposer_in_the_validator_set(author, voted):
+    with node(proposes=author != OURS, rewrite=lambda body: as_sei_6_3(body, author)) as witness:
+        assert votes_in(witness.show(100)) == [VoteObservation((100, -1), voted)]
+
+
+def test_sei_sentry_explains_a_standstill_like_any_other():
+    with node(votes=[(1, 1)]) as usual, node(votes=[(1, 1)], rewrite=as_sei_6_3) as sei:
+        assert sei.explain_standstill(99) == usual.explain_standstill(99)
+
+
+@pytest.mark.parametrize("field", ["round_state", "votes", "prevotes", "peer_state"])
+def test_vote_at_the_requested_height_counts_in_a_response_of_unknown_structure(field):
+    with node(votes=[(0, 2), (1, 1)], rewrite=lambda body: body.replace(f'"{field}"', '"renamed"')) as witness:
+        assert votes_in(witness.show(100)) == [VoteObservation(voted=HRS(100, 1, Step.PREVOTE)), VoteObservation()]
+        assert votes_in(witness.show(101)) == [VoteObservation()] * 2
 
 
 @pytest.mark.parametrize(

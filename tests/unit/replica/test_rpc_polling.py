@@ -8,6 +8,7 @@ from types import SimpleNamespace
 import pytest
 
 from cmkms.core.guard.observation import VoteObservation
+from cmkms.nodes.rpc.schedule import IDLE_SECONDS
 from cmkms.replica.daemon.rpc_polling import PolledNodes
 from cmkms.replica.ports import RpcListener
 from tests.support.ports import free_port
@@ -115,3 +116,13 @@ async def test_promoted_sentry_is_noticed_although_its_node_id_changes():
     with rpc(rewrite=promote) as url, polling(scene, [url]):
         for scene.is_promoted in (False, True, False):
             assert await are_all_own(scene) is scene.is_promoted
+
+
+async def test_unreadable_votes_are_reported_until_the_sentry_is_repaired():
+    scene = SimpleNamespace(now=100.0, shown=[], reports=[], field='"ballots"')
+    with rpc(rewrite=lambda body: body.replace('"votes"', scene.field)) as url, polling(scene, [url]):
+        scene.nodes.ask(100)
+        await eventually(lambda: "unknown format" in str(scene.nodes.problems(is_awaited=False)))
+        scene.field, scene.now = '"votes"', scene.now + IDLE_SECONDS
+        scene.nodes.ask(0)
+        await eventually(lambda: not scene.nodes.problems(is_awaited=False))
