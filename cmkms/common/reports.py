@@ -7,6 +7,7 @@ from typing import Final, Literal, NamedTuple
 
 from msgspec import Struct
 
+from cmkms.core.guard.initial_watermark import InitialWatermark, WatermarkKind
 from cmkms.core.votes.names import ChainId, KeyId
 
 NodeState = Literal["away", "waits", "served"]
@@ -19,6 +20,9 @@ SignKind = Literal["proposal", "prevote", "precommit"]
 SignResult = Literal["signed", "replayed", "refused", "gone"]
 """A request's outcome. `replayed` means that it was already signed, and `gone` that the node disconnected first."""
 
+
+UNUSED_STATE: Final = InitialWatermark(WatermarkKind.UNKNOWN, sign_bytes=b"")
+"""How an inactive guard reports a state file at height 0. Its kind is `UNKNOWN`, so no release acts on it."""
 
 MAX_REPORTED: Final = 64
 """Upper bound on the requests in one report. A replica with more sends several reports."""

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from msgspec import Struct, field
 
-from cmkms.common.reports import KeyState
+from cmkms.common.reports import UNUSED_STATE, KeyState
 from cmkms.core.guard.initial_watermark import InitialWatermark, WatermarkKind
 from cmkms.core.votes.hrs import HRS
 from cmkms.core.votes.names import ChainId, KeyId, chain_of
@@ -174,6 +174,11 @@ class KeyHistory(Struct, frozen=True, kw_only=True):
         """The initial watermarks that come from state files, by replica."""
         found = self.initial_watermarks.items()
         return {member: state for member, state in found if state.kind is WatermarkKind.STATE}
+
+    @property
+    def unused_states(self) -> list[str]:
+        """The replicas whose state file is at height 0."""
+        return [member for member, state in self.initial_watermarks.items() if state == UNUSED_STATE]
 
 
 class SigningState(Struct, frozen=True, kw_only=True):

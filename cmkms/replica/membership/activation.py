@@ -17,7 +17,7 @@ from cmkms.core.guard.status import GuardPhase
 from cmkms.core.guard.trust import has_lost_nothing
 from cmkms.core.guard.trust_transitions import StartingPointAdopted
 from cmkms.core.votes.names import KeyId, chain_of, keys_of
-from cmkms.keys.guard_files import last_known_signature, missing_state
+from cmkms.keys.guard_files import home_state, last_known_signature, missing_state
 from cmkms.monitoring.logs import Log
 from cmkms.problems import Problem, problem_of
 from cmkms.problems.membership import PredecessorInactive, Starting
@@ -184,7 +184,7 @@ class Activation:
 
         The height never decreases, because a file may be missing briefly while it is being replaced.
         """
-        record, before = guard.record, (self._said.beyond, self._said.refused)
+        record, before = guard.record, (self._said.beyond, self._said.refused, self._said.has_unused_state)
         if record is None or not self._takes_part:
             return False
         try:
@@ -194,6 +194,8 @@ class Activation:
             )
             if guard.phase is GuardPhase.UNBOUND and self._said.beyond == UNKNOWN:
                 self._said.refused = missing_state(self._guards.files)
+                state = home_state(self._guards.files)
+                self._said.has_unused_state = state is not None and not state.hrs.height
         except OperatorError as error:
             self._said.refused = problem_of(error)
         if self._said.refused:
@@ -202,7 +204,7 @@ class Activation:
             self._log.info(
                 "found a state file in this home", chain=self._guards.key_id, signed_at=str(self._said.beyond.hrs)
             )
-        return (self._said.beyond, self._said.refused) != before
+        return (self._said.beyond, self._said.refused, self._said.has_unused_state) != before
 
     def _next_step(self, guard: Guard) -> NextStep:
         key_id = self._guards.key_id

@@ -8,6 +8,7 @@ from typing import Final
 from msgspec.structs import replace
 
 from cmkms.cluster.peer_state import OtherReplicas
+from cmkms.common.reports import UNUSED_STATE
 from cmkms.core.guard.initial_watermark import UNKNOWN, InitialWatermark
 from cmkms.core.guard.roster import Roster
 from cmkms.core.guard.status import GuardPhase, GuardStatus, ObservedGuard, short_reason
@@ -34,6 +35,7 @@ class Announcement:
         initial: The initial watermark, if this replica's operator has set one.
         agrees: The digest of the activation that this replica proposes, or empty.
         beyond: A later signature found in the home directory that the guard does not have.
+        has_unused_state: Whether the home has a state file at height 0.
         refused: Why the state file keeps the guard out of the activation.
         unapplied_state: Why the active guard has not applied the state file in its home.
         announces_reclaim: Whether a peer that runs an earlier release has yet to learn that the key was reclaimed.
@@ -42,6 +44,7 @@ class Announcement:
     initial: InitialWatermark = UNKNOWN
     agrees: bytes = b""
     beyond: InitialWatermark = UNKNOWN
+    has_unused_state: bool = False
     refused: Problem | None = None
     unapplied_state: Problem | None = None
     announces_reclaim: bool = False
@@ -89,7 +92,10 @@ class GuardSet:
             announces_reclaim=said.announces_reclaim,
             note=note,
         )
-        return status if said.beyond == UNKNOWN else replace(status, beyond=said.beyond)
+        if said.beyond != UNKNOWN:
+            return replace(status, beyond=said.beyond)
+        is_unused = said.has_unused_state and status.phase is GuardPhase.UNBOUND
+        return replace(status, beyond=UNUSED_STATE) if is_unused else status
 
     @property
     def refusal(self) -> Problem | None:

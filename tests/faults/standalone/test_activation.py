@@ -63,13 +63,13 @@ async def on_chain(replica):
 async def test_state_at_height_zero_has_no_effect(replica, node):
     state = write_state(replica.key_file(CHAIN).with_name("priv_validator_state.json"), NEVER_LED)
     await replica.start()
-    with pytest.raises(SignerProcessError, match="cannot look up what the key"):
+    with pytest.raises(SignerProcessError, match=r"cannot look up what the key.* on node-0 is at height 0"):
         await begin(replica)
     with pytest.raises(SignerProcessError, match="does not show what has been signed"):
         await begin(replica, "--from", state)
     assert await replica.guard_state() == "unborn"
     asking = asyncio.create_task(signs(node, precommit(1)))
-    await begin(replica, "--never-signed")
+    assert "state file at height 0" in await begin(replica, "--never-signed")
     assert await asking
 
 

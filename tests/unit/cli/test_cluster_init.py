@@ -68,6 +68,10 @@ class TestGeneratedHomes:
         for name in "abc":
             assert config_of(out / name).chains[0].state_file.read_bytes() == state.read_bytes()
 
+    def test_state_at_height_zero_is_not_called_the_last_sign_state(self, operator, out, key_file, tmp_path):
+        (state := tmp_path / "state.json").write_text(json.dumps({"height": "0", "round": 0, "step": 0}))
+        assert "it is at height 0" in make(operator, out, *SETTINGS, "--key", str(key_file), "--state", str(state)).out
+
     def test_replicas_with_key_shares_use_one_noise_identity(self, operator, out):
         node = "noise://12D3KooWBtg3aaRMjxwedh83aGiUkwSxDwUZkzuJcfaqUmo7R3pq@10.0.0.20:26659"
         assert make(operator, out, "--chain-id", CHAIN, "--validator-addr", node, "--shares").code == 0

@@ -370,7 +370,8 @@ def _show(history: KeyHistory, point: StartingPoint, without: list[str]) -> None
     typer.echo(f"chain      {history.key_id}")
     for member in history.members:
         state = history.states.get(member)
-        knows = "no state file" if state is None else f"last known: {state.hrs.words}"
+        unknown = "state file at height 0" if member in history.unused_states else "no state file"
+        knows = unknown if state is None else f"last known: {state.hrs.words}"
         typer.echo(f"{member:10} {'excluded' if member in without else knows}")
     height = history.requested_height
     typer.echo(f"node       {f'requesting height {height}' if height else 'no request yet'}")
@@ -407,8 +408,10 @@ def _last_known(history: KeyHistory | None, point: StartingPoint | None) -> str:
     """Describe the last signature, from a state file or from the chain, whichever sets the starting point."""
     if point is not None and (hrs := point.initial.hrs).height and hrs.step is not Step.NONE and hrs.round != MAX_ROUND:
         return hrs.words
-    if history is None or not (history.requested_height or history.latest_block):
-        return "no request yet" if history else ""
+    if history is None:
+        return ""
+    if not (history.requested_height or history.latest_block):
+        return "state file at height 0" if history.unused_states else "no request yet"
     return (
         f"height {history.requested_height} requested"
         if history.is_requesting

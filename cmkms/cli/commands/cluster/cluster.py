@@ -47,7 +47,7 @@ from cmkms.config.writing import check_flags
 from cmkms.core.errors import ConfigError, OperatorError, UnavailableError
 from cmkms.core.files import read_bounded
 from cmkms.core.guard.roster_id import majority
-from cmkms.core.votes.hrs import HRS, Step
+from cmkms.core.votes.hrs import HRS, NEVER, Step
 from cmkms.keys.file import load_key_file
 from cmkms.keys.guard_files import state_at
 from cmkms.keys.state_file import MAX_STATE_FILE_BYTES, parse_state
@@ -111,7 +111,7 @@ def init(
         parse_given("--recovery", recovery, parse_recovery_key)
         if not threshold:
             raise OperatorError("--recovery requires --shares")
-    content, last = (None, "") if state is None else _read_state(state, flags.chain_id, None if new_key else whole)
+    content, last = (None, None) if state is None else _read_state(state, flags.chain_id, None if new_key else whole)
     chains = (HomeChain(flags.chain_id or "", flags.validator_addr, whole),)
     homes = HomeSet(out.absolute(), nodes, flags, chains, content, threshold, recovery_key=recovery or "")
     members = make_homes(homes)
@@ -123,14 +123,18 @@ def init(
         typer.echo(f"Each contains {what} key for validator {whole.address}.")
     if threshold:
         _describe_shares(threshold, len(members), key, recovery)
-    if last:
-        typer.echo(
-            f"Each contains the last sign state, {last} (height/round/step), which `cmkms cluster activate` will use."
-        )
+    if last is not None:
+        typer.echo(_describe_state(last))
     with suppress(ConfigError):  # A missing setting is reported in the next steps.
         for warning in load_config(Flags(home=str(homes.path(nodes[0]))), {}).warnings:
             typer.echo(f"Warning: {warning}", err=True)
     _print_next_steps(homes, new_key=new_key)
+
+
+def _describe_state(last: HRS) -> str:
+    if last == NEVER:
+        return "Each contains the state file, but it is at height 0, so it does not show what has been signed."
+    return f"Each contains the last sign state, {last} (height/round/step), which `cmkms cluster activate` will use."
 
 
 def _describe_shares(threshold: int, count: int, key: Path | None, recovery: str | None) -> None:
@@ -190,7 +194,7 @@ def _threshold(count: int, given: int | None, flags: Flags, *, shares: bool) -> 
     return wanted
 
 
-def _read_state(path: Path, chain_id: str | None, key: WholeKey | None) -> tuple[bytes, str]:
+def _read_state(path: Path, chain_id: str | None, key: WholeKey | None) -> tuple[bytes, HRS]:
     """Read a state file, verify its chain and key, and return its contents and last signed HRS."""
     if key is None or chain_id is None:
         raise OperatorError("--state requires --key and --chain-id, which are needed to verify the file")
@@ -198,7 +202,7 @@ def _read_state(path: Path, chain_id: str | None, key: WholeKey | None) -> tuple
         content = read_bounded(path, MAX_STATE_FILE_BYTES)
     except FileNotFoundError:
         raise OperatorError(f"{path}: no such file") from None
-    return content, str(parse_state(content, str(path), key_named(chain_id), partial(signed_by, key.pub_key)).hrs)
+    return content, parse_state(content, str(path), key_named(chain_id), partial(signed_by, key.pub_key)).hrs
 
 
 def _print_next_steps(homes: HomeSet, *, new_key: bool) -> None:

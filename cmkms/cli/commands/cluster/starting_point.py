@@ -106,10 +106,12 @@ def find(
         given = _by_chain(history) if last is None else initial_watermark(last.state)
         initial = max((*history.states.values(), given), key=lambda state: state.hrs)
         if initial == UNKNOWN:
+            unused = ", ".join(history.unused_states)
+            note = f". The state file on {unused} is at height 0, so it does not show what has been signed"
             raise OperatorError(
                 f"cannot look up what the key for {history.key_id} has signed: {_describe_missing_rpc(history)}. "
                 "Alternatively, use --from PATH with the previous signer's state, --above now, or --never-signed for "
-                "a new key"
+                f"a new key{note if unused else ''}"
             )
         is_by_chain = last is None and history.rpc_responds
         is_proven = initial.sign_bytes is not None or (last is not None and last.is_proven and initial == given)
