@@ -9,6 +9,7 @@ from typing import Annotated
 import typer
 
 from cmkms.cli.options import flag, takes_settings
+from cmkms.config.files import is_missing
 from cmkms.config.load import load_running_config
 from cmkms.config.model import NodeConfig
 from cmkms.config.value_sources import Flags
@@ -28,6 +29,9 @@ def start(
 
     Every option except --never-signed can also be set as an environment variable (such as CMKMS_HTTP_ADDR) or, except
     for --home, in config.toml (such as http_addr). Flags override variables, which override the file.
+
+    A new home that has only a key in priv/ is initialized first, as by `cmkms init` with the same flags. The replica
+    then signs nothing until you run `cmkms cluster activate`.
     """
     # Imports create no garbage, so collecting only slows startup. The replica re-enables the collector later.
     gc.disable()
@@ -36,4 +40,10 @@ def start(
     def load() -> NodeConfig:
         return load_running_config(flags, os.environ)
 
-    raise typer.Exit(run(load(), frozenset(never_signed or ()), load))
+    config = load()
+    if is_missing(config.home.identity_file):
+        from cmkms.cli.first_start import initialize_if_new  # noqa: PLC0415 - later starts do not need it
+
+        initialize_if_new(config, flags, never_signed=bool(never_signed))
+        config = load()
+    raise typer.Exit(run(config, frozenset(never_signed or ()), load))
