@@ -44,6 +44,7 @@ from cmkms.keys.stores.store import (
     SILENT,
     KeyLog,
     LockoutError,
+    LoginSuspendedError,
     MissingKeyError,
     SigningStore,
     StoreTable,
@@ -141,7 +142,7 @@ class KeyStores:
                 else:
                     self._log.warning(notice, chain=owner.key_id)
                     return key, notice
-            if not cached.pub_key:
+            if not cached.pub_key or (isinstance(error, LoginSuspendedError) and not waits):
                 raise
             return self.defer(cached, owner), ""
         if reference.store != FILE:
@@ -175,6 +176,8 @@ class KeyStores:
         while True:
             try:
                 return self.load(reference, owner)
+            except LoginSuspendedError:
+                raise
             except UnavailableError as error:
                 self._log.warning("the consensus key cannot be read yet", chain=owner.key_id, reason=str(error))
                 if isinstance(error, LockoutError) or time.monotonic() >= until:
@@ -281,6 +284,13 @@ class KeyStores:
         from cmkms.keys.encrypted_file import OwnSealer  # noqa: PLC0415 - imported only if used
 
         return OwnSealer("share", owner.replica, owner.key_id, partial(self._passphrase, source, owner))
+
+    def retry_share_passphrase(self, owner: Owner, sealed_by: str) -> None:
+        """Read the shares' passphrase if its store has rejected the replica, so that a success ends the wait."""
+        source = sealed_by or self._tables.get("encrypted-file", {}).get("passphrase", "")
+        store = source.partition(":")[0]
+        if not is_missing(Home(self._home).rejected_logins_file(KEY_STORE_ALIASES.get(store, store))):
+            self._passphrase(source, owner, again=False)
 
     def make_passphrase(self, source: str, owner: Owner) -> bool:
         """Generate a passphrase if `source` names a store that has none yet, and return True if one was created."""

@@ -48,6 +48,7 @@ FOREIGN_TEXT = {
     "cmkms/config/toml_mistakes.py",
     "cmkms/keys/stores/aws_client.py",
     "cmkms/keys/stores/infisical.py",
+    "cmkms/keys/stores/pkcs11_token.py",
     "cmkms/nodes/rpc/client.py",
     "cmkms/replica/control/compat.py",
     "cmkms/secrets/toml_tables.py",

@@ -137,8 +137,8 @@ def _http_store(store, url, denied_login):
 
     def respond(method, path, headers, body):
         is_login = path.endswith("/login")
-        is_logout = "/token/revoke" in path
-        fault = None if is_logout else (store.logins if is_login else store.requests).enter(path)
+        is_exempt = "/token/revoke" in path or path.endswith("/sys/leader")
+        fault = None if is_exempt else (store.logins if is_login else store.requests).enter(path)
         if fault is None:
             return _forward(url + path, method, headers, body)
         if is_login and fault == "denied":

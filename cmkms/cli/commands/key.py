@@ -172,6 +172,9 @@ def check(home: HomeDir = None) -> None:
     for chain, loading in load_all_keys(config):
         name = chain.chain_id
         try:
+            if not is_missing(config.home.shares_marker(chain.id)):
+                stores = KeyStores(config.home.path, config.key_stores)
+                stores.retry_share_passphrase(Owner(config.id, chain.id), config.shares_sealed_by)
             loaded = loading.result()
         except (OperatorError, UnavailableError) as error:
             faults.append(f"{name}: {error}")

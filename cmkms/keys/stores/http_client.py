@@ -13,10 +13,10 @@ import socket
 import ssl
 import threading
 import time
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Iterable, Mapping
 from contextlib import suppress
 from http import HTTPStatus
-from typing import Any, Final
+from typing import Any, Final, NamedTuple
 from urllib.parse import urlencode, urlsplit
 from urllib.request import getproxies
 
@@ -61,6 +61,14 @@ _TO_TRUST: Final = "set ca_file to the certificate of the CA that issued it"
 _TO_IDENTIFY: Final = "set client_cert to the certificate and client_key to its key"
 
 
+class Reply(NamedTuple):
+    """A response, and the address that it came from."""
+
+    url: str
+    status: int
+    answer: dict[str, Any]
+
+
 class StoreClient:
     """Sends requests to the addresses in a store's `addr` setting, honoring `ca_file` and `plain_http`."""
 
@@ -69,9 +77,9 @@ class StoreClient:
     ) -> None:
         """`root` is the prefix of all API paths, which an address may already include.
 
-        `wrong` is the kind of error that reports a rejected credential.
+        `wrong` is the kind of error with which a command reports a rejected credential.
         """
-        self.rejections = Rejections(table, wrong)
+        self.rejections = Rejections(table, wrong, expires=True)
         self._table = table
         self._root = root
         self.credentials = Credentials(table.store, lambda: log_in(self), RefusedError)
@@ -91,6 +99,15 @@ class StoreClient:
     def name(self) -> str:
         """A human-readable name for the store and its address."""
         return f"{self._table.store} at {next(iter(self._urls))}"
+
+    @property
+    def urls(self) -> list[str]:
+        """The configured addresses, in the order in which `call` tries them."""
+        return [*self._urls]
+
+    def prefer(self, url: str) -> None:
+        """Try this configured address first from now on."""
+        self._urls = {url: self._urls[url]} | self._urls
 
     def close(self) -> None:
         """Drop the TCP connections, each of which closes once its request has ended."""
@@ -136,12 +153,28 @@ class StoreClient:
 
         Raises `UnavailableError` for a temporary failure, or `ConfigError` if a header is invalid.
         """
+        reply = self.call_at(self.urls, method, path, headers=headers, query=query, body=body, timeout=timeout)
+        self.prefer(reply.url)
+        return reply.status, reply.answer
+
+    def call_at(
+        self,
+        urls: Iterable[str],
+        method: str,
+        path: str,
+        *,
+        headers: Mapping[str, str],
+        query: Mapping[str, str] | None = None,
+        body: Any = None,
+        timeout: float | None = None,
+    ) -> Reply:
+        """Make a `call` to some of the configured addresses, without affecting where later requests go."""
         if not all(value.isascii() and value.isprintable() for value in headers.values()):
             # Check this ourselves, because the library's error would include the token.
             raise ConfigError(f"[{self._table.store}]: the token is not a single line of ASCII; enter it again")
         target = f"{self._root}{path}" + (f"?{urlencode(query)}" if query else "")
         data = None if body is None else json.dumps(body).encode()
-        untried, errors = [*self._urls], list[str]()
+        untried, errors = [*urls], list[str]()
         kind = UnavailableError
         while untried:
             url = untried.pop(0)
@@ -149,13 +182,10 @@ class StoreClient:
                 status, location, content = self._send(url, method, target, headers, data, timeout or _TIMEOUT_SECONDS)
                 # A standby may redirect to the active server. Try that one next, provided that it is configured.
                 untried.sort(key=lambda url: not location.startswith(f"{url}/"))
-                answer = self._parse(url, status, location, content)
+                return Reply(url, status, self._parse(url, status, location, content))
             except UnavailableError as error:
                 errors.append(f"{self._table.store} at {url}: {error}")
                 kind = BusyError if isinstance(error, BusyError) else kind
-                continue
-            self._urls = {url: self._urls[url]} | self._urls
-            return status, answer
         raise kind("; ".join(errors))
 
     def _send(

@@ -17,6 +17,7 @@ from pathlib import Path
 from typing import Any, Final
 
 import pkcs11
+from pkcs11 import TokenFlag
 
 from cmkms.common.background import in_background
 from cmkms.common.binary import inert
@@ -30,6 +31,9 @@ DEADLINE_SECONDS: Final = 10.0
 _LOGOUT_SECONDS: Final = 1.0
 """How long the process waits for the logout when it exits."""
 _PIN_REJECTED: Final = (pkcs11.PinIncorrect, pkcs11.PinLocked, pkcs11.PinExpired, pkcs11.PinInvalid, pkcs11.PinLenRange)
+_USER_TYPE_INVALID: Final = "User type invalid"
+"""The message for `CKR_USER_TYPE_INVALID`, which has no exception class. A NetHSM reports a wrong PIN that way."""
+_FAILED_LOGINS: Final = TokenFlag.USER_PIN_COUNT_LOW | TokenFlag.USER_PIN_FINAL_TRY | TokenFlag.USER_PIN_LOCKED
 _WORKING_SECONDS: Final = 2 * PROBE_SECONDS
 """How long one key's success shows that the session works. A key that is being served is used at least that often."""
 
@@ -85,7 +89,7 @@ class Token:
         table.needed("pin")
         self._pin = ""
         """The PIN that last worked. Its source is read again only if the token rejects it."""
-        self._rejections = Rejections(table, CredentialError)
+        self._rejections = Rejections(table, CredentialError, expires=False)
         self._failures = 0
         """The number of consecutive errors."""
         self._last_failure = ""
@@ -159,10 +163,13 @@ class Token:
             session = token.open(user_pin=pin)
         except pkcs11.UserAlreadyLoggedIn:
             return token.open()  # A login applies to all of a process's sessions.
-        except _PIN_REJECTED as error:
+        except pkcs11.PKCS11Error as error:
+            if not _is_rejection(error, token):
+                raise
+            code = "CKR_USER_TYPE_INVALID" if _USER_TYPE_INVALID in str(error) else str(error) or type(error).__name__
             # Only reinitializing the module releases the session that was opened for this login.
-            self._pin, self._failures, self._last_failure = "", 1, type(error).__name__
-            reason = f"pkcs11: {self._name}: access denied: the PIN was rejected ({type(error).__name__})"
+            self._pin, self._failures, self._last_failure = "", 1, code
+            reason = f"pkcs11: {self._name}: access denied: the PIN was rejected ({code})"
             raise self._rejections.reject(pin, f"{reason}; a few more failed attempts may lock the device") from None
         self._pin = pin
         self._rejections.clear()
@@ -200,3 +207,13 @@ class Token:
         names = [getattr(token, attribute) for token in tokens if attribute == "label" or token.label == self._label]
         shown = [repr(name.decode(errors="replace") if isinstance(name, bytes) else name) for name in names if name]
         return inert(" or ".join(shown)) or "none"
+
+
+def _is_rejection(error: pkcs11.PKCS11Error, token: Any) -> bool:
+    """Return True if a login failed because of the PIN. `token` holds the flags from before the login."""
+    if isinstance(error, _PIN_REJECTED) or _USER_TYPE_INVALID in str(error):
+        return True
+    # Vendors use other codes too, so check whether the token has counted a failed attempt.
+    with suppress(pkcs11.PKCS11Error):
+        return bool(token.slot.get_token().flags & ~token.flags & _FAILED_LOGINS)
+    return False

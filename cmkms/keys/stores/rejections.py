@@ -1,15 +1,23 @@
 """Remember the credentials that a key store has rejected, because a few failed logins lock an account.
 
-A replica presents a credential only once, and records the rejection on disk, since its supervisor may restart it at any
-time. It tries again when the credential or the store's settings change, or when the record is deleted. A command is an
-operator's request to try, so it presents the credential once regardless of the record. Any successful login deletes it.
+A replica records a rejection on disk, since its supervisor may restart it at any time. It presents the credential again
+when the store's settings change, or when the record is deleted or expires. A command is an operator's request to try,
+so it presents the credential once regardless of the record. Any successful login deletes the record.
+
+A standby's rejection is inconclusive, because the credential may not have been replicated yet. It never keeps the
+replica from asking the active server. A standby counts failed logins too, however, so it gets only a few more attempts.
 """
 
 from __future__ import annotations
 
 import hashlib
 import json
+import math
+import os
+import time
+from collections.abc import Mapping
 from contextlib import suppress
+from dataclasses import dataclass
 from shlex import quote
 from typing import Final
 
@@ -17,51 +25,107 @@ from cmkms.config.home import Home
 from cmkms.core.errors import CmkmsError
 from cmkms.core.files import write_durably
 from cmkms.keys.stores.connections import CONNECTIONS
-from cmkms.keys.stores.store import StoreTable, read_cache
+from cmkms.keys.stores.store import LoginSuspendedError, StoreTable, read_cache
 
 _CHECKSUM_BYTES: Final = 2
 """Enough to notice a correction. A full hash of a mistyped PIN would let a thief search for the right one offline."""
+_EXPIRY_SECONDS: Final = 20 * 60.0
+"""Longer than a store locks an account or remembers a failed login: by default 15 minutes in Vault, 5 in Infisical."""
+_STANDBY_PAUSES: Final = (0.0, 5.0, 60.0)
+"""The minimum delay before each attempt at a standby. Vault locks a role at the fifth failure."""
+
+
+@dataclass(frozen=True, slots=True)
+class Standby:
+    """A server that may lag behind the active one. `position` is its index in the replicated log, if it reports one."""
+
+    position: int | None = None
 
 
 class Rejections:
-    """The credentials that one store has rejected. `error` is the kind of error that reports a rejection."""
+    """The credentials that one store has rejected.
 
-    def __init__(self, table: StoreTable, error: type[CmkmsError]) -> None:
+    The record maps `CHECKSUM`, or `CHECKSUM:ATTEMPT:POSITION` for a standby, to the reason. It expires as a whole,
+    because a store's count of failed logins also runs from the latest one.
+    """
+
+    def __init__(self, table: StoreTable, error: type[CmkmsError], *, expires: bool) -> None:
+        """A command reports a rejection as `error`. Set `expires` only if the store's lockout ends by itself."""
         self._table = table
         self._error = error
+        self._expires = expires
         self._file = Home(table.home).rejected_logins_file(table.store)
         self._unsaved: dict[str, str] = {}
-        """The reasons for the rejections that are not on disk, by credential."""
+        """The entries that are not on disk."""
+        self._modified: float | None = None
+        """The file's modification time when it was last read or written."""
+        self._rejected_at = -math.inf
+        """The monotonic time of the latest rejection, so that a step of the wall clock does not affect the wait."""
 
     def check(self, secret: str) -> None:
-        """Raise the earlier error if `secret` must not be presented again."""
-        saved = read_cache(self._file) if CONNECTIONS.is_unattended else {}
-        if reason := self._unsaved.get(secret) or saved.get(self._checksum(secret)):
-            raise self._explain(secret, reason)
+        """Raise the earlier error if `secret` must not be presented at all."""
+        if reason := self._read().get(self._checksum(secret)):
+            raise self._explain(reason)
 
-    def reject(self, secret: str, reason: str) -> CmkmsError:
+    def permitted(self, secret: str, servers: Mapping[str, Standby | None]) -> list[str]:
+        """Return the addresses to which `secret` may be presented now, or raise the earlier error if there are none.
+
+        `servers` starts with the address that will be tried first. The active server's maps to None.
+        """
+        self.check(secret)
+        record, (url, standby) = self._read(), next(iter(servers.items()))
+        if not (attempts := self._standby_attempts(record, secret)):
+            return [*servers]
+        if standby is None:
+            return [url]
+        has_stalled = standby.position is not None and attempts[-1].endswith(f":{standby.position}")
+        pause = _STANDBY_PAUSES[len(attempts)] if len(attempts) < len(_STANDBY_PAUSES) else math.inf
+        if has_stalled or time.monotonic() < self._rejected_at + pause or not CONNECTIONS.is_unattended:
+            raise self._explain(record[attempts[-1]])
+        return [*servers]
+
+    def reject(self, secret: str, reason: str, standby: Standby | None = None) -> CmkmsError:
         """Record that the store has rejected `secret`, and return the error to raise."""
-        self._unsaved[secret] = reason
+        record, entry = self._read(), self._checksum(secret)
+        if standby:
+            entry += f":{len(self._standby_attempts(record, secret))}:{standby.position}"
+        self._unsaved, self._rejected_at = record | {entry: reason}, time.monotonic()
         if CONNECTIONS.is_unattended:
-            with suppress(CmkmsError):
-                write_durably(
-                    self._file, json.dumps(read_cache(self._file) | {self._checksum(secret): reason}).encode()
-                )
-                del self._unsaved[secret]
-        return self._explain(secret, reason)
+            with suppress(CmkmsError, OSError):
+                write_durably(self._file, json.dumps(self._unsaved).encode())
+                self._unsaved, self._modified = {}, self._file.stat().st_mtime
+        return self._explain(reason)
 
     def clear(self) -> None:
         """Delete the record after a successful login."""
         with suppress(OSError):
             self._file.unlink()
 
-    def _explain(self, secret: str, reason: str) -> CmkmsError:
+    def _read(self) -> dict[str, str]:
+        """Return the entries that are in effect."""
+        if not CONNECTIONS.is_unattended:
+            return self._unsaved
+        saved = read_cache(self._file)
+        with suppress(OSError):
+            if (modified := self._file.stat().st_mtime) != self._modified:
+                age = time.time() - modified
+                self._modified, self._rejected_at = modified, time.monotonic() - max(age, 0.0)
+                if age < 0:
+                    os.utime(self._file)  # The clock was set back. Otherwise, every restart would begin the wait anew.
+        has_expired = self._expires and time.monotonic() >= self._rejected_at + _EXPIRY_SECONDS
+        return {} if has_expired else saved | self._unsaved
+
+    def _standby_attempts(self, record: dict[str, str], secret: str) -> list[str]:
+        return [entry for entry in record if entry.startswith(f"{self._checksum(secret)}:")]
+
+    def _explain(self, reason: str) -> CmkmsError:
         if not CONNECTIONS.is_unattended:
             return self._error(reason)
-        retry = "restart the replica" if secret in self._unsaved else f"run: rm {quote(str(self._file))}"
-        return self._error(
-            f"{reason}. This replica will not try that credential again, because the account could be locked. Correct "
-            f"it, or fix the account in the store and {retry}"
+        wait = f" for up to {_EXPIRY_SECONDS / 60:g} minutes" if self._expires else ""
+        retry = "restart the replica" if self._unsaved else f"run `cmkms key check` or delete {quote(str(self._file))}"
+        return LoginSuspendedError(
+            f"{reason}. This replica will not try that credential again{wait}, because the account could be locked. "
+            f"Correct it, or fix the account in the store and then {retry}"
         )
 
     def _checksum(self, secret: str) -> str:

@@ -45,6 +45,10 @@ class LockoutError(RefusedError):
     """A store has locked the account, so it has not judged the credential. Logins are retried slowly."""
 
 
+class LoginSuspendedError(RefusedError):
+    """A replica is withholding a credential that the store has rejected. It keeps running, and retrying is harmless."""
+
+
 class MissingKeyError(OperatorError):
     """A store does not have the key. The name may be wrong, or the key may not have replicated or been restored yet."""
 

@@ -29,6 +29,7 @@ from cmkms.keys.stores.connections import CONNECTIONS
 from cmkms.keys.stores.credentials import Issued
 from cmkms.keys.stores.http_client import Login, StoreClient, lifetime_of
 from cmkms.keys.stores.store import LockoutError, MissingKeyError, StoreTable, TextStore
+from cmkms.keys.stores.vault_cluster import MAY_LAG, VaultClient, rank_servers
 from cmkms.keys.types import WholeKey
 
 _REPLICATION_SECONDS: Final = 1.0
@@ -36,9 +37,9 @@ _REPLICATION_SECONDS: Final = 1.0
 _MAX_JWT_BYTES: Final = 16 * 1024
 
 
-def vault_client(table: StoreTable) -> StoreClient:
+def vault_client(table: StoreTable) -> VaultClient:
     """Return the client that both engines share, which logs in as configured in the `[vault]` table."""
-    return CONNECTIONS.get(table, lambda _: StoreClient(table, "addr", "/v1", partial(_log_in, table), CredentialError))
+    return CONNECTIONS.get(table, lambda _: VaultClient(table, "addr", "/v1", partial(_log_in, table), CredentialError))
 
 
 class Vault(TextStore):
@@ -63,7 +64,7 @@ class Vault(TextStore):
                 )
             case _:
                 _refuse_deleted(name, answer)
-                raise MissingKeyError(
+                raise self._client.missing_key(
                     f"vault:{name}: no such secret (status {status}); expected MOUNT/PATH in a KV version 2 engine, "
                     f"as for `vault kv get`{self._hint(name)}"
                 )
@@ -174,26 +175,31 @@ def _new_token(table: StoreTable, client: StoreClient, headers: Mapping[str, str
 
 
 def _log_in_by_approle(table: StoreTable, client: StoreClient, headers: Mapping[str, str]) -> Issued[str]:
-    """Log in with a secret ID. Five failures lock the role for all of its users for 15 minutes.
+    """Log in with a secret ID, at the active server if possible. Five failures lock the role for 15 minutes.
 
     See https://developer.hashicorp.com/vault/docs/concepts/user-lockout.
     """
     path, role, secret = f"/auth/{_mount(table, 'approle')}/login", table.needed("role_id"), table.secret("secret_id")
     client.rejections.check(secret)
     _let_replicate(table)
-    status, answer = client.call("POST", path, headers=headers, body={"role_id": role, "secret_id": secret})
-    if status == HTTPStatus.BAD_REQUEST:
-        why = f"access denied: the AppRole login was rejected (status {status})"
-        reason = f"{client.name}: {why}; check role_id, and whether secret_id is still valid"
-        raise client.rejections.reject(secret, reason)
+    servers = rank_servers(client)
+    urls = client.rejections.permitted(secret, servers)
+    url, status, answer = client.call_at(
+        urls, "POST", path, headers=headers, body={"role_id": role, "secret_id": secret}
+    )
     if token := _token(answer):
         client.rejections.clear()
         return token
+    client.prefer(url)
+    if status == HTTPStatus.BAD_REQUEST:
+        why = f"access denied: the AppRole login was rejected (status {status})"
+        reason = f"{client.name}: {why}; check role_id, and whether secret_id is still valid"
+        raise client.rejections.reject(secret, f"{reason}. {MAY_LAG}" if servers[url] else reason, servers[url])
     raise LockoutError(_denial(client, path, status, "the role is temporarily locked out"))
 
 
 def _let_replicate(table: StoreTable) -> None:
-    """Wait until a secret ID that has just been saved is known to the standbys, because it gets only one attempt."""
+    """Wait until a secret ID that has just been saved is known to the standbys, because it gets few attempts."""
     form, _, name = table.get("secret_id").partition(":")
     with suppress(OSError):
         if form == "file" and 0 <= (age := time.time() - (table.home / name).stat().st_mtime) < _REPLICATION_SECONDS:

@@ -26,7 +26,6 @@ from cmkms.keys.stores.store import (
     REQUEST_SECONDS,
     InputRejectedError,
     KeyLog,
-    MissingKeyError,
     SigningStore,
     StoreTable,
     pkcs8_of,
@@ -68,7 +67,7 @@ class Transit(SigningStore):
                     f"vault-transit:{name} is a key of type {inert(kind)}, but cmkms needs a non-derived ed25519 key"
                 )
             case _:
-                raise MissingKeyError(
+                raise self._client.missing_key(
                     f"vault-transit:{name}: no such key (status {status}); list the keys with `vault list transit/keys`"
                 )
         # Versions below the first limit are not listed, and those below the second fail to sign with status 500 (see

@@ -11,9 +11,11 @@ from functools import partial
 from typing import Final, NamedTuple
 
 from cmkms.common.systemd import extend_startup
+from cmkms.config.key_reference import KeyReference
 from cmkms.config.model import ChainConfig, NodeConfig
 from cmkms.core.errors import CmkmsError, UnavailableError
 from cmkms.core.votes.names import KeyId
+from cmkms.keys.stores.store import LoginSuspendedError
 from cmkms.monitoring.logs import Log
 from cmkms.replica.daemon.fault_isolation import ChainErrors
 from cmkms.replica.home.key_loading import KeyNotGeneratedError, LoadedKey, begin_loading, load_key, open_shares
@@ -71,6 +73,8 @@ class KeyLoader:
         self.never_signed: Final = never_signed
         self.log: Final = log
         self._jobs: Mapping[KeyId, _Job] = {}
+        self._suspended: dict[KeyId, KeyReference] = {}
+        """The keys that a rejected credential has held up since startup. Their retries continue the startup load."""
 
     @property
     def pending(self) -> KeysView[KeyId]:
@@ -128,7 +132,11 @@ class KeyLoader:
         wait(awaited, GRACE_SECONDS)
         finished = {key_id: job.outcome for key_id, job in self._jobs.items() if job.outcome.done()}
         self._jobs = {key_id: job for key_id, job in self._jobs.items() if key_id not in finished}
-        return {key_id: outcome.result() for key_id, outcome in finished.items()}
+        loads = {key_id: outcome.result() for key_id, outcome in finished.items()}
+        for key_id, load in loads.items():
+            if load.is_usable:
+                self._suspended.pop(key_id, None)
+        return loads
 
     def _load(
         self,
@@ -146,6 +154,9 @@ class KeyLoader:
             shares = None if chain.id in open_already else open_shares(config, chain.id)
             lacks_shares = False
             key = load_key(config, chain, self.log, waits=at_startup, former=former)
+        if at_startup and isinstance(errors.get(chain.id), LoginSuspendedError):
+            self._suspended[chain.id] = chain.key
+        is_first = at_startup or self._suspended.get(chain.id) == chain.key
         return Load(
-            errors.get(chain.id) or key, shares, lacks_shares, at_startup, at_startup and chain.id in self.never_signed
+            errors.get(chain.id) or key, shares, lacks_shares, is_first, is_first and chain.id in self.never_signed
         )

@@ -13,6 +13,7 @@ from cmkms.config.model import NodeConfig
 from cmkms.core.errors import CmkmsError, OperatorError, RefusedError, UnavailableError, needs_operator
 from cmkms.core.votes.names import KeyId
 from cmkms.keys.identity import load_identity
+from cmkms.keys.stores.store import LoginSuspendedError
 from cmkms.replica.assembly import Keys
 from cmkms.replica.daemon.fault_isolation import ChainErrors, InternalError
 from cmkms.replica.daemon.key_loader import KeyLoader, Load, StillLoadingError
@@ -57,9 +58,12 @@ def starting(errors: ChainErrors, key_id: KeyId) -> AbstractContextManager[None]
 
 
 def require_a_chain(usable: Sized, errors: ChainErrors) -> None:
-    """Raise the chains' combined errors if no chain is usable or about to become usable."""
-    is_expected = any(isinstance(error, KeyNotGeneratedError | StillLoadingError) for error in errors.values())
-    if not len(usable) and not is_expected:
+    """Raise the chains' combined errors if no chain is usable or worth waiting for.
+
+    A restart cannot help with a rejected credential, and in a container the remedies need a running process.
+    """
+    awaited = KeyNotGeneratedError | StillLoadingError | LoginSuspendedError
+    if not len(usable) and not any(isinstance(error, awaited) for error in errors.values()):
         raise _combined(list(errors.values()))
 
 

@@ -5,8 +5,9 @@ from contextlib import closing
 
 import pytest
 
+from judge.signer_cluster import CmkmsCluster, HomesBy
 from tests.support.key_stores import SOFTHSM, OpenBao, make_token
-from tests.support.replica_processes import READY, eventually, signed, vote, warnings
+from tests.support.replica_processes import CHAIN, READY, eventually, signed, vote, warnings
 from tests.support.screens import unwrapped
 from tests.support.timeouts import within
 
@@ -76,6 +77,33 @@ async def test_status_on_leader_reports_failed_hsm_of_a_follower(cluster, node, 
     await eventually(lambda: "pkcs11:validator: token 'cmkms'" in shown(), shown, within(60))
     (tmp_path / "unplugged").rename(tmp_path / "tokens")
     await eventually(lambda: "pkcs11:validator" not in shown(), shown)
+
+
+@pytest.mark.slow
+@pytest.mark.timeout(180)
+async def test_replicas_with_encrypted_shares_wait_for_a_rejected_credential(tmp_path, node):
+    with closing(OpenBao()) as vault, CmkmsCluster(tmp_path, CHAIN, [node.address], homes_by=HomesBy.SHARES) as cluster:
+
+        async def run(member, *words):
+            await asyncio.to_thread(cluster.replica(member).command, *words, "--home", str(cluster.homes[member]))
+
+        def rejected():
+            return [(home / "data" / "@rejected-vault").exists() for home in cluster.homes.values()]
+
+        node.knows(await asyncio.to_thread(cluster.initialise))
+        vault.allow({"secret/data/*": ["create", "read"]})
+        for member in cluster.members:
+            configure(cluster, member, vault, [vault.url])
+            await run(member, "shares", "seal", "--by", f"vault:secret/{member}")
+            vault.do("POST", f"auth/approle/role/{member}/secret-id/destroy", {"secret_id": SECRET})
+        cluster.start_all()
+        await eventually(lambda: all(rejected()), rejected, READY)
+        for member in cluster.members:
+            vault.do("POST", f"auth/approle/role/{member}/custom-secret-id", {"secret_id": SECRET})
+            await run(member, "key", "check")
+        assert not any(rejected())
+        await asyncio.to_thread(cluster.wait_ready, READY)
+        await signed(node, vote(1))
 
 
 def move(cluster, member, vault, to):

@@ -31,7 +31,7 @@ from cmkms.keys.stores import (
     vault_transit,
 )
 from cmkms.keys.stores.connections import CONNECTIONS
-from cmkms.keys.stores.store import POOL_SIZE
+from cmkms.keys.stores.store import POOL_SIZE, LoginSuspendedError
 from cmkms.monitoring.logs import Log
 from cmkms.problems.keys import KeyStoreFails
 from cmkms.replica.daemon import key_loader
@@ -369,7 +369,7 @@ async def test_pin_that_is_rejected_at_a_reconnection_is_not_sent_again(replica,
     store.expire()
     replica.request()
     await eventually(lambda: "the PIN was rejected" in str(replica.key.problem))
-    with pytest.raises(OperatorError, match="the PIN was rejected"):
+    with pytest.raises(LoginSuspendedError, match="the PIN was rejected"):
         replica.key.sign(b"another vote")
     assert counts(store)[1] == 1
 
@@ -504,6 +504,19 @@ def test_rejected_credential_is_tried_again_once_it_changes_or_the_record_is_del
     assert (home.signs(), home.signs(), counts(store)[1]) == (False, False, 1)
     home.set_credential(SECRET)
     assert (home.signs(), counts(store)[1], record.exists()) == (True, 1, False)
+
+
+@locking_stores
+def test_rejection_expires_unless_the_lockout_would_be_permanent(chains, store, no_pauses):
+    home = chains(1)
+    home.set_credential("mistyped")
+    assert (home.signs(), counts(store)[1]) == (False, 1)
+    [record] = home.config.home.data_dir.glob("@rejected-*")
+    os.utime(record, (0, 0))
+    for _ in range(2):
+        new_process()
+        assert (home.signs(), home.signs()) == (False, False)
+    assert counts(store)[1] == (0 if store.credential == "pin" else 1)
 
 
 @locking_stores

@@ -2,6 +2,7 @@
 
 import asyncio
 import json
+import os
 import threading
 from base64 import b64decode, b64encode
 from types import SimpleNamespace
@@ -74,19 +75,34 @@ async def test_chain_is_added_while_a_reload_waits_for_a_silent_store(replica, n
     await eventually(lambda: any("third-1" in line["chains"] for line in replica.events("config.toml has changed")))
 
 
-async def test_restarts_do_not_repeat_a_rejected_credential_until_the_operator_asks(replica, node, vault):
-    keep_in(replica, vault, {CHAIN: "vault:secret/validator"})
+@pytest.mark.parametrize(
+    ("place", "remedy"),
+    [
+        pytest.param(f"vault:secret/validator#{KEY.pub_key.hex()}", "key check", id="key-check"),
+        pytest.param("vault:secret/validator", "expiry", id="expiry-without-public-key"),
+        pytest.param(f"vault-transit:validator#{KEY.pub_key.hex()}", "expiry", marks=pytest.mark.slow, id="transit"),
+        pytest.param("vault-transit:validator", "key check", marks=pytest.mark.slow, id="key-check-without-public-key"),
+    ],
+)
+async def test_replica_stays_up_with_a_rejected_credential_and_later_signs(replica, node, vault, place, remedy):
+    keep_in(replica, vault, {CHAIN: place})
     replica.key_file(CHAIN).unlink()
-    vault.secret = "not registered yet"
-    for _ in range(3):
-        replica.spawn(never_signed=True)
-        assert await replica.ended() == 2
-    assert (vault.presented, SECRET in replica.log) == ([SECRET], False)
-    assert f"run: rm {replica.home}/data/@rejected-vault" in replica.log
-    vault.secret = SECRET
-    await replica.cmkms("key", "check")
+    vault.secret, record = "not registered yet", replica.home / "data" / "@rejected-vault"
     await replica.start(never_signed=True)
+    assert await replica.stop() == 0
+    await replica.start(never_signed=True)
+    await replica.logged(f"run `cmkms key check` or delete {record}")
+    assert "the AppRole login was rejected" in json.dumps(await replica.chain_status())
+    assert (await replica.invoke("status", "--check")).exit_code == 1
+    assert (vault.presented, SECRET in replica.log) == ([SECRET], False)
+    vault.secret = SECRET
+    if remedy == "expiry":
+        os.utime(record, (0, 0))
+    else:
+        await replica.cmkms("key", "check")
+    await replica.logged("loaded the consensus key")
     assert await signs(node, vote(1))
+    assert ("was rejected" in json.dumps(await replica.chain_status()), record.exists()) == (False, False)
 
 
 async def test_reloads_do_not_repeat_a_rejected_credential_and_a_corrected_one_is_used(replica, node, other, vault):

@@ -3,14 +3,16 @@
 For example, the source of the YubiHSM 2 module shows that it requires the curve to be given by name.
 """
 
+from types import SimpleNamespace
+
 import pkcs11
 import pytest
-from pkcs11 import Attribute, ObjectClass
+from pkcs11 import Attribute, ObjectClass, TokenFlag
 
-from cmkms.core.errors import OperatorError
+from cmkms.core.errors import CmkmsError, OperatorError
 from cmkms.core.key import Unsignable
 from cmkms.keys.ed25519 import Ed25519Key
-from cmkms.keys.stores import pkcs11_hsm
+from cmkms.keys.stores import pkcs11_hsm, pkcs11_token
 from cmkms.keys.stores.store import SILENT, InputRejectedError, StoreTable
 
 KEY = Ed25519Key(bytes(range(32)))
@@ -75,6 +77,39 @@ def table(tmp_path, monkeypatch):
     module = tmp_path / "module.so"
     module.touch()
     return StoreTable("pkcs11", tmp_path, {"module": str(module), "token": "YubiHSM", "pin": "0001password"})
+
+
+NO_FLAGS, LOW, FINAL = TokenFlag(0), TokenFlag.USER_PIN_COUNT_LOW, TokenFlag.USER_PIN_FINAL_TRY
+
+
+@pytest.mark.parametrize(
+    ("error", "before", "after", "logins"),
+    [
+        pytest.param(pkcs11.PKCS11Error("Unmapped error code 0x80000001"), NO_FLAGS, LOW, 1, id="vendor-code"),
+        pytest.param(pkcs11.PKCS11Error("User type invalid. Should never see this."), LOW, LOW, 1, id="nethsm"),
+        pytest.param(pkcs11.FunctionFailed(), LOW, LOW | FINAL, 1, id="one-attempt-left"),
+        pytest.param(pkcs11.DeviceError(), NO_FLAGS, NO_FLAGS, 3, id="outage"),
+        pytest.param(pkcs11.DeviceError(), LOW, LOW, 3, id="outage-after-an-earlier-typo"),
+    ],
+)
+def test_failed_login_is_not_repeated_if_the_token_counted_it(table, monkeypatch, error, before, after, logins):
+    presented = []
+
+    def log_in(user_pin):
+        presented.append(user_pin)
+        raise error
+
+    def get_token(**_):
+        return SimpleNamespace(open=log_in, slot=module, flags=after if presented else before)
+
+    module = SimpleNamespace(get_token=get_token, reinitialize=lambda: None)
+    monkeypatch.setattr(pkcs11, "lib", lambda _: module)
+    monkeypatch.setattr(pkcs11_token, "RECONNECT_SECONDS", 0.0)
+    device = pkcs11_hsm.Device(table)
+    for _ in range(3):
+        with pytest.raises(CmkmsError):
+            device.load("validator", "", SILENT)
+    assert len(presented) == logins
 
 
 def test_key_written_concurrently_by_two_replicas_signs(table):
