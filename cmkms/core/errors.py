@@ -36,7 +36,7 @@ class SecretFileError(OperatorError):
 
 
 class CredentialError(OperatorError):
-    """A PIN or secret was rejected. It is never retried, because a few failed attempts lock out all of its users."""
+    """A PIN or secret was rejected. Do not simply retry, because a few failed attempts lock out all of its users."""
 
 
 class AlreadyThereError(OperatorError):

@@ -1,6 +1,6 @@
 """After any sequence of edits, publications and hand-overs, a key server serves what `check` has predicted."""
 
-from hypothesis import given, settings
+from hypothesis import example, given, settings
 from hypothesis import strategies as st
 
 from tests.secrets.operated import APP, CURRENT, DEVELOPERS, IMAGES, KEYS, File, OperatedServer, predicted
@@ -28,6 +28,7 @@ def observed(before, after, named):
     )
 
 
+@example([("delist", "ann", (), False), ("change key", "bob", (CURRENT,), True)])  # The pin outlasts the listing.
 @settings(max_examples=30)
 @given(st.lists(steps, min_size=6, max_size=10))
 def test_check_predicts_what_is_served_afterward(tmp_path_factory, steps):
