@@ -141,6 +141,16 @@ def test_tokens_count_as_access(tmp_path, change):
     assert next(predict_access(reports, None, new)).text.endswith("any claims) loses access")
 
 
+@pytest.mark.parametrize(("jwks", "text"), [("next/jwks.json", "nobody gains"), ("other.json", "whoever controls")])
+def test_check_warns_about_another_source_of_token_keys(tmp_path, jwks, text):
+    server, *_ = holders(tmp_path)
+    configure(server, tokens=RULES, releases={APP: (OPEN,)})
+    new = replace(server.service, tokens=RULES.model_copy(update={"jwks": jwks}))
+    with served([server]) as urls:
+        [finding] = predict_access(KMSClient(urls).get_access([APP]), server.service, new)
+    assert finding.text.startswith(text)
+
+
 @pytest.mark.parametrize("count", [MAX_APPS_PER_REQUEST, MAX_APPS_PER_REQUEST + 1])
 def test_all_applications_are_verified_however_many_requests_that_takes(tmp_path, count):
     server, *_ = holders(tmp_path)

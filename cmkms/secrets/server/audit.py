@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Iterator, Mapping
+from pathlib import PurePath
 from typing import Final
 
 from msgspec.structs import replace
@@ -11,7 +12,7 @@ from cmkms.core.errors import CmkmsError
 from cmkms.replica.doctor import Finding
 from cmkms.secrets.access import Access, AccessReport, Grant, Published, merge_by_server
 from cmkms.secrets.client import NotFoundError
-from cmkms.secrets.config import Service
+from cmkms.secrets.config import Service, TokenRules
 
 Reports = Mapping[str, AccessReport | CmkmsError]
 """Each key server's report, or the error that prevented fetching it, by URL."""
@@ -30,6 +31,8 @@ def predict_access(reports: Reports, old: Service | None, new: Service) -> Itera
         if count := report.other_configured:
             text = f"this file removes {_applications(count)}, and permanently revokes any published releases"
             yield Finding("doubt", "access", f"{text}; to see the names, pass the installed file with --against")
+        if old and old.tokens and new.tokens and _key_source(old.tokens) != _key_source(new.tokens):
+            yield Finding("doubt", "access", "whoever controls the new jwks can obtain any release's secrets")
 
     errors = "; ".join(_explain(url, error) for url, error in reports.items() if isinstance(error, CmkmsError))
     if any(isinstance(report, AccessReport) for report in reports.values()):
@@ -44,6 +47,11 @@ def predict_access(reports: Reports, old: Service | None, new: Service) -> Itera
             for app in apps:
                 access = Access.from_file(app, old)
                 yield from _predict_without_report(app, access, new, _image_names(app, access, files))
+
+
+def _key_source(tokens: TokenRules) -> str:
+    """Return the URL or the file's name. Its directory depends on where this copy of the configuration is."""
+    return tokens.jwks if "://" in tokens.jwks else PurePath(tokens.jwks).name
 
 
 def _predict(app: str, before: Access, new: Service, images: Mapping[str, str]) -> Iterator[Finding]:
