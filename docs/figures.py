@@ -30,7 +30,7 @@ SUMMARIES = {
     "{late} late while at most one replica was faulty",
     "power": "{cuts:,} power failures, {signatures:,} signatures, {violations} violations",
     "fuzzing": "{decoders} decoders, {inputs:,} inputs, {failures} failures",
-    "precommits": "{blocks:,} blocks, {holders_killed} leaders killed, {missed} precommits missed",
+    "precommits": "{blocks:,} blocks, {leaders_killed} leaders killed, {missed} precommits missed",
     "outages": "{cases} faults and procedures, [no double-sign](#missed-blocks-with-and-without-the-relay)",
     "soak": "{blocks:,} blocks, {leaders_killed} leaders killed, no precommit missed, [no leak](#soak-test)",
 }

@@ -66,7 +66,7 @@ def test_published_campaign_found_no_failure(name, field):
     assert not result(name)[field]
 
 
-@pytest.mark.parametrize("case", ["holder-frozen-at-node", "holder-cut-off-at-node"])
+@pytest.mark.parametrize("case", ["leader-frozen-at-node", "leader-cut-off-at-node"])
 def test_frozen_or_disconnected_replica_cost_no_block_with_the_relay(case):
     assert set(result("outages")["cases"][case]["with"]["missed"]) == {0}
 

@@ -20,30 +20,30 @@ class Budget(NamedTuple):
 
 
 BUDGETS = {
-    "holder-killed-at-node": Budget(0, 0),
+    "leader-killed-at-node": Budget(0, 0),
     "follower-killed": Budget(0, 0),
-    "holder-stopped-at-node": Budget(0, 0),
-    "holder-cut-from-replicas-at-node": Budget(0, 0),
-    "holder-deaf": Budget(0, 0),
-    "holder-mute": Budget(0, 0),
+    "leader-stopped-at-node": Budget(0, 0),
+    "leader-cut-from-replicas-at-node": Budget(0, 0),
+    "leader-deaf": Budget(0, 0),
+    "leader-mute": Budget(0, 0),
     "follower-cut-off": Budget(0, 0),
-    "holder-slow-disk-50ms": Budget(0, 0),
+    "leader-slow-disk-50ms": Budget(0, 0),
     "follower-slow-disk-50ms": Budget(0, 0),
     "follower-disk-hangs-3s": Budget(0, 0),
-    "holder-clock-an-hour-ahead": Budget(0, 0),
+    "leader-clock-an-hour-ahead": Budget(0, 0),
     # Without the relay, the node waits for the replica that serves it, for up to 5 s at a time.
-    "holder-frozen-at-node": Budget(3, 0),
-    "holder-cut-off-at-node": Budget(3, 0),
+    "leader-frozen-at-node": Budget(3, 0),
+    "leader-cut-off-at-node": Budget(3, 0),
     "node-cut-from-its-replica": Budget(3, 0),
-    "holder-disk-hangs-3s": Budget(3, 0),
-    "holder-slow-network": Budget(5, SINGLE_FAULT),  # The delay lasts 9 s.
+    "leader-disk-hangs-3s": Budget(3, 0),
+    "leader-slow-network": Budget(5, SINGLE_FAULT),  # The delay lasts 9 s.
     # These slowdowns last, so only the relay can bound their cost.
-    "holder-link-40ms": Budget(None, 0),
-    "holder-link-190ms": Budget(None, SINGLE_FAULT),
-    "holder-link-1s": Budget(None, SINGLE_FAULT),
-    "holder-loses-packets": Budget(None, SINGLE_FAULT),
-    "holder-slow-disk-350ms": Budget(None, SINGLE_FAULT),
-    "holder-starved": Budget(None, SINGLE_FAULT),
+    "leader-link-40ms": Budget(None, 0),
+    "leader-link-190ms": Budget(None, SINGLE_FAULT),
+    "leader-link-1s": Budget(None, SINGLE_FAULT),
+    "leader-loses-packets": Budget(None, SINGLE_FAULT),
+    "leader-slow-disk-350ms": Budget(None, SINGLE_FAULT),
+    "leader-starved": Budget(None, SINGLE_FAULT),
     "follower-link-1s": Budget(None, 0),
     "follower-loses-packets": Budget(None, 0),
     # The rest are not faults of a single replica.

@@ -73,14 +73,14 @@ async def _starve(drill, victim):
 
 _WITH_THE_RELAY = (
     Case("relay-killed", _restart_relay),
-    _link("holder-link-40ms", delay=0.04),
-    _link("holder-link-190ms", delay=0.19),
-    _link("holder-link-1s", delay=1.0),
-    _link("holder-loses-packets", lost=0.2),
+    _link("leader-link-40ms", delay=0.04),
+    _link("leader-link-190ms", delay=0.19),
+    _link("leader-link-1s", delay=1.0),
+    _link("leader-loses-packets", lost=0.2),
     _link("follower-link-1s", holder=False, delay=1.0),
     _link("follower-loses-packets", holder=False, lost=0.2),
-    Case("holder-slow-disk-350ms", slow_disk(0.35), right_dials, seconds=_LASTING_SECONDS),
-    Case("holder-starved", _starve, seconds=0.0),
+    Case("leader-slow-disk-350ms", slow_disk(0.35), right_dials, seconds=_LASTING_SECONDS),
+    Case("leader-starved", _starve, seconds=0.0),
 )
 _NAMES = {case.name for case in CASES}
 FAULTS = {

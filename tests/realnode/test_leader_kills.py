@@ -76,5 +76,5 @@ def test_leader_kills_cost_no_precommit(nodes, cluster, blocks, figure):
     assert watermark(cluster) >= HRS(last, commits[-1].round, 3)
     assert unsigned == [], cluster.logs()
     if blocks == _LONG:
-        seen = {"blocks": len(commits), "holders_killed": kills, "missed": unsigned, "in_a_later_round": late}
+        seen = {"blocks": len(commits), "leaders_killed": kills, "missed": unsigned, "in_a_later_round": late}
         record_result("precommits.json", seen)

@@ -11,10 +11,10 @@ def test_every_fault_has_a_budget_and_one_replica_costs_at_most_three_seconds():
 
 def test_campaign_fails_only_above_a_budget():
     def row(missed):
-        return {"holder-frozen-at-node": {"with": {"missed": [0, missed]}, "without": {"missed": [3]}}}
+        return {"leader-frozen-at-node": {"with": {"missed": [0, missed]}, "without": {"missed": [3]}}}
 
     assert not [*over_budget(row(0))]
-    assert [*over_budget(row(1))] == ["holder-frozen-at-node with the relay exceeded its budget of 0 with 1 missed"]
+    assert [*over_budget(row(1))] == ["leader-frozen-at-node with the relay exceeded its budget of 0 with 1 missed"]
 
 
 def test_consecutive_turns_cover_every_row():

@@ -27,10 +27,10 @@ REPOSITORY = Path(__file__).parents[2]
 _BLOCKS_SECONDS = 90.0
 
 CASES = (
-    "holder-cut-off-at-node",
-    "holder-frozen-at-node",
-    "holder-killed-at-node",
-    "holder-cut-from-replicas-at-node",
+    "leader-cut-off-at-node",
+    "leader-frozen-at-node",
+    "leader-killed-at-node",
+    "leader-cut-from-replicas-at-node",
     "relay-killed",
 )
 """The most common of the faults in `python -m tests.realnode.outages`."""

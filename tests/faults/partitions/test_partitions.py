@@ -13,8 +13,8 @@ from tests.support.network.namespaces import why_not
 
 REPOSITORY = Path(__file__).resolve().parents[3]
 CASES = (
-    *("holder-killed-at-node", "holder-frozen", "holder-cut-off", "holder-cut-from-replicas-at-node", "holder-deaf"),
-    *("holder-and-nodes-replica-apart", "replicas-all-apart", "holder-disk-hangs-3s", "weather"),
+    *("leader-killed-at-node", "leader-frozen", "leader-cut-off", "leader-cut-from-replicas-at-node", "leader-deaf"),
+    *("leader-and-nodes-replica-apart", "replicas-all-apart", "leader-disk-hangs-3s", "weather"),
 )
 
 
