@@ -165,6 +165,10 @@ release: $(DEV) ## build, sign and tag the current commit without pushing (VERSI
 	@test -n "$(VERSION)" || { echo "specify the version: make release VERSION=0.1.0" >&2; exit 1; }
 	@release/make.sh "$(abspath $(BIN))/python" $(DIST) $(VERSION) "$(KEY)"
 
+.PHONY: results
+results: $(RUNTIME) ## rerun every campaign whose published result is stale; resumable (requires root, Go and Rust; hours)
+	@$(BIN)/python -m release.refresh $(RESULTS); status=$$?; $(BIN)/python docs/figures.py && exit $$status
+
 .PHONY: dist
 dist: $(DEV) ## build the release artifacts twice and compare them, without signing
 	@release/make.sh "$(abspath $(BIN))/python" $(DIST)

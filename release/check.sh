@@ -19,4 +19,4 @@ fi
 current=$(release/version.py)
 [ "$version" = "$current" ] || fail "cmkms/__init__.py says $current, not $version; commit the new version first"
 release/notes.sh "$version" >/dev/null || fail "CHANGELOG.md has no section [$version]; rename [Unreleased] and add the date"
-release/proof.py || fail "the published results do not describe this code; rerun them as docs/proof/README.md explains"
+release/proof.py || fail "the published results do not describe this code; run make results"

@@ -58,10 +58,10 @@ def digest(patterns: tuple[str, ...], root: Path = ROOT) -> str:
     return f"sha256:{whole.hexdigest()}"
 
 
-def is_current(result: str) -> bool:
+def is_current(result: str, root: Path = ROOT) -> bool:
     """Return True if the result exists and names the digest that the code it covers has now."""
-    file = ROOT / result
-    return file.is_file() and digest(COVERAGE[result]) in file.read_text(encoding="utf-8")
+    file = root / result
+    return file.is_file() and digest(COVERAGE[result], root) in file.read_text(encoding="utf-8")
 
 
 if __name__ == "__main__":
