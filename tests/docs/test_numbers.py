@@ -66,11 +66,6 @@ def test_published_campaign_found_no_failure(name, field):
     assert not result(name)[field]
 
 
-@pytest.mark.parametrize("case", ["leader-frozen-at-node", "leader-cut-off-at-node"])
-def test_frozen_or_disconnected_replica_cost_no_block_with_the_relay(case):
-    assert set(result("outages")["cases"][case]["with"]["missed"]) == {0}
-
-
 def readme_claims():
     """Return the passages that the README must contain, given the results."""
     latency = {row["signer"]: f"{row['p50']:.1f} ms" for row in result("latency")["signers"]}
@@ -82,8 +77,6 @@ def readme_claims():
         f"| {result('kills')['kills']:,} process kills",
         f"| {result('power')['cuts']:,} simulated power failures",
         f"| {bugs} bugs deliberately injected",
-        f"0 of {result('precommits')['blocks']:,} blocks missed",
-        f"0 of {result('soak')['blocks']:,} blocks missed",
         f"in about {round(median(gaps), -1):.0f} ms",
         f"[{cmkms['power failures']} worst-case power failures]",
         f"| {tmkms['double-signs']} | Not measured | {cmkms['double-signs']} |",

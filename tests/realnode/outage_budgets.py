@@ -64,5 +64,7 @@ BUDGETS = {
     "upgrade": Budget(INTERRUPTION, INTERRUPTION),
     # Installing a roster is an interruption. Without the relay, so is the loss of the replica that serves the node.
     "replica-replaced": Budget(2 * INTERRUPTION, INTERRUPTION),
+    # The same outage as `all-killed`, after which the guards must be verified. The test's hosts take no time to boot.
+    "all-rebooted": Budget(3 + INTERRUPTION, 3 + INTERRUPTION),
     "node-restart": Budget(1 + INTERRUPTION, 1 + INTERRUPTION),
 }

@@ -94,6 +94,7 @@ FAULTS = {
 PREVIOUS_RELEASE = "5922f8e7"
 ROUTINE = {
     "rolling-reboot": Validator.rolling_reboot,
+    "all-rebooted": Validator.full_reboot,
     "upgrade": Validator.upgrade,
     "relay-restart": Validator.relay_handover,
     "rpc-edit": Validator.rpc_edit,

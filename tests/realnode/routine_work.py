@@ -74,13 +74,20 @@ class Validator:
         for name in sorted(self._running, key=serving.__contains__):
             self._running[name].stop()
             if reboots:
-                guard = read_watermark((self._homes[name] / "data" / CHAIN / "guard").read_bytes())
-                (_SHARED_MEMORY / f"cmkms-{guard.nonce.hex()}").unlink()
+                self._remove_liveness_marker(name)
             self._start(name)
             self._wait_for_all(name)
 
     def rolling_reboot(self, turn):
         self.rolling_restart(turn, reboots=True)
+
+    def full_reboot(self, _turn):
+        """Reboot all hosts at once."""
+        for name, replica in self._running.items():
+            replica.kill_9()
+            self._remove_liveness_marker(name)
+        for name in self._addresses:
+            self._start(name)
 
     def upgrade(self, turn):
         """Switch the replicas to this release, and then the relay."""
@@ -162,6 +169,10 @@ class Validator:
         )
         self._ended.callback(self._running[name].kill_9)
         self._running[name].start()
+
+    def _remove_liveness_marker(self, name):
+        guard = read_watermark((self._homes[name] / "data" / CHAIN / "guard").read_bytes())
+        (_SHARED_MEMORY / f"cmkms-{guard.nonce.hex()}").unlink()
 
     def _make_relay(self, node):
         return Relay(node.directory / "relay", node.laddr, node_rpc=node.rpc, program=self._program)

@@ -1,12 +1,28 @@
 """The outage campaign's budgets. These tests need no node."""
 
+import json
+
+import pytest
+
 from tests.realnode.outage_budgets import BUDGETS, SINGLE_FAULT
 from tests.realnode.outages import CASE_NAMES, ROWS, over_budget, rows_of_turn
+from tests.support.markdown import repository
+
+README_ROWS = {
+    "A replica crashes": ["leader-killed-at-node", "follower-killed"],
+    "A replica hangs": ["leader-frozen-at-node", "leader-disk-hangs-3s", "follower-disk-hangs-3s"],
+    "A replica is slow": [name for name in BUDGETS if {"slow", "link", "packets", "starved"} & {*name.split("-")}],
+    "Rolling reboot": ["rolling-reboot"],
+    "Upgrade": ["upgrade"],
+    "Node move": ["node-move"],
+    "Reboot of all hosts, plus the blocks that pass while they boot": ["all-rebooted"],
+}
+"""The cases that each row of the README's table summarizes."""
 
 
 def test_every_fault_has_a_budget_and_one_replica_costs_at_most_three_seconds():
     assert BUDGETS.keys() == {*CASE_NAMES}
-    assert max(row.relayed for name, row in BUDGETS.items() if name.startswith(("holder", "follower"))) <= SINGLE_FAULT
+    assert max(row.relayed for name, row in BUDGETS.items() if name.startswith(("leader", "follower"))) <= SINGLE_FAULT
 
 
 def test_campaign_fails_only_above_a_budget():
@@ -19,3 +35,14 @@ def test_campaign_fails_only_above_a_budget():
 
 def test_consecutive_turns_cover_every_row():
     assert {row for turn in range(1000, 1000 + len(ROWS) // 2) for row in rows_of_turn(turn)} == {*ROWS}
+
+
+def test_published_outages_are_within_their_budgets():
+    assert not [*over_budget(json.loads((repository() / "docs/proof/outages.json").read_text())["cases"])]
+
+
+@pytest.mark.parametrize("event", README_ROWS)
+def test_readme_states_the_largest_budget_of_each_event(event):
+    direct, relayed = zip(*(BUDGETS[name] for name in README_ROWS[event]), strict=True)
+    row = f"| {event} | {max(relayed)} | {'No limit' if None in direct else max(direct)} |"
+    assert row in (repository() / "README.md").read_text()
