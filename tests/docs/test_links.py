@@ -49,3 +49,9 @@ def released_links():
 @pytest.mark.parametrize("link", released_links())
 def test_link_that_a_release_prints_still_resolves(link):
     assert leads_somewhere(repository() / "README.md", link)
+
+
+@pytest.mark.parametrize("document", documents(), ids=lambda document: str(document.relative_to(repository())))
+def test_no_anchor_is_hidden_in_prose(document):
+    """Links lead to headings. Only the rows of a table, which cannot have one, need an explicit anchor."""
+    assert [line for line in document.read_text().splitlines() if "<a id=" in line and not line.startswith("|")] == []
