@@ -17,8 +17,9 @@ from cmkms.common.reports import ProofReason
 from cmkms.core.errors import CmkmsError
 from cmkms.core.guard.liveness_marker import LIFETIME_SECONDS
 from cmkms.core.votes.names import ChainId, KeyId, chain_of
+from cmkms.monitoring.chain_status import ChainStatus, GuardEvidence, ProofEvidence
 from cmkms.monitoring.health import Code
-from cmkms.monitoring.status import ChainStatus, GuardEvidence, ProofEvidence, group_by_text
+from cmkms.monitoring.summaries import group_by_text
 from cmkms.monitoring.times import duration, to_second, unix
 from cmkms.replica.control.requests import OpenHeight
 

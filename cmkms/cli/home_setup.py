@@ -37,7 +37,7 @@ from cmkms.core.files import create_durably, make_private_dir
 from cmkms.keys.file import load_key_file, write_key_file
 from cmkms.keys.identity import Identity, create_identity, load_identity, write_identity
 from cmkms.keys.types import KEY_TYPES, WholeKey
-from cmkms.monitoring.status import name_some
+from cmkms.monitoring.summaries import name_some
 from cmkms.replica.home.key_lifecycle import stored_key_in_use
 from cmkms.replica.home.stored_members import stored_members
 from cmkms.signing.shares.epoch import Epoch, split_key

@@ -8,7 +8,7 @@ from typing import Final
 
 from cmkms.cli.terminal import printable
 from cmkms.core.votes.names import KeyId
-from cmkms.monitoring.status import group_by_message, summarize_problems
+from cmkms.monitoring.summaries import group_by_message, summarize_problems
 from cmkms.replica.doctor import Finding
 
 _OF_A_CHAIN: Final = frozenset({"rpc", "validator"})

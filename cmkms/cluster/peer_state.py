@@ -94,6 +94,8 @@ class OtherReplicas(Struct):
     """Returns True if the guard file with the given nonce has never been seen to roll back."""
     identities: Mapping[str, frozenset[bytes]] = field(default_factory=dict)
     """The identities of the members of all current rosters, by ID. Empty until a key is active."""
+    status_changes: int = 0
+    """How many times a peer has reported a status that differs from its previous one."""
     _connected: dict[str, OtherReplica] = field(default_factory=dict)
     _seen: set[str] = field(default_factory=set)
     """Every peer that has connected at least once."""

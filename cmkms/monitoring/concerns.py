@@ -12,10 +12,12 @@ from typing import Final, NamedTuple
 
 from msgspec.structs import replace
 
+from cmkms.monitoring.chain_status import ChainStatus
 from cmkms.monitoring.health import Code, ReplicaHealth
 from cmkms.monitoring.miss_causes import CAUSE_OF, CAUSES, MissCause, code_of, describe
 from cmkms.monitoring.missed_blocks import Missing
-from cmkms.monitoring.status import ChainStatus, NodeStatus, ProblemStatus, merge_subjects
+from cmkms.monitoring.status import NodeStatus, ProblemStatus
+from cmkms.monitoring.summaries import merge_subjects
 from cmkms.problems import Problem, Remedy, Verbatim
 from cmkms.problems.guards import KeyTaken, SentriesSilent
 from cmkms.problems.host import DiskSlow, NoiseIdentityMissing, ReplicaPaused, RestartNeeded

@@ -20,6 +20,7 @@ from cmkms.common.reports import Maintenance
 from cmkms.core.errors import OperatorError
 from cmkms.core.files import PRIVATE_FILE_MODE, read_bounded
 from cmkms.core.json_text import read_json_as
+from cmkms.monitoring.chain_status import ChainStatus
 from cmkms.monitoring.history_log import (
     BLOCKS,
     HEALTH,
@@ -39,15 +40,9 @@ from cmkms.monitoring.history_log import (
 )
 from cmkms.monitoring.missed_blocks import STREAK, MissRun
 from cmkms.monitoring.rate_limit import RepeatFilter
-from cmkms.monitoring.recent_requests import SLOW_SYNC_SECONDS
-from cmkms.monitoring.status import (
-    ChainStatus,
-    NodeStatus,
-    describe_guard,
-    mask_chain_id,
-    mask_variable_parts,
-    name_some,
-)
+from cmkms.monitoring.recent_writes import SLOW_SYNC_SECONDS
+from cmkms.monitoring.status import NodeStatus, describe_guard
+from cmkms.monitoring.summaries import mask_chain_id, mask_variable_parts, name_some
 from cmkms.monitoring.timeline import LATE_SECONDS, CompletedRequest
 from cmkms.monitoring.times import duration, rfc3339, short_duration, to_minute, unix
 

@@ -8,7 +8,7 @@ from typing import Final, NamedTuple
 
 from cmkms.common.reports import Stage, Stall
 from cmkms.core.votes.names import ChainId
-from cmkms.monitoring.recent_requests import RecentRequests
+from cmkms.monitoring.recent_activity import RecentActivity
 from cmkms.monitoring.timeline import REACH_LAG_SECONDS, Period
 
 _GAP_SECONDS: Final = 1.5
@@ -27,7 +27,7 @@ class Pulse(NamedTuple):
 class LinkWatch:
     """Follows one chain's connections, and records the periods in which one was alive, or else a stall."""
 
-    def __init__(self, chain_id: ChainId, recent: RecentRequests) -> None:
+    def __init__(self, chain_id: ChainId, recent: RecentActivity) -> None:
         self._chain_id = chain_id
         self._recent = recent
         self._start = self._end = -inf
@@ -52,9 +52,9 @@ class LinkWatch:
             self._end, before, self._served = now - best.silence, self._served, {one.served_since for one in served}
             if not is_unbroken or (served and before.isdisjoint(self._served)):
                 self._start = self._end
-            recent.reached(self._chain_id, Period(max(self._start, recent.pause.end), self._end))
+            recent.record_reach(self._chain_id, Period(max(self._start, recent.pause.end), self._end))
         if self._silent is None or recent.unreached_seconds(self._chain_id) < REACH_LAG_SECONDS:
             self._silent = None
         elif now - recent.pause.end > _GAP_SECONDS:  # After a pause, the pings may still be unread.
             stall = Stall(Stage.NODE_LINK, f"nothing arrived from {self._silent.address}")
-            recent.spent(self._chain_id, stall, REACH_LAG_SECONDS)
+            recent.record_span(self._chain_id, stall, REACH_LAG_SECONDS)

@@ -25,11 +25,12 @@ from prometheus_client.registry import Collector
 
 from cmkms.common.reports import SignEvent, SignKind, SignResult
 from cmkms.core.votes.names import ChainId
+from cmkms.monitoring.chain_status import ChainStatus
 from cmkms.monitoring.events import ConnectionEvent, ForwardResult, RawBytesEvent
 from cmkms.monitoring.health import Code
 from cmkms.monitoring.miss_causes import MissCause
 from cmkms.monitoring.on_chain import OnChain
-from cmkms.monitoring.status import ChainStatus, NodeStatus
+from cmkms.monitoring.status import NodeStatus
 from cmkms.monitoring.times import unix
 from cmkms.monitoring.verdict import verdicts
 from cmkms.problems.host import DiskFull, DiskUnwritable

@@ -13,7 +13,8 @@ from msgspec import Struct
 
 from cmkms.common.reports import KeyState
 from cmkms.core.votes.names import ChainId
-from cmkms.monitoring.status import ChainStatus, NodeStatus, PeerGuardStatus, PeerStatus, Tone, describe_guard
+from cmkms.monitoring.chain_status import ChainStatus
+from cmkms.monitoring.status import NodeStatus, PeerGuardStatus, PeerStatus, Tone, describe_guard
 from cmkms.monitoring.timeline import describe_stages
 from cmkms.monitoring.times import duration, short_duration, unix
 from cmkms.monitoring.verdict import Outcome, Verdict, verdicts

@@ -13,17 +13,11 @@ from msgspec import Struct
 from msgspec.structs import replace
 
 from cmkms.core.votes.hrs import NEVER
+from cmkms.monitoring.chain_status import ChainStatus, Inclusion
 from cmkms.monitoring.concerns import ISOLATING, Concern, concerns
 from cmkms.monitoring.health import Code
-from cmkms.monitoring.status import (
-    ChainStatus,
-    Inclusion,
-    NodeStatus,
-    Tone,
-    group_by_message,
-    name_some,
-    summarize_problems,
-)
+from cmkms.monitoring.status import NodeStatus, Tone
+from cmkms.monitoring.summaries import group_by_message, name_some, summarize_problems
 from cmkms.problems import Verbatim
 from cmkms.problems.inclusion import ChainUnseen, MissesShared
 from cmkms.problems.manual import remedy_for

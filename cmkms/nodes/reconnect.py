@@ -18,8 +18,8 @@ from cmkms.common.reports import LinkReport, NodeSeen, NodeState
 from cmkms.common.tcp import connect, connect_unix, dial
 from cmkms.config.model import Scheme, ValidatorAddress
 from cmkms.core.votes.names import ChainId
+from cmkms.monitoring.chain_status import ConnectionStatus
 from cmkms.monitoring.events import ConnectionEvent
-from cmkms.monitoring.status import ConnectionStatus
 from cmkms.monitoring.times import rfc3339
 from cmkms.nodes.connection import Connector, Moment, NodeConnection
 from cmkms.nodes.connection_errors import ConnectionProblem, from_os_error

@@ -36,7 +36,7 @@ class NodeReplacement(Struct, frozen=True):
 
 def can_replace(new: NodeLink, old: Sequence[NodeLink], chain_id: ChainId, recent: RecentRequests) -> bool:
     """Return True if nothing is lost by leaving the `old` links for a `new` one that has reached its node."""
-    requesting = {request.event.who for request in recent.requests(chain_id)}
+    requesting = {request.event.who for request in recent.of(chain_id)}
     return (
         str(new.address) in recent.voting_nodes(chain_id)
         or requesting.isdisjoint(str(link.address) for link in old)

@@ -22,8 +22,11 @@ from cmkms.core.votes.names import KeyId
 from cmkms.keys.derived_identities import authority_of
 from cmkms.keys.identity import Identity
 from cmkms.replica.home.key_loading import LoadedKey
+from cmkms.replica.peer_dispatch import PeerDispatcher
+from cmkms.replica.periodic import PeriodicWork
 from cmkms.replica.ports import NetworkSetup, PeerLinks, Ports, ReplicaInfo, Send
 from cmkms.replica.replica import HEARTBEAT_SECONDS, Replica
+from cmkms.replica.signing_messages import SigningMessages
 from cmkms.signing.shares.recipients import SharingPorts
 from cmkms.signing.shares.resharing import Sharing
 from cmkms.signing.shares.saved_peers import SavedPeers
@@ -87,11 +90,13 @@ def build_replica(
             del replica.sharings[key_id]  # Only a key that is being served can be split.
     replica.start(chain.id for chain in config.chains)
 
+    signing = SigningMessages(replica.chains, replica.key_rotation, replica.rollbacks, send)
+    dispatcher, periodic = PeerDispatcher(replica, signing, ports), PeriodicWork(replica, ports)
     network: PeerNetwork = ports.network(
-        NetworkSetup(replica, boot, authorities_of(config, replica), partial(_has_shares, replica))
+        NetworkSetup(dispatcher, boot, authorities_of(config, replica), partial(_has_shares, replica))
     )
-    ports.every(Timing.of(config.default_ttl_seconds).tick, partial(_tick, replica, network))
-    ports.every(HEARTBEAT_SECONDS, replica.run_periodic)
+    ports.every(Timing.of(config.default_ttl_seconds).tick, partial(_tick, periodic, network))
+    ports.every(HEARTBEAT_SECONDS, periodic.heartbeat)
     ports.every(REPORT_SECONDS, partial(_report_requests, replica, network, ports))
     return Assembly(replica, network)
 
@@ -137,24 +142,24 @@ def _has_shares(replica: Replica) -> bool:
     return any(not sharing.is_whole for sharing in replica.sharings.values())
 
 
-def _tick(replica: Replica, network: PeerNetwork) -> None:
-    network.patience = replica.adapt_timing(network.sessions).stretch
-    replica.tick()
+def _tick(periodic: PeriodicWork, network: PeerNetwork) -> None:
+    network.patience = periodic.adapt_timing(network.sessions).stretch
+    periodic.tick()
 
 
 def _report_requests(replica: Replica, network: PeerNetwork, ports: Ports) -> None:
     """Send the peers every request since the last call. They would count an omitted precommit as a missed block."""
     network.settle_contacts()
-    events, delays, timings = ports.recent.take_unsent()
-    vitals = VitalsReport(ports.recent.slow_write(replica.others.me), ports.recent.take_reaches())
+    events, delays, timings = ports.recent.unsent.take_report()
+    vitals = VitalsReport(ports.recent.writes.stall_seconds(replica.others.me), ports.recent.unsent.take_reaches())
     messages = (
         TimingReport(timings) if timings != Timings() else None,
         DelayReport(delays) if delays != Delays() else None,
-        Report(ports.recent.sync_seconds[replica.others.me], events),
+        Report(ports.recent.writes.sync_seconds[replica.others.me], events),
         vitals if vitals.slow_write or vitals.reaches else None,
     )
     for message in filter(None, messages):
         for member in replica.others.names:
             network.send(member, message)
-    if ports.recent.has_unsent:
+    if ports.recent.unsent.has_requests:
         ports.environment.call_soon(partial(_report_requests, replica, network, ports))

@@ -27,7 +27,7 @@ from cmkms.keys.identity import Identity
 from cmkms.keys.types import WholeKey
 from cmkms.monitoring.logs import Log
 from cmkms.monitoring.on_chain import Block, OnChain
-from cmkms.monitoring.recent_requests import RecentRequests
+from cmkms.monitoring.recent_activity import RecentActivity
 from cmkms.nodes.rpc.schedule import Poll
 from cmkms.nodes.rpc_observer import Standstill
 from cmkms.problems import Problem
@@ -258,7 +258,7 @@ class Ports(Struct, frozen=True, kw_only=True):
         nodes: The connections to the validator nodes.
         supervisor: The host process.
         metrics: The Prometheus counters and histograms.
-        recent: The recent requests on all replicas.
+        recent: The recent requests and measurements of all replicas.
         synced: Called with the duration of each guard write.
     """
 
@@ -274,5 +274,5 @@ class Ports(Struct, frozen=True, kw_only=True):
     nodes: NodeView
     supervisor: Supervisor
     metrics: Metrics
-    recent: RecentRequests
+    recent: RecentActivity
     synced: Callable[[ChainId, float], None]

@@ -80,7 +80,7 @@ from cmkms.keys.state_file import StateFileError, parse_state, render_state
 from cmkms.monitoring.history import History
 from cmkms.monitoring.http.app import create_app
 from cmkms.monitoring.metrics import Metrics
-from cmkms.monitoring.recent_requests import RecentRequests
+from cmkms.monitoring.recent_activity import RecentActivity
 from cmkms.monitoring.status import status_json
 from cmkms.nodes.relay.answers import KINDS, ReplicaRefusal, ValidatorKey, encode_refusal, read_answer
 from cmkms.nodes.rpc_observer import pack
@@ -497,7 +497,7 @@ def status_page(data):
 @cache
 def application(_pid):
     metrics = Metrics(["testnet-1"])
-    reported = metrics, RecentRequests("n1", ["testnet-1"], lambda _request: None), History(Path("/nowhere"))
+    reported = metrics, RecentActivity("n1", ["testnet-1"], lambda _request: None), History(Path("/nowhere"))
     return create_app(lambda: STATUS, *reported, HostPort("127.0.0.1", 0)), asyncio.new_event_loop()
 
 

@@ -13,7 +13,7 @@ from cmkms.monitoring.history import History
 from cmkms.monitoring.http.app import create_app
 from cmkms.monitoring.http.server import HttpServer
 from cmkms.monitoring.metrics import Metrics
-from cmkms.monitoring.recent_requests import RecentRequests
+from cmkms.monitoring.recent_activity import RecentActivity
 from tests.support.statuses import STATUS
 from tests.support.timeouts import within
 
@@ -28,7 +28,7 @@ class RunningServer:
         self.metrics = Metrics(["testnet-1"])
         self.snapshots = lambda: self.status
         self.history = History(Path("/nowhere"))
-        self.recent = RecentRequests("a", ["testnet-1"], self.history.request)
+        self.recent = RecentActivity("a", ["testnet-1"], self.history.request)
         self.app = create_app(self.snapshot, self.metrics, self.recent, self.history, HostPort("127.0.0.1", 0))
         self.server = HttpServer(self.app)
         self._writers = []

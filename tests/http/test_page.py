@@ -25,7 +25,7 @@ MARKUP = "</title><script>document.title='run'</script><img src=x onerror=\"docu
 
 
 async def test_page_shows_refused_requests(served):
-    served.recent.signed(SignEvent("testnet-1", "prevote", 21, 0, 2, b"", "x", "refused", "conflict"))
+    served.recent.record_request(SignEvent("testnet-1", "prevote", 21, 0, 2, b"", "x", "refused", "conflict"))
     text = (await served.client.get("/")).text
     assert "Refused: prevote 21/0 on testnet-1: cmkms already signed a different block there" in text
 

@@ -9,7 +9,8 @@ import pytest
 from msgspec.structs import replace
 
 from cmkms.common.reports import SignEvent
-from cmkms.monitoring.status import ChainStatus, DisabledStatus, LastSigned, OwnGuardStatus, PeerGuardStatus, PubKey
+from cmkms.monitoring.chain_status import ChainStatus, DisabledStatus, LastSigned, OwnGuardStatus, PubKey
+from cmkms.monitoring.status import PeerGuardStatus
 from tests.support.statuses import peer
 
 PATHS = ["/", "/healthz", "/livez", "/readyz", "/status", "/metrics"]

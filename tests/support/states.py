@@ -7,27 +7,23 @@ from msgspec.structs import asdict, replace
 from cmkms.common.reports import KeyState, NodeSeen, SignEvent, Stage, Stall
 from cmkms.config.syntax import parse_validator_addr
 from cmkms.core.votes.hrs import HRS, NEVER, Step, end_of
-from cmkms.monitoring.health import ChainView, Participant, evaluate_chain, explained_by
-from cmkms.monitoring.miss_causes import UNPROVEN, MissCause
-from cmkms.monitoring.missed_blocks import Missing, MissRun
-from cmkms.monitoring.on_chain import OnChain
-from cmkms.monitoring.status import (
+from cmkms.monitoring.chain_status import (
     ChainStatus,
     ConnectionStatus,
     Inclusion,
     KeyStatus,
     LastSigned,
-    LeaseStatus,
-    NodeStatus,
     OwnGuardStatus,
-    PeerGuardStatus,
-    PeerStatus,
-    ProblemStatus,
     PubKey,
     RosterStatus,
     RpcStatus,
     ValidatorNode,
 )
+from cmkms.monitoring.health import ChainView, Participant, evaluate_chain, explained_by
+from cmkms.monitoring.miss_causes import UNPROVEN, MissCause
+from cmkms.monitoring.missed_blocks import Missing, MissRun
+from cmkms.monitoring.on_chain import OnChain
+from cmkms.monitoring.status import LeaseStatus, NodeStatus, PeerGuardStatus, PeerStatus, ProblemStatus
 from cmkms.monitoring.times import rfc3339, unix
 from cmkms.nodes.connection_errors import from_os_error
 from cmkms.nodes.rpc.endpoint import CHECK_ADDRESS

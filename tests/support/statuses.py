@@ -3,25 +3,22 @@
 from msgspec.structs import replace
 
 from cmkms.common.reports import Stage
-from cmkms.monitoring.health import ReplicaHealth
-from cmkms.monitoring.miss_causes import MissCause
-from cmkms.monitoring.missed_blocks import Missing, MissRun
-from cmkms.monitoring.on_chain import OnChain
-from cmkms.monitoring.status import (
+from cmkms.monitoring.chain_status import (
     ChainStatus,
     ConnectionStatus,
     Inclusion,
     LastSigned,
-    LeaseStatus,
-    NodeStatus,
     OwnGuardStatus,
-    PeerGuardStatus,
-    PeerStatus,
     PubKey,
     RosterStatus,
     RpcStatus,
     ValidatorNode,
 )
+from cmkms.monitoring.health import ReplicaHealth
+from cmkms.monitoring.miss_causes import MissCause
+from cmkms.monitoring.missed_blocks import Missing, MissRun
+from cmkms.monitoring.on_chain import OnChain
+from cmkms.monitoring.status import LeaseStatus, NodeStatus, PeerGuardStatus, PeerStatus
 
 CHAIN = ChainStatus(
     chain_id="testnet-1",

@@ -35,7 +35,7 @@ from cmkms.core.files import make_private_dir
 from cmkms.core.votes.names import ChainId, KeyId, chain_of, keys_of
 from cmkms.keys.file import generate_key, load_key_file, write_key_file
 from cmkms.keys.types import ED25519, WholeKey
-from cmkms.monitoring.status import ChainStatus
+from cmkms.monitoring.chain_status import ChainStatus
 from cmkms.replica.control.requests import (
     Reload,
 )

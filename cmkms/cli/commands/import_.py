@@ -45,7 +45,7 @@ from cmkms.core.errors import OperatorError
 from cmkms.core.votes.hrs import HRS, NEVER
 from cmkms.keys.file import genesis_pub_key
 from cmkms.keys.types import WholeKey, signed_by
-from cmkms.monitoring.status import group_by_text, name_some, summarize_problems
+from cmkms.monitoring.summaries import group_by_text, name_some, summarize_problems
 from cmkms.signing.shares.epoch import take_shares
 from cmkms.signing.shares.group import ED25519
 from cmkms.signing.shares.shamir import usual_threshold

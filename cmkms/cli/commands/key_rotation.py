@@ -24,9 +24,9 @@ from cmkms.core.errors import OperatorError, UnavailableError
 from cmkms.core.votes.names import chain_of
 from cmkms.keys.file import sdk_pub_key
 from cmkms.keys.types import address_of
+from cmkms.monitoring.chain_status import ChainStatus
 from cmkms.monitoring.health import exclusion
 from cmkms.monitoring.on_chain import OnChain
-from cmkms.monitoring.status import ChainStatus
 from cmkms.nodes.rpc.client import NodeRpc
 from cmkms.nodes.rpc.endpoint import RpcError
 from cmkms.nodes.rpc.validator import MAX_LAG_BLOCKS, ValidatorReader

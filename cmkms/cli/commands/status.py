@@ -18,7 +18,8 @@ from cmkms.cli.terminal import EXIT_FAILED, print_json, printable
 from cmkms.core.errors import OperatorError, UnavailableError
 from cmkms.monitoring.compat import search_terms
 from cmkms.monitoring.history import read_history
-from cmkms.monitoring.status import NodeStatus, name_some, status_json
+from cmkms.monitoring.status import NodeStatus, status_json
+from cmkms.monitoring.summaries import name_some
 from cmkms.monitoring.times import to_second
 from cmkms.monitoring.verdict import Outcome, one_line_each, summary, verdicts
 from cmkms.problems.manual import plain, search

@@ -22,7 +22,7 @@ from cmkms.core.errors import OperatorError
 from cmkms.monitoring.history import History
 from cmkms.monitoring.http.page import Page
 from cmkms.monitoring.metrics import Metrics
-from cmkms.monitoring.recent_requests import RecentRequests
+from cmkms.monitoring.recent_activity import RecentActivity
 from cmkms.monitoring.status import NodeStatus, status_json
 from cmkms.monitoring.verdict import obstacles
 
@@ -38,7 +38,7 @@ Handler = Callable[[Request], Response]
 
 
 def create_app(
-    snapshot: Callable[[], NodeStatus], metrics: Metrics, recent: RecentRequests, history: History, address: HostPort
+    snapshot: Callable[[], NodeStatus], metrics: Metrics, recent: RecentActivity, history: History, address: HostPort
 ) -> FastAPI:
     """Create a replica's HTTP application. `snapshot` returns the current status; `address` is where it listens."""
     # Load the template up front, because an upgrade may replace the package while the replica is running.

@@ -18,10 +18,12 @@ from typing import Any, Final
 
 from jinja2 import Environment, StrictUndefined, Template
 
+from cmkms.monitoring.chain_status import ChainStatus
 from cmkms.monitoring.history import History
 from cmkms.monitoring.missed_blocks import BlockState, StripBlock
-from cmkms.monitoring.recent_requests import SLOW_SYNC_SECONDS, RecentRequests
-from cmkms.monitoring.status import ChainStatus, NodeStatus
+from cmkms.monitoring.recent_activity import RecentActivity
+from cmkms.monitoring.recent_writes import SLOW_SYNC_SECONDS
+from cmkms.monitoring.status import NodeStatus
 from cmkms.monitoring.tables import Row, chain_facts, chain_rows, replica_rows, without_node_ids
 from cmkms.monitoring.timeline import CompletedRequest
 from cmkms.monitoring.times import duration, rfc3339, short_duration, to_minute, unix
@@ -48,7 +50,7 @@ _DECADES: Final = 4
 class Page:
     """Renders the status page."""
 
-    def __init__(self, recent: RecentRequests, history: History) -> None:
+    def __init__(self, recent: RecentActivity, history: History) -> None:
         self._recent = recent
         self._history = history
         sections()  # Warm the cache, because an upgrade may remove this package's files while the replica is running.
@@ -77,12 +79,12 @@ class Page:
         )
 
     def _replica(self, row: Row, page: str) -> dict[str, Any]:
-        sync = self._recent.sync_seconds.get(row.id, 0.0) if row.node else 0.0
+        sync = self._recent.writes.sync_seconds.get(row.id, 0.0) if row.node else 0.0
         disk = short_duration(sync) if sync else _DASH
         return {"row": row, "page": page, "disk": disk, "slow": sync >= SLOW_SYNC_SECONDS}
 
     def _chain(self, chain: ChainStatus, status: NodeStatus) -> dict[str, Any]:
-        requests = self._recent.requests(chain.chain_id)[-_BARS:]
+        requests = self._recent.requests.of(chain.chain_id)[-_BARS:]
         times = [request.event.seconds for request in requests if request.event.is_signed]
         known = self._recent.blocks.get(chain.chain_id)
         blocks = [(block, _style(block)) for block in (known.strip() if known else ())]

@@ -22,7 +22,7 @@ from cmkms.core.votes.names import ChainId
 from cmkms.keys.identity import Identity
 from cmkms.monitoring.events import ConnectionEvent
 from cmkms.monitoring.logs import Log
-from cmkms.monitoring.recent_requests import RecentRequests
+from cmkms.monitoring.recent_activity import RecentActivity
 from cmkms.monitoring.request_log import Journal
 from cmkms.nodes.reconnect import NodeLink
 from cmkms.nodes.relay.late_copies import REPORT_SECONDS, is_late_copy
@@ -46,7 +46,7 @@ class NodeServices(Struct, frozen=True):
 
     identity: Identity
     journal: Journal
-    recent: RecentRequests
+    recent: RecentActivity
     log: Log
     faults: Faults
     links: SharedLinks
@@ -71,7 +71,7 @@ class _RequestRecorder:
             self._record(event)
 
     def _record_unless_copy(self, event: SignEvent) -> None:
-        if not is_late_copy(event, self._recent.requests(event.chain_id), self._recent.clock()):
+        if not is_late_copy(event, self._recent.requests.of(event.chain_id), self._recent.clock()):
             self._record(event)
 
     def _record(self, event: SignEvent) -> None:
@@ -82,7 +82,7 @@ class _RequestRecorder:
         elif event.result == "gone":
             event = replace(event, reason="outage", detail=text_of(self._chain.waiting_for))
         self._journal.signed(event)
-        self._recent.signed(event)
+        self._recent.record_request(event)
 
 
 class ChainNodes:
@@ -240,7 +240,7 @@ class ChainNodes:
         if not replacement.new or not (new := self._reached(replacement.new)):
             return
         old = [link for link in self.links if link.address in replacement.old]
-        if any(can_replace(link, old, self._chain_id, self._services.recent) for link in new):
+        if any(can_replace(link, old, self._chain_id, self._services.recent.requests) for link in new):
             self._services.log.info("leaving the replaced nodes", chain=self._chain_id)
             for served in self.served:
                 served.loaded = replace(served.loaded, replacement=NodeReplacement())

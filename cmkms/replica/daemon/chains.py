@@ -256,7 +256,7 @@ class ServedChains:
             await self._close(served, loaded.key)
         else:
             self._ports.metrics.begin_at_zero(chain_id)
-            self._ports.recent.begin_chain(chain_id)
+            self._ports.recent.add_chain(chain_id)
         is_unused |= key_id in self._config.generated
         never_signed = served.never_signed and not served.is_active if served else is_unused
         for version in (loaded, *([served.loaded] if served is not None else [])):

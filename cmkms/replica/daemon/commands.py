@@ -80,7 +80,9 @@ class Commands:
             return NodeProblems()
         connections, chain = tuple(map(str, nodes.problems)), nodes.served[-1]
         siblings = siblings_of(chain, self._live.current, self._replica.key_rotation)
-        if running := running_instead(chain, siblings, self._recent):  # The sentries are expected to run it too.
+        if running := running_instead(
+            chain, siblings, self._recent.requests
+        ):  # The sentries are expected to run it too.
             return NodeProblems(connections, running_instead=running.chain_id)
         return NodeProblems(connections, tuple(map(str, nodes.rpc_problems)))
 

@@ -82,10 +82,10 @@ class HistoryKeeper:
         changes = replica.changes, chains
         if changes != self._recorded or not history.is_written or now >= self._steady_until:
             status, self._recorded = self._status(), changes
-            history.record_changes(status, self._recent.sync_seconds)
+            history.record_changes(status, self._recent.writes.sync_seconds)
             self._steady_until = now + STEADY_HISTORY_SECONDS * replica.slowdown if history.is_steady else now
         elif not all(is_served for _, is_served in chains):
-            history.check_disks(self._recent.sync_seconds)
+            history.check_disks(self._recent.writes.sync_seconds)
 
     def finish(self) -> None:
         self._history.note("note", f"{self._replica.others.me} stopped")

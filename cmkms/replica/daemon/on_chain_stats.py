@@ -12,7 +12,7 @@ from cmkms.monitoring.health import node_served_elsewhere
 from cmkms.monitoring.link_watch import LinkWatch
 from cmkms.monitoring.missed_blocks import MissRun
 from cmkms.monitoring.on_chain import OnChain
-from cmkms.monitoring.recent_requests import RecentRequests
+from cmkms.monitoring.recent_activity import RecentActivity
 from cmkms.monitoring.timeline import STALL_SECONDS
 from cmkms.monitoring.times import short_duration
 from cmkms.nodes.reconnect import NodeLink
@@ -45,7 +45,7 @@ class ChainWatch:
     def __init__(
         self,
         chain_id: ChainId,
-        recent: RecentRequests,
+        recent: RecentActivity,
         retirement: Retirement,
         on_miss: Callable[[ChainId, MissRun], None],
     ) -> None:
@@ -81,7 +81,11 @@ class ChainWatch:
         pulses = [pulse for link in links if link.connection and (pulse := link.connection.pulse)]
         self._link_watch.tick(pulses, is_waiting=self._is_waiting, is_ignored=self._is_ignored)
         blocks = self._blocks
-        if has_changed or not blocks.is_settled or self._recent.quiet(self._chain_id) < 2 * _LINK_SECONDS:
+        if (
+            has_changed
+            or not blocks.is_settled
+            or self._recent.requests.quiet_seconds(self._chain_id) < 2 * _LINK_SECONDS
+        ):
             self._note_misses(report)
         is_urgent = not blocks.is_settled and blocks.missing(now) is None
         if report is not None and (has_changed or is_urgent or now >= self._schedule.quiet_until):
@@ -109,34 +113,41 @@ class ChainWatch:
         for key in keys:
             while key.signer.spans:
                 stage, start, end = key.signer.spans.popleft()
-                recent.spent(self._chain_id, Stall(stage), end - start, key.guards.others.clock() - end)
+                recent.record_span(self._chain_id, Stall(stage), end - start, key.guards.others.clock() - end)
             if (held := key.signer.longest_held(STALL_SECONDS)) is not None:
                 pending, seconds = held
                 # The diagnosis is about the present, and the vote may have waited for something else before.
-                recent.spent(self._chain_id, why_held(key, pending, recent.failed_disks), min(seconds, _LINK_SECONDS))
+                recent.record_span(
+                    self._chain_id, why_held(key, pending, recent.writes.failed_disks), min(seconds, _LINK_SECONDS)
+                )
 
     def _note_links(self, now: float, in_use: Chain, links: Sequence[NodeLink]) -> None:
         recent, chain_id, stall = self._recent, self._chain_id, None
         for report in filter(None, (link.measure(chain_id) for link in links)):
-            before = recent.links[chain_id].get((in_use.guards.others.me, report.address))
+            before = recent.nodes.links[chain_id].get((in_use.guards.others.me, report.address))
             if before is not None and before.round_trip < STALL_SECONDS <= report.round_trip:
                 # The link was already slow during the requests that it took to measure that.
                 detail = f"a round trip to {report.address} takes {short_duration(report.round_trip)}"
-                recent.spent(chain_id, Stall(Stage.NODE_LINK, detail), (PAUSES + 1) * report.round_trip + _LINK_SECONDS)
-            recent.measured(report)
+                recent.record_span(
+                    chain_id, Stall(Stage.NODE_LINK, detail), (PAUSES + 1) * report.round_trip + _LINK_SECONDS
+                )
+            recent.record_link(report)
         self._is_waiting = False
-        if (self._blocks.shown or recent.quiet(chain_id) < math.inf) and not in_use.is_served:
-            stall = why_unserved(in_use, recent.failed_disks, recent.links[chain_id].values())
+        if (self._blocks.shown or recent.requests.quiet_seconds(chain_id) < math.inf) and not in_use.is_served:
+            stall = why_unserved(in_use, recent.writes.failed_disks, recent.nodes.links[chain_id].values())
             self._is_waiting = stall is None
         is_complete = self._is_waiting and not any(part.away for part in in_use.availability.parts)
         self._is_ignored = is_complete and node_served_elsewhere(in_use.nodes) is not None
         if stall is not None:
             seconds = now - self._measured_at if self._was_unserved else _LINK_SECONDS / 2
-            recent.spent(chain_id, stall, seconds, share=False)
+            recent.record_span(chain_id, stall, seconds, share=False)
         self._measured_at, self._was_unserved = now, stall is not None
 
     def _note_blocks(self, keys: Sequence[Chain], chains: int) -> None:
-        node_height, followed = max(self._recent.heights[self._chain_id].values(), default=self._signed_at_start), []
+        node_height, followed = (
+            max(self._recent.nodes.heights[self._chain_id].values(), default=self._signed_at_start),
+            [],
+        )
         for key in keys:
             shown = key.rpc.blocks
             contradicted = find_contradicted(shown, node_height)

@@ -32,7 +32,7 @@ from cmkms.monitoring.history import History
 from cmkms.monitoring.logs import ChainsLog, Log, configure_logging
 from cmkms.monitoring.metrics import Metrics
 from cmkms.monitoring.missed_blocks import MissRun
-from cmkms.monitoring.recent_requests import RecentRequests
+from cmkms.monitoring.recent_activity import RecentActivity
 from cmkms.monitoring.request_log import Journal
 from cmkms.monitoring.retry import wait_until
 from cmkms.monitoring.unhandled import end_jobs, log_unraisable, loop_exception_handler
@@ -161,7 +161,7 @@ class _Daemon:
         self._faults = faults = Faults(log, lifecycle.fatal)
         self._history = history = History(config.home.history_file)
         metrics, load_errors = Metrics(config.chain_ids), LoadErrors(log)
-        recent = RecentRequests(config.id, config.chain_ids, history.request, boottime)
+        recent = RecentActivity(config.id, config.chain_ids, history.request, boottime)
         links = SharedLinks(keys.identity, faults, live.chains_at)
         services = NodeServices(keys.identity, Journal(Log(), metrics), recent, log, faults, links)
         nodes, key_home = NodeConnections(config, history), KeyKeeper(live, load_errors, log, history, faults)

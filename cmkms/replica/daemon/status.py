@@ -12,17 +12,10 @@ from cmkms.common.binary import quoted
 from cmkms.common.reports import KeyState
 from cmkms.core.errors import CmkmsError
 from cmkms.core.votes.names import ChainId, KeyId, chain_of, key_id_of
+from cmkms.monitoring.chain_status import ChainStatus, OwnGuardStatus, PubKey
 from cmkms.monitoring.health import explained_by
 from cmkms.monitoring.history import History
-from cmkms.monitoring.status import (
-    ChainStatus,
-    LeaseStatus,
-    NodeStatus,
-    OwnGuardStatus,
-    PeerStatus,
-    ProblemStatus,
-    PubKey,
-)
+from cmkms.monitoring.status import LeaseStatus, NodeStatus, PeerStatus, ProblemStatus
 from cmkms.problems import Problem, problem_of, text_of
 from cmkms.problems.host import ChainUnlisted, SettingsNotApplied, Unreachable
 from cmkms.problems.membership import Starting
@@ -181,7 +174,9 @@ class StatusReporter:
             rotation=rotation_note(rotation, keys, self._replica.chains.values()),
             keys=key_statuses(keys),
         )
-        if running := running_instead(chain, siblings_of(chain, self._config.current, rotation), self._ports.recent):
+        if running := running_instead(
+            chain, siblings_of(chain, self._config.current, rotation), self._ports.recent.requests
+        ):
             self._statuses.excuse(chain)
             status = on_standby(status, chain, running)
         if any(report.state is KeyState.SIGNING for report in rotation.exchange.missing(keys)):

@@ -129,7 +129,7 @@ def system_ports(  # noqa: PLR0913 - one argument per collaborator
         return PolledNodes(key, addresses[chain_id], boottime)
 
     def synced(chain_id: ChainId, seconds: float) -> None:
-        services.recent.synced(chain_id, seconds)
+        services.recent.record_write(chain_id, seconds)
         loop.call_soon(metrics.guard_fsync, chain_id, seconds)  # Deferred, so that the waiting vote is answered first.
 
     return Ports(

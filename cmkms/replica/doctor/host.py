@@ -16,7 +16,7 @@ from typing import Final
 
 from cmkms.config.files import is_missing
 from cmkms.config.model import NodeConfig
-from cmkms.monitoring.recent_requests import SLOW_SYNC_SECONDS
+from cmkms.monitoring.recent_writes import SLOW_SYNC_SECONDS
 from cmkms.monitoring.times import short_duration
 from cmkms.problems.host import ClockUnsynchronized, DiskUnwritable, PythonTooNew, PythonUnoptimized, WritesSlow
 from cmkms.replica.doctor import Finding

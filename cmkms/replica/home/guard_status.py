@@ -8,7 +8,7 @@ from cmkms.core.guard.guard import Guard
 from cmkms.core.guard.roster_id import FIRST_ROSTER, NO_ROSTER, RosterId
 from cmkms.core.guard.status import GuardPhase
 from cmkms.core.guard.trust import Intact, MaybeRestored, Trust, Unproven, Verified
-from cmkms.monitoring.status import DisabledStatus, OwnGuardStatus, VerificationStatus
+from cmkms.monitoring.chain_status import DisabledStatus, OwnGuardStatus, VerificationStatus
 from cmkms.monitoring.times import rfc3339
 
 _STATES: Final = {

@@ -16,7 +16,7 @@ from cmkms.core.guard.roster import Roster, Watermark, can_sign
 from cmkms.core.guard.watermark_reset import WatermarkReset
 from cmkms.core.membership.rules import RosterError, plan_of
 from cmkms.core.membership.signed_statements import Approval, Machine, MembershipProof, read_all
-from cmkms.monitoring.status import RosterStatus
+from cmkms.monitoring.chain_status import RosterStatus
 from cmkms.monitoring.times import rfc3339
 
 

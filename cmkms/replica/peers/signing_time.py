@@ -103,6 +103,6 @@ class SigningTimeMeter:
         return SigningTime(
             hop=hops / nodes if nodes else inf,
             quorum=self._others.majority_round_trip({one.member: self.round_trip(one.member, pick) for one in voters}),
-            host=max(pick(self._ports.recent.writes), pick(self._pauses)),
+            host=max(pick(self._ports.recent.writes.local), pick(self._pauses)),
             store=max((seconds for seconds in stores if seconds < inf), default=inf),
         )

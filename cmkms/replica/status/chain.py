@@ -11,11 +11,12 @@ from msgspec.structs import asdict, replace
 
 from cmkms.core.guard.status import GuardPhase
 from cmkms.core.guard.trust import Unverified
+from cmkms.monitoring.chain_status import ChainStatus, Inclusion, LastSigned, PubKey, RpcStatus
 from cmkms.monitoring.health import ChainHealth, Code, evaluate_chain, explained_by
 from cmkms.monitoring.miss_causes import grace_seconds
 from cmkms.monitoring.on_chain import OnChain
-from cmkms.monitoring.recent_requests import RecentRequests
-from cmkms.monitoring.status import ChainStatus, Inclusion, LastSigned, PubKey, RpcStatus, group_by_text
+from cmkms.monitoring.recent_activity import RecentActivity
+from cmkms.monitoring.summaries import group_by_text
 from cmkms.monitoring.timeline import LATE_SECONDS, describe_stages
 from cmkms.monitoring.times import rfc3339, short_duration
 from cmkms.nodes.rpc.schedule import Pace
@@ -45,7 +46,7 @@ _LOST_PROPOSALS: Final = 2
 class ChainStatuses:
     """Combines a chain's state with its nodes' recent requests."""
 
-    def __init__(self, recent: RecentRequests, environment: Environment) -> None:
+    def __init__(self, recent: RecentActivity, environment: Environment) -> None:
         self._recent = recent
         self._environment = environment
         self._clock = environment.clock
@@ -58,7 +59,7 @@ class ChainStatuses:
     def evaluate(self, chain: Chain, on_chain: OnChain | None, *, is_slow: bool = False) -> ChainHealth:
         """Evaluate whether the cluster can sign, and whether the nodes are requesting votes that it may sign."""
         recent, name = self._recent, chain.chain_id
-        refused, blocks = persistent_refusal(recent.requests(name), self._clock()), recent.blocks[name]
+        refused, blocks = persistent_refusal(recent.requests.of(name), self._clock()), recent.blocks[name]
         view, missing = chain.situation, blocks.missing(self._clock())
         verdict = evaluate_chain(
             replace(
@@ -71,11 +72,11 @@ class ChainStatuses:
                 chain_id=name,
                 skipped=chain.skipped_heights.blocking_height,
                 refused=refused,
-                unanswered_seconds=recent.unanswered_seconds(name),
+                unanswered_seconds=recent.requests.unanswered_seconds(name),
                 nil_heights=0 if is_slow else blocks.nil_heights,  # A slow signer makes a healthy node vote nil.
                 standing=on_chain or OnChain(),
                 awaits_cut_over=_awaits_cut_over(chain),
-                quiet=recent.quiet(name),
+                quiet=recent.requests.quiet_seconds(name),
                 stall=recent.stall(name),
                 missing=None if missing and is_shared(blocks, missing, on_chain) else missing,
                 was_reset=blocks.was_reset,
@@ -92,25 +93,27 @@ class ChainStatuses:
             hrs = released.hrs
             signature = b64encode(released.signature).decode()
             last = LastSigned(hrs.height, hrs.round, int(hrs.step), signature, released.sign_bytes.hex().upper())
-        blocks, signed = self._recent.blocks[chain.chain_id], self._recent.last_signed(chain.chain_id)
+        blocks, signed = self._recent.blocks[chain.chain_id], self._recent.requests.last_signed(chain.chain_id)
         missed, counted = blocks.tally(on_chain)
         seen, inclusion = chain.nodes, self._inclusion(chain, on_chain)
         timeline = typical_timeline(self._recent.evidence(chain.chain_id))
         is_slow = sum(timeline.values()) >= min(grace_seconds(blocks.block_seconds), LATE_SECONDS)
         health = self.evaluate(chain, on_chain, is_slow=is_slow)
-        links, heights = self._recent.links[chain.chain_id], self._recent.heights[chain.chain_id]
-        nodes = node_statuses(seen, links, heights, self._recent.voting_nodes(chain.chain_id))
+        links, heights = self._recent.nodes.links[chain.chain_id], self._recent.nodes.heights[chain.chain_id]
+        nodes = node_statuses(seen, links, heights, self._recent.requests.voting_nodes(chain.chain_id))
         problems = [*spare_node_problems(seen, nodes), *self._block_problems(chain, health)]
         if is_slow:
             problems.append(VotesSlow(short_duration(sum(timeline.values())), describe_stages(timeline)))
         if chain.rpc.are_all_own:
             problems.append(OnlyOwnNodes())
-        if task := operator_task(chain, health, on_chain, self._recent.abandoned(chain.chain_id), self._clock()):
+        if task := operator_task(
+            chain, health, on_chain, self._recent.requests.abandoned(chain.chain_id), self._clock()
+        ):
             problems.insert(0, task)
             kept = {"code": health.code, "cause": health.cause} if health.missing else {}
             health = health if health.alarm else replace(explained_by(health, task), **kept)
         warnings = group_by_text((problem.code, str(problem)) for problem in problems)
-        if Code.NODE_GAVE_UP in warnings or self._recent.unanswered_seconds(chain.chain_id) > _OVERDUE_SECONDS:
+        if Code.NODE_GAVE_UP in warnings or self._recent.requests.unanswered_seconds(chain.chain_id) > _OVERDUE_SECONDS:
             inclusion = replace(inclusion, is_overdue=True)  # A signature that no node received does not count.
         if not health.code and health.served != 0:
             code = inclusion.code or next(iter(warnings), "")
@@ -146,11 +149,11 @@ class ChainStatuses:
 
     def _inclusion(self, chain: Chain, report: OnChain | None) -> Inclusion:
         recent, config, now = self._recent, chain.config, self._clock()
-        blocks, signed = recent.blocks[chain.chain_id], recent.last_signed(chain.chain_id)
+        blocks, signed = recent.blocks[chain.chain_id], recent.requests.last_signed(chain.chain_id)
         if config.rpc:
             # Of several nodes, the one that is furthest ahead counts.
             latest = {
-                one.event.who: one.event for one in recent.requests(chain.chain_id) if one.event.kind != "proposal"
+                one.event.who: one.event for one in recent.requests.of(chain.chain_id) if one.event.kind != "proposal"
             }
             seen = Observations(
                 blocks,

@@ -10,9 +10,9 @@ from collections.abc import Sequence
 from typing import Final, NamedTuple
 
 from cmkms.common.reports import SignEvent
+from cmkms.monitoring.chain_status import Inclusion
 from cmkms.monitoring.missed_blocks import MissedBlocks
 from cmkms.monitoring.on_chain import OnChain
-from cmkms.monitoring.status import Inclusion
 from cmkms.monitoring.times import duration
 from cmkms.nodes.rpc.validator import MAX_LAG_BLOCKS
 from cmkms.nodes.rpc_observer import Standstill

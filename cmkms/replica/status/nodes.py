@@ -6,7 +6,7 @@ from collections.abc import Container, Iterator, Mapping, Sequence
 from typing import Final
 
 from cmkms.common.reports import LinkReport, NodeSeen
-from cmkms.monitoring.status import ValidatorNode
+from cmkms.monitoring.chain_status import ValidatorNode
 from cmkms.problems import Problem
 from cmkms.problems.inclusion import SpareNodeDown, SpareNodeIdle
 

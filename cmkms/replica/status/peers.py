@@ -13,7 +13,7 @@ from cmkms.cluster.peers.link_status import PeerLinkStatus
 from cmkms.config.syntax import parse_listen_addr
 from cmkms.core.guard.status import GuardPhase, GuardStatus
 from cmkms.monitoring.health import Participant
-from cmkms.monitoring.recent_requests import RecentRequests
+from cmkms.monitoring.recent_activity import RecentActivity
 from cmkms.monitoring.status import PeerGuardStatus, PeerStatus
 from cmkms.monitoring.times import rfc3339
 from cmkms.problems import Problem
@@ -25,9 +25,9 @@ _RECONNECT_SECONDS: Final = 3.0
 """How long after a pause the peers may still appear to be offline."""
 
 
-def own_stall(others: OtherReplicas, recent: RecentRequests) -> Problem | None:
+def own_stall(others: OtherReplicas, recent: RecentActivity) -> Problem | None:
     """Return what has stalled this replica, and may make its healthy peers appear to be offline."""
-    if seconds := recent.slow_write(others.me):
+    if seconds := recent.writes.stall_seconds(others.me):
         return DiskSlow(others.me, seconds)
     start, end = recent.pause
     if recent.clock() - end > _RECONNECT_SECONDS or end - start < SILENT_SECONDS:
@@ -36,9 +36,9 @@ def own_stall(others: OtherReplicas, recent: RecentRequests) -> Problem | None:
     return None if heard.issuperset(others.members) else ReplicaPaused(others.me, end - start)
 
 
-def explain_absence(part: Participant, recent: RecentRequests) -> Participant:
+def explain_absence(part: Participant, recent: RecentActivity) -> Participant:
     """Put a peer's absence down to its disk, if it has just reported that to be slow."""
-    seconds = recent.slow_write(part.replica) if isinstance(part.guard, Offline | Silent) else 0.0
+    seconds = recent.writes.stall_seconds(part.replica) if isinstance(part.guard, Offline | Silent) else 0.0
     return replace(part, guard=PeerDiskSlow(part.replica, seconds)) if seconds else part
 
 

@@ -5,9 +5,9 @@ from __future__ import annotations
 from cmkms.core.guard.status import GuardPhase
 from cmkms.core.guard.trust import Unverified
 from cmkms.core.votes.hrs import NEVER
+from cmkms.monitoring.chain_status import GuardEvidence, ProofEvidence
 from cmkms.monitoring.health import ELSEWHERE_SECONDS, UNANSWERED_SECONDS, ChainHealth, exclusion
 from cmkms.monitoring.on_chain import OnChain
-from cmkms.monitoring.status import GuardEvidence, ProofEvidence
 from cmkms.monitoring.timeline import CompletedRequest
 from cmkms.monitoring.times import duration, rfc3339, unix
 from cmkms.nodes.rpc_observer import Standstill

@@ -8,7 +8,7 @@ from cmkms.common.reports import KeyState
 from cmkms.config.rotated_keys import RotatedKey
 from cmkms.core.votes.names import KeyId
 from cmkms.keys.types import address_of
-from cmkms.monitoring.status import KeyStatus
+from cmkms.monitoring.chain_status import KeyStatus
 from cmkms.monitoring.times import rfc3339
 from cmkms.problems import Problem, text_of
 from cmkms.problems.keys import FetchingKey, KeyMissing

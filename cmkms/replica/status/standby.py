@@ -7,9 +7,9 @@ from collections.abc import Iterable
 from msgspec.structs import replace
 
 from cmkms.config.model import NodeConfig
+from cmkms.monitoring.chain_status import ChainStatus, Inclusion
 from cmkms.monitoring.health import evaluate_chain
 from cmkms.monitoring.recent_requests import RecentRequests
-from cmkms.monitoring.status import ChainStatus, Inclusion
 from cmkms.problems.inclusion import ForkHasOtherKey
 from cmkms.replica.chain.chain import Chain
 from cmkms.replica.rotation.rotation import KeyRotation
@@ -33,7 +33,7 @@ def running_instead(chain: Chain, siblings: Iterable[Chain], recent: RecentReque
 
     def evidence(candidate: Chain) -> tuple[float, bool]:
         shown = candidate.on_chain.monitored_report
-        return -recent.quiet(candidate.chain_id), shown is not None and (shown.is_behind or not shown.trouble)
+        return -recent.quiet_seconds(candidate.chain_id), shown is not None and (shown.is_behind or not shown.trouble)
 
     running = max((chain, *siblings), key=evidence)
     return None if running is chain else running

@@ -142,7 +142,9 @@ class LivenessChecker:
 
     def _budget(self, asked, group):
         """Return `BUDGET_SECONDS`, plus what a recent slow write on a group's own disks adds to its timeouts."""
-        write = max((seconds for process in group if (seconds := process.ports.recent.writes.high) < inf), default=0.0)
+        write = max(
+            (seconds for process in group if (seconds := process.ports.recent.writes.local.high) < inf), default=0.0
+        )
         stretch = Timing.of(TTL_SECONDS, write=write).election_max - _TIMES.election_max
         # A timeout that is already running stays as it is when the write is forgotten.
         self._stretches[id(asked), group] = longest = max(stretch, self._stretches.get((id(asked), group), 0.0))

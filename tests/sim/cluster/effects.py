@@ -133,13 +133,13 @@ class EffectChecker:
         for sharing in process.replica.sharings.values():
             for method, effect in _STORE.items():
                 self._watch(sharing._store, method, lambda *_, effect=effect: effect)
-        received = process.replica.received
+        received = process.network.handlers.received
 
         def receive(member, message):
             with self._taking(message):
                 received(member, message)
 
-        process.replica.received = receive
+        process.network.handlers.received = receive
 
     def _watch(self, owner, method, effect_of):
         whole = getattr(type(owner), method).__get__(owner)

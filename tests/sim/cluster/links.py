@@ -162,7 +162,7 @@ class Links:
             if process.network.is_connected(far):
                 return
             if host.powered and host.process is None and not any(self.is_cut(way) for way in ways):
-                process.replica.peer_refused(far)
+                process.network.handlers.peer_refused(far)
             elif rest:
                 self.probe(process, far, tuple(rest))
 

@@ -21,7 +21,7 @@ from cmkms.config.key_reference import FILE, KeyReference
 from cmkms.config.model import ChainConfig, HostPort, OnOutage, Peer
 from cmkms.keys.stores.async_key import PROBE_SECONDS, DeferredKey
 from cmkms.keys.stores.store import PROBE
-from cmkms.monitoring.recent_requests import RecentRequests
+from cmkms.monitoring.recent_activity import RecentActivity
 from cmkms.replica.assembly import Keys, build_replica
 from cmkms.replica.home.key_loading import LoadedKey
 from cmkms.replica.ports import Environment, Ports
@@ -74,6 +74,7 @@ class PeerLinks(PeerNetwork):
         )
         self._process = process
         self._simulated = links
+        self.handlers = setup.handlers
 
     @property
     def credentials(self):
@@ -333,7 +334,7 @@ class Process:
 
     def _ports(self):
         host = self.host
-        recent = RecentRequests(host.name, [CHAIN], lambda _request: None, host.clock, host.wall)
+        recent = RecentActivity(host.name, [CHAIN], lambda _request: None, host.clock, host.wall)
         return Ports(
             environment=Environment(host.clock, host.wall, self.later, partial(self.later, 0.0), Log(host)),
             every=self._every,
@@ -348,7 +349,7 @@ class Process:
             supervisor=self.supervisor,
             metrics=self.measured,
             recent=recent,
-            synced=lambda _chain_id, seconds: recent.writes.record(seconds),
+            synced=lambda _chain_id, seconds: recent.writes.local.record(seconds),
         )
 
     def _save_signatures(self):

@@ -43,7 +43,7 @@ def test_it_serves_no_node_and_gets_no_signature_if_it_does(cluster):
 
 def test_it_gets_nothing_from_the_guards_or_the_replicated_state(cluster, monkeypatch):
     received, outsider = set(), cluster.process(OUTSIDER)
-    monkeypatch.setattr(outsider.replica, "received", lambda _member, message: received.add(type(message)))
+    monkeypatch.setattr(outsider.network.handlers, "received", lambda _member, message: received.add(type(message)))
     assert cluster.ask(prevote(102)).signed
     for process in map(cluster.process, MEMBERS):
         chain, term = process.chain, process.replica.leadership.term
@@ -64,7 +64,7 @@ def test_only_a_members_confirmation_counts(cluster):
     cluster.run(3)
     process = cluster.process(MEMBERS[0])
     before = process.chain.guard.verifier.trust
-    process.replica.received(OUTSIDER, UnsignedHeight(CHAIN, 102, by_operator=True))
+    process.network.handlers.received(OUTSIDER, UnsignedHeight(CHAIN, 102, by_operator=True))
     assert process.chain.guard.verifier.trust == before
     process.chain.skipped_heights.open(102)
     assert process.chain.guard.verifier.trust != before

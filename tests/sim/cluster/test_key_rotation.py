@@ -293,10 +293,13 @@ def test_malicious_member_cannot_add_unlimited_keys(site):
 
 
 def test_all_keys_of_chain_are_rechecked_when_peer_starts_serving_node(prepared):
-    replica = prepared.cluster.process(prepared.names[0]).replica
+    process = prepared.cluster.process(prepared.names[0])
+    replica = process.replica
     for key in replica.chains.values():
         key.step()
 
-    replica.received(prepared.names[1], NodeInfo(nodes=(NodeSeen(CHAIN, "tcp://node:26659", "served", 0),)))
+    process.network.handlers.received(
+        prepared.names[1], NodeInfo(nodes=(NodeSeen(CHAIN, "tcp://node:26659", "served", 0),))
+    )
 
     assert {key_id for key_id, key in replica.chains.items() if key.tick(is_turn=False)} == {CHAIN, NEXT}

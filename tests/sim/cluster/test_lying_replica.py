@@ -40,7 +40,7 @@ def ready(cluster):
 
 def report_guard(process, member, claim):
     """Deliver a heartbeat from `member` to `process`, with a false guard status."""
-    process.replica.received(member, replace(process.replica.others.get(member).status, guards=(claim,)))
+    process.network.handlers.received(member, replace(process.replica.others.get(member).status, guards=(claim,)))
 
 
 def signed_sequence(host, nonce, sequence):
@@ -78,9 +78,9 @@ class TestRepliesBeforeRollback:
         asked = cluster.sentries[0].ask(prevote(6))
         assert cluster.run(0.05, until=lambda: accepted_by(holder) == [[holder.host.name]])
         record = holder.chain.guard.record
-        holder.replica.received(second, DisableGuard(CHAIN, record.nonce, record.sequence + 1))
+        holder.network.handlers.received(second, DisableGuard(CHAIN, record.nonce, record.sequence + 1))
         assert holder.chain.guard.phase is GuardPhase.ARMED
-        holder.replica.received(second, signed_sequence(holder.host, record.nonce, record.sequence + 1))
+        holder.network.handlers.received(second, signed_sequence(holder.host, record.nonce, record.sequence + 1))
         assert holder.chain.guard.phase is GuardPhase.DISABLED
         assert not any(holder.host.name in names for names in accepted_by(holder))
         cluster.links.unblock([(second, holder.host.name)])
@@ -134,7 +134,7 @@ class TestRollbackWithoutProof:
     def test_claim_alone_changes_nothing(self, cluster):
         name, liar = cluster.others
         process = cluster.process(name)
-        process.replica.received(liar, DisableGuard(CHAIN, process.chain.guard.record.nonce, 2**40))
+        process.network.handlers.received(liar, DisableGuard(CHAIN, process.chain.guard.record.nonce, 2**40))
         cluster.disable(liar)  # The quorum now depends on the accused guard.
         assert cluster.ask(prevote(6)).signed
         assert name in self.problems(cluster, name)
@@ -148,7 +148,7 @@ class TestRollbackWithoutProof:
         name, peer = cluster.others
         process = cluster.process(name)
         nonce = bytes(16) if chain_id == CHAIN else process.chain.guard.record.nonce
-        process.replica.received(peer, DisableGuard(chain_id, nonce, 2**40))
+        process.network.handlers.received(peer, DisableGuard(chain_id, nonce, 2**40))
         assert self.problems(cluster, name) == {}
         assert not self.renews(cluster, name)
 
@@ -159,7 +159,7 @@ class TestRollbackWithoutProof:
         cluster.start(name)
         cluster.run(1)
         process = cluster.process(name)
-        process.replica.received(peer, DisableGuard(CHAIN, NO_NONCE, 2**40))
+        process.network.handlers.received(peer, DisableGuard(CHAIN, NO_NONCE, 2**40))
         assert process.replica.rollback_reporters(process.chain) == []
 
 
@@ -190,7 +190,7 @@ class TestReportedSignatures:
         assert None not in before
         for process in honest:
             known = process.replica.view.released(chain_id)
-            process.replica.received(liar, share)
+            process.network.handlers.received(liar, share)
             assert process.replica.view.released(chain_id) == known
         assert [self.shown(process) for process in honest] == before
         assert cluster.ask(prevote(6)).signed

@@ -56,8 +56,8 @@ def read_everything(process):
         for name in dir(type(part)):
             if isinstance(getattr(type(part), name, None), property) and not name.startswith("_"):
                 getattr(part, name)
-    replica.hello()
-    replica.status()
+    process.network.handlers.hello()
+    process.network.handlers.status()
     ChainStatuses(process.ports.recent, process.ports.environment).status(chain, None)
     for request in (GetKeys, GetKeyHistory, *([GetProgress] if chain.is_active else [])):
         handle(replica, request(chain=CHAIN))

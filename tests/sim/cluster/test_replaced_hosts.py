@@ -85,7 +85,7 @@ class TestGuardRenewalRequest:
             replica, given_up = process.replica, process.supervisor.renewed
             given_up.clear()
             if by:
-                replica.received(by, GiveUpGuard(CHAIN))
+                process.network.handlers.received(by, GiveUpGuard(CHAIN))
             else:
                 replica.renew_guard(CHAIN)
             return given_up == [CHAIN]

@@ -246,9 +246,9 @@ def test_leader_of_an_earlier_release_is_asked_to_hand_over(tmp_path, monkeypatc
 def test_messages_that_an_earlier_release_skips_do_not_replace_heartbeats(tmp_path):
     cluster, _ = relayed(tmp_path, 2.0)
     (earlier, sender), others = cluster.others, cluster.process(cluster.others[0]).replica.others
-    replica = cluster.process(earlier).replica
-    received = replica.received
-    replica.received = lambda member, message: isinstance(message, SigningTime) or received(member, message)
+    handlers = cluster.process(earlier).network.handlers
+    received = handlers.received
+    handlers.received = lambda member, message: isinstance(message, SigningTime) or received(member, message)
     for _ in range(40):
         cluster.process(sender).replica.links.send(earlier, SigningTime(1.0, 1.0, 1.0, 1.0))
         assert not cluster.run(0.05, until=lambda: others.is_silent(others.get(sender)))

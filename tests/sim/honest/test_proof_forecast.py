@@ -184,7 +184,7 @@ def test_replaced_guard_that_the_others_vouch_for_needs_no_confirmation(tmp_path
 def record(life, result, seconds=5.0, reason=""):
     """Report the outcome of a request for the next prevote, as a connection to a node does."""
     event = SignEvent(CHAIN, "prevote", 4, 0, 2, b"", "node", result, reason, seconds=seconds)
-    life.cluster.process("node-0").ports.recent.signed(event)
+    life.cluster.process("node-0").ports.recent.record_request(event)
 
 
 @pytest.mark.parametrize(("attempts", "has_given_up"), [(1, False), (2, True)])

@@ -4,6 +4,7 @@ import pytest
 
 from cmkms.monitoring.timeline import Period
 from cmkms.problems.host import DiskSlow, ReplicaPaused
+from cmkms.replica.periodic import PeriodicWork
 from cmkms.replica.status.chain import ChainStatuses
 from cmkms.replica.status.peers import own_stall
 from tests.sim.honest.shorthands import signing
@@ -29,13 +30,13 @@ def stall(process):
 def test_disk_is_slow_after_one_long_write_or_repeated_stalls(cluster, writes, is_slow):
     process = cluster.running[0]
     for seconds in writes:
-        process.ports.recent.synced(CHAIN, seconds)
+        process.ports.recent.record_write(CHAIN, seconds)
     assert stall(process) == (DiskSlow(process.host.name, writes[-1]) if is_slow else None)
 
 
 def test_peers_name_the_slow_disk_of_an_absent_replica_while_its_report_is_recent(cluster):
     slow, peer, _ = cluster.running
-    slow.ports.recent.synced(CHAIN, 3.0)
+    slow.ports.recent.record_write(CHAIN, 3.0)
     cluster.run(1.5)
     cluster.kill(slow.host.name)
     cluster.run(2)
@@ -66,7 +67,8 @@ def test_step_of_the_wall_clock_does_not_make_signing_overdue(cluster, step):
 
 
 def test_peers_whose_connections_were_just_lost_are_not_reported_as_distant(cluster):
-    replica = cluster.running[0].replica
-    replica.adapt_timing({})
-    replica.run_periodic()
-    assert replica.latency_problem is None
+    process = cluster.running[0]
+    periodic = PeriodicWork(process.replica, process.ports)
+    periodic.adapt_timing({})
+    periodic.heartbeat()
+    assert process.replica.latency_problem is None

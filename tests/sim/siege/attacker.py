@@ -153,8 +153,8 @@ class Attacker:
         self._go_on_sharing()
 
     def _listen(self):
-        replica = self._cluster.process(self._name).replica
-        received = replica.received
+        handlers = self._cluster.process(self._name).network.handlers
+        received = handlers.received
 
         def listen(member, message):
             self._heard.append(message)
@@ -166,7 +166,7 @@ class Attacker:
                 self._commitments.setdefault(member, []).extend(message.commitments)
             received(member, message)
 
-        replica.received = listen
+        handlers.received = listen
 
     def _go_on_sharing(self):
         if self.open:

@@ -13,7 +13,7 @@ from cmkms.monitoring.history import History, read_history
 from cmkms.monitoring.miss_causes import MissCause
 from cmkms.monitoring.missed_blocks import MissRun
 from cmkms.monitoring.on_chain import Block, Presence
-from cmkms.monitoring.recent_requests import RecentRequests
+from cmkms.monitoring.recent_activity import RecentActivity
 from cmkms.monitoring.status import PeerGuardStatus
 from cmkms.monitoring.times import rfc3339
 from cmkms.replica.daemon.history_writer import HISTORY_SECONDS
@@ -34,7 +34,7 @@ class Observer:
     def __init__(self, folder):
         self.now, self.status, self.disks = 1_800_000_000.0, STATUS, {}
         self.history = History(folder / "history", lambda: self.now)
-        self.recent = RecentRequests("a", [NAME], self.history.request, lambda: self.now)
+        self.recent = RecentActivity("a", [NAME], self.history.request, lambda: self.now)
         self.history.load()
         self.see()
 
@@ -62,8 +62,8 @@ class Observer:
         self.history.note("note", "a started")
         self.history.announce(0)
         self.disks = {"a": 0.06, "b": 0.07}
-        self.recent.signed(refusal(21))
-        self.recent.heard("b", 0.0, (refusal(22),))
+        self.recent.record_request(refusal(21))
+        self.recent.receive_requests("b", 0.0, (refusal(22),))
         self.miss(21, MissCause.NODE_LATE)
         self.see_peer("b", guards=(PeerGuardStatus(NAME, "fused", 1, 60, 20, 0, 2),))
         self.see_peer("b", connected=False)
@@ -99,7 +99,7 @@ def toggle_its_disk(observer, number):
 
 
 def invent_requests(observer, number):
-    observer.recent.heard("c", 0.0, (refusal(100 + number),))
+    observer.recent.receive_requests("c", 0.0, (refusal(100 + number),))
     observer.see()
 
 
@@ -177,7 +177,7 @@ def test_longest_entries_leave_the_file_readable(observer):
 
 
 def test_floods_do_not_push_a_local_event_off_the_status_page(observer):
-    observer.recent.signed(refusal(21))
+    observer.recent.record_request(refusal(21))
     [refused] = observer.history.latest
     for flood in FLOODS:
         for number in range(20):
@@ -187,8 +187,8 @@ def test_floods_do_not_push_a_local_event_off_the_status_page(observer):
 
 @pytest.mark.parametrize("reason", ["conflict", "regression"])
 def test_invented_requests_do_not_suppress_the_entry_for_a_local_one(observer, reason):
-    observer.recent.heard("c", 0.0, tuple(refusal(100 + number, reason) for number in range(50)))
-    observer.recent.signed(refusal(21, reason))
+    observer.recent.receive_requests("c", 0.0, tuple(refusal(100 + number, reason) for number in range(50)))
+    observer.recent.record_request(refusal(21, reason))
     assert observer.saved()[-1].startswith("Refused: prevote 21/0")
 
 
@@ -204,28 +204,28 @@ def test_flood_causes_few_writes_and_delays_no_other_entry(observer):
     observer.now += 60
     assert not history.is_written
     history.write()
-    observer.recent.signed(refusal(21))
+    observer.recent.record_request(refusal(21))
     assert not history.is_written
 
 
 def test_reports_do_not_crowd_out_local_requests_and_measurements(observer):
     recent, link = observer.recent, LinkReport(NAME, "node", 0.01)
-    recent.measured(link)
-    recent.spent(NAME, Stall(Stage.DISK), 0.01)
-    recent.spent(NAME, Stall(Stage.QUORUM), 1.0)
-    recent.signed(refusal(21))
+    recent.record_link(link)
+    recent.record_span(NAME, Stall(Stage.DISK), 0.01)
+    recent.record_span(NAME, Stall(Stage.QUORUM), 1.0)
+    recent.record_request(refusal(21))
     before = recent.evidence(NAME)
     for number in range(300):
         observer.now += 0.5
         spans = SpanReport(NAME, Stage.DISK, "", 0.01, 0.0), SpanReport(NAME, Stage.LEADER, "", 0.3, 0.0)
-        recent.timed("c", Timings(spans, (LinkReport(NAME, f"invented-{number}", 0.5),)))
-        recent.delayed("c", Delays(ages=(1000.0 * (number % 2),)))
-        recent.heard("c", 0.0, (refusal(100, who=f"invented-{number}"),))
+        recent.receive_timings("c", Timings(spans, (LinkReport(NAME, f"invented-{number}", 0.5),)))
+        recent.receive_delays("c", Delays(ages=(1000.0 * (number % 2),)))
+        recent.receive_requests("c", 0.0, (refusal(100, who=f"invented-{number}"),))
     after = recent.evidence(NAME)
     assert {*before.requests} <= {*after.requests}
     assert {*before.spans} <= {*after.spans}
-    assert (recent.links[NAME]["a", "node"], recent.heights[NAME]["node"]) == (link, 21)
-    assert (len(after.requests), len(recent.links[NAME]), len(recent.heights[NAME])) == (120, 64, 64)
+    assert (recent.nodes.links[NAME]["a", "node"], recent.nodes.heights[NAME]["node"]) == (link, 21)
+    assert (len(after.requests), len(recent.nodes.links[NAME]), len(recent.nodes.heights[NAME])) == (120, 64, 64)
 
 
 def test_invented_chain_reset_does_not_erase_the_misses_that_the_blocks_showed(observer):
@@ -234,5 +234,5 @@ def test_invented_chain_reset_does_not_erase_the_misses_that_the_blocks_showed(o
     blocks.settle(recent.evidence(NAME))
     [missed] = blocks.runs
     signed = (replace(refusal(height), result="signed", reason="") for height in (1_000_001, 1))
-    recent.heard("c", 0.0, tuple(signed))
+    recent.receive_requests("c", 0.0, tuple(signed))
     assert blocks.runs == [missed]

@@ -90,7 +90,7 @@ def test_malicious_leader_cannot_refuse_needed_vote(tmp_path):
     cluster = Cluster(tmp_path, 3, seed=7).up()
     assert cluster.ask(prevote(1)).signed
     liar = cluster.process(cluster.holder)
-    received = liar.replica.received
+    received = liar.network.handlers.received
 
     def refuse(member, message):
         if not isinstance(message, Forward):
@@ -99,7 +99,7 @@ def test_malicious_leader_cannot_refuse_needed_vote(tmp_path):
         no = Rejected(RejectedBecause.CONFLICT, "another block is signed")
         cluster.links.send(liar, member, Forwarded(message.rpc, CHAIN, no))
 
-    liar.replica.received = refuse
+    liar.network.handlers.received = refuse
     cluster.sentries[0].connect(cluster.others[0])
     asked = cluster.sentries[0].ask(prevote(2))
     cluster.run(1)

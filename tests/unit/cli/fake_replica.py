@@ -9,7 +9,7 @@ from cmkms.monitoring.history import History
 from cmkms.monitoring.http.app import create_app
 from cmkms.monitoring.http.server import HttpServer
 from cmkms.monitoring.metrics import Metrics
-from cmkms.monitoring.recent_requests import RecentRequests
+from cmkms.monitoring.recent_activity import RecentActivity
 from cmkms.monitoring.status import status_json
 from cmkms.replica.control.replies import (
     StatusReply,
@@ -30,7 +30,7 @@ class FakeReplica:
         self.address = HostPort("127.0.0.1", 0)
         self._thread = loop_in_a_thread()
         self._control = home and ControlServer(Home(home).control_socket, self._answer, lambda _, error: error)
-        sources = Metrics([]), RecentRequests("a", [], lambda _request: None), History(Path("/nowhere"))
+        sources = Metrics([]), RecentActivity("a", [], lambda _request: None), History(Path("/nowhere"))
         self._server = HttpServer(create_app(lambda: self.status, *sources, self.address))
 
     def __enter__(self):

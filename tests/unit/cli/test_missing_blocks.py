@@ -5,10 +5,11 @@ from msgspec.structs import replace
 
 from cmkms.common.reports import NodeSeen, SignEvent, Stage, Stall
 from cmkms.core.votes.hrs import HRS, Step
+from cmkms.monitoring.chain_status import Inclusion
 from cmkms.monitoring.health import ChainView, Code, Participant, ReplicaHealth, evaluate_chain
 from cmkms.monitoring.miss_causes import MissCause
 from cmkms.monitoring.on_chain import OnChain
-from cmkms.monitoring.status import Inclusion, PeerGuardStatus, ProblemStatus
+from cmkms.monitoring.status import PeerGuardStatus, ProblemStatus
 from cmkms.monitoring.tables import replica_rows
 from cmkms.monitoring.verdict import summary
 from cmkms.problems import Verbatim

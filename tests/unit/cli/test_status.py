@@ -9,8 +9,9 @@ import pytest
 from msgspec.structs import replace
 
 from cmkms.cli.replica_client import read_status
+from cmkms.monitoring.chain_status import ConnectionStatus, DisabledStatus
 from cmkms.monitoring.health import ChainHealth, Code, ReplicaHealth
-from cmkms.monitoring.status import ConnectionStatus, DisabledStatus, status_json
+from cmkms.monitoring.status import status_json
 from cmkms.monitoring.tables import replica_rows
 from cmkms.monitoring.verdict import summary
 from tests.support.screens import unwrapped

@@ -8,7 +8,7 @@ from cmkms.monitoring.history import MAX_FILE_BYTES, History, read_history
 from cmkms.monitoring.miss_causes import MissCause
 from cmkms.monitoring.missed_blocks import MissRun
 from cmkms.monitoring.on_chain import OnChain
-from cmkms.monitoring.recent_requests import RecentRequests
+from cmkms.monitoring.recent_activity import RecentActivity
 from cmkms.monitoring.status import LeaseStatus
 from cmkms.monitoring.tables import replica_rows
 from cmkms.monitoring.timeline import CompletedRequest
@@ -120,16 +120,16 @@ def test_outage_lasts_until_the_next_signature(tmp_path):
     """The node retries every 5 s, so each attempt on its own looks short."""
     now = 1_700_000_000.0
     history = History(tmp_path / "history")
-    recent = RecentRequests("a", ["testnet-1"], history.request, lambda: now)
+    recent = RecentActivity("a", ["testnet-1"], history.request, lambda: now)
     asked = SignEvent("testnet-1", "prevote", 21, 0, 2, b"", "x", "gone", "outage", "2 of 3 guards are needed", 5.0)
     for _ in range(16):
         now += 5.0
-        recent.signed(asked)
-    assert recent.unanswered_seconds("testnet-1") == 80.0
+        recent.record_request(asked)
+    assert recent.requests.unanswered_seconds("testnet-1") == 80.0
     now += 1.8
-    recent.signed(replace(asked, result="signed", reason="", detail="", seconds=1.8))
+    recent.record_request(replace(asked, result="signed", reason="", detail="", seconds=1.8))
     assert history.latest[0].text == "Late: prevote 21/0 on testnet-1 was signed after 1 min 21 s"
-    assert recent.unanswered_seconds("testnet-1") == 0.0
+    assert recent.requests.unanswered_seconds("testnet-1") == 0.0
 
 
 class TestMaintenance:

@@ -8,7 +8,7 @@ from cmkms.monitoring.link_watch import LinkWatch, Pulse
 from cmkms.monitoring.miss_causes import CAUSE_OF, CAUSES, MissCause, code_of, describe
 from cmkms.monitoring.missed_blocks import BlockState
 from cmkms.monitoring.on_chain import Block, OnChain, Presence
-from cmkms.monitoring.recent_requests import RecentRequests
+from cmkms.monitoring.recent_activity import RecentActivity
 from cmkms.monitoring.timeline import Period
 from cmkms.monitoring.times import unix
 from cmkms.nodes.rpc.agreement import combine_blocks
@@ -27,8 +27,8 @@ class World:
         self.now, self.height, self._has_sentry = 1e9, FIRST - 1, has_sentry
         self.wall_step, self.is_partitioned = 0.0, False
         clocks = lambda: self.now + clock_offset, lambda: self.now + self.wall_step
-        self.a = RecentRequests("a", [CHAIN], lambda _request: None, *clocks)
-        self.b = RecentRequests("b", [CHAIN], lambda _request: None, lambda: self.now)
+        self.a = RecentActivity("a", [CHAIN], lambda _request: None, *clocks)
+        self.b = RecentActivity("b", [CHAIN], lambda _request: None, lambda: self.now)
         self.blocks, self.counted = {}, []
         self.votes = self.a.blocks[CHAIN]
         self.watch, self.pulse = LinkWatch(CHAIN, self.b), Pulse(0.0, "node", served_since=0.0)
@@ -41,10 +41,12 @@ class World:
         self.watch.tick([pulse], is_waiting=pulse.served_since is None, is_ignored=self.is_ignored)
 
     def ask(self, height=None, result="signed", *, kind="precommit", seconds=0.002, reason=""):
-        self.b.signed(SignEvent(CHAIN, kind, height or self.height, 0, 3, b"", "node", result, reason, "", seconds))
+        self.b.record_request(
+            SignEvent(CHAIN, kind, height or self.height, 0, 3, b"", "node", result, reason, "", seconds)
+        )
 
     def stall(self, stage):
-        self.b.spent(CHAIN, Stall(stage, "the specifics"), 1.0)
+        self.b.record_span(CHAIN, Stall(stage, "the specifics"), 1.0)
 
     def block(self, presence, at_commit=lambda: None, each_second=lambda: None, **fields):
         """Commit a block, which becomes final with the next one."""
@@ -59,14 +61,14 @@ class World:
 
     def poll(self):
         self.sample()
-        events, delays, timings = self.b.take_unsent()
+        events, delays, timings = self.b.unsent.take_report()
         if self.is_partitioned:
             self.read_chain()
             return
-        self.a.timed("b", decode(encode(TimingReport(timings))).timings)
-        self.a.delayed("b", decode(encode(DelayReport(delays))).delays)
-        self.a.heard("b", 0.0, events)
-        self.a.heard_vitals("b", 0.0, self.b.take_reaches())
+        self.a.receive_timings("b", decode(encode(TimingReport(timings))).timings)
+        self.a.receive_delays("b", decode(encode(DelayReport(delays))).delays)
+        self.a.receive_requests("b", 0.0, events)
+        self.a.receive_vitals("b", 0.0, self.b.unsent.take_reaches())
         self.read_chain()
 
     def read_chain(self):
@@ -101,7 +103,7 @@ class World:
 
 
 def slow_disk(world):
-    world.b.synced(CHAIN, 0.9)
+    world.b.record_write(CHAIN, 0.9)
     world.stall(Stage.QUORUM)
 
 
@@ -109,12 +111,12 @@ def slow_vote(world, *stages):
     """Take 0.4 s for a precommit that was requested on time. That is well within a third of the block time."""
     world.now += 0.4
     for stage in stages:
-        world.b.spent(CHAIN, Stall(stage), 0.4)
+        world.b.record_span(CHAIN, Stall(stage), 0.4)
     world.ask(seconds=0.4)
 
 
 def slow_link(world):
-    world.b.measured(LinkReport(CHAIN, "node", 0.9))
+    world.b.record_link(LinkReport(CHAIN, "node", 0.9))
     world.ask()
 
 
@@ -143,7 +145,7 @@ FAULTS = {
     "slow disk": (MissCause.DISK, lambda world: {"each_second": lambda: slow_disk(world)}),
     "slow disk without a stall": (
         MissCause.NODE_SILENT,
-        lambda world: {"each_second": lambda: world.b.synced(CHAIN, 0.9)},
+        lambda world: {"each_second": lambda: world.b.record_write(CHAIN, 0.9)},
     ),
     "slow signature that nobody explains": (
         MissCause.UNKNOWN,
@@ -205,7 +207,7 @@ def test_root_cause_wins_over_what_a_follower_sees():
     world = World().sign(5)
 
     def stall():
-        world.a.spent(CHAIN, Stall(Stage.QUORUM), 1.0)
+        world.a.record_span(CHAIN, Stall(Stage.QUORUM), 1.0)
         world.stall(Stage.VERIFICATION)
 
     assert world.miss(4, each_second=stall).missing.why == describe(MissCause.VERIFICATION, '"the specifics"')
@@ -283,9 +285,9 @@ def test_peer_hears_of_every_request_when_they_exceed_one_report():
     heights = range(FIRST + 1, FIRST + 1 + 3 * MAX_REPORTED)
     for height in heights:
         world.ask(height)
-    while world.b.has_unsent:
+    while world.b.unsent.has_requests:
         world.poll()
-    assert (world.a.heights[CHAIN], world.votes.tally(None)) == ({"node": heights[-1]}, (0, 100))
+    assert (world.a.nodes.heights[CHAIN], world.votes.tally(None)) == ({"node": heights[-1]}, (0, 100))
 
 
 def test_every_stage_and_every_final_refusal_has_exactly_one_cause():
@@ -309,10 +311,10 @@ def test_short_stall_is_not_blamed_for_the_long_hang_before_it(stage, has_sentry
 
 def test_distant_spare_node_is_not_blamed_for_a_vote_that_the_other_node_had_in_time():
     world = World().sign(5)
-    world.b.measured(LinkReport(CHAIN, "spare", 0.9))
+    world.b.record_link(LinkReport(CHAIN, "spare", 0.9))
 
     def both_ask():
-        world.b.signed(SignEvent(CHAIN, "precommit", world.height, 0, 3, b"", "spare", "signed"))
+        world.b.record_request(SignEvent(CHAIN, "precommit", world.height, 0, 3, b"", "spare", "signed"))
         world.ask(result="replayed")
 
     assert world.miss(4, at_commit=both_ask).missing.cause is MissCause.NOT_INCLUDED
@@ -432,8 +434,8 @@ def test_follower_that_cannot_hear_the_serving_replica_does_not_blame_the_node(h
     world = World().sign(5)
     world.is_partitioned = True
     if has_relay:
-        world.a.measured(LinkReport(CHAIN, "node", 0.0, is_relay=True))
-        world.a.reached(CHAIN, Period(0.0, world.now + 60))
+        world.a.record_link(LinkReport(CHAIN, "node", 0.0, is_relay=True))
+        world.a.record_reach(CHAIN, Period(0.0, world.now + 60))
     assert world.miss(6, at_commit=world.ask).causes == {MissCause.UNKNOWN}
 
 
@@ -465,10 +467,10 @@ def test_node_is_blamed_as_soon_as_its_connection_is_known_to_be_alive():
 @pytest.mark.parametrize(("write_seconds", "is_evidence"), [(0.24, True), (0.25, False), (0.8, False)])
 def test_report_that_waited_behind_a_write_does_not_vouch_for_the_link(write_seconds, is_evidence):
     now = 100.0
-    recent = RecentRequests("node-0", ["test-1"], lambda _: None, lambda: now)
-    recent.synced("test-1", write_seconds)
-    recent.heard_vitals("node-1", 0.0, [Reach("test-1", 60.0, 0.0)])
+    recent = RecentActivity("node-0", ["test-1"], lambda _: None, lambda: now)
+    recent.record_write("test-1", write_seconds)
+    recent.receive_vitals("node-1", 0.0, [Reach("test-1", 60.0, 0.0)])
     assert bool(recent.evidence("test-1").reached) is is_evidence
     now += 1
-    recent.heard_vitals("node-1", 0.0, [Reach("test-1", 61.0, 0.0)])
+    recent.receive_vitals("node-1", 0.0, [Reach("test-1", 61.0, 0.0)])
     assert any(start < 99 and end == now for start, end in recent.evidence("test-1").reached)

@@ -3,7 +3,7 @@
 from cmkms.common.reports import SignEvent
 from cmkms.monitoring.missed_blocks import MissedBlocks
 from cmkms.monitoring.on_chain import Block, OnChain, Presence
-from cmkms.monitoring.recent_requests import RecentRequests
+from cmkms.monitoring.recent_activity import RecentActivity
 
 
 def votes(*signed):
@@ -45,12 +45,12 @@ class Observer:
 
     def __init__(self):
         self.now = 1000.0
-        self.recent = RecentRequests("a", ["c-1"], lambda _request: None, clock=lambda: self.now)
+        self.recent = RecentActivity("a", ["c-1"], lambda _request: None, clock=lambda: self.now)
 
     def reports(self, member, *heights):
         for height, kind, _ in in_time(*heights):
             self.now += 0.5
-            self.recent.heard(member, 0.0, (SignEvent("c-1", kind, height, 0, 3, b"", "node", "signed"),))
+            self.recent.receive_requests(member, 0.0, (SignEvent("c-1", kind, height, 0, 3, b"", "node", "signed"),))
 
     @property
     def missed(self):
@@ -70,7 +70,7 @@ def test_unanswered_requests_during_a_gap_are_missed():
     observer.reports("b", 10, 11, 12)
     for height in range(13, 20):
         observer.now += 5.0
-        observer.recent.signed(SignEvent("c-1", "prevote", height, 0, 2, b"", "node", "gone", seconds=5.0))
+        observer.recent.record_request(SignEvent("c-1", "prevote", height, 0, 2, b"", "node", "gone", seconds=5.0))
     observer.reports("b", 20, 21)
     assert observer.missed == 7
 
@@ -78,12 +78,12 @@ def test_unanswered_requests_during_a_gap_are_missed():
 def test_only_unanswered_requests_are_missed_after_a_peer_dies():
     observer = Observer()
     observer.reports("b", 10, 11, 12)
-    observer.recent.lost("b")  # It signed height 13 but never reported it.
+    observer.recent.peer_down("b")  # It signed height 13 but never reported it.
     observer.reports("c", 14, 15)
     assert observer.missed == 0
-    observer.recent.lost("c")
+    observer.recent.peer_down("c")
     for height in (17, 18):
-        observer.recent.signed(SignEvent("c-1", "prevote", height, 0, 2, b"", "node", "gone", seconds=5.0))
+        observer.recent.record_request(SignEvent("c-1", "prevote", height, 0, 2, b"", "node", "gone", seconds=5.0))
     observer.reports("b", 19, 20)
     assert observer.missed == 2
 
@@ -92,7 +92,7 @@ def test_late_report_from_a_peer_counts():
     observer = Observer()
     observer.reports("b", 10, 11, 12)
     for height, kind, _ in in_time(14):
-        observer.recent.signed(SignEvent("c-1", kind, height, 0, 3, b"", "node", "signed"))
+        observer.recent.record_request(SignEvent("c-1", kind, height, 0, 3, b"", "node", "signed"))
     observer.reports("b", 13)
     observer.reports("a", 15)
     assert observer.missed == 0

@@ -7,8 +7,8 @@ from cmkms.monitoring.events import ConnectionEvent, RawBytesEvent
 from cmkms.monitoring.history import History
 from cmkms.monitoring.logs import Log
 from cmkms.monitoring.metrics import Metrics
-from cmkms.monitoring.recent_requests import CompletedRequest
 from cmkms.monitoring.request_log import Journal
+from cmkms.monitoring.timeline import CompletedRequest
 from tests.support.statuses import STATUS
 
 ADDRESS = "tcp://10.0.0.1:26659"

@@ -3,8 +3,8 @@
 import pytest
 from msgspec.structs import replace
 
+from cmkms.monitoring.chain_status import OwnGuardStatus
 from cmkms.monitoring.metrics import Metrics
-from cmkms.monitoring.status import OwnGuardStatus
 from cmkms.monitoring.verdict import Outcome, obstacles, summary
 from cmkms.problems import Verbatim, guards, host, inclusion
 from tests.support.states import ALL_STATES, CHAIN, HEIGHT, HOME, Cluster

@@ -4,7 +4,7 @@ import pytest
 from msgspec.structs import replace
 
 from cmkms.common.reports import SignEvent
-from cmkms.monitoring.recent_requests import CompletedRequest
+from cmkms.monitoring.timeline import CompletedRequest
 from cmkms.nodes.relay.late_copies import is_late_copy
 
 SIGNED = SignEvent("testnet-1", "prevote", 21, 0, 2, b"a" * 32, "tcp://relay", "signed")

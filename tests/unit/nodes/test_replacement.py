@@ -5,7 +5,7 @@ from itertools import pairwise
 import pytest
 
 from cmkms.common.reports import SignEvent
-from cmkms.monitoring.recent_requests import RecentRequests
+from cmkms.monitoring.recent_activity import RecentActivity
 from cmkms.nodes.replacement import NodeReplacement
 
 
@@ -43,8 +43,8 @@ def test_address_is_kept_only_while_another_is_meant_to_take_its_place(lists, ol
 )
 def test_node_is_voting_only_if_it_got_one_of_the_latest_signatures(height, seconds, result, is_voting):
     now = 1000.0
-    recent = RecentRequests("me", ["c-1"], lambda _request: None, lambda: now)
-    recent.signed(SignEvent("c-1", "prevote", height, 0, 2, b"", "new", result))
+    recent = RecentActivity("me", ["c-1"], lambda _request: None, lambda: now)
+    recent.record_request(SignEvent("c-1", "prevote", height, 0, 2, b"", "new", result))
     now += seconds
-    recent.signed(SignEvent("c-1", "prevote", 100, 0, 2, b"", "old", "signed"))
-    assert recent.voting_nodes("c-1") == ({"old", "new"} if is_voting else {"old"})
+    recent.record_request(SignEvent("c-1", "prevote", 100, 0, 2, b"", "old", "signed"))
+    assert recent.requests.voting_nodes("c-1") == ({"old", "new"} if is_voting else {"old"})

@@ -16,14 +16,15 @@ from cmkms.core.guard.disk_operations import Disk
 from cmkms.core.guard.liveness_marker import LivenessMarker
 from cmkms.keys.identity import Identity
 from cmkms.monitoring.history import History
-from cmkms.monitoring.recent_requests import RecentRequests
+from cmkms.monitoring.recent_activity import RecentActivity
 from cmkms.replica.assembly import Keys, build_replica
 from cmkms.replica.daemon.key_loader import KeyLoader
 from cmkms.replica.daemon.node_connections import NodeConnections
 from cmkms.replica.daemon.rpc_polling import PolledNodes
 from cmkms.replica.daemon.startup import load_keys
+from cmkms.replica.peer_dispatch import PROTOCOL_VERSION
+from cmkms.replica.periodic import PeriodicWork
 from cmkms.replica.ports import Environment, Ports
-from cmkms.replica.replica import PROTOCOL_VERSION
 from tests.sim.cluster.hosts import FakeMetrics
 from tests.unit.cluster.isolated_member import MemoryTermStore
 from tests.unit.signing.fakes import ManualClock
@@ -68,7 +69,6 @@ class IsolatedReplica:
             config, keys = config_of(Home(Path("/nowhere"))), Keys(Identity.from_seed(bytes(32)), (), {}, ())
         else:
             keys, _ = load_keys(config, KeyLoader(self.log), {})
-        network = SimpleNamespace(send=self._send, set_signers=lambda _identities: None)
         self.ports = ports = Ports(
             environment=Environment(
                 lambda: clock.now, lambda: clock.now, clock.later, partial(clock.later, 0.0), self.log
@@ -79,15 +79,20 @@ class IsolatedReplica:
             terms=MemoryTermStore(),
             liveness=LivenessMarker,
             keys=SimpleNamespace(stored={}),
-            network=lambda _setup: network,
+            network=self._network,
             rpc=lambda key: PolledNodes(key, (), lambda: clock.now),
             nodes=NodeConnections(config, History(config.home.history_file)),
             supervisor=SimpleNamespace(save_peers=None, note=None),
             metrics=FakeMetrics(),
-            recent=RecentRequests(config.id, config.chain_ids, lambda _request: None),
+            recent=RecentActivity(config.id, config.chain_ids, lambda _request: None),
             synced=lambda _chain_id, _seconds: None,
         )
         self.replica, _ = build_replica(config, keys, ports, nullcontext)
+        self.periodic = PeriodicWork(self.replica, ports)
+
+    def _network(self, setup):
+        self.handlers = setup.handlers
+        return SimpleNamespace(send=self._send, set_signers=lambda _identities: None)
 
     def _send(self, member, message):
         self.sent.append((self.clock.now, member, message))
@@ -96,11 +101,11 @@ class IsolatedReplica:
     def meet(self, member):
         """Simulate the start of a session with another replica."""
         hello = Hello(PROTOCOL_VERSION, PROTOCOL_VERSION, "tested", member, member.encode().ljust(16), 400, MEMBERS, ())
-        self.replica.peer_up(member, hashlib.sha256(member.encode()).digest(), hello)
+        self.handlers.peer_up(member, hashlib.sha256(member.encode()).digest(), hello)
 
     def report_leader(self, holder, *, by, able=()):
         """Deliver a heartbeat that names the leader."""
-        self.replica.received(by, Status(3, holder, IDS, 0, able, ()))
+        self.handlers.received(by, Status(3, holder, IDS, 0, able, ()))
 
     def of_kind(self, kind):
         return [(at, to, message) for at, to, message in self.sent if isinstance(message, kind)]

@@ -22,14 +22,14 @@ def disabled_at(lone):
 
 
 def test_one_message_from_an_earlier_process_is_not_a_duplicate(lone):
-    lone.replica.twin("node-1", BOOT)
+    lone.handlers.twin("node-1", BOOT)
     lone.clock.advance(600)
     assert disabled_at(lone) == []
 
 
 def test_running_duplicate_is_reported_once_a_minute(lone):
     for _ in range(1300):
-        lone.replica.twin("node-1", BOOT)
+        lone.handlers.twin("node-1", BOOT)
         lone.clock.advance(0.1)
     assert disabled_at(lone) == pytest.approx([1.0, 61.0, 121.0], abs=0.25)
     assert {message for _, _, message in lone.of_kind(DisableGuard)} == {DisableGuard("", BOOT, 0)}

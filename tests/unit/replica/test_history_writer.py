@@ -66,7 +66,7 @@ def test_end_of_an_outage_is_recorded_at_the_next_sample(sampler):
 
 def test_slow_disk_is_recorded_at_the_next_sample_during_an_outage(sampler):
     sampler.sample(6)
-    sampler.lone.ports.recent.heard("node-1", 0.06, ())
+    sampler.lone.ports.recent.receive_requests("node-1", 0.06, ())
     assert sampler.sample(1).startswith("The disk on node-1 is slow")
 
 

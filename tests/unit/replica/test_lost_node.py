@@ -33,8 +33,8 @@ def lone(tmp_path):
 
 
 def report(lone, peer, state):
-    lone.replica.received(peer, Status(3, "node-1", IDS, 1, (), ()))
-    lone.replica.received(peer, NodeInfo(nodes=(NodeSeen(CHAIN, ADDRESS, state, 0),)))
+    lone.handlers.received(peer, Status(3, "node-1", IDS, 1, (), ()))
+    lone.handlers.received(peer, NodeInfo(nodes=(NodeSeen(CHAIN, ADDRESS, state, 0),)))
 
 
 def has_node(lone):
@@ -74,7 +74,7 @@ def test_guard_is_interrupted_when_the_last_peer_loses_its_node(lone):
 
 def test_peer_that_gains_a_node_is_no_interruption_even_before_its_status_says_so(lone):
     chain = lone.replica.chains[CHAIN]
-    lone.replica.received("node-1", Status(3, "node-1", IDS, 0, (), ()))
+    lone.handlers.received("node-1", Status(3, "node-1", IDS, 0, (), ()))
     chain.step()
     chain.peer_nodes_changed(is_serving=True)
     assert has_node(lone)

@@ -182,11 +182,11 @@ def test_activating_many_keys_sends_a_few_statuses(tmp_path):
 
 def test_change_of_one_peer_guard_does_not_advance_every_activation(tmp_path):
     def cost(count, changed):
-        replica = isolated_with(tmp_path / f"{count}-{changed}", count).replica
-        status = Status(0, "", IDS, 0, (), replica.hello().guards)
-        replica.received(IDS[1], status)
+        handlers = isolated_with(tmp_path / f"{count}-{changed}", count).handlers
+        status = Status(0, "", IDS, 0, (), handlers.hello().guards)
+        handlers.received(IDS[1], status)
         guards = [replace(claim, sequence=claim.sequence + (n < changed)) for n, claim in enumerate(status.guards)]
-        return count_calls(lambda: replica.received(IDS[1], replace(status, guards=tuple(guards))))
+        return count_calls(lambda: handlers.received(IDS[1], replace(status, guards=tuple(guards))))
 
     assert cost(8, 1) < cost(8, 8) / 3
 
@@ -194,7 +194,7 @@ def test_change_of_one_peer_guard_does_not_advance_every_activation(tmp_path):
 def test_unchanged_activation_progress_is_repeated_once_a_second(tmp_path):
     lone = isolated_with(tmp_path, 3)
     for _ in range(10):
-        lone.replica.run_periodic()
+        lone.periodic.heartbeat()
         lone.clock.advance(HEARTBEAT_SECONDS)
     assert [progress.chain_id for _, _, progress in lone.of_kind(ActivationProgress)] == ["c-0", "c-1", "c-2"] * 2
 
@@ -212,7 +212,7 @@ def test_periodic_work_for_inactive_keys_does_not_grow_beyond_fifty(tmp_path):
     def reports(count):
         lone = isolated_with(tmp_path / str(count), count)
         for _ in range(20):
-            lone.replica.run_periodic()
+            lone.periodic.heartbeat()
             lone.clock.advance(HEARTBEAT_SECONDS)
         return len(lone.of_kind(ActivationProgress))
 

@@ -25,5 +25,5 @@ def test_rollback_is_detected_despite_mismatched_chain_id(tmp_path):
         sign_bytes=None,
     )
     for sequence in (7, 6):
-        lone.replica.received("node-1", Cosigned(1, CHAIN, (), (), replace(reported, sequence=sequence)))
+        lone.handlers.received("node-1", Cosigned(1, CHAIN, (), (), replace(reported, sequence=sequence)))
     assert not lone.replica.others.trusts("node-1", CHAIN, reported.nonce)

@@ -28,5 +28,5 @@ def test_standby_needs_evidence(own, other, is_on_standby):
         SimpleNamespace(chain_id=name, on_chain=SimpleNamespace(monitored_report=report))
         for name, (_, report) in (("own", own), ("other", other))
     )
-    recent = SimpleNamespace(quiet={"own": own[0], "other": other[0]}.get)
+    recent = SimpleNamespace(quiet_seconds={"own": own[0], "other": other[0]}.get)
     assert running_instead(chain, [sibling], recent) is (sibling if is_on_standby else None)

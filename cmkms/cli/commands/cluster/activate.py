@@ -49,7 +49,7 @@ from cmkms.core.votes.hrs import MAX_ROUND, Step
 from cmkms.core.votes.names import KeyId, chain_of, signs_for
 from cmkms.keys.state_file import SignState, render_state
 from cmkms.keys.types import address_of
-from cmkms.monitoring.status import group_by_text, name_some, summarize_problems
+from cmkms.monitoring.summaries import group_by_text, name_some, summarize_problems
 from cmkms.nodes.rpc.client import NodeRpc
 from cmkms.nodes.rpc.endpoint import RpcError
 from cmkms.nodes.rpc.schedule import INACTIVE_SECONDS

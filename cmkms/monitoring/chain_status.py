@@ -1,0 +1,330 @@
+"""The status of one chain, which is part of the snapshot in `status.py`.
+
+Values are already in their JSON form, with times in RFC 3339 UTC and signatures in base64.
+"""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Mapping
+from typing import Final, Literal
+
+from msgspec import Struct, field
+
+from cmkms.common.reports import KeyState, ProofReason, Stage
+from cmkms.core.guard.roster_id import majority
+from cmkms.core.votes.hrs import Step
+from cmkms.core.votes.names import ChainId
+from cmkms.monitoring.health import ChainHealth, Code
+from cmkms.monitoring.missed_blocks import MissRun
+from cmkms.monitoring.on_chain import OnChain
+from cmkms.monitoring.summaries import merge_subjects
+from cmkms.monitoring.times import short_duration
+from cmkms.problems import Problem
+from cmkms.problems.keys import RelayListsFormerMembers
+
+_ENDPOINT: Final = re.compile(r"(\w+://\S+): (.*)")
+
+
+class LastSigned(Struct, frozen=True):
+    """The last signature, in the format of CometBFT's state file. `signbytes` includes the length prefix."""
+
+    height: int
+    round: int
+    step: int
+    signature: str
+    signbytes: str
+
+    @property
+    def kind(self) -> str:
+        return {1: "proposal", 2: "prevote", 3: "precommit"}.get(self.step, "")
+
+
+class DisabledStatus(Struct, frozen=True):
+    """Why and when a guard was disabled."""
+
+    reason: str
+    since: str
+
+
+class VerificationStatus(Struct, frozen=True):
+    """How far a guard trusts its watermark, and how it decided the last vote that needed evidence.
+
+    Attributes:
+        trust: One of "verified", "intact", "inherited", "maybe-restored" or "unproven".
+        outcome: One of "verify", "accept", "wait" or "skip". It is None if there was no such vote, as are the rest.
+        rule: The name of the row of the decision table that applied.
+    """
+
+    trust: str
+    height: int | None = None
+    outcome: str | None = None
+    rule: str | None = None
+    reason: str | None = None
+
+
+class OwnGuardStatus(Struct, frozen=True):
+    """A local guard and its watermark.
+
+    Attributes:
+        state: One of "armed", "bound", "moved", "unborn", "fused" or "refused". See `describe_guard`.
+        members: The IDs of its roster's members, in order. Empty before activation.
+        reason: The operator action required for the guard to follow a membership change or accept a state file.
+    """
+
+    state: str
+    path: str
+    generation: int = 0
+    nonce: str = ""
+    sequence: int = 0
+    height: int = 0
+    round: int = 0
+    step: int = 0
+    sealed: bool = False
+    max_height: int | None = None
+    fuse: DisabledStatus | None = None
+    members: tuple[str, ...] = ()
+    reason: str = ""
+    verification: VerificationStatus | None = None
+
+
+class ConnectionStatus(Struct, frozen=True):
+    """The connection to one node.
+
+    Attributes:
+        state: One of "dialling", "waiting" (in the node's backlog), "handshaking", "connected" or "refused" (the node
+            is on another chain).
+        relay: The replica that the node's relay prefers. Empty if there is no relay.
+        relay_quorum: The number of replicas that must agree before the relay accepts a new key, or 0 if unknown.
+    """
+
+    address: str
+    state: str
+    since: str
+    detail: str = ""
+    remote_id: str = ""
+    requests: int = 0
+    relay: str = ""
+    relay_quorum: int = 0
+
+
+class PubKey(Struct, frozen=True):
+    """A consensus public key, in base64."""
+
+    type: str
+    value: str
+
+
+class RosterStatus(Struct, frozen=True):
+    """The current membership.
+
+    Attributes:
+        together: The quorum size.
+        since: When the last operator approved this membership. Empty for the initial membership.
+        approved_by: The replicas on which it was approved.
+    """
+
+    number: int
+    members: tuple[str, ...]
+    together: int
+    since: str = ""
+    approved_by: tuple[str, ...] = ()
+
+
+class KeyStatus(Struct, frozen=True):
+    """One of the validator's keys. `address` is empty while the key is being generated or cannot be loaded."""
+
+    address: str
+    state: KeyState
+
+
+class RpcStatus(Struct, frozen=True):
+    """One endpoint in `rpc`. It is up if it responds and keeps up with the chain."""
+
+    name: str
+    is_up: bool
+
+
+class Inclusion(Struct, frozen=True):
+    """What is known about the votes reaching the chain.
+
+    Attributes:
+        height: The latest final commit in which this replica has found the validator's precommit, or 0.
+        code: The problem code, if `text` describes a problem.
+        is_overdue: Whether no new height has been signed for several blocks, although a vote may be due.
+    """
+
+    state: Literal["included", "not-due", "standby", "unconfirmed", "unchecked"]
+    text: str
+    height: int = 0
+    code: str = ""
+    is_overdue: bool = False
+
+
+class ValidatorNode(Struct, frozen=True):
+    """One node, as seen by all replicas.
+
+    Attributes:
+        complaint: Set if it last asked for another chain.
+        is_voting: Whether it is connected, and has obtained a signature at the chain's latest height.
+    """
+
+    address: str
+    served_by: tuple[str, ...] = ()
+    round_trip_seconds: float | None = None
+    last_height: int | None = None
+    is_relay: bool = False
+    complaint: str = ""
+    is_voting: bool = False
+
+    @property
+    def activity(self) -> str:
+        last = "no vote requested yet" if self.last_height is None else f"last requested height {self.last_height}"
+        seconds = self.round_trip_seconds
+        return last if seconds is None else f"{last}, round trip {short_duration(seconds)}"
+
+
+class GuardEvidence(Struct, frozen=True):
+    """What is known about one member's guard. A time is empty if it is unknown.
+
+    Attributes:
+        last_vote: Its watermark, in words.
+        reason: Why it may have lost votes, or None if it has lost none or its release does not tell.
+        needs_proof: Whether it would hold or refuse the next vote.
+    """
+
+    replica: str
+    booted_at: str
+    last_vote: str
+    voted_at: str = ""
+    reason: ProofReason | None = None
+    needs_proof: bool = False
+
+
+class ProofEvidence(Struct, frozen=True):
+    """What an operator should know before confirming that a height is unsigned.
+
+    Attributes:
+        endpoints: What each endpoint in `rpc` shows, by name.
+        unknown_vote: A vote by this key that an endpoint shows and no guard has recorded, in words, or empty.
+    """
+
+    guards: tuple[GuardEvidence, ...]
+    endpoints: Mapping[str, str]
+    unknown_vote: str = ""
+
+
+class ChainStatus(ChainHealth, frozen=True):
+    """One chain's status: its health, key, guard, connections, last signature and refused requests.
+
+    Attributes:
+        refusals: The number of refused requests, by reason.
+        heights_missed: How many of the last `heights_counted` heights have no precommit from this validator.
+        nil_heights: The number of consecutive recent heights at which the node voted nil.
+        key_notice: Any problem with this replica's copy of the key.
+        key_silent_since: When the key stopped working on this replica. Empty if it works.
+    """
+
+    chain_id: ChainId
+    address: str
+    pub_key: PubKey
+    guard: OwnGuardStatus
+    connections: tuple[ConnectionStatus, ...] = ()
+    last_signed: LastSigned | None = None
+    signed_at: str = ""
+    """The time of the last signature. Empty if there has been none since startup."""
+    refusals: Mapping[str, int] = field(default_factory=dict)
+    heights_missed: int = 0
+    heights_counted: int = 0
+    nil_heights: int = 0
+    on_chain: OnChain | None = None
+    key_notice: str = ""
+    key_silent_since: str = ""
+    roster: RosterStatus | None = None
+    rotation: str = ""
+    """A description of the key rotation that is in progress or just completed, if any."""
+    keys: tuple[KeyStatus, ...] = ()
+    """Every key that the validator has had on this chain, oldest first."""
+    awaits_block: bool = False
+    """Whether the guard has just started, so that a vote that needs it waits for a sentry until the next block."""
+    rpc_problems: tuple[str, ...] = ()
+    """The cause and remedy for each failing `rpc` endpoint."""
+    rpc: tuple[RpcStatus, ...] = ()
+    misses: tuple[MissRun, ...] = ()
+    """The most recent runs of missed blocks, oldest first."""
+    inclusion: Inclusion | None = None
+    """None if the chain could not be opened, or if an earlier release reports it."""
+    nodes: tuple[ValidatorNode, ...] = ()
+    timeline: Mapping[Stage, float] = {}
+    """The seconds that a typical recent vote spent in each stage, longest first."""
+    warnings: Mapping[str, str] = {}
+    """The problems that do not keep the cluster from signing, by code."""
+    proof: ProofEvidence | None = None
+    """None unless a guard may have lost votes or is skipping a height."""
+
+    @property
+    def operator_task(self) -> str:
+        """What an operator must do before the next vote is signed, although the replicas are up. Empty if nothing."""
+        return self.warnings.get(Code.CONFIRMATION_NEEDED) or self.warnings.get(Code.NODE_GAVE_UP, "")
+
+    @property
+    def signed_height(self) -> int:
+        """The height of the last signature or, if that is unknown, of the last vote that a quorum has recorded."""
+        is_unused = (self.next.round, self.next.step) == (0, Step.PROPOSE)
+        return self.last_signed.height if self.last_signed else max(self.next.height - is_unused, 0)
+
+    def needs_proof(self, replica: str) -> bool:
+        return self.proof is not None and any(one.replica == replica and one.needs_proof for one in self.proof.guards)
+
+    @property
+    def is_on_standby(self) -> bool:
+        """Whether its nodes are running the other side of a hard fork."""
+        return self.inclusion is not None and self.inclusion.state == "standby"
+
+    @property
+    def is_unconfirmed(self) -> bool:
+        return self.inclusion is not None and self.inclusion.state == "unconfirmed"
+
+    @property
+    def has_stalled(self) -> bool:
+        """Whether votes are overdue. Without `rpc`, that is known only once there has been one."""
+        if self.inclusion is None or not self.inclusion.is_overdue:
+            return False
+        return self.is_unconfirmed or (self.inclusion.state == "unchecked" and bool(self.signed_at))
+
+    @property
+    def node_advice(self) -> str | None:
+        """Which of several nodes the validator can do without. None if it has only one, or none is voting."""
+        listed = {link.address for link in self.connections}  # A peer may have another address for the same node.
+        voting = [node.address for node in self.nodes if node.is_voting and node.address in listed]
+        if len(voting) > 1:
+            return f"{len(voting)} nodes are voting, so you can remove one"
+        return f"only {voting[0]} is voting, so keep it running" if voting and len(listed) > 1 else None
+
+    @property
+    def foreign_nodes(self) -> tuple[str, ...]:
+        found = {node.address: node.complaint for node in self.nodes if node.complaint}
+        found |= {link.address: link.detail for link in self.connections if link.state == "refused"}
+        return tuple(f"{address}: {complaint}" for address, complaint in found.items())
+
+    @property
+    def rpc_lines(self) -> tuple[str, ...]:
+        """The problems with the `rpc` endpoints. Earlier releases report a problem only if all endpoints fail."""
+        problems = self.rpc_problems or (self.on_chain.trouble if self.on_chain else "",)
+        found = ((_ENDPOINT.match(problem), problem) for problem in problems if problem)
+        return merge_subjects((named[2], f"rpc {named[1]}") if named else (text, "rpc") for named, text in found)
+
+    @property
+    def jail(self) -> Literal["", "Jailed", "Tombstoned"]:
+        """The penalty, if any, for which the chain has removed this validator from its set."""
+        if self.on_chain is None or not self.on_chain.is_jailed:
+            return ""
+        return "Tombstoned" if self.on_chain.is_tombstoned else "Jailed"
+
+    @property
+    def relay_notice(self) -> Problem | None:
+        """A warning if a relay still counts former members, and so needs more than a majority to accept a new key."""
+        link = max(self.connections, key=lambda link: link.relay_quorum, default=None)
+        if link is None or self.roster is None or link.relay_quorum <= majority(len(self.roster.members)):
+            return None
+        return RelayListsFormerMembers(link.address, link.relay_quorum, self.roster.members)

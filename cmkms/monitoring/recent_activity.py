@@ -1,0 +1,202 @@
+"""Merge local measurements and the peers' reports into one account of the cluster's recent activity.
+
+Any replica may have served a given vote, so explaining a missed block takes the evidence of all of them.
+"""
+
+from __future__ import annotations
+
+import time
+from collections import defaultdict
+from collections.abc import Callable, Iterable
+from itertools import chain, repeat
+from math import inf
+from typing import Final
+
+from cmkms.common.reports import (
+    Delays,
+    LinkReport,
+    Reach,
+    SignEvent,
+    SpanReport,
+    Stage,
+    Stall,
+    Timings,
+)
+from cmkms.core.votes.names import ChainId
+from cmkms.monitoring.missed_blocks import MissedBlocks
+from cmkms.monitoring.recent_nodes import RecentNodes
+from cmkms.monitoring.recent_requests import RecentRequests
+from cmkms.monitoring.recent_writes import SLOW_SYNC_SECONDS, RecentWrites
+from cmkms.monitoring.timeline import STALL_SECONDS, CompletedRequest, Evidence, Period, Span, Spans
+from cmkms.monitoring.times import short_duration
+from cmkms.monitoring.unsent_activity import UnsentActivity
+
+_REPORT_SECONDS: Final = 1.0
+"""The interval between a peer's reports."""
+_SILENT_SECONDS: Final = 3 * _REPORT_SECONDS
+"""If all peers are silent for longer than this, they may have signed without telling us."""
+_ONGOING_SECONDS: Final = 1.5 * _REPORT_SECONDS
+_REPORTED_SECONDS: Final = 0.001
+"""Shorter spans are not worth reporting to the peers."""
+_ALL_CHAINS: Final = ChainId("")
+
+
+class RecentActivity:
+    """Places every replica's activity on the local clock, and tracks the period for which that evidence is complete."""
+
+    def __init__(
+        self,
+        me: str,
+        chains: Iterable[ChainId],
+        on_request: Callable[[CompletedRequest], None],
+        clock: Callable[[], float] = time.monotonic,
+        wall: Callable[[], float] = time.time,
+    ) -> None:
+        """Track `chains` on the monotonic `clock`, and call `on_request` with every request that is recorded."""
+        self._me = me
+        self._on_request = on_request
+        self.clock: Final = clock
+        self._wall = wall
+        self.requests: Final = RecentRequests(clock)
+        self.writes: Final = RecentWrites(me, clock)
+        self.nodes: Final = RecentNodes()
+        self.unsent: Final = UnsentActivity(self.writes, clock)
+        self.blocks: Final = {chain_id: MissedBlocks(wall) for chain_id in chains}
+        self.pause = Period(-inf, -inf)
+        """When this process last failed to run."""
+        self._spans = defaultdict[ChainId, Spans](Spans)
+        self._complete_since = clock()
+        """The time since which this replica has heard of every request."""
+        self._heard_at = {me: inf}
+        self._peer_ages: dict[str, tuple[float, ...]] = {}
+        self._reported_at = clock()
+
+    def add_chain(self, chain_id: ChainId) -> None:
+        self.blocks.setdefault(chain_id, MissedBlocks(self._wall))
+
+    def record_request(self, event: SignEvent) -> None:
+        """Record a local request that was answered, or abandoned because its node disconnected."""
+        self.unsent.requests.append((event, now := self.clock()))
+        self._record(self._me, event, now, self._wall())
+
+    def record_span(
+        self, chain_id: ChainId, where: Stall, seconds: float, age: float = 0.0, *, share: bool = True
+    ) -> None:
+        """Record a span that ended `age` seconds ago. Unset `share` if the peers can see it for themselves."""
+        end = self.clock() - age
+        self._spans[chain_id].record(span := Span(where.stage, end - seconds, end, where.detail))
+        if share and seconds >= _REPORTED_SECONDS:
+            self.unsent.spans.append((chain_id, span))
+
+    def record_write(self, chain_id: ChainId, seconds: float) -> None:
+        self.writes.record_local(seconds)
+        if seconds < SLOW_SYNC_SECONDS:
+            self.record_span(chain_id, Stall(Stage.DISK), seconds)
+        else:  # A write blocks the event loop.
+            self.record_span(
+                _ALL_CHAINS, Stall(Stage.DISK, f"a write on {self._me} took {short_duration(seconds)}"), seconds
+            )
+
+    def record_link(self, link: LinkReport) -> None:
+        self.nodes.add_link(self._me, link)
+        self.unsent.links.append(link)
+
+    def record_reach(self, chain_id: ChainId, period: Period) -> None:
+        """Record that a local connection to a node was alive throughout `period`."""
+        if period.start <= period.end:
+            self.unsent.reached[chain_id] = period
+            self.nodes.add_reach(chain_id, period)
+
+    def receive_vitals(self, member: str, slow_write: float, reaches: Iterable[Reach]) -> None:
+        self.writes.record_stall(member, slow_write)
+        now = self.clock()
+        if now - max(self.writes.blocked_until, self.pause.end) < STALL_SECONDS:
+            return  # The report may have waited to be read, and would vouch for that time too. The next one covers it.
+        for reach in reaches:
+            if reach.chain_id in self.blocks and reach.age < _SILENT_SECONDS:
+                end = now - reach.age  # We may have missed the requests of any time that earlier reports did not cover.
+                self.nodes.add_reach(reach.chain_id, Period(end - min(reach.seconds, _SILENT_SECONDS), end))
+
+    def receive_timings(self, member: str, timings: Timings) -> None:
+        """Handle a peer's measurements."""
+        for span in timings.spans:
+            if span.chain_id in self.blocks or span.chain_id == _ALL_CHAINS:
+                end = self.clock() - span.age
+                self._spans[span.chain_id].record(
+                    Span(span.stage, end - span.seconds, end, span.detail, is_local=False)
+                )
+        for link in timings.links:
+            if link.chain_id in self.blocks:
+                self.nodes.add_link(member, link)
+
+    def receive_delays(self, member: str, delays: Delays) -> None:
+        """Handle a peer's report of its delays, which precedes the report of its requests."""
+        self._peer_ages[member] = delays.ages
+        write = SpanReport(_ALL_CHAINS, Stage.DISK, f"a write on {member} was slow", delays.slow_write, 0.0)
+        self.receive_timings(member, Timings((*delays.stalls, write) if write.seconds else delays.stalls))
+        if delays.has_disk_failed:
+            self.writes.failed_disks.add(member)
+
+    def receive_requests(self, member: str, sync_seconds: float, events: tuple[SignEvent, ...]) -> None:
+        self.writes.record_median(member, sync_seconds)
+        self._heard_at[member] = self.clock()
+        before, self._reported_at = self._reported_at, self.clock()
+        if self._reported_at - before > _SILENT_SECONDS:
+            self._complete_since = self._reported_at
+            for chain_id, blocks in self.blocks.items():
+                # If a node was waiting on us during the silence, it was not getting votes elsewhere, so those heights
+                # were really missed.
+                if self.requests.unanswered_since(chain_id, self._reported_at) > (before + self._reported_at) / 2:
+                    blocks.skip_unseen()
+        # Earlier releases report no ages.
+        for event, age in zip(events, chain(self._peer_ages.pop(member, ()), repeat(0.0)), strict=False):
+            self._record(member, event, self._reported_at - age, self._wall() - age)
+
+    def peer_down(self, member: str) -> None:
+        """Handle a peer's disconnection. Any signatures that it issued since its last report are unknown."""
+        self.writes.failed_disks.discard(member)
+        for chain_id, blocks in self.blocks.items():
+            self.nodes.remove_links(chain_id, member)
+            if any(request.at == member for request in self.requests.of(chain_id)):
+                blocks.skip_unseen()
+
+    def evidence(self, chain_id: ChainId) -> Evidence:
+        since = max(self._complete_since, self.requests.evicted_until(chain_id))
+        spans = *self._spans[chain_id], *self._spans[_ALL_CHAINS]
+        requests, links = self.requests.of(chain_id), self.nodes.links[chain_id]
+        # A relay or a second node stays connected here while the requests go to a replica that we no longer hear.
+        is_bypassed = requests and any(one.is_relay or one.address != requests[-1].event.who for one in links.values())
+        until = self._heard_at[requests[-1].at] if is_bypassed else inf
+        reached = [Period(start, min(end, until)) for start, end in self.nodes.reached[chain_id]]
+        return Evidence(requests, spans, since, self.clock(), reached)
+
+    def unreached_seconds(self, chain_id: ChainId) -> float:
+        """Return the seconds since any replica was known to reach one of the chain's nodes."""
+        ages = (self.clock() - period.end for period in self.nodes.reached[chain_id])
+        return min([self.requests.quiet_seconds(chain_id), *ages])
+
+    def stall(self, chain_id: ChainId) -> Stall | None:
+        """Return the root cause of the stall that is going on, if any."""
+        now, stalls = self.clock(), self._spans[chain_id].stalls
+        if not any(stall.end >= now - _ONGOING_SECONDS for stall in stalls):
+            return None
+        seconds, details = self.evidence(chain_id).timeline(now - _ONGOING_SECONDS - STALL_SECONDS, now)
+        return next((Stall(one, details.get(one, "")) for one in Stage if seconds.get(one, 0) >= STALL_SECONDS), None)
+
+    def block_seconds(self, chain_id: ChainId) -> float:
+        return (self.blocks.get(chain_id) or MissedBlocks(self._wall)).block_seconds
+
+    def _record(self, member: str, event: SignEvent, now: float, unix_time: float) -> None:
+        """Record a request that ended at `now`."""
+        if event.chain_id not in self.blocks:
+            return
+        self.nodes.add_height(member, event)
+        since = min(now - event.seconds, self.requests.unanswered_since(event.chain_id, now))
+        if event.result == "gone" or event.reason == "sealed":
+            self.blocks[event.chain_id].requested(event.height)
+        elif event.is_signed:
+            self.blocks[event.chain_id].signed(event, now - since, now, is_hearsay=member != self._me)
+        link = self.nodes.links[event.chain_id].get((member, event.who))
+        request = CompletedRequest(now, member, event, now - since, link.round_trip if link else 0.0, unix_time)
+        self.requests.add(request, since)
+        self._on_request(request)

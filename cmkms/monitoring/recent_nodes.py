@@ -1,0 +1,56 @@
+"""A bounded record of what all replicas have recently observed about the validator's nodes."""
+
+from __future__ import annotations
+
+from collections import defaultdict, deque
+from operator import itemgetter
+from typing import Final
+
+from cmkms.common.reports import (
+    LinkReport,
+    SignEvent,
+)
+from cmkms.core.votes.names import ChainId
+from cmkms.monitoring.eviction import to_evict
+from cmkms.monitoring.timeline import Period
+
+_MAX_PERIODS: Final = 16
+_MAX_LINKS: Final = 64
+"""Upper bound on the links and nodes of one chain, because a peer can report any address."""
+
+
+class RecentNodes:
+    """The links to each chain's nodes, the nodes' heights, and when they were reachable."""
+
+    def __init__(self) -> None:
+        self.links: Final = defaultdict[ChainId, dict[tuple[str, str], LinkReport]](dict)
+        """The latest measurement of each chain's links, by replica and address."""
+        self.heights: Final = defaultdict[ChainId, dict[str, int]](dict)
+        """The height that each of a chain's nodes last requested."""
+        self._height_sources = defaultdict[ChainId, dict[str, str]](dict)
+        """The replica that reported each of `heights`."""
+        self.reached: Final = defaultdict[ChainId, deque[Period]](lambda: deque(maxlen=_MAX_PERIODS))
+        """The periods in which any replica had a live connection to one of a chain's nodes."""
+
+    def add_reach(self, chain_id: ChainId, period: Period) -> None:
+        periods = self.reached[chain_id]
+        for other in [one for one in periods if one.start <= period.end and period.start <= one.end]:
+            periods.remove(other)
+            period = Period(min(period.start, other.start), max(period.end, other.end))
+        periods.append(period)
+
+    def add_link(self, member: str, link: LinkReport) -> None:
+        links = self.links[link.chain_id]
+        links[member, link.address] = link
+        if len(links) > _MAX_LINKS:
+            del links[to_evict(links, itemgetter(0))]
+
+    def add_height(self, member: str, event: SignEvent) -> None:
+        heights, sources = self.heights[event.chain_id], self._height_sources[event.chain_id]
+        heights[event.who], sources[event.who] = event.height, member
+        if len(heights) > _MAX_LINKS:
+            node = to_evict(sources, sources.get)
+            del heights[node], sources[node]
+
+    def remove_links(self, chain_id: ChainId, member: str) -> None:
+        self.links[chain_id] = {key: link for key, link in self.links[chain_id].items() if key[0] != member}

@@ -1,0 +1,59 @@
+"""Keep the election's voters and the peer connections in step with the rosters."""
+
+from __future__ import annotations
+
+from collections import defaultdict
+from collections.abc import Mapping
+from itertools import zip_longest
+from typing import Final
+
+from cmkms.cluster.peer_state import OtherReplicas
+from cmkms.core.guard.roster import Roster
+from cmkms.core.votes.names import KeyId
+from cmkms.replica.chain.chain import Chain
+from cmkms.replica.ports import PeerLinks
+
+
+class Voters:
+    """Admits a peer to elections and replication only while it is a connected member."""
+
+    def __init__(
+        self, chains: Mapping[KeyId, Chain], others: OtherReplicas, links: PeerLinks, raft_peers: set[str]
+    ) -> None:
+        """Maintain `raft_peers`, the set of peers to which Raft messages may be sent."""
+        self._chains = chains
+        self._others = others
+        self._leadership = others.leadership
+        self._links = links
+        self._raft_peers = raft_peers
+        self._rosters: list[Roster | None] = []
+        self.stopping: Final[set[str]] = set()
+        """The peers that have announced a graceful shutdown."""
+
+    @property
+    def has_roster(self) -> bool:
+        return any(self._rosters)
+
+    def follow_rosters(self) -> None:
+        """Update the election voters and the peer connections whenever a roster changes."""
+        rosters = [chain.roster for chain in self._chains.values()]
+        if any(now is not before for now, before in zip_longest(rosters, self._rosters)):
+            self._rosters = rosters
+            identities = defaultdict[str, set[bytes]](set)
+            for member in (member for roster in filter(None, rosters) for member in roster.members):
+                identities[member.id].add(member.identity)
+            signing = self._others.identities = {member: frozenset(found) for member, found in identities.items()}
+            self._leadership.set_voters(frozenset(signing or self._others.members))
+            self.follow_connections()
+            self._links.set_members(signing)
+
+    def follow_connections(self) -> None:
+        """Tell the election which members have connected or disconnected."""
+        before = self._raft_peers.copy()
+        members = {other.member for other in self._others if self._others.is_member(other)}
+        self._raft_peers.clear()
+        self._raft_peers.update(members)
+        for member in sorted(before - members):
+            self._leadership.peer_down(member, goodbye=member in self.stopping)
+        for member in sorted(members - before):
+            self._leadership.peer_up(member)
