@@ -19,7 +19,8 @@
 #
 # Attach the node to the `signing` network as `validator`, with priv_validator_laddr = "tcp://0.0.0.0:26659". Keep everything
 # except the replicas off that network, because CometBFT does not authenticate its signer. The replicas look up what the key has
-# signed at --rpc, so the node's RPC port must listen on that network too. Outside an evaluation, use a sentry's instead.
+# signed at --rpc, so the node's RPC port must listen on that network too. Outside an evaluation, list two sentries instead,
+# and connect the node through the relay (docs/INSTALL.md).
 
 name: cmkms
 

@@ -3,7 +3,7 @@ all:
   vars:
     ansible_user: root  # or any user who can sudo
     cmkms_chain_id: testnet-1
-    cmkms_rpc: http://10.0.0.30:26657  # a sentry, not a load balancer
+    cmkms_rpc: ["http://10.0.0.30:26657", "http://10.0.0.31:26657"]  # two independent sentries, not a load balancer
     cmkms_key_file: priv_validator_key.json  # relative to this file
     cmkms_shares: false  # true splits the key; without a key file, the replicas generate a new one
     cmkms_init_options: [--http-addr, ":8080"]  # exposes the replicas' metrics, which are otherwise on loopback

@@ -1,11 +1,20 @@
-# A Service for the sentry's RPC port, which config.toml refers to as `rpc`. A sentry is a node on the same chain that does not
-# depend on a signer. If yours already has an address, put that in config.toml and remove this file from kustomization.yaml.
+# A Service for each sentry's RPC port, which config.toml lists in `rpc`. A sentry is a node on the same chain that does not
+# depend on a signer. If yours already have addresses, put those in config.toml and remove this file from kustomization.yaml.
 apiVersion: v1
 kind: Service
 metadata: {name: sentry}
 spec:
   clusterIP: None
-  # The labels of exactly one pod. For more sentries, add one Service for each and list them all in `rpc`.
+  # The labels of exactly one pod, so that every query reaches the same node.
   selector: {app.kubernetes.io/name: sentry}
+  ports:
+    - {name: rpc, port: 26657}
+---
+apiVersion: v1
+kind: Service
+metadata: {name: sentry-2}
+spec:
+  clusterIP: None
+  selector: {app.kubernetes.io/name: sentry-2}
   ports:
     - {name: rpc, port: 26657}

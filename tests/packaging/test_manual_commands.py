@@ -23,7 +23,7 @@ from tests.support.sentry_rpc import sentry
 OBSTACLE = why_none() or why_not_here() or ("" if shutil.which("sudo") else "needs sudo")
 HOME = "/var/lib/cmkms"
 CMKMS = "sudo -u cmkms cmkms"
-ADDRESSES = ["10.0.0.10", "10.0.0.11", "10.0.0.12", "10.0.0.20", "10.0.0.30"]
+ADDRESSES = ["10.0.0.10", "10.0.0.11", "10.0.0.12", "10.0.0.20", "10.0.0.40"]
 KEY, SECOND_KEY = generate_key(), generate_key()
 
 
@@ -36,6 +36,11 @@ def printed(page, phrase):
     """Return the commands in the first block of a page that contains `phrase`."""
     blocks = fences((repository() / "docs" / f"{page}.md").read_text())
     return script_of(next(block for block in blocks if phrase in block.text)).strip()
+
+
+def without_sentries(script):
+    """Remove `--rpc`, because the simulated nodes, which listen in the relays' place, have no chain behind them."""
+    return re.sub(r"--rpc \S+", "", script)
 
 
 def shell(host, script):
@@ -66,7 +71,8 @@ def site(tmp_path):
             disks = {HOME: disk, "/mnt": disk.parent}
             hosts.append(stack.enter_context(Machine(tmp_path / disk.name, disks, network)))
             install(hosts[-1])
-        shell(hosts[0], printed("KEYS", "cluster init --shares") + " --key priv_validator_key.json; cp -a homes/* /mnt")
+        init = without_sentries(printed("KEYS", "cluster init --shares"))
+        shell(hosts[0], f"{init} --key priv_validator_key.json; cp -a homes/* /mnt")
         for host in hosts:
             shell(host, f"chown -R cmkms:cmkms {HOME}; systemctl start cmkms")
         for host in hosts:
@@ -100,19 +106,18 @@ async def test_one_of_two_chains_moves_to_tmkms_and_back(site):
 
     @asynccontextmanager
     async def node_of(chain, number, key):
-        node = SimulatedNode(f"tcp://{ADDRESSES[3 + number]}:26659", chain)
+        node = SimulatedNode(f"tcp://{ADDRESSES[3 + number]}:9440", chain)
         node.knows(key.pub_key)
         async with AsyncExitStack() as stack:
             with on(networks[3 + number]):
                 await stack.enter_async_context(node)
             yield node
 
-    # The second chain has no sentry here.
-    await everywhere(re.sub(r"--rpc \S+", "", printed("REFERENCE", "chain add testnet-2")))
+    await everywhere(without_sentries(printed("REFERENCE", "chain add testnet-2")))
     await everywhere(f"{CMKMS} cluster wait --skip-inactive")
     await run(f"{CMKMS} cluster activate testnet-2 --never-signed --yes")
 
-    add = f"{CMKMS} chain add testnet-3 --validator-addr tcp://10.0.0.30:26660 --key"
+    add = f"{CMKMS} chain add testnet-3 --validator-addr tcp://10.0.0.40:26660 --key"
     for mistake in (
         f"{add} testnet-2.json",
         f"{CMKMS} state export testnet-1 --out state.json",
@@ -140,7 +145,7 @@ async def test_one_of_two_chains_moves_to_tmkms_and_back(site):
     async with node_of("testnet-2", 1, SECOND_KEY) as node:
         await signed(node, vote(1))
 
-    await everywhere(f"{CMKMS} chain add testnet-1 --validator-addr tcp://10.0.0.20:26659")
+    await everywhere(f"{CMKMS} chain add testnet-1 --validator-addr tcp://10.0.0.20:9440")
     assert (await run(f"{CMKMS} cluster activate testnet-1 --confirm testnet-1")).endswith("the key for testnet-1\n")
     assert "the guard" in await run(printed("INCIDENTS", "state import"))
 

@@ -158,3 +158,11 @@ def test_cutover_of_a_replaced_host_includes_the_edit_of_the_replicas():
     steps = [line.strip() for line in STEPS["cutover_steps"](*arguments, is_new_key=False, has_sentry=False)]
     assert steps.index(f"validator_addr = ['{NEW}']") < steps.index(POINTING[0])
     assert steps[-1] == "sudo -u cmkms cmkms cluster activate --from STATE_FILE"
+
+
+def test_cutover_prepares_everything_before_it_stops_the_node():
+    cluster = Cluster([new_node()], [OLD])
+    arguments = (cluster.changes, cluster.nodes, VALIDATOR, "testnet-1", "kms0")
+    text = "\n".join(STEPS["cutover_steps"](*arguments, is_new_key=False, has_sentry=True))
+    order = ["back up the key", NEW, POINTING[0], "Stop the node", "remove the key", "Start the node", "Activate"]
+    assert sorted(order, key=text.index) == order

@@ -26,7 +26,7 @@ PAGE = (Path(__file__).parents[2] / "docs" / "OPERATING.md").read_text()
 NODE = "10.0.0.20"
 PORT = 9440
 """The port that the manual's commands dial. They expect a relay there, but a node works too."""
-SENTRY = "10.0.0.30"
+SENTRIES = ("10.0.0.30", "10.0.0.31")
 CHAIN = "testnet-1"
 RELEASED = "5953896"
 """The last release that changed membership without elections."""
@@ -116,7 +116,7 @@ def hosts(tmp_path, make_node):
 
 @pytest.fixture
 def sentry(hosts, make_node):
-    """The sentry that the manual's commands put in `rpc`. New guards do not sign while it is down or behind."""
+    """One node at both of the manual's `rpc` addresses. New guards do not sign while it is down or behind."""
     node, _ = hosts
     # At full speed, a chain's only validator outruns its sentry.
     node._set("consensus", "timeout_commit", "1s")
@@ -128,8 +128,10 @@ def sentry(hosts, make_node):
         consensus=AT_THE_USUAL_PACE,
         keeps_its_key=True,
     )
-    subprocess.run(["ip", "address", "add", f"{SENTRY}/24", "dev", "switch"], check=True)
-    sentry._set("rpc", "laddr", f"{sentry.rpc.replace('http', 'tcp')},tcp://{SENTRY}:26657")
+    for address in SENTRIES:
+        subprocess.run(["ip", "address", "add", f"{address}/24", "dev", "switch"], check=True)
+    listeners = [sentry.rpc.replace("http", "tcp"), *(f"tcp://{address}:26657" for address in SENTRIES)]
+    sentry._set("rpc", "laddr", ",".join(listeners))
     sentry.join(node.genesis(), [node])
     node.join(node.genesis(), [sentry])
     sentry.start()

@@ -103,7 +103,8 @@ class Chain:
         )
         server.path("/root/tmkms.toml").write_text(config)
         server.run("systemd-run", "--unit=tmkms", "/usr/local/bin/tmkms", "start", "-c", "/root/tmkms.toml")
-        self._remove_key('priv_validator_laddr = "tcp://0.0.0.0:26659"')
+        self._node.path(_KEY).unlink()
+        self._set_laddr('priv_validator_laddr = "tcp://0.0.0.0:26659"')
 
     def restart_node(self):
         """Restart the validator's node, and return how often it exited before it voted again."""
@@ -142,18 +143,18 @@ class Chain:
         last = self.height() + count
         wait_until(lambda: self.height() >= last, SECONDS, "the chain advances")
 
-    def _remove_key(self, laddr):
-        self._node.path(_KEY).unlink()
+    def _set_laddr(self, laddr):
         config = self._node.path(f"{HOME}/config/config.toml")
         config.write_text(re.sub(r"(?m)^priv_validator_laddr.*", laddr, config.read_text()))
 
     def use_signer(self, laddr, unit_lines):
-        """Stop the node, remove its key, add these lines to its configuration and its unit, and start it again."""
-        self._node.run("systemctl", "stop", "cometbft")
-        self._remove_key(laddr)
+        """Add these lines to the running node's unit and configuration, and restart it without its key."""
         with self._node.path(UNIT).open("a") as unit:
             unit.write("\n".join(unit_lines))
         self._node.run("systemctl", "daemon-reload")
+        self._set_laddr(laddr)
+        self._node.run("systemctl", "stop", "cometbft")
+        self._node.path(_KEY).unlink()
         self._node.run("systemctl", "start", "cometbft")
 
     def _ask(self, method, server=None, **parameters):

@@ -83,6 +83,9 @@ class Site(Network):
         self._inventory = yaml.safe_load((ANSIBLE / "inventory.example.yaml").read_text())
         self.variables, self.groups = self._inventory["all"]["vars"], self._inventory["all"]["children"]
         self.variables["cmkms_archive"] = str(archive)
+        # Not every test chain has a second sentry.
+        self.example_sentries = self.variables["cmkms_rpc"]
+        self.variables["cmkms_rpc"] = self.example_sentries[0]
 
     def __enter__(self):
         super().__enter__()

@@ -90,7 +90,7 @@ def fork(site, chain):
 
 @pytest.mark.parametrize("shares", [False, True], ids=["whole key", "shares"])
 def test_validator_votes_after_a_cutover_a_compromise_and_a_fork(site, chain, archive, shares):
-    site.variables["cmkms_shares"] = shares
+    site.variables.update(cmkms_shares=shares, cmkms_rpc=site.example_sentries)
     chain.start()
     site.play()
     (site.controller / site.variables["cmkms_key_file"]).unlink()

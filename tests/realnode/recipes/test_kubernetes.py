@@ -64,18 +64,19 @@ def site(request, tmp_path, image) -> Iterator[Site]:
         cluster = Cluster(tmp_path / "cluster", image, cleanup)
         cleanup.enter_context(on(cluster.network.pid))
         nodes = {}
-        for name in ("validator", "sentry"):
+        for name in ("validator", "sentry", "sentry-2"):
             metadata = Metadata(name, "validators", {"app.kubernetes.io/name": name})
-            pod = cluster.add_pod(metadata, is_ready=name == "sentry")
+            pod = cluster.add_pod(metadata, is_ready=name != "validator")
             nodes[name] = DeployedNode(tmp_path / name, pod.address, keeps_its_key=True)
             cleanup.callback(nodes[name].close)
-        validator, sentry = nodes.values()
+        validator, sentry, second_sentry = nodes.values()
         genesis = validator.genesis()
         if power := getattr(request, "param", 0):
             genesis["validators"].append(sentry.genesis()["validators"][0] | {"power": str(power)})
         for node in nodes.values():
             node.join(genesis, [])
         validator.dial(sentry)
+        sentry.dial(second_sentry)
         for name, node in reversed(nodes.items()):
             with on(cluster.pods[name].network.pid):
                 node.start()

@@ -13,7 +13,12 @@ from cmkms.config.writing import render_sample
 REPOSITORY = Path(__file__).parents[3]
 
 # The flags behind configs/config.toml: a cluster member whose peer list has not been filled in yet.
-SHOWN = Flags(raft_addr="10.0.0.10:9430", chain_id="testnet-1", validator_addr=("tcp://10.0.0.20:26659",))
+SHOWN = Flags(
+    raft_addr="10.0.0.10:9430",
+    chain_id="testnet-1",
+    validator_addr=("tcp://10.0.0.20:9440",),
+    rpc=("http://10.0.0.30:26657", "http://10.0.0.31:26657"),
+)
 
 
 def test_sample_in_repository_matches_generated_file():

@@ -22,7 +22,7 @@ cmkms_address: "{{ ansible_host | default(inventory_hostname) }}"
 # Per replica: its ID and its port for peer traffic.
 cmkms_id: "{{ inventory_hostname }}"
 cmkms_peer_port: 9430
-# Per replica: the RPC endpoint of a sentry, or a list of them.
+# Per replica: the RPC endpoints of the sentries, as a list or a single URL. List two independent ones.
 cmkms_rpc: []
 # More options for `cmkms cluster init`, such as [--http-addr, ":8080"] or [--recovery, PUBKEY]. Only --http-addr,
 # --raft-addr, --rpc, --log-level and --log-format may differ between replicas.

@@ -35,13 +35,12 @@ def cutover_steps(
         lines.append(
             "Until you complete these steps, doctor reports that they cannot sign and that no node is listening."
         )
-        steps = [
-            ["Stop the node and the old signer, make sure that the signer cannot restart, and move the key offline."]
-        ]
+        steps = [["While the old signer is still signing, back up the key offline."]]
     steps += _edit_replicas(changes, chain_id)
-    steps += [_point_at_relay(node, "start") for node in nodes] or [
-        ["Set priv_validator_laddr in the node's config.toml, and start the node."]
-    ]
+    steps += [_point_at_relay(node) for node in nodes] or [["Set priv_validator_laddr in the node's config.toml."]]
+    if not is_new_key:
+        steps.append(["Stop the node and the old signer. Disable that signer, and remove the key from its host."])
+    steps += [_start(node, "start") for node in nodes] or [["Start the node."]]
     if not is_new_key:
         source = "" if has_sentry else " --from STATE_FILE"
         steps.append([f"Activate the cluster on {replica}:", f"  {_CMKMS} cluster activate{source}"])
@@ -54,7 +53,7 @@ def node_steps(changes: Facts, chain_id: str, replica: str) -> list[str]:
         return []
     names = " and ".join(node["name"] for node in joining)
     # A node exits unless a signer answers within 3 s of its start, so the replicas must dial its relay by then.
-    connect = [*_edit_replicas(changes, chain_id), *(_point_at_relay(node, "restart") for node in joining)]
+    connect = _edit_replicas(changes, chain_id) + [_point_at_relay(node) + _start(node, "restart") for node in joining]
     status = f"  {_CMKMS} status"
     if changes["awaits_node"]:
         headline = "No node is connected, so the validator is NOT SIGNING until you complete these steps in order."
@@ -80,7 +79,7 @@ def _set_nodes(replicas: str, chain_id: str, addresses: Sequence[str]) -> Step:
     ]
 
 
-def _point_at_relay(node: Facts, verb: str) -> Step:
+def _point_at_relay(node: Facts) -> Step:
     laddr = node["relay_laddr"]
     config = (
         f"{node['node_homes'][0]['path']}/config/config.toml" if len(node["node_homes"]) == 1 else "its config.toml"
@@ -97,8 +96,12 @@ def _point_at_relay(node: Facts, verb: str) -> Step:
             "Reload the unit:",
             "  sudo systemctl daemon-reload",
         ]
-    start = f"{verb.capitalize()} the node"
-    return [*step, f"{start}:", f"  sudo systemctl {verb} {unit}"] if unit else [*step, f"{start}."]
+    return step
+
+
+def _start(node: Facts, verb: str) -> Step:
+    start, unit = f"{verb.capitalize()} the node on {node['name']}", _unit(node)
+    return [f"{start}:", f"  sudo systemctl {verb} {unit}"] if unit else [f"{start}."]
 
 
 def _unit(node: Facts) -> str:
