@@ -1,4 +1,4 @@
-"""Show an operator the evidence about a held height, take the confirmation, and say what happens next."""
+"""Show an operator the evidence about a held vote, take the confirmation, and say what happens next."""
 
 from __future__ import annotations
 

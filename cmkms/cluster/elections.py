@@ -52,9 +52,9 @@ _LONGEST_DECAY: Final = 0.8
 
 
 class Lease(Struct, frozen=True):
-    """A leader lease: its holder, its term and its expiry time (seconds on `CLOCK_BOOTTIME`)."""
+    """A lease: its leader, its term and its expiry time (seconds on `CLOCK_BOOTTIME`)."""
 
-    holder: str
+    leader: str
     term: int
     until: float
 
@@ -239,7 +239,7 @@ class Election:
         return isinstance(self.role, Leader) and now < self.role.confirmed + self.timing.lease
 
     def lease(self, now: float) -> Lease | None:
-        """Return the lease held by this member or by the leader that it follows, or None if there is none."""
+        """Return the lease of this member or of the leader that it follows, or None if there is none."""
         match self.role:
             case Leader(term=term, confirmed=confirmed) if self.leads(now):
                 return Lease(self._me, term, min(confirmed, now) + self.timing.lease)

@@ -57,10 +57,10 @@ _REPLICATE_SECONDS: Final = 0.1
 
 
 class _Reported(NamedTuple):
-    """The state whose changes trigger the `changed` callback. `holder` is empty if there is no lease."""
+    """The state whose changes trigger the `changed` callback. `leader` is empty if there is no lease."""
 
     term: int
-    holder: str
+    leader: str
     lease_term: int
 
 
@@ -129,7 +129,7 @@ class Leadership:
 
     @property
     def lease(self) -> Lease | None:
-        """The current lease, held either by this replica or by the leader whose heartbeats it receives."""
+        """The current lease, which belongs to this replica or to the leader whose heartbeats it receives."""
         return self.election.lease(self._clock())
 
     @property
@@ -148,7 +148,7 @@ class Leadership:
 
         The lease itself may lapse and recover between two calls.
         """
-        return self._reported.lease_term if self._reported.holder == self._me else None
+        return self._reported.lease_term if self._reported.leader == self._me else None
 
     # ----------------------------------------------------------------------------------------------------------- events
 
@@ -173,7 +173,7 @@ class Leadership:
         """Handle a message from a peer. Raises `PeerError` if it is invalid."""
         message = decode(data)
         if isinstance(message, ShareView):
-            self.release(View.decode(message.view))
+            self.replicate(View.decode(message.view))
             return
         if member not in self.members:
             return  # replicas can briefly disagree about who is a voter
@@ -189,9 +189,9 @@ class Leadership:
         """Process timeouts. Call this every `Timing.tick` seconds; any exception terminates the process."""
         self._run(self._tick)
 
-    def release(self, news: View) -> None:
+    def replicate(self, updates: View) -> None:
         """Merge new signatures into the view and replicate them."""
-        self._run(lambda: self._merge(news))
+        self._run(lambda: self._merge(updates))
 
     def broadcast_signatures(self, key_ids: Iterable[KeyId]) -> None:
         """Send the last signatures of these keys to all peers immediately, ahead of any later message."""
@@ -233,13 +233,13 @@ class Leadership:
         if state == self._reported:
             return
         led, self._reported = self.led_term, state
-        if state.holder == self._me:
+        if state.leader == self._me:
             self._merge(View(lease=LeaseTaken(state.lease_term, self._me)))
         self._changed(led)
 
     def _current_state(self) -> _Reported:
         lease = self.lease
-        return _Reported(self.term, "", 0) if lease is None else _Reported(self.term, lease.holder, lease.term)
+        return _Reported(self.term, "", 0) if lease is None else _Reported(self.term, lease.leader, lease.term)
 
     # ------------------------------------------------------------------------------------------- connections and timers
 
@@ -421,8 +421,8 @@ class Leadership:
         if self.view.names:
             self._send_message(member, ShareView(self.view.encode()))
 
-    def _merge(self, news: View) -> None:
-        self._unsent |= self.view.merge(news)
+    def _merge(self, updates: View) -> None:
+        self._unsent |= self.view.merge(updates)
 
     def _apply(self, delta: bytes) -> None:
         """Merge a committed delta, skipping it if another release wrote it in an unknown format."""
@@ -444,8 +444,8 @@ class Leadership:
             for delta in self.view.deltas(self._unsent):
                 self._raft.propose(delta)
         else:
-            news = ShareView(self.view.encode(self._unsent))
-            if leader not in self.election.linked or not self._send_message(leader, news):
+            updates = ShareView(self.view.encode(self._unsent))
+            if leader not in self.election.linked or not self._send_message(leader, updates):
                 return
         self._unsent = set()
         self._next_broadcast_at = now + _REPLICATE_SECONDS

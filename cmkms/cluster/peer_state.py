@@ -91,7 +91,7 @@ class OtherReplicas(Struct):
     leadership: Leadership
     clock: Callable[[], float]
     trusts: Callable[[str, KeyId, bytes], bool]
-    """Returns True if the guard file with the given nonce has never been seen to roll back."""
+    """Returns True if the guard file with the given ID has never been seen to roll back."""
     identities: Mapping[str, frozenset[bytes]] = field(default_factory=dict)
     """The identities of the members of all current rosters, by ID. Empty until a key is active."""
     status_changes: int = 0
@@ -189,7 +189,7 @@ class OtherReplicas(Struct):
             other.member: ObservedGuard(other.member, other.identity, claim)
             for other in self._connected.values()
             if (claim := other.guards.get(key_id)) is not None
-            and (claim.phase not in _COUNTED or self.trusts(other.member, key_id, claim.nonce))
+            and (claim.phase not in _COUNTED or self.trusts(other.member, key_id, claim.file_id))
         }
 
     def statuses_to_relay(self) -> Iterator[tuple[str, RelayedStatus]]:
@@ -246,8 +246,8 @@ class OtherReplicas(Struct):
         if self.leadership.leads:
             return LocalLeader()
         lease = self.leadership.lease
-        if lease is not None and lease.holder in self._connected:
-            return ViaPeer(lease.holder, lease.holder, lease.term)
+        if lease is not None and lease.leader in self._connected:
+            return ViaPeer(lease.leader, lease.leader, lease.term)
         reported = self._reported_route()
         if reported is not None:
             return reported

@@ -44,19 +44,19 @@ _MAX_LEASES: Final = 16
 
 
 class LeaseTaken(Struct, frozen=True, order=True):
-    """Records that `holder` became the leader in `term`."""
+    """Records that `leader` became the leader in `term`."""
 
     term: int
-    holder: str
+    leader: str
 
 
-class _Released(NamedTuple):
+class _Issued(NamedTuple):
     chain_id: KeyId
     state: SignState
 
 
 class _Content(NamedTuple):
-    chains: Sequence[_Released]
+    chains: Sequence[_Issued]
     leases: Sequence[LeaseTaken]
 
 
@@ -68,7 +68,7 @@ def _check_signed(data: bytes) -> bytes:
 
 _NAME: Final = name(_MAX_NAME, "I")
 _CHAIN: Final = Record(
-    _Released,
+    _Issued,
     chain_id=_NAME,
     state=Record(
         SignState,
@@ -81,15 +81,15 @@ _CHAIN: Final = Record(
 _CONTENT: Final = Record(
     _Content,
     chains=Many("H", MAX_CHAINS, _CHAIN),
-    leases=Many("H", _MAX_LEASES, Record(LeaseTaken, term=NUMBER, holder=_NAME)),
+    leases=Many("H", _MAX_LEASES, Record(LeaseTaken, term=NUMBER, leader=_NAME)),
 )
 
 
 class View:
     """The last signature issued for each key, and the latest leader."""
 
-    def __init__(self, released: Mapping[KeyId, SignState] | None = None, lease: LeaseTaken | None = None) -> None:
-        self.states = dict(released or {})
+    def __init__(self, last_issued: Mapping[KeyId, SignState] | None = None, lease: LeaseTaken | None = None) -> None:
+        self.states = dict(last_issued or {})
         self.lease = lease
 
     @property
@@ -97,7 +97,7 @@ class View:
         """The IDs of the keys that have a signature, plus `LEASE` if there has been a leader."""
         return {*self.states, *([LEASE] if self.lease else [])}
 
-    def released(self, key_id: KeyId) -> SignState | None:
+    def last_issued(self, key_id: KeyId) -> SignState | None:
         """Return the last known signature for a key."""
         return self.states.get(key_id)
 
@@ -105,7 +105,7 @@ class View:
         """Encode the given entries of the view, or all of them by default."""
         named = sorted(self.names if names is None else names)
         leases = [self.lease] if self.lease is not None and LEASE in named else []
-        chains = [_Released(key_id, self.states[key_id]) for key_id in named if key_id != LEASE]
+        chains = [_Issued(key_id, self.states[key_id]) for key_id in named if key_id != LEASE]
         return _VERSION + _CONTENT.write(_Content(chains, leases))
 
     def deltas(self, names: Iterable[KeyId]) -> list[bytes]:
@@ -129,20 +129,22 @@ class LocalView(View):
     called after a merge has changed that key's entry.
     """
 
-    def __init__(self, admit: Callable[[KeyId, SignState], SignState | None], risen: Callable[[KeyId], None]) -> None:
+    def __init__(
+        self, admit: Callable[[KeyId, SignState], SignState | None], on_advance: Callable[[KeyId], None]
+    ) -> None:
         super().__init__()
-        self._admit, self._risen = admit, risen
+        self._admit, self._on_advance = admit, on_advance
 
     def merge(self, news: View | bytes) -> set[KeyId]:
         """Merge another view and return the names of the changed entries. Raises `PeerError` for invalid bytes."""
         other = news if isinstance(news, View) else View.decode(news)
-        risen = [key_id for key_id, state in sorted(other.states.items()) if self._join(key_id, state)]
+        on_advance = [key_id for key_id, state in sorted(other.states.items()) if self._join(key_id, state)]
         newer = other.lease is not None and (self.lease is None or other.lease > self.lease)
         if newer:
             self.lease = other.lease
-        for key_id in risen:
-            self._risen(key_id)
-        return {*risen, *([LEASE] if newer else [])}
+        for key_id in on_advance:
+            self._on_advance(key_id)
+        return {*on_advance, *([LEASE] if newer else [])}
 
     def _join(self, key_id: KeyId, state: SignState) -> bool:
         known = self.states.get(key_id)

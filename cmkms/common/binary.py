@@ -227,17 +227,17 @@ class OrNone(Form[T | None]):
     """An optional value, encoded either as `some` followed by the value or as `none`."""
 
     def __init__(self, form: Form[T], *, none: bytes, some: bytes = b"") -> None:
-        self._form, self._none, self._some = form, none, some
+        self._form, self._absent_tag, self._present_tag = form, none, some
 
     def write(self, value: T | None) -> bytes:
-        return self._none if value is None else self._some + self._form.write(value)
+        return self._absent_tag if value is None else self._present_tag + self._form.write(value)
 
     def read(self, data: bytes, at: int) -> tuple[T | None, int]:
-        if data.startswith(self._none, at):
-            return None, at + len(self._none)
-        if not data.startswith(self._some, at):
+        if data.startswith(self._absent_tag, at):
+            return None, at + len(self._absent_tag)
+        if not data.startswith(self._present_tag, at):
             raise ValueError("invalid presence marker for an optional value")
-        return self._form.read(data, at + len(self._some))
+        return self._form.read(data, at + len(self._present_tag))
 
 
 class Many(Form[tuple[T, ...]]):
@@ -284,10 +284,10 @@ class Record(Form[T]):
         return b"".join([write(get(value)) for get, write in self._writes])
 
     def read(self, data: bytes, at: int) -> tuple[T, int]:
-        parts = {}
+        values = {}
         for field, read in self._reads:
-            parts[field], at = read(data, at)
-        value = self.type(**parts)
+            values[field], at = read(data, at)
+        value = self.type(**values)
         if self._check is not None:
             self._check(value)
         return value, at

@@ -108,7 +108,7 @@ class Home(Struct, frozen=True):
     def guard_file(self, key_id: KeyId) -> Path:
         return self.chain_dir(key_id) / "guard"
 
-    def released_file(self, key_id: KeyId) -> Path:
+    def last_issued_file(self, key_id: KeyId) -> Path:
         """Return the file that holds the last signature issued for a key, with its sign-bytes."""
         return self.chain_dir(key_id) / "last_released.json"
 
@@ -356,7 +356,7 @@ class HomeLockedError(UnavailableError):
 
 
 class HomeLock:
-    """An exclusive lock on a home directory, held until it is closed."""
+    """An exclusive lock on a home directory, which lasts until it is closed."""
 
     def __init__(self, home: Home, holder: str) -> None:
         """Acquire the lock, or raise HomeLockedError. `holder` describes this process in that error's message."""

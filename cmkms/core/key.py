@@ -43,26 +43,28 @@ class Granted(Struct, frozen=True):
         if roster is None or roster.key_hash != key_hash:
             return False
         accepted = {
-            answer.nonce
+            answer.file_id
             for answer in self.answers
             if isinstance(answer.verdict, Accepted) and answer.roster_id == roster.id and answer.digest == digest
         }
-        nonces = _guard_nonces(roster)
-        return bool(nonces) and len(accepted & nonces) >= roster.needed
+        file_ids = _guard_file_ids(roster)
+        return bool(file_ids) and len(accepted & file_ids) >= roster.needed
 
 
 def granted_by(record: GuardRecord, sign_bytes: bytes, roster: Roster) -> Granted:
     """Return the proof that one guard's record provides. It is a quorum only if the key has no other guard."""
-    held = digest_of(record.sign_bytes or b"")
+    digest = digest_of(record.sign_bytes or b"")
     verdict = Accepted(advances=False) if record.armed else Blocked(record.hrs)
-    answer = Answered(0, record.chain_id, record.roster_id, record.hrs, held, record.nonce, record.sequence, verdict)
+    answer = Answered(
+        0, record.chain_id, record.roster_id, record.hrs, digest, record.file_id, record.sequence, verdict
+    )
     return Granted(sign_bytes, roster, (answer,))
 
 
 @lru_cache(maxsize=4096)
-def _guard_nonces(roster: Roster) -> frozenset[bytes]:
-    """Return the nonces of a roster's guard files, or an empty set if two of its quorums could be disjoint."""
-    return frozenset(member.nonce for member in roster.members) if roster.is_sound else frozenset()
+def _guard_file_ids(roster: Roster) -> frozenset[bytes]:
+    """Return the IDs of a roster's guard files, or an empty set if two of its quorums could be disjoint."""
+    return frozenset(member.file_id for member in roster.members) if roster.is_sound else frozenset()
 
 
 class GuardedKey:

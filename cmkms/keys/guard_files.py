@@ -1,6 +1,6 @@
 """The files in a home directory that belong to one key's guard, including the records of the key's signatures.
 
-The **last issued signature** (`released`) is used to answer repeated requests, even if the guard is blocked at that
+The **last issued signature** is used to answer repeated requests, even if the guard is blocked at that
 HRS. It may be stale or missing, but no guard for the same key and roster may be below it.
 """
 
@@ -95,7 +95,7 @@ class GuardFiles(Struct, frozen=True):
         return len(self.members) == 1
 
     def member(self, record: GuardRecord) -> Member:
-        return Member(self.member_id, self.identity, record.nonce)
+        return Member(self.member_id, self.identity, record.file_id)
 
     def verify(self, sign_bytes: bytes, signature: bytes) -> bool:
         return signed_by(self.pub_key, sign_bytes, signature)
@@ -125,14 +125,14 @@ def roster_to_join(files: GuardFiles) -> Roster | None:
     return roster if roster is not None and roster.key_hash == files.key_hash else None
 
 
-def load_released(files: GuardFiles) -> SignState | None:
+def load_last_issued(files: GuardFiles) -> SignState | None:
     """Read the last issued signature, or return None if there is no usable file."""
-    return read_released(files.home, files.key_id, files.verify)
+    return read_last_issued(files.home, files.key_id, files.verify)
 
 
-def read_released(home: Home, key_id: KeyId, verify: Callable[[bytes, bytes], bool]) -> SignState | None:
-    """Like `load_released`, for a key that has not been loaded."""
-    path = home.released_file(key_id)
+def read_last_issued(home: Home, key_id: KeyId, verify: Callable[[bytes, bytes], bool]) -> SignState | None:
+    """Like `load_last_issued`, for a key that has not been loaded."""
+    path = home.last_issued_file(key_id)
     try:
         state = parse_state(read_bounded(path, MAX_STATE_FILE_BYTES), str(path), key_id, verify, ours=True)
     except (FileNotFoundError, CmkmsError):
@@ -140,17 +140,17 @@ def read_released(home: Home, key_id: KeyId, verify: Callable[[bytes, bytes], bo
     return state if state.signature is not None else None
 
 
-def store_released(files: GuardFiles, disk: Disk, state: SignState) -> None:
+def store_last_issued(files: GuardFiles, disk: Disk, state: SignState) -> None:
     """Write the last issued signature with its roster number (see `is_forgotten`). Raises `DiskError` on failure."""
-    disk.create(files.home.released_file(files.key_id), render_state(state, ours=True))
+    disk.create(files.home.last_issued_file(files.key_id), render_state(state, ours=True))
 
 
-def is_forgotten(released: SignState, roster_number: int) -> bool:
+def is_forgotten(issued: SignState, roster_number: int) -> bool:
     """Return True if the signature predates roster `roster_number` and therefore does not constrain its guards.
 
     The later roster starts above the signature, unless its operators reset the watermark.
     """
-    return 0 < released.roster_number < roster_number
+    return 0 < issued.roster_number < roster_number
 
 
 def home_state(files: GuardFiles, path: Path | None = None) -> SignState | None:
@@ -195,7 +195,7 @@ def last_known_signature(files: GuardFiles, record: GuardRecord) -> InitialWater
     `state_at`.
     """
     found = [home_state(files)]
-    if not record.armed and (kept := load_released(files)) and not is_forgotten(kept, record.roster_id.number):
+    if not record.armed and (kept := load_last_issued(files)) and not is_forgotten(kept, record.roster_id.number):
         found.append(kept)
     return joined(initial_watermark(state) for state in found if state is not None and knows_more(state, record))
 
@@ -221,11 +221,11 @@ def set_state_file_aside(files: GuardFiles, disk: Disk, record: GuardRecord) -> 
     if state is None or knows_more(state, record):
         return None
     aside = files.state_file.with_name(f"{files.state_file.name}.imported-at-{record.hrs.height}")
-    released = load_released(files)
+    issued = load_last_issued(files)
     try:
-        if state.signature is not None and state.hrs == record.hrs and (not released or released.hrs < state.hrs):
+        if state.signature is not None and state.hrs == record.hrs and (not issued or issued.hrs < state.hrs):
             # Keep the signature so that we can answer a node's repeated request.
-            store_released(files, disk, replace(state, roster_number=record.roster_id.number))
+            store_last_issued(files, disk, replace(state, roster_number=record.roster_id.number))
         if home_state(files) != state:
             return None  # the file was replaced in the meantime and must be read again
         disk.rename(files.state_file, aside)

@@ -75,7 +75,7 @@ class OwnGuardStatus(Struct, frozen=True):
     state: str
     path: str
     generation: int = 0
-    nonce: str = ""
+    file_id: str = field(name="nonce", default="")
     sequence: int = 0
     height: int = 0
     round: int = 0

@@ -59,10 +59,10 @@ class Concern(NamedTuple):
 
 
 def concerns(status: NodeStatus) -> Iterator[tuple[ChainStatus, list[Concern]]]:
-    local, left_to_do = [*_local(status)], status.left_to_do()
+    local, guard_tasks = [*_local(status)], status.guard_tasks()
     for chain in status.chains:
         stopping = [*_stopping(status, chain, local)]
-        tasks = [Concern(Verbatim.code, (task,)) for task in left_to_do.get(chain.chain_id, ())]
+        tasks = [Concern(Verbatim.code, (task,)) for task in guard_tasks.get(chain.chain_id, ())]
         # A node must not be started before a state file has been applied.
         urgent = tasks + stopping if chain.can_sign and not (chain.alarm or status.served(chain)) else stopping + tasks
         yield chain, _ranked(chain, [*urgent, *_degrading(status, chain), *_surroundings(status, chain), *local])
@@ -83,7 +83,7 @@ def _stopping(status: NodeStatus, chain: ChainStatus, local: list[Concern]) -> I
         yield Concern(Code.TOMBSTONED, (chain.notice, _diagnosis(chain)) if chain.is_danger else (chain.notice,))
         return
     if chain.is_danger:
-        has_stopped = any(part.remedy == KeyTaken().remedy for part in chain.parts)
+        has_stopped = any(member.remedy == KeyTaken().remedy for member in chain.participants)
         yield Concern(chain.code, (_diagnosis(chain),), KeyTaken().instruction if has_stopped else chain.instruction)
     elif outage := _why_excluded(status, chain) or _outage(status, chain, local):
         yield outage
@@ -95,7 +95,7 @@ def _why_excluded(status: NodeStatus, chain: ChainStatus) -> Concern | None:
     members, peers = chain.roster.members if chain.roster else chain.guard.members, status.peers
     if members and status.id not in members:
         problem: Problem = Removed(status.id, chain.chain_id)
-    elif not chain.can_sign and peers and all(peer.turns_away for peer in peers):
+    elif not chain.can_sign and peers and all(peer.rejects_us for peer in peers):
         problem = (NotListed if chain.guard.state == "unborn" else TurnedAway)(tuple(peer.id for peer in peers))
     else:
         return None
@@ -122,15 +122,15 @@ def _outage(status: NodeStatus, chain: ChainStatus, local: list[Concern]) -> Con
 
 def _why_cut_off(status: NodeStatus, chain: ChainStatus, local: list[Concern]) -> Concern | None:
     """Return the evidence, if there is any, that the peers only look unresponsive from this host."""
-    away, known = [part.replica for part in chain.parts if part.away], chain.inclusion
+    offline, known = [member.replica for member in chain.participants if member.is_offline], chain.inclusion
     is_unanswered = (chain.cause or chain.code) in {*_VAGUE, Code.TOO_FEW, *map(code_of, _UNANSWERED)}
-    if not is_unanswered and not (away and chain.guard.state == "unborn"):
+    if not is_unanswered and not (offline and chain.guard.state == "unborn"):
         return None
     if cause := next((one for one in local if one.code in ISOLATING), None):
         return cause
     last = max(chain.signed_height, chain.guard.height)  # The peers may have signed one more height, and then stopped.
-    if len(away) >= chain.needed and known and known.state == "included" and known.height > last + 1:
-        why = f"{status.id} cannot reach {', '.join(away)}, but {known.text}"
+    if len(offline) >= chain.needed and known and known.state == "included" and known.height > last + 1:
+        why = f"{status.id} cannot reach {', '.join(offline)}, but {known.text}"
         return Concern(Code.CUT_OFF, (why,), _IF_CUT_OFF)
     return None
 
@@ -141,10 +141,10 @@ def _diagnosis(chain: ChainStatus) -> str:
 
 def _obstacle(status: NodeStatus, chain: ChainStatus) -> Concern:
     code, reasons = chain.cause or chain.code, (_diagnosis(chain),)
-    lacking = _replicas(status, chain.parts)
+    lacking = _replicas(status, chain.participants)
     match code:
         case Code.TOO_FEW if lacking:
-            needed = f"{chain.needed} of {len(chain.parts)} replicas are needed to sign"
+            needed = f"{chain.needed} of {len(chain.participants)} replicas are needed to sign"
             return Concern(code, (needed, *lacking.reasons), lacking.instruction)
         case Code.NO_ANSWER if lacking:
             return Concern(code, reasons, lacking.instruction)
@@ -172,7 +172,7 @@ def _cause(status: NodeStatus, chain: ChainStatus, missing: Missing) -> Concern:
     if missing.cause is not MissCause.NO_NODE:
         return _with_sentries(chain, cause)
     if status.served(chain) or any(link.state == "waiting" for link in chain.connections):  # The node is running.
-        lacking = _replicas(status, chain.parts) or Concern("", (), _NODE_IS_BACK)
+        lacking = _replicas(status, chain.participants) or Concern("", (), _NODE_IS_BACK)
         return cause._replace(reasons=cause.reasons + lacking.reasons, instruction=lacking.instruction)
     return (found := _no_node(chain))._replace(reasons=(describe(missing.cause, "; ".join(found.reasons)),))
 
@@ -217,9 +217,9 @@ def _degrading(status: NodeStatus, chain: ChainStatus) -> Iterator[Concern]:
     is_voting = chain.is_ready and not (chain.missing or chain.operator_task or chain.has_stalled)
     if chain.notice and not chain.jail and (is_voting or (chain.on_chain and chain.on_chain.is_outside)):
         yield Concern(chain.code, ((is_voting and chain.diagnosis) or chain.notice,))
-    if chain.is_ready and (lacking := _replicas(status, chain.parts)):
+    if chain.is_ready and (lacking := _replicas(status, chain.participants)):
         yield lacking
-    if chain.is_ready and chain.key_notice and not any(part.key == chain.key_notice for part in chain.parts):
+    if chain.is_ready and chain.key_notice and not any(member.key == chain.key_notice for member in chain.participants):
         yield Concern("key-unavailable", (chain.key_notice,))
     if is_voting and (slow := chain.warnings.get(VotesSlow.code)) and chain.timeline:
         yield Concern(VotesSlow.code, (slow,), remedy_for(code_of(CAUSE_OF[next(iter(chain.timeline))])))
@@ -255,26 +255,30 @@ def _local(status: NodeStatus) -> Iterator[Concern]:
         yield Concern(_LINK_DOWN, (why,))
 
 
-def _replicas(status: NodeStatus, parts: Iterable[ReplicaHealth]) -> Concern | None:
+def _replicas(status: NodeStatus, participants: Iterable[ReplicaHealth]) -> Concern | None:
     """Describe the replicas that are not taking part. Starting a stopped one is the quickest repair."""
-    if not (lacking := sorted((one for one in parts if one.trouble or one.node), key=lambda one: not one.away)):
+    if not (
+        lacking := sorted((one for one in participants if one.trouble or one.node), key=lambda one: not one.is_offline)
+    ):
         return None
     remedy = _remedy(lacking[0])
     # A problem's own remedy may change the whole cluster, so it must not run on several replicas at once.
-    names = [part.replica for part in (lacking[:1] if lacking[0].remedy else lacking) if _remedy(part) == remedy]
+    names = [member.replica for member in (lacking[:1] if lacking[0].remedy else lacking) if _remedy(member) == remedy]
     instruction = replace(remedy, replica=remedy.replica or " and ".join(names)).render(status.id)
     if remedy == _START:
         instruction += ". If it is running already, check the network"
-    return Concern(Code.NO_SPARE, merge_subjects((_why_lacking(part), part.replica) for part in lacking), instruction)
+    return Concern(
+        Code.NO_SPARE, merge_subjects((_why_lacking(member), member.replica) for member in lacking), instruction
+    )
 
 
-def _why_lacking(part: ReplicaHealth) -> str:
-    text = part.diagnosis or part.trouble or part.node
-    return _without_hints(text) if part.guard else text  # Only a key store's own error says how to restore access.
+def _why_lacking(member: ReplicaHealth) -> str:
+    text = member.diagnosis or member.trouble or member.node
+    return _without_hints(text) if member.guard else text  # Only a key store's own error says how to restore access.
 
 
-def _remedy(part: ReplicaHealth) -> Remedy:
-    return part.remedy or (_START if part.away else _DOCTOR if part.guard or part.node else _KEY_CHECK)
+def _remedy(member: ReplicaHealth) -> Remedy:
+    return member.remedy or (_START if member.is_offline else _DOCTOR if member.guard or member.node else _KEY_CHECK)
 
 
 def _rpc_facts(chain: ChainStatus) -> Concern:

@@ -12,7 +12,7 @@ from functools import lru_cache
 from itertools import combinations
 from typing import Final, TypeVar
 
-from msgspec import Struct
+from msgspec import Struct, field
 from msgspec.structs import replace
 
 from cmkms.common.reports import NodeSeen, SignEvent, Stage, Stall
@@ -119,16 +119,16 @@ class Participant(Struct, frozen=True):
         guard: Why its guard is not responding.
         key: Why it cannot sign with its key or key share.
         node: Why it cannot serve a node.
-        left: Whether it has only just disconnected, so that a node may still be waiting for its response.
-        away: Whether it is disconnected.
+        just_disconnected: Whether it disconnected so recently that a node may still be waiting for its response.
+        is_offline: Whether it is disconnected.
     """
 
     replica: str
     guard: Problem | None = None
     key: Problem | None = None
     node: Problem | None = None
-    left: bool = False
-    away: bool = False
+    just_disconnected: bool = False
+    is_offline: bool = False
 
     @property
     def trouble(self) -> Problem | None:
@@ -143,8 +143,8 @@ class ReplicaHealth(Struct, frozen=True):
     guard: str = ""
     key: str = ""
     node: str = ""
-    left: bool = False
-    away: bool = False
+    just_disconnected: bool = field(name="left", default=False)
+    is_offline: bool = field(name="away", default=False)
     remedy: Remedy | None = None
     diagnosis: str = ""
 
@@ -157,19 +157,19 @@ class ChainView(Struct, frozen=True):
     """One replica's view of a chain, which is the input to `evaluate`.
 
     Attributes:
-        parts: The members.
+        participants: The members.
         needed: The number of members that must accept a vote.
         shared: Whether those members also sign together with key shares. Otherwise the leader signs.
     """
 
-    parts: tuple[Participant, ...]
+    participants: tuple[Participant, ...]
     needed: int
     shared: bool = False
-    first: Problem | None = None
+    precondition: Problem | None = None
     """A precondition for signing that has not been met, such as activation."""
     why_no_leader: Problem | None = None
     """Why this replica cannot reach a leader."""
-    holder: str = ""
+    leader: str = ""
     """The leader, if that is another replica."""
     is_able: bool = True
     """Whether the leader can sign, according to its own report or else this replica's view."""
@@ -215,14 +215,14 @@ class ChainHealth(Struct, frozen=True, kw_only=True):
         waiting_for: Why the cluster cannot sign, with the remedy. Empty if it can.
         spare: The fault tolerance, or how many more replicas can fail in any combination before signing stops. None if
             reported by an earlier release.
-        needed: The number of `parts` that must take part in a signature.
+        needed: The number of `participants` that must take part in a signature.
     """
 
     can_sign: bool = False
     waiting_for: str = ""
     spare: int | None = None
     needed: int = 0
-    parts: tuple[ReplicaHealth, ...] = ()
+    participants: tuple[ReplicaHealth, ...] = field(name="parts", default=())
     elsewhere: str = ""
     """The address of a node that appears to be using another signer, or empty."""
     alarm: str = ""
@@ -264,8 +264,8 @@ class ChainHealth(Struct, frozen=True, kw_only=True):
         starts = f"starting at height {self.next.height}, " if is_unused else ""
         if self.spare is None:
             return f"{starts}as far as this replica can tell"
-        if len(self.parts) == 1:
-            return f"{starts}with {self.parts[0].replica} as the only replica"
+        if len(self.participants) == 1:
+            return f"{starts}with {self.participants[0].replica} as the only replica"
         if self.spare > 0:
             return f"{starts}and {self.spare} more replica{'s' if self.spare > 1 else ''} can fail"
         return f"{starts}but signing will stop if one more replica fails"
@@ -274,7 +274,7 @@ class ChainHealth(Struct, frozen=True, kw_only=True):
 class Health(Struct, frozen=True):
     """A chain's problems as typed values. `ChainHealth` renders them as text, with `obstacle` as `waiting_for`."""
 
-    parts: tuple[Participant, ...]
+    participants: tuple[Participant, ...]
     obstacle: Problem | None
     alarm: Problem | None
     notice: Problem | None
@@ -282,19 +282,19 @@ class Health(Struct, frozen=True):
 
     @property
     def lacking(self) -> tuple[Problem, ...]:
-        return _lacking(self.parts)
+        return _lacking(self.participants)
 
 
-def _lacking(parts: tuple[Participant, ...]) -> tuple[Problem, ...]:
-    return tuple(AtReplica(part.replica, why) for part in parts if (why := part.trouble or part.node))
+def _lacking(participants: tuple[Participant, ...]) -> tuple[Problem, ...]:
+    return tuple(AtReplica(member.replica, why) for member in participants if (why := member.trouble or member.node))
 
 
 def evaluate(view: ChainView) -> Health:
-    answering = sum(not part.guard for part in view.parts)
-    signing = sum(not (part.trouble if view.shared else part.key) for part in view.parts)
+    answering = sum(not member.guard for member in view.participants)
+    signing = sum(not (member.trouble if view.shared else member.key) for member in view.participants)
     obstacle = _why_unable(view, min(answering, signing) if view.shared else answering) or _why_height_refused(view)
     # Before activation, the node is expected to be using the old signer.
-    address = None if view.first or _may_be_served(view) else node_served_elsewhere(view.nodes)
+    address = None if view.precondition or _may_be_served(view) else node_served_elsewhere(view.nodes)
     alarm = _alarm(view, address)
     obstacle = obstacle or (alarm if address and not _served(view) else None) or _why_unanswered(view)
     if view.stall is not None and _is_explained(obstacle, view.stall.stage):
@@ -312,18 +312,18 @@ def _is_explained(obstacle: Problem | None, stall: Stage) -> bool:
 def evaluate_chain(view: ChainView) -> ChainHealth:
     """Evaluate a chain, and render the result for the status."""
     health = evaluate(view)
-    spare = _spare(health.parts, view.needed, view.shared, tuple(sorted(view.hears.items())))
+    spare = _spare(health.participants, view.needed, view.shared, tuple(sorted(view.hears.items())))
     verdict = ChainHealth(
         can_sign=health.obstacle is None,
         waiting_for=text_of(health.obstacle),
         spare=0 if health.obstacle else max(spare, 0),
         needed=view.needed,
-        parts=tuple(map(_rendered, health.parts)),
+        participants=tuple(map(_rendered, health.participants)),
         next=_next_hrs(view.passed),
         elsewhere=health.elsewhere or "",
         alarm=text_of(health.alarm),
         notice=text_of(health.notice),
-        code=Code.NO_SPARE if len(health.parts) > 1 and spare <= 0 else "",
+        code=Code.NO_SPARE if len(health.participants) > 1 and spare <= 0 else "",
         served=_served(view) if view.nodes else None,
         missing=view.missing,
         held=_why_held(view) if health.obstacle else None,
@@ -337,7 +337,7 @@ def evaluate_chain(view: ChainView) -> ChainHealth:
 
 
 def _why_held(view: ChainView) -> MissCause | None:
-    if isinstance(view.first, QuorumAwaitsBlock):
+    if isinstance(view.precondition, QuorumAwaitsBlock):
         return CAUSE_OF[Stage.VERIFICATION]  # The guards may refuse each vote too quickly for it to count as a stall.
     return CAUSE_OF[view.stall.stage] if view.stall and view.stall.stage in _HOLDS else None
 
@@ -352,37 +352,43 @@ def explained_by(verdict: _V, worst: Problem) -> _V:
     return replace(verdict, code=worst.code, cause=cause.code, remedy=worst.remedy)
 
 
-def _rendered(part: Participant) -> ReplicaHealth:
-    problem = part.trouble or part.node
-    guard, key, node = map(text_of, (part.guard, part.key, part.node))
-    health = ReplicaHealth(part.replica, guard, key, node, part.left, part.away)
+def _rendered(member: Participant) -> ReplicaHealth:
+    problem = member.trouble or member.node
+    guard, key, node = map(text_of, (member.guard, member.key, member.node))
+    health = ReplicaHealth(member.replica, guard, key, node, member.just_disconnected, member.is_offline)
     return health if problem is None else replace(health, remedy=problem.remedy, diagnosis=problem.diagnosis)
 
 
 @lru_cache(maxsize=32)
 def _spare(
-    parts: tuple[Participant, ...], needed: int, shared: bool, hears: tuple[tuple[str, frozenset[str]], ...]
+    participants: tuple[Participant, ...], needed: int, shared: bool, hears: tuple[tuple[str, frozenset[str]], ...]
 ) -> int:
     """Return how many replicas can fail, in any combination, without stopping signing."""
     lost = 0
-    while lost < len(parts) and all(
-        _signs(tuple(part for part in parts if part not in failed), needed, shared, dict(hears))
-        for failed in combinations(parts, lost + 1)
+    while lost < len(participants) and all(
+        _signs(tuple(member for member in participants if member not in failed), needed, shared, dict(hears))
+        for failed in combinations(participants, lost + 1)
     ):
         lost += 1
     return lost
 
 
-def _signs(parts: tuple[Participant, ...], needed: int, shared: bool, hears: Mapping[str, frozenset[str]]) -> bool:
+def _signs(
+    participants: tuple[Participant, ...], needed: int, shared: bool, hears: Mapping[str, frozenset[str]]
+) -> bool:
     """Return True if one of these replicas could lead, with access to a quorum, a key and a node."""
-    all_ids = frozenset(part.replica for part in parts)
-    for leader in parts:
-        if leader.away or (leader.key and not shared):
+    all_ids = frozenset(member.replica for member in participants)
+    for leader in participants:
+        if leader.is_offline or (leader.key and not shared):
             continue
         reached = hears.get(leader.replica, all_ids)
-        reachable = [part for part in parts if not part.away and (part is leader or part.replica in reached)]
-        signing = sum(not (part.trouble if shared else part.guard) for part in reachable)
-        if signing >= needed and any(not part.node for part in reachable):
+        reachable = [
+            member
+            for member in participants
+            if not member.is_offline and (member is leader or member.replica in reached)
+        ]
+        signing = sum(not (member.trouble if shared else member.guard) for member in reachable)
+        if signing >= needed and any(not member.node for member in reachable):
             return True
     return False
 
@@ -399,15 +405,19 @@ def _with_node_troubles(view: ChainView) -> tuple[Participant, ...]:
         if seen and all(node.state == "away" and node.seconds >= ELSEWHERE_SECONDS for node in seen)
     }
     if not isolated or not _served(view):
-        return view.parts
+        return view.participants
     return tuple(
-        replace(part, node=ReachesNoNode(part.replica)) if part.replica in isolated else part for part in view.parts
+        replace(member, node=ReachesNoNode(member.replica)) if member.replica in isolated else member
+        for member in view.participants
     )
 
 
 def _may_be_served(view: ChainView) -> bool:
     """Return True if disconnected replicas may be serving the nodes: one just left, or they form a quorum."""
-    return any(part.left for part in view.parts) or sum(part.away for part in view.parts) >= view.needed
+    return (
+        any(member.just_disconnected for member in view.participants)
+        or sum(member.is_offline for member in view.participants) >= view.needed
+    )
 
 
 def _alarm(view: ChainView, address: str | None) -> Problem | None:
@@ -421,7 +431,7 @@ def _alarm(view: ChainView, address: str | None) -> Problem | None:
     is_unsigned = view.missing is not None and view.on_chain == 0
     if is_unsigned or (view.on_chain is not None and node_served_elsewhere(view.nodes, SEEN_ON_CHAIN_SECONDS)):
         return NodeHangs(address)
-    offline = tuple(part.replica for part in view.parts if part.away)
+    offline = tuple(member.replica for member in view.participants if member.is_offline)
     return NodePerhapsTaken(address, offline) if offline else NodeTaken(address)
 
 
@@ -463,7 +473,7 @@ def _why_unanswered(view: ChainView) -> Problem | None:
     if view.unanswered_seconds < UNANSWERED_SECONDS:
         return None
     # If the guards accepted conflicting votes from two nodes, only the missing guards can break the tie.
-    lacking = _lacking(view.parts)
+    lacking = _lacking(view.participants)
     return (
         UnansweredWithoutReplica(view.unanswered_seconds, lacking) if lacking else Unanswered(view.unanswered_seconds)
     )
@@ -481,13 +491,13 @@ def _why_unable(view: ChainView, count: int) -> Problem | None:
     """Return why the cluster cannot sign, or None if it can. `count` is the number of available members."""
     if view.is_able and not view.why_no_leader:
         return None
-    if view.first:
-        return NotReady(view.first)
+    if view.precondition:
+        return NotReady(view.precondition)
     if view.key:
-        return LeaderKeyFails(view.holder, view.key) if view.holder else KeyFails(view.key)
+        return LeaderKeyFails(view.leader, view.key) if view.leader else KeyFails(view.key)
     if count < view.needed:
-        return TooFew(view.needed, len(view.parts), _lacking(view.parts))
-    return view.why_no_leader or LeaderCutOff(view.holder)
+        return TooFew(view.needed, len(view.participants), _lacking(view.participants))
+    return view.why_no_leader or LeaderCutOff(view.leader)
 
 
 def _next_hrs(passed: HRS) -> HRS:
@@ -517,4 +527,6 @@ def _why_height_refused(view: ChainView) -> Problem | None:
     is_below = view.on_chain is not None and is_reset(Tip(passed.height), Tip(view.standing.height or passed.height))
     if asked.height > 1 and not (is_below or view.was_reset):
         return NodeBehind(asked.height, passed.height)
-    return (StandaloneChainReset if len(view.parts) == 1 else ChainReset)(asked.chain_id, asked.height, passed.height)
+    return (StandaloneChainReset if len(view.participants) == 1 else ChainReset)(
+        asked.chain_id, asked.height, passed.height
+    )

@@ -117,7 +117,7 @@ class History:
         """Initialize the history. `clock` returns the Unix time."""
         self.path: Final = path
         self._clock = clock
-        self._before: NodeStatus | None = None
+        self._previous_status: NodeStatus | None = None
         self._requests = defaultdict[tuple[Topic, str], RepeatFilter](RepeatFilter)
         self._merged = defaultdict[Topic, dict[tuple[Kind, str, str], _MergedEntry]](dict)
         self._log = HistoryLog()
@@ -126,7 +126,7 @@ class History:
         self._jails: dict[str, str] = {}
         self._no_node: dict[str, int] = {}
         """The number of consecutive checks without a connected node, by chain."""
-        self._unable: dict[str, int] = {}
+        self._failed_checks: dict[str, int] = {}
         """The number of consecutive checks at which the cluster could not sign, by chain."""
         self._last_regression: dict[tuple[Topic, str], float] = {}
         """When a lagging node was last refused, by topic and chain."""
@@ -188,7 +188,9 @@ class History:
 
     def _topic_of(self, member: str, if_local: Topic) -> Topic:
         """Return the topic of an event that we know about only from the replica on which it happened."""
-        return if_local if self._before is not None and member == self._before.id else reports_of(member)
+        return (
+            if_local if self._previous_status is not None and member == self._previous_status.id else reports_of(member)
+        )
 
     def announce(self, seconds: int) -> None:
         """Announce a maintenance window that starts now, or end the current window if `seconds` is 0."""
@@ -211,8 +213,9 @@ class History:
     @property
     def is_steady(self) -> bool:
         """Whether every chain could sign at the last check, and either had a node or was recorded as having none."""
-        return self._before is not None and all(
-            chain.can_sign and not 0 < self._no_node[chain.chain_id] < _NO_NODE_CHECKS for chain in self._before.chains
+        return self._previous_status is not None and all(
+            chain.can_sign and not 0 < self._no_node[chain.chain_id] < _NO_NODE_CHECKS
+            for chain in self._previous_status.chains
         )
 
     def check_disks(self, disks: Mapping[str, float]) -> None:
@@ -228,7 +231,7 @@ class History:
 
     def record_changes(self, status: NodeStatus, disks: Mapping[str, float]) -> None:
         """Record the differences from the previous status. `disks` is as for `check_disks`."""
-        before, self._before = self._before, status
+        before, self._previous_status = self._previous_status, status
         self.check_disks(disks)
         if before is not None:
             for kind, text, topic in _changes(before, status):
@@ -236,7 +239,7 @@ class History:
             self._compare_chains(before, status)
             if not status.leader_id:
                 # During an election, remember the last leader so that the next status is compared with it.
-                self._before = replace(status, leader_id=before.leader_id, term=before.term)
+                self._previous_status = replace(status, leader_id=before.leader_id, term=before.term)
         for chain in status.chains:
             self._check_chain(chain, served=status.served(chain))
             self._check_jail(chain)
@@ -255,14 +258,14 @@ class History:
     def _check_chain(self, chain: ChainStatus, *, served: int) -> None:
         """Add an entry when a signing outage or the lack of a node persists for several checks, and when it ends."""
         name = chain.chain_id
-        checks = 0 if chain.can_sign else self._unable.get(name, 0) + 1
-        if chain.operator_task and self._unable.get(name, 0) >= _UNABLE_CHECKS:
-            checks = self._unable[name] + 1  # The outage lasts until the operator has acted.
+        checks = 0 if chain.can_sign else self._failed_checks.get(name, 0) + 1
+        if chain.operator_task and self._failed_checks.get(name, 0) >= _UNABLE_CHECKS:
+            checks = self._failed_checks[name] + 1  # The outage lasts until the operator has acted.
         if checks == _UNABLE_CHECKS:
             self._note_chain(HEALTH, name, "bad", "Cannot sign for ", f": {chain.waiting_for}")
-        elif not checks and self._unable.get(name, 0) >= _UNABLE_CHECKS:
+        elif not checks and self._failed_checks.get(name, 0) >= _UNABLE_CHECKS:
             self._note_chain(HEALTH, name, "good", "Signing resumed for ")
-        self._unable[name] = checks
+        self._failed_checks[name] = checks
         # A partitioned replica cannot sign or see its peers' nodes, so do not report a missing node as well.
         without_node = 0 if served or not chain.can_sign else self._no_node.get(name, 0) + 1
         if without_node == _NO_NODE_CHECKS:

@@ -314,7 +314,7 @@ def _gauges(status: NodeStatus) -> Iterator[tuple[str, dict[str, str], float | N
         yield "cmkms_can_sign", labels, chain.can_sign and Code.NODE_GAVE_UP not in chain.warnings
         yield "cmkms_another_signer", labels, chain.is_danger
         yield "cmkms_spare_replicas", labels, chain.spare or 0
-        yield "cmkms_guards_answering", labels, sum(not part.guard for part in chain.parts)
+        yield "cmkms_guards_answering", labels, sum(not member.guard for member in chain.participants)
         yield "cmkms_guards_needed", labels, chain.needed
         for node in chain.connections:
             yield "cmkms_privval_connected", labels | {"addr": node.address}, node.state == "connected"

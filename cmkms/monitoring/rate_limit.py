@@ -15,12 +15,12 @@ REFILL_SECONDS = 2.0
 class RepeatFilter:
     """Deduplicates and rate-limits the events from one source, such as a connection, a node or a disk."""
 
-    __slots__ = ("_budget", "_budget_at", "_held_back", "_key", "_logged_at", "_times")
+    __slots__ = ("_budget", "_budget_at", "_key", "_logged_at", "_suppressed", "_times")
 
     def __init__(self) -> None:
         self._budget = float(BURST)
         self._budget_at = 0.0
-        self._held_back = 0
+        self._suppressed = 0
         self._key: object = None
         self._times = 0
         self._logged_at = 0.0
@@ -29,7 +29,7 @@ class RepeatFilter:
         """Record an occurrence of `key`. Return its count so far if it should be logged now, otherwise 0."""
         if key != self._key:
             if not self._has_budget(now):
-                self._held_back += 1
+                self._suppressed += 1
                 return 0
             self._key, self._times, self._logged_at = key, 1, now
             return 1
@@ -44,10 +44,10 @@ class RepeatFilter:
         times, self._key, self._times = self._times, None, 0
         return times
 
-    def take_held_back(self) -> int:
+    def take_suppressed(self) -> int:
         """Return and reset the number of events suppressed by the rate limit."""
-        held_back, self._held_back = self._held_back, 0
-        return held_back
+        suppressed, self._suppressed = self._suppressed, 0
+        return suppressed
 
     def _has_budget(self, now: float) -> bool:
         refill = max(0.0, now - self._budget_at) / REFILL_SECONDS

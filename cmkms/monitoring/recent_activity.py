@@ -93,9 +93,8 @@ class RecentActivity:
         if seconds < SLOW_SYNC_SECONDS:
             self.record_span(chain_id, Stall(Stage.DISK), seconds)
         else:  # A write blocks the event loop.
-            self.record_span(
-                _ALL_CHAINS, Stall(Stage.DISK, f"a write on {self._me} took {short_duration(seconds)}"), seconds
-            )
+            detail = f"a write on {self._me} took {short_duration(seconds)}"
+            self.record_span(_ALL_CHAINS, Stall(Stage.DISK, detail), seconds)
 
     def record_link(self, link: LinkReport) -> None:
         self.nodes.add_link(self._me, link)

@@ -62,20 +62,20 @@ class Journal:
             self._log.info(
                 "validator connected; responding to its requests again", chain=event.chain_id, addr=event.who
             )
-        times, held_back = 1, 0
+        times, suppressed = 1, 0
         if event.result != "signed":
             # Rate-limit these, so that a faulty node cannot fill the disk.
             key = (event.result, event.reason, event.step, event.height, event.round, event.block_hash)
             times = node.requests.should_log(key, self._clock())
             if not times:
                 return
-            held_back = node.requests.take_held_back()
+            suppressed = node.requests.take_suppressed()
         write = self._log.warning
         if event.label == "proposal" or (event.is_signed and event.seconds < LATE_SECONDS):
             write = self._log.info
         elif event.reason in _ALARMS:
             write = self._log.error
-        why = {"reason": event.label, "times": times if times > 1 else 0, "held_back": held_back}
+        why = {"reason": event.label, "times": times if times > 1 else 0, "held_back": suppressed}
         write(
             event.result,
             chain=event.chain_id,

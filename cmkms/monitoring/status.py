@@ -8,7 +8,7 @@ from __future__ import annotations
 from collections.abc import Container
 from typing import Final, Literal
 
-from msgspec import Struct, json, to_builtins
+from msgspec import Struct, field, json, to_builtins
 from msgspec.structs import replace
 
 from cmkms.config.ids import chain_named
@@ -25,7 +25,7 @@ Tone = Literal["good", "doubt", "bad"]
 class LeaseStatus(Struct, frozen=True):
     """The leader lease. `epoch` is the leader's term, and `remaining_seconds` is this replica's estimate."""
 
-    holder: str
+    leader: str = field(name="holder")
     epoch: int
     remaining_seconds: float
 
@@ -55,7 +55,7 @@ class PeerStatus(Struct, frozen=True):
         nodes: The number of nodes that it serves.
         page: The URL of its status page, if reachable.
         reported_by: A peer that is connected to it, if this replica is not.
-        turns_away: Whether it is running but rejects this replica.
+        rejects_us: Whether it is running but rejects this replica.
     """
 
     id: str
@@ -69,7 +69,7 @@ class PeerStatus(Struct, frozen=True):
     nodes: int = 0
     page: str = ""
     reported_by: str = ""
-    turns_away: bool = False
+    rejects_us: bool = field(name="turns_away", default=False)
     round_trip_seconds: float | None = None
 
     @property
@@ -227,13 +227,13 @@ class NodeStatus(Struct, frozen=True):
             unarmed.append(
                 f"{self.id}: guard for {name_some(starting)} is waiting for the first block since it started"
             )
-        return offline + unarmed + [task for tasks in self.left_to_do().values() for task in tasks]
+        return offline + unarmed + [task for tasks in self.guard_tasks().values() for task in tasks]
 
     def has_lost_node(self, chain: ChainStatus) -> bool:
         """Return True if a chain has no node, and has signed before or its node is on another chain."""
         return bool(chain.last_signed or chain.foreign_nodes) and not self.served(chain)
 
-    def left_to_do(self) -> dict[str, list[str]]:
+    def guard_tasks(self) -> dict[str, list[str]]:
         """Return each chain's tasks for guards that are active, such as dealing with a refused state file."""
         return group_by_text(
             (guard.chain_id, f"{replica.id}: guard for {guard.chain_id} is active, but needs attention: {guard.reason}")

@@ -149,7 +149,7 @@ class Row(Struct, frozen=True):
 
 def replica_rows(status: NodeStatus) -> tuple[Row, ...]:
     """Return a row for every replica in the cluster, sorted by ID."""
-    isolated = {part.replica for chain in status.chains for part in chain.parts if part.node}
+    isolated = {member.replica for chain in status.chains for member in chain.participants if member.node}
     return tuple(
         _row(status, replica, reaches_node=replica.id not in isolated)
         for replica in sorted(status.replicas, key=attrgetter("id"))
@@ -166,7 +166,12 @@ def _row(status: NodeStatus, replica: PeerStatus, *, reaches_node: bool) -> Row:
         return Row(replica.id, is_leader, state, "bad", "", (why,) if why else ())
     # A guard that needs no proof is normally verified by the next vote, so mention that only if the chain is suffering.
     suspect = {one.chain_id for one in status.chains if one.missing or not one.can_sign or one.needs_proof(replica.id)}
-    idle = {one.chain_id for one in status.chains for part in one.parts if part.replica == replica.id and part.guard}
+    idle = {
+        one.chain_id
+        for one in status.chains
+        for member in one.participants
+        if member.replica == replica.id and member.guard
+    }
     states = [_guard_state(guard, suspect, idle) for guard in replica.guards]
     states += ["missing"] * (len(status.chains) - len(states)) if states else []
     troubles = {*states} - {"armed"}

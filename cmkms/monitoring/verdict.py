@@ -141,11 +141,11 @@ def _unable(status: NodeStatus, chain: ChainStatus, main: Concern) -> Verdict:
     """Return the verdict of a replica that cannot sign, which may not know whether the others can."""
     if main.code == Code.CUT_OFF:
         return Verdict(Outcome.CUT_OFF, "but the validator is still voting", chain.since)
-    if main.code in ISOLATING and len(chain.parts) > chain.needed and chain.guard.state == "armed":
+    if main.code in ISOLATING and len(chain.participants) > chain.needed and chain.guard.state == "armed":
         return Verdict(Outcome.CUT_OFF, f"so {status.id} cannot tell whether the others are signing", chain.since)
-    reached = sum(not part.away for part in chain.parts)
-    sees = f"as far as {status.id} can tell: it can reach {reached} of {len(chain.parts)} replicas"
-    is_unsure = main.code == Code.TOO_FEW and 0 < chain.needed <= len(chain.parts) - reached
+    reached = sum(not member.is_offline for member in chain.participants)
+    sees = f"as far as {status.id} can tell: it can reach {reached} of {len(chain.participants)} replicas"
+    is_unsure = main.code == Code.TOO_FEW and 0 < chain.needed <= len(chain.participants) - reached
     return Verdict(Outcome.CANNOT_SIGN, sees if is_unsure else "", chain.since)
 
 
@@ -200,9 +200,9 @@ def _evidence(chains: list[ChainStatus]) -> str:
     known = {chain.chain_id: chain.inclusion for chain in chains if chain.inclusion}
     blocks = name_some([f"block {one.height} of {name}" for name, one in known.items() if one.state == "included"])
     unchecked = name_some([name for name, one in known.items() if one.state == "unchecked"])
-    parts = (blocks and f"precommits found in {blocks}", unchecked and f"inclusion is not checked for {unchecked}")
+    clauses = (blocks and f"precommits found in {blocks}", unchecked and f"inclusion is not checked for {unchecked}")
     standby = (f"{name} is {one.text}" for name, one in known.items() if one.state == "standby")
-    return "; ".join(filter(None, (*parts, *standby)))
+    return "; ".join(filter(None, (*clauses, *standby)))
 
 
 def one_line_each(found: Iterable[tuple[ChainStatus, Verdict]]) -> list[str]:

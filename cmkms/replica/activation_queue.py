@@ -61,6 +61,6 @@ class ActivationQueue:
         if any(changed):
             # Publish before a guard can close for a membership change. After that, a replica that lacks the last
             # signature could no longer reproduce it.
-            self._signatures.publish_new(self._leadership.release)
+            self._signatures.publish_new(self._leadership.replicate)
             self._leadership.broadcast_signatures(batch)
             self._broadcast.announce()

@@ -12,7 +12,16 @@ from functools import partial
 from typing import Final, NamedTuple
 
 from cmkms import __version__
-from cmkms.cluster.peers.messages import DelayReport, HelloMember, Message, Report, Shares, TimingReport, VitalsReport
+from cmkms.cluster.peers.messages import (
+    BOOT_ID_BYTES,
+    DelayReport,
+    HelloMember,
+    Message,
+    Report,
+    Shares,
+    TimingReport,
+    VitalsReport,
+)
 from cmkms.cluster.peers.network import PeerNetwork
 from cmkms.cluster.timing import Timing
 from cmkms.common.reports import Delays, Timings
@@ -34,7 +43,6 @@ from cmkms.signing.shares.store import ShareStore
 
 REPORT_SECONDS: Final = 1.0
 """How often this replica sends its recent requests to its peers, for display on their status pages."""
-_BOOT_BYTES: Final = 16
 
 
 class Keys(NamedTuple):
@@ -67,7 +75,7 @@ def build_replica(
 
     Each key is opened inside `isolate(key_id)`, which may suppress an error so that the other chains can still start.
     """
-    identity, boot = hashlib.sha256(keys.identity.public_key).digest(), ports.random.randbytes(_BOOT_BYTES)
+    identity, boot = hashlib.sha256(keys.identity.public_key).digest(), ports.random.randbytes(BOOT_ID_BYTES)
     info = ReplicaInfo(config.id, identity, peer_list(config), config.default_ttl_seconds, boot, __version__)
 
     # The network delivers messages to the replica, so it is created last. Until then there are no peers to send to.

@@ -197,7 +197,7 @@ class PeerDispatcher:
             case RelayedStatus():
                 self._others.report(other.member, message)
             case DisableGuard() if message.chain_id in self._chains:
-                other.distrusts[message.chain_id] = message.nonce  # A peer is not allowed to disable our guard.
+                other.distrusts[message.chain_id] = message.file_id  # A peer is not allowed to disable our guard.
 
     def _handle_control_message(self, other: OtherReplica, message: Message) -> None:
         replica = self._replica

@@ -218,9 +218,11 @@ class KeyAssembler:
             {url: part for url, part in answers.items() if url not in same and part.version == agreed.version},
             "reports a different master key from the others",
         )
-        parts = {url: self._checked_part(part) for url, part in same.items()}
-        self._blame({url: part for url, part in same.items() if not parts[url]}, "returned an invalid partial key")
-        good = {agreed.holders[same[url].operator].index: part for url, part in parts.items() if part}
+        partial_keys = {url: self._checked_part(part) for url, part in same.items()}
+        self._blame(
+            {url: part for url, part in same.items() if not partial_keys[url]}, "returned an invalid partial key"
+        )
+        good = {agreed.holders[same[url].operator].index: part for url, part in partial_keys.items() if part}
         self.why = f"only {len(good)} key servers returned a valid partial key; {agreed.threshold} are needed"
         if len(good) < max(1, agreed.threshold):
             return None

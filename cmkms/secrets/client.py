@@ -101,7 +101,7 @@ class NotFoundError(OperatorError):
 
 
 class _UnknownServers:
-    """Signals that the shares are held by key servers that the client does not know yet."""
+    """Signals that the shares belong to key servers that the client does not know yet."""
 
 
 def _log_warnings(warnings: Sequence[str]) -> None:

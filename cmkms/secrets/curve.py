@@ -103,9 +103,9 @@ def fits(part: bytes, app_id: str, public: bytes) -> bool:
         return False
 
 
-def combine(parts: Mapping[int, bytes]) -> bytes:
+def combine(partial_keys: Mapping[int, bytes]) -> bytes:
     """Combine partial keys, indexed by holder, into an application's key. Use `fits` to verify the result."""
-    weighted = [_point_of_g1(part) * _scalar(weight(G2, index, parts)) for index, part in parts.items()]
+    weighted = [_point_of_g1(part) * _scalar(weight(G2, index, partial_keys)) for index, part in partial_keys.items()]
     return reduce(add, weighted).to_compressed_bytes()
 
 

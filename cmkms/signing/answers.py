@@ -21,7 +21,7 @@ class RejectedBecause(Enum):
     REGRESSION = "regression"
     SEALED = "sealed"
     SPLIT = "split"
-    HELD = "held"
+    TIMESTAMP_DIFFERS = "held"
     UNKNOWN_CHAIN = "unknown_chain"
     CEILING = "ceiling"
     OUTAGE = "outage"

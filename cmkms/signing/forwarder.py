@@ -33,7 +33,7 @@ _FINAL: Final = frozenset(
         RejectedBecause.CONFLICT,
         RejectedBecause.REGRESSION,
         RejectedBecause.SEALED,
-        RejectedBecause.HELD,
+        RejectedBecause.TIMESTAMP_DIFFERS,
         RejectedBecause.SPLIT,
         RejectedBecause.CEILING,
     }

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import Final
 
-from cmkms.core.guard.decide import Conflict, Held
+from cmkms.core.guard.decide import Conflict, TimestampDiffers
 from cmkms.core.votes.hrs import HRS, Step
 from cmkms.core.votes.signbytes import differ_only_in_timestamp
 from cmkms.keys.state_file import SignState
@@ -71,7 +71,7 @@ class Signatures:
             return False
         return last.hrs > hrs
 
-    def against(self, hrs: HRS, sign_bytes: bytes) -> Held | Conflict | None:
+    def against(self, hrs: HRS, sign_bytes: bytes) -> TimestampDiffers | Conflict | None:
         """Return the bytes already signed at `hrs` if they differ from `sign_bytes`. This overrides any guard majority.
 
         Some guards may hold a stale vote from before the key moved to another signer, while others are disconnected.
@@ -82,4 +82,4 @@ class Signatures:
         if last.signature is None or last.sign_bytes is None or last.sign_bytes == sign_bytes:
             return None
         later = differ_only_in_timestamp(last.sign_bytes, sign_bytes)
-        return Held(last.sign_bytes) if later else Conflict(last.sign_bytes)
+        return TimestampDiffers(last.sign_bytes) if later else Conflict(last.sign_bytes)

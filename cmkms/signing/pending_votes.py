@@ -10,7 +10,7 @@ from msgspec import Struct
 
 from cmkms.common.reports import Stage
 from cmkms.core.errors import BrokenInvariantError
-from cmkms.core.guard.decide import Blocked, Conflict, Decision, Held, Refused, RefusedBecause, Regression
+from cmkms.core.guard.decide import Blocked, Conflict, Decision, Refused, RefusedBecause, Regression, TimestampDiffers
 from cmkms.core.guard.messages import Accept, Answered, Peeked, digest_of
 from cmkms.core.key import Granted
 from cmkms.core.votes.hrs import HRS, MAX_ROUND, Step, end_of
@@ -27,7 +27,7 @@ class Split(Struct, frozen=True):
     detail: str
 
 
-Outcome = Granted | Held | Conflict | Blocked | Regression | Refused | Split
+Outcome = Granted | TimestampDiffers | Conflict | Blocked | Regression | Refused | Split
 """The outcome of a `PendingVote`: `Granted` or a final refusal. During a transient problem, the request is held."""
 
 
@@ -144,8 +144,8 @@ class PendingVote:
         """
         others = {
             member
-            for member, held in reported.items()
-            if held.hrs == self.hrs and not self.is_answered_by(held.sign_bytes)
+            for member, stored in reported.items()
+            if stored.hrs == self.hrs and not self.is_answered_by(stored.sign_bytes)
         }
         rest = reported.keys() - others - set(missing)
         if len(others) + len(rest) > spare and all(reported[member].hrs > self.hrs for member in rest):
@@ -157,8 +157,8 @@ class PendingVote:
         if not self.may_differ_in_timestamp:
             return None
         silent = members - len(self.accepted) - len(self.holds) - len(self.against)
-        holders = Counter(self.holds.values())
-        winnable = [held for held in self.holds.values() if holders[held] + silent >= quorum]
+        counts = Counter(self.holds.values())
+        winnable = [stored for stored in self.holds.values() if counts[stored] + silent >= quorum]
         return preferred(winnable) if winnable else None
 
     @property
@@ -170,7 +170,7 @@ class PendingVote:
     def change_to(self, sign_bytes: bytes) -> None:
         """Switch to another variant. The members that accepted the previous variant are recorded as holding it."""
         former = dict.fromkeys(self.accepted, self.sign_bytes)
-        self.holds = {member: held for member, held in (self.holds | former).items() if held != sign_bytes}
+        self.holds = {member: stored for member, stored in (self.holds | former).items() if stored != sign_bytes}
         self.accepted = {}
         self.sign_bytes = sign_bytes
 
@@ -187,9 +187,11 @@ class PendingVote:
                 if isinstance(verdict, kind):
                     return verdict
         if not self.may_differ_in_timestamp:
-            return Held(preferred(self.holds.values()))
+            return TimestampDiffers(preferred(self.holds.values()))
         shown = dict.fromkeys(self.accepted, self.sign_bytes) | self.holds
-        return Split("; ".join(f"{member} holds {digest_of(held)[:4].hex()}" for member, held in sorted(shown.items())))
+        return Split(
+            "; ".join(f"{member} holds {digest_of(stored)[:4].hex()}" for member, stored in sorted(shown.items()))
+        )
 
 
 def preferred(variants: Iterable[bytes]) -> bytes:
@@ -203,9 +205,9 @@ def rejection(outcome: Outcome, asked: HRS) -> Rejected:
     match outcome:
         case Conflict():
             return Rejected(RejectedBecause.CONFLICT, f"conflicting data: something else was signed at {asked}")
-        case Held():
+        case TimestampDiffers():
             because = f"a proposal with a different timestamp was signed at {asked}"
-            return Rejected(RejectedBecause.HELD, because)
+            return Rejected(RejectedBecause.TIMESTAMP_DIFFERS, because)
         case Blocked(hrs=hrs):
             return Rejected(RejectedBecause.SEALED, _why_sealed(hrs, asked))
         case Regression(hrs=hrs) if hrs.round == MAX_ROUND:

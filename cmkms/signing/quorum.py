@@ -19,7 +19,7 @@ from collections.abc import Callable, Iterable
 from typing import Final
 
 from cmkms.common.timer import Handle, Timer
-from cmkms.core.guard.decide import Accepted, Held, Refused, RefusedBecause
+from cmkms.core.guard.decide import Accepted, Refused, RefusedBecause, TimestampDiffers
 from cmkms.core.guard.messages import Accept, Answered, Outranked, Peek, Peeked, digest_of
 from cmkms.core.guard.roster import Roster
 from cmkms.core.key import Granted
@@ -199,7 +199,7 @@ class MajorityQuorum:
         known = self._members.get(member)
         if known is None:
             return
-        if (known.identity, known.nonce) != (identity, message.nonce):
+        if (known.identity, known.file_id) != (identity, message.file_id):
             self._refusals[member] = "has a different guard than the one in the membership"
             self._start_all()
         elif isinstance(message, Peeked):
@@ -255,8 +255,8 @@ class MajorityQuorum:
         if not self.ready or len(self._disconnected) > self._max_missing:
             # A vote that only the local guard accepted could block this HRS for the next leader.
             return
-        held = (peeked.sign_bytes for peeked in self._peeked.values() if peeked.hrs == vote.hrs)
-        if variants := [variant for variant in held if variant is not None and vote.is_answered_by(variant)]:
+        stored = (peeked.sign_bytes for peeked in self._peeked.values() if peeked.hrs == vote.hrs)
+        if variants := [variant for variant in stored if variant is not None and vote.is_answered_by(variant)]:
             vote.sign_bytes = preferred(variants)
         silent = {*self._disconnected, *self._refusals}
         vote.begun = not vote.is_blocked(self._peeked, silent, self._max_missing, self._quorum)
@@ -301,12 +301,12 @@ class MajorityQuorum:
                 if member not in {self._me, self._order[0]} and vote.accepted.keys() <= {self._me, member}:
                     # From now on, ask the fastest remote guard first.
                     self._order = self._in_order([member, *(other for other in self._order if other != member)])
-            case Held(sign_bytes=held):
+            case TimestampDiffers(sign_bytes=stored):
                 # Validate these bytes, because they may end up being signed instead of the requested ones.
-                if not differ_only_in_timestamp(held, vote.sign_bytes):
+                if not differ_only_in_timestamp(stored, vote.sign_bytes):
                     return
                 vote.forget(member)
-                vote.holds[member] = held
+                vote.holds[member] = stored
             case Outranked(term=term):
                 self._refusals[member] = f"is following another replica in term {term}"
                 return

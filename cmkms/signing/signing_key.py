@@ -45,7 +45,7 @@ class SigningKey:
         """Prepare for a request that is about to be sent to the guards."""
 
     def forget(self, hrs: HRS) -> None:
-        """Release any state for `hrs`, which no longer has a pending request."""
+        """Discard any state for `hrs`, which no longer has a pending request."""
 
 
 class UnsharedKey(SigningKey):

@@ -74,7 +74,7 @@ from cmkms.core.votes.signbytes import encode_sign_bytes, parse_sign_bytes
 from cmkms.keys.certificate import issuer_of, make_leaf
 from cmkms.keys.encrypted_file import Sealer, sealed_for
 from cmkms.keys.file import load_key_file
-from cmkms.keys.guard_files import load_released
+from cmkms.keys.guard_files import load_last_issued
 from cmkms.keys.identity import Identity
 from cmkms.keys.state_file import StateFileError, parse_state, render_state
 from cmkms.monitoring.history import History
@@ -110,11 +110,11 @@ from tests.support import votes as requests
 from tests.support.config_samples import GOOD, TWO_CHAINS
 from tests.support.guard_records import (
     CHAIN,
+    FILE_ID,
     GOLDEN_CHAIN,
     IDENTITY,
     KEY,
     KEY_HASH,
-    NONCE,
     ROSTER,
     SIGNERS,
     golden,
@@ -334,7 +334,7 @@ def guard_file(data):
 
 
 def markers():
-    members = tuple(Member(name, IDENTITY, NONCE) for name in ("node-0", "node-1", "node-2"))
+    members = tuple(Member(name, IDENTITY, FILE_ID) for name in ("node-0", "node-1", "node-2"))
     roster_id = next_roster(CHAIN, KEY_HASH, NO_ROSTER, members)
     return [render_expected_guard(ExpectedGuard(roster_id, NO_ROSTER.hash, members), CHAIN), b"{}", b"null"]
 
@@ -349,7 +349,7 @@ def fuse(path):
     found = read_disabled(path)
     assert found is not None
     found = replace(found, reason=short_reason(found.reason))
-    claim = GuardStatus(CHAIN, KEY_HASH, GuardPhase.DISABLED, ROSTER, NONCE, 1, NEVER, UNKNOWN, reason=found.reason)
+    claim = GuardStatus(CHAIN, KEY_HASH, GuardPhase.DISABLED, ROSTER, FILE_ID, 1, NEVER, UNKNOWN, reason=found.reason)
     encode(Status(1, "", (), 0, (), (claim,)))
     chain = STATUS.chains[0]
     status_json(replace(STATUS, chains=(replace(chain, guard=replace(chain.guard, state="fused", fuse=found)),)))
@@ -369,14 +369,14 @@ def state_file(data):
 
 
 def older_change():
-    members = [{"id": "node-0", "identity": IDENTITY.hex(), "nonce": NONCE.hex()}]
+    members = [{"id": "node-0", "identity": IDENTITY.hex(), "nonce": FILE_ID.hex()}]
     hashes = {"key_hash": KEY_HASH.hex(), "previous_hash": NO_ROSTER.hash.hex()}
     return json.dumps({"format": 1, "chain_id": CHAIN, "number": 1, "leaving": members, "members": members, **hashes})
 
 
 def change_file(data):
     found = parse_change(data)
-    assert found is None or found.closed.left.id == found.before
+    assert found is None or found.closed.outgoing.id == found.before
 
 
 def rosters():
@@ -591,7 +591,7 @@ DECODERS = (
     Decoder("guard-file", guard_file, guard_files()),
     of_file("born-marker", lambda at: at.home.activation_marker(CHAIN), marker, markers(), (ExpectedGuardError,)),
     of_file("fuse", lambda at: at.home.disabled_file(CHAIN), fuse, [b'{"reason": "EIO", "since": 1.5}']),
-    of_file("last-released", lambda at: at.home.released_file(CHAIN), lambda _: load_released(files()), [STATE]),
+    of_file("last-released", lambda at: at.home.last_issued_file(CHAIN), lambda _: load_last_issued(files()), [STATE]),
     Decoder("state-file", state_file, [*STATES, STATE], (StateFileError,), JSON_TOKENS),
     Decoder("older-change-file", change_file, [older_change().encode()], (), JSON_TOKENS),
     of_file("rosters-file", lambda at: at.rosters_file, rosters_file, [ROSTERS], (OperatorError,)),

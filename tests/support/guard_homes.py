@@ -39,7 +39,7 @@ def vote_of(files, members, others):
 def all_bound(guard, members=(), above=UNKNOWN):
     """Return the statuses that the members report once all of them are bound to an activation."""
     mine = guard.claim(guard.record.chain_id, guard.record.key_hash)
-    return [replace(mine, nonce=member.nonce, beyond=above) for member in members or guard.members]
+    return [replace(mine, file_id=member.file_id, beyond=above) for member in members or guard.members]
 
 
 def have_voted(guard, closed):

@@ -23,7 +23,7 @@ OTHER_KEY = Ed25519Key(hashlib.sha256(b"another key").digest())
 KEY_HASH = key_hash("ed25519", KEY.pub_key)
 IDENTITY = hashlib.sha256(b"identity of node-0").digest()
 ROSTER = RosterId(1, hashlib.sha256(b"a generation").digest())
-NONCE = bytes(range(16))
+FILE_ID = bytes(range(16))
 NOW = 1_800_000_000
 """The fixed Unix time of the test clock."""
 
@@ -73,7 +73,7 @@ def hrs(height, round_=0, step=0):
 
 def record(at, sign_bytes=None, sequence=4):
     return GuardRecord(
-        CHAIN, "node-0", KEY_HASH, NONCE, ROSTER, sequence, armed=True, hrs=at, sign_bytes=sign_bytes, accepted_at=NOW
+        CHAIN, "node-0", KEY_HASH, FILE_ID, ROSTER, sequence, armed=True, hrs=at, sign_bytes=sign_bytes, accepted_at=NOW
     )
 
 

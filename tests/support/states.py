@@ -102,13 +102,13 @@ class Cluster:
             self.peer(
                 name, connected=False, last_seen_seconds=95, address=why.rsplit(maxsplit=1)[-1], detail=why, guards=()
             )
-        return self.part(*names, guard=guards.Offline(), away=True)
+        return self.part(*names, guard=guards.Offline(), is_offline=True)
 
     def leaderless(self):
         return self.view(why_no_leader=signing.Electing()).replica(leader_id="", lease=None)
 
     def hold(self, problem, guard=None):
-        return self.view(first=problem, is_able=False).part(*self.names, guard=guard).stall()
+        return self.view(precondition=problem, is_able=False).part(*self.names, guard=guard).stall()
 
     def inactive(self):
         self.hold(membership.NotActivated(CHAIN), membership.Inactive()).view(passed=NEVER)
@@ -174,8 +174,8 @@ class Cluster:
         view = ChainView(
             tuple(self._parts.values()),
             len(self.majority),
-            holder="kms-1" if self.peers else "",
-            nodes={name: seen for name, part in self._parts.items() if not part.away},
+            leader="kms-1" if self.peers else "",
+            nodes={name: seen for name, part in self._parts.items() if not part.is_offline},
             passed=HRS(HEIGHT, 0, Step.PREVOTE),
             on_chain=self._report.newest_signed,
             chain_id=CHAIN,
@@ -240,7 +240,7 @@ def _cut_off(cluster):
 
 
 def _turned_away(cluster):
-    return _cut_off(cluster).peer(*cluster.peers, turns_away=True).node("away")
+    return _cut_off(cluster).peer(*cluster.peers, rejects_us=True).node("away")
 
 
 _LOST = guards.GuardLost(

@@ -37,7 +37,7 @@ CHAIN = ChainStatus(
     can_sign=True,
     spare=1,
     needed=2,
-    parts=(ReplicaHealth("a"), ReplicaHealth("b"), ReplicaHealth("c")),
+    participants=(ReplicaHealth("a"), ReplicaHealth("b"), ReplicaHealth("c")),
     roster=RosterStatus(1, ("a", "b", "c"), 2, "2026-12-21T07:00:00.000Z", ("a", "b")),
 )
 

@@ -44,7 +44,7 @@ def first(names, needed, epoch=b""):
 
 
 def closes(name, roster, ballot, stand, *, voted=None, file=0):
-    return sign(name)(Promise(roster.id.hash, ballot, member(name, file).nonce, stand, voted))
+    return sign(name)(Promise(roster.id.hash, ballot, member(name, file).file_id, stand, voted))
 
 
 def agrees(names, choice):

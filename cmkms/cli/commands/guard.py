@@ -97,7 +97,7 @@ def _fields(report: GuardReport) -> dict[str, Any]:
         "members": list(report.members),
         "paused": False if record else None,
         "generation": record.roster_id.number if record else None,
-        "nonce": record.nonce.hex() if record else None,
+        "nonce": record.file_id.hex() if record else None,
         "sequence": record.sequence if record else None,
         "accepted_at": record.accepted_at if record else None,
         "max_height": None,
@@ -143,8 +143,10 @@ def show_guard(chain: MaybeChain = None, home: HomeDir = None, output: Output = 
     if output is OutputFormat.JSON:
         print_json([_fields(report) for report in reports])
     else:
-        parts = ((f"{name:9}  {printable(text)}" for name, text in _text_fields(report) if text) for report in reports)
-        typer.echo("\n\n".join(map("\n".join, parts)))
+        sections = (
+            (f"{name:9}  {printable(text)}" for name, text in _text_fields(report) if text) for report in reports
+        )
+        typer.echo("\n\n".join(map("\n".join, sections)))
     _fail_if_lost(all_files, reports)
 
 

@@ -132,7 +132,7 @@ def _check_relays(chain: ChainStatus) -> None:
     """Fail if a relay could never pass the new key to its node, and warn if its quorum exceeds a majority."""
     if not (notice := chain.relay_notice):
         return
-    if any(link.relay_quorum > len(chain.parts) for link in chain.connections):
+    if any(link.relay_quorum > len(chain.participants) for link in chain.connections):
         raise OperatorError(notice)
     typer.echo(printable(f"warning: {notice}"), err=True)
 

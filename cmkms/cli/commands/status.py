@@ -114,7 +114,7 @@ def print_can_sign(body: NodeStatus) -> None:
 def can_sign_sentence(body: NodeStatus) -> str:
     """Return a one-line summary of the cluster's chains and its leader."""
     chains = name_some(body.chain_ids)
-    by = f"{body.lease.holder} is the leader (term {body.lease.epoch})" if body.lease else f"{body.id} is standalone"
+    by = f"{body.lease.leader} is the leader (term {body.lease.epoch})" if body.lease else f"{body.id} is standalone"
     return printable(f"{chains}; {by}")
 
 

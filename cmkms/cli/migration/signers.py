@@ -91,7 +91,7 @@ class ForeignChain(Struct, frozen=True):
         homes_needed: The number of homes that must be read to determine the last signed height reliably.
         left_out: Settings that have no cmkms equivalent.
         has_extension_setting: Whether the configuration enables or disables vote extension signing.
-        devices: Keys held in devices. There should be only one key among these and the key files.
+        devices: Keys stored in devices. There should be only one key among these and the key files.
         settings: The settings of `replica` that cmkms supports as well.
     """
 

@@ -39,7 +39,7 @@ class PeerLinkStatus(Struct, frozen=True):
         since: When the state last changed (Unix time).
         last_seen: Seconds since the last message, or None if there has been none.
         detail: The reason the peer is not connected.
-        turns_away: Whether the peer is running but rejects this replica.
+        rejects_us: Whether the peer is running but rejects this replica.
     """
 
     id: str
@@ -49,7 +49,7 @@ class PeerLinkStatus(Struct, frozen=True):
     last_seen: float | None
     detail: str
     release: str
-    turns_away: bool = False
+    rejects_us: bool = False
     round_trip: float | None = None
 
 

@@ -17,7 +17,7 @@ from cmkms.common.dns import host_named
 from cmkms.config.model import HostPort, Peer
 
 MAX_SUPERSEDED: Final = 64
-"""How many boot nonces of earlier processes to remember. A duplicate reconnects within a second, so 64 is ample."""
+"""How many boot IDs of earlier processes to remember. A duplicate reconnects within a second, so 64 is ample."""
 
 
 class PeerLink:
@@ -31,7 +31,7 @@ class PeerLink:
         """The context for dialing, cached because it takes a millisecond to create."""
         self.session: Session | None = None
         self.detail = "never connected"
-        self.turns_away = False
+        self.rejects_us = False
         """Whether the peer is running but rejects this replica."""
         self.host = host_named(peer.addr.host)
         self.peer = peer
@@ -84,7 +84,7 @@ class PeerLink:
         self.peer, self.host = replace(self.peer, addr=addr), host_named(addr.host)
 
     def is_superseded(self, boot: bytes) -> bool:
-        """Return True if the process with this boot nonce has been replaced by a later one."""
+        """Return True if the process with this boot ID has been replaced by a later one."""
         return boot in self._superseded
 
     def is_current(self, boot: bytes) -> bool:
@@ -95,13 +95,13 @@ class PeerLink:
         return self.session is not None and session.dialled != self.dials
 
     def connected(self, session: Session, boot: bytes, release: str) -> None:
-        """Record a new session with the peer's process that has the boot nonce `boot`."""
+        """Record a new session with the peer's process that has the boot ID `boot`."""
         if self._boot not in {b"", boot}:
             self._superseded.append(self._boot)
         self._boot = boot
         self._release = release
         self.session = session
-        self.detail, self.turns_away = "", False
+        self.detail, self.rejects_us = "", False
         self._since = time.time()
 
     def disconnected(self, why: str) -> None:
@@ -123,6 +123,6 @@ class PeerLink:
             last_seen=None if received_at is None else max(0.0, now - received_at),
             detail=str(delay or self.detail),
             release=self._release,
-            turns_away=self.turns_away,
+            rejects_us=self.rejects_us,
             round_trip=None if self.session is None else self.session.round_trip,
         )

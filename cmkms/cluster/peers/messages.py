@@ -58,11 +58,20 @@ from cmkms.common.reports import (
     Timings,
     UnverifiedGuard,
 )
-from cmkms.core.guard.decide import Accepted, Blocked, Conflict, Decision, Held, Refused, RefusedBecause, Regression
+from cmkms.core.guard.decide import (
+    Accepted,
+    Blocked,
+    Conflict,
+    Decision,
+    Refused,
+    RefusedBecause,
+    Regression,
+    TimestampDiffers,
+)
 from cmkms.core.guard.initial_watermark import InitialWatermark, WatermarkKind
 from cmkms.core.guard.messages import Accept, Answered, Outranked, Peek, Peeked
 from cmkms.core.guard.record_format import MAX_CHAIN_ID_BYTES, MAX_MEMBER_ID_BYTES, MAX_SIGN_BYTES
-from cmkms.core.guard.roster_id import NONCE_BYTES, RosterId
+from cmkms.core.guard.roster_id import FILE_ID_BYTES, RosterId
 from cmkms.core.guard.status import GuardPhase, GuardStatus
 from cmkms.core.votes.hrs import HRS, MAX_HEIGHT, MAX_ROUND, NEVER, Step
 from cmkms.core.votes.names import ChainId, KeyId, chain_of
@@ -86,6 +95,7 @@ MAX_NODES: Final = 1024
 """Upper bound on the nodes of one replica, allowing four per chain."""
 MAX_MEMBERS: Final = 16
 """Upper bound on the replicas in a message. Five are supported, but a longer list must decode for a clear error."""
+BOOT_ID_BYTES: Final = 16
 MAX_RELEASE_BYTES: Final = 32
 MAX_SIGNATURE_BYTES: Final = 96
 """Upper bound on a signature. Ed25519 and secp256k1 need 64 bytes, and BLS12-381 needs 96."""
@@ -110,8 +120,8 @@ REPLICAS: Final = Many("B", MAX_MEMBERS, REPLICA)
 TEXT: Final = sentence(MAX_TEXT_BYTES)
 DIGEST: Final = exactly(DIGEST_BYTES)
 DIGEST_OR_NOTHING: Final = of_length(0, DIGEST_BYTES)
-NONCE: Final = of_length(NONCE_BYTES)
-NONCE_OR_NOTHING: Final = of_length(0, NONCE_BYTES)
+FILE_ID: Final = of_length(FILE_ID_BYTES)
+FILE_ID_OR_NOTHING: Final = of_length(0, FILE_ID_BYTES)
 SIGNATURE: Final = Sized[bytes]("B", MAX_SIGNATURE_BYTES)
 SIGN_BYTES: Final = Sized[bytes]("H", MAX_SIGN_BYTES)
 SIGN_BYTES_OR_SEAL: Final = OrNone(SIGN_BYTES, none=b"\xff\xff")
@@ -130,7 +140,7 @@ CLAIM: Final = Record(
     key_hash=DIGEST_OR_NOTHING,
     phase=numbered({phase.value: phase for phase in GuardPhase}),
     roster_id=ROSTER,
-    nonce=NONCE,
+    file_id=FILE_ID,
     sequence=U64,
     hrs=PLACE,
     initial=INITIAL,
@@ -246,7 +256,7 @@ class Hello(OwnMessage, frozen=True):
     newest_version: Byte
     release: Release
     member_id: Replica
-    boot: Annotated[bytes, exactly(NONCE_BYTES)]
+    boot: Annotated[bytes, exactly(BOOT_ID_BYTES)]
     ttl_ms: Annotated[int, U32]
     members: Annotated[tuple[HelloMember, ...], Many("B", MAX_MEMBERS, Record(HelloMember))]
     guards: Claims
@@ -306,13 +316,13 @@ class SignedSequence(OwnMessage, frozen=True):
 class DisableGuard(OwnMessage, frozen=True):
     """Reports that the receiver's guard was rolled back or that the receiver has a duplicate process.
 
-    Only releases that predate `SignedSequence` disable the guard; later ones let an operator renew it. `nonce` and
+    Only releases that predate `SignedSequence` disable the guard; later ones let an operator renew it. `file_id` and
     `sequence` identify the guard and the highest sequence number that the sender has seen. For a duplicate, `chain_id`
-    is empty and `nonce` is the boot nonce of the replaced process.
+    is empty and `file_id` is the boot ID of the replaced process.
     """
 
     chain_id: KeyName
-    nonce: Annotated[bytes, NONCE_OR_NOTHING]
+    file_id: Annotated[bytes, FILE_ID_OR_NOTHING]
     sequence: Number
 
 
@@ -467,14 +477,14 @@ class FailingKey(Struct, frozen=True):
 class NodeInfo(OwnMessage, frozen=True):
     """The state of the sender's keys and nodes. Sent every second, for display and health checks.
 
-    `page` is the `host:port` of its status page, or empty if that is on loopback. `left` is set if the sender
-    is stopping, or an operator has transferred leadership away from it.
+    `page` is the `host:port` of its status page, or empty if that is on loopback. `declines_to_lead` is set if the
+    sender is stopping, or an operator has transferred leadership away from it.
     """
 
     silent: Annotated[tuple[FailingKey, ...], Many("H", MAX_GUARDS, Record(FailingKey))] = ()
     nodes: Annotated[tuple[NodeSeen, ...], Many("H", MAX_NODES, NODE)] = ()
     page: Text = ""
-    left: Flag = False
+    declines_to_lead: Flag = False
     maintenance: Annotated[Maintenance, Record(Maintenance, said=U64, until=U64)] = Maintenance()
 
 
@@ -572,7 +582,7 @@ Message = OwnMessage | Accept | Answered | Peek | Peeked | Forward | Forwarded |
 
 # These two are packed by hand because they are on the hot path of every signature.
 _QUESTION: Final = struct.Struct(f">QQQ{DIGEST_BYTES}s{DIGEST_BYTES}sBH")
-_ANSWER: Final = struct.Struct(f">QQ{DIGEST_BYTES}sQIB{DIGEST_BYTES}sB{NONCE_BYTES}sQB")
+_ANSWER: Final = struct.Struct(f">QQ{DIGEST_BYTES}sQIB{DIGEST_BYTES}sB{FILE_ID_BYTES}sQB")
 _STEPS: Final = {step.value: step for step in Step}
 
 
@@ -601,9 +611,9 @@ class AcceptForm(Form[Accept]):
 
 
 class AnsweredForm(Form[Answered]):
-    """Encodes the request ID, roster ID, HRS, digest, nonce, sequence number and key ID, then the verdict.
+    """Encodes the request ID, roster ID, HRS, digest, file ID, sequence number and key ID, then the verdict.
 
-    A missing nonce has length 0 but occupies the same space.
+    A missing file ID has length 0 but occupies the same space.
     """
 
     type = Answered
@@ -612,13 +622,13 @@ class AnsweredForm(Form[Answered]):
         self._verdict = verdict
 
     def write(self, value: Answered) -> bytes:
-        roster_id, place, nonce, chain_id = value.roster_id, value.hrs, value.nonce, value.chain_id.encode()
+        roster_id, place, file_id, chain_id = value.roster_id, value.hrs, value.file_id, value.chain_id.encode()
         if (
             len(roster_id.hash) != DIGEST_BYTES
             or len(value.digest) != DIGEST_BYTES
-            or len(nonce) not in {0, NONCE_BYTES}
+            or len(file_id) not in {0, FILE_ID_BYTES}
         ):
-            raise ValueError("a hash or nonce has the wrong length")
+            raise ValueError("a hash or file ID has the wrong length")
         head = _ANSWER.pack(
             value.rpc,
             roster_id.number,
@@ -627,21 +637,21 @@ class AnsweredForm(Form[Answered]):
             place.round,
             place.step,
             value.digest,
-            len(nonce),
-            nonce,
+            len(file_id),
+            file_id,
             value.sequence,
             len(chain_id),
         )
         return head + chain_id + self._verdict.write(value.verdict)
 
     def read(self, data: bytes, at: int) -> tuple[Answered, int]:
-        rpc, number, hash_, height, round_, step, digest, nonce_bytes, nonce, sequence, name_bytes = (
+        rpc, number, hash_, height, round_, step, digest, file_id_bytes, file_id, sequence, name_bytes = (
             _ANSWER.unpack_from(data, at)
         )
-        if nonce_bytes != NONCE_BYTES:
-            if nonce_bytes or any(nonce):
-                raise ValueError(f"invalid nonce of {nonce_bytes} bytes")
-            nonce = b""
+        if file_id_bytes != FILE_ID_BYTES:
+            if file_id_bytes or any(file_id):
+                raise ValueError(f"invalid file ID of {file_id_bytes} bytes")
+            file_id = b""
         if name_bytes > MAX_CHAIN_ID_BYTES:
             raise ValueError(f"the chain ID is too long ({name_bytes} bytes)")
         name = at + _ANSWER.size
@@ -649,7 +659,7 @@ class AnsweredForm(Form[Answered]):
         key_id: KeyId = data[name:end].decode()  # type: ignore[assignment]  # as in `AcceptForm`
         verdict, end = self._verdict.read(data, end)
         place, roster_id = HRS(height, round_, _STEPS[step]), RosterId(number, hash_)
-        return Answered(rpc, key_id, roster_id, place, digest, nonce, counted(sequence), verdict), end
+        return Answered(rpc, key_id, roster_id, place, digest, file_id, counted(sequence), verdict), end
 
 
 REFUSED_BECAUSE: Final = numbered(
@@ -666,7 +676,7 @@ VERDICT: Final = OneOf[Decision | Outranked](
     {
         0: Accepted(advances=False),
         1: Accepted(advances=True),
-        2: Record(Held, sign_bytes=SIGN_BYTES),
+        2: Record(TimestampDiffers, sign_bytes=SIGN_BYTES),
         3: Record(Conflict, sign_bytes=SIGN_BYTES),
         4: Record(Blocked, hrs=PLACE),
         5: Record(Regression, hrs=PLACE),
@@ -684,7 +694,7 @@ PEEKED: Final = Record(
     term=U64,
     chain_id=CHAIN_ID,
     roster_id=ROSTER,
-    nonce=NONCE_OR_NOTHING,
+    file_id=FILE_ID_OR_NOTHING,
     sequence=U64,
     usable=FLAG,
     hrs=PLACE,
@@ -699,7 +709,7 @@ REJECTED_BECAUSE: Final = numbered(
         1: RejectedBecause.CONFLICT,
         2: RejectedBecause.REGRESSION,
         3: RejectedBecause.SEALED,
-        4: RejectedBecause.HELD,
+        4: RejectedBecause.TIMESTAMP_DIFFERS,
         5: RejectedBecause.UNKNOWN_CHAIN,
         7: RejectedBecause.CEILING,
         8: RejectedBecause.OUTAGE,

@@ -55,7 +55,7 @@ CALL_BACK_SECONDS: Final = 1.0
 PROBE_AFTER_SECONDS: Final = (0.0, 0.01, 0.04)
 """The delays between port probes after a session ends. A killed process may close its listening socket last."""
 LISTEN_AGAIN_SECONDS: Final = 1.0
-"""How often to retry listening. A DNS name or tunnel may come up later, or another process may release the port."""
+"""How often to retry listening. A DNS name or tunnel may come up later, or another process may free the port."""
 RECONNECT_SECONDS: Final = 5.0
 """How long a new peer list waits for one peer to reconnect before it is shown to the next."""
 SETTLE_SECONDS: Final = 0.2
@@ -363,7 +363,7 @@ class PeerNetwork:
         if link.session is not session:
             if link.is_crossed_by(session) and not session.declined:
                 return
-            link.turns_away = session.declined or not session.was_established
+            link.rejects_us = session.declined or not session.was_established
             self._report_failure(link, LinkState.REFUSED if session.declined else LinkState.UNREACHABLE, session.why)
             return
         link.disconnected(session.why)
@@ -572,7 +572,7 @@ class PeerNetwork:
         return link.tls_context
 
     def _unreachable(self, link: PeerLink, error: OSError) -> None:
-        link.turns_away = False
+        link.rejects_us = False
         detail = explain_dial_error(error, link)
         if isinstance(error, ssl.SSLCertVerificationError) and detail != link.detail:
             self._spawn(present_certificate(link, self._credentials))

@@ -6,7 +6,7 @@ were handled at once, a single peer could keep the replica from serving its node
 Each peer therefore has a balance of event loop time. Handling its messages draws on the balance, and all other time
 restores it. A peer that has overdrawn it waits for later iterations of the loop, each of which restores a little more.
 On a busy loop, a peer gets about as much time as everything else together. An idle iteration takes microseconds, so a
-peer is never held back while the replica has nothing else to do, however much work it legitimately causes.
+peer is never delayed while the replica has nothing else to do, however much work it legitimately causes.
 
 This module performs no I/O; the clock and the scheduler are passed in.
 """

@@ -85,7 +85,7 @@ class ExpectedGuard(Struct, frozen=True):
         if record.roster_id != self.roster_id:
             return Defect(Mismatch.ROSTER, (record.roster_id, self.roster_id))
         member = self.member(record.member_id)
-        if member is None or member.nonce != record.nonce:
+        if member is None or member.file_id != record.file_id:
             return Defect(Mismatch.GUARD_FILE)
         return None
 
@@ -136,7 +136,7 @@ def render_expected_guard(marker: ExpectedGuard, chain_id: KeyId) -> bytes:
         "generation": marker.roster_id.number,
         "generation_hash": marker.roster_id.hash.hex(),
         "previous_hash": marker.link.hex(),
-        "members": [{"id": m.id, "identity": m.identity.hex(), "nonce": m.nonce.hex()} for m in marker.members],
+        "members": [{"id": m.id, "identity": m.identity.hex(), "nonce": m.file_id.hex()} for m in marker.members],
     }
     return (json.dumps(fields, indent=2) + "\n").encode()
 

@@ -78,8 +78,8 @@ class Accepted(Struct, frozen=True):
     advances: bool
 
 
-class Held(Struct, frozen=True):
-    """The guard already holds the same vote or proposal with a different timestamp."""
+class TimestampDiffers(Struct, frozen=True):
+    """The guard already holds the same vote or proposal with a different timestamp (HELD in the protocol)."""
 
     sign_bytes: bytes
 
@@ -109,7 +109,7 @@ class Refused(Struct, frozen=True):
     detail: str = ""
 
 
-Decision = Accepted | Held | Conflict | Blocked | Regression | Refused
+Decision = Accepted | TimestampDiffers | Conflict | Blocked | Regression | Refused
 
 _ADVANCES: Final = Accepted(advances=True)
 _REPEATS: Final = Accepted(advances=False)
@@ -135,7 +135,7 @@ def decide(state: GuardRecord, request: AcceptRequest) -> Decision:
     if request.sign_bytes == state.sign_bytes:
         return _REPEATS
     if differ_only_in_timestamp(request.sign_bytes, state.sign_bytes):
-        return Held(state.sign_bytes)
+        return TimestampDiffers(state.sign_bytes)
     return Conflict(state.sign_bytes)
 
 

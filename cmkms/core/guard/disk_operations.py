@@ -15,7 +15,7 @@ from cmkms.core.errors import CmkmsError
 from cmkms.core.files import make_private_dir, rename_durably, write_durably
 
 
-class LockHeldError(CmkmsError):
+class AlreadyLockedError(CmkmsError):
     """Another process holds the file's lock. `pid` is 0 if the kernel does not report it."""
 
     def __init__(self, path: Path, pid: int) -> None:
@@ -30,7 +30,7 @@ class Disk:
     def open_locked(self, path: Path) -> OpenFile:
         """Open an existing file for reading and writing, without following symlinks, and lock it until it is closed.
 
-        Raises `LockHeldError` if another process holds the lock, or `OSError` if the file cannot be opened.
+        Raises `AlreadyLockedError` if another process holds the lock, or `OSError` if the file cannot be opened.
         """
         descriptor = os.open(path, os.O_RDWR | os.O_NOFOLLOW | os.O_CLOEXEC)
         try:
@@ -65,7 +65,7 @@ class OpenFile:
             # Use flock() because an fcntl() lock is dropped as soon as the process closes any descriptor for the file.
             fcntl.flock(descriptor, fcntl.LOCK_EX | fcntl.LOCK_NB)
         except BlockingIOError as error:
-            raise LockHeldError(path, _lock_holder(os.fstat(descriptor))) from error
+            raise AlreadyLockedError(path, _lock_holder(os.fstat(descriptor))) from error
         status = os.fstat(descriptor)
         self._inode = (status.st_dev, status.st_ino)
         if not stat.S_ISREG(status.st_mode):

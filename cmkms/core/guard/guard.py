@@ -180,7 +180,7 @@ class Guard:
         """Load the liveness marker that the previous process left for this guard file, and return its contents."""
         if (record := self.record) is None:
             return None
-        self.verifier.start(record, marker := open_marker(record.nonce), self.opened_at)
+        self.verifier.start(record, marker := open_marker(record.file_id), self.opened_at)
         return marker.found
 
     def tick(self, *, is_served: bool) -> None:
@@ -307,12 +307,12 @@ class Guard:
             return
         members, agreed = members or self.members, _activation_of(record)
         claims = [claim for claim in reported if claim.roster_id == record.roster_id]
-        bound = {record.nonce, *(claim.nonce for claim in claims if claim.agrees == agreed)}
+        bound = {record.file_id, *(claim.file_id for claim in claims if claim.agrees == agreed)}
         has_begun = any(
             claim.phase is GuardPhase.ARMED or (claim.phase is GuardPhase.DISABLED and not claim.agrees)
             for claim in claims
         )
-        if not has_begun and not {member.nonce for member in members} <= bound:
+        if not has_begun and not {member.file_id for member in members} <= bound:
             raise GuardInvariantError(f"attempt to activate guard {self.path} before all other members are ready")
         beyond = (claim.beyond for claim in claims)
         self._arm(members, above=joined(mark for mark in beyond if not unusable(mark, record.chain_id)))
@@ -394,7 +394,7 @@ class Guard:
             )
 
     def _member(self, record: GuardRecord) -> Member:
-        return Member(self._files.member_id, self._files.identity, record.nonce)
+        return Member(self._files.member_id, self._files.identity, record.file_id)
 
     # ----------------------------------------------------------------------------------------------------------- status
 
@@ -486,7 +486,7 @@ def _with_record(claim: GuardStatus, record: GuardRecord, initial: InitialWaterm
     return replace(
         claim,
         roster_id=record.roster_id,
-        nonce=record.nonce,
+        file_id=record.file_id,
         sequence=record.sequence,
         hrs=record.hrs,
         initial=initial,

@@ -27,7 +27,7 @@ class GuardHost(Protocol):
         """The most recent watermark reset, or None if the home has no record of one."""
 
     @property
-    def released(self) -> bytes | None:
+    def last_issued(self) -> bytes | None:
         """The sign-bytes of the key's last known signature."""
 
     @property

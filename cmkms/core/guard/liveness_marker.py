@@ -36,10 +36,10 @@ class Mark(NamedTuple):
 
 
 class LivenessMarker:
-    """The marker for one guard file, named after its nonce. A lock keeps a process with a copied file from using it."""
+    """The marker for one guard file, named after its ID. A lock keeps a process with a copied file from using it."""
 
-    def __init__(self, nonce: bytes, folder: Path = FOLDER) -> None:
-        self._file = _open(folder / f"cmkms-{nonce.hex()}")
+    def __init__(self, file_id: bytes, folder: Path = FOLDER) -> None:
+        self._file = _open(folder / f"cmkms-{file_id.hex()}")
         data = b"" if self._file is None else os.pread(self._file, _FORM.size, 0)
         self.found = Mark(*_FORM.unpack(data)) if len(data) == _FORM.size else None
         """What the previous process on this host left behind."""

@@ -1,7 +1,7 @@
 """The messages exchanged between the leader and a guard.
 
 Every response echoes its request (request ID, HRS, digest of the sign-bytes and roster ID), so a late response cannot
-be counted for another request. It also carries the guard's nonce and sequence number for rollback detection.
+be counted for another request. It also carries the guard's file ID and sequence number for rollback detection.
 """
 
 from __future__ import annotations
@@ -51,7 +51,7 @@ class Answered(Struct, frozen=True):
     roster_id: RosterId
     hrs: HRS
     digest: bytes
-    nonce: bytes
+    file_id: bytes
     sequence: int
     verdict: Decision | Outranked
 
@@ -71,7 +71,7 @@ class Peeked(Struct, frozen=True):
     term: int
     chain_id: KeyId
     roster_id: RosterId
-    nonce: bytes
+    file_id: bytes
     sequence: int
     usable: bool
     hrs: HRS

@@ -27,7 +27,7 @@ from msgspec.structs import replace
 
 from cmkms.core.errors import Defect, DiskError, GuardInvariantError, OperatorError, UnavailableError
 from cmkms.core.files import read_bounded
-from cmkms.core.guard.disk_operations import Disk, LockHeldError, OpenFile
+from cmkms.core.guard.disk_operations import AlreadyLockedError, Disk, OpenFile
 from cmkms.core.guard.record_format import RECORD_BYTES, GuardRecord, RecordDamagedError, decode_record, encode_record
 from cmkms.core.guard.roster_id import FIRST_ROSTER, NO_ROSTER
 
@@ -164,7 +164,7 @@ class GuardFile:
         """
         try:
             file = disk.open_locked(path)
-        except LockHeldError as error:
+        except AlreadyLockedError as error:
             holder = f"process {error.pid}" if error.pid else "another process"
             raise GuardBusyError(
                 f"the guard {path} is in use by {holder}; stop it first, because two signers that share a home would "
@@ -282,8 +282,8 @@ def _not_a_successor(older: GuardRecord, newer: GuardRecord) -> Defect | None:
         return Defect(Corruption.OTHER_SIGN_BYTES, (newer.hrs,))
     if newer.armed and newer.roster_id == NO_ROSTER:
         return Defect(Corruption.NO_MEMBERS)
-    same = (older.chain_id, older.member_id, older.key_hash, older.nonce)
-    if (newer.chain_id, newer.member_id, newer.key_hash, newer.nonce) != same:
+    same = (older.chain_id, older.member_id, older.key_hash, older.file_id)
+    if (newer.chain_id, newer.member_id, newer.key_hash, newer.file_id) != same:
         return Defect(Corruption.OTHER_GUARD)
     return _not_the_next_roster(older, newer)
 

@@ -3,9 +3,9 @@
 A sector is written atomically, so a record is never torn. A record is valid only if re-encoding it reproduces exactly
 the same bytes.
 
-Layout (big-endian, sizes in bytes): magic 8, version 2, flags 2, chain ID 1+50, member ID 1+32, key hash 32, nonce 16,
-roster 8+32, sequence 8, height 8, round 4, step 1, custody 8, allowed height 8, accepted at 8 (Unix time), sign-bytes
-2+232, zero padding, CRC-32 4.
+Layout (big-endian, sizes in bytes): magic 8, version 2, flags 2, chain ID 1+50, member ID 1+32, key hash 32,
+file ID 16, roster 8+32, sequence 8, height 8, round 4, step 1, custody 8, allowed height 8, accepted at 8
+(Unix time), sign-bytes 2+232, zero padding, CRC-32 4.
 
 The custody field is twice the custody counter, plus one if another signer has taken the key. A record has version 1 as
 long as that field is zero, so that earlier releases can still read it, and version 2 otherwise.
@@ -22,7 +22,7 @@ from msgspec.structs import replace
 
 from cmkms.core.errors import OperatorError
 from cmkms.core.guard.custody import NEVER_TRANSFERRED, Custody, Holder
-from cmkms.core.guard.roster_id import NONCE_BYTES, RosterId
+from cmkms.core.guard.roster_id import FILE_ID_BYTES, RosterId
 from cmkms.core.votes.hrs import HRS, Step
 from cmkms.core.votes.names import KeyId
 
@@ -36,7 +36,7 @@ MAX_SIGN_BYTES: Final = 232
 
 _MAGIC: Final = b"CMKMSGRD"
 _VERSIONS: Final = (1, 2)
-_LAYOUT: Final = struct.Struct(f">8sHHB50sB32s32s{NONCE_BYTES}sQ32sQQIBQQQH{MAX_SIGN_BYTES}s")
+_LAYOUT: Final = struct.Struct(f">8sHHB50sB32s32s{FILE_ID_BYTES}sQ32sQQIBQQQH{MAX_SIGN_BYTES}s")
 _CRC: Final = struct.Struct(">I")
 _BODY_BYTES: Final = RECORD_BYTES - _CRC.size
 _ZEROS: Final = bytes(_BODY_BYTES - _LAYOUT.size)
@@ -72,7 +72,7 @@ class GuardRecord(Struct, frozen=True):
     chain_id: KeyId
     member_id: str
     key_hash: bytes
-    nonce: bytes
+    file_id: bytes
     roster_id: RosterId
     sequence: int
     armed: bool
@@ -99,7 +99,7 @@ class GuardRecord(Struct, frozen=True):
             self.chain_id,
             self.member_id,
             self.key_hash,
-            self.nonce,
+            self.file_id,
             self.roster_id,
             self.sequence + 1,
             self.armed,
@@ -151,7 +151,7 @@ def _pack(record: GuardRecord, allowed_height: int) -> bytes:
         member_id_size,
         member_id,
         record.key_hash,
-        record.nonce,
+        record.file_id,
         record.roster_id.number,
         record.roster_id.hash,
         record.sequence,
@@ -191,7 +191,7 @@ def _unpack(data: bytes) -> tuple[GuardRecord, int]:
         member_length,
         member_id,
         key_hash,
-        nonce,
+        file_id,
         roster_number,
         roster_hash,
         sequence,
@@ -215,7 +215,7 @@ def _unpack(data: bytes) -> tuple[GuardRecord, int]:
             chain_id=KeyId(chain_id[:chain_length].decode()),
             member_id=member_id[:member_length].decode(),
             key_hash=key_hash,
-            nonce=nonce,
+            file_id=file_id,
             roster_id=RosterId(roster_number, roster_hash),
             sequence=sequence,
             armed=bool(flags & _ARMED),

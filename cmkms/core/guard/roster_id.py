@@ -1,6 +1,6 @@
 """Roster IDs: a number and a hash over all members.
 
-The hash includes the nonce of every guard file, so two different sets of guards never share a roster ID. This module
+The hash includes the ID of every guard file, so two different sets of guards never share a roster ID. This module
 only computes values; `cmkms/core/membership/` decides how a roster changes.
 """
 
@@ -10,13 +10,13 @@ import hashlib
 from functools import lru_cache
 from typing import Final
 
-from msgspec import Struct
+from msgspec import Struct, field
 
 from cmkms.core.votes.hrs import HRS
 from cmkms.core.votes.names import KeyId
 
-NONCE_BYTES: Final = 16
-"""The size of the random ID (nonce) of a guard file: 128 bits."""
+FILE_ID_BYTES: Final = 16
+"""The size of the random ID of a guard file: 128 bits."""
 _HASH_BYTES: Final = 32
 _DOMAIN: Final = b"cmkms generation v1"
 _KEY_DOMAIN: Final = b"cmkms consensus key v1"
@@ -40,11 +40,11 @@ FIRST_ROSTER: Final = 1
 
 
 class Member(Struct, frozen=True):
-    """One guard in a roster: its replica ID, the SHA-256 of the replica's identity key and the guard file's nonce."""
+    """One guard in a roster: its replica ID, the SHA-256 of the replica's identity key and the guard file's ID."""
 
     id: str
     identity: bytes
-    nonce: bytes
+    file_id: bytes = field(name="nonce")
 
 
 def majority(count: int) -> int:
@@ -61,7 +61,7 @@ def roster_hash(chain_id: KeyId, key: bytes, previous: bytes, members: tuple[Mem
     """Return the 32-byte hash of a roster's chain, key hash, previous roster and members, sorted by ID."""
     parts = [chain_id.encode(), key, previous]
     for member in sorted(members, key=lambda member: member.id):
-        parts += [member.id.encode(), member.identity, member.nonce]
+        parts += [member.id.encode(), member.identity, member.file_id]
     return _digest(_DOMAIN, *parts)
 
 

@@ -14,7 +14,7 @@ from cmkms.core.guard.decide import AcceptRequest, Decision, Refused, RefusedBec
 from cmkms.core.guard.messages import Accept, Answered, Outranked, Peek, Peeked, digest_of
 from cmkms.core.guard.record_format import GuardRecord
 from cmkms.core.guard.roster_id import NO_ROSTER
-from cmkms.core.guard.status import NO_NONCE
+from cmkms.core.guard.status import NO_FILE_ID
 from cmkms.core.votes.hrs import NEVER
 from cmkms.core.votes.names import KeyId
 
@@ -69,7 +69,7 @@ class GuardService:
             request.roster_id,
             asked.hrs,
             digest_of(request.sign_bytes),
-            record.nonce if record is not None else NO_NONCE,
+            record.file_id if record is not None else NO_FILE_ID,
             record.sequence if record is not None else 0,
             verdict,
         )
@@ -85,6 +85,6 @@ class GuardService:
         record = self._guard.record
         answer = partial(Peeked, request.rpc, request.term, self._chain_id)
         if record is None:
-            return answer(NO_ROSTER, NO_NONCE, 0, usable=False, hrs=NEVER, sign_bytes=None)
+            return answer(NO_ROSTER, NO_FILE_ID, 0, usable=False, hrs=NEVER, sign_bytes=None)
         usable = record.armed and not self._guard.disabled
-        return answer(record.roster_id, record.nonce, record.sequence, usable, record.hrs, record.sign_bytes)
+        return answer(record.roster_id, record.file_id, record.sequence, usable, record.hrs, record.sign_bytes)

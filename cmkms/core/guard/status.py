@@ -17,13 +17,13 @@ from cmkms.core.guard.custody import NEVER_TRANSFERRED, Custody, Holder
 from cmkms.core.guard.decide import MAX_HEIGHT_JUMP
 from cmkms.core.guard.initial_watermark import UNKNOWN, InitialWatermark, WatermarkKind
 from cmkms.core.guard.messages import digest_of
-from cmkms.core.guard.roster_id import NO_ROSTER, NONCE_BYTES, Member, RosterId
+from cmkms.core.guard.roster_id import FILE_ID_BYTES, NO_ROSTER, Member, RosterId
 from cmkms.core.votes.hrs import HRS, NEVER, Step, end_of
 from cmkms.core.votes.names import KeyId
 
 MAX_REASON_BYTES: Final = 500
 """Upper bound on `GuardStatus.reason`, which is a short message sent up to five times a second."""
-NO_NONCE: Final = bytes(NONCE_BYTES)
+NO_FILE_ID: Final = bytes(FILE_ID_BYTES)
 _NOT_OURS_HEIGHT: Final = (1 << 61) - 1
 """The skipped height that signals a key that is not ours, for which the peer protocol has no dedicated field."""
 _RECLAIMED: Final = 1
@@ -37,7 +37,7 @@ class GuardPhase(IntEnum):
     REFUSED = 0
     """The replica refuses to use the guard (it is lost, copied or for another key) until the operator intervenes."""
     UNBOUND = 1
-    """The file exists and has a nonce, but no members yet. The guard accepts no votes."""
+    """The file exists and has an ID, but no members yet. The guard accepts no votes."""
     BOUND = 2
     """The guard is bound to an activation or closed for a membership change. It accepts no votes."""
     ARMED = 3
@@ -74,7 +74,7 @@ class GuardStatus(Struct, frozen=True):
     key_hash: bytes
     phase: GuardPhase
     roster_id: RosterId = NO_ROSTER
-    nonce: bytes = NO_NONCE
+    file_id: bytes = NO_FILE_ID
     sequence: int = 0
     hrs: HRS = NEVER
     initial: InitialWatermark = UNKNOWN
@@ -186,7 +186,7 @@ class ObservedGuard(Struct, frozen=True):
     @property
     def member(self) -> Member:
         """The roster member that corresponds to this guard file."""
-        return Member(self.member_id, self.identity, self.claim.nonce)
+        return Member(self.member_id, self.identity, self.claim.file_id)
 
 
 def short_reason(reason: str) -> str:

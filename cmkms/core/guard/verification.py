@@ -205,12 +205,12 @@ class GuardVerifier:
             self.apply(CaughtUp(highest.height))
             self._host.status_changed()
             return None
-        held = {claim.holds for claim in sure if claim.hrs == highest}
+        digests = {claim.holds for claim in sure if claim.hrs == highest}
         # Adopting the requested vote bypasses the rules, so a majority must already have accepted it.
         has_majority = sum(claim.hrs == highest for claim in sure) >= majority(len(roster.members))
-        known = (asked.sign_bytes if asked and has_majority else None, self._host.released)
-        sign_bytes = next((data for data in known if data and {digest_of(data)} == held), None)
-        may_be_signed = len(held) == 1 and held != {b""} and (asked is None or asked.hrs <= highest)
+        known = (asked.sign_bytes if asked and has_majority else None, self._host.last_issued)
+        sign_bytes = next((data for data in known if data and {digest_of(data)} == digests), None)
+        may_be_signed = len(digests) == 1 and digests != {b""} and (asked is None or asked.hrs <= highest)
         if sign_bytes is None and may_be_signed:
             # This guard may have been part of that vote's quorum, so it must not block the HRS. It does block the HRS
             # if two guards hold different votes there.

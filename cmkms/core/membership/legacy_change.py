@@ -53,10 +53,10 @@ class LegacyChange(Struct, frozen=True):
     def closed(self) -> PromiseRecord:
         """The equivalent promise record for a guard that adopted this change but never became active."""
         chain, key = self.chain_id, self.key_hash
-        left = Roster(chain, key, self.number, self.previous, self.leaving, majority(len(self.leaving)))
+        outgoing = Roster(chain, key, self.number, self.previous, self.leaving, majority(len(self.leaving)))
         begins = None if self.lowers_to is None else Watermark(self.lowers_to)
         needed = majority(len(self.members))
         after = Roster(
-            chain, key, self.number + 1, left.id.hash, self.members, needed, begins, lowered=begins is not None
+            chain, key, self.number + 1, outgoing.id.hash, self.members, needed, begins, lowered=begins is not None
         )
-        return PromiseRecord(left, voted=LastVote(Choice(OLD_BALLOT, after)))
+        return PromiseRecord(outgoing, voted=LastVote(Choice(OLD_BALLOT, after)))

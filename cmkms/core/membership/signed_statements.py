@@ -15,7 +15,7 @@ from functools import lru_cache
 from typing import Annotated, Final, TypeVar
 
 import msgspec
-from msgspec import Meta, Struct
+from msgspec import Meta, Struct, field
 from msgspec.structs import replace
 from nacl.exceptions import BadSignatureError
 from nacl.signing import SigningKey, VerifyKey
@@ -101,11 +101,11 @@ class LastVote(Struct, frozen=True):
 
 
 class Promise(Struct, frozen=True, tag="closes"):
-    """A member's promise for a ballot. `nonce` identifies its guard file, and `stand` is its watermark."""
+    """A member's promise for a ballot. `file_id` identifies its guard file, and `stand` is its watermark."""
 
     roster: bytes
     ballot: int
-    nonce: bytes
+    file_id: bytes = field(name="nonce")
     stand: Watermark
     voted: LastVote | None = None
 
@@ -129,7 +129,7 @@ class MembershipVote(Struct, frozen=True, tag="votes"):
 class GuardProgress(Struct, frozen=True, tag="stands"):
     """A guard file's sequence number, as seen by the process with this `boot` ID. Only its own replica acts on it.
 
-    This statement does not refer to a roster, so `roster` holds the guard file's nonce instead.
+    This statement does not refer to a roster, so `roster` holds the guard file's ID instead.
     """
 
     roster: bytes
@@ -239,7 +239,7 @@ def statements(signed: Iterable[SignedStatement], roster: Roster, ballot: int) -
         if said.ballot == ballot and (voted is None or _is_borne_out(voted, roster)):
             stand = possible(said.stand, roster.chain_id)
             choice = voted.choice if voted else None
-            found.append(Statement(member.id, ballot, stand, choice, forgot=member.nonce != said.nonce))
+            found.append(Statement(member.id, ballot, stand, choice, forgot=member.file_id != said.file_id))
     return found
 
 
@@ -348,10 +348,10 @@ class PromiseRecord(Struct, frozen=True):
     """The state that a guard stores from its first promise until it installs the next roster.
 
     Each method either raises `RosterError` or returns the new state, which must be durable before the response is sent.
-    `left` is the roster under which the guard no longer accepts votes, and `approved` is the plan for which it closed.
+    `outgoing` is the roster under which the guard no longer accepts votes; `approved` is the plan that closed it.
     """
 
-    left: Roster
+    outgoing: Roster = field(name="left")
     promised: int = OLD_BALLOT
     approved: ApprovedPlan | None = None
     agreed: Choice | None = None
@@ -374,16 +374,16 @@ class PromiseRecord(Struct, frozen=True):
     def vote(self, choice: Choice, agreements: tuple[SignedStatement, ...]) -> PromiseRecord:
         """Vote for a roster that a quorum has agreed to."""
         self._check(choice)
-        if not are_enough(agreements, Agreement, self.left, choice):
+        if not are_enough(agreements, Agreement, self.outgoing, choice):
             raise RosterError("too few members agreed")
         if self.voted is not None and self.voted.choice.ballot == choice.ballot and self.voted.choice != choice:
             raise RosterError("this guard has already voted for a different membership")
         return replace(
-            self, voted=LastVote(choice, tuple(for_choice(agreements, Agreement, self.left, choice).values()))
+            self, voted=LastVote(choice, tuple(for_choice(agreements, Agreement, self.outgoing, choice).values()))
         )
 
     def _check(self, choice: Choice) -> None:
-        if not choice.roster.follows(self.left) or choice.ballot != self.promised:
+        if not choice.roster.follows(self.outgoing) or choice.ballot != self.promised:
             raise RosterError("the membership or attempt is not the one that this guard promised")
 
 

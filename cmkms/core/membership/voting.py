@@ -51,7 +51,7 @@ class VotingGuard(Guard):
     def _load(self) -> None:
         self._closed = None if self._file is None else read_closed(self._files, self._file.record)
         if self._closed is not None:
-            self._members = self._closed.left.members
+            self._members = self._closed.outgoing.members
         self._elected: tuple[RosterId, bytes] = NO_ROSTER, b""
 
     @property
@@ -78,7 +78,7 @@ class VotingGuard(Guard):
     def next_promise(self, roster: Roster, ballot: int, approved: ApprovedPlan | None) -> PromiseRecord:
         """Return the promise that the guard would make, without storing it. An open guard requires an approved plan."""
         closed = self.closed
-        if closed is None or closed.left.id != roster.id:
+        if closed is None or closed.outgoing.id != roster.id:
             record = self._usable_record()
             if not self._speaks_for(record, roster) or not roster.is_sound:
                 raise RosterError(f"this guard belongs to membership version {record.roster_id}")
@@ -100,7 +100,7 @@ class VotingGuard(Guard):
         self._keep(closed)
         record = self._usable_record()
         stand = Watermark(record.hrs, record.sign_bytes)
-        return sign(Promise(roster.id.hash, closed.promised, record.nonce, stand, closed.voted))
+        return sign(Promise(roster.id.hash, closed.promised, record.file_id, stand, closed.voted))
 
     @updates_guard(RosterError)
     def agree(
@@ -119,7 +119,7 @@ class VotingGuard(Guard):
         """
         shown = tuple(shown)
         closed = self._promised
-        roster, plan = closed.left, plan_of(choice.roster)
+        roster, plan = closed.outgoing, plan_of(choice.roster)
         reported = statements(shown, roster, choice.ballot)
         if may_follow(roster, choice.ballot, reported, plan, signed) != choice.roster:
             raise RosterError("the proposed membership does not follow from the members' statements")
@@ -136,7 +136,7 @@ class VotingGuard(Guard):
         """Vote for a roster that a quorum has agreed to."""
         closed = self._promised.vote(choice, agreements)
         self._keep(closed)
-        return sign(MembershipVote(closed.left.id.hash, choice.ballot, choice.roster.id.hash))
+        return sign(MembershipVote(closed.outgoing.id.hash, choice.ballot, choice.roster.id.hash))
 
     @updates_guard(RosterError)
     def install(
@@ -188,14 +188,14 @@ class VotingGuard(Guard):
         if record.armed:
             return record.roster_id == roster.id
         lost = roster.member(self._files.member_id)
-        is_ours = lost is not None and lost.identity == self._files.identity and lost.nonce != record.nonce
+        is_ours = lost is not None and lost.identity == self._files.identity and lost.file_id != record.file_id
         count = len(roster.members)
         return record.roster_id == NO_ROSTER and is_ours and most_false(count, roster.needed, count) > 0
 
     def _keep(self, closed: PromiseRecord) -> None:
         self._usable_record()
         digest = keep_closed(self._files, self._disk, closed)
-        self._stop_answering(RosterId(closed.left.number + 1, digest))
+        self._stop_answering(RosterId(closed.outgoing.number + 1, digest))
         self._closed = closed
         forget_closed(self._files, digest)
 
@@ -213,11 +213,15 @@ class VotingGuard(Guard):
             # A crash interrupted the installation of this roster.
             last.check(last.before)
             return (last,)
-        left = record.roster_id if closed is None else closed.left.id
-        rosters = [*([known] if known else []), *(proof.before for proof in proofs), *([closed.left] if closed else [])]
-        own = next((one for one in rosters if one.id == left and one.is_sound), None)
+        roster_id = record.roster_id if closed is None else closed.outgoing.id
+        rosters = [
+            *([known] if known else []),
+            *(proof.before for proof in proofs),
+            *([closed.outgoing] if closed else []),
+        ]
+        own = next((one for one in rosters if one.id == roster_id and one.is_sound), None)
         if own is None:
-            raise RosterError(f"no successor of membership version {left} was found")
+            raise RosterError(f"no successor of membership version {roster_id} was found")
         return follow(own, proofs)
 
 

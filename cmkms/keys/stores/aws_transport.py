@@ -43,7 +43,7 @@ class Transport:
                 decode_content=False,
             )
             response = AWSResponse(request.url, raw.status, raw.headers, raw)
-            response.content  # noqa: B018 - reads the body, which releases the connection
+            response.content  # noqa: B018 - reads the body, which frees the connection
         except HTTPError as error:
             cause = http.cause_of(error)
             if isinstance(cause, ssl.SSLError):

@@ -20,7 +20,7 @@ class Connection(Protocol):
     """A connection that any thread may use."""
 
     def close(self) -> None:
-        """Release what the store holds for this connection, without waiting long for a store that is hung."""
+        """Free what the store holds for this connection, without waiting long for a store that is hung."""
 
 
 _Connection = TypeVar("_Connection", bound=Connection)

@@ -74,7 +74,7 @@ class Credentials(Generic[_Secret]):
         """Whether a request has been rejected since `_newest` was issued."""
         self._settles_at = -math.inf
         """If `_newest` replaced rejected credentials, the time from which another rejection may cause a login."""
-        self._began = 0.0
+        self._login_started_at = 0.0
         self._renew_at = math.inf
         self._blocked_until = 0.0
         self._lockout_pause = 0.0
@@ -105,7 +105,7 @@ class Credentials(Generic[_Secret]):
             if accepted is not None and accepted != newest:
                 yield accepted
             # If new credentials are rejected too, a policy is probably missing. Do not flood the issuer.
-            not_before = self._settles_at if newest == accepted else self._began + _RETRY_SECONDS
+            not_before = self._settles_at if newest == accepted else self._login_started_at + _RETRY_SECONDS
             is_early = (newest.lifetime or newest.log_out) and time.monotonic() < not_before
             if self._newest is newest and not is_early:
                 self._is_rejected = True
@@ -119,12 +119,15 @@ class Credentials(Generic[_Secret]):
             if self._newest is not current:
                 return  # Another thread's login has finished in the meantime.
             now = time.monotonic()
-            if self._login is not None and now >= self._began + LOGIN_SECONDS:
+            if self._login is not None and now >= self._login_started_at + LOGIN_SECONDS:
                 self._login, self.error = None, self._timeout()
             if self._login is None and now >= self._blocked_until:
-                self._login, self._began = threading.Thread(target=self._run, name="key store login", daemon=True), now
+                self._login, self._login_started_at = (
+                    threading.Thread(target=self._run, name="key store login", daemon=True),
+                    now,
+                )
                 self._login.start()
-            login, remaining = self._login, self._began + LOGIN_SECONDS - now
+            login, remaining = self._login, self._login_started_at + LOGIN_SECONDS - now
         if login is not None:
             login.join(min(wait, remaining))
 

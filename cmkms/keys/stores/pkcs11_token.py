@@ -167,7 +167,7 @@ class Token:
             if not _is_rejection(error, token):
                 raise
             code = "CKR_USER_TYPE_INVALID" if _USER_TYPE_INVALID in str(error) else str(error) or type(error).__name__
-            # Only reinitializing the module releases the session that was opened for this login.
+            # Only reinitializing the module closes the session that was opened for this login.
             self._pin, self._failures, self._last_failure = "", 1, code
             reason = f"pkcs11: {self._name}: access denied: the PIN was rejected ({code})"
             raise self._rejections.reject(pin, f"{reason}; a few more failed attempts may lock the device") from None

@@ -251,7 +251,7 @@ class Dispatcher:
     def withdraw(self) -> None:
         """Record that the node has disconnected. Its request stays open, because the node may reconnect and retry."""
         self._progress = NodeProgress()
-        self._node_key.node_left()
+        self._node_key.node_disconnected()
         if self._call is not None:
             self._call.respond = None
 

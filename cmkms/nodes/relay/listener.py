@@ -162,7 +162,7 @@ class ReplicaProtocol(asyncio.Protocol):
             return None
         return export(self._transport, ConnectionState(SessionState(keys), owed))
 
-    def release(self) -> None:
+    def close_descriptor(self) -> None:
         """Close our descriptor, which leaves the connection open if a successor has one too."""
         if self._transport is not None:
             self._transport.abort()

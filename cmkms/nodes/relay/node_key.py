@@ -40,7 +40,7 @@ class NodeKey:
         """The key that the node is known to be using on its present connection."""
         return self.latest if self._is_current else None
 
-    def node_left(self) -> None:
+    def node_disconnected(self) -> None:
         """Record that the node has disconnected. Another signer may give it a different key before it returns."""
         self._is_current = False
 

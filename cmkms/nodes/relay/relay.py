@@ -33,7 +33,7 @@ from cmkms.privval.messages import Request
 
 PING_SECONDS: Final = 1.0
 RETRY_SECONDS: Final = 1.0
-"""How often to retry listening. The address may be released by another process or become available later."""
+"""How often to retry listening. The address may be freed by another process or become available later."""
 TAKEOVER_SECONDS: Final = 3.0
 """How long to retry quickly and without logging, because a relay that is handing over may still have the address."""
 TAKEOVER_RETRY_SECONDS: Final = 0.02
@@ -113,7 +113,7 @@ class Relay:
         else:
             self._log.warning("the other relay did not take over, so the node and the replicas must reconnect")
         for replica in self._listener.by_name.values():
-            replica.release()
+            replica.close_descriptor()
         if self._link.connection is not None:
             self._link.connection.hang_up()
 

@@ -144,7 +144,7 @@ class Endpoint:
 
     @property
     def throttled(self) -> Problem | None:
-        """The reason requests are being held back, or None if they are not."""
+        """The reason requests are suspended, or None if they are not."""
         return self._throttle.reason
 
     @property

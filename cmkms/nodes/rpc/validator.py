@@ -75,7 +75,7 @@ class ValidatorReader:
         self._params = slashing.Params(0, 0)
         self._params_expire_at = -math.inf
         self._clock_check = _ClockCheck()
-        self._released_from = 0
+        self._ended_jail_term = 0
         """The end of the last jail time after which the validator was seen in the set."""
 
     def read(self, poll: Poll = Poll.THOROUGH, voted: int = 0) -> Reading:
@@ -183,9 +183,11 @@ class ValidatorReader:
         if info is None:
             return False
         if is_in_set:
-            self._released_from = info.jailed_until
+            self._ended_jail_term = info.jailed_until
             return False
-        has_not_returned = report.is_outside and info.is_idle_since_jailing and info.jailed_until != self._released_from
+        has_not_returned = (
+            report.is_outside and info.is_idle_since_jailing and info.jailed_until != self._ended_jail_term
+        )
         return True if has_not_returned else None
 
 

@@ -44,14 +44,14 @@ class CatchUp:
         signs = guard.phase is GuardPhase.ARMED and record and record.roster_id.number == self._signatures.roster_number
         try:
             self._look_for_a_state_file(guard, record if signs else None)
-            released, record = self._signatures.last, guard.record
-            if not signs or released is None or record is None or released.hrs < record.hrs:
+            issued, record = self._signatures.last, guard.record
+            if not signs or issued is None or record is None or issued.hrs < record.hrs:
                 return
-            if (released.hrs, released.sign_bytes) == (record.hrs, record.sign_bytes):
+            if (issued.hrs, issued.sign_bytes) == (record.hrs, record.sign_bytes):
                 return
-            if released.roster_number == record.roster_id.number:
+            if issued.roster_number == record.roster_id.number:
                 # If the guard holds a different, never-signed vote at this HRS, the HRS becomes blocked.
-                guard.raise_to(released.hrs, released.sign_bytes)
+                guard.raise_to(issued.hrs, issued.sign_bytes)
         except DiskError:
             return
 

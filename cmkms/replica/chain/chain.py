@@ -182,8 +182,8 @@ class Chain:
         self.guard: Final = opened.guard
         self.guards: Final = GuardSet(loaded.files, opened.guard, others, host.membership)
         self.signatures: Final = host.signatures
-        if opened.released is not None:
-            self.signatures.keep(opened.released)
+        if opened.last_issued is not None:
+            self.signatures.keep(opened.last_issued)
         self._rosters = 0
         self._is_due = True
         """Whether an event needs a step at the next heartbeat."""
@@ -245,7 +245,7 @@ class Chain:
         self.report()
 
     def close(self) -> None:
-        """Stop signing, save the last signature and release the guard."""
+        """Stop signing, save the last signature and close the guard."""
         self.signer.close()
         self.rpc.close()
         self.saved_signature.save()
@@ -254,7 +254,7 @@ class Chain:
     # ----------------------------------------------------------------------------------------------------------- reload
 
     def can_adopt(self, loaded: LoadedKey) -> bool:
-        """Return True if `loaded` is this active key, held in the same form, so that its guard can stay open."""
+        """Return True if `loaded` is this active key, stored in the same form, so that its guard can stay open."""
         is_same_form = isinstance(loaded.key, KeyInShares) == (self.sharing is not None)
         is_same_key = (loaded.key.pub_key, loaded.config.is_rotated) == (self.key.pub_key, self.config.is_rotated)
         return self.is_active and is_same_key and is_same_form
@@ -341,12 +341,12 @@ class Chain:
             availability.shown,
             availability.needed,
             shared=self.sharing is not None,
-            first=(precondition := self._precondition) or self.skipped_heights.waiting,
+            precondition=(precondition := self._precondition) or self.skipped_heights.waiting,
             hears=self.guards.others.hears,
             passed=self._passed,
         )
-        if precondition is None and (unproven := self.skipped_heights.lost_quorum(now.parts, now.needed)):
-            return replace(now, first=unproven, is_able=False)
+        if precondition is None and (unproven := self.skipped_heights.lost_quorum(now.participants, now.needed)):
+            return replace(now, precondition=unproven, is_able=False)
         match self.guards.others.route():
             case LocalLeader():
                 able = self.is_able and self.signer.majority is not None
@@ -360,8 +360,8 @@ class Chain:
                     if reported is None
                     else reported
                 )
-                key = next((part.key for part in now.parts if part.replica == leader and not now.shared), None)
-                return replace(now, holder=leader, is_able=able, key=key)
+                key = next((one.key for one in now.participants if one.replica == leader and not now.shared), None)
+                return replace(now, leader=leader, is_able=able, key=key)
             case NoLeader(why=why):
                 return replace(now, why_no_leader=why)
 
@@ -452,7 +452,7 @@ class Chain:
         # The guard is superseded if a membership change gave this replica a different guard file.
         roster = self.roster
         former = None if roster is None else roster.member(self.files.member_id)
-        return former is not None and former.nonce != self.guards.own.claim.nonce
+        return former is not None and former.file_id != self.guards.own.claim.file_id
 
     # ------------------------------------------------------------------------------------------------------- activation
 

@@ -113,7 +113,7 @@ class OnChainSignatures:
         """Each node's tip in its last good report."""
         self._voted_then: dict[str, int] = {}
         """The height of our last vote when each node first reported its current height."""
-        self._stuck: dict[str, Problem] = {}
+        self._stuck_nodes: dict[str, Problem] = {}
         """The nodes whose height stayed the same while we voted on many more blocks. This is only for display."""
         self.read_by_peer = 0
         """The last block in which a peer has found our precommit. It affects only when monitoring polls."""
@@ -125,7 +125,7 @@ class OnChainSignatures:
         """This key's on-chain precommits that have yet to be compared with the guards, lowest first."""
         self._peeked: dict[str, Peeked] = {}
         """Each peer's latest response when asked for its watermark."""
-        self._elsewhere: set[int] = set()
+        self._foreign_heights: set[int] = set()
         """Heights signed by another signer."""
         self._last_elsewhere = self._resolved = (0, 0)
         """The roster number and height of its last vote, and of the last one whose warning a reclaim has ended."""
@@ -149,7 +149,7 @@ class OnChainSignatures:
     @property
     def unreliable(self) -> dict[str, Problem]:
         """The nodes that respond, but are stuck or contradicted."""
-        return self._stuck | {node: NodeContradicted(node, other) for node, other in self._contradicted.items()}
+        return self._stuck_nodes | {node: NodeContradicted(node, other) for node, other in self._contradicted.items()}
 
     @property
     def _voted_height(self) -> int:
@@ -186,14 +186,14 @@ class OnChainSignatures:
         if reported.clock_ahead and self._voted_height > reported.height + MAX_LAG_BLOCKS:
             reported = _as_behind(node, reported)  # Our own votes show that the node is at fault, not the clock.
         self._reports[node] = reported
-        self._stuck.pop(node, None)
+        self._stuck_nodes.pop(node, None)
         if not reported.trouble:
             before, tip = self._tips.get(node), Tip(reported.height, unix(reported.block_time))
             # The first vote may be at any height, since a chain reports a tip of 0 until its first block.
             if before is None or tip.height != before.height or not self._voted_then[node]:
                 self._voted_then[node] = self._voted_height
             elif self._voted_height > max(self._voted_then[node], reported.height) + _STUCK_BLOCKS:
-                self._stuck[node] = NodeStuck(node, reported.height)
+                self._stuck_nodes[node] = NodeStuck(node, reported.height)
             if before is not None and is_reset(before, tip):
                 self._last_record = OnChain()
             self._tips[node] = tip
@@ -207,7 +207,7 @@ class OnChainSignatures:
 
     def forget(self, node: str) -> None:
         """Discard the reports of a node that is no longer in `rpc`, including any jail status that came from it."""
-        for by_node in (self._reports, self._tips, self._voted_then, self._stuck):
+        for by_node in (self._reports, self._tips, self._voted_then, self._stuck_nodes):
             by_node.pop(node, None)
         self._contradicted = {one: other for one, other in self._contradicted.items() if node not in {one, other}}
         self._last_record = OnChain()
@@ -275,12 +275,12 @@ class OnChainSignatures:
 
     def recheck(self) -> Findings:
         """Evaluate the precommits that have been observed. Each finding is returned only once."""
-        if not self._unchecked and not self._elsewhere:
+        if not self._unchecked and not self._foreign_heights:
             return _NOTHING
         unknown_vote = self._compare_with_guards()
         is_taken = self._is_conclusive
         if is_taken:
-            self._stopped_at, self._confirming_until = max(self._elsewhere), 0.0
+            self._stopped_at, self._confirming_until = max(self._foreign_heights), 0.0
         return Findings(unknown_vote, is_taken)
 
     def _compare_with_guards(self) -> Watermark | None:
@@ -324,7 +324,7 @@ class OnChainSignatures:
         peeked = self._peeked.get(member)
         if peeked is None or peeked.rpc < _request_id(sighting.seen_at):
             return None
-        is_same_guard = peeked.usable and (peeked.roster_id, peeked.nonce) == (claim.roster_id, claim.nonce)
+        is_same_guard = peeked.usable and (peeked.roster_id, peeked.file_id) == (claim.roster_id, claim.file_id)
         return replace(claim, hrs=peeked.hrs) if is_same_guard else None
 
     def _ask_lagging_guards(self, sighting: _Sighting) -> None:
@@ -334,7 +334,7 @@ class OnChainSignatures:
 
     def _found_elsewhere(self, hrs: HRS) -> None:
         now, position = self._others.clock(), (self._signatures.roster_number, hrs.height)
-        if hrs.height not in self._elsewhere:
+        if hrs.height not in self._foreign_heights:
             self._environment.log.critical(
                 "another signer uses this key", chain=self._guards.key_id, signed_at=str(hrs)
             )
@@ -343,14 +343,14 @@ class OnChainSignatures:
             self._confirming_until = now + CONFIRMING_SECONDS
             for seconds in range(_AGAIN_SECONDS, CONFIRMING_SECONDS, _AGAIN_SECONDS):
                 self._environment.timer(seconds, lambda: self._ask_nodes(0))
-        self._elsewhere.add(hrs.height)
+        self._foreign_heights.add(hrs.height)
         self._seen_at, self._last_elsewhere = now, max(self._last_elsewhere, position)
         if self._is_conclusive:
             self._confirming_until = math.inf  # Hold every vote until the finding has been applied.
 
     @property
     def _is_conclusive(self) -> bool:
-        return sum(height > self._stopped_at for height in self._elsewhere) >= CONFLICTING_HEIGHTS_TO_STOP
+        return sum(height > self._stopped_at for height in self._foreign_heights) >= CONFLICTING_HEIGHTS_TO_STOP
 
     @property
     def is_confirming(self) -> bool:

@@ -21,7 +21,7 @@ from cmkms.core.guard.watermark_reset import WatermarkReset
 from cmkms.core.membership.voting import VotingGuard
 from cmkms.core.votes.hrs import NEVER
 from cmkms.core.votes.names import KeyId
-from cmkms.keys.guard_files import GuardFiles, load_released
+from cmkms.keys.guard_files import GuardFiles, load_last_issued
 from cmkms.keys.state_file import SignState
 from cmkms.monitoring.logs import Log
 from cmkms.replica.home.guard_index import GuardIndex
@@ -60,7 +60,7 @@ class ReplicaHost(Struct, frozen=True):
         return self.membership.reset
 
     @property
-    def released(self) -> bytes | None:
+    def last_issued(self) -> bytes | None:
         return None if self.signatures.last is None else self.signatures.last.sign_bytes
 
     @property
@@ -87,7 +87,7 @@ class OpenedGuard(NamedTuple):
 
     guard: VotingGuard
     marker: ExpectedGuard | None
-    released: SignState | None
+    last_issued: SignState | None
     reason: ProofReason = ProofReason.MEMBERSHIP
     """Why the guard may have lost votes, if it has to be verified."""
 
@@ -100,7 +100,7 @@ def open_for_replica(
     key_id, log = files.key_id, environment.log
     # Called only for its errors, which the operator should see before any node connects.
     noise_identity(loaded.config, files.home, loaded.key)
-    released = load_released(files)
+    last_issued = load_last_issued(files)
     if loaded.config.is_rotated:
         set_unused_guards_aside(files, disk)
     try:
@@ -121,7 +121,7 @@ def open_for_replica(
         log.critical(
             "this replica's guard cannot be used: the other replicas sign without it", chain=key_id, why=str(error)
         )
-        return OpenedGuard(refused_guard(files, disk, host, error), marker, released)
+        return OpenedGuard(refused_guard(files, disk, host, error), marker, last_issued)
     try:
         mark = guard.load_liveness(ports.liveness)
         if guard.phase in {GuardPhase.ARMED, GuardPhase.DISABLED}:
@@ -133,11 +133,11 @@ def open_for_replica(
                 )
             _log_guard(guard, files, log)
             _log_members(guard, files, log)
-            if released is not None and guard.record is not None and released.hrs < guard.record.hrs:
+            if last_issued is not None and guard.record is not None and last_issued.hrs < guard.record.hrs:
                 # The process was killed before it saved its last signature, and older requests are no longer served.
-                released = None
+                last_issued = None
         # A guard that was stopped during a membership change also needs its marker to finish the change.
-        return OpenedGuard(guard, readable_expected_guard(files.marker_file), released, _reason(guard, mark))
+        return OpenedGuard(guard, readable_expected_guard(files.marker_file), last_issued, _reason(guard, mark))
     except BaseException:
         guard.close()
         raise
@@ -169,7 +169,7 @@ def _log_guard(guard: Guard, files: GuardFiles, log: Log) -> None:
         log_disabled_guard(guard, files, status.fuse.reason, log)
         return
     trust = status.verification.trust if status.verification else ""
-    fields = {"watermark": at, "trust": trust, "generation": status.generation, "nonce": status.nonce[:8]}
+    fields = {"watermark": at, "trust": trust, "generation": status.generation, "nonce": status.file_id[:8]}
     log.info("the guard is ready", chain=files.key_id, **fields)
 
 

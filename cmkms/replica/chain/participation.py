@@ -80,7 +80,7 @@ class Availability:
         return max(roster.needed, 0 if sharing is None or sharing.current is None else sharing.current.threshold)
 
     @property
-    def parts(self) -> tuple[Participant, ...]:
+    def participants(self) -> tuple[Participant, ...]:
         """The state of each replica, including anything that keeps it from signing."""
         roster, reported = self._guards.roster, self._unanswered()
         ids = self._others.members if roster is None else [member.id for member in roster.members]
@@ -89,23 +89,23 @@ class Availability:
                 member_id,
                 self._problem(member_id) or _verbatim(reported.get(member_id)),
                 self._why_unavailable(member_id),
-                left=self._left_recently(member_id),
-                away=member_id != self._others.me and self._others.get(member_id) is None,
+                just_disconnected=self._just_disconnected(member_id),
+                is_offline=member_id != self._others.me and self._others.get(member_id) is None,
             )
             for member_id in ids
         )
 
     @property
     def shown(self) -> tuple[Participant, ...]:
-        """Like `parts`, but for display: it uses relayed reports, and flags the guards that are waiting for proof."""
+        """Like `participants`, but for display: it uses relayed reports, and flags the guards that await proof."""
         unproven = {
             member: GuardAwaitsProof(guard.claim.skipped)
             for member, guard in self._guards.all.items()
             if guard.claim.awaits_proof and not self._problem(member)
         }
         return tuple(
-            replace(part, guard=unproven[part.replica]) if part.replica in unproven else self._as_relayed(part)
-            for part in self.parts
+            replace(member, guard=unproven[member.replica]) if member.replica in unproven else self._as_relayed(member)
+            for member in self.participants
         )
 
     def log_change_of(self, other: OtherReplica) -> None:
@@ -128,7 +128,7 @@ class Availability:
         else:
             self._log.info("a replica's guard has rejoined the quorum", chain=self._guards.key_id, peer=member)
 
-    def _left_recently(self, member: str) -> bool:
+    def _just_disconnected(self, member: str) -> bool:
         """Return True if the replica disconnected only a moment ago."""
         seen = None if self._others.get(member) else self._seen.get(member)
         return seen is not None and self._others.clock() - seen.heard < ELSEWHERE_SECONDS
@@ -156,14 +156,16 @@ class Availability:
             return Silent()
         return (
             self._objection(member, claim)
-            if others.trusts(member, key_id, claim.nonce)
+            if others.trusts(member, key_id, claim.file_id)
             else PeerGuardRolledBack(member)
         )
 
-    def _as_relayed(self, part: Participant) -> Participant:
-        found = self._others.reported(part.replica)
+    def _as_relayed(self, member: Participant) -> Participant:
+        found = self._others.reported(member.replica)
         claim = found[1].guards.get(self._guards.key_id) if found else None
-        return part if claim is None else replace(part, guard=self._objection(part.replica, claim), away=False)
+        return (
+            member if claim is None else replace(member, guard=self._objection(member.replica, claim), is_offline=False)
+        )
 
     def _objection(self, member: str, claim: GuardStatus) -> Problem | None:
         roster = self._guards.roster
@@ -176,8 +178,8 @@ class Availability:
         if claim.phase is GuardPhase.DISABLED:
             return PeerGuardDisabled(member, claim.reason)
         # The cluster may have moved on to a roster that lists a different guard file for this replica.
-        left = roster is not None and all(member.nonce != claim.nonce for member in roster.members)
-        if not claim.reason and (left or claim.phase is GuardPhase.ARMED):
+        is_outside = roster is not None and all(member.file_id != claim.file_id for member in roster.members)
+        if not claim.reason and (is_outside or claim.phase is GuardPhase.ARMED):
             return PeerHomeOutdated(member)
         return _verbatim(claim.reason) or PeerHasOtherRoster(claim.roster_id.number)
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 from cmkms.core.errors import DiskError
 from cmkms.core.guard.disk_operations import Disk
 from cmkms.core.guard.status import GuardPhase
-from cmkms.keys.guard_files import store_released
+from cmkms.keys.guard_files import store_last_issued
 from cmkms.monitoring.rate_limit import RepeatFilter
 from cmkms.replica.membership.guard_set import GuardSet
 from cmkms.replica.ports import Environment
@@ -38,7 +38,7 @@ class SavedSignature:
         if last is None or self._guards.local.phase is GuardPhase.UNBOUND:
             return
         try:
-            store_released(self._guards.files, self._disk, last)
+            store_last_issued(self._guards.files, self._disk, last)
         except DiskError as error:
             if self._failures.should_log(str(error), self.attempted_at):
                 self._environment.log.warning("cannot write the last issued signature to disk", reason=str(error))

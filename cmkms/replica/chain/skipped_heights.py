@@ -120,10 +120,10 @@ class SkippedHeights:
 
     # ----------------------------------------------------------------------------------------------------------- status
 
-    def lost_quorum(self, parts: Sequence[Participant], needed: int) -> QuorumAwaitsBlock | None:
+    def lost_quorum(self, participants: Sequence[Participant], needed: int) -> QuorumAwaitsBlock | None:
         """Return a problem if there would be a quorum but for the guards that are waiting for proof."""
-        heights = [part.guard.height for part in parts if isinstance(part.guard, GuardAwaitsProof)]
-        if not 0 < needed - sum(not part.guard for part in parts) <= len(heights):
+        heights = [member.guard.height for member in participants if isinstance(member.guard, GuardAwaitsProof)]
+        if not 0 < needed - sum(not member.guard for member in participants) <= len(heights):
             return None
         if not self._proof.needs_operator:
             return QuorumAwaitsBlock()

@@ -55,7 +55,7 @@ def get_machines(context: Context, _request: GetMachines) -> MachinesReply:
 
 def guard_problems(replica: Replica, chain: Chain) -> dict[str, str]:
     """Return the problem with each of a key's unusable guards, by member."""
-    problems = {part.replica: str(part.guard) for part in chain.availability.parts if part.guard}
+    problems = {member.replica: str(member.guard) for member in chain.availability.participants if member.guard}
     if reporters := replica.rollback_reporters(chain):
         problems.setdefault(replica.others.me, f"this guard was rolled back, according to {', '.join(reporters)}")
     return problems
@@ -107,7 +107,7 @@ def _progress(chain: Chain) -> Progress:
     members = [] if roster is None else [member.id for member in roster.members]
     ready = {member for member, guard in guards.items() if roster and guard.claim.answers_for(roster.id)}
     sharing = chain.sharing
-    keeping = [] if sharing is None or sharing.is_whole else sharing.held_beside(members)
+    keeping = [] if sharing is None or sharing.is_whole else sharing.holders_outside(members)
     wanted = roster_change.approvals.wanted
     return Progress(
         key_id=chain.key_id,

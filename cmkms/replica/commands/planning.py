@@ -13,7 +13,7 @@ from cmkms.cluster.peers.messages import MAX_MEMBERS
 from cmkms.core.errors import OperatorError
 from cmkms.core.guard.roster import Roster
 from cmkms.core.guard.roster_id import majority
-from cmkms.core.guard.status import NO_NONCE, GuardPhase
+from cmkms.core.guard.status import NO_FILE_ID, GuardPhase
 from cmkms.core.membership.signed_statements import Machine
 from cmkms.core.votes.hrs import HRS, MAX_HEIGHT, end_of
 from cmkms.problems.guards import ReclaimExportedKey, ReclaimTakenKey
@@ -43,7 +43,7 @@ class _Role(Enum):
 
     KEPT = auto()
     NEW = auto()
-    AWAY = auto()
+    UNAVAILABLE = auto()
 
 
 def plan_change(replica: Replica, chain: Chain, request: PlanChange) -> PlannedChange:
@@ -62,19 +62,25 @@ def plan_change(replica: Replica, chain: Chain, request: PlanChange) -> PlannedC
     if not len(machines) // 2 < needed <= len(machines):
         raise OperatorError(f"the quorum size must be between {majority(len(machines))} and {len(machines)}")
     roles = _roles(replica, chain, roster, machines)
-    new, away = ([member for member in roles if roles[member] is role] for role in (_Role.NEW, _Role.AWAY))
+    new, unavailable = (
+        [member for member in roles if roles[member] is role] for role in (_Role.NEW, _Role.UNAVAILABLE)
+    )
     dropped = [member.id for member in roster.members if member.id not in roles]
     has_effect = bool(new or dropped or needed != roster.needed or lowers_to is not None)
     # With key shares, the command also updates this host's approved list, even if the peers have already completed the
     # change.
     if not has_effect and chain.sharing is None and not request.allow_no_effect:
-        gone = f"; {', '.join(away)} would remain unusable or unreachable" if away else ""
-        unlisted = " ".join(member for member in away if member not in replica.listed)
+        consequence = f"; {', '.join(unavailable)} would remain unusable or unreachable" if unavailable else ""
+        unlisted = " ".join(member for member in unavailable if member not in replica.listed)
         hint = f". Editing `peer` does not remove a member; run `cmkms cluster remove {unlisted}`" if unlisted else ""
-        raise OperatorError(f"nothing to change: these replicas already sign for chain {chain.chain_id}{gone}{hint}")
+        raise OperatorError(
+            f"nothing to change: these replicas already sign for chain {chain.chain_id}{consequence}{hint}"
+        )
     highest = chain.guards.highest_vote
-    if lowers_to is not None and away:
-        raise OperatorError(f"a watermark reset needs every member online; start {', '.join(away)} and try again")
+    if lowers_to is not None and unavailable:
+        raise OperatorError(
+            f"a watermark reset needs every member online; start {', '.join(unavailable)} and try again"
+        )
     if lowers_to is not None and highest <= lowers_to:
         raise OperatorError(f"nothing to reset: the highest watermark is {highest}, which is not above {lowers_to}")
     summary = PlanReply(
@@ -85,7 +91,7 @@ def plan_change(replica: Replica, chain: Chain, request: PlanChange) -> PlannedC
         identities={machine.id: machine.identity.hex() for machine in machines},
         former_members=[member.id for member in roster.members],
         new=new,
-        away=away,
+        unavailable=unavailable,
         dropped=dropped,
         quorum_size=needed,
         approvals=approvals.approvals_required_at(roster, machines, needed, lowers=lowers_to is not None),
@@ -152,15 +158,15 @@ def _role(machine: Machine, chain: Chain, roster: Roster, *, is_connected: bool)
         return _Role.NEW  # With key shares, it creates its guard only after receiving a share.
     if guard is None or guard.identity != machine.identity:
         if former:
-            return _Role.AWAY
+            return _Role.UNAVAILABLE
         raise OperatorError(
             f"{machine.id} is not connected; start it or, if it is already running, run this command on a replica "
             "listed in its `peer` setting"
         )
     claim = guard.claim
-    if claim.phase in {GuardPhase.REFUSED, GuardPhase.DISABLED} or claim.nonce == NO_NONCE:
+    if claim.phase in {GuardPhase.REFUSED, GuardPhase.DISABLED} or claim.file_id == NO_FILE_ID:
         if former:
-            return _Role.AWAY
+            return _Role.UNAVAILABLE
         raise OperatorError(f"{machine.id} has an unusable guard: {claim.reason or claim.phase.name.lower()}")
     return _Role.KEPT if guard.member == former else _Role.NEW
 

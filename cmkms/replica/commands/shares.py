@@ -32,7 +32,7 @@ def get_shares(context: Context, request: GetShares) -> SharesReply:
     found = _find(context.replica, request)
     if isinstance(found, Sharing):
         return _status(found)
-    members = [part.replica for part in found.availability.parts]
+    members = [member.replica for member in found.availability.participants]
     status, has_copy = whole_key_status(found.key_id, found.key.pub_key, members), isinstance(found.key, WholeKey)
     return SharesReply(**asdict(status), needs_reopening=has_copy, is_external=not has_copy)
 

@@ -263,7 +263,7 @@ class PlanReply(Struct, frozen=True, kw_only=True):
         identities: Their hex-encoded identities.
         former_members: The members before the change.
         new: The members that get a new guard.
-        away: The members that are kept even though they are offline or their guard is unusable.
+        unavailable: The members that are kept even though they are offline or their guard is unusable.
         dropped: The members that are removed.
         quorum_size: The number of guards that must accept a vote after the change.
         approvals: The number of replicas on which an operator must approve the change.
@@ -278,7 +278,7 @@ class PlanReply(Struct, frozen=True, kw_only=True):
     identities: dict[str, str]
     former_members: list[str] = field(name="before")
     new: list[str]
-    away: list[str]
+    unavailable: list[str] = field(name="away")
     dropped: list[str]
     quorum_size: int = field(name="together")
     approvals: int

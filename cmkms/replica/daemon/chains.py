@@ -32,9 +32,9 @@ from cmkms.replica.home.key_loading import LoadedKey, noise_identity, with_peer_
 from cmkms.replica.ports import Ports
 from cmkms.replica.rotation.validator_keys import ValidatorKeys
 
-RELEASED_EVERY_SECONDS: Final = 1.0
+SAVE_EVERY_SECONDS: Final = 1.0
 """Interval for saving last signatures. This is off the signing path, and a stale file is harmless."""
-_RELEASED_AT_ONCE: Final = 2
+_SAVED_AT_ONCE: Final = 2
 """Files saved per interval, with chains taking turns. Each write costs as much disk time as several votes."""
 _MAX_TICKS: Final = 3
 """Many chains are watched less often, but still often enough for each stall to be seen as continuous."""
@@ -122,16 +122,16 @@ class ServedChains:
         # Fast path: every status and command calls this for every chain, and most chains have only one key.
         return keys[0] if len(keys) == 1 else ValidatorKeys(keys, self._ports.keys.stored).in_use
 
-    async def keep_released(self) -> None:
+    async def save_signatures(self) -> None:
         """Periodically save the last signatures to disk, until canceled."""
         while True:
-            await asyncio.sleep(RELEASED_EVERY_SECONDS)
+            await asyncio.sleep(SAVE_EVERY_SECONDS)
             for nodes in self._nodes.values():
                 nodes.leave_former()
             outdated = [
                 chain.saved_signature for chain in self._replica.chains.values() if chain.saved_signature.is_outdated
             ]
-            for file in sorted(outdated, key=lambda file: file.attempted_at)[:_RELEASED_AT_ONCE]:
+            for file in sorted(outdated, key=lambda file: file.attempted_at)[:_SAVED_AT_ONCE]:
                 await asyncio.to_thread(file.save)
 
     async def keep_watching(self) -> None:

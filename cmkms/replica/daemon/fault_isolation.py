@@ -43,7 +43,7 @@ class ChainErrors(dict[KeyId, CmkmsError]):
 
     @contextmanager
     def catching(self, key_id: KeyId) -> Iterator[None]:
-        """Record a key's first error instead of raising it. The block must release anything it has opened."""
+        """Record a key's first error instead of raising it. The block must close anything it has opened."""
         try:
             yield
         except BrokenInvariantError:

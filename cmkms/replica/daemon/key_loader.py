@@ -74,7 +74,7 @@ class KeyLoader:
         self.log: Final = log
         self._jobs: Mapping[KeyId, _Job] = {}
         self._suspended: dict[KeyId, KeyReference] = {}
-        """The keys that a rejected credential has held up since startup. Their retries continue the startup load."""
+        """The keys that a rejected credential has delayed since startup. Their retries continue the startup load."""
 
     @property
     def pending(self) -> KeysView[KeyId]:

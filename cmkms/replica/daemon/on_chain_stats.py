@@ -136,7 +136,7 @@ class ChainWatch:
         if (self._blocks.shown or recent.requests.quiet_seconds(chain_id) < math.inf) and not in_use.is_served:
             stall = why_unserved(in_use, recent.writes.failed_disks, recent.nodes.links[chain_id].values())
             self._is_waiting = stall is None
-        is_complete = self._is_waiting and not any(part.away for part in in_use.availability.parts)
+        is_complete = self._is_waiting and not any(member.is_offline for member in in_use.availability.participants)
         self._is_ignored = is_complete and node_served_elsewhere(in_use.nodes) is not None
         if stall is not None:
             seconds = now - self._measured_at if self._was_unserved else _LINK_SECONDS / 2

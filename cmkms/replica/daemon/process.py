@@ -223,7 +223,7 @@ class _Daemon:
         self._schedule.start()
         await self._chains.start(self._errors)
         jobs: dict[str, Callable[[], Awaitable[None]]] = {
-            "saving the last signatures": self._chains.keep_released,
+            "saving the last signatures": self._chains.save_signatures,
             "polling RPC endpoints": self._chains.keep_watching,
             "logging reminders": self._remind,
             "serving HTTP": partial(self._servers.serve_http, self._can_sign, self._create_http),

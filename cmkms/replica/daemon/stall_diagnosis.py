@@ -24,13 +24,13 @@ def why_held(chain: Chain, pending: PendingRequest, failed_disks: Container[str]
     if (stopped := chain.custody.problem or chain.rivals.why_stopped) or chain.on_chain.is_confirming:
         return Stall(Stage.CUSTODY, stopped.diagnosis if stopped else "another signer may be using this key")
     if chain.guards.is_closed:
-        return Stall(Stage.MEMBERSHIP, text_of(view.first))
+        return Stall(Stage.MEMBERSHIP, text_of(view.precondition))
     if pending.stage is Stage.KEY_STORE:
         return Stall(Stage.KEY_STORE, text_of(chain.key_notice))
     if stall := (vote is not None and _held_by_guards(chain)) or _why_unable(view, health, failed_disks):
         return stall
     if vote is not None:
-        silent = ", ".join(part.replica for part in view.parts if part.replica not in vote.accepted)
+        silent = ", ".join(member.replica for member in view.participants if member.replica not in vote.accepted)
         return Stall(Stage.GUARDS, f"the leader was waiting for {silent or 'the key shares'}")
     return Stall(pending.stage or Stage.PROCESSING)
 
@@ -40,14 +40,16 @@ def why_unserved(chain: Chain, failed_disks: Container[str], links: Collection[L
     if not chain.is_active or not chain.custody.own.is_ours:
         return Stall(Stage.PROCESSING, "this cluster was not the key's signer, so the node may have used another")
     view, nodes = chain.situation, chain.nodes
-    if sum(part.away for part in view.parts) >= view.needed:
+    if sum(member.is_offline for member in view.participants) >= view.needed:
         return _why_unable(view, evaluate(view), failed_disks)  # The node may be connected to one of the others.
     if complaint := max((link.complaint for link in links), default=""):
         return Stall(Stage.CHAIN_ID, complaint)
     if not any(node.state == "waits" for seen in nodes.values() for node in seen):
         return Stall(Stage.CONNECTION, f"no replica could reach {_addresses(nodes)}")
-    gone = ", ".join(part.replica for part in view.parts if part.left or isinstance(part.guard, Silent))
-    return Stall(Stage.CONNECTION, f"the node had yet to switch from {gone} to another replica") if gone else None
+    lost = ", ".join(
+        member.replica for member in view.participants if member.just_disconnected or isinstance(member.guard, Silent)
+    )
+    return Stall(Stage.CONNECTION, f"the node had yet to switch from {lost} to another replica") if lost else None
 
 
 def _addresses(nodes: Mapping[str, tuple[NodeSeen, ...]]) -> str:
@@ -67,14 +69,14 @@ def _held_by_guards(chain: Chain) -> Stall | None:
 
 
 def _why_unable(view: ChainView, health: Health, failed_disks: Container[str]) -> Stall | None:
-    online = [part for part in view.parts if not part.away]
-    if not view.shared and all(part.key for part in online):
-        return Stall(Stage.KEY_STORE, text_of(next((part.key for part in online), None)))
+    online = [member for member in view.participants if not member.is_offline]
+    if not view.shared and all(member.key for member in online):
+        return Stall(Stage.KEY_STORE, text_of(next((member.key for member in online), None)))
     if health.obstacle is None:
         return None
     if view.key:
         return Stall(Stage.KEY_STORE, health.obstacle.diagnosis)
-    if isinstance(view.first, QuorumAwaitsBlock):
+    if isinstance(view.precondition, QuorumAwaitsBlock):
         return Stall(Stage.VERIFICATION, "the guards were waiting for a new block")
-    is_disk = sum(part.replica not in failed_disks for part in view.parts) < view.needed
+    is_disk = sum(member.replica not in failed_disks for member in view.participants) < view.needed
     return Stall(Stage.FAILED_DISK if is_disk else Stage.QUORUM, health.obstacle.diagnosis)

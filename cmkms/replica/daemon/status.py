@@ -84,7 +84,7 @@ class StatusReporter:
         if len(config.peers) == 1:
             return standalone
         links, lease = self._network.statuses(), self._lease()
-        holder = "" if lease is None else lease.holder
+        leader_id = "" if lease is None else lease.leader
         # The leader is not necessarily in the peer list.
         addresses = {link.id: link.address for link in links} | {peer.id: str(peer.addr) for peer in config.peers}
         # A removed replica may still be in the peer list.
@@ -92,12 +92,12 @@ class StatusReporter:
         shown = [link for link in links if link.connected or link.id in members or not members]
         peers = peer_statuses(shown, replica.others)
         if stall:  # A peer that gives up on a stalled handshake seems to reject it.
-            peers = tuple(replace(peer, turns_away=False, detail="") if peer.turns_away else peer for peer in peers)
+            peers = tuple(replace(peer, rejects_us=False, detail="") if peer.rejects_us else peer for peer in peers)
         return replace(
             standalone,
             is_leader=replica.leadership.leads,
-            leader_id=holder,
-            leader_addr=addresses.get(holder, ""),
+            leader_id=leader_id,
+            leader_addr=addresses.get(leader_id, ""),
             term=replica.leadership.term,
             lease=lease,
             handover=replica.placement.handover,
@@ -135,7 +135,7 @@ class StatusReporter:
         if not leader:
             return None
         known, now = self._replica.leadership.lease, self._ports.environment.clock()
-        remaining = known.until - now if known is not None and known.holder == leader else 0.0
+        remaining = known.until - now if known is not None and known.leader == leader else 0.0
         return LeaseStatus(leader, term, round(max(0.0, remaining), 3))
 
     def _chain_statuses(self) -> tuple[ChainStatus, ...]:

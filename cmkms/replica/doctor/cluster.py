@@ -50,9 +50,9 @@ def diagnose_cluster(status: NodeStatus) -> Iterator[Finding]:
         if verdict.reasons and verdict.code != Code.NO_SPARE:  # Each replica has a finding of its own below.
             yield Finding(verdict.tone, "signing", f"{chain.chain_id}: {verdict.explanation}", verdict.code)
         yield from (Finding("doubt", "signing", f"{chain.chain_id}: {other}") for other in verdict.others)
-        for part in chain.parts if chain.is_ready or chain.code == Code.TOO_FEW else ():
-            if (why := part.trouble or part.node) and not part.away:
-                yield Finding("bad", "signing", f"{part.replica}: {why}")
+        for member in chain.participants if chain.is_ready or chain.code == Code.TOO_FEW else ():
+            if (why := member.trouble or member.node) and not member.is_offline:
+                yield Finding("bad", "signing", f"{member.replica}: {why}")
         for node in chain.connections:
             tone, text = status.describe(node, chain)
             yield Finding(tone, node.address, text)

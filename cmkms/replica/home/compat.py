@@ -13,9 +13,9 @@ from cmkms.monitoring.times import unix
 from cmkms.replica.home.guard_opening import SYSTEM_CLOCKS
 
 
-def open_marker(home: Home, member_id: str, nonce: bytes) -> LivenessMarker:
+def open_marker(home: Home, member_id: str, file_id: bytes) -> LivenessMarker:
     """Open a liveness marker. An earlier release's has no time, so date it by the stop in that release's history."""
-    marker = LivenessMarker(nonce)
+    marker = LivenessMarker(file_id)
     if marker.found is not None and marker.found.at is None and (stopped := _stopped_at(home, member_id)):
         marker.found = marker.found._replace(at=SYSTEM_CLOCKS.monotonic() - (time.time() - stopped))
     return marker

@@ -1,6 +1,6 @@
 """Open or create a guard file, or explain why it must not be used.
 
-A new guard is a file with a fresh random ID (its `nonce`) and no members. `replica/membership/activation_rules.py`
+A new guard is a file with a fresh random ID and no members. `replica/membership/activation_rules.py`
 defines the agreement that the replicas must reach to activate it. Each replica then calls `Guard.bind` and
 `Guard.activate`, which first writes the marker in `priv/`. Every step is durable before the next begins, so a process
 that is killed resumes where it left off.
@@ -34,7 +34,7 @@ from cmkms.core.guard.host import GuardHost
 from cmkms.core.guard.initial_watermark import UNKNOWN
 from cmkms.core.guard.record_file import MAX_READ_BYTES, GuardFile, readable_record, survey
 from cmkms.core.guard.record_format import GuardRecord
-from cmkms.core.guard.roster_id import FIRST_ROSTER, NO_ROSTER, NONCE_BYTES, Member, first_roster
+from cmkms.core.guard.roster_id import FILE_ID_BYTES, FIRST_ROSTER, NO_ROSTER, Member, first_roster
 from cmkms.core.guard.verification import GuardClocks
 from cmkms.core.membership.files import read_older_change, read_rosters, voted_for
 from cmkms.core.membership.rules import RosterError
@@ -42,7 +42,14 @@ from cmkms.core.membership.signed_statements import MembershipProof
 from cmkms.core.membership.voting import VotingGuard
 from cmkms.core.votes.hrs import NEVER
 from cmkms.core.votes.names import ChainId, KeyId, chain_of, number_of
-from cmkms.keys.guard_files import GuardFiles, home_state, is_forgotten, knows_more, last_known_signature, load_released
+from cmkms.keys.guard_files import (
+    GuardFiles,
+    home_state,
+    is_forgotten,
+    knows_more,
+    last_known_signature,
+    load_last_issued,
+)
 from cmkms.problems import Problem, problem_of
 from cmkms.problems.guards import (
     ForeignGuard,
@@ -131,9 +138,9 @@ def refused_guard(files: GuardFiles, disk: Disk, host: GuardHost, why: GuardRefu
 
 
 def new_record(files: GuardFiles, random: Callable[[int], bytes] = random_bytes) -> GuardRecord:
-    nonce = random(NONCE_BYTES)
+    file_id = random(FILE_ID_BYTES)
     return GuardRecord(
-        files.key_id, files.member_id, files.key_hash, nonce, NO_ROSTER, 0, armed=False, hrs=NEVER, sign_bytes=None,
+        files.key_id, files.member_id, files.key_hash, file_id, NO_ROSTER, 0, armed=False, hrs=NEVER, sign_bytes=None,
         accepted_at=0,
     )  # fmt: skip
 
@@ -333,11 +340,11 @@ def _unlisted_founders(files: GuardFiles) -> Problem | None:
 
 
 def _rollback_objection(files: GuardFiles, record: GuardRecord) -> Problem | None:
-    released = load_released(files)
-    if released is None or released.hrs <= record.hrs or is_forgotten(released, record.roster_id.number):
+    issued = load_last_issued(files)
+    if issued is None or issued.hrs <= record.hrs or is_forgotten(issued, record.roster_id.number):
         return None
-    file = files.home.released_file(files.key_id)
-    return GuardRestored(files.key_id, record.hrs, file, released.hrs, recovery_hint(files))
+    file = files.home.last_issued_file(files.key_id)
+    return GuardRestored(files.key_id, record.hrs, file, issued.hrs, recovery_hint(files))
 
 
 def state_objection(files: GuardFiles, record: GuardRecord) -> Problem | None:

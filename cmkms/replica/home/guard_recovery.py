@@ -24,7 +24,7 @@ from cmkms.core.guard.activation_marker import (
     readable_expected_guard,
     write_expected_guard,
 )
-from cmkms.core.guard.disk_operations import Disk, LockHeldError
+from cmkms.core.guard.disk_operations import AlreadyLockedError, Disk
 from cmkms.core.guard.guard import Guard
 from cmkms.core.guard.liveness_marker import LivenessMarker
 from cmkms.core.guard.record_file import GuardBusyError, GuardFile, readable_record
@@ -39,7 +39,14 @@ from cmkms.core.membership.signed_statements import Approval, Machine, Membershi
 from cmkms.core.votes.hrs import HRS, MAX_HEIGHT, NEVER, end_of
 from cmkms.core.votes.names import keys_of
 from cmkms.keys.consensus import ConsensusKey
-from cmkms.keys.guard_files import GuardFiles, home_state, is_forgotten, load_released, store_released, write_joins_note
+from cmkms.keys.guard_files import (
+    GuardFiles,
+    home_state,
+    is_forgotten,
+    load_last_issued,
+    store_last_issued,
+    write_joins_note,
+)
 from cmkms.keys.state_file import SignState
 from cmkms.problems import Problem
 from cmkms.problems.guards import OneGuardOfSeveral
@@ -78,7 +85,7 @@ def import_state(files: GuardFiles, disk: Disk, path: Path) -> WatermarkChange:
         moved = guard.raise_to(state.hrs, state.sign_bytes, elsewhere=True)
         after = _record_of(guard)
         if state.signature is not None and state.hrs == after.hrs:
-            store_released(files, disk, replace(state, roster_number=after.roster_id.number))
+            store_last_issued(files, disk, replace(state, roster_number=after.roster_id.number))
     return WatermarkChange(before, after.hrs, after.sign_bytes is None, moved)
 
 
@@ -116,7 +123,7 @@ def export_state(files: GuardFiles, key: ConsensusKey) -> SignState:
             restored, or belongs to another replica.
     """
     with HomeLock(files.home, "cmkms state export"):
-        report, released = inspect_guard(files), load_released(files)
+        report, issued = inspect_guard(files), load_last_issued(files)
     record = report.record
     if record is None or report.problems:
         # The highest readable record may be stale, and a node that continued from it would sign the latest height
@@ -125,8 +132,8 @@ def export_state(files: GuardFiles, key: ConsensusKey) -> SignState:
             f"chain {files.key_id} has no usable guard to export from: {report.problems[0]}. The last signature "
             f"cannot be determined from this home directory. What to do: {recovery_hint(files)}"
         )
-    lowered = released is not None and released.hrs > record.hrs and is_forgotten(released, record.roster_id.number)
-    states = (None if lowered else released, home_state(files))
+    lowered = issued is not None and issued.hrs > record.hrs and is_forgotten(issued, record.roster_id.number)
+    states = (None if lowered else issued, home_state(files))
     if later := [state for state in states if state is not None and state.hrs >= record.hrs]:
         # A signature can be ahead of the guard if the peers signed without it or a state file has not been applied yet.
         return max(later, key=lambda state: state.hrs)
@@ -214,7 +221,7 @@ def may_have_been_active(files: GuardFiles) -> bool:
     note behind.
     """
     marker = files.marker_file
-    if marker.exists() or marker.is_symlink() or files.joins_file.exists() or load_released(files) is not None:
+    if marker.exists() or marker.is_symlink() or files.joins_file.exists() or load_last_issued(files) is not None:
         return True
     record = readable_record(files.path)
     return record is not None and (record.armed or record.roster_id.number > FIRST_ROSTER)
@@ -289,7 +296,7 @@ def _refuse_if_busy(files: GuardFiles, disk: Disk) -> None:
     """Raise `GuardBusyError` if a process is using the old guard. Other faults are expected and ignored."""
     try:
         disk.open_locked(files.path).close()
-    except LockHeldError as error:
+    except AlreadyLockedError as error:
         raise GuardBusyError(
             f"{error}; two signers in one home directory could double-sign, so stop the other process first"
         ) from error
@@ -334,7 +341,7 @@ def plan_replacement(files: GuardFiles, source: Path | int, *, lowers: bool = Fa
     else:
         _check_height(source, lowest=0 if lowers else 1)
         seal, origin = end_of(source), f"the height given by the operator (--above {source})"
-    readable, released = readable_record(files.path), load_released(files)
+    readable, issued = readable_record(files.path), load_last_issued(files)
     if lowers:
         check_may_lower(files.state_file)
         return Replacement(source, readable, seal, origin, lowers=True, state=state)
@@ -344,7 +351,7 @@ def plan_replacement(files: GuardFiles, source: Path | int, *, lowers: bool = Fa
         )
     bounds = {"the old guard's record is still readable and has the watermark": readable.hrs if readable else NEVER}
     # A signature is proof that the key signed there, regardless of the guard's record.
-    bounds[f"{files.home.released_file(files.key_id)} holds a signature at"] = released.hrs if released else NEVER
+    bounds[f"{files.home.last_issued_file(files.key_id)} holds a signature at"] = issued.hrs if issued else NEVER
     for what, hrs in bounds.items():
         if hrs > seal:
             raise GuardRefusedError(
@@ -377,18 +384,18 @@ def replace_guard(files: GuardFiles, disk: Disk, plan: Replacement, sign: Sign) 
             # The key may have signed past the file or the given height.
             record = record.unproven()
         write_expected_guard(files, disk, record, roster.link, roster.members)
-        released, disabled_file = files.home.released_file(files.key_id), files.home.disabled_file(files.key_id)
-        if plan.lowers and released.exists():
+        issued, disabled_file = files.home.last_issued_file(files.key_id), files.home.disabled_file(files.key_id)
+        if plan.lowers and issued.exists():
             # Left in place, this file would rule out every lower height, both now and at the next replacement.
-            _set_aside(disk, released, "replaced")
+            _set_aside(disk, issued, "replaced")
         if plan.state is not None and plan.state.signature is not None:
-            store_released(files, disk, replace(plan.state, roster_number=roster.number))
+            store_last_issued(files, disk, replace(plan.state, roster_number=roster.number))
         disk.make_dir(files.path.parent)
         _keep_a_copy(files.path, disk)
         GuardFile.create(disk, files.path, record, lowers=plan.lowers)
         if plan.lowers:
             # The operator has confirmed that nothing is signed on the new chain, so the new guard has lost nothing.
-            with closing(LivenessMarker(record.nonce)) as liveness:
+            with closing(LivenessMarker(record.file_id)) as liveness:
                 liveness.write(record.sequence, SYSTEM_CLOCKS.monotonic())
         if disabled_file.exists():
             _set_aside(disk, disabled_file, "replaced")

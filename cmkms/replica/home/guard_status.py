@@ -44,7 +44,7 @@ def guard_status(guard: Guard) -> OwnGuardStatus:
         state=state,
         path=str(guard.path),
         generation=record.roster_id.number,
-        nonce=record.nonce.hex(),
+        file_id=record.file_id.hex(),
         sequence=record.sequence,
         height=record.hrs.height,
         round=record.hrs.round,

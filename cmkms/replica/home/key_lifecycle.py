@@ -26,7 +26,7 @@ from cmkms.config.rotated_keys import RotatedKey, read_rotated_keys
 from cmkms.core.guard.record_file import readable_record
 from cmkms.core.guard.record_format import GuardRecord
 from cmkms.core.votes.names import ChainId, KeyId, keys_of
-from cmkms.keys.guard_files import read_released
+from cmkms.keys.guard_files import read_last_issued
 from cmkms.keys.state_file import SignState
 
 
@@ -84,7 +84,7 @@ def stored_heights(home: Home, key_ids: Iterable[KeyId]) -> dict[KeyId, int]:
 
 def _stored_signature(home: Home, key_id: KeyId) -> SignState | None:
     # The key may be in an unreachable store, so we cannot verify the signature. The replica did before it saved it.
-    return read_released(home, key_id, lambda _sign_bytes, _signature: True)
+    return read_last_issued(home, key_id, lambda _sign_bytes, _signature: True)
 
 
 def stored_key_in_use(config: NodeConfig, chain: ChainId) -> ChainConfig:

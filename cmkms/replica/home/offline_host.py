@@ -17,7 +17,7 @@ class OfflineHost:
     peer_guards: Mapping[str, ObservedGuard] = {}
     roster: Roster | None = None
     reset: WatermarkReset | None = None
-    released: bytes | None = None
+    last_issued: bytes | None = None
     node_names: Sequence[str] = ()
 
     def ask_nodes(self, height: int, /) -> None:

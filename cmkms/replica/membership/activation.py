@@ -86,7 +86,7 @@ class Activation:
         guard = guards.local
         self._guards = guards
         self._others = guards.others
-        self._said = guards.announcement
+        self._announcement = guards.announcement
         self._log = log
         self._on_waiting = on_waiting
         self._on_activated = on_activated
@@ -94,7 +94,7 @@ class Activation:
         self._in_shares = in_shares
         self._takes_part = not guard.joins and guard.phase not in {GuardPhase.REFUSED, GuardPhase.ARMED}
         if never_signed and self._takes_part:
-            self._said.initial = NEVER_SIGNED
+            self._announcement.initial = NEVER_SIGNED
         self._predecessor: Guard | None = None
         """For a rotated key, the current key's guard. A chain's first key relies on the peer list instead."""
         self._has_heard_operator = False
@@ -113,15 +113,16 @@ class Activation:
             OperatorError: If the local guard cannot take part, or `members` is not a majority that includes it.
         """
         guard = self._guards.local
-        if self._said.refused or guard.phase is not GuardPhase.UNBOUND or not self._takes_part:
+        if self._announcement.refused or guard.phase is not GuardPhase.UNBOUND or not self._takes_part:
             raise OperatorError(
-                self._said.refused or (f"this replica's guard cannot take part in the activation: {self.waiting}")
+                self._announcement.refused
+                or (f"this replica's guard cannot take part in the activation: {self.waiting}")
             )
         if not self._is_majority_with_me(members):
             raise OperatorError(
                 f"the members ({', '.join(members)}) must be a majority of the replicas and include this one"
             )
-        self._said.initial, self.members = initial, members
+        self._announcement.initial, self.members = initial, members
 
     def begin_with(self, members: tuple[str, ...]) -> None:
         """Adopt the smaller set of members that a peer is activating, because its operator excluded the rest.
@@ -158,14 +159,14 @@ class Activation:
                 return self._wait(PredecessorInactive(), b"")
         changed = self.read_home(guard)
         for _ in range(_MAX_STEPS):
-            if self._said.refused or self._guards.is_active or not self._execute(guard, self._next_step(guard)):
+            if self._announcement.refused or self._guards.is_active or not self._execute(guard, self._next_step(guard)):
                 break
             changed = True
         return changed
 
     def cancel(self) -> None:
         """Abandon the activation because the peers are already active. The local guard will join them later."""
-        said = self._said
+        said = self._announcement
         said.initial, said.beyond, said.refused, said.agrees = UNKNOWN, UNKNOWN, None, b""
         self._takes_part = self.is_blocked = False
 
@@ -184,27 +185,32 @@ class Activation:
 
         The height never decreases, because a file may be missing briefly while it is being replaced.
         """
-        record, before = guard.record, (self._said.beyond, self._said.refused, self._said.has_unused_state)
+        record, before = (
+            guard.record,
+            (self._announcement.beyond, self._announcement.refused, self._announcement.has_unused_state),
+        )
         if record is None or not self._takes_part:
             return False
         try:
-            self._said.beyond, self._said.refused = (
-                joined((self._said.beyond, last_known_signature(self._guards.files, record))),
+            self._announcement.beyond, self._announcement.refused = (
+                joined((self._announcement.beyond, last_known_signature(self._guards.files, record))),
                 None,
             )
-            if guard.phase is GuardPhase.UNBOUND and self._said.beyond == UNKNOWN:
-                self._said.refused = missing_state(self._guards.files)
+            if guard.phase is GuardPhase.UNBOUND and self._announcement.beyond == UNKNOWN:
+                self._announcement.refused = missing_state(self._guards.files)
                 state = home_state(self._guards.files)
-                self._said.has_unused_state = state is not None and not state.hrs.height
+                self._announcement.has_unused_state = state is not None and not state.hrs.height
         except OperatorError as error:
-            self._said.refused = problem_of(error)
-        if self._said.refused:
-            self._wait(self._said.refused, b"", progress=False)
-        if self._said.beyond != before[0]:
+            self._announcement.refused = problem_of(error)
+        if self._announcement.refused:
+            self._wait(self._announcement.refused, b"", progress=False)
+        if self._announcement.beyond != before[0]:
             self._log.info(
-                "found a state file in this home", chain=self._guards.key_id, signed_at=str(self._said.beyond.hrs)
+                "found a state file in this home",
+                chain=self._guards.key_id,
+                signed_at=str(self._announcement.beyond.hrs),
             )
-        return (self._said.beyond, self._said.refused, self._said.has_unused_state) != before
+        return (self._announcement.beyond, self._announcement.refused, self._announcement.has_unused_state) != before
 
     def _next_step(self, guard: Guard) -> NextStep:
         key_id = self._guards.key_id
@@ -239,7 +245,7 @@ class Activation:
                     guard.activate(members, [other.claim for other in self._guards.all.values()])
                     # Keep announcing this, since a guard that activates later may not hear it from the replica that
                     # found it.
-                    self._said.beyond = joined((self._said.beyond, above))
+                    self._announcement.beyond = joined((self._announcement.beyond, above))
                     hrs, replicas = self._guards.own.claim.hrs, ", ".join(self.members)
                     self._log.info("activating this key", chain=self._guards.key_id, after=hrs.words, replicas=replicas)
                     self._on_activated()
@@ -259,6 +265,6 @@ class Activation:
     def _wait(self, why: Problem, agrees: bytes, *, progress: bool = True) -> bool:
         bound = self._guards.own.claim.phase is GuardPhase.BOUND
         self.report(why, progress=progress and (bool(agrees) or bound))
-        changed = agrees != self._said.agrees
-        self._said.agrees = agrees
+        changed = agrees != self._announcement.agrees
+        self._announcement.agrees = agrees
         return changed

@@ -1,7 +1,7 @@
 """The activation protocol, which bootstraps a key's guards. This module performs no I/O.
 
 Given the status (`claim`) of every guard, `next_step` determines one replica's next action. An activation specifies one
-guard *file* per member, by its file ID (`nonce`), and the watermark at which they all start. Each replica computes the
+guard *file* per member, by its file ID, and the watermark at which they all start. Each replica computes the
 same activation from the same statuses, and announces its digest.
 
 1. A guard **binds** once every other member announces the same digest. Binding is durable, and happens only once per
@@ -30,7 +30,7 @@ from msgspec import Struct
 
 from cmkms.core.guard.initial_watermark import UNKNOWN, InitialWatermark, WatermarkKind, joined, unusable
 from cmkms.core.guard.roster_id import FIRST_ROSTER, NO_ROSTER, Member, RosterId, activation_digest, first_roster
-from cmkms.core.guard.status import NO_NONCE, GuardPhase, GuardStatus, ObservedGuard
+from cmkms.core.guard.status import NO_FILE_ID, GuardPhase, GuardStatus, ObservedGuard
 from cmkms.core.votes.names import KeyId
 from cmkms.problems import Problem, Verbatim, all_of
 from cmkms.problems.membership import (
@@ -150,7 +150,7 @@ class _Claims:
     ) -> None:
         all_guards = {**others, mine.member_id: mine}
         self._key_id = key_id
-        self._mine = mine
+        self._local_guard = mine
         self._others = others
         self._present = {member: all_guards[member] for member in members if member in all_guards}
         self._missing = {member: absent.get(member, "not connected") for member in members if member not in all_guards}
@@ -174,7 +174,7 @@ class _Claims:
         digest = activation_digest(self._roster_id, initial.hrs, initial.sign_bytes, initial.accepted_at)
         if why := self._conflicting_binding(self._roster_id, digest):
             return Blocked(why)
-        others = {member: guard for member, guard in self._present.items() if guard is not self._mine}
+        others = {member: guard for member, guard in self._present.items() if guard is not self._local_guard}
         if late := [member for member, guard in others.items() if guard.claim.agrees != digest]:
             return Announce(digest, AwaitingAgreement(tuple(late), str(initial)))
         why = Agreed(tuple(self._present), str(initial))
@@ -185,7 +185,7 @@ class _Claims:
 
         The guard can only ever complete the activation that it is bound to.
         """
-        claim = self._mine.claim
+        claim = self._local_guard.claim
         if why := self._conflicting_binding(claim.roster_id, claim.agrees):
             return Blocked(why)
         if self._roster_id != claim.roster_id:
@@ -196,7 +196,7 @@ class _Claims:
 
     def arm(self, known: tuple[Member, ...]) -> NextStep:
         """Return the step that activates the local guard, given that all of its members are bound."""
-        roster_id = self._mine.claim.roster_id
+        roster_id = self._local_guard.claim.roster_id
         for members in (known, self._members):
             if self._roster_of(members) == roster_id:
                 reported = (guard.claim.beyond for guard in self._present.values())
@@ -208,12 +208,12 @@ class _Claims:
 
     def why_incompatible(self) -> Problem | None:
         """Check for two replicas that cannot be in the same roster."""
-        mine = self._mine
+        mine = self._local_guard
         for member, guard in self._present.items():
             if guard.claim.key_hash != mine.claim.key_hash and guard.claim.phase is not GuardPhase.REFUSED:
                 return KeysDiffer(member, self._key_id, mine.member_id)
         for (first, one), (second, other) in combinations(self._present.items(), 2):
-            if one.identity == other.identity or one.claim.nonce == other.claim.nonce != NO_NONCE:
+            if one.identity == other.identity or one.claim.file_id == other.claim.file_id != NO_FILE_ID:
                 what = "identity" if one.identity == other.identity else "guard file"
                 return CopiedHome((first, second), what)
         return None
@@ -225,7 +225,7 @@ class _Claims:
         moved = [member for member, claim in claims.items() if claim.roster_id.number > FIRST_ROSTER]
         if not (active := armed or moved):
             return None
-        return ActivatedWithoutGuard(tuple(active), claims[active[0]].roster_id, not armed, self._mine.member_id)
+        return ActivatedWithoutGuard(tuple(active), claims[active[0]].roster_id, not armed, self._local_guard.member_id)
 
     def _conflicting_binding(self, roster_id: RosterId, digest: bytes) -> Problem | None:
         """Check whether another guard is bound to a different activation."""
@@ -271,21 +271,21 @@ class _Claims:
     def waits(self) -> Problem | None:
         """Describe the members that we are waiting for, or return None if all are connected and usable."""
         unusable_guards = {**self.at(GuardPhase.REFUSED), **self.at(GuardPhase.DISABLED)}
-        parts: list[Problem] = [AwaitingMembers(self._absent())] if self._missing else []
-        parts += [
+        problems: list[Problem] = [AwaitingMembers(self._absent())] if self._missing else []
+        problems += [
             MemberGuardUnusable(member, self.explain_unusable(claim)) for member, claim in unusable_guards.items()
         ]
-        if parts and (bound := self.at(GuardPhase.BOUND)):
-            parts.append(ReadyToBegin(tuple(bound)))
-        elif parts and joined(guard.claim.initial for guard in self._present.values()) == UNKNOWN:
-            parts.append(NotActivated(self._key_id))
-        return all_of(parts)
+        if problems and (bound := self.at(GuardPhase.BOUND)):
+            problems.append(ReadyToBegin(tuple(bound)))
+        elif problems and joined(guard.claim.initial for guard in self._present.values()) == UNKNOWN:
+            problems.append(NotActivated(self._key_id))
+        return all_of(problems)
 
     def _absent(self) -> tuple[str, ...]:
         return tuple(f"{member} ({why})" for member, why in self._missing.items())
 
     def _roster_of(self, members: tuple[Member, ...]) -> RosterId:
-        return first_roster(self._key_id, self._mine.claim.key_hash, *members)
+        return first_roster(self._key_id, self._local_guard.claim.key_hash, *members)
 
 
 def _phase_reached(claim: GuardStatus) -> GuardPhase:

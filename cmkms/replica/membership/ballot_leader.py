@@ -315,9 +315,9 @@ class RosterElection:
 
     def _choose(self, ballot: _Ballot, closes: dict[str, SignedStatement]) -> None:
         """Propose the roster that follows from a quorum of statements. Raises `RosterError` if there is none."""
-        roster, released, signed, proof = self._roster, self._signatures.last, NEVER, None
-        if released and released.sign_bytes and released.signature and released.roster_number >= roster.number:
-            signed, proof = released.hrs, (released.sign_bytes, released.signature)
+        roster, issued, signed, proof = self._roster, self._signatures.last, NEVER, None
+        if issued and issued.sign_bytes and issued.signature and issued.roster_number >= roster.number:
+            signed, proof = issued.hrs, (issued.sign_bytes, issued.signature)
         reported = statements(closes.values(), roster, ballot.number)
         if sum(not statement.forgot for statement in reported) >= roster.needed:
             reported = [statement for statement in reported if not statement.forgot]

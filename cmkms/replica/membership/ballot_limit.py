@@ -23,19 +23,19 @@ class BallotLimit:
 
     def __init__(self, clock: Callable[[], float]) -> None:
         self._clock = clock
-        self._held_until: dict[KeyId, float] = {}
+        self._counted_until: dict[KeyId, float] = {}
 
     def acquire(self, key_id: KeyId) -> bool:
         """Return True if a ballot for this key may start now, and count it toward the limit."""
         now = self._clock()
-        self._held_until = {key: until for key, until in self._held_until.items() if now < until}
-        if len(self._held_until) < MAX_BALLOTS:
-            self._held_until.setdefault(key_id, now + PREPARING_SECONDS)
-        return key_id in self._held_until
+        self._counted_until = {key: until for key, until in self._counted_until.items() if now < until}
+        if len(self._counted_until) < MAX_BALLOTS:
+            self._counted_until.setdefault(key_id, now + PREPARING_SECONDS)
+        return key_id in self._counted_until
 
     def count_closed(self, key_id: KeyId) -> None:
         """Count a key whose local guard has just closed, whichever replica leads its ballot."""
-        self._held_until[key_id] = self._clock() + CLOSED_SECONDS
+        self._counted_until[key_id] = self._clock() + CLOSED_SECONDS
 
     def release(self, key_id: KeyId) -> None:
-        self._held_until.pop(key_id, None)
+        self._counted_until.pop(key_id, None)

@@ -273,8 +273,8 @@ class Approvals:
         if plan.lowers_to is None and not roster.keeps_watermarks(plan) and not self._guards.is_closed:
             guards = [self.guard_of(member.id) for member in roster.members if self.is_available(member)]
             watermarks = [Watermark(guard.claim.hrs) for guard in guards if guard is not None]
-            released = self._signatures.last
-            signed = NEVER if released is None or released.roster_number < roster.number else released.hrs
+            issued = self._signatures.last
+            signed = NEVER if issued is None or issued.roster_number < roster.number else issued.hrs
             starting_watermark(len(roster.members), roster.fewest, watermarks, signed)
 
     def can_start(self, approved: ApprovedPlan, roster: Roster) -> bool:

@@ -113,7 +113,7 @@ class StatusBroadcast:
         # quoting each other.
         if leader and leader != self._others.me:
             lease = self._others.leadership.lease
-            leader, term = (lease.holder, lease.term) if lease is not None else ("", 0)
+            leader, term = (lease.leader, lease.term) if lease is not None else ("", 0)
         able = tuple(key_id for key_id, chain in self._chains.items() if chain.was_able)
         claims = tuple(chain.reported for chain in self._chains.values())
         return Status(term, leader, self._others.names, self.nodes, able, claims)
@@ -151,7 +151,7 @@ class StatusBroadcast:
         reported = replace(
             self._node_view.node_info(),
             silent=tuple(FailingKey(key_id, str(why)) for key_id, why in silent if why),
-            left=self._placement.has_left,
+            declines_to_lead=self._placement.declines_to_lead,
         )
         for member in self._others.names:
             self._send(member, reported)

@@ -68,13 +68,13 @@ class LeaderPlacement:
         self._others = others
         self._clock = others.clock
         self._nodes = nodes
-        self._looked = others.clock()
+        self._checked_at = others.clock()
         self._faster_since: dict[bool, float] = {}
         self._gave_way_at = self._led_since = -inf
         self._leader = self._former = ""
         self.handover = ""
         """Why the leader took over, if it has recently replaced a slow one."""
-        self._left = False
+        self._was_relieved = False
         self._next: str | None = None
         """The next leader, if an operator has chosen one."""
 
@@ -109,17 +109,17 @@ class LeaderPlacement:
             self._next = None if to == self._others.me else to
             # Nodes are still sending requests to the old leader, and some replicas have not yet heard that it should
             # not lead again.
-            self._looked = self._clock() + LOOK_AFTER_REQUEST_SECONDS
+            self._checked_at = self._clock() + LOOK_AFTER_REQUEST_SECONDS
             return
         if not leadership.hand_over(to or self._successor()):
             raise OperatorError("no other replica can take over right now; see `cmkms status`")
-        self._left = True
+        self._was_relieved = True
 
     @property
-    def has_left(self) -> bool:
+    def declines_to_lead(self) -> bool:
         """Whether this replica is stopping, or an operator has moved the leadership away from it."""
-        self._left = self._left and not self._others.leadership.leads
-        return self._left or self._others.leadership.has_resigned
+        self._was_relieved = self._was_relieved and not self._others.leadership.leads
+        return self._was_relieved or self._others.leadership.has_resigned
 
     def yield_leadership(self) -> None:
         """Offer leadership to a better candidate, if there is one."""
@@ -138,7 +138,7 @@ class LeaderPlacement:
         leadership = self._others.leadership
         self._follow_leader()
         faster, now = self._faster_replica(), self._clock()
-        if self._next and leadership.leads and (faster or now > self._looked):
+        if self._next and leadership.leads and (faster or now > self._checked_at):
             following, self._next = self._next, None
             with suppress(OperatorError):
                 self.hand_over(following)
@@ -147,10 +147,10 @@ class LeaderPlacement:
         # Call this on followers too, to discard the requests counted before this replica became leader.
         serving = self._node_replica()
         # A replica that an election has put back in the lead is not flapping.
-        is_held_down = leadership.was_transferred and now < self._gave_way_at + HOLD_DOWN_SECONDS
+        is_too_soon = leadership.was_transferred and now < self._gave_way_at + HOLD_DOWN_SECONDS
         if faster == self._others.me:
             leadership.request_leadership(self._leader)
-        elif faster and not is_held_down and leadership.hand_over(faster):
+        elif faster and not is_too_soon and leadership.hand_over(faster):
             self._gave_way_at = now
             return faster
         return serving if serving and leadership.leads and leadership.hand_over(serving) else None
@@ -253,15 +253,15 @@ class LeaderPlacement:
     def _node_replica(self) -> str | None:
         """Return the replica that forwards the node's requests, if it should lead to save that hop."""
         now = self._clock()
-        if now < self._looked + LOOK_SECONDS:
+        if now < self._checked_at + LOOK_SECONDS:
             return None
         serves = self._nodes() > 0
-        overdue = now - self._looked - (LOOK_BESIDE_A_NODE_SECONDS if serves else LOOK_SECONDS)
+        overdue = now - self._checked_at - (LOOK_BESIDE_A_NODE_SECONDS if serves else LOOK_SECONDS)
         leadership = self._others.leadership
         may_wait = leadership.leads and overdue < _VOTING_STRETCHES * leadership.election.timing.stretch
         if overdue < 0 or (may_wait and any(map(_is_voting, self._chains.values()))):
             return None  # A transfer takes several round trips, which fit between blocks.
-        self._looked = now
+        self._checked_at = now
         asked = Counter[str]()
         for chain in self._chains.values():
             chain.signer.move_signed_counts(asked)
@@ -304,7 +304,7 @@ def _published(other: OtherReplica) -> float:
 
 
 def _is_willing(other: OtherReplica) -> bool:
-    return other.node_info is None or not other.node_info.left
+    return other.node_info is None or not other.node_info.declines_to_lead
 
 
 def _rank(other: OtherReplica, keys: Collection[KeyId], presumed: float) -> _Rank:

@@ -27,9 +27,9 @@ class SignedSequences:
         """Initialize the store. `identity` identifies this replica, and `boot` identifies the current process."""
         self._chains, self._identity, self._boot, self._sign = chains, identity, boot, sign
         self._own: dict[KeyId, tuple[GuardProgress, SignedSequence]] = {}
-        self._kept: dict[tuple[str, KeyId], dict[bytes, tuple[GuardProgress, SignedSequence]]] = {}
+        self._peer_statements: dict[tuple[str, KeyId], dict[bytes, tuple[GuardProgress, SignedSequence]]] = {}
         """Each peer's latest statements, by key and file. Old files are kept because they may be restored."""
-        self._began: dict[KeyId, int] = {}
+        self._initial_sequences: dict[KeyId, int] = {}
         """The sequence number of each local guard file when this process started."""
 
     def sign_changes(self) -> list[SignedSequence]:
@@ -39,8 +39,8 @@ class SignedSequences:
             record = None if chain.guard.disabled else chain.guard.record
             if record is None:
                 continue
-            now = GuardProgress(record.nonce, self._boot, record.sequence)
-            self._began.setdefault(key_id, record.sequence)
+            now = GuardProgress(record.file_id, self._boot, record.sequence)
+            self._initial_sequences.setdefault(key_id, record.sequence)
             if key_id not in self._own or self._own[key_id][0] != now:
                 signed = self._sign(now)
                 message = SignedSequence(key_id, signed.body, signed.key, signed.signature)
@@ -55,7 +55,7 @@ class SignedSequences:
 
     def sequences_of(self, member: str) -> list[SignedSequence]:
         """Return a peer's latest statement about each of its guard files."""
-        kept = (files for (name, _), files in self._kept.items() if name == member)
+        kept = (files for (name, _), files in self._peer_statements.items() if name == member)
         return [message for files in kept for _, message in files.values()]
 
     def store(self, member: str, identity: bytes, message: SignedSequence) -> None:
@@ -76,10 +76,10 @@ class SignedSequences:
             self._check_own_past(message.chain_id, chain.guard, signed)
 
     def _keep(self, member: str, progress: GuardProgress, message: SignedSequence) -> None:
-        files, nonce = self._kept.setdefault((member, message.chain_id), {}), progress.roster
+        files, file_id = self._peer_statements.setdefault((member, message.chain_id), {}), progress.roster
         # Keep the higher sequence number, which a peer with a rolled-back guard needs to see.
-        if nonce not in files or progress.sequence >= files[nonce][0].sequence:
-            files[nonce] = progress, message
+        if file_id not in files or progress.sequence >= files[file_id][0].sequence:
+            files[file_id] = progress, message
         if len(files) > MAX_TRACKED_FILES:
             del files[next(iter(files))]
 
@@ -87,10 +87,10 @@ class SignedSequences:
         if (record := guard.record) is None:
             return
         try:
-            before = read(signed, GuardProgress, record.nonce)
+            before = read(signed, GuardProgress, record.file_id)
         except RosterError:
             return  # The statement is about another file.
-        began = self._began.setdefault(key_id, record.sequence)
+        began = self._initial_sequences.setdefault(key_id, record.sequence)
         forgot = record.sequence < before.sequence if before.boot == self._boot else began <= before.sequence
         if forgot:
             guard.disable(

@@ -40,14 +40,14 @@ class RollbackAlerts:
         for statement in self._sequences.to_announce(member):
             self._send(member, statement)
         for key_id, rollback in self._watch.rollbacks_of(member):
-            self._send(member, DisableGuard(key_id, rollback.nonce, rollback.seen))
+            self._send(member, DisableGuard(key_id, rollback.file_id, rollback.seen))
 
     def counts(self, member: str, chain: Chain, answer: Answered | Peeked) -> bool:
         """Check a response from a peer's guard, and return True if it may count toward the quorum."""
         # A response to `Accept` echoes the request's HRS. Only a response to `Peek` carries the guard's watermark.
         mark = SeenWatermark(answer.roster_id, answer.hrs) if type(answer) is Peeked else None
         self._check(member, chain, answer, mark)
-        return self._watch.trusts(member, chain.key_id, answer.nonce)
+        return self._watch.trusts(member, chain.key_id, answer.file_id)
 
     def twin(self, member: str, boot: bytes) -> Iterable[Message]:
         """Implement `PeerHandlers.twin`. If two live processes share an identity, neither may take part in signing."""
@@ -70,7 +70,7 @@ class RollbackAlerts:
     ) -> None:
         # Use our own key ID, because a malicious peer can put any chain in its response.
         key_id = chain.key_id
-        rollback = self._watch.check(member, key_id, reported.nonce, reported.sequence, mark)
+        rollback = self._watch.check(member, key_id, reported.file_id, reported.sequence, mark)
         if rollback is not None:
             # Rate-limit the log, because a malicious peer can invent any number of files.
             if self._warnings.setdefault(member, RepeatFilter()).should_log(rollback, self._clock()):
@@ -84,6 +84,6 @@ class RollbackAlerts:
                 )
             for statement in self._sequences.sequences_of(member):
                 self._send(member, statement)
-            self._send(member, DisableGuard(key_id, rollback.nonce, rollback.seen))
+            self._send(member, DisableGuard(key_id, rollback.file_id, rollback.seen))
             if chain.transport.quorum is not None:
                 chain.transport.quorum.distrust(member)

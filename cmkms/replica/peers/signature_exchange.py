@@ -33,13 +33,13 @@ class SignatureExchange:
         if chain.signatures.last is not None:
             self.view.states[chain.key_id] = chain.signatures.last
 
-    def publish_new(self, release: Callable[[View], None]) -> None:
+    def publish_new(self, replicate: Callable[[View], None]) -> None:
         """Publish any signatures that this replica has issued since the last call."""
         for key_id, chain in self._chains.items():
-            released = chain.signatures.last
-            if released is not self._published.get(key_id) and released is not None and released.signature is not None:
-                self._published[key_id] = released
-                release(View({key_id: released}))
+            issued = chain.signatures.last
+            if issued is not self._published.get(key_id) and issued is not None and issued.signature is not None:
+                self._published[key_id] = issued
+                replicate(View({key_id: issued}))
 
     def _admit(self, key_id: KeyId, state: SignState) -> SignState | None:
         """Validate a replicated signature: its HRS must match the sign-bytes, and our key must have signed them."""
@@ -65,7 +65,7 @@ class SignatureExchange:
 
     def _risen(self, key_id: KeyId) -> None:
         """Adopt a newer signature from the replicated state, so that we can answer repeated requests with it."""
-        state = self.view.released(key_id)
+        state = self.view.last_issued(key_id)
         if state is not None and state is not self._chains[key_id].signatures.last:
             self._published[key_id] = state
             self._chains[key_id].signatures.learn(state)

@@ -122,7 +122,7 @@ class KeyRotation:
     def confirm_keys(self) -> None:
         """Update `unconfirmed`. Call this at startup, after a peer's first status, and periodically."""
         chains = {key.chain_id for key in self._chains.values()}
-        chains -= {key.chain_id for key in self._chains.values() if _is_held_by_majority(key)}
+        chains -= {key.chain_id for key in self._chains.values() if _majority_has_key(key)}
         unconfirmed = {chain for chain in chains if (keys := self.keys(chain)) and self._may_be_retired(keys)}
         if unconfirmed != self.unconfirmed:
             self.unconfirmed = unconfirmed
@@ -288,7 +288,7 @@ class KeyRotation:
         return None if problem is None else Obstacle(problem)
 
 
-def _is_held_by_majority(key: Chain) -> bool:
+def _majority_has_key(key: Chain) -> bool:
     """Return True if a majority of the key's members confirm it, or if it has no members yet."""
     if key.roster is None:
         return True

@@ -64,7 +64,7 @@ class ChainStatuses:
         verdict = evaluate_chain(
             replace(
                 view,
-                parts=tuple(explain_absence(part, recent) for part in view.parts),
+                participants=tuple(explain_absence(member, recent) for member in view.participants),
                 nodes=chain.nodes,
                 on_chain=on_chain and on_chain.newest_signed,
                 signed_elsewhere=chain.on_chain.signed_elsewhere,
@@ -88,11 +88,11 @@ class ChainStatuses:
         return replace(verdict, since=rfc3339(since))
 
     def status(self, chain: Chain, on_chain: OnChain | None) -> ChainStatus:
-        released, last = chain.signatures.last, None
-        if released is not None and released.sign_bytes is not None and released.signature is not None:
-            hrs = released.hrs
-            signature = b64encode(released.signature).decode()
-            last = LastSigned(hrs.height, hrs.round, int(hrs.step), signature, released.sign_bytes.hex().upper())
+        issued, last = chain.signatures.last, None
+        if issued is not None and issued.sign_bytes is not None and issued.signature is not None:
+            hrs = issued.hrs
+            signature = b64encode(issued.signature).decode()
+            last = LastSigned(hrs.height, hrs.round, int(hrs.step), signature, issued.sign_bytes.hex().upper())
         blocks, signed = self._recent.blocks[chain.chain_id], self._recent.requests.last_signed(chain.chain_id)
         missed, counted = blocks.tally(on_chain)
         seen, inclusion = chain.nodes, self._inclusion(chain, on_chain)

@@ -36,10 +36,10 @@ def own_stall(others: OtherReplicas, recent: RecentActivity) -> Problem | None:
     return None if heard.issuperset(others.members) else ReplicaPaused(others.me, end - start)
 
 
-def explain_absence(part: Participant, recent: RecentActivity) -> Participant:
+def explain_absence(member: Participant, recent: RecentActivity) -> Participant:
     """Put a peer's absence down to its disk, if it has just reported that to be slow."""
-    seconds = recent.writes.stall_seconds(part.replica) if isinstance(part.guard, Offline | Silent) else 0.0
-    return replace(part, guard=PeerDiskSlow(part.replica, seconds)) if seconds else part
+    seconds = recent.writes.stall_seconds(member.replica) if isinstance(member.guard, Offline | Silent) else 0.0
+    return replace(member, guard=PeerDiskSlow(member.replica, seconds)) if seconds else member
 
 
 def peer_statuses(links: Iterable[PeerLinkStatus], others: OtherReplicas) -> tuple[PeerStatus, ...]:
@@ -64,7 +64,7 @@ def _peer(link: PeerLinkStatus, others: OtherReplicas) -> PeerStatus:
         nodes=other.status.nodes if other is not None and other.status is not None else 0,
         page=_page(other) or "",
         reported_by=reported_by,
-        turns_away=link.turns_away,
+        rejects_us=link.rejects_us,
         round_trip_seconds=link.round_trip,
     )
 

@@ -23,7 +23,7 @@ def operator_task(
     """Return what keeps running replicas from signing the next vote, if anything. `now` is a monotonic time."""
     if not health.can_sign or (report is not None and exclusion(report)):
         return None
-    available = [part.replica for part in health.parts if not part.guard]
+    available = [member.replica for member in health.participants if not member.guard]
     if needed := chain.skipped_heights.forecast(available, health.needed):
         return needed
     if abandoned is None or (report is not None and report.height >= abandoned.event.height):
@@ -93,10 +93,10 @@ def _describe(report: OnChain | None, standstill: Standstill | None, now: float)
         return "no response yet"
     if report.trouble and not report.is_behind:
         return f"unusable: {report.trouble}"
-    parts = [f"last block {report.height}" if report.height else "no block yet"]
+    clauses = [f"last block {report.height}" if report.height else "no block yet"]
     if report.height and (made := unix(report.block_time)) is not None:
-        parts[0] += f", {duration(max(0.0, now - made))} old"
+        clauses[0] += f", {duration(max(0.0, now - made))} old"
     if standstill is not None and standstill.problem is None and standstill.tip == report.height:
         vote = "no vote by this key" if standstill.voted == NEVER else f"this key's {standstill.voted.words}"
-        parts.append(f"at height {standstill.height} with {standstill.peers} of its peers, and shows {vote}")
-    return "; ".join(parts)
+        clauses.append(f"at height {standstill.height} with {standstill.peers} of its peers, and shows {vote}")
+    return "; ".join(clauses)

@@ -125,15 +125,15 @@ class _RateLimit:
     def take(self, address: str) -> None:
         """Count a request, or raise `_BusyError` with a delay that staggers the retries of refused requests."""
         now = time.monotonic()
-        left, refused, at = self._buckets.get(address, (self._burst, 0.0, now))
+        tokens, refused, at = self._buckets.get(address, (self._burst, 0.0, now))
         refill = (now - at) * self._rate
-        left, refused = min(self._burst, left + refill), max(0.0, refused - refill)
+        tokens, refused = min(self._burst, tokens + refill), max(0.0, refused - refill)
         if len(self._buckets) >= _MAX_ADDRESSES:
             self._buckets.clear()
-        if left < 1:
-            self._buckets[address] = left, refused + 1, now
+        if tokens < 1:
+            self._buckets[address] = tokens, refused + 1, now
             raise _BusyError(min(_MAX_WAIT_SECONDS, 1 + int(refused / self._rate)))
-        self._buckets[address] = left - 1, refused, now
+        self._buckets[address] = tokens - 1, refused, now
 
 
 def create_app(server: Server, rate: float = RATE, burst: int = BURST) -> ASGIApp:

@@ -52,7 +52,7 @@ class Answers:
 
     def __init__(self, operator: str, epoch: Epoch) -> None:
         self.epoch = epoch
-        self._parts: dict[str, bytes] = {}
+        self._partial_keys: dict[str, bytes] = {}
         self.common: dict[str, Any] = {
             "operator": operator,
             "master_public_key": epoch.group_key.hex(),
@@ -65,9 +65,9 @@ class Answers:
         }
 
     def part(self, app_id: str) -> bytes:
-        if app_id not in self._parts:
-            self._parts[app_id] = key_part(self.epoch.secret_share, app_id)
-        return self._parts[app_id]
+        if app_id not in self._partial_keys:
+            self._partial_keys[app_id] = key_part(self.epoch.secret_share, app_id)
+        return self._partial_keys[app_id]
 
 
 class FileList(SavedPeers):
@@ -147,7 +147,7 @@ class MasterKey(Sharing):
         """The `loss` reported by other key servers. It is used only for display."""
         self._answers: Answers | None = None
         # The operators may not know each other, so a removed server must not keep a usable share for another day.
-        self._held.keeps_a_spare = False
+        self._holdings.keeps_a_spare = False
         self._override = threshold_override
         self._first_dealers, self._joining_until = frozenset[str](), 0.0
 
@@ -193,14 +193,15 @@ class MasterKey(Sharing):
         If a key server fails during a resharing, some of the others may have switched to the new shares while the rest
         have not.
         """
-        epochs = (self.current, *filter(self._held.is_used, reversed(self._store.epochs)))
+        epochs = (self.current, *filter(self._holdings.is_used, reversed(self._store.epochs)))
         return next((epoch for epoch in epochs if epoch and self._count_users(epoch) >= epoch.threshold), self.current)
 
     def _count_users(self, epoch: Epoch) -> int:
         """Return the number of servers that are using their share from `epoch`, including the local server."""
         return sum(
-            member == self._me or any(held.id == epoch.id and not held.staged for held in self._held.of(member))
-            for member in self._held.having(epoch)
+            member == self._me
+            or any(stored.id == epoch.id and not stored.staged for stored in self._holdings.of(member))
+            for member in self._holdings.having(epoch)
         )
 
     @property
@@ -211,12 +212,12 @@ class MasterKey(Sharing):
         return {*self.listed.members, *holders} - {self._me} if is_concerned else set()
 
     def status(self) -> MasterKeyStatus:
-        having = () if self.current is None else self._held.having(self.current)
-        known = dict.fromkeys(self._held.connected, ShareState.MISSING) | dict.fromkeys(having, ShareState.PRESENT)
+        having = () if self.current is None else self._holdings.having(self.current)
+        known = dict.fromkeys(self._holdings.connected, ShareState.MISSING) | dict.fromkeys(having, ShareState.PRESENT)
         states: dict[str, str] = {
             server: known.get(server, ShareState.OFFLINE) for server in sorted({*self.listed.members, *self.others})
         }
-        without = sum(server in self._held.connected and server not in having for server in self.listed.members)
+        without = sum(server in self._holdings.connected and server not in having for server in self.listed.members)
         answers = needed_answers(len(self.listed.members), without)
         needed = 0 if self.current is None else max(self.current.threshold, answers)
         return MasterKeyStatus(**asdict(replace(super().status(), holders=states)), needed=needed)
@@ -224,16 +225,16 @@ class MasterKey(Sharing):
     @property
     def loss(self) -> Problem | None:
         """The problem to report if it is certain that too few shares of the key remain."""
-        connected, members = self._held.connected, self.listed.members
+        connected, members = self._holdings.connected, self.listed.members
         exists = self.key or any(self._keys.values())
         if not exists or self._me not in members or not {*members, *self.others} <= {*connected}:
             return None
-        if not any(self._held.of(server) for server in connected):
+        if not any(self._holdings.of(server) for server in connected):
             return AllSharesLost()
         if not self._store.epochs:
             return self.reported_loss
-        having = {epoch.number: self._held.having(epoch) for epoch in self._store.epochs}
-        others = {held.number for server in connected for held in self._held.of(server)} - {*having}
+        having = {epoch.number: self._holdings.having(epoch) for epoch in self._store.epochs}
+        others = {stored.number for server in connected for stored in self._holdings.of(server)} - {*having}
         if others or any(len(having[epoch.number]) >= epoch.threshold for epoch in self._store.epochs):
             return None
         newest = self._store.epochs[-1]
@@ -274,11 +275,12 @@ class MasterKey(Sharing):
         Adding a key server need not wait for an offline server, as long as one more failure can still be tolerated. A
         routine resharing needs all servers, because otherwise every failure would leave fewer shares.
         """
-        source = self._held.source
+        source = self._holdings.source
         is_joined = source is None or any(
-            member in self.listed.members and not self._held.has(member, source) for member in self._held.connected
+            member in self.listed.members and not self._holdings.has(member, source)
+            for member in self._holdings.connected
         )
-        return self.listed.takers(self._held.connected) if is_joined else self.listed.members
+        return self.listed.takers(self._holdings.connected) if is_joined else self.listed.members
 
     def _plan_next(self, members: tuple[str, ...]) -> DealingPlan | Problem:  # noqa: ARG002
         plan = super()._plan_next(takers := self._takers())

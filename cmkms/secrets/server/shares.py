@@ -44,7 +44,7 @@ def open_shares(home: Home, operator: str, passphrase: str, group: Group = G2) -
 
 
 def recover_shares(
-    left: Path, operator: str, passphrase: str, key_file: Path, out: Path, group: Group = G2
+    survivor: Path, operator: str, passphrase: str, key_file: Path, out: Path, group: Group = G2
 ) -> dict[str, Path]:
     """Create new home directories from the backup shares that one key server holds for the others.
 
@@ -54,21 +54,21 @@ def recover_shares(
     Returns:
         The new home directories, by key server ID.
     """
-    if left.is_dir():
-        check_private_dir(left)
-    store = open_shares(Home(left), operator, passphrase, group)
+    if survivor.is_dir():
+        check_private_dir(survivor)
+    store = open_shares(Home(survivor), operator, passphrase, group)
     if not store.epochs:
-        raise OperatorError(f"{left} contains no share; expected the --home of key server {operator}")
+        raise OperatorError(f"{survivor} contains no share; expected the --home of key server {operator}")
     found = dict[str, Epoch]()
     for share in open_kept(store, key_file):
         [owner] = [operator for operator, index in share.holders.items() if index == share.index]
         found[owner] = max(share, found.get(owner, share), key=attrgetter("number"))
     if not found:
         raise OperatorError(
-            f"{left} contains no share for the recovery key {key_file}; check that `recovery` was set in the "
+            f"{survivor} contains no share for the recovery key {key_file}; check that `recovery` was set in the "
             "configuration file"
         )
-    return {owner: _write(out / f"node-{owner}", epoch, Home(left), group) for owner, epoch in found.items()}
+    return {owner: _write(out / f"node-{owner}", epoch, Home(survivor), group) for owner, epoch in found.items()}
 
 
 def _write(path: Path, epoch: Epoch, survivor: Home, group: Group) -> Path:

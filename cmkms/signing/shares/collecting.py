@@ -24,24 +24,24 @@ class CommitmentStock:
 
     def __init__(self, me: str = "") -> None:
         self._me = me
-        self._of: dict[str, deque[Commitment]] = {}
+        self._by_member: dict[str, deque[Commitment]] = {}
         self.liars: set[str] = set()
         """The replicas that have sent an invalid share during their current session. They are asked last."""
 
     def add(self, member: str, commitments: Iterable[Commitment]) -> None:
         """Add commitments from a replica."""
-        self._of.setdefault(member, deque(maxlen=DEALT)).extend(commitments)
+        self._by_member.setdefault(member, deque(maxlen=DEALT)).extend(commitments)
 
     def check(self) -> None:
         """Validate the commitments ahead of time, to keep that work off the signing path."""
-        for member, commitments in self._of.items():
+        for member, commitments in self._by_member.items():
             if member != self._me:
                 for commitment in commitments:
                     check_ahead(commitment)
 
     def forget(self, member: str) -> None:
         """Discard a replica's commitments because it no longer has their nonces."""
-        self._of.pop(member, None)
+        self._by_member.pop(member, None)
 
     def end(self, member: str) -> None:
         """Discard all state for a replica whose session has ended."""
@@ -50,11 +50,11 @@ class CommitmentStock:
 
     def has(self, member: str, count: int) -> bool:
         """Return True if there are enough commitments to ask this replica for `count` shares."""
-        return len(self._of.get(member, ())) >= count
+        return len(self._by_member.get(member, ())) >= count
 
     def take(self, member: str) -> Commitment:
         """Remove and return an unused commitment, so that it is never used again."""
-        return self._of[member].popleft()
+        return self._by_member[member].popleft()
 
 
 class Attempt(Struct, eq=False):

@@ -120,7 +120,7 @@ class CosigningGuard:
         self._verify = verify
         self._timer = timer
         self._objection = objection
-        self._draws = False
+        self._is_draw_scheduled = False
         self._cosigner = Cosigner()
 
     def answer(self, leader: str, question: Accept | Peek | Cosign) -> Answered | Peeked | Cosigned:
@@ -138,7 +138,7 @@ class CosigningGuard:
         self._cosigner.forget(leader)
 
     def _draw_ahead(self) -> None:
-        self._draws = False
+        self._is_draw_scheduled = False
         if (epoch := self._epochs.for_signing) is not None:
             self._cosigner.draw_ahead(epoch)
 
@@ -154,8 +154,8 @@ class CosigningGuard:
         elif len(messages) == len(question.signatories):
             shares = self._share.sign(messages, epoch.threshold, (leader, epoch, question.signatories))
         new = self._cosigner.deal(leader, epoch)
-        if new and not self._draws:
-            self._draws = True
+        if new and not self._is_draw_scheduled:
+            self._is_draw_scheduled = True
             self._timer(_DRAW_AFTER_SECONDS, self._draw_ahead)
         return Cosigned(question.attempt, key_id, shares, new, answer)
 

@@ -70,11 +70,11 @@ class Holdings:
 
     def of(self, member: str) -> tuple[StoredEpoch, ...]:
         """Return a replica's epochs, or an empty tuple if it is not connected."""
-        return self._held(self._store.epochs) if member == self._me else self.reported.get(member, ())
+        return self._summarize(self._store.epochs) if member == self._me else self.reported.get(member, ())
 
     def has(self, member: str, epoch: Epoch) -> bool:
         """Return True if a replica has its share of this epoch. A report from a non-holder is disregarded."""
-        return member in epoch.holders and any(held.id == epoch.id for held in self.of(member))
+        return member in epoch.holders and any(stored.id == epoch.id for stored in self.of(member))
 
     def having(self, epoch: Epoch) -> list[str]:
         return [member for member in self.connected if self.has(member, epoch)]
@@ -110,15 +110,19 @@ class Holdings:
         newest = max((epoch.number for epoch in self._store.epochs), default=0)
         users: dict[bytes, set[str]] = {}
         for member, reported in self.reported.items():
-            for held in reported:
-                if held.number > newest and not held.staged:
-                    users.setdefault(held.id, set()).add(member)
+            for stored in reported:
+                if stored.number > newest and not stored.staged:
+                    users.setdefault(stored.id, set()).add(member)
         enough = {*takers}
         return next((name for name, holders in users.items() if enough <= holders <= wanted), b"")
 
     def thresholds(self, members: tuple[str, ...]) -> list[int]:
         """Return the threshold of each epoch that has exactly these holders, oldest first."""
-        return [held.threshold for held in self._store.epochs if self.is_used(held) and {*held.holders} == {*members}]
+        return [
+            stored.threshold
+            for stored in self._store.epochs
+            if self.is_used(stored) and {*stored.holders} == {*members}
+        ]
 
     def doubt(self, number: int) -> None:
         """Avoid this epoch for now, because the replicas that report it are not signing with it."""
@@ -194,7 +198,11 @@ class Holdings:
     def replaced(self) -> tuple[Epoch, ...]:
         """The epochs that precede the newest complete one that fits the roster."""
         epochs = self._store.epochs
-        done = (held.number for held in epochs if self._fits(held) and self.is_used(held) and self.is_complete(held))
+        done = (
+            stored.number
+            for stored in epochs
+            if self._fits(stored) and self.is_used(stored) and self.is_complete(stored)
+        )
         newest = max(done, default=0)
         return tuple(epoch for epoch in epochs if epoch.number < newest)
 
@@ -217,7 +225,7 @@ class Holdings:
         liars = max([1, *(len(epoch.holders) - epoch.threshold for epoch in epochs)])
         newest = max((epoch.number for epoch in epochs), default=0)
         all_have_newer = all(
-            any(held.number > newest and not held.staged for held in self.of(guard)) for guard in guards
+            any(stored.number > newest and not stored.staged for stored in self.of(guard)) for guard in guards
         )
         too_few = max(liars, self._needed) if self.keeps_a_spare else 0
         return epochs if all_have_newer and len(guards) > too_few else ()
@@ -225,9 +233,9 @@ class Holdings:
     def to_announce(self, current: Epoch | None) -> tuple[StoredEpoch, ...]:
         others = [epoch for epoch in self._store.epochs if epoch is not current]
         used = () if current is None else (current,)
-        return self._held((*others[len(used) - MAX_ANNOUNCED :], *used))
+        return self._summarize((*others[len(used) - MAX_ANNOUNCED :], *used))
 
-    def _held(self, epochs: Iterable[Epoch]) -> tuple[StoredEpoch, ...]:
+    def _summarize(self, epochs: Iterable[Epoch]) -> tuple[StoredEpoch, ...]:
         return tuple(StoredEpoch(epoch.id, epoch.number, not self.is_used(epoch)) for epoch in epochs)
 
 

@@ -20,7 +20,7 @@ class State(Struct, frozen=True):
     """The sender's epochs and the public key, which is empty if unknown."""
 
     key: Annotated[bytes, Sized[bytes]("B", 96)]
-    held: Annotated[
+    stored: Annotated[
         tuple[StoredEpoch, ...], Many("B", MAX_ANNOUNCED, Record(StoredEpoch, id=_ID, number=U64, staged=FLAG))
     ]
 

@@ -35,20 +35,20 @@ class Cosigner:
     """Produces this replica's signature shares for messages that its guard has already accepted."""
 
     def __init__(self) -> None:
-        self._ahead = deque[Nonces]()
+        self._pregenerated = deque[Nonces]()
         self._dealt: dict[str, _Dealt] = {}
 
     def draw_ahead(self, epoch: Epoch) -> None:
         """Generate nonces for future responses. This takes milliseconds, so keep it off the signing path."""
-        while len(self._ahead) < _AHEAD:
-            self._ahead.append(draw_nonces(epoch.secret_share))
+        while len(self._pregenerated) < _AHEAD:
+            self._pregenerated.append(draw_nonces(epoch.secret_share))
 
     def deal(self, leader: str, epoch: Epoch) -> tuple[Commitment, ...]:
         """Return new commitments for a leader, to replace the ones that it has used."""
         dealt = self._dealt.setdefault(leader, _Dealt())
         new: dict[Commitment, Nonces] = {}
         while len(dealt.unused) + len(new) < DEALT:
-            nonces = self._ahead.popleft() if self._ahead else draw_nonces(epoch.secret_share)
+            nonces = self._pregenerated.popleft() if self._pregenerated else draw_nonces(epoch.secret_share)
             new[nonces.commitment] = nonces
         dealt.unused |= new
         return tuple(new)
@@ -60,7 +60,7 @@ class Cosigner:
         lead to nonce reuse.
         """
         self._dealt.pop(leader, None)
-        self._ahead.clear()
+        self._pregenerated.clear()
 
     def shares(self, leader: str, epoch: Epoch, signings: Sequence[Signing]) -> tuple[bytes, ...]:
         """Return one signature share per signing, or no shares if any share cannot be produced."""

@@ -102,7 +102,7 @@ class DealingPolicy:
         """The local peer list."""
         self._me, self._ports, self._log = listed.me, ports, ports.log
         self._store = store
-        self._held: Final = Holdings(listed.me, store, listed.members)
+        self._holdings: Final = Holdings(listed.me, store, listed.members)
         self._keys: dict[str, bytes] = {}
         """The public key that each connected replica reports, or empty if it has none."""
         self._counted_from = 0
@@ -145,7 +145,7 @@ class DealingPolicy:
         """Return the DKG plan for a new key, the problem that prevents it, or None if another replica plans it."""
         if problem := self._absent_founders():
             return problem
-        if any(self._keys.values()) or any(self._held.reported.values()):
+        if any(self._keys.values()) or any(self._holdings.reported.values()):
             return KeyExistsElsewhere(self.how_to_join)
         if self._me != self.listed.members[0]:
             return None
@@ -162,7 +162,7 @@ class DealingPolicy:
         """Return the plan for resharing to these replicas, or the problem that prevents it."""
         if problem := self._absent(members) or self.listed.disagreement(members) or self.listed.unfit(members):
             return problem
-        if (source := self._held.source) is None:
+        if (source := self._holdings.source) is None:
             return NoLocalShare()
         dealers = self._dealers(source)
         if isinstance(dealers, Problem):
@@ -172,7 +172,7 @@ class DealingPolicy:
         if problem := self._write(self._store.check_disk):
             return problem
         newest, highest = self._store.epochs[-1].number, self._highest_number
-        reported = (held.number for others in self._held.reported.values() for held in others)
+        reported = (stored.number for others in self._holdings.reported.values() for stored in others)
         number = 1 + max([newest, *(other for other in reported if other <= highest)])
         now, threshold = int(self._ports.wall()), self.listed.needed
         return plan_next(self._ports.random(32), now, source, number, dealers, members, threshold)
@@ -182,25 +182,27 @@ class DealingPolicy:
         return RecipientsOffline(missing) if missing else None
 
     def _offline(self, members: tuple[str, ...]) -> tuple[str, ...]:
-        return tuple(member for member in members if member not in self._held.connected)
+        return tuple(member for member in members if member not in self._holdings.connected)
 
     @property
     def _highest_number(self) -> int:
         """The highest acceptable number for the latest epoch, assuming that at most one peer lies about its own."""
         newest = self._store.epochs[-1]
         own = newest.number + MAX_EPOCH_INCREMENT + max(0, int(self._ports.wall()) - newest.since)
-        reported = sorted(max((held.number for held in epochs), default=0) for epochs in self._held.reported.values())
+        reported = sorted(
+            max((stored.number for stored in epochs), default=0) for epochs in self._holdings.reported.values()
+        )
         return max([own, *reported[-2:-1]])
 
     def _takers(self) -> tuple[str, ...]:
         """Return the replicas that will receive a share at the next resharing."""
-        if self._held.are_signing(self.listed.typed, self.listed.needed):
+        if self._holdings.are_signing(self.listed.typed, self.listed.needed):
             return self.listed.members
-        return self.listed.takers(self._held.connected)
+        return self.listed.takers(self._holdings.connected)
 
     def _dealers(self, source: Epoch) -> list[str] | Problem:
         """Return the dealers, or a problem if there are too few."""
-        having = self._held.having(source)
+        having = self._holdings.having(source)
         if len(having) < source.threshold:
             return TooFewDealers(source.threshold, tuple(having), tuple(source.holders))
         willing = [member for member in having if self.listed.agrees(member)]
@@ -264,7 +266,7 @@ class DealingPolicy:
         source = self._dealt_from(plan)
         # The sender chooses the source, so also consult ours. Otherwise a leaving holder could keep this replica in
         # sessions for shares that only it claims to have.
-        for epoch in filter(None, (source, self._held.source)):
+        for epoch in filter(None, (source, self._holdings.source)):
             if isinstance(own := self._dealers(epoch), list) and {*dealers} - {*members, *own}:
                 return LeavingDealers()
         if source is None and plan.group_key:

@@ -116,7 +116,7 @@ class Sharing(DealingPolicy):
         self._backups = Allowance(burst=8, per_second=1)
         self._dealings = RepeatFilter()
         self._dealt_at = 0.0
-        self.current: Epoch | None = self._held.current
+        self.current: Epoch | None = self._holdings.current
         """The current epoch, on which all status reports and decisions are based."""
         self.for_signing: Epoch | None = self.current
         """See `Holdings.for_signing`."""
@@ -139,7 +139,7 @@ class Sharing(DealingPolicy):
 
     def get(self, number: int) -> Epoch | None:
         return next(
-            (epoch for epoch in self._store.epochs if epoch.number == number and self._held.serves(epoch)), None
+            (epoch for epoch in self._store.epochs if epoch.number == number and self._holdings.serves(epoch)), None
         )
 
     def serve(self, roster: Roster) -> None:
@@ -147,16 +147,16 @@ class Sharing(DealingPolicy):
         self.roster = b"" if roster.begins is None else roster.id.hash
         members = tuple(sorted(member.id for member in roster.members))
         needed = roster.needed if roster.epoch else self.needed_at_first(members)
-        self._held.serve(roster, members, needed)
+        self._holdings.serve(roster, members, needed)
         self._choose_epoch()
 
     def needed_at_first(self, members: tuple[str, ...]) -> int:
         """Return the threshold for these members under a roster that names no epoch."""
-        dealt = self._held.thresholds(members)
+        dealt = self._holdings.thresholds(members)
         return dealt[0] if dealt else self.listed.threshold(len(members))
 
     def doubt(self, number: int) -> None:
-        self._held.doubt(number)
+        self._holdings.doubt(number)
         self._choose_epoch()
 
     @property
@@ -165,17 +165,17 @@ class Sharing(DealingPolicy):
 
     def lacks(self, member: str) -> bool:
         """Return True if a replica has no share of the current epoch."""
-        if self.current is None or member not in self._held.connected:
+        if self.current is None or member not in self._holdings.connected:
             return member == self._me
-        return not self._held.has(member, self.current)
+        return not self._holdings.has(member, self.current)
 
-    def held_beside(self, guards: Iterable[str]) -> list[str]:
+    def holders_outside(self, guards: Iterable[str]) -> list[str]:
         """Return the replicas outside `guards` that still hold a share. They should run until it has been deleted."""
         members = {*guards}
-        return [member for member in self._held.connected if member not in members and self._held.of(member)]
+        return [member for member in self._holdings.connected if member not in members and self._holdings.of(member)]
 
     def status(self) -> SharesStatus:
-        current, marker, guards = self.current, self._store.marker, self._held.guards
+        current, marker, guards = self.current, self._store.marker, self._holdings.guards
         holders = {} if current is None else current.holders
         since = 0 if current is None else current.since
         overdue = self._due_since(since) if holders and not self.is_whole else 0
@@ -191,7 +191,7 @@ class Sharing(DealingPolicy):
             next_threshold=self.listed.threshold(len(guards)),
             threshold_reason=marker.why if marker.threshold else "",
             renew_seconds=self.renew_seconds,
-            keeps_old=self._held.kept is not None,
+            keeps_old=self._holdings.kept is not None,
             is_splitting=self.leaves_whole_key and self.is_whole,
             is_under_way=self.under_way or bool(self._store.staged),
             # Only the replica that starts the next session knows the reason.
@@ -202,11 +202,11 @@ class Sharing(DealingPolicy):
         )
 
     def _describe_holder(self, member: str) -> str:
-        if member not in self._held.connected:
+        if member not in self._holdings.connected:
             return "away"
-        held = sorted(self._held.of(member), key=lambda epoch: epoch.number)
+        stored = sorted(self._holdings.of(member), key=lambda epoch: epoch.number)
         numbers = [
-            (f"{epoch.number} (not all holders have it yet)") if epoch.staged else f"{epoch.number}" for epoch in held
+            (f"{epoch.number} (not all holders have it yet)") if epoch.staged else f"{epoch.number}" for epoch in stored
         ]
         return f"set {', '.join(numbers)}" if numbers else "no share"
 
@@ -228,15 +228,15 @@ class Sharing(DealingPolicy):
 
     def peer_down(self, member: str) -> None:
         self._connected.pop(member, None)
-        for reports in (self._held.reported, self._keys, self.listed.lists, self.listed.numbers):
+        for reports in (self._holdings.reported, self._keys, self.listed.lists, self.listed.numbers):
             reports.pop(member, None)
         self._choose_epoch()
 
     def received(self, member: str, data: bytes) -> None:
         """Handle a message. Raises `PeerProtocolError` if it is invalid."""
         match MESSAGES.unpack(data):
-            case State(key=key, held=held):
-                self._keys[member], self._held.reported[member] = key, held
+            case State(key=key, stored=stored):
+                self._keys[member], self._holdings.reported[member] = key, stored
                 self._use_complete()
                 self._choose_epoch()
             case Listed(members=lines):
@@ -280,14 +280,14 @@ class Sharing(DealingPolicy):
         `guards` lists the roster's members, if there is a roster. `changing` is True during a membership change.
         """
         guards = tuple(sorted(guards)) or self.listed.members
-        if guards != self._held.guards:
-            self._held.guards = guards
+        if guards != self._holdings.guards:
+            self._holdings.guards = guards
             self._choose_epoch()
         now = self._ports.clock()
         if self.under_way and now > self._times_out_at:
             self._time_out()
         self._wipe(now)
-        if not any(held.staged for guard in guards for held in self._held.of(guard)):
+        if not any(stored.staged for guard in guards for stored in self._holdings.of(guard)):
             self._settled_at = now
         if not self.under_way and not changing and now >= self._next_try:
             plan = self._plan_due()
@@ -353,7 +353,7 @@ class Sharing(DealingPolicy):
 
     def delete_old(self) -> None:
         """Delete the old epoch that rule 4 in `holdings.py` retains. Raises `OperatorError` on failure."""
-        kept = self._held.kept
+        kept = self._holdings.kept
         if kept is None:
             raise OperatorError("this replica has no old shares to delete")
         failure = self._write(lambda: self._store.wipe(kept.id))
@@ -371,7 +371,7 @@ class Sharing(DealingPolicy):
     def dealt_to(self, members: tuple[str, ...], needed: int) -> bytes:
         """Return the ID of the newest stored epoch that was dealt to these replicas, or empty bytes."""
         takers = self._takers() if members == self.listed.members else members
-        return self._held.dealt_to(members, needed, takers)
+        return self._holdings.dealt_to(members, needed, takers)
 
     def deal_to_list(self) -> Problem | None:
         """Reshare to exactly the local peer list. Call this repeatedly until it returns None.
@@ -404,14 +404,16 @@ class Sharing(DealingPolicy):
             return self._plan_first()
         if not self.key and not any(self._keys.values()):
             return self._forget_unused_key()
-        source, guards = self._held.source, self._held.guards
-        holders = [] if source is None else self._held.having(source)
+        source, guards = self._holdings.source, self._holdings.guards
+        holders = [] if source is None else self._holdings.having(source)
         if source is None or len(holders) < source.threshold:
             having = {holder for epoch in self._store.epochs for holder in epoch.holders}
             missing = self._offline(tuple(sorted(having)))
             return HoldersOffline(missing) if missing else None
         now = self._ports.wall()
-        later = [epoch for epoch in self._store.epochs if epoch.number > source.number and self._held.is_used(epoch)]
+        later = [
+            epoch for epoch in self._store.epochs if epoch.number > source.number and self._holdings.is_used(epoch)
+        ]
         if any(0 <= now - epoch.since <= self.change_seconds and {*epoch.holders} != {*guards} for epoch in later):
             return None  # these shares are for a membership change that is about to start
         if guards != self.listed.members:
@@ -569,11 +571,11 @@ class Sharing(DealingPolicy):
     # ----------------------------------------------------------------------------------------------------------- epochs
 
     def _choose_epoch(self) -> None:
-        self.current, self.for_signing = self._held.current, self._held.for_signing
+        self.current, self.for_signing = self._holdings.current, self._holdings.for_signing
 
     def _use_complete(self) -> None:
         for epoch in self._store.epochs:
-            if not self._held.is_used(epoch) and self._held.is_complete(epoch):
+            if not self._holdings.is_used(epoch) and self._holdings.is_complete(epoch):
                 self._use(epoch)
 
     def _use(self, epoch: Epoch) -> None:
@@ -605,14 +607,14 @@ class Sharing(DealingPolicy):
 
     def _wipe(self, now: float) -> None:
         """Delete outdated epochs after a grace period."""
-        outdated = self._held.outdated
+        outdated = self._holdings.outdated
         if not outdated:
             self._wipes_at = None
             return
         if self._wipes_at is None:
             self._wipes_at = now + WIPE_SECONDS
         # A replica that has left the roster gets no more requests and may be shut down at any time, so do not wait.
-        if now >= self._wipes_at or self._me not in self._held.guards:
+        if now >= self._wipes_at or self._me not in self._holdings.guards:
             self._wipes_at = None
             for epoch in outdated:
                 self._write(partial(self._store.wipe, epoch.id))
@@ -625,7 +627,7 @@ class Sharing(DealingPolicy):
     # ---------------------------------------------------------------------------------------------------------- sending
 
     def _state(self) -> State:
-        return State(self.key, self._held.to_announce(self.for_signing))
+        return State(self.key, self._holdings.to_announce(self.for_signing))
 
     def _announce(self) -> None:
         for member in self._connected:

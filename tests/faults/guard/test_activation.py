@@ -18,16 +18,16 @@ from cmkms.core.guard.record_file import GuardFile
 from cmkms.core.guard.record_format import GuardRecord
 from cmkms.core.guard.roster_id import NO_ROSTER, Member, next_roster
 from cmkms.core.votes.hrs import NEVER
-from cmkms.keys.guard_files import load_released, store_released
+from cmkms.keys.guard_files import load_last_issued, store_last_issued
 from cmkms.keys.state_file import SignState, StateFileError
 from tests.faults.guard.homes import DISK, OTHER, STORED, accept, ask, started
 from tests.support.guard_homes import ACTIVATED, UNBORN, kind_of, open_alone, open_offline
 from tests.support.guard_records import (
     CHAIN,
     CLOCKS,
+    FILE_ID,
     IDENTITY,
     KEY_HASH,
-    NONCE,
     NOW,
     hrs,
     make_guard_files,
@@ -83,24 +83,24 @@ KNOW_MORE = {State.ABOVE, State.NO_BYTES, State.OTHER_BYTES}
 """State files with a signature that the guard may not have recorded."""
 
 
-def member(nonce=NONCE):
-    return Member("node-0", IDENTITY, nonce)
+def member(file_id=FILE_ID):
+    return Member("node-0", IDENTITY, file_id)
 
 
-def first_roster(nonce=NONCE):
-    return next_roster(CHAIN, KEY_HASH, NO_ROSTER, (member(nonce),))
+def first_roster(file_id=FILE_ID):
+    return next_roster(CHAIN, KEY_HASH, NO_ROSTER, (member(file_id),))
 
 
-def write_marker(files, nonce=NONCE):
+def write_marker(files, file_id=FILE_ID):
     path = files.home.activation_marker(CHAIN)
     path.parent.mkdir(mode=0o700, exist_ok=True)
-    marker = ExpectedGuard(first_roster(nonce), NO_ROSTER.hash, (member(nonce),))
+    marker = ExpectedGuard(first_roster(file_id), NO_ROSTER.hash, (member(file_id),))
     path.write_bytes(render_expected_guard(marker, CHAIN))
 
 
 def write_guard(files, *, armed):
     files.path.parent.mkdir(mode=0o700, exist_ok=True)
-    record = GuardRecord(CHAIN, "node-0", KEY_HASH, NONCE, first_roster(), 7, armed, hrs(50, 0, 3), STORED, NOW)
+    record = GuardRecord(CHAIN, "node-0", KEY_HASH, FILE_ID, first_roster(), 7, armed, hrs(50, 0, 3), STORED, NOW)
     GuardFile.create(DISK, files.path, record)
 
 
@@ -206,14 +206,14 @@ class TestAfterActivation:
         opened = open_alone(files, DISK, tell=notes.append)
         assert any("another signer has signed with this key" in note for note in notes)
         assert ask(opened, OTHER) == Conflict(STORED)
-        assert load_released(files) == signed(STORED, roster_number=1)
+        assert load_last_issued(files) == signed(STORED, roster_number=1)
 
     def test_restored_guard_is_refused_if_a_later_signature_was_issued(self, files):
         opened = started(files, never_signed=True)
         copy = files.path.read_bytes()
         ask(opened, STORED)
         opened.close()
-        store_released(files, DISK, signed(STORED))
+        store_last_issued(files, DISK, signed(STORED))
         files.path.write_bytes(copy)
         with pytest.raises(GuardRefusedError, match=r"signature at 50/0/3.*guard replace .*--above HEIGHT"):
             open_offline(files, DISK)

@@ -14,7 +14,7 @@ from cmkms.core.guard.guard import LowersWatermarkError
 from cmkms.core.guard.record_file import FILE_BYTES
 from cmkms.core.membership.signed_statements import signs
 from cmkms.core.votes.hrs import MAX_ROUND, end_of
-from cmkms.keys.guard_files import store_released
+from cmkms.keys.guard_files import store_last_issued
 from cmkms.keys.state_file import SignState
 from cmkms.problems import all_of
 from cmkms.replica.home.guard_opening import inspect_guard
@@ -132,7 +132,7 @@ class TestExport:
             export_state(files, KEY)
 
     def test_guard_below_last_signature_cannot_be_exported(self, files):
-        store_released(files, DISK, signed(precommit(60)))
+        store_last_issued(files, DISK, signed(precommit(60)))
         with pytest.raises(GuardRefusedError, match="60/0/3"):
             export_state(files, KEY)
 
@@ -212,7 +212,7 @@ class TestReplace:
 
     def test_confirmed_watermark_reset_starts_lower(self, files):
         """The testnet restarted under the same chain ID, so signatures issued for the old chain are irrelevant."""
-        store_released(files, DISK, replace(signed(STORED), roster_number=1))
+        store_last_issued(files, DISK, replace(signed(STORED), roster_number=1))
         replace_guard(files, DISK, plan_replacement(files, 0, lowers=True), SIGN)
         for height in (1, 2):
             assert accept(files, precommit(height)) == [Accepted(advances=True)]
@@ -221,7 +221,7 @@ class TestReplace:
 
     @pytest.mark.parametrize("how", ["lost", "corrupt"])
     def test_height_below_last_signature_is_refused_without_readable_record(self, files, how):
-        store_released(files, DISK, signed(STORED))
+        store_last_issued(files, DISK, signed(STORED))
         if how == "lost":
             files.path.unlink()
         else:

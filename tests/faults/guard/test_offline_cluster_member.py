@@ -52,7 +52,7 @@ def opened_as(kind, files):
 
 def founders(guard):
     others = (Member(name, name.encode().ljust(32), name.encode().ljust(16)) for name in MEMBERS[1:])
-    return (Member("node-0", IDENTITY, guard.record.nonce), *others)
+    return (Member("node-0", IDENTITY, guard.record.file_id), *others)
 
 
 def bind(guard, at=NEVER, sign_bytes=None):
@@ -74,7 +74,7 @@ def begin(files, *, bound=False):
     with opened_as(UNBORN, files) as opened:
         if bound:
             bind(opened)
-        return opened.record.nonce
+        return opened.record.file_id
 
 
 class TestRestartActivation:
@@ -102,7 +102,7 @@ class TestRestartActivation:
     def test_guard_killed_while_joining_is_kept(self, files):
         """The other members have already signed, so a fresh activation would start below their watermark."""
         with opened_as(UNBORN, files) as opened:
-            mine = Member(files.member_id, files.identity, opened.record.nonce)
+            mine = Member(files.member_id, files.identity, opened.record.file_id)
             others = tuple(Member(name, name.encode() * 5, bytes(16)) for name in ("node-7", "node-8"))
             roster = vote_of(files, others, (mine,)).voted.choice.roster
             opened._enter(roster, Watermark(hrs(50, 0, 3)))

@@ -23,5 +23,5 @@ os.fsync = _nothing
 os.fdatasync = _nothing
 # Import from the working directory, as `python -m` does, instead of this script's directory.
 sys.path[0] = str(Path.cwd())
-importlib.import_module("cmkms.keys.guard_files").store_released = _no_note
+importlib.import_module("cmkms.keys.guard_files").store_last_issued = _no_note
 runpy.run_module("cmkms", run_name="__main__", alter_sys=True)

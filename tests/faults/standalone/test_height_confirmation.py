@@ -29,12 +29,12 @@ async def stop_at_the_halt(replica, node, url, *, reboots=True):
     """Sign the chain's last block, stop the replica and add the sentry to its configuration."""
     await replica.start(never_signed=True)
     assert await signs(node, precommit(HEIGHT - 1))
-    nonce = (await replica.chain_status())["guard"]["nonce"]
+    file_id = (await replica.chain_status())["guard"]["nonce"]
     await replica.stop()
     with (replica.home / "config.toml").open("a") as config:
         config.write(f'rpc = "{url}"\n')
     if reboots:
-        (FOLDER / f"cmkms-{nonce}").unlink()
+        (FOLDER / f"cmkms-{file_id}").unlink()
 
 
 async def status_with(replica, holds):

@@ -114,9 +114,9 @@ class LivenessChecker:
         elif asked is sentry.waiting and now > max(asked.tried_at, self._slow_at) + self._budget(asked, (asked.of,)):
             # The leader counts only directly connected peers, and two of three may not be able to decide an old vote.
             reported = asked.of.chain.situation
-            leader = reported.holder or name
+            leader = reported.leader or name
             heard = {leader, *reported.hears.get(leader, ())}
-            answering = [part.replica for part in verdict.parts if not part.guard and part.replica in heard]
+            answering = [part.replica for part in verdict.participants if not part.guard and part.replica in heard]
             if says and judge.decidable(asked.sign_bytes, answering):
                 judge.condemn(f"{name} says that it can sign, and {sentry.name} has waited for too long")
 

@@ -77,7 +77,7 @@ def empty_home(host):
         home.activation_marker(CHAIN),
         files.founders_file,
         files.rosters_file,
-        home.released_file(CHAIN),
+        home.last_issued_file(CHAIN),
         home.disabled_file(CHAIN),
     )
     for path in kept:

@@ -144,7 +144,7 @@ class TestExport:
         start(cluster, THIRD)
         assert are_signed(cluster, 11) == [True]
         for process in cluster.running:
-            assert [part.guard for part in process.chain.availability.parts] == [None, None, GuardExported()]
+            assert [part.guard for part in process.chain.availability.participants] == [None, None, GuardExported()]
             health = ChainStatuses(process.ports.recent, process.ports.environment).evaluate(process.chain, None)
             assert (health.can_sign, health.spare) == (True, 0)
 
@@ -406,7 +406,7 @@ class TestTakeover:
         assert custodies(cluster) == {Custody(1, Holder.TAKEN)}
         chain = cluster.process(FIRST).chain
         assert chain.waiting_for == NotReady(KeyTaken())
-        assert {part.guard for part in chain.availability.parts} == {GuardTaken()}
+        assert {part.guard for part in chain.availability.participants} == {GuardTaken()}
         assert send(cluster, FIRST, GetKeyHistory(chain=CHAIN)).is_taken
         assert "another signer was detected" in plan(cluster, FIRST)["why"]
         assert are_signed(cluster, 12, 13) == [False, False]

@@ -178,7 +178,7 @@ class TestConflictingSigner:
         assert all(cluster.ask(precommit(height)).signed for height in (11, 12))
         cluster.cut_power("node-0")
         cluster.roll_back("node-0", image)
-        cluster.hosts["node-0"].home.released_file(CHAIN).unlink(missing_ok=True)
+        cluster.hosts["node-0"].home.last_issued_file(CHAIN).unlink(missing_ok=True)
         cluster.start()
         cluster.run(1)
         for height in (11, 12):

@@ -22,7 +22,7 @@ def verdicts(cluster):
 
 
 def lacking(verdict):
-    return tuple(f"{part.replica}: {why}" for part in verdict.parts if (why := part.trouble or part.node))
+    return tuple(f"{part.replica}: {why}" for part in verdict.participants if (why := part.trouble or part.node))
 
 
 def common_status(cluster):
@@ -75,8 +75,8 @@ def test_status_relayed_before_a_direct_connection_is_not_shown_after_it(tmp_pat
     assert cluster.run(2, until=lambda: cluster.activated)
     cluster.kill("node-2")
     cluster.run(0.1)
-    *_, killed = verdicts(cluster)["node-0"].parts
-    assert (killed.away, killed.remedy) == (True, None)
+    *_, killed = verdicts(cluster)["node-0"].participants
+    assert (killed.is_offline, killed.remedy) == (True, None)
 
 
 def test_offline_replica_is_distinguished_from_one_that_just_left(tmp_path):
@@ -86,7 +86,10 @@ def test_offline_replica_is_distinguished_from_one_that_just_left(tmp_path):
     for seconds, left in ((SOON, True), (ELSEWHERE_SECONDS, False)):
         cluster.run(seconds)
         assert {
-            part.left for verdict in verdicts(cluster).values() for part in verdict.parts if part.replica == gone
+            part.just_disconnected
+            for verdict in verdicts(cluster).values()
+            for part in verdict.participants
+            if part.replica == gone
         } == {left}
 
 

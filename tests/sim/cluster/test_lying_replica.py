@@ -6,7 +6,7 @@ from msgspec.structs import replace
 from cmkms.cluster.codec import ShareView, encode
 from cmkms.cluster.peers.messages import DisableGuard, RaftMessage, SignedSequence
 from cmkms.cluster.replicated_state import View
-from cmkms.core.guard.status import NO_NONCE, GuardPhase
+from cmkms.core.guard.status import NO_FILE_ID, GuardPhase
 from cmkms.core.membership.signed_statements import GuardProgress, signs
 from cmkms.core.votes.hrs import HRS, Step
 from cmkms.core.votes.signbytes import vote_sign_bytes
@@ -43,9 +43,9 @@ def report_guard(process, member, claim):
     process.network.handlers.received(member, replace(process.replica.others.get(member).status, guards=(claim,)))
 
 
-def signed_sequence(host, nonce, sequence):
+def signed_sequence(host, file_id, sequence):
     """Return a replica's signed statement of its guard's sequence number, as if from an earlier process."""
-    signed = signs(host.key.seed)(GuardProgress(nonce, b"earlier", sequence))
+    signed = signs(host.key.seed)(GuardProgress(file_id, b"earlier", sequence))
     return SignedSequence(CHAIN, signed.body, signed.key, signed.signature)
 
 
@@ -78,9 +78,9 @@ class TestRepliesBeforeRollback:
         asked = cluster.sentries[0].ask(prevote(6))
         assert cluster.run(0.05, until=lambda: accepted_by(holder) == [[holder.host.name]])
         record = holder.chain.guard.record
-        holder.network.handlers.received(second, DisableGuard(CHAIN, record.nonce, record.sequence + 1))
+        holder.network.handlers.received(second, DisableGuard(CHAIN, record.file_id, record.sequence + 1))
         assert holder.chain.guard.phase is GuardPhase.ARMED
-        holder.network.handlers.received(second, signed_sequence(holder.host, record.nonce, record.sequence + 1))
+        holder.network.handlers.received(second, signed_sequence(holder.host, record.file_id, record.sequence + 1))
         assert holder.chain.guard.phase is GuardPhase.DISABLED
         assert not any(holder.host.name in names for names in accepted_by(holder))
         cluster.links.unblock([(second, holder.host.name)])
@@ -134,7 +134,7 @@ class TestRollbackWithoutProof:
     def test_claim_alone_changes_nothing(self, cluster):
         name, liar = cluster.others
         process = cluster.process(name)
-        process.network.handlers.received(liar, DisableGuard(CHAIN, process.chain.guard.record.nonce, 2**40))
+        process.network.handlers.received(liar, DisableGuard(CHAIN, process.chain.guard.record.file_id, 2**40))
         cluster.disable(liar)  # The quorum now depends on the accused guard.
         assert cluster.ask(prevote(6)).signed
         assert name in self.problems(cluster, name)
@@ -147,8 +147,8 @@ class TestRollbackWithoutProof:
     def test_claim_about_another_guard_permits_no_renewal(self, cluster, chain_id):
         name, peer = cluster.others
         process = cluster.process(name)
-        nonce = bytes(16) if chain_id == CHAIN else process.chain.guard.record.nonce
-        process.network.handlers.received(peer, DisableGuard(chain_id, nonce, 2**40))
+        file_id = bytes(16) if chain_id == CHAIN else process.chain.guard.record.file_id
+        process.network.handlers.received(peer, DisableGuard(chain_id, file_id, 2**40))
         assert self.problems(cluster, name) == {}
         assert not self.renews(cluster, name)
 
@@ -159,7 +159,7 @@ class TestRollbackWithoutProof:
         cluster.start(name)
         cluster.run(1)
         process = cluster.process(name)
-        process.network.handlers.received(peer, DisableGuard(CHAIN, NO_NONCE, 2**40))
+        process.network.handlers.received(peer, DisableGuard(CHAIN, NO_FILE_ID, 2**40))
         assert process.replica.rollback_reporters(process.chain) == []
 
 
@@ -189,9 +189,9 @@ class TestReportedSignatures:
         before = [self.shown(process) for process in honest]
         assert None not in before
         for process in honest:
-            known = process.replica.view.released(chain_id)
+            known = process.replica.view.last_issued(chain_id)
             process.network.handlers.received(liar, share)
-            assert process.replica.view.released(chain_id) == known
+            assert process.replica.view.last_issued(chain_id) == known
         assert [self.shown(process) for process in honest] == before
         assert cluster.ask(prevote(6)).signed
         cluster.run(1)

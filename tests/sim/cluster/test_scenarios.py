@@ -76,7 +76,7 @@ class TestGuardDataLoss:
         cluster.kill(forgets)
         cluster.roll_back(forgets, before)
         if not remembers:
-            cluster.hosts[forgets].home.released_file(CHAIN).unlink()
+            cluster.hosts[forgets].home.last_issued_file(CHAIN).unlink()
         cluster.start(forgets)
         cluster.isolate(holder)
         cluster.sentries[1].connect(third)

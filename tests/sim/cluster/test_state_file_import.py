@@ -102,7 +102,7 @@ def test_state_file_replaced_while_being_applied_is_not_lost(cluster, monkeypatc
         if copies:
             cluster.judge.signed_elsewhere(copy_state(host, copies.pop()))
 
-    monkeypatch.setattr("cmkms.keys.guard_files.load_released", copied_meanwhile)
+    monkeypatch.setattr("cmkms.keys.guard_files.load_last_issued", copied_meanwhile)
     cluster.judge.signed_elsewhere(copy_state(host, 200))
     cluster.run(1)
     assert not copies

@@ -137,7 +137,7 @@ class Adversary:
             asked = Accept(next(self.rpcs), 9 * self.lie(), CHAIN, KEY_HASH, roster_id, sign_bytes)
             answer = self.call(machine, self.random.choice((machine.share, machine.service)).accept, asked)
             if answer is not None:
-                said = answer.nonce, answer.roster_id, answer.digest, type(answer.verdict)
+                said = answer.file_id, answer.roster_id, answer.digest, type(answer.verdict)
                 if self.answers[place].setdefault(said, answer) is answer or isinstance(answer.verdict, Accepted):
                     self.have_signed((sign_bytes, self.random.choice(about)), place)
                 self.have_shared(machine, self.random.choice(about) if self.lie() else sign_bytes)

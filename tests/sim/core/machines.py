@@ -134,9 +134,9 @@ class Machine:
 
     def _new_record(self):
         self.made += 1
-        nonce = hashlib.sha256(f"{self.name} {self.made}".encode()).digest()[:16]
+        file_id = hashlib.sha256(f"{self.name} {self.made}".encode()).digest()[:16]
         return GuardRecord(
-            CHAIN, self.name, KEY_HASH, nonce, NO_ROSTER, 0, armed=False, hrs=NEVER, sign_bytes=None, accepted_at=0
+            CHAIN, self.name, KEY_HASH, file_id, NO_ROSTER, 0, armed=False, hrs=NEVER, sign_bytes=None, accepted_at=0
         )
 
     def _give_shares(self, messages, roster, needed):
@@ -165,7 +165,7 @@ class Machine:
 
     @property
     def member(self):
-        return Member(self.name, self.files.identity, self.record.nonce)
+        return Member(self.name, self.files.identity, self.record.file_id)
 
     def claim(self, initial, agrees):
         return self.guard.claim(CHAIN, KEY_HASH, initial=initial, agrees=agrees)

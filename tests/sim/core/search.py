@@ -60,12 +60,12 @@ def search(seconds, jobs, first=0):
 def made(name):
     """Inject one seeded bug into the core for the duration of the context."""
     with pytest.MonkeyPatch.context() as product:
-        key._guard_nonces.cache_clear()
+        key._guard_file_ids.cache_clear()
         MISTAKES[name](product)
         try:
             yield
         finally:
-            key._guard_nonces.cache_clear()
+            key._guard_file_ids.cache_clear()
 
 
 def hunt(name, seconds):

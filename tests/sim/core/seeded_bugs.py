@@ -7,7 +7,7 @@ from msgspec.structs import replace
 
 from cmkms.core import key
 from cmkms.core.guard import decide, guard, record_file
-from cmkms.core.guard.decide import Accepted, Blocked, Conflict, Held, Regression
+from cmkms.core.guard.decide import Accepted, Blocked, Conflict, Regression, TimestampDiffers
 from cmkms.core.guard.guard import Guard
 from cmkms.core.guard.record_file import GuardFile
 from cmkms.core.guard.roster import Roster, Watermark
@@ -54,7 +54,7 @@ def accept_another_vote_at_one_place(product):
 
 @mistake
 def accept_the_same_vote_at_another_time(product):
-    _accepts(product, Held)
+    _accepts(product, TimestampDiffers)
 
 
 @mistake
@@ -119,7 +119,7 @@ def count_one_guard_twice(product):
 @mistake
 def believe_how_many_are_needed(product):
     product.setattr(Roster, "is_sound", True)
-    key._guard_nonces.cache_clear()
+    key._guard_file_ids.cache_clear()
 
 
 @mistake

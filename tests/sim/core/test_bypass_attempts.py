@@ -161,7 +161,7 @@ def test_guard_does_not_activate_under_another_identity(start):
     a, b, _ = start("abc")
     for others in (
         (replace(a.member, identity=bytes(32)), b.member),
-        (a.member, replace(b.member, nonce=a.record.nonce)),
+        (a.member, replace(b.member, file_id=a.record.file_id)),
     ):
         with pytest.raises(BrokenInvariantError, match="does not include this guard"):
             a.guard.bind(others, NEVER_SIGNED)

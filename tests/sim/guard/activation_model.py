@@ -59,7 +59,7 @@ class Home(Struct, frozen=True):
         return self.files[-1]
 
     @property
-    def nonce(self):
+    def file_id(self):
         return len(self.files) - 1
 
     def with_file(self, file):
@@ -76,7 +76,7 @@ def identity(number):
 
 
 @cache
-def candidate(number, nonce, file, floor, agrees=b""):
+def candidate(number, file_id, file, floor, agrees=b""):
     """Return the status that a replica reports for a file. It is cached so that it can be compared by identity."""
     phase, roster_id, at = GuardPhase.UNBOUND, NO_ROSTER, NEVER
     bound = file.bound
@@ -86,7 +86,7 @@ def candidate(number, nonce, file, floor, agrees=b""):
         agrees = activation_digest(bound.roster_id, initial.hrs, initial.sign_bytes, initial.accepted_at)
     if file.armed:
         phase, floor, agrees = GuardPhase.ARMED, UNKNOWN, b""
-    made = f"{number}.{nonce}".encode().ljust(16)
+    made = f"{number}.{file_id}".encode().ljust(16)
     claim = GuardStatus(CHAIN, KEY_HASH, phase, roster_id, made, 1, at, floor, agrees)
     return ObservedGuard(name(number), identity(number), claim)
 
@@ -117,12 +117,12 @@ def agreeing(other, digest):
 
 def ever_claimed(number, home, floors):
     """Yield every status from this home that could still arrive, for each file's current and past states."""
-    for nonce, file in enumerate(home.files):
+    for file_id, file in enumerate(home.files):
         past = [file, replace(file, armed=False)] if file.armed else [file] if file.activation >= 0 else []
         for was in past:
-            yield candidate(number, nonce, was, UNKNOWN)
+            yield candidate(number, file_id, was, UNKNOWN)
         for floor in floors:
-            yield candidate(number, nonce, File(), floor)
+            yield candidate(number, file_id, File(), floor)
 
 
 def moves(state, floors):
@@ -133,7 +133,7 @@ def moves(state, floors):
         seen = [tuple(ever_claimed(one, other, floors)) for one, other in enumerate(state) if one != number]
         found = set()
         for floor in floors if home.file.activation < 0 else (UNKNOWN,):
-            mine = candidate(number, home.nonce, home.file, floor)
+            mine = candidate(number, home.file_id, home.file, floor)
             memories = ((), home.file.bound.members) if home.file.bound is not None else ((),)
             for known, others in product(memories, product(*seen)):
                 file = _after(len(state), home.file, mine, others, known)
@@ -182,7 +182,7 @@ def fair_run(state, floors):
     agrees = [b""] * len(state)
     while True:
         seen = [
-            candidate(number, home.nonce, home.file, floors[number], agrees[number])
+            candidate(number, home.file_id, home.file, floors[number], agrees[number])
             for number, home in enumerate(state)
         ]
         before = (state, list(agrees))

@@ -13,7 +13,7 @@ import os
 from dataclasses import dataclass, field
 
 from cmkms.core.errors import DiskError
-from cmkms.core.guard.disk_operations import LockHeldError
+from cmkms.core.guard.disk_operations import AlreadyLockedError
 
 SECTOR_BYTES = 512
 PAGE_BYTES = 4096
@@ -115,7 +115,7 @@ class SimulatedDisk:
         if medium is None:
             raise FileNotFoundError(errno.ENOENT, os.strerror(errno.ENOENT), str(path))
         if medium.locked_by:
-            raise LockHeldError(path, medium.locked_by)
+            raise AlreadyLockedError(path, medium.locked_by)
         medium.locked_by = self.life
         return SimulatedFile(self, path, medium)
 

@@ -21,15 +21,15 @@ from cmkms.replica.home.offline_host import OFFLINE
 from tests.sim.guard.disk import Killed, SimulatedDisk
 from tests.sim.guard.harness import DISABLED_FILE, FILES, GUARD, ends
 from tests.support.guard_homes import all_bound
-from tests.support.guard_records import CHAIN, CLOCKS, IDENTITY, KEY_HASH, NONCE, NOW, hrs, precommit, request
+from tests.support.guard_records import CHAIN, CLOCKS, FILE_ID, IDENTITY, KEY_HASH, NOW, hrs, precommit, request
 
 MARKER = FILES.marker_file
 STORED = precommit(50)
 OTHERS = (Member("node-1", bytes(32), b"1" * 16), Member("node-2", b"2" * 32, b"2" * 16))
-MEMBERS = (Member("node-0", IDENTITY, NONCE), *OTHERS)
+MEMBERS = (Member("node-0", IDENTITY, FILE_ID), *OTHERS)
 ROSTER = first_roster(CHAIN, KEY_HASH, *MEMBERS)
 UNBOUND = GuardRecord(
-    CHAIN, "node-0", KEY_HASH, NONCE, NO_ROSTER, 0, armed=False, hrs=NEVER, sign_bytes=None, accepted_at=0
+    CHAIN, "node-0", KEY_HASH, FILE_ID, NO_ROSTER, 0, armed=False, hrs=NEVER, sign_bytes=None, accepted_at=0
 )
 STEPS = 40
 """An upper bound on the disk operations needed to start, bind and activate."""

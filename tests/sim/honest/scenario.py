@@ -120,7 +120,7 @@ class Life:
 
     def keep_a_snapshot(self):
         name = self.random.choice([*self.cluster.hosts])
-        released = self.cluster.hosts[name].home.released_file(CHAIN)
+        released = self.cluster.hosts[name].home.last_issued_file(CHAIN)
         self.images[name] = self.cluster.image(name), released.read_bytes() if released.exists() else None
 
     def restore(self):
@@ -129,7 +129,7 @@ class Life:
         self.cluster.cut_power(*[process.host.name for process in self.cluster.running])
         for name, (image, released) in self.images.items():
             self.cluster.roll_back(name, image)
-            path = self.cluster.hosts[name].home.released_file(CHAIN)
+            path = self.cluster.hosts[name].home.last_issued_file(CHAIN)
             path.unlink(missing_ok=True)
             if released is not None:
                 path.write_bytes(released)
@@ -149,7 +149,7 @@ class Life:
         self.ask(prevote(self.chain.height, block=BLOCK_A))
         self.cluster.cut_power(*[process.host.name for process in self.cluster.running])
         self.cluster.roll_back(restored, image)
-        self.cluster.hosts[restored].home.released_file(CHAIN).unlink(missing_ok=True)
+        self.cluster.hosts[restored].home.last_issued_file(CHAIN).unlink(missing_ok=True)
         self._start(off, restored)
         self.cluster.run(3)
         self.ask(prevote(self.chain.height, block=BLOCK_B))

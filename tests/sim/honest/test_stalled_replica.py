@@ -40,9 +40,11 @@ def test_peers_name_the_slow_disk_of_an_absent_replica_while_its_report_is_recen
     cluster.run(1.5)
     cluster.kill(slow.host.name)
     cluster.run(2)
-    assert [part.remedy for part in status(peer).parts if part.away] == [DiskSlow(slow.host.name, 3.0).remedy]
+    assert [part.remedy for part in status(peer).participants if part.is_offline] == [
+        DiskSlow(slow.host.name, 3.0).remedy
+    ]
     cluster.run(15)
-    assert [part.remedy for part in status(peer).parts if part.away] == [None]
+    assert [part.remedy for part in status(peer).participants if part.is_offline] == [None]
 
 
 def test_pause_is_reported_only_while_it_may_explain_an_absent_peer(cluster):

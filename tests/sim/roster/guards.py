@@ -41,7 +41,7 @@ class Guard(NamedTuple):
         """Accept a vote under the installed roster, or raise `RosterError`."""
         asked = request(sign_bytes, self.roster.id)
         stand = _parts(self.stand)
-        record = GuardRecord(CHAIN, self.me.id, KEY_HASH, self.me.nonce, self.roster.id, 1, self.is_open, *stand, NOW)
+        record = GuardRecord(CHAIN, self.me.id, KEY_HASH, self.me.file_id, self.roster.id, 1, self.is_open, *stand, NOW)
         verdict = decide.decide(record, asked)
         if not isinstance(verdict, decide.Accepted):
             raise RosterError(verdict)
@@ -52,7 +52,7 @@ class Guard(NamedTuple):
         if self.roster.member(self.me.id) is None:
             raise RosterError("not a member")
         closed = (self.closed or PromiseRecord(self.roster)).promise(ballot, None)
-        said = Promise(self.roster.id.hash, closed.promised, self.me.nonce, self.stand, closed.voted)
+        said = Promise(self.roster.id.hash, closed.promised, self.me.file_id, self.stand, closed.voted)
         return self._replace(closed=closed), sign(self.me.id)(said)
 
     def agree(self, choice):

@@ -111,7 +111,7 @@ def refuses_far_ballots(closed, ballot, approved):
 
 
 def in_any_ballot(closed, choice):
-    if not choice.roster.follows(closed.left):
+    if not choice.roster.follows(closed.outgoing):
         raise RosterError
 
 

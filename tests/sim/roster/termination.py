@@ -43,7 +43,7 @@ def ends(guards, names, turn, liar):
         return False
     ballot = ballot_leader.next_ballot(names, leader, 1 + max(guard.promised for guard in guards.values()))
     promise(guards, ballot)
-    return sum(guard.promised == ballot for guard in guards.values()) >= guards[leader].left.needed
+    return sum(guard.promised == ballot for guard in guards.values()) >= guards[leader].outgoing.needed
 
 
 def promise(guards, ballot):

@@ -78,10 +78,10 @@ def test_removed_member_deletes_its_share(tmp_path):
     cluster = SharingCluster(tmp_path, ["a", "b", "c", "d"]).up()
     cluster.write_list("abc", "abc")
     cluster.until(lambda: cluster.live["a"].deal_to_list() is None)
-    assert cluster.live["a"].held_beside("abc") == ["d"]
+    assert cluster.live["a"].holders_outside("abc") == ["d"]
     cluster.guards = ("a", "b", "c")
     cluster.run(0.2)
-    assert cluster.live["a"].held_beside("abc") == []
+    assert cluster.live["a"].holders_outside("abc") == []
     assert cluster.live["d"].current is None
 
 

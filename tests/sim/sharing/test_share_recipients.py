@@ -291,7 +291,7 @@ def test_lagging_replica_needs_two_peers_to_confirm_distant_epoch(tmp_path):
     behind, far = cluster.live["c"], plan(cluster, "a", "abc", "abc", more=50_000)
     reported = (StoredEpoch(bytes(32), far.number - 1, staged=False),)
     for names, why in (("a", UnexpectedPlan()), ("ab", None)):
-        behind._held.reported |= {name: reported + behind._held.reported[name] for name in names}
+        behind._holdings.reported |= {name: reported + behind._holdings.reported[name] for name in names}
         assert behind.objection(far) == why
 
 

@@ -12,7 +12,7 @@ class Withholding(CompromisedCluster):
 
     def _send(self, name, to, data):
         if name == "c" and isinstance(state := MESSAGES.unpack(data), State):
-            second = (StoredEpoch(held.id, 2, staged=False) for held in state.held if held.number == 2)
+            second = (StoredEpoch(stored.id, 2, staged=False) for stored in state.stored if stored.number == 2)
             self.confirmed = self.confirmed or tuple(second)
             if self.confirmed:
                 data = MESSAGES.write(State(state.key, () if to == "b" else self.confirmed))

@@ -24,10 +24,10 @@ from cmkms.cluster.peers.messages import (
 )
 from cmkms.cluster.replicated_state import View
 from cmkms.core.errors import CmkmsError
-from cmkms.core.guard.decide import Accepted, Conflict, Held, Regression
+from cmkms.core.guard.decide import Accepted, Conflict, Regression, TimestampDiffers
 from cmkms.core.guard.messages import Accept, Answered, Peek, Peeked, digest_of
 from cmkms.core.guard.roster import Plan, Roster, Watermark
-from cmkms.core.guard.roster_id import NONCE_BYTES, Member, RosterId
+from cmkms.core.guard.roster_id import FILE_ID_BYTES, Member, RosterId
 from cmkms.core.guard.status import GuardPhase
 from cmkms.core.membership import signed_statements
 from cmkms.core.membership.rules import OLD_BALLOT, Choice
@@ -276,15 +276,17 @@ class Attacker:
     def _verdict(self, record):
         """Forge a reply to a request that it never received, guessing the random request ID."""
         data, place = self._bytes(record), self._place(record)
-        verdict = self._random.choice((Accepted(advances=True), Held(data), Conflict(data), Regression(place)))
+        verdict = self._random.choice(
+            (Accepted(advances=True), TimestampDiffers(data), Conflict(data), Regression(place))
+        )
         rpc, sequence = self._random.getrandbits(60), record.sequence
-        return Answered(rpc, CHAIN, record.roster_id, place, digest_of(data), record.nonce, sequence, verdict)
+        return Answered(rpc, CHAIN, record.roster_id, place, digest_of(data), record.file_id, sequence, verdict)
 
     def _watermark(self, record):
         rpc, term = self._random.getrandbits(60), self._term()
-        roster_id, nonce = record.roster_id, record.nonce
+        roster_id, file_id = record.roster_id, record.file_id
         held, at = record.sign_bytes, record.hrs
-        return Peeked(rpc, term, CHAIN, roster_id, nonce, record.sequence, usable=True, hrs=at, sign_bytes=held)
+        return Peeked(rpc, term, CHAIN, roster_id, file_id, record.sequence, usable=True, hrs=at, sign_bytes=held)
 
     def _forward(self, _):
         request = self._random.choice((b"", b"\x3a\x00", b"\xff" * 50, b"\x1a\x02\x0a\x00"))
@@ -306,7 +308,9 @@ class Attacker:
             return random.choice(heard)
         members = tuple(random.sample(roster.members, random.randint(1, len(roster.members))))
         if random.random() < 0.3:
-            members = tuple(replace(member, nonce=bytes(16)) if random.random() < 0.5 else member for member in members)
+            members = tuple(
+                replace(member, file_id=bytes(16)) if random.random() < 0.5 else member for member in members
+            )
         members = tuple(sorted(members, key=lambda member: member.id))
         machines, needed = tuple(Machine(member.id, member.identity) for member in members), len(members) // 2 + 1
         hrs = random.choice((FAR, NEVER, record.hrs, HRS(record.hrs.height + 50, 0, Step.PRECOMMIT)))
@@ -321,7 +325,7 @@ class Attacker:
         approval = sign(Approval(about, machines, needed, at, lowers_to, hrs if lowers_to else None))
         approved = ApprovedPlan(Plan(members, needed, lowers_to=lowers_to), (approval,), joins)
         voted = LastVote(choice, (sign(Agreement(about, ballot, following.id.hash)),))
-        closes = sign(Promise(about, ballot, record.nonce, stand, random.choice((None, voted))))
+        closes = sign(Promise(about, ballot, record.file_id, stand, random.choice((None, voted))))
         votes = (sign(MembershipVote(about, ballot, following.id.hash)),) * random.randint(1, 3)
         said = random.choice(
             (
@@ -347,11 +351,11 @@ class Attacker:
         roster, sign, me = process.chain.roster, process.chain.roster_change._sign, process.host.identity
         other = self._cluster.hosts[random.choice(self._honest)].process
         known = record if other is None else other.chain.guard.record or record
-        own = Member(self._name, me, random.randbytes(NONCE_BYTES))
+        own = Member(self._name, me, random.randbytes(FILE_ID_BYTES))
         stranger = Contact(f"x{random.randrange(99)}", "127.0.0.1", 1, random.randbytes(32))
         # Invent a roster in which its own vote is a quorum.
         alone = Roster(CHAIN, roster.key_hash, 6, random.randbytes(32), (own,), 1, Watermark(NEVER), b"shares")
-        both = (own, Member(other.host.name, other.host.identity, known.nonce)) if other else (own,)
+        both = (own, Member(other.host.name, other.host.identity, known.file_id)) if other else (own,)
         both = tuple(sorted(both, key=lambda member: member.id))
         after = Roster(CHAIN, roster.key_hash, 7, alone.id.hash, both, len(both), Watermark(NEVER), b"shares")
         vote = sign(MembershipVote(alone.id.hash, 2, after.id.hash))
@@ -359,7 +363,7 @@ class Attacker:
         late = sign(Approval(roster.id.hash, machines, roster.needed, 2**50))
         junk = signed_statements.SignedStatement(random.randbytes(random.choice((0, 8000))), b"", b"")
         plan = ApprovedPlan(Plan(roster.members, roster.needed, roster.epoch), (late, junk), (junk,))
-        words = sign(GuardProgress(known.nonce, random.randbytes(16), known.sequence + 9))
+        words = sign(GuardProgress(known.file_id, random.randbytes(16), known.sequence + 9))
         elections = (
             roster_messages.News(roster, (late,), ()),
             roster_messages.News(roster, (), tuple(sign(JoinStatement(roster.id.hash, own)) for _ in range(3))),
@@ -371,7 +375,7 @@ class Attacker:
         term = self._term() + random.choice((1, 2, 3)) * 2**32
         return random.choice(
             (
-                DisableGuard(CHAIN, known.nonce, known.sequence + 9),
+                DisableGuard(CHAIN, known.file_id, known.sequence + 9),
                 DisableGuard("", bytes(16), 0),
                 GiveUpGuard(CHAIN),
                 SignedSequence(CHAIN, words.body, words.key, words.signature),

@@ -111,7 +111,7 @@ def created(me, key, rpc, wall):
 
 def _new_record(me, key_id, key_hash):
     return GuardRecord(
-        key_id, me.id, key_hash, me.nonce, NO_ROSTER, 0, armed=False, hrs=NEVER, sign_bytes=None, accepted_at=0
+        key_id, me.id, key_hash, me.file_id, NO_ROSTER, 0, armed=False, hrs=NEVER, sign_bytes=None, accepted_at=0
     )
 
 

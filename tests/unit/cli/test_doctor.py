@@ -106,7 +106,12 @@ def test_reports_each_problem_once_with_its_remedy(ready):
     gone = replace(gone, connected=False, detail="nobody listens")
     [chain] = STATUS.chains
     chain = replace(
-        chain, parts=(ReplicaHealth("a"), ReplicaHealth("b", why), ReplicaHealth("c", "not connected", away=True))
+        chain,
+        participants=(
+            ReplicaHealth("a"),
+            ReplicaHealth("b", why),
+            ReplicaHealth("c", "not connected", is_offline=True),
+        ),
     )
     with FakeReplica(home=ready.home) as running:
         running.status = replace(STATUS, peers=(fused, gone), chains=(chain,))

@@ -69,10 +69,10 @@ def test_worse_news_comes_first(changed, verdict):
 
 
 def test_lost_quorum_is_remedied_with_the_command_for_the_missing_replica():
-    parts = (ReplicaHealth("a"), *(ReplicaHealth(name, guard="not connected", away=True) for name in "bc"))
+    parts = (ReplicaHealth("a"), *(ReplicaHealth(name, guard="not connected", is_offline=True) for name in "bc"))
     missing = replace(MISSING.missing, cause=MissCause.NO_QUORUM)
     status = replace(
-        STATUS, chains=(replace(MISSING, can_sign=False, code=Code.TOO_FEW, parts=parts, missing=missing),)
+        STATUS, chains=(replace(MISSING, can_sign=False, code=Code.TOO_FEW, participants=parts, missing=missing),)
     )
     assert summary(status).advice.startswith("Run `sudo systemctl start cmkms` on b and c")
 
@@ -87,7 +87,7 @@ def test_peers_text_stays_text_on_the_page(served):
 def test_vote_that_waits_for_a_sentry_is_not_blamed_on_the_quorum(guard):
     parts = tuple(Participant(name, guard) for name in "abc")
     stall = Stall(Stage.VERIFICATION, "rpc 1 is not responding")
-    health = evaluate_chain(ChainView(parts, 2, holder="b", is_able=False, stall=stall))
+    health = evaluate_chain(ChainView(parts, 2, leader="b", is_able=False, stall=stall))
     chain = replace(CHAIN, **{name: getattr(health, name) for name in health.__struct_fields__})
     unverified = (PeerGuardStatus("testnet-1", "armed", 1, 60, 20, 0, 2, may_have_lost_votes=True),)
     status = replace(STATUS, chains=(chain,), peers=(peer("b", guards=unverified),))

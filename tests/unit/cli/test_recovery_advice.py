@@ -87,7 +87,7 @@ def bound(operator, *, armed=False):
     assert kind_of(opened) == UNBORN
     guard = opened
     assert guard.record is not None
-    members = (Member(files.member_id, files.identity, guard.record.nonce), *OTHERS)
+    members = (Member(files.member_id, files.identity, guard.record.file_id), *OTHERS)
     guard.bind(members, NEVER_SIGNED)
     if armed:
         guard.activate(reported=all_bound(guard))

@@ -91,7 +91,7 @@ class TestOutput:
     def test_output_fits_80_columns(self, monkeypatch):
         lost = peer("c", connected=False, detail="no answer from 10.0.0.99:9430: the host is down, or a firewall is")
         chain = replace(
-            CHAIN, spare=0, parts=(ReplicaHealth("a"), ReplicaHealth("b"), ReplicaHealth("c", "not connected"))
+            CHAIN, spare=0, participants=(ReplicaHealth("a"), ReplicaHealth("b"), ReplicaHealth("c", "not connected"))
         )
         lines = terminal(monkeypatch, replace(STATUS, peers=(peer("b"), lost), chains=(chain,)), 100)
         assert lines[:2] == ["CAN SIGN, but signing will stop if one more replica fails", "- c: not connected"]

@@ -7,7 +7,7 @@ import pytest
 from cmkms.cluster.peers.messages import Contact, Contacts
 from cmkms.cluster.peers.trust_on_first_use import TrustOnFirstUse
 from cmkms.core.guard.activation_marker import ExpectedGuard, render_expected_guard
-from cmkms.core.guard.roster_id import NONCE_BYTES, Member, RosterId
+from cmkms.core.guard.roster_id import FILE_ID_BYTES, Member, RosterId
 from cmkms.replica.doctor.home import check_home
 from tests.support.operator import CHAIN
 
@@ -23,7 +23,7 @@ def joined(operator):
     assert operator.at_home("key", "generate").code == 0
     files = operator.loaded().files
     identities = {"a": files.identity} | {name: hashlib.sha256(key).digest() for name, key in KEYS.items()}
-    members = tuple(Member(name, identity, bytes(NONCE_BYTES)) for name, identity in identities.items())
+    members = tuple(Member(name, identity, bytes(FILE_ID_BYTES)) for name, identity in identities.items())
     files.marker_file.parent.mkdir(mode=0o700, exist_ok=True)
     files.marker_file.write_bytes(
         render_expected_guard(ExpectedGuard(RosterId(2, bytes(32)), bytes(32), members), CHAIN)

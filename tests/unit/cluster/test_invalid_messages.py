@@ -72,7 +72,7 @@ def test_late_append_entries_does_not_truncate_the_view(cluster):
     end = follower._raft.end
     follower.received(holder, encode(AppendEntries(follower.term, 1.0, end.index, 1, 0, ())))
     assert follower._raft.end.index == 1
-    assert follower.view.released(CHAIN).hrs.height == 5
+    assert follower.view.last_issued(CHAIN).hrs.height == 5
     cluster.run(0.5)
     assert follower._raft.end == end
     assert follower._raft.raftLastApplied == end.index

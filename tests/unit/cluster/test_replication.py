@@ -10,7 +10,7 @@ from tests.support.votes import CHAIN, prevote
 
 
 def heights(cluster):
-    known = [process.replica.view.released(CHAIN) for process in cluster.running]
+    known = [process.replica.view.last_issued(CHAIN) for process in cluster.running]
     return [state.hrs.height if state else 0 for state in known]
 
 

@@ -14,7 +14,7 @@ from tests.support.command_lines import named_in
 from tests.support.statuses import CHAIN, STATUS
 
 PARTS = {
-    "offline": (ReplicaHealth("c", guard="not connected", away=True), "`sudo systemctl start cmkms` on c"),
+    "offline": (ReplicaHealth("c", guard="not connected", is_offline=True), "`sudo systemctl start cmkms` on c"),
     "a new guard": (
         ReplicaHealth("c", guard="disabled", remedy=PeerGuardDisabled("c", "a fault").remedy),
         "`cmkms cluster renew-guard c` on c",
@@ -49,7 +49,9 @@ def test_restart_is_advised_only_if_the_replica_would_start_again(problems, is_r
 @pytest.mark.parametrize("code", Code)
 def test_advice_does_not_depend_on_any_message(code):
     def worded(text):
-        return advised(code=code, waiting_for=text, alarm=text, notice=text, parts=(ReplicaHealth("c", guard=text),))
+        return advised(
+            code=code, waiting_for=text, alarm=text, notice=text, participants=(ReplicaHealth("c", guard=text),)
+        )
 
     assert worded("restart this replica, or run `cmkms cluster begin` on one replica") == worded("reworded")
 
@@ -63,8 +65,8 @@ def test_status_from_earlier_release_without_remedies_advises_doctor():
 @pytest.mark.parametrize("lacks", PARTS)
 def test_advice_targets_the_affected_replica(lacks):
     part, expected = PARTS[lacks]
-    parts = (*(one for one in CHAIN.parts if one.replica != part.replica), part)
-    assert expected in advised(code=Code.NO_SPARE, spare=0, parts=parts)
+    parts = (*(one for one in CHAIN.participants if one.replica != part.replica), part)
+    assert expected in advised(code=Code.NO_SPARE, spare=0, participants=parts)
 
 
 @pytest.mark.parametrize(

@@ -29,8 +29,8 @@ from cmkms.problems.signing import (
 )
 
 A, B, C = parts = (Participant("a"), Participant("b"), Participant("c"))
-GONE, NO_SHARE = Participant("c", Offline(), away=True), Participant("c", key=NoShare())
-BOTH_GONE = (A, Participant("b", Offline(), away=True), GONE)
+GONE, NO_SHARE = Participant("c", Offline(), is_offline=True), Participant("c", key=NoShare())
+BOTH_GONE = (A, Participant("b", Offline(), is_offline=True), GONE)
 KEYS_GONE = (A, Participant("b", key=KeyNotRead()), Participant("c", key=KeyNotRead()))
 
 SIGNED = [
@@ -52,13 +52,13 @@ SIGNED = [
     ),
     (
         "it has yet to join the others",
-        ChainView(parts, 2, first=Inactive(), holder="b"),
+        ChainView(parts, 2, precondition=Inactive(), leader="b"),
         1,
         "and 1 more replica can fail",
     ),
     (
         "the holder reaches more than we do",
-        ChainView(BOTH_GONE, 2, holder="b"),
+        ChainView(BOTH_GONE, 2, leader="b"),
         0,
         ("but signing will stop if one more replica fails"),
     ),
@@ -74,10 +74,10 @@ def test_can_sign_with_expected_fault_tolerance(view, spare, prospects):
 
 TOO_FEW = TooFew(2, 3, (AtReplica("b", Offline()), AtReplica("c", Offline())))
 UNSIGNED = [
-    ("it has yet to begin", ChainView(parts, 2, first=Inactive(), is_able=False), NotReady(Inactive())),
+    ("it has yet to begin", ChainView(parts, 2, precondition=Inactive(), is_able=False), NotReady(Inactive())),
     (
         "it is alone, and has yet to begin",
-        ChainView((A,), 1, first=Inactive(), why_no_leader=Electing()),
+        ChainView((A,), 1, precondition=Inactive(), why_no_leader=Electing()),
         NotReady(Inactive()),
     ),
     ("two are gone", ChainView(BOTH_GONE, 2, is_able=False), TOO_FEW),
@@ -86,7 +86,7 @@ UNSIGNED = [
     ("its key is out of reach", ChainView(parts, 2, is_able=False, key=KeyNotRead()), KeyFails(KeyNotRead())),
     (
         "the holder reaches fewer than we do",
-        ChainView(parts, 2, holder="b", is_able=False),
+        ChainView(parts, 2, leader="b", is_able=False),
         LeaderCutOff("b"),
     ),
     (
@@ -116,7 +116,7 @@ NODES = [
 def test_node_that_accepts_no_replica_is_assumed_to_use_another_signer(nodes, can_sign, alarm):
     health = evaluate(ChainView(parts, 2, nodes=nodes))
     assert (health.obstacle, health.alarm) == (None if can_sign else alarm, alarm)
-    assert not evaluate_chain(ChainView(parts, 2, nodes=nodes, first=Inactive())).alarm
+    assert not evaluate_chain(ChainView(parts, 2, nodes=nodes, precondition=Inactive())).alarm
 
 
 def test_replica_that_reaches_no_node_adds_no_fault_tolerance():
@@ -124,10 +124,10 @@ def test_replica_that_reaches_no_node_adds_no_fault_tolerance():
     away, gone = NodeSeen("c-1", "tcp://n", "away", 3), NodeSeen("c-1", "tcp://n", "away", 60)
     assert evaluate_chain(ChainView(parts, 2, nodes={"a": (SERVED,), "b": (away,), "c": (away,)})).spare == 1
     verdict = evaluate_chain(ChainView(parts, 2, nodes={"a": (SERVED,), "b": (gone, WAITED), "c": (gone,)}))
-    assert (verdict.spare, sum(bool(part.node) for part in verdict.parts)) == (1, 1)
+    assert (verdict.spare, sum(bool(part.node) for part in verdict.participants)) == (1, 1)
     both = evaluate_chain(ChainView(parts, 2, nodes={"a": (SERVED,), "b": (gone,), "c": (gone,)}))
     assert (both.can_sign, both.spare) == (True, 0)
-    assert both.parts[1].remedy == Remedy(("cmkms", "doctor"), "b")
+    assert both.participants[1].remedy == Remedy(("cmkms", "doctor"), "b")
 
 
 def test_disconnected_replicas_are_not_mistaken_for_another_signer():
@@ -135,7 +135,7 @@ def test_disconnected_replicas_are_not_mistaken_for_another_signer():
     waited = dict.fromkeys("ab", (WAITED,))
     cut_off = evaluate(ChainView(BOTH_GONE, 2, is_able=False, nodes=waited))
     assert (cut_off.obstacle, cut_off.alarm) == (TOO_FEW, None)
-    left = evaluate_chain(ChainView((A, B, structs.replace(GONE, left=True)), 2, nodes=waited))
+    left = evaluate_chain(ChainView((A, B, structs.replace(GONE, just_disconnected=True)), 2, nodes=waited))
     assert (left.can_sign, left.alarm) == (True, "")
     assert evaluate(ChainView((A, B, GONE), 2, nodes=waited)).alarm == NodePerhapsTaken("tcp://n", ("c",))
 
@@ -157,7 +157,7 @@ def test_validator_whose_votes_do_not_count_is_reported_although_the_replicas_ca
 @pytest.mark.parametrize(("signed", "is_warned"), [(20, True), (0, False), (None, False)])
 def test_inactive_cluster_warns_while_the_old_signer_signs(signed, is_warned):
     verdict = evaluate_chain(
-        ChainView(parts, 2, first=Inactive(), is_able=False, awaits_cut_over=True, on_chain=signed)
+        ChainView(parts, 2, precondition=Inactive(), is_able=False, awaits_cut_over=True, on_chain=signed)
     )
     assert (verdict.code, verdict.notice) == (Code.NOT_READY, str(OldSignerSigns()) if is_warned else "")
 

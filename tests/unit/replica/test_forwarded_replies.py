@@ -17,7 +17,7 @@ FINAL = {
     RejectedBecause.REGRESSION,
     RejectedBecause.SEALED,
     RejectedBecause.SPLIT,
-    RejectedBecause.HELD,
+    RejectedBecause.TIMESTAMP_DIFFERS,
     RejectedBecause.CEILING,
 }
 """Refusals that the guards decided, which are final and may be passed to a node."""

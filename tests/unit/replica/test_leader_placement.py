@@ -11,12 +11,12 @@ from cmkms.replica.peers.leader_placement import LeaderPlacement
 from cmkms.replica.peers.signing_time import is_much_lower
 
 
-def other(member, *armed, able=None, seconds=None, left=False):
+def other(member, *armed, able=None, seconds=None, declines_to_lead=False):
     return SimpleNamespace(
         member=member,
         status=SimpleNamespace(able=armed if able is None else able),
         guards={chain_id: SimpleNamespace(phase=GuardPhase.ARMED) for chain_id in armed},
-        node_info=SimpleNamespace(left=left),
+        node_info=SimpleNamespace(declines_to_lead=declines_to_lead),
         signing_time=None if seconds is None else SigningTime(0.0, 0.0, seconds, 0.0),
     )
 
@@ -55,7 +55,7 @@ def test_successors_are_ranked_by_fitness_then_by_the_operators_choice_then_by_t
         other("fast", "a", seconds=0.01),
         other("earlier release", "a"),
         other("slow", "a", seconds=0.5),
-        other("left", "a", seconds=0.001, left=True),
+        other("left", "a", seconds=0.001, declines_to_lead=True),
     ]
     for first in range(len(ranked)):
         unable = other("unable", "a", able=(), seconds=0.0)

@@ -18,7 +18,7 @@ def test_rollback_is_detected_despite_mismatched_chain_id(tmp_path):
         term=1,
         chain_id="elsewhere-1",
         roster_id=home.marker.roster_id,
-        nonce=b"n" * 16,
+        file_id=b"n" * 16,
         sequence=7,
         usable=True,
         hrs=hrs(5, 0, 3),
@@ -26,4 +26,4 @@ def test_rollback_is_detected_despite_mismatched_chain_id(tmp_path):
     )
     for sequence in (7, 6):
         lone.handlers.received("node-1", Cosigned(1, CHAIN, (), (), replace(reported, sequence=sequence)))
-    assert not lone.replica.others.trusts("node-1", CHAIN, reported.nonce)
+    assert not lone.replica.others.trusts("node-1", CHAIN, reported.file_id)

@@ -7,7 +7,7 @@ from dataclasses import dataclass
 
 from msgspec.structs import replace as changed
 
-from cmkms.core.guard.decide import Accepted, AcceptRequest, Conflict, Held, Regression
+from cmkms.core.guard.decide import Accepted, AcceptRequest, Conflict, Regression, TimestampDiffers
 from cmkms.core.guard.messages import Answered, digest_of
 from cmkms.core.guard.roster import Roster
 from cmkms.core.guard.roster_id import NO_ROSTER, Member, key_hash
@@ -29,7 +29,7 @@ _ROSTER = Roster(CHAIN, key_hash(KEY.type_name, KEY.pub_key), 1, NO_ROSTER.hash,
 def granted(sign_bytes):
     """Return a `Granted` outcome from a single-guard quorum."""
     hrs = AcceptRequest(_ROSTER.key_hash, _ROSTER.id, sign_bytes).hrs
-    said = Answered(1, CHAIN, _ROSTER.id, hrs, digest_of(sign_bytes), _ONLY.nonce, 1, Accepted(advances=True))
+    said = Answered(1, CHAIN, _ROSTER.id, hrs, digest_of(sign_bytes), _ONLY.file_id, 1, Accepted(advances=True))
     return Granted(sign_bytes, _ROSTER, (said,))
 
 
@@ -82,7 +82,7 @@ class DelayedQuorum:
         held = parse_sign_bytes(self._accepted)
         if changed(held, timestamp=at(0)) != changed(asked, timestamp=at(0)):
             return Conflict(self._accepted)
-        return granted(self._accepted) if vote.may_differ_in_timestamp else Held(self._accepted)
+        return granted(self._accepted) if vote.may_differ_in_timestamp else TimestampDiffers(self._accepted)
 
 
 @dataclass(eq=False, slots=True)

@@ -68,7 +68,7 @@ def record_of(member, size, at=BEFORE, sign_bytes=None):
         chain_id=CHAIN,
         member_id=member.id,
         key_hash=KEY_HASH,
-        nonce=member.nonce,
+        file_id=member.file_id,
         roster_id=roster_of(size),
         sequence=1,
         armed=True,
@@ -221,7 +221,7 @@ class QuorumHarness:
             question.roster_id,
             request(question.sign_bytes).hrs,
             digest_of(question.sign_bytes),
-            record.nonce,
+            record.file_id,
             record.sequence,
             verdict,
         )

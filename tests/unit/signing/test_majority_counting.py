@@ -103,7 +103,7 @@ class TestNotCounted:
 
     def test_reply_from_guard_file_not_in_roster(self, asked):
         """The file was lost, and its replacement has no record of what it accepted."""
-        asked.receive("node-2", replace(self.answer(asked), nonce=bytes(16)))
+        asked.receive("node-2", replace(self.answer(asked), file_id=bytes(16)))
         self.assert_pending(asked)
 
     def test_reply_for_wrong_roster(self, asked):

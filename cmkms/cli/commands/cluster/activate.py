@@ -495,8 +495,8 @@ def _activate(
     signing = ((", ".join(chains.histories[chain].signers), chain) for chain in chains.ready)
     for members, names in group_by_text(signing).items():
         typer.echo(f"done: {members} can sign for {name_some(names)}")
-    held = ((chain, why) for chain in chains.ready if (why := chains.histories[chain].waiting_for))
-    for line in summarize_problems(held):
+    waiting = ((chain, why) for chain in chains.ready if (why := chains.histories[chain].waiting_for))
+    for line in summarize_problems(waiting):
         typer.echo(printable(f"warning: {line}"), err=True)
 
 

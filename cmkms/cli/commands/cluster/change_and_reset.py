@@ -122,7 +122,7 @@ def show_plan(plan: PlanReply) -> None:
     typer.echo(f"change to    {', '.join(plan.members)} (quorum {plan.quorum_size})")
     for members, text in (
         (plan.new, "gets a new guard, which starts above everything signed so far"),
-        (plan.away, "is offline or has a disabled guard; it remains a member and will catch up later"),
+        (plan.unavailable, "is offline or has a disabled guard; it remains a member and will catch up later"),
         (plan.dropped, "will no longer sign; stop it once the change is complete"),
     ):
         for member in members:

@@ -367,14 +367,14 @@ def doctor(config: _File, chain_id: _ChainId = 1, ca_file: CaFile = None, output
 
 @kms_server.command()
 def recover(
-    left: Annotated[Path, argument("HOME", "Home directory of a surviving key server, which must be stopped.")],
+    survivor: Annotated[Path, argument("HOME", "Home directory of a surviving key server, which must be stopped.")],
     node_id: Annotated[int, flag("--node-id N", "Number of the surviving key server.")],
     recovery: Annotated[Path, flag("--recovery FILE", "The offline recovery key.")],
     out: Annotated[Path, flag("--out DIR", "Directory in which to create the other key servers' homes.")],
     passphrase: _Passphrase = "",
 ) -> None:
     """Rebuild lost key servers from a surviving one and the recovery key."""
-    for operator, home in recover_shares(left, str(node_id), passphrase, recovery, out).items():
+    for operator, home in recover_shares(survivor, str(node_id), passphrase, recovery, out).items():
         public = to_base64(load_identity(Home(home).identity_file).public_key)
         typer.echo(f"{home}: copy this to key server {operator} as its --home, owned by its user, then delete it here")
         typer.echo(f'In the shared configuration file, set this in its entry: public_key = "{public}"')

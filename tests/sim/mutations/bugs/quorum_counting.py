@@ -3,7 +3,7 @@
 from msgspec.structs import replace
 
 from cmkms.core.guard import decide
-from cmkms.core.guard.decide import Accepted, AcceptRequest, Decision, Held
+from cmkms.core.guard.decide import Accepted, AcceptRequest, Decision, TimestampDiffers
 from cmkms.core.guard.messages import Accept, Answered, Peek, digest_of
 from cmkms.core.guard.service import GuardService
 from cmkms.replica.chain.guard_transport import GuardTransport
@@ -26,7 +26,7 @@ def skip_a_guard(product):
         if isinstance(message, Accept):
             hrs = AcceptRequest(message.key_hash, message.roster_id, message.sign_bytes).hrs
             answer = Answered(message.rpc, message.chain_id, message.roster_id, hrs, digest_of(message.sign_bytes),
-                              answer.nonce, answer.sequence, Accepted(advances=False))  # fmt: skip
+                              answer.file_id, answer.sequence, Accepted(advances=False))  # fmt: skip
         guards.answered(guards._me, guards._identity, answer)
 
     product.setattr(GuardTransport, "_ask_own_guard", take_its_word)
@@ -68,7 +68,7 @@ def count_a_non_member(product):
     def whoever(quorum, member, identity, message):
         known = quorum._members.get(member)
         if known is not None:
-            message = replace(message, nonce=known.nonce, roster_id=quorum._roster_id)
+            message = replace(message, file_id=known.file_id, roster_id=quorum._roster_id)
         answered(quorum, member, identity, message)
 
     def usable(service, request):
@@ -124,7 +124,7 @@ def ignore_held(product):
     take = MajorityQuorum._handle_answer
 
     def obliging(quorum, member, answer):
-        if isinstance(answer.verdict, Held):
+        if isinstance(answer.verdict, TimestampDiffers):
             answer = replace(answer, verdict=Accepted(advances=False))
         take(quorum, member, answer)
 

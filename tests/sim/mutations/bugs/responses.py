@@ -50,7 +50,7 @@ def sign_what_was_asked(product):
 
     def asked(signer, wanted, granted):
         # Also bypass the second line of defense: the key's own check of the guards' replies.
-        signer._key._key._sign(wanted.asked, lambda signature: signer._release(wanted, granted.sign_bytes, signature))
+        signer._key._key._sign(wanted.asked, lambda signature: signer._issue(wanted, granted.sign_bytes, signature))
 
     product.setattr(Signer, "_sign", asked)
 

@@ -63,7 +63,7 @@ from cmkms.common.reports import (
     UnverifiedGuard,
 )
 from cmkms.core.errors import PeerError
-from cmkms.core.guard.decide import Accepted, Blocked, Conflict, Held, Refused, RefusedBecause, Regression
+from cmkms.core.guard.decide import Accepted, Blocked, Conflict, Refused, RefusedBecause, Regression, TimestampDiffers
 from cmkms.core.guard.initial_watermark import UNKNOWN, InitialWatermark, WatermarkKind
 from cmkms.core.guard.messages import Accept, Answered, Outranked, Peek, Peeked
 from cmkms.core.guard.roster_id import RosterId
@@ -80,12 +80,12 @@ from tests.support.peer_frames import FRAMES
 from tests.support.raft_messages import MESSAGES as RAFT_MESSAGES
 
 CHAIN = "testnet-1"
-KEY_HASH, DIGEST, NONCE, SIGN_BYTES = b"k" * 32, b"d" * 32, b"n" * 16, b"sign-bytes"
+KEY_HASH, DIGEST, FILE_ID, SIGN_BYTES = b"k" * 32, b"d" * 32, b"n" * 16, b"sign-bytes"
 ROSTER = RosterId(3, b"g" * 32)
 PLACE = HRS(9, 1, Step.PREVOTE)
 REPLICAS = ("node-0", "node-1", "node-2")
 FLOOR = InitialWatermark(WatermarkKind.STATE, PLACE, SIGN_BYTES, 1_800_000_000)
-CLAIM = GuardStatus(CHAIN, KEY_HASH, GuardPhase.ARMED, ROSTER, NONCE, 5, PLACE, UNKNOWN, holds=DIGEST)
+CLAIM = GuardStatus(CHAIN, KEY_HASH, GuardPhase.ARMED, ROSTER, FILE_ID, 5, PLACE, UNKNOWN, holds=DIGEST)
 UNBOUND = replace(CLAIM, phase=GuardPhase.UNBOUND, initial=FLOOR, agrees=DIGEST, reason="wäre", beyond=FLOOR, holds=b"")
 VIEW = bytes.fromhex(
     "01000100000009746573746e65742d31000000000000000300000000000000090000000000000001020000000a7369676e2d62797465730000"
@@ -93,7 +93,7 @@ VIEW = bytes.fromhex(
 )
 """A view as encoded by the first release, which also included earlier leases."""
 VERDICTS = (
-    *(Accepted(advances=True), Accepted(advances=False), Held(SIGN_BYTES), Conflict(SIGN_BYTES)),
+    *(Accepted(advances=True), Accepted(advances=False), TimestampDiffers(SIGN_BYTES), Conflict(SIGN_BYTES)),
     *(Blocked(PLACE), Regression(PLACE), Outranked(7), *(Refused(because, "why") for because in RefusedBecause)),
 )
 ANSWERS = (
@@ -105,16 +105,16 @@ COMMITMENT = Commitment(b"h" * 32, b"b" * 32)
 SIGNATORIES = (Signatory(1, COMMITMENT), Signatory(3, COMMITMENT))
 RELEASED_STAGES = ("connection", "quorum", "verification", "key-store", "failed-disk", "custody", "processing")
 MESSAGES = (
-    Hello(1, 1, "0.1.0", "node-1", NONCE, 400, tuple(HelloMember(name, "ab" * 32) for name in REPLICAS), (CLAIM,)),
+    Hello(1, 1, "0.1.0", "node-1", FILE_ID, 400, tuple(HelloMember(name, "ab" * 32) for name in REPLICAS), (CLAIM,)),
     Declined("the peer lists differ"),
     Goodbye(),
     Status(4, "node-1", ("node-0", "node-1"), 1, (CHAIN,), (CLAIM, UNBOUND)),
-    DisableGuard(CHAIN, NONCE, 5),
+    DisableGuard(CHAIN, FILE_ID, 5),
     SignedSequence(CHAIN, b"body", DIGEST, bytes(64)),
     Accept(11, 4, CHAIN, KEY_HASH, ROSTER, SIGN_BYTES),
     Answered(11, CHAIN, ROSTER, PLACE, DIGEST, b"", 5, Outranked(7)),
     Peek(12, 4, CHAIN),
-    Peeked(12, 4, CHAIN, ROSTER, NONCE, 5, usable=True, hrs=PLACE, sign_bytes=SIGN_BYTES),
+    Peeked(12, 4, CHAIN, ROSTER, FILE_ID, 5, usable=True, hrs=PLACE, sign_bytes=SIGN_BYTES),
     Peeked(12, 4, CHAIN, ROSTER, b"", 5, usable=False, hrs=PLACE, sign_bytes=None),
     Forward(13, CHAIN, "node-1", 2, 5000, b"a request"),
     ActivationProgress(CHAIN, REPLICAS, PLACE),
@@ -122,18 +122,18 @@ MESSAGES = (
     Cosign(0, 2, (), None, Peek(12, 4, CHAIN)),
     Cosign(15, 2, (SIGNATORIES,), b"", SignedPrecommit(CHAIN, SIGN_BYTES, b"signature")),
     Cosigned(
-        14, CHAIN, (DIGEST, KEY_HASH), (COMMITMENT,), Answered(11, CHAIN, ROSTER, PLACE, DIGEST, NONCE, 5, REPEATS)
+        14, CHAIN, (DIGEST, KEY_HASH), (COMMITMENT,), Answered(11, CHAIN, ROSTER, PLACE, DIGEST, FILE_ID, 5, REPEATS)
     ),
     Cosigned(15, CHAIN, (), (), None),
     *(RaftMessage(raft.encode(message)) for message in (*RAFT_MESSAGES, raft.ShareView(VIEW))),
-    *(Answered(11, CHAIN, ROSTER, PLACE, DIGEST, NONCE, 5, verdict) for verdict in VERDICTS),
+    *(Answered(11, CHAIN, ROSTER, PLACE, DIGEST, FILE_ID, 5, verdict) for verdict in VERDICTS),
     *(Forwarded(13, CHAIN, answer) for answer in ANSWERS),
     Report(0.0005, (SignEvent(CHAIN, "prevote", 9, 1, 2, DIGEST, "node", "refused", "conflict", "why not", 0.25),)),
     NodeInfo(
         (FailingKey(CHAIN, "the HSM is gone"),),
         (NodeSeen(CHAIN, "tcp://n:1", "waits", 60),),
         "n:80",
-        left=True,
+        declines_to_lead=True,
         maintenance=Maintenance(1, 2),
     ),
     CosignRawBytes(16, 2, (SIGNATORIES,), None, SignRawBytesRequest(CHAIN, b"raw bytes", "compactBlock")),
@@ -201,7 +201,7 @@ def test_retired_message_from_an_earlier_release_is_skipped():
 
 def test_number_that_cannot_be_incremented_is_rejected():
     reported = next(message for message in MESSAGES if isinstance(message, Answered))
-    for message in (DisableGuard(CHAIN, NONCE, 2**63), replace(reported, sequence=2**63)):
+    for message in (DisableGuard(CHAIN, FILE_ID, 2**63), replace(reported, sequence=2**63)):
         with pytest.raises(PeerError, match="out of range"):
             decode(encode(message))
 
@@ -210,7 +210,7 @@ LONGEST_CHAIN_ID, LONGEST_ID = "c" * 50, "m" * 32
 LONGEST_FLOOR = InitialWatermark(WatermarkKind.STATE, NEVER, bytes(232), 0)
 LONGEST_CLAIM = replace(UNBOUND, chain_id=LONGEST_CHAIN_ID, initial=LONGEST_FLOOR, beyond=UNKNOWN, reason="r" * 500)
 LONGEST_MEMBERS = (HelloMember(LONGEST_ID, "ab" * 32),) * 16
-LONGEST_HELLO = Hello(1, 1, "r" * 32, LONGEST_ID, NONCE, 400, LONGEST_MEMBERS, (LONGEST_CLAIM,) * MAX_GUARDS)
+LONGEST_HELLO = Hello(1, 1, "r" * 32, LONGEST_ID, FILE_ID, 400, LONGEST_MEMBERS, (LONGEST_CLAIM,) * MAX_GUARDS)
 
 
 @pytest.mark.parametrize(
@@ -230,7 +230,7 @@ def test_longest_messages_fit_in_a_frame(message, limit):
 
 def test_view_from_first_release_is_decoded():
     reported = View.decode(VIEW)
-    assert reported.released(CHAIN) == SignState(PLACE, SIGN_BYTES, b"signature", 3)
+    assert reported.last_issued(CHAIN) == SignState(PLACE, SIGN_BYTES, b"signature", 3)
     assert reported.lease == LeaseTaken(5, "node-0")
 
 

@@ -12,10 +12,10 @@ from cmkms.core.guard.decide import (
     AcceptRequest,
     Blocked,
     Conflict,
-    Held,
     Refused,
     RefusedBecause,
     Regression,
+    TimestampDiffers,
     decide,
 )
 from cmkms.core.guard.roster_id import RosterId
@@ -25,9 +25,9 @@ from cmkms.core.votes.signbytes import extension_sign_bytes
 from tests.support.guard_records import CHAIN, KEY_HASH, ROSTER, hrs, precommit, prevote, proposal, record, request
 from tests.unit.core.guard.oracle import ModelRequest, Oracle
 
-HELD_BYTES = precommit(5, 1)
+STORED_BYTES = precommit(5, 1)
 AT = hrs(5, 1, 3)
-STORED = record(AT, HELD_BYTES)
+STORED = record(AT, STORED_BYTES)
 
 
 def asked_bytes(asked):
@@ -38,7 +38,7 @@ def asked_bytes(asked):
 
 
 def name_of(verdict):
-    return type(verdict).__name__.upper()
+    return "HELD" if isinstance(verdict, TimestampDiffers) else type(verdict).__name__.upper()
 
 
 class TestDecisionTable:
@@ -51,14 +51,14 @@ class TestDecisionTable:
         assert decide(STORED, request(above)) == Accepted(advances=True)
 
     def test_identical_bytes_are_accepted_again_without_a_write(self):
-        assert decide(STORED, request(HELD_BYTES)) == Accepted(advances=False)
+        assert decide(STORED, request(STORED_BYTES)) == Accepted(advances=False)
 
     def test_different_timestamp_returns_the_stored_bytes(self):
-        assert decide(STORED, request(precommit(5, 1, at=7))) == Held(HELD_BYTES)
+        assert decide(STORED, request(precommit(5, 1, at=7))) == TimestampDiffers(STORED_BYTES)
 
     @pytest.mark.parametrize("other", [precommit(5, 1, 2), precommit(5, 1, 0), precommit(5, 1, 2, at=7)])
     def test_different_block_at_same_hrs_is_a_conflict(self, other):
-        assert decide(STORED, request(other)) == Conflict(HELD_BYTES)
+        assert decide(STORED, request(other)) == Conflict(STORED_BYTES)
 
     def test_proposal_with_different_pol_round_is_a_conflict(self):
         stored = record(hrs(5, 1, 1), proposal(5, 1, pol_round=-1))
@@ -72,7 +72,7 @@ class TestDecisionTable:
     def test_lower_vote_is_a_regression_that_reports_the_watermark(self, below):
         assert decide(STORED, request(below)) == Regression(AT)
 
-    @pytest.mark.parametrize("asked", [HELD_BYTES, precommit(5, 1, at=7), precommit(5, 1, 2), precommit(5, 1, 0)])
+    @pytest.mark.parametrize("asked", [STORED_BYTES, precommit(5, 1, at=7), precommit(5, 1, 2), precommit(5, 1, 0)])
     def test_nothing_is_accepted_at_a_blocked_hrs(self, asked):
         assert decide(replace(STORED, sign_bytes=None), request(asked)) == Blocked(AT)
 
@@ -94,7 +94,7 @@ class TestRefusals:
         (RefusedBecause.NOT_READY, replace(STORED, armed=False)),
     )
 
-    @pytest.mark.parametrize("asked", [HELD_BYTES, precommit(6), precommit(5, 1, 2), precommit(5, 1, at=7)])
+    @pytest.mark.parametrize("asked", [STORED_BYTES, precommit(6), precommit(5, 1, 2), precommit(5, 1, at=7)])
     @pytest.mark.parametrize(("because", "refusing"), REFUSING)
     def test_mismatched_or_inactive_guard_refuses_every_request(self, because, refusing, asked):
         verdict = decide(refusing, request(asked))
@@ -120,7 +120,7 @@ class TestExportedKey:
         assert decide(self.EXPORTED, request(asked)) == Blocked(end_of(request(asked).hrs.height))
 
     def test_repeats_its_last_signature(self):
-        assert decide(self.EXPORTED, request(HELD_BYTES)) == Accepted(advances=False)
+        assert decide(self.EXPORTED, request(STORED_BYTES)) == Accepted(advances=False)
 
 
 class TestRequestParsing:
@@ -130,7 +130,13 @@ class TestRequestParsing:
 
     @pytest.mark.parametrize(
         "data",
-        [b"", b"\x00", HELD_BYTES[:-1], HELD_BYTES + b"\x00", extension_sign_bytes("guarded-1", 5, 1, b"extension")],
+        [
+            b"",
+            b"\x00",
+            STORED_BYTES[:-1],
+            STORED_BYTES + b"\x00",
+            extension_sign_bytes("guarded-1", 5, 1, b"extension"),
+        ],
         ids=["empty", "zero", "cut", "longer", "an extension"],
     )
     def test_non_canonical_bytes_are_rejected(self, data):
@@ -167,7 +173,7 @@ def step(guard, oracle, asked):
     verdict = decide(guard, REQUESTS[asked])
     assert name_of(verdict) == expected, (oracle, asked)
     if not isinstance(verdict, Accepted):
-        if isinstance(verdict, Held | Conflict):
+        if isinstance(verdict, TimestampDiffers | Conflict):
             assert verdict.sign_bytes == guard.sign_bytes
         return guard
     oracle.take(asked)

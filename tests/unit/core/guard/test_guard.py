@@ -38,7 +38,7 @@ class TestRecordFile:
             replace(last, sequence=last.sequence + 1, hrs=hrs(4, 9, 3)),
             replace(last, sequence=last.sequence + 1, sign_bytes=precommit(last.hrs.height, number=2)),
             replace(last, sequence=last.sequence + 1, armed=False),
-            replace(last, sequence=last.sequence + 1, nonce=bytes(16)),
+            replace(last, sequence=last.sequence + 1, file_id=bytes(16)),
             replace(last, sequence=last.sequence + 1, roster_id=NO_ROSTER),
         ):
             with pytest.raises(BrokenInvariantError, match="refusing to write the guard "):

@@ -15,9 +15,9 @@ from cmkms.core.guard.disabled import DisabledState, read_disabled
 from cmkms.core.guard.disk_operations import Disk
 from cmkms.core.guard.roster_id import NO_ROSTER, Member, RosterId, next_roster
 from cmkms.core.votes.hrs import NEVER
-from tests.support.guard_records import CHAIN, IDENTITY, KEY_HASH, NONCE, record
+from tests.support.guard_records import CHAIN, FILE_ID, IDENTITY, KEY_HASH, record
 
-MEMBER = Member("node-0", IDENTITY, NONCE)
+MEMBER = Member("node-0", IDENTITY, FILE_ID)
 ACTIVATED = next_roster(CHAIN, KEY_HASH, NO_ROSTER, (MEMBER,))
 MARKER = ExpectedGuard(ACTIVATED, NO_ROSTER.hash, (MEMBER,))
 RECORD = replace(record(NEVER), roster_id=ACTIVATED)
@@ -54,13 +54,13 @@ class TestActivationMarker:
     @pytest.mark.parametrize(
         ("other", "why"),
         [
-            (replace(RECORD, nonce=bytes(16)), "not the one that was activated"),
+            (replace(RECORD, file_id=bytes(16)), "not the one that was activated"),
             (replace(RECORD, roster_id=RosterId(2, ACTIVATED.hash)), "to membership version 2"),
             (replace(RECORD, roster_id=RosterId(1, bytes(32))), "to membership version 1:00000000"),
             (replace(RECORD, chain_id="other-1"), "its hash"),
             (replace(RECORD, key_hash=bytes(32)), "its hash"),
         ],
-        ids=["nonce", "number", "hash", "chain", "key"],
+        ids=["file_id", "number", "hash", "chain", "key"],
     )
     def test_marker_matches_no_other_guard(self, other, why):
         assert why in str(MARKER.mismatch(other))

@@ -27,9 +27,9 @@ PLAIN = roster_hash("chain-1", KEY, bytes(32), (ONE, TWO))
         roster_hash("chain-1", KEY, bytes(32), (ONE,)),
         roster_hash("chain-1", KEY, bytes(32), (replace(ONE, id="node-2"), TWO)),
         roster_hash("chain-1", KEY, bytes(32), (replace(ONE, identity=b"x" * 32), TWO)),
-        roster_hash("chain-1", KEY, bytes(32), (replace(ONE, nonce=b"x" * 16), TWO)),
+        roster_hash("chain-1", KEY, bytes(32), (replace(ONE, file_id=b"x" * 16), TWO)),
     ],
-    ids=["chain", "key", "previous", "members", "id", "identity", "nonce"],
+    ids=["chain", "key", "previous", "members", "id", "identity", "file_id"],
 )
 def test_every_input_changes_the_hash(other):
     assert other != PLAIN

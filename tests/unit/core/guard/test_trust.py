@@ -195,7 +195,7 @@ class TestOtherGuards:
         scene = Scene(MaybeRestored, mark=mark).peer("b", mark).peer("c", NEVER).tick()
         assert (scene.kind, scene.claim.is_sure, scene.announcements, scene.raised) == (Intact, True, 1, None)
 
-    @pytest.mark.parametrize("flaw", [{"is_sure": False}, {"roster_id": NO_ROSTER}, {"nonce": bytes(16)}])
+    @pytest.mark.parametrize("flaw", [{"is_sure": False}, {"roster_id": NO_ROSTER}, {"file_id": bytes(16)}])
     def test_only_members_that_have_lost_nothing_count(self, flaw):
         assert Scene(MaybeRestored).peer("b", LAST).peer("c", LAST, **flaw).tick().kind is MaybeRestored
 
@@ -207,7 +207,7 @@ class TestOtherGuards:
         scene = Scene(MaybeRestored).peer("b", ASKED, self.ONE).peer("c", LAST).tick()
         assert (scene.kind, scene.raised, scene.check().because) == (MaybeRestored, None, RefusedBecause.NOT_READY)
         assert scene.peer("c", ASKED, self.ONE).check() == Watermark(ASKED, self.ONE)
-        scene.released = self.ONE
+        scene.last_issued = self.ONE
         assert scene.tick().raised == Watermark(ASKED, self.ONE)
 
     def test_unknown_vote_is_blocked_only_once_a_later_one_is_requested(self):

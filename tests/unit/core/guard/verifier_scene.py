@@ -91,7 +91,7 @@ class Scene(OfflineHost):
 
     def peer(self, name, at, holds=None, *, is_sure=True, **more):
         initial, digest = reported_when_armed(sure_since=1 if is_sure else None), digest_of(holds) if holds else b""
-        claim = GuardStatus(CHAIN, KEY_HASH, GuardPhase.ARMED, self.roster.id, member(name).nonce, 1, at, initial)
+        claim = GuardStatus(CHAIN, KEY_HASH, GuardPhase.ARMED, self.roster.id, member(name).file_id, 1, at, initial)
         self.peer_guards[name] = ObservedGuard(name, member(name).identity, replace(claim, holds=digest, **more))
         return self
 

@@ -208,7 +208,7 @@ class TestRoster:
 
     def test_member_fields_of_invalid_length_are_rejected(self):
         a, b = members("ab")
-        for wrong in ({"nonce": bytes(10**6)}, {"identity": b""}, {"id": "b" * 33}, {"id": ""}):
+        for wrong in ({"file_id": bytes(10**6)}, {"identity": b""}, {"id": "b" * 33}, {"id": ""}):
             assert not can_sign((a, replace(b, **wrong)), 2)
 
 

@@ -28,33 +28,33 @@ def identity(name):
     return hashlib.sha256(name.encode()).digest()
 
 
-def nonce(name):
+def file_id(name):
     return name.encode().ljust(16)
 
 
-MEMBERS = tuple(Member(name, identity(name), nonce(name)) for name in NAMES)
+MEMBERS = tuple(Member(name, identity(name), file_id(name)) for name in NAMES)
 ROSTER = first_roster(CHAIN, KEY_HASH, *MEMBERS)
 
 
 def unbound(name, floor=NEVER_SIGNED, agrees=b""):
-    claim = GuardStatus(CHAIN, KEY_HASH, GuardPhase.UNBOUND, NO_ROSTER, nonce(name), 1, NEVER, floor, agrees)
+    claim = GuardStatus(CHAIN, KEY_HASH, GuardPhase.UNBOUND, NO_ROSTER, file_id(name), 1, NEVER, floor, agrees)
     return ObservedGuard(name, identity(name), claim)
 
 
 def bound(name, at=NEVER, sign_bytes=None, roster_id=ROSTER):
     floor = InitialWatermark(WatermarkKind.STATE if at != NEVER else WatermarkKind.NEVER_SIGNED, at, sign_bytes, 0)
     agrees = activation_digest(roster_id, at, sign_bytes, 0)
-    claim = GuardStatus(CHAIN, KEY_HASH, GuardPhase.BOUND, roster_id, nonce(name), 2, at, floor, agrees)
+    claim = GuardStatus(CHAIN, KEY_HASH, GuardPhase.BOUND, roster_id, file_id(name), 2, at, floor, agrees)
     return ObservedGuard(name, identity(name), claim)
 
 
 def armed(name, roster_id=ROSTER):
-    claim = GuardStatus(CHAIN, KEY_HASH, GuardPhase.ARMED, roster_id, nonce(name), 3, hrs(9, 0, 3), UNKNOWN)
+    claim = GuardStatus(CHAIN, KEY_HASH, GuardPhase.ARMED, roster_id, file_id(name), 3, hrs(9, 0, 3), UNKNOWN)
     return ObservedGuard(name, identity(name), claim)
 
 
 def with_new_file(guard):
-    return replace(guard, claim=replace(guard.claim, nonce=b"another nonce..."))
+    return replace(guard, claim=replace(guard.claim, file_id=b"another nonce..."))
 
 
 def step(mine, *others, known=()):

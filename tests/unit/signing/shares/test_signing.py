@@ -165,7 +165,7 @@ class TestNonces:
     def test_pregenerated_nonces_are_discarded_when_a_session_ends(self):
         epoch, cosigner = Holders(3, 2).epoch, Cosigner()
         cosigner.draw_ahead(epoch)
-        before = copy(cosigner._ahead)
+        before = copy(cosigner._pregenerated)
         cosigner.forget("c")
         assert not {nonces.commitment for nonces in before} & {*cosigner.deal("a", epoch)}
 
