@@ -41,7 +41,7 @@ def main() -> None:
     for name, threshold in (("whole key", 0), ("key shares", 2)):
         with tempfile.TemporaryDirectory(prefix="cmkms-bench-") as folder:
             cluster = Cluster(Path(folder), threshold=threshold).up()
-            cluster.sentries[0].connect(cluster.holder)
+            cluster.sentries[0].connect(cluster.leader)
             asked = [replace(decode_request(one), chain_id=CHAIN) for one in requests(1, WARM_UP_HEIGHTS + HEIGHTS)]
             warm_up = 3 * WARM_UP_HEIGHTS
             for request in asked[:warm_up]:

@@ -69,18 +69,18 @@ class Case:
 
     name: str
     politely: bool
-    at_holder: bool
+    at_leader: bool
     at_node: bool
     goal: Goal | None = None
 
 
 CASES = (
-    Case("kill -9, leader, node elsewhere", politely=False, at_holder=True, at_node=False, goal=TAKEOVER),
-    Case("kill -9, leader with the node", politely=False, at_holder=True, at_node=True, goal=TAKEOVER),
-    Case("kill -9, follower with the node", politely=False, at_holder=False, at_node=True),
-    Case("SIGTERM, leader, node elsewhere", politely=True, at_holder=True, at_node=False, goal=HANDOVER),
-    Case("SIGTERM, leader with the node", politely=True, at_holder=True, at_node=True),
-    Case("SIGTERM, follower with the node", politely=True, at_holder=False, at_node=True),
+    Case("kill -9, leader, node elsewhere", politely=False, at_leader=True, at_node=False, goal=TAKEOVER),
+    Case("kill -9, leader with the node", politely=False, at_leader=True, at_node=True, goal=TAKEOVER),
+    Case("kill -9, follower with the node", politely=False, at_leader=False, at_node=True),
+    Case("SIGTERM, leader, node elsewhere", politely=True, at_leader=True, at_node=False, goal=HANDOVER),
+    Case("SIGTERM, leader with the node", politely=True, at_leader=True, at_node=True),
+    Case("SIGTERM, follower with the node", politely=True, at_leader=False, at_node=True),
 )
 
 
@@ -121,7 +121,7 @@ class Drill:
         """Set up the case, inject the fault and measure the pause, then restore the cluster."""
         victim = await self._arrange(case)
         del self.answers[:-1]
-        await asyncio.sleep(self.rng.uniform(*(RUN_UP_SECONDS if case.at_holder and case.at_node else AT_ONCE_SECONDS)))
+        await asyncio.sleep(self.rng.uniform(*(RUN_UP_SECONDS if case.at_leader and case.at_node else AT_ONCE_SECONDS)))
         begun = time.monotonic()
         if case.politely:
             ending = await asyncio.to_thread(self.cluster.terminate, victim)
@@ -150,11 +150,11 @@ class Drill:
     async def _arrange(self, case: Case) -> str:
         """Reconnect the node until it reaches the replica that the case requires, and return the target."""
         for _ in range(20 * len(self.cluster.members)):
-            holder = await asyncio.to_thread(self.cluster.holder)
+            leader = await asyncio.to_thread(self.cluster.holder)
             serving = await asyncio.to_thread(self.cluster.connected_to, self.node.address)
-            if holder and serving and (holder == serving) is (case.at_holder and case.at_node):
-                return holder if case.at_holder else serving
-            if holder and serving:
+            if leader and serving and (leader == serving) is (case.at_leader and case.at_node):
+                return leader if case.at_leader else serving
+            if leader and serving:
                 await self.node.endpoint.hang_up()
             await asyncio.sleep(0.1)
         raise SystemExit(f"{case.name}: could not set up this case\n{self.cluster.logs()}")

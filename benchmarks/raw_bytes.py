@@ -68,7 +68,7 @@ def main(argv: list[str]) -> int:
     table = Table(header_style="bold", box=box.SIMPLE_HEAD)
     for heading in ("signer", "raw p50", "raw p99", "votes p50", "votes p99"):
         table.add_column(heading, justify="left" if heading == "signer" else "right")
-    for contender in (Alone(), Three(at_the_holder=True), Three(at_the_holder=True, shares=True)):
+    for contender in (Alone(), Three(at_leader=True), Three(at_leader=True, shares=True)):
         raw, votes = measure(contender, wanted.heights)
         table.add_row(contender.name, *(f"{value:.2f}" for value in (raw.p50, raw.p99, votes.p50, votes.p99)))
     wide_console().print(table)

@@ -185,7 +185,7 @@ def table(lines: list[Line], title: str) -> Table:
 
 def _whole_key(contender: Contender) -> str:
     """Return the name of the three-replica baseline, which runs the same release as `contender`."""
-    return Three(at_the_holder=True, release=contender.release if isinstance(contender, Three) else CHECKOUT).name
+    return Three(at_leader=True, release=contender.release if isinstance(contender, Three) else CHECKOUT).name
 
 
 def _ratio(line: Line, lines: list[Line], name: str) -> str:
@@ -259,9 +259,9 @@ def compare(wanted: argparse.Namespace, releases: list[Release]) -> None:
     """Measure the signers in turn and print the results."""
     console = wide_console()
     reference = reference_signer(wanted.with_go, console, wanted=not wanted.without_go)
-    clusters = [Three(at_the_holder=True, shares=shares, release=one) for shares in (False, True) for one in releases]
+    clusters = [Three(at_leader=True, shares=shares, release=one) for shares in (False, True) for one in releases]
     others = [*reference, *([Tmkms(wanted.tmkms)] if wanted.tmkms else [])]
-    contenders: list[Contender] = [*clusters, Three(at_the_holder=False), Alone(), *others]
+    contenders: list[Contender] = [*clusters, Three(at_leader=False), Alone(), *others]
     with console.status("measuring", refresh_per_second=1):
         lines = [line for kind in wanted.transport or ["tcp", "unix"] for line in measure(contenders, kind, wanted)]
     pace = f"{wanted.paced:g} per second" if wanted.paced else "back to back"

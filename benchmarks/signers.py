@@ -131,17 +131,17 @@ class Three:
     _sentry: BlockingNode | None = None
     _over: threading.Event
 
-    def __init__(self, *, at_the_holder: bool, shares: bool = False, release: Release = CHECKOUT) -> None:
+    def __init__(self, *, at_leader: bool, shares: bool = False, release: Release = CHECKOUT) -> None:
         """Configure the cluster. With `shares`, it uses 2-of-3 key shares."""
-        kind = "x3 shares" if shares else "x3 at leader" if at_the_holder else "x3 forwarded"
+        kind = "x3 shares" if shares else "x3 at leader" if at_leader else "x3 forwarded"
         self.name = f"{kind} {release.commit}".strip()
         self.release = release
-        self._at_the_holder = at_the_holder
+        self._at_leader = at_leader
         self._homes_by = HomesBy.SHARES if shares else HomesBy.INIT
 
     def start(self, directory: Path, address: str) -> bytes:
         addresses = [address]
-        if not self._at_the_holder:
+        if not self._at_leader:
             self._sentry, self._over = BlockingNode("tcp://127.0.0.1:0"), threading.Event()
             addresses.append(self._sentry.address)
         self._cluster = CmkmsCluster(directory, CHAIN_ID, addresses, homes_by=self._homes_by)
@@ -163,18 +163,18 @@ class Three:
         node.ask(encode_request(PubKeyRequest(CHAIN_ID)))
         self._cluster.wait_ready(READY_SECONDS)
         if self._sentry is not None:
-            self._accept(self._sentry, self._sentry.address, at_the_holder=True)
+            self._accept(self._sentry, self._sentry.address, at_leader=True)
             threading.Thread(target=self._keep_the_leader, args=(self._sentry, self._over), daemon=True).start()
-        self._accept(node, self._address, at_the_holder=self._at_the_holder)
+        self._accept(node, self._address, at_leader=self._at_leader)
 
-    def _accept(self, node: BlockingNode, address: str, *, at_the_holder: bool) -> None:
+    def _accept(self, node: BlockingNode, address: str, *, at_leader: bool) -> None:
         for _ in range(4 * len(self._cluster.members)):
             node.accept(CONNECT_SECONDS)
             node.ask(encode_request(PubKeyRequest(CHAIN_ID)))
             deadline = time.monotonic() + NOTICED_SECONDS
             while (serving := self._cluster.connected_to(address)) is None and time.monotonic() < deadline:
                 time.sleep(POLL_SECONDS)
-            if serving is not None and (serving == self._cluster.holder()) is at_the_holder:
+            if serving is not None and (serving == self._cluster.holder()) is at_leader:
                 return
         raise UnsettledError(f"{self.name}: could not establish the required connection\n{self._cluster.logs()}")
 
@@ -186,7 +186,7 @@ class Three:
 
     def confirm(self) -> None:
         serving = self._cluster.connected_to(self._address)
-        if serving is None or (serving == self._cluster.holder()) is not self._at_the_holder:
+        if serving is None or (serving == self._cluster.holder()) is not self._at_leader:
             raise UnsettledError(f"{self.name}: the leader or the connection changed during the measurement")
 
     @property

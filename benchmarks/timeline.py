@@ -93,7 +93,7 @@ def durations(stamps: Stamps, asked_at: float, answered_at: float) -> Iterator[t
 def measure(directory: Path, heights: int) -> dict[str, list[float]]:
     """Return the durations of each stage, for `heights` back-to-back heights."""
     command = sys.executable, "-m", "benchmarks.timeline", AS_REPLICA, str(directory)
-    cluster = Three(at_the_holder=True, release=Release("", command))
+    cluster = Three(at_leader=True, release=Release("", command))
     with BlockingNode("tcp://127.0.0.1:0") as node:
         cluster.start(directory, node.address)
         try:

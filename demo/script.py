@@ -42,7 +42,7 @@ async def _perform(stage: Stage, story: Story, strike: Strike) -> None:
     """Run the script, raising SignerProcessError if a replica does not restart."""
     await _until(story, _KILL_AT)
     await stage.look(story)
-    killed = await stage.holder()
+    killed = await stage.leader()
     await strike(killed)
     if stage.replicas == 1:
         await stage.restart(story, killed)
@@ -60,7 +60,7 @@ async def _perform(stage: Stage, story: Story, strike: Strike) -> None:
 
 async def _another(stage: Stage, killed: str) -> str:
     """Choose a replica other than `killed` to stop, preferring the one that serves the node, then the leader."""
-    for member in (await stage.served_by(), await stage.holder(), *stage.cluster.members):
+    for member in (await stage.served_by(), await stage.leader(), *stage.cluster.members):
         if member is not None and member != killed:
             return member
     return killed

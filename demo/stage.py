@@ -105,15 +105,15 @@ class Stage:
 
     async def look(self, story: Story) -> None:
         """Query every replica's status, and report a change of leader."""
-        before = story.holder
+        before = story.leader
         cluster = self.cluster
         statuses = await asyncio.to_thread(cluster.statuses)
-        holder = max((one for one in statuses.values() if one.is_leader), key=lambda one: one.term, default=None)
+        leader = max((one for one in statuses.values() if one.is_leader), key=lambda one: one.term, default=None)
         story.replicas = tuple(
-            self._line(cluster.replica(member), statuses.get(member), holder) for member in cluster.members
+            self._line(cluster.replica(member), statuses.get(member), leader) for member in cluster.members
         )
-        if self.replicas > 1 and holder is not None and holder.id != before:
-            story.tell(f"{holder.id} is the leader (term {holder.term})")
+        if self.replicas > 1 and leader is not None and leader.id != before:
+            story.tell(f"{leader.id} is the leader (term {leader.term})")
 
     def crash(self, story: Story, member: str, where: str, *, resumes_at: int = 0) -> None:
         """Kill a replica with SIGKILL. A response at height `resumes_at` or above proves that signing has resumed."""
@@ -151,13 +151,13 @@ class Stage:
         """Return the replica that the node is connected to."""
         return await asyncio.to_thread(self.cluster.connected_to, self._address)
 
-    async def holder(self) -> str:
+    async def leader(self) -> str:
         """Return the leader, waiting until there is one."""
-        while (holder := await asyncio.to_thread(self.cluster.holder)) is None:  # noqa: ASYNC110 - polls other processes
+        while (leader := await asyncio.to_thread(self.cluster.holder)) is None:  # noqa: ASYNC110 - polls other processes
             await asyncio.sleep(_POLL_SECONDS)
-        return holder
+        return leader
 
-    def _line(self, replica: CmkmsProcess, status: ReplicaStatus | None, holder: ReplicaStatus | None) -> ReplicaLine:
+    def _line(self, replica: CmkmsProcess, status: ReplicaStatus | None, leader: ReplicaStatus | None) -> ReplicaLine:
         if not replica.alive or status is None:
             state = self._gone.get(replica.id, ReplicaState.STARTING)
             return ReplicaLine(replica.id, state)
@@ -165,7 +165,7 @@ class Stage:
             replica.id,
             ReplicaState.UP,
             replica.pid,
-            leads=holder is not None and holder.id == replica.id,
+            leads=leader is not None and leader.id == replica.id,
             serves=status.serves(self._address),
             watermark=str(status.chains[0].watermark) if status.chains else "",
         )

@@ -120,7 +120,7 @@ class Story:
         return 0.0 if self.signing_since is None else (time.monotonic() - self.signing_since) / self.length
 
     @property
-    def holder(self) -> str:
+    def leader(self) -> str:
         """The leader's ID, or an empty string if it is unknown."""
         return next((replica.id for replica in self.replicas if replica.leads), "")
 

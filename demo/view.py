@@ -143,7 +143,7 @@ def _event_line(event: Event) -> Text:
 
 def _chain_text(story: Story) -> str:
     parts = [f"height {story.height}"]
-    parts += [f"leader {story.holder or 'none'}"] if len(story.replicas) > 1 else []
+    parts += [f"leader {story.leader or 'none'}"] if len(story.replicas) > 1 else []
     parts += [f"p50 {story.latency.p50:.2f} ms"] if story.latencies else []
     return ", ".join([*parts, f"double-signs {story.double_signs}"])
 

@@ -119,9 +119,9 @@ async def test_only_one_of_two_conflicting_votes_is_signed(cluster):
 
 async def test_leader_and_follower_give_the_same_reply(cluster, height):
     """One node is connected to the leader and the other to a follower, which forwards the request."""
-    holder = await cluster.holder()
+    leader = await cluster.leader()
     second = await cluster.eventually(lambda: cluster.cluster.connected_to(cluster.nodes[1].address), "served")
-    await cluster.serve_by(lambda replica: (replica == holder) != (second == holder))
+    await cluster.serve_by(lambda replica: (replica == leader) != (second == leader))
     first, other = await asyncio.gather(
         cluster.nodes[0].sign_proposal(proposal(height)), cluster.nodes[1].sign_proposal(proposal(height))
     )
@@ -136,13 +136,13 @@ async def test_leader_and_follower_give_the_same_reply(cluster, height):
 
 
 async def test_failover_after_leader_is_killed(cluster, height):
-    holder = await cluster.holder()
-    await cluster.serve_by(lambda replica: replica != holder)
-    cluster.cluster.kill(holder)
+    leader = await cluster.leader()
+    await cluster.serve_by(lambda replica: replica != leader)
+    cluster.cluster.kill(leader)
 
     answer = await cluster.node.sign_vote(prevote(height))
     assert answer.waited < TAKEOVER_SECONDS
-    assert await asyncio.to_thread(cluster.cluster.wait_holder, 5.0, other_than=holder) != holder
+    assert await asyncio.to_thread(cluster.cluster.wait_holder, 5.0, other_than=leader) != leader
 
 
 async def test_sign_state_survives_killing_all_replicas(cluster, height):
@@ -162,15 +162,15 @@ async def test_sign_state_survives_killing_all_replicas(cluster, height):
 
 
 async def test_graceful_shutdown_transfers_leadership_without_losing_requests(cluster):
-    holder = await cluster.holder()
-    await cluster.serve_by(lambda replica: replica != holder)
+    leader = await cluster.leader()
+    await cluster.serve_by(lambda replica: replica != leader)
 
     async def stop():
         await asyncio.sleep(0.2)
-        assert await asyncio.to_thread(cluster.cluster.terminate, holder) < EXIT_SECONDS
+        assert await asyncio.to_thread(cluster.cluster.terminate, leader) < EXIT_SECONDS
 
     steps = await play_until(cluster, asyncio.create_task(stop()))
-    assert cluster.cluster.replica(holder).exit_code == 0
+    assert cluster.cluster.replica(leader).exit_code == 0
     assert {step.attempts for step in steps} == {1}
     assert max(step.waited for step in steps) < TAKEOVER_SECONDS
 
@@ -179,11 +179,11 @@ async def test_graceful_shutdown_transfers_leadership_without_losing_requests(cl
 
 
 async def test_paused_leader_is_replaced_and_resumes_without_disruption(cluster, height):
-    holder = await cluster.holder()
-    await cluster.serve_by(lambda replica: replica != holder)
-    cluster.cluster.pause(holder)
+    leader = await cluster.leader()
+    await cluster.serve_by(lambda replica: replica != leader)
+    cluster.cluster.pause(leader)
     first = await cluster.node.sign_vote(prevote(height))
-    cluster.cluster.resume(holder)
+    cluster.cluster.resume(leader)
     steps = [step async for step in run_chain(cluster.node, ChainPlan(height + 1, heights=8))]
 
     assert first.waited < TAKEOVER_SECONDS

@@ -81,7 +81,7 @@ class Chain:
                 return server
         raise AssertionError(f"no replica says that it serves {self.node.laddr}\n{self.logs()}")
 
-    def holder(self):
+    def leader(self):
         """Return the leader."""
         return self.cluster.wait_holder(READY_SECONDS)
 

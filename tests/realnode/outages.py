@@ -55,11 +55,11 @@ async def _restart_relay(drill, _victim):
     await asyncio.to_thread(drill.relay.start)
 
 
-def _link(name, *, holder=True, **conditions):
+def _link(name, *, leader=True, **conditions):
     async def degrade(drill, victim):
         drill.network.local[drill.address(victim)] = LinkConditions(**conditions)
 
-    return Case(name, degrade, mend, holder=holder, seconds=_LASTING_SECONDS)
+    return Case(name, degrade, mend, leader=leader, seconds=_LASTING_SECONDS)
 
 
 async def _starve(drill, victim):
@@ -77,8 +77,8 @@ _WITH_THE_RELAY = (
     _link("leader-link-190ms", delay=0.19),
     _link("leader-link-1s", delay=1.0),
     _link("leader-loses-packets", lost=0.2),
-    _link("follower-link-1s", holder=False, delay=1.0),
-    _link("follower-loses-packets", holder=False, lost=0.2),
+    _link("follower-link-1s", leader=False, delay=1.0),
+    _link("follower-loses-packets", leader=False, lost=0.2),
     Case("leader-slow-disk-350ms", slow_disk(0.35), right_dials, seconds=_LASTING_SECONDS),
     Case("leader-starved", _starve, seconds=0.0),
 )
@@ -87,7 +87,7 @@ FAULTS = {
     case.name: case
     for case in CASES
     # Leadership follows the node's connection within a second, so the leader is the replica that the node uses.
-    if (case.holder == case.at_node or f"{case.name}-at-node" not in _NAMES) and (case.holder or not case.at_node)
+    if (case.leader == case.at_node or f"{case.name}-at-node" not in _NAMES) and (case.leader or not case.at_node)
     # Faults that need a dedicated disk or destroy the cluster affect a guard, not a connection.
     if not case.disk_bytes and not case.final
 } | {case.name: case for case in _WITH_THE_RELAY}
@@ -200,7 +200,7 @@ class Stage:
         await self._until(lambda: self.cluster.ready() and self.node.witness.everybody_voted())
         await self._until(lambda: self.cluster.holder() == self.serving())
         victim = await asyncio.to_thread(self.serving)
-        if not case.holder:
+        if not case.leader:
             victim = self.cluster.others(victim)[0]
         begun = self.node.witness.height()
         await asyncio.sleep(self.rng.uniform(0.0, 1.0))

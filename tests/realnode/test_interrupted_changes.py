@@ -40,7 +40,7 @@ def test_interrupted_change_completes_and_chain_advances(make_chain, figure):
     cluster, rng = chain.cluster, random.Random(1)
     chain.start(height=5)
     for _ in range(_INTERRUPTED):
-        driver = chain.holder()
+        driver = chain.leader()
         victim = cluster.others(driver)[0]
         lose_and_restart(cluster, victim)
         with ThreadPoolExecutor() as pool:

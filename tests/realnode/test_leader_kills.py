@@ -57,10 +57,10 @@ def test_leader_kills_cost_no_precommit(nodes, cluster, blocks, figure):
     kills = 0
     while (height := first.height()) < blocks:
         cluster.wait_ready(_BACK)
-        holder = cluster.wait_holder(_BACK)
-        cluster.kill(holder)
+        leader = cluster.wait_holder(_BACK)
+        cluster.kill(leader)
         kills += 1
-        cluster.start(holder)
+        cluster.start(leader)
         for node in nodes:
             node.wait_for_height(height + _BLOCKS_BETWEEN_KILLS, _BLOCKS_SECONDS)
     last, ours = min(node.height() for node in nodes) - 1, first.validator_address()

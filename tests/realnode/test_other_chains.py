@@ -21,10 +21,10 @@ STRANGER = "12D3KooWBtg3aaRMjxwedh83aGiUkwSxDwUZkzuJcfaqUmo7R3pq"
 _AFTER_A_CRASH = 20.0
 
 
-def goes_on_without_its_holder(chain):
+def goes_on_without_its_leader(chain):
     """Check that the chain advances before and after the leader is killed, and return a summary."""
     chain.grow(10)
-    chain.cluster.kill(chain.holder())
+    chain.cluster.kill(chain.leader())
     pause = chain.grow(10, _AFTER_A_CRASH)
     return f"{chain.check()}; longest pause {pause:.2f} s"
 
@@ -36,7 +36,7 @@ def test_secp256k1_validator_survives_failover(make_chain, program, figure):
     replica = chain.cluster.replica("node-0")
     with pytest.raises(SignerProcessError, match="a secp256k1 key cannot be split into shares"):
         replica.command("cluster", "change", "--shares", "--yes", "--home", str(replica.home))
-    figure(goes_on_without_its_holder(chain))
+    figure(goes_on_without_its_leader(chain))
 
 
 @pytest.mark.parametrize("key", [None, SECP256K1], ids=["ed25519", "secp256k1"])
@@ -44,14 +44,14 @@ def test_cometbft_1_validator_survives_failover(make_chain, key, figure):
     """This is Injective's fork, in which responses and settings have different names."""
     chain = make_chain(COMETBFT_1, Transport.TCP, key=key)
     chain.start()
-    figure(goes_on_without_its_holder(chain))
+    figure(goes_on_without_its_leader(chain))
 
 
 @pytest.mark.parametrize("homes_by", [HomesBy.INIT, HomesBy.SHARES])
 def test_noise_validator_survives_failover(make_chain, homes_by, figure):
     chain = make_chain(COMETBFT_0_40, Transport.NOISE, homes_by=homes_by)
     chain.start()
-    figure(goes_on_without_its_holder(chain))
+    figure(goes_on_without_its_leader(chain))
 
 
 @pytest.mark.parametrize(

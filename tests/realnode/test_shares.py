@@ -26,13 +26,13 @@ def test_chain_advances_through_leader_kills_and_share_renewals(make_chain, figu
     while chain.node.height() < _BLOCKS:
         chain.cluster.wait_ready(_BACK)
         if time.monotonic() - renewed >= _RENEWED_EVERY:
-            replica = chain.cluster.replica(chain.holder())
+            replica = chain.cluster.replica(chain.leader())
             replica.command("shares", "renew", "--home", str(replica.home))
             renewals, renewed = renewals + 1, time.monotonic()
-        holder = chain.holder()
-        chain.cluster.kill(holder)
+        leader = chain.leader()
+        chain.cluster.kill(leader)
         pauses.append(chain.grow(2))
-        chain.cluster.start(holder)
+        chain.cluster.start(leader)
         chain.grow(_BETWEEN_KILLS - 2)
     figure(
         f"{chain.check()}; {renewals} renewals, {len(pauses)} lease holders killed, longest pause {max(pauses):.2f} s"

@@ -122,5 +122,5 @@ def test_chains_resume_after_quorum_is_restored(make_chain, figure):
 
 def _in_turn(chain):
     """Yield victims, alternating between the leader and the replica that serves the node."""
-    for roles in cycle([chain.holder, chain.server]):
+    for roles in cycle([chain.leader, chain.server]):
         yield roles()

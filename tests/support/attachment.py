@@ -70,7 +70,7 @@ class Attachment:
         """Record that a test went beyond its ten heights, up to `height`."""
         self.heights = count(height + 10, 10)
 
-    async def holder(self):
+    async def leader(self):
         """Wait for a leader and return its ID."""
         return await asyncio.to_thread(self.cluster.wait_holder, UP_SECONDS)
 

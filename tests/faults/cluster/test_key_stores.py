@@ -58,8 +58,8 @@ async def test_status_on_leader_reports_failed_hsm_of_a_follower(cluster, node, 
     for name, value in make_token(tmp_path, SECRET).items():
         monkeypatch.setenv(name, value)
     await signed(node, vote(1))
-    holder = await asyncio.to_thread(cluster.wait_holder, READY)
-    dead = next(member for member in cluster.members if member != holder)
+    leader = await asyncio.to_thread(cluster.wait_holder, READY)
+    dead = next(member for member in cluster.members if member != leader)
     config = cluster.replica(dead).home / "config.toml"
     table = f'[pkcs11]\nmodule = "{SOFTHSM}"\ntoken = "cmkms"\npin = "{SECRET}"\n'
     config.write_text(f"{config.read_text()}\n{table}")
@@ -71,8 +71,8 @@ async def test_status_on_leader_reports_failed_hsm_of_a_follower(cluster, node, 
     (tmp_path / "tokens").rename(tmp_path / "unplugged")
 
     def shown():
-        home = cluster.replica(holder).home
-        return unwrapped(cluster.replica(holder).command("status", "--home", str(home)))
+        home = cluster.replica(leader).home
+        return unwrapped(cluster.replica(leader).command("status", "--home", str(home)))
 
     await eventually(lambda: "pkcs11:validator: token 'cmkms'" in shown(), shown, within(60))
     (tmp_path / "unplugged").rename(tmp_path / "tokens")

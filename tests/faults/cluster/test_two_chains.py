@@ -91,10 +91,10 @@ async def pair(tmp_path):
 async def test_both_chains_keep_signing_with_their_own_keys_after_failover(pair):
     await pair.sign()
     for _ in range(3):
-        holder = await asyncio.to_thread(pair.cluster.wait_holder, READY)
-        pair.cluster.kill(holder)
+        leader = await asyncio.to_thread(pair.cluster.wait_holder, READY)
+        pair.cluster.kill(leader)
         await pair.sign()
-        await pair.restart(holder)
+        await pair.restart(leader)
         await asyncio.to_thread(pair.cluster.wait_ready, READY)
     await pair.sign()
 

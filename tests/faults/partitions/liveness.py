@@ -75,15 +75,15 @@ class Drill:
                 self.moments.append(step.answered_at)
                 self.height = step.hrs.height
 
-    async def arrange(self, *, holder, at_node):
+    async def arrange(self, *, leader, at_node):
         """Reconnect the node until the topology fits the case, and return the replica to inject the fault into."""
         for _ in range(100):
             leading = await asyncio.to_thread(self.stage.cluster.holder)
             serving = await asyncio.to_thread(self.stage.cluster.connected_to, self.stage.node.address)
             if leading and serving:
-                if holder and (leading == serving) is at_node:
+                if leader and (leading == serving) is at_node:
                     return leading
-                if not holder and leading != serving:
+                if not leader and leading != serving:
                     return serving if at_node else self.stage.cluster.others(leading, serving)[0]
                 await self.stage.node.endpoint.hang_up()
             await asyncio.sleep(0.1)
@@ -91,8 +91,8 @@ class Drill:
 
     async def strike(self, case, shown):
         """Inject a fault, repair it after the case's duration, and return the measured gaps."""
-        victim = await self.arrange(holder=case.holder, at_node=case.at_node)
-        run_up = _RUN_UP_SECONDS if case.holder and case.at_node else _AT_ONCE_SECONDS
+        victim = await self.arrange(leader=case.leader, at_node=case.at_node)
+        run_up = _RUN_UP_SECONDS if case.leader and case.at_node else _AT_ONCE_SECONDS
         await asyncio.sleep(self.stage.rng.uniform(*run_up))
         logs = {member: len(_log(self.stage, member)) for member in self.stage.cluster.members}
         begun = time.monotonic()
@@ -136,7 +136,7 @@ class Drill:
             else:
                 links = [f"{peer.id} {peer.connected} {peer.detail}" for peer in status.peers]
                 waits = status.waiting_for
-                said.append(f"{name}: can sign: {status.can_sign}, holder {status.holder}, waits: {waits}; {links}")
+                said.append(f"{name}: can sign: {status.can_sign}, leader {status.holder}, waits: {waits}; {links}")
         return said
 
 

@@ -18,15 +18,15 @@ def kill(world, random):
 
 def kill_amid_a_request(world, random):
     """Kill the leader once one other guard has received a vote. The remaining replicas must complete it."""
-    if not world.all_are_well or not (holder := world.cluster.holder):
+    if not world.all_are_well or not (leader := world.cluster.leader):
         return
-    links, others, begun = world.cluster.links, world.cluster.others_than(holder), world.now
-    late = [(holder, name) for name in random.sample(others, len(others) - 1)] + [(name, holder) for name in others]
+    links, others, begun = world.cluster.links, world.cluster.others_than(leader), world.now
+    late = [(leader, name) for name in random.sample(others, len(others) - 1)] + [(name, leader) for name in others]
     links.slow.update(dict.fromkeys(late, (0.01, 0.01)))
     world.quiet_until = begun + ASKED_SECONDS + SERVED_SECONDS
 
     def look():
-        waiting = [asked for asked in _waiting_votes(world) if asked.at > begun and asked.of.host.name == holder]
+        waiting = [asked for asked in _waiting_votes(world) if asked.at > begun and asked.of.host.name == leader]
         if waiting or world.now > begun + ASKED_SECONDS:
             world.later(0.005, die)
         else:
@@ -35,14 +35,14 @@ def kill_amid_a_request(world, random):
     def die():
         for way in late:
             links.slow.pop(way, None)
-        world.tell(holder, "is killed amid a request")
-        world.kill(holder)
+        world.tell(leader, "is killed amid a request")
+        world.kill(leader)
         world.later(SERVED_SECONDS, partial(come_back, world.now))
 
     def come_back(died):
         if any(asked.at <= died for asked in _waiting_votes(world)):
             world.cluster.judge.condemn("a node still waits, and a majority was up all along")
-        world.start_again(holder)
+        world.start_again(leader)
 
     look()
 

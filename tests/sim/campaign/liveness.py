@@ -62,9 +62,9 @@ class LivenessChecker:
     def _look(self):
         world = self._world
         world.cluster.events.later(LOOK_SECONDS, self._look)
-        holders = [process.host.name for process in world.cluster.running if _holds_exclusively(process)]
-        if len(holders) > 1 and not world.clocks_lie:
-            world.cluster.judge.condemn(f"{' and '.join(holders)} hold the lease at one moment")
+        leaders = [process.host.name for process in world.cluster.running if _holds_exclusively(process)]
+        if len(leaders) > 1 and not world.clocks_lie:
+            world.cluster.judge.condemn(f"{' and '.join(leaders)} hold the lease at one moment")
         sound = [process for process in world.cluster.running if self._is_sound(process)]
         lost = {pair: self._lost(*pair) for pair in combinations(sound, 2) if self._are_connected(*pair)}
         since = {}

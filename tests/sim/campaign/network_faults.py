@@ -82,7 +82,7 @@ def slow_links(world, random):
 
 def fade(world, random):
     """Delay replies to the leader within its lease, then cut its outbound links so that the others elect a new one."""
-    if not (name := world.cluster.holder):
+    if not (name := world.cluster.leader):
         return
     links, late = world.cluster.links, random.uniform(0.2, 0.35)
     to_it = [way for way in links.around(name) if way[1] == name]

@@ -58,10 +58,10 @@ class World:
     def some(self, random):
         """Pick a running replica, favoring the leader. Return an empty string if none is running."""
         names = [process.host.name for process in self.cluster.running]
-        holder = self.cluster.holder
+        leader = self.cluster.leader
         chance = random.random()
         chosen = random.choice(names) if names else ""
-        return holder if holder and chance < 0.4 else chosen
+        return leader if leader and chance < 0.4 else chosen
 
     def some_to_break(self, random):
         """Pick a replica whose guard can be lost without costing the majority, and mark it as broken."""

@@ -223,14 +223,14 @@ class Cluster:
         return [host.process for host in self.hosts.values() if host.process is not None]
 
     @property
-    def holder(self):
+    def leader(self):
         """The leader's name, or an empty string if there is no leader."""
         return next((process.host.name for process in self.running if process.holds and not process.stopped), "")
 
     @property
     def others(self):
         """All replicas except the leader."""
-        return [name for name in self.hosts if name != self.holder]
+        return [name for name in self.hosts if name != self.leader]
 
     def others_than(self, name):
         return [other for other in self.hosts if other != name]
@@ -246,7 +246,7 @@ class Cluster:
     def up(self):
         """Start all replicas and wait until they are active and have elected a leader."""
         self.start()
-        assert self.run(10, until=lambda: self.activated and bool(self.holder)), self.lines
+        assert self.run(10, until=lambda: self.activated and bool(self.leader)), self.lines
         self.run(0.5)
         return self
 

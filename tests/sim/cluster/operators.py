@@ -125,11 +125,11 @@ def import_state_file(cluster, host):
 
 def leave_a_vote(cluster, height):
     """Kill all replicas after a request that only the leader's guard has accepted."""
-    holder, node = cluster.holder, cluster.sentries[0]
-    node.connect(holder)
+    leader, node = cluster.leader, cluster.sentries[0]
+    node.connect(leader)
     assert cluster.ask(precommit(height - 1)).signed
     cluster.run(1.5)
-    cluster.links.block((holder, name) for name in cluster.others)
+    cluster.links.block((leader, name) for name in cluster.others)
     node.ask(precommit(height))
     cluster.run(0.01)
     cluster.kill(*cluster.hosts)

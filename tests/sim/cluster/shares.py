@@ -46,8 +46,8 @@ class _WatchedGuard:
         self._guard = guard
         self._judge = judge
 
-    def answer(self, holder, question):
-        answer = self._guard.answer(holder, question)
+    def answer(self, leader, question):
+        answer = self._guard.answer(leader, question)
         if isinstance(answer, Cosigned) and answer.shares and isinstance(question, Cosign):
             epoch = self._sharing.get(question.epoch)
             assert epoch is not None
@@ -55,8 +55,8 @@ class _WatchedGuard:
                 self._judge.share(self._name, epoch, sign_bytes, signatories)
         return answer
 
-    def peer_down(self, holder):
-        self._guard.peer_down(holder)
+    def peer_down(self, leader):
+        self._guard.peer_down(leader)
 
 
 def _messages_of(question):

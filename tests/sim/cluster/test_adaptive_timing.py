@@ -33,7 +33,7 @@ def leases(cluster, names=()):
 def signing(folder, size=3, **options):
     """Return a cluster whose node is connected to the leader."""
     cluster = Cluster(folder, size, **options).up()
-    cluster.sentries[0].connect(cluster.holder)
+    cluster.sentries[0].connect(cluster.leader)
     vote(cluster, [1])
     return cluster
 
@@ -66,17 +66,17 @@ def test_distant_replicas_start_and_fail_over(tmp_path, round_trip, machine):
     cluster = Cluster(tmp_path)
     cluster.links.slow_down(round_trip)
     cluster.start()
-    assert cluster.run(20, until=lambda: cluster.activated and cluster.holder)
+    assert cluster.run(20, until=lambda: cluster.activated and cluster.leader)
     vote(cluster, range(1, 4))
-    cluster.kill(cluster.holder, machine=machine)
-    assert cluster.run(1 + (12 if machine else 7) * round_trip, until=lambda: cluster.holder)
+    cluster.kill(cluster.leader, machine=machine)
+    assert cluster.run(1 + (12 if machine else 7) * round_trip, until=lambda: cluster.leader)
 
 
 @pytest.mark.parametrize("size", [3, 5])
 @pytest.mark.parametrize("leads", [False, True], ids=["follower", "leader"])
 def test_one_slow_replica_does_not_stretch_the_others(tmp_path, size, leads):
     cluster = signing(tmp_path, size)
-    slow = cluster.holder if leads else cluster.others[0]
+    slow = cluster.leader if leads else cluster.others[0]
     cluster.links.slow_down(0.6, cluster.links.around(slow))
     assert not cluster.run(8, until=lambda: leases(cluster, cluster.others_than(slow)) != {0.4})
     assert cluster.process(slow).network.patience > 2
@@ -94,8 +94,8 @@ def test_one_slow_follower_does_not_wait_longer_for_a_hung_leader(tmp_path, slow
     if has_recovered:
         disk(cluster, slow, 0.0)
     assert leases(cluster) == {0.4}
-    cluster.stop(cluster.holder)
-    assert cluster.run(0.75 + (1.0 if slowdown is peer_links else 0), until=lambda: cluster.holder)
+    cluster.stop(cluster.leader)
+    assert cluster.run(0.75 + (1.0 if slowdown is peer_links else 0), until=lambda: cluster.leader)
 
 
 @pytest.mark.parametrize(("size", "threshold", "distant"), [(3, 0, 1), (3, 2, 1), (5, 0, 1), (5, 0, 2)])
@@ -104,7 +104,7 @@ def test_distant_leader_stays_if_its_node_would_be_as_far_from_any_other(
     tmp_path, round_trip, size, threshold, distant
 ):
     cluster = signing(tmp_path, size, threshold=threshold)
-    slow, before = [cluster.holder, *cluster.others][:distant], term(cluster)
+    slow, before = [cluster.leader, *cluster.others][:distant], term(cluster)
     cluster.links.slow_down(round_trip, [way for name in slow for way in cluster.links.around(name)])
     assert median(vote(cluster, range(2, 14))) < round_trip + 0.015
     assert term(cluster) == before
@@ -112,7 +112,7 @@ def test_distant_leader_stays_if_its_node_would_be_as_far_from_any_other(
 
 def test_leadership_goes_to_the_node_although_another_replica_is_nearer_to_a_majority(tmp_path):
     cluster = signing(tmp_path)
-    (remote, third), central = cluster.others, cluster.holder
+    (remote, third), central = cluster.others, cluster.leader
     cluster.links.slow_down(0.1, cluster.links.around(remote))
     cluster.links.slow_down(0.04, cluster.links.ways(central, third))
     cluster.sentries[0].give_up()
@@ -120,13 +120,13 @@ def test_leadership_goes_to_the_node_although_another_replica_is_nearer_to_a_maj
     vote(cluster, range(2, 6))
     before = term(cluster)
     assert max(vote(cluster, range(6, 45))) < 0.115
-    assert (cluster.holder, term(cluster)) == (remote, before)
+    assert (cluster.leader, term(cluster)) == (remote, before)
 
 
 def test_one_slow_link_does_not_move_leadership(tmp_path):
     cluster = signing(tmp_path)
     before = term(cluster)
-    cluster.links.slow_down(0.6, cluster.links.ways(cluster.holder, cluster.others[0]))
+    cluster.links.slow_down(0.6, cluster.links.ways(cluster.leader, cluster.others[0]))
     assert max(vote(cluster, range(2, 12))) < 0.01
     assert term(cluster) == before
 
@@ -163,7 +163,7 @@ def test_leadership_follows_a_distant_node_between_two_blocks(tmp_path, delay):
     cluster.run(1 + delay)
     assert max(vote(cluster, [6])) < 2 * 0.6 + 0.015
     cluster.run(1)
-    assert cluster.holder == follower
+    assert cluster.leader == follower
     assert max(vote(cluster, [7])) < 0.6 + 0.015
 
 
@@ -179,7 +179,7 @@ def test_lease_is_bounded_and_status_names_the_latency(tmp_path):
 def test_leadership_does_not_wander_while_the_nodes_replica_has_a_slow_disk(tmp_path):
     cluster = signing(tmp_path)
     before = term(cluster)
-    disk(cluster, cluster.holder, 0.3)
+    disk(cluster, cluster.leader, 0.3)
     vote(cluster, range(2, 40))
     assert term(cluster) <= before + 1
 
@@ -188,18 +188,18 @@ def test_leadership_does_not_wander_while_the_nodes_replica_has_a_slow_disk(tmp_
 @pytest.mark.parametrize("everywhere", [False, True], ids=["leader", "all"])
 def test_slow_disks_do_not_move_leadership_back_and_forth(tmp_path, seconds, everywhere):
     cluster = signing(tmp_path)
-    first, before = cluster.holder, term(cluster)
+    first, before = cluster.leader, term(cluster)
     for name in cluster.hosts if everywhere else [first]:
         cluster.hosts[name].sync_seconds = seconds, seconds
     vote(cluster, range(2, 5))
     settled = term(cluster)
     vote(cluster, range(5, 20))
     assert term(cluster) == settled <= before + 4
-    assert (cluster.holder == first) == everywhere
+    assert (cluster.leader == first) == everywhere
     for host in cluster.hosts.values():
         host.sync_seconds = 0.0, 0.0
     vote(cluster, range(20, 50))
-    assert (cluster.holder, leases(cluster)) == (cluster.sentries[0].connected, {0.4})
+    assert (cluster.leader, leases(cluster)) == (cluster.sentries[0].connected, {0.4})
 
 
 @pytest.mark.parametrize("ttl", [0.05, 5.0])
@@ -216,7 +216,7 @@ def test_default_ttl_changes_one_replica_at_a_time(tmp_path, ttl):
             vote(cluster, [next(heights), next(heights)])
             before = term(cluster)
             assert max(vote(cluster, [next(heights)])) < 0.01
-            assert (cluster.holder, term(cluster)) == (leader, before)
+            assert (cluster.leader, term(cluster)) == (leader, before)
 
 
 @pytest.mark.parametrize(("round_trip", "ttls"), [(0.6, (0.4, 0.4, 0.4)), (0.0, (0.1, 0.4, 3.0))])

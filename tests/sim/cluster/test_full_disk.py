@@ -16,12 +16,12 @@ def signing(folder, size):
 def test_leader_with_full_disk_does_not_delay_change(tmp_path):
     """The leader's disk fills up just before its guard closes, and the other four continue without it."""
     cluster = signing(tmp_path, 5)
-    holder, driver = cluster.holder, cluster.others[1]
-    guard = cluster.process(holder).chain.guard
+    leader, driver = cluster.leader, cluster.others[1]
+    guard = cluster.process(leader).chain.guard
     promise = guard.promise
 
     def fill_up(*asked):
-        cluster.hosts[holder].disk.full = True
+        cluster.hosts[leader].disk.full = True
         return promise(*asked)
 
     guard.promise = fill_up
@@ -33,7 +33,7 @@ def test_leader_with_full_disk_does_not_delay_change(tmp_path):
 def test_change_does_not_start_without_disk_space(tmp_path):
     """One of three guards is lost and another has a full disk, so closing the third would halt signing."""
     cluster = signing(tmp_path, 3)
-    full = cluster.holder
+    full = cluster.leader
     cluster.hosts[full].disk.full = True
     begin_change(cluster, cluster.others[1])
     cluster.run(4)

@@ -51,7 +51,7 @@ class TestChainAdvanced:
         cluster.run(0.5)
         cluster.start(away)
         cluster.run(1)
-        cluster.kill((cluster.holder, third)[dies])
+        cluster.kill((cluster.leader, third)[dies])
         cluster.run(1)
         assert are_signed(cluster, 31) == [True]
 
@@ -227,8 +227,8 @@ class TestFrequentPolls:
     def hear_only_late_reports(self, cluster, seconds):
         """Return a follower that has lost the leader, and gets the other follower's messages steadily but late."""
         observer, peer = cluster.others
-        cluster.sentries[0].connect(cluster.holder)
-        cluster.links.block(cluster.links.ways(observer, cluster.holder))
+        cluster.sentries[0].connect(cluster.leader)
+        cluster.links.block(cluster.links.ways(observer, cluster.leader))
         for tenths in range(round(10 * seconds) + 1):  # A sudden delay would end the connection.
             cluster.links.slow[peer, observer] = (tenths / 10, tenths / 10)
             cluster.run(0.4)

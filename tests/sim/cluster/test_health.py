@@ -62,7 +62,7 @@ def test_partition_between_two_replicas_leaves_no_fault_tolerance(tmp_path):
     cluster.links.block(cluster.links.ways(one, other))
     cluster.run(ELSEWHERE_SECONDS)
     assert common_status(cluster) == (True, 0)
-    assert cluster.process(one).replica.others.reported(other)[0] == cluster.holder
+    assert cluster.process(one).replica.others.reported(other)[0] == cluster.leader
 
 
 def test_status_relayed_before_a_direct_connection_is_not_shown_after_it(tmp_path):
@@ -95,10 +95,10 @@ def test_offline_replica_is_distinguished_from_one_that_just_left(tmp_path):
 
 def test_replica_without_share_adds_no_fault_tolerance(tmp_path):
     cluster = Cluster(tmp_path, threshold=2).up()
-    holder, (one, other) = cluster.holder, cluster.others
+    leader, (one, other) = cluster.leader, cluster.others
     lose_share(cluster, one)
     assert common_status(cluster) == (True, 0)
-    assert lacking(verdicts(cluster)[holder]) == (
+    assert lacking(verdicts(cluster)[leader]) == (
         f"{one}: it has no key share; run `cmkms shares renew` to give it one",
     )
     lose_share(cluster, other)
@@ -132,7 +132,7 @@ def test_home_from_before_last_change_is_reported_with_remedy(tmp_path):
     home, backup = cluster.hosts[old].home.path, tmp_path / "backup"
     copytree(home, backup)
     renew_guard(cluster, old)
-    change(cluster, cluster.holder)
+    change(cluster, cluster.leader)
     assert common_status(cluster) == (True, 1)
     # Restart all replicas, so that none remembers the newer guard.
     cluster.kill(*cluster.hosts)
@@ -153,6 +153,6 @@ def test_replicas_with_unreachable_key_store_add_no_fault_tolerance(tmp_path):
     cluster.run(1.5)
     assert common_status(cluster) == (True, 0)
     assert cluster.ask(prevote(20), within=SOON).signed
-    cluster.kill(cluster.holder)
+    cluster.kill(cluster.leader)
     cluster.run(2.0)
     assert common_status(cluster) == (False, 0)

@@ -28,7 +28,7 @@ def test_leadership_follows_node_within_one_second(cluster):
         node.give_up()
         node.connect(cluster.others[0])
         node.begin()
-        assert cluster.run(1.0, until=lambda: cluster.holder == node.connected)
+        assert cluster.run(1.0, until=lambda: cluster.leader == node.connected)
 
 
 def slow_down_a_followers_store(folder, seconds):
@@ -37,7 +37,7 @@ def slow_down_a_followers_store(folder, seconds):
     for host in cluster.hosts.values():
         host.store_seconds = 0.005
     cluster.up()
-    serve_a_node(cluster, cluster.holder)
+    serve_a_node(cluster, cluster.leader)
     cluster.sentries[0].give_up()
     host = cluster.hosts[cluster.others[0]]
     cluster.kill(host.name)
@@ -52,7 +52,7 @@ def test_one_slow_key_store_request_does_not_keep_leadership_from_the_node(tmp_p
     cluster, host = slow_down_a_followers_store(tmp_path, seconds)
     host.store_seconds = 0.005
     serve_a_node(cluster, host.name)
-    assert cluster.run(5.0, until=lambda: cluster.holder == host.name)
+    assert cluster.run(5.0, until=lambda: cluster.leader == host.name)
 
 
 @pytest.mark.parametrize("jitter", [0.0, 0.1])
@@ -68,7 +68,7 @@ def test_key_store_that_stays_slow_gets_neither_the_leadership_nor_endless_probe
     cluster.run(8.0)
     requests = cluster.process(host.name).chain.key.durations
     before = len(requests)
-    assert not cluster.run(PROBE_SECONDS, until=lambda: cluster.holder == host.name)
+    assert not cluster.run(PROBE_SECONDS, until=lambda: cluster.leader == host.name)
     assert len(requests) <= before + 1 < requests.maxlen
 
 
@@ -78,52 +78,52 @@ def test_leadership_does_not_flap_between_two_nodes(cluster):
         node.pace = 0.3
         node.begin()
     cluster.run(1.5)
-    holder, term = cluster.holder, cluster.process(cluster.holder).replica.leadership.term
-    assert holder in {node.connected for node in cluster.sentries}
+    leader, term = cluster.leader, cluster.process(cluster.leader).replica.leadership.term
+    assert leader in {node.connected for node in cluster.sentries}
     cluster.run(12.0)
-    assert (cluster.holder, cluster.process(holder).replica.leadership.term) == (holder, term)
+    assert (cluster.leader, cluster.process(leader).replica.leadership.term) == (leader, term)
 
 
 def test_leader_chosen_by_operator_stays_although_node_is_elsewhere(cluster):
-    left, to = cluster.holder, cluster.others[1]
+    left, to = cluster.leader, cluster.others[1]
     serve_a_node(cluster, left)
     assert hand_over(cluster, to, left) == f"{left} is already the leader"
     assert not hand_over(cluster, left, to)
-    assert cluster.run(1.0, until=lambda: cluster.holder == to)
+    assert cluster.run(1.0, until=lambda: cluster.leader == to)
     cluster.run(12.0)
-    assert cluster.holder == to
+    assert cluster.leader == to
     cluster.kill(*cluster.others_than(left))
     cluster.start(cluster.others_than(left)[0])
-    assert cluster.run(5.0, until=lambda: bool(cluster.holder))
+    assert cluster.run(5.0, until=lambda: bool(cluster.leader))
 
 
 @pytest.mark.parametrize("at", [0, 1])
 def test_handover_can_be_requested_on_any_replica(cluster, at):
-    left, here, to = cluster.holder, cluster.others[0], cluster.others[at]
+    left, here, to = cluster.leader, cluster.others[0], cluster.others[at]
     serve_a_node(cluster, left)
     assert not hand_over(cluster, here, to)
-    assert cluster.run(4.0, until=lambda: cluster.holder == to)
+    assert cluster.run(4.0, until=lambda: cluster.leader == to)
     cluster.run(12.0)
-    assert cluster.holder == to
+    assert cluster.leader == to
 
 
 def test_another_replica_leads_immediately_if_handover_target_stops(cluster):
     """Otherwise each restart in a rolling upgrade would need an election, which stalls signing for half a second."""
-    left, to = cluster.holder, cluster.others[0]
+    left, to = cluster.leader, cluster.others[0]
     cluster.begin_to_leave(to)
     assert not hand_over(cluster, left, to)
-    assert cluster.run(0.1, until=lambda: cluster.holder not in {"", to})
+    assert cluster.run(0.1, until=lambda: cluster.leader not in {"", to})
 
 
 def test_stopping_replica_does_not_regain_leadership(cluster):
     """It would decline the transfer, and the node would have to wait for an election."""
-    left = cluster.holder
+    left = cluster.leader
     serve_a_node(cluster, left, pace=0.05)
     cluster.process(left).replica.resign()
-    assert cluster.run(0.1, until=lambda: cluster.holder not in {"", left})
-    holder, term = cluster.holder, cluster.process(cluster.holder).replica.leadership.term
+    assert cluster.run(0.1, until=lambda: cluster.leader not in {"", left})
+    leader, term = cluster.leader, cluster.process(cluster.leader).replica.leadership.term
     cluster.run(2.0)
-    assert (cluster.holder, cluster.process(holder).replica.leadership.term) == (holder, term)
+    assert (cluster.leader, cluster.process(leader).replica.leadership.term) == (leader, term)
 
 
 def hand_over(cluster, name, to=""):
@@ -135,9 +135,9 @@ def hand_over(cluster, name, to=""):
 def test_membership_change_never_produces_two_leaders(tmp_path, seed):
     """One of the three members has not heard from the leader for a while, and the two new members never have."""
     cluster = Cluster(tmp_path, 5, seed=seed).up()
-    leader, third, cut_off = [cluster.holder, *cluster.others][:3]
+    leader, third, cut_off = [cluster.leader, *cluster.others][:3]
     change(cluster, leader, leader, third, cut_off)
-    leader = cluster.holder
+    leader = cluster.leader
     cut_off = next(name for name in (third, cut_off) if name != leader)
     cluster.links.block(cluster.links.ways(leader, cut_off))
     cluster.run(0.7)

@@ -32,7 +32,7 @@ def cluster(tmp_path):
 
 def ready(cluster):
     cluster.up()
-    cluster.sentries[0].connect(cluster.holder)
+    cluster.sentries[0].connect(cluster.leader)
     assert cluster.ask(prevote(5)).signed
     cluster.run(0.5)
     return cluster
@@ -56,34 +56,34 @@ def accepted_by(process):
 class TestRepliesBeforeRollback:
     def test_peer_guard_replies_from_before_rollback_do_not_count(self, tmp_path):
         cluster = ready(Cluster(tmp_path, size=5))
-        holder = cluster.process(cluster.holder)
+        leader = cluster.process(cluster.leader)
         back, third, *rest = cluster.others
-        cluster.links.block([(name, cluster.holder) for name in (third, *rest)])
+        cluster.links.block([(name, cluster.leader) for name in (third, *rest)])
         asked = cluster.sentries[0].ask(prevote(6))
-        both = sorted((holder.host.name, back))
-        assert cluster.run(0.05, until=lambda: accepted_by(holder) == [both])
-        claim = holder.replica.others.get(back).guards[CHAIN]
-        report_guard(holder, back, replace(claim, sequence=claim.sequence - 1))
-        cluster.links.unblock([(third, holder.host.name)])
+        both = sorted((leader.host.name, back))
+        assert cluster.run(0.05, until=lambda: accepted_by(leader) == [both])
+        claim = leader.replica.others.get(back).guards[CHAIN]
+        report_guard(leader, back, replace(claim, sequence=claim.sequence - 1))
+        cluster.links.unblock([(third, leader.host.name)])
         cluster.run(0.02)
         assert asked.answer is None
-        assert accepted_by(holder) == [sorted((holder.host.name, third))]
+        assert accepted_by(leader) == [sorted((leader.host.name, third))]
         cluster.heal()
         assert cluster.run(5, until=lambda: asked.signed)
 
     def test_local_guard_replies_from_before_rollback_do_not_count(self, cluster):
-        holder = cluster.process(cluster.holder)
+        leader = cluster.process(cluster.leader)
         second, third = cluster.others
-        cluster.links.block([(second, holder.host.name), (third, holder.host.name)])
+        cluster.links.block([(second, leader.host.name), (third, leader.host.name)])
         asked = cluster.sentries[0].ask(prevote(6))
-        assert cluster.run(0.05, until=lambda: accepted_by(holder) == [[holder.host.name]])
-        record = holder.chain.guard.record
-        holder.network.handlers.received(second, DisableGuard(CHAIN, record.file_id, record.sequence + 1))
-        assert holder.chain.guard.phase is GuardPhase.ARMED
-        holder.network.handlers.received(second, signed_sequence(holder.host, record.file_id, record.sequence + 1))
-        assert holder.chain.guard.phase is GuardPhase.DISABLED
-        assert not any(holder.host.name in names for names in accepted_by(holder))
-        cluster.links.unblock([(second, holder.host.name)])
+        assert cluster.run(0.05, until=lambda: accepted_by(leader) == [[leader.host.name]])
+        record = leader.chain.guard.record
+        leader.network.handlers.received(second, DisableGuard(CHAIN, record.file_id, record.sequence + 1))
+        assert leader.chain.guard.phase is GuardPhase.ARMED
+        leader.network.handlers.received(second, signed_sequence(leader.host, record.file_id, record.sequence + 1))
+        assert leader.chain.guard.phase is GuardPhase.DISABLED
+        assert not any(leader.host.name in names for names in accepted_by(leader))
+        cluster.links.unblock([(second, leader.host.name)])
         cluster.run(0.005)
         assert asked.answer is None
         cluster.heal()
@@ -123,8 +123,8 @@ class TestRollbackWithoutProof:
             cluster.kill(name)
             cluster.start(name)
             cluster.run(2)
-        assert "was rolled back" in self.problems(cluster, cluster.holder)[name]
-        assert self.problems(cluster, name) == {name: f"this guard was rolled back, according to {cluster.holder}"}
+        assert "was rolled back" in self.problems(cluster, cluster.leader)[name]
+        assert self.problems(cluster, name) == {name: f"this guard was rolled back, according to {cluster.leader}"}
         assert self.renews(cluster, name)
         renew_guard(cluster, name)
         change(cluster, name)

@@ -21,12 +21,12 @@ def test_change_completes_after_crashed_replica_restarts(tmp_path, first):
     assert cluster.ask(prevote(1)).signed
     for write in range(first, WRITES, EVERY):
         new, dies = cluster.others
-        dies = (dies, new, cluster.holder)[write % 3]
+        dies = (dies, new, cluster.leader)[write % 3]
         renew_guard(cluster, new)
-        number = cluster.process(cluster.holder).chain.roster.number
+        number = cluster.process(cluster.leader).chain.roster.number
         disk = cluster.hosts[dies].disk
         disk.kill_at = disk.operations + write
-        begin_change(cluster, cluster.holder)
+        begin_change(cluster, cluster.leader)
         cluster.run(1.5)
         disk.kill_at = 0
         if cluster.hosts[dies].process is None:
@@ -57,7 +57,7 @@ def test_interrupted_change_concludes_while_the_clocks_differ(tmp_path, size, on
         cluster.hosts[name].wall_jump = number * skew
         cluster.start(name)
     assert cluster.run(
-        RECOVERY_SECONDS, until=lambda: cluster.holder and all(run.chain.roster.number > 1 for run in cluster.running)
+        RECOVERY_SECONDS, until=lambda: cluster.leader and all(run.chain.roster.number > 1 for run in cluster.running)
     )
     assert cluster.ask(prevote(2)).signed
 
@@ -108,4 +108,4 @@ def _all_sign(cluster, number):
         process.chain.roster and process.chain.guards.claim.answers_for(process.chain.roster.id)
         for process in cluster.running
     )
-    return len(rosters) == 1 and armed and rosters.pop().number > number and bool(cluster.holder)
+    return len(rosters) == 1 and armed and rosters.pop().number > number and bool(cluster.leader)

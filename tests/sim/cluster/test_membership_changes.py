@@ -52,24 +52,24 @@ class TestOfflineReplica:
 def test_two_guards_with_same_vote_both_keep_it(tmp_path, apart):
     """Both were partitioned while a host was replaced. The first one's report must not block the second's vote."""
     cluster = Cluster(tmp_path, 6).up()
-    holder, node = cluster.holder, cluster.sentries[0]
+    leader, node = cluster.leader, cluster.sentries[0]
     new, other, replaced, *rest = cluster.others
-    change(cluster, holder, *cluster.others_than(new))
+    change(cluster, leader, *cluster.others_than(new))
     assert cluster.ask(prevote(100)).signed
-    node.connect(holder)
-    apart_from = {name: cluster.links.around(name) for name in (holder, other)}
+    node.connect(leader)
+    apart_from = {name: cluster.links.around(name) for name in (leader, other)}
     cluster.links.block(way for ways in apart_from.values() for way in ways)
-    cluster.links.unblock(cluster.links.ways(holder, other))
+    cluster.links.unblock(cluster.links.ways(leader, other))
     node.ask(prevote(101))
     cluster.run(0.1)
     node.give_up()
-    assert cluster.run(5, until=lambda: cluster.holder not in {"", holder})
+    assert cluster.run(5, until=lambda: cluster.leader not in {"", leader})
     renew_guard(cluster, new)
     change(cluster, rest[0], *cluster.others_than(replaced))
     cluster.links.unblock(apart_from[other])
     cluster.run(apart)
     cluster.heal()
-    assert cluster.run(5, until=lambda: counts(cluster, holder) and counts(cluster, other))
+    assert cluster.run(5, until=lambda: counts(cluster, leader) and counts(cluster, other))
     cluster.kill(*rest)
     assert cluster.ask(prevote(101)).signed
 
@@ -78,12 +78,12 @@ class TestRemovedReplica:
     @pytest.fixture
     def spare(self, five):
         """Remove the leader from the membership and return its name."""
-        name = five.holder
+        name = five.leader
         change(five, name, *five.others)
         return name
 
     def test_removed_replica_does_not_lead(self, five, spare):
-        assert five.holder not in {"", spare}
+        assert five.leader not in {"", spare}
         assert five.ask(prevote(200), within=1.0).signed
 
     def test_remaining_members_elect_leader_without_removed_replicas(self, five, spare):
@@ -93,13 +93,13 @@ class TestRemovedReplica:
         assert five.ask(prevote(200), within=3.0).signed
 
     def test_removed_replica_can_be_added_again(self, five, spare):
-        begin_change(five, five.holder)
+        begin_change(five, five.leader)
         assert five.run(1.5, until=lambda: counts(five, spare))
 
 
 def test_replica_that_missed_reset_catches_up(five):
     """All operators approved a testnet reset, but one replica crashed before its watermark was reset."""
-    late = next(name for name in five.hosts if name != five.holder)
+    late = next(name for name in five.hosts if name != five.leader)
     lower(five)
     assert five.run(5, until=lambda: any(process.chain.guards.claim.roster_id.number == 2 for process in five.running))
     five.kill(late, machine=True)

@@ -18,21 +18,21 @@ def test_only_replica_that_reaches_majority_becomes_leader(tmp_path, seed):
     cluster.kill(*gone)
     cluster.links.block(cluster.links.ways(one, other))
     cluster.run(3)
-    assert not cluster.holder
+    assert not cluster.leader
     cluster.start(back)
     assert cluster.ask(prevote(25), within=8.0).signed
-    assert cluster.holder == back
+    assert cluster.leader == back
 
 
-@pytest.mark.parametrize(("size", "between_reaches"), [(3, "a majority"), (5, "a majority"), (5, "only the holder")])
+@pytest.mark.parametrize(("size", "between_reaches"), [(3, "a majority"), (5, "a majority"), (5, "only the leader")])
 def test_replica_that_signs_through_intermediary_reports_can_sign(tmp_path, size, between_reaches):
     """It reaches neither the leader nor a majority of guards, but only the leader's connectivity matters."""
     cluster = Cluster(tmp_path, size).up()
     between, apart, *rest = cluster.others
-    if size == 3 or between_reaches == "only the holder":
+    if size == 3 or between_reaches == "only the leader":
         cluster.disable(apart)
-    cut = [(apart, name) for name in (cluster.holder, *rest)]
-    if between_reaches == "only the holder":
+    cut = [(apart, name) for name in (cluster.leader, *rest)]
+    if between_reaches == "only the leader":
         cut += [(between, name) for name in rest]
     for pair in cut:
         cluster.links.block(cluster.links.ways(*pair))
@@ -53,15 +53,15 @@ def test_two_conflicting_nodes_both_get_responses_across_partition(tmp_path, see
     If another guard accepted the second node's vote, neither could reach a majority.
     """
     cluster = Cluster(tmp_path, sentries=2, seed=seed).up()
-    holder, (other, gone) = cluster.holder, cluster.others
-    for sentry, name in zip(cluster.sentries, (holder, other), strict=True):
+    leader, (other, gone) = cluster.leader, cluster.others
+    for sentry, name in zip(cluster.sentries, (leader, other), strict=True):
         sentry.connect(name)
     if lost == "guard":
         cluster.disable(gone)
     else:
         cluster.kill(gone)
     cluster.run(0.5)
-    link = [way for name in (other, gone) for way in cluster.links.ways(holder, name)]
+    link = [way for name in (other, gone) for way in cluster.links.ways(leader, name)]
     cluster.links.block(link)
     for_a_block = cluster.sentries[0].ask(prevote(11))
     cluster.run(0.05)
@@ -77,19 +77,19 @@ def test_two_conflicting_nodes_both_get_responses_across_partition(tmp_path, see
 def test_replica_that_reaches_two_guards_becomes_leader(tmp_path):
     """Two replicas can each reach only their own guard, because the one between them has a disabled guard."""
     cluster = Cluster(tmp_path).up()
-    holder, (between, other) = cluster.holder, cluster.others
-    cluster.sentries[0].connect(holder)
+    leader, (between, other) = cluster.leader, cluster.others
+    cluster.sentries[0].connect(leader)
     cluster.disable(between)
     cluster.run(1)
-    assert cluster.holder == holder
-    cluster.links.block(cluster.links.ways(holder, other))
+    assert cluster.leader == leader
+    cluster.links.block(cluster.links.ways(leader, other))
     cluster.run(0.1)
     assert cluster.ask(prevote(6), within=5).signed
-    assert cluster.run(2, until=lambda: cluster.holder == between)
+    assert cluster.run(2, until=lambda: cluster.leader == between)
     cluster.run(2)
     for height in range(7, 17):
         assert cluster.ask(prevote(height)).took < 0.1
-    assert cluster.holder == between
+    assert cluster.leader == between
 
 
 @pytest.mark.parametrize("lost", ["the third replica", "the leader"])
@@ -100,7 +100,7 @@ def test_refusal_reaches_node_through_replica_with_disabled_guard(tmp_path, lost
     assert cluster.ask(prevote(20)).signed
     cluster.run(1)
     cluster.disable(apart)
-    cluster.links.block(cluster.links.ways(apart, third if lost == "the third replica" else cluster.holder))
+    cluster.links.block(cluster.links.ways(apart, third if lost == "the third replica" else cluster.leader))
     cluster.run(3)
     cluster.sentries[0].connect(apart)
     asked = cluster.sentries[0].ask(prevote(19))

@@ -51,18 +51,18 @@ def test_lagging_node_is_refused_even_if_one_guard_accepted_its_vote(tmp_path):
     """
     cluster = Cluster(tmp_path, sentries=2).up()
     laggard, _ = cluster.sentries
-    past = cluster.holder
+    past = cluster.leader
     cluster.isolate(past)
     laggard.connect(past)
     laggard.ask(prevote(1, 1))
     cluster.run(0.1)
     laggard.give_up()
     cluster.run(2.0)
-    cluster.disable(*{*cluster.hosts} - {past, cluster.holder})
+    cluster.disable(*{*cluster.hosts} - {past, cluster.leader})
     cluster.links.unblock(tuple(cluster.links.cut))
     cluster.run(1.0)
     for sentry in cluster.sentries:
-        sentry.connect(cluster.holder)
+        sentry.connect(cluster.leader)
     asked = laggard.ask(prevote(1, 0))
     cluster.run(0.05)
     assert asked.answer is None
@@ -111,9 +111,9 @@ def leases(cluster):
 def test_membership_can_change_again_after_leader_was_removed(tmp_path):
     """The three remaining replicas must not wait for the removed leader during the next change."""
     cluster = Cluster(tmp_path, 5, seed=3).up()
-    holder, (driver, *others) = cluster.holder, cluster.others
+    leader, (driver, *others) = cluster.leader, cluster.others
     change(cluster, driver, driver, *others[:2])
-    assert cluster.holder != holder
+    assert cluster.leader != leader
     change(cluster, driver, driver)
     assert cluster.ask(prevote(1000), within=2.0).signed
     assert [member.id for member in cluster.process(driver).chain.roster.members] == [driver]

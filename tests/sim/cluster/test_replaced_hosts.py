@@ -28,15 +28,15 @@ def replaced(machines):
     machines.replace("node-2")
     cluster.kill("node-0", "node-1")
     cluster.start(*THREE)
-    assert cluster.run(5, until=lambda: bool(cluster.holder))
+    assert cluster.run(5, until=lambda: bool(cluster.leader))
     cluster.run(1)
     return machines
 
 
 def test_new_host_cannot_lead_before_it_is_a_member(replaced):
     cluster = replaced.cluster
-    assert cluster.holder != "node-2"
-    assert not cluster.process(cluster.holder).replica.leadership.hand_over("node-2")
+    assert cluster.leader != "node-2"
+    assert not cluster.process(cluster.leader).replica.leadership.hand_over("node-2")
     assert cluster.ask(prevote(102)).signed
     assert replaced.change("node-0", THREE)["ok"]
     assert cluster.ask(prevote(103)).signed

@@ -16,7 +16,7 @@ ONE, TWO = precommit(10), precommit(10, block=BLOCK_B)
 def cluster(tmp_path):
     """A cluster with one node connected to the leader and a second connected to a follower."""
     cluster = Cluster(tmp_path, sentries=2).up()
-    cluster.sentries[0].connect(cluster.holder)
+    cluster.sentries[0].connect(cluster.leader)
     cluster.sentries[1].connect(cluster.others[0])
     return cluster
 
@@ -43,14 +43,14 @@ class TestGuardDataLoss:
 
     def test_new_guard_file_accepts_nothing(self, cluster):
         """The lost guard accepted one block with the leader, and would accept another with the third replica."""
-        holder, (forgets, third) = cluster.holder, cluster.others
-        cluster.links.block([(third, holder), (holder, third), (forgets, holder)])
+        leader, (forgets, third) = cluster.leader, cluster.others
+        cluster.links.block([(third, leader), (leader, third), (forgets, leader)])
         cluster.sentries[0].ask(ONE)
         accepted = vote_sign_bytes(CHAIN, ONE.vote)
         assert cluster.run(0.1, until=lambda: cluster.hosts[forgets].watermark[1] == accepted)
         cluster.kill(forgets)
         empty_home(cluster.hosts[forgets])
-        cluster.isolate(holder)
+        cluster.isolate(leader)
         cluster.start(forgets)
         cluster.sentries[1].connect(third)
         asked = cluster.sentries[1].ask(TWO)
@@ -67,9 +67,9 @@ class TestGuardDataLoss:
     @pytest.mark.parametrize("remembers", [False, True])
     def test_restored_guard_does_not_count_if_peer_saw_it_further_ahead(self, cluster, remembers):
         """This holds even if its home still has the last signature, because it may have lost more than that."""
-        holder, (forgets, third) = cluster.holder, cluster.others
+        leader, (forgets, third) = cluster.leader, cluster.others
         before = cluster.image(forgets)
-        cluster.links.block(cluster.links.ways(holder, third))
+        cluster.links.block(cluster.links.ways(leader, third))
         assert cluster.ask(ONE).signed
         cluster.run(1.5)
         assert cluster.hosts[third].watermark[1] is None
@@ -78,7 +78,7 @@ class TestGuardDataLoss:
         if not remembers:
             cluster.hosts[forgets].home.last_issued_file(CHAIN).unlink()
         cluster.start(forgets)
-        cluster.isolate(holder)
+        cluster.isolate(leader)
         cluster.sentries[1].connect(third)
         asked = cluster.sentries[1].ask(TWO)
         cluster.run(20)

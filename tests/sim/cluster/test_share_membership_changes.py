@@ -79,7 +79,7 @@ def test_growing_and_shrinking_barely_delay_signing(tmp_path, monkeypatch):
     machines.move(machines.names[:3], machines.names)
     assert machines.longest < LONGEST_SECONDS
     assert machines.kept_old_shares
-    leader = machines.cluster.holder
+    leader = machines.cluster.leader
     staying = [name for name in machines.names if name != leader][:3]
     machines.move([*staying, leader], staying)
     assert machines.longest < LONGEST_SECONDS

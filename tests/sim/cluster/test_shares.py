@@ -16,7 +16,7 @@ def cluster(tmp_path):
 
 def test_unresponsive_cosigner_is_replaced(cluster):
     assert cluster.ask(precommit(1)).signed
-    for name in sorted(set(cluster.hosts) - {cluster.holder}):
+    for name in sorted(set(cluster.hosts) - {cluster.leader}):
         cluster.stop(name)
         assert cluster.ask(precommit(2, int(name[-1])), within=0.2).signed
         cluster.resume(name)
@@ -45,7 +45,7 @@ def test_replica_without_share_does_not_become_leader(tmp_path):
     for path in cluster.hosts["node-0"].home.chain_dir(CHAIN).glob("share-*"):
         path.unlink()
     cluster.up()
-    assert cluster.holder != "node-0"
+    assert cluster.leader != "node-0"
     assert cluster.ask(prevote(1), within=0.5).signed
 
 
@@ -58,7 +58,7 @@ def test_lost_share_is_replaced_when_threshold_exceeds_majority(tmp_path):
 
 
 def test_false_share_reports_from_one_replica_do_not_prevent_signing(cluster):
-    first, liar = cluster.holder, cluster.process(cluster.others[0]).chain.sharing
+    first, liar = cluster.leader, cluster.process(cluster.others[0]).chain.sharing
     old, send = liar.current, liar._send
 
     def lie(member, message):
@@ -69,7 +69,7 @@ def test_false_share_reports_from_one_replica_do_not_prevent_signing(cluster):
 
     liar._send, liar.get = lie, lambda _number: None
     cluster.run(12.0)
-    assert cluster.holder == first
+    assert cluster.leader == first
     assert cluster.ask(prevote(1), within=1.0).signed
 
 

@@ -13,10 +13,10 @@ HEIGHTS = 40
 
 def _slowed(folder, slow):
     cluster = Cluster(folder).up()
-    holder = cluster.holder
-    cluster.links.slow.update(dict.fromkeys(cluster.links.around(holder), slow))
+    leader = cluster.leader
+    cluster.links.slow.update(dict.fromkeys(cluster.links.around(leader), slow))
     cluster.lines.clear()
-    return cluster, holder
+    return cluster, leader
 
 
 def _leases(cluster):
@@ -25,8 +25,8 @@ def _leases(cluster):
 
 @pytest.mark.parametrize("slow", SLOW)
 def test_slow_leader_is_replaced(tmp_path, slow):
-    cluster, holder = _slowed(tmp_path, slow)
-    cluster.sentries[0].unreachable.add(holder)
+    cluster, leader = _slowed(tmp_path, slow)
+    cluster.sentries[0].unreachable.add(leader)
     for height in range(1, HEIGHTS):
         assert cluster.ask(precommit(height), within=BUDGET_SECONDS if height == 1 else 0.1).signed
         cluster.run(0.5)

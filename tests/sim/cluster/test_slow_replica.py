@@ -38,7 +38,7 @@ def term(cluster):
 def check_budget(folder, slowdown, severity, pace, *, leads, seconds=20, **options):
     cluster, node = relayed(folder, pace, has_stores=slowdown in {store, erratic_store}, **options)
     before = term(cluster)
-    slowdown(cluster, cluster.holder if leads else cluster.others[0], severity)
+    slowdown(cluster, cluster.leader if leads else cluster.others[0], severity)
     assert node.missed(seconds) * pace <= (BUDGET_SECONDS if leads else 0)
     assert term(cluster) - before <= (2 if leads else 0)
 
@@ -71,7 +71,7 @@ def test_budget_holds_with_five_replicas_and_with_key_shares(tmp_path, slowdown,
 
 def test_reconnecting_follower_does_not_take_the_leader_for_an_earlier_release(tmp_path):
     cluster, node = relayed(tmp_path, 0.5)
-    leader, lossy, before = cluster.holder, cluster.others[0], term(cluster)
+    leader, lossy, before = cluster.leader, cluster.others[0], term(cluster)
     loss(cluster, lossy, 0.25)
     for _ in range(12):
         cluster.links.end(frozenset((leader, lossy)))
@@ -82,10 +82,10 @@ def test_reconnecting_follower_does_not_take_the_leader_for_an_earlier_release(t
 def test_budget_holds_after_a_guard_was_replaced(tmp_path):
     cluster, node = relayed(tmp_path, 0.5)
     renew_guard(cluster, renewed := cluster.others[0])
-    change(cluster, cluster.holder)
+    change(cluster, cluster.leader)
     node.connect(cluster.process(renewed))
     cluster.run(3)
-    peer_links(cluster, cluster.holder, 0.19)
+    peer_links(cluster, cluster.leader, 0.19)
     assert node.missed(8) * 0.5 <= BUDGET_SECONDS
 
 
@@ -102,25 +102,25 @@ def test_leadership_stays_if_all_replicas_slow_down_together(tmp_path, slowdown,
 @pytest.mark.parametrize(("seconds", "moves"), [(0.017, False), (0.025, True)])
 def test_difference_under_20_ms_moves_nothing(tmp_path, seconds, moves):
     cluster, node = relayed(tmp_path, 0.5)
-    disk(cluster, leader := cluster.holder, seconds)
+    disk(cluster, leader := cluster.leader, seconds)
     assert not node.missed(8)
-    assert (cluster.holder != leader) == moves
+    assert (cluster.leader != leader) == moves
 
 
 def test_occasional_slow_writes_move_nothing(tmp_path):
     cluster, node = relayed(tmp_path, 0.5)
     before = term(cluster)
     for _ in range(4):
-        disk(cluster, cluster.holder, 0.1)
+        disk(cluster, cluster.leader, 0.1)
         node.missed(0.5)
-        disk(cluster, cluster.holder, 0.0)
+        disk(cluster, cluster.leader, 0.0)
         node.missed(2)
     assert term(cluster) == before
 
 
 def test_every_replica_reports_both_times(tmp_path):
     cluster, node = relayed(tmp_path, 0.5)
-    disk(cluster, slow := cluster.holder, 0.2)
+    disk(cluster, slow := cluster.leader, 0.2)
     node.missed(5)
     for process in cluster.running:
         reason = rf"because {slow} was slow: [2-9]\d\d ms per signature, against \d\.\d+ ms"
@@ -131,42 +131,42 @@ def test_slowness_that_moves_on_is_escaped_each_time(tmp_path):
     cluster, node = relayed(tmp_path, 0.5)
     for _ in range(3):
         cluster.links.slow.clear()
-        peer_links(cluster, cluster.holder, 0.19)
+        peer_links(cluster, cluster.leader, 0.19)
         assert node.missed(HOLD_DOWN_SECONDS / 2) * 0.5 <= BUDGET_SECONDS
 
 
 def test_leadership_returns_to_the_node_only_after_the_hold_down(tmp_path):
     cluster, node = relayed(tmp_path, 1.0, has_stores=True)
-    store(cluster, first := cluster.holder, 0.3)
-    assert cluster.run(5, until=lambda: cluster.holder not in {"", first})
+    store(cluster, first := cluster.leader, 0.3)
+    assert cluster.run(5, until=lambda: cluster.leader not in {"", first})
     store(cluster, first, 0.005)
     cluster.run(1)
     cluster.process(first).chain.key.durations.extend([0.005] * 20)  # As if many probes had been prompt since.
-    assert not cluster.run(HOLD_DOWN_SECONDS - 2, until=lambda: cluster.holder == first)
+    assert not cluster.run(HOLD_DOWN_SECONDS - 2, until=lambda: cluster.leader == first)
     assert not node.missed(15)
-    assert cluster.holder == node.dispatcher.order[0]
+    assert cluster.leader == node.dispatcher.order[0]
 
 
 @pytest.mark.parametrize("size", [3, 5])
 @pytest.mark.parametrize("seed", range(1, 4))
 def test_slow_replica_that_wins_an_election_gives_way_at_once(tmp_path, seed, size):
     cluster, node = relayed(tmp_path, 0.5, size, has_stores=True, seed=seed)
-    store(cluster, slow := cluster.holder, 0.4)
+    store(cluster, slow := cluster.leader, 0.4)
     node.missed(5)
-    cluster.kill(cluster.holder)
+    cluster.kill(cluster.leader)
     cluster.run(0.25)
-    assert cluster.holder in cluster.others_than(slow)
+    assert cluster.leader in cluster.others_than(slow)
 
 
 def test_operators_choice_yields_to_a_slowdown_but_not_back_to_the_replica_that_was_left(tmp_path):
     cluster, node = relayed(tmp_path, 0.5)
-    left, (chosen, third) = cluster.holder, cluster.others
+    left, (chosen, third) = cluster.leader, cluster.others
     operate(cluster.process(left).replica, {"do": "hand over", "to": chosen})
     node.missed(2)
-    assert cluster.holder == chosen
+    assert cluster.leader == chosen
     peer_links(cluster, chosen, 0.19)
     assert node.missed(5) * 0.5 <= BUDGET_SECONDS
-    assert cluster.holder == third
+    assert cluster.leader == third
 
 
 def test_operator_can_choose_the_leader_from_a_slow_replica(tmp_path):
@@ -176,7 +176,7 @@ def test_operator_can_choose_the_leader_from_a_slow_replica(tmp_path):
     node.missed(3)
     operate(cluster.process(slow).replica, {"do": "hand over", "to": chosen})
     assert node.missed(5) * 0.5 <= BUDGET_SECONDS
-    assert cluster.holder == chosen
+    assert cluster.leader == chosen
 
 
 def rewrite_times(cluster, monkeypatch, sender, rewrite):
@@ -197,12 +197,12 @@ def test_liar_cannot_make_the_leader_give_way_twice_in_one_hold_down(tmp_path, m
     for name in cluster.hosts:
         disk(cluster, name, 0.05)
     rewrite_times(cluster, monkeypatch, liar, lambda _time: SigningTime(0.0, 0.0, 0.0, 0.0))
-    honest = cluster.holder
-    assert cluster.run(8, until=lambda: cluster.holder == liar)
+    honest = cluster.leader
+    assert cluster.run(8, until=lambda: cluster.leader == liar)
     cluster.run(0.1)
     cluster.process(liar).replica.leadership.hand_over(honest)
     assert not node.missed(HOLD_DOWN_SECONDS - 2)
-    assert (cluster.holder, term(cluster)) == (honest, before + 2)
+    assert (cluster.leader, term(cluster)) == (honest, before + 2)
 
 
 def downgrade(cluster, monkeypatch, name):
@@ -223,24 +223,24 @@ def downgrade(cluster, monkeypatch, name):
 @pytest.mark.parametrize(("slowdown", "severity"), HARMFUL, ids=name_of)
 def test_one_upgraded_peer_is_enough(tmp_path, monkeypatch, slowdown, severity):
     cluster, node = relayed(tmp_path, 0.5, has_stores=slowdown in {store, erratic_store})
-    leader, (earlier, upgraded) = cluster.holder, cluster.others
+    leader, (earlier, upgraded) = cluster.leader, cluster.others
     downgrade(cluster, monkeypatch, earlier)
-    assert cluster.holder == leader
+    assert cluster.leader == leader
     slowdown(cluster, leader, severity)
     assert node.missed(8) * 0.5 <= BUDGET_SECONDS
-    assert cluster.holder == upgraded
+    assert cluster.leader == upgraded
 
 
 def test_leader_of_an_earlier_release_is_asked_to_hand_over(tmp_path, monkeypatch):
     cluster, node = relayed(tmp_path, 0.5)
     earlier = cluster.others[0]
     downgrade(cluster, monkeypatch, earlier)
-    operate(cluster.process(cluster.holder).replica, {"do": "hand over", "to": earlier})
+    operate(cluster.process(cluster.leader).replica, {"do": "hand over", "to": earlier})
     assert not node.missed(3)
-    assert cluster.holder == earlier
+    assert cluster.leader == earlier
     peer_links(cluster, earlier, 0.19)
     assert node.missed(8) * 0.5 <= BUDGET_SECONDS
-    assert cluster.holder in cluster.others_than(earlier)
+    assert cluster.leader in cluster.others_than(earlier)
 
 
 def test_messages_that_an_earlier_release_skips_do_not_replace_heartbeats(tmp_path):

@@ -30,7 +30,7 @@ def test_lost_quorum(tmp_path, threshold):
 @pytest.mark.parametrize(("failed", "stage"), [(2, Stage.FAILED_DISK), (1, Stage.QUORUM)])
 def test_failed_disks_are_blamed_only_if_they_alone_cost_the_quorum(tmp_path, failed, stage):
     cluster = signed_up_to(tmp_path, 10)
-    leader, others = cluster.process(cluster.holder), cluster.others
+    leader, others = cluster.process(cluster.leader), cluster.others
     for process in map(cluster.process, others):
         process.host.besieged = True
         process.run(lambda guard=process.chain.guard: guard.disable("a write failed"))
@@ -44,13 +44,13 @@ def test_suspected_second_signer(tmp_path):
     for process in cluster.running:
         process.host.besieged = True
         process.run(lambda chain=process.chain: chain.observe_precommit(conflicting, KEY.sign(conflicting)))
-    assert held_at(cluster, cluster.process(cluster.holder)).stage is Stage.CUSTODY
+    assert held_at(cluster, cluster.process(cluster.leader)).stage is Stage.CUSTODY
 
 
 def test_misses_of_another_signer_are_not_blamed_on_the_node(tmp_path):
     cluster = signed_up_to(tmp_path, 10)
     stop_node(cluster)
-    leader = cluster.process(cluster.holder)
+    leader = cluster.process(cluster.leader)
     assert why_unserved(leader.chain, (), ()).stage is Stage.CONNECTION
     leader.run(leader.chain.export_key)
     assert why_unserved(leader.chain, (), ()).stage is Stage.PROCESSING

@@ -93,7 +93,7 @@ def test_reset_needs_approval_only_from_members(tmp_path):
     assert cluster.ask(prevote(100)).signed
     renewed = cluster.others[0]
     change(cluster, renewed, renewed)
-    assert cluster.holder == renewed
+    assert cluster.leader == renewed
     lower(cluster, renewed)
     cluster.run(3)
     assert cluster.ask(prevote(1)).signed
@@ -154,16 +154,16 @@ def test_membership_change_ignores_unfinished_votes_from_before_reset(tmp_path):
     cluster.run(2)
     assert cluster.ask(prevote(99)).signed
     cluster.run(0.5)
-    holder, node = cluster.holder, cluster.sentries[0]
-    assert holder != late
-    node.connect(holder)
+    leader, node = cluster.leader, cluster.sentries[0]
+    assert leader != late
+    node.connect(leader)
     # The leader loses its links one by one, and then its host fails.
-    cluster.links.block([way for way in cluster.links.around(holder) if late not in way])
+    cluster.links.block([way for way in cluster.links.around(leader) if late not in way])
     node.ask(prevote(100))
     cluster.run(0.3)
     node.give_up()
-    cluster.kill(holder, machine=True)
+    cluster.kill(leader, machine=True)
     cluster.run(3)
-    rest = [name for name in cluster.hosts if name != holder]
+    rest = [name for name in cluster.hosts if name != leader]
     change(cluster, rest[0], *rest)
     assert cluster.ask(prevote(100), within=60).signed

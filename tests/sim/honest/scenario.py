@@ -34,7 +34,7 @@ class Life:
         for host in self.cluster.hosts.values():
             host.rpc = partial(ChainRpc, self.chain)
         self._start()
-        assert self.cluster.run(10, until=lambda: self.cluster.activated and bool(self.cluster.holder))
+        assert self.cluster.run(10, until=lambda: self.cluster.activated and bool(self.cluster.leader))
         self.cluster.chain.jumps = True
         self.node = self.cluster.sentries[0]
         self.round = 0

@@ -252,9 +252,9 @@ class Attacker:
         process = self._cluster.hosts[self._name].process
         # Keep the real guard file ID and sequence number, because a guard that looks rolled back never counts again.
         claim = replace(process.chain.guards.claim, reason="because", **changes)
-        term, holder = self._term(), self._random.choice(("", self._name, *self._honest))
+        term, leader = self._term(), self._random.choice(("", self._name, *self._honest))
         hears = tuple(self._honest)
-        return Status(term, holder, hears, self._random.randrange(3), (record.chain_id,), (claim,))
+        return Status(term, leader, hears, self._random.randrange(3), (record.chain_id,), (claim,))
 
     def _status(self, record):
         phases = (GuardPhase.ARMED, GuardPhase.BOUND, GuardPhase.UNBOUND, GuardPhase.DISABLED)

@@ -116,5 +116,5 @@ def _sign_on(cluster, honest):
         asked = cluster.sentries[number].ask(prevote(height + number))
         cluster.run(HEALING_SECONDS, until=lambda asked=asked: asked.answer is not None)
         assert asked.signed, (
-            f"the others do not sign without it: {cluster.process(cluster.holder or honest[0]).chain.waiting_for}"
+            f"the others do not sign without it: {cluster.process(cluster.leader or honest[0]).chain.waiting_for}"
         )

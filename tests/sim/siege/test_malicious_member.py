@@ -89,7 +89,7 @@ def test_used_up_heights_need_approval_of_all_operators(tmp_path):
 def test_malicious_leader_cannot_refuse_needed_vote(tmp_path):
     cluster = Cluster(tmp_path, 3, seed=7).up()
     assert cluster.ask(prevote(1)).signed
-    liar = cluster.process(cluster.holder)
+    liar = cluster.process(cluster.leader)
     received = liar.network.handlers.received
 
     def refuse(member, message):

@@ -29,7 +29,7 @@ class Case:
     """A fault that `harm` injects and `undo` reverts after `seconds`.
 
     Attributes:
-        holder: Whether the victim is the leader.
+        leader: Whether the victim is the leader.
         at_node: Whether the victim is the replica that serves the node.
         final: Whether the cluster is unusable afterward.
         disk_bytes: The size of each home's disk, or 0 for no limit.
@@ -38,7 +38,7 @@ class Case:
     name: str
     harm: Callable
     undo: Callable = _nothing
-    holder: bool = True
+    leader: bool = True
     at_node: bool = False
     seconds: float = _SHORT
     final: bool = False
@@ -79,7 +79,7 @@ async def _cut_from_replicas(drill, victim):
     stage.network.cut_both([stage.address(victim)], stage.peers(victim))
 
 
-async def _cut_from_holder(drill, victim):
+async def _cut_from_leader(drill, victim):
     stage = drill.stage
     stage.network.cut_both(
         [stage.address(victim)], [stage.address(await asyncio.to_thread(stage.cluster.holder) or victim)]
@@ -185,8 +185,8 @@ async def _start_node(drill, victim):
 def _cases():
     yield Case("leader-killed", _kill, _start)
     yield Case("leader-killed-at-node", _kill, _start, at_node=True)
-    yield Case("follower-killed", _kill, _start, holder=False)
-    yield Case("follower-killed-at-node", _kill, _start, holder=False, at_node=True)
+    yield Case("follower-killed", _kill, _start, leader=False)
+    yield Case("follower-killed-at-node", _kill, _start, leader=False, at_node=True)
     yield Case("leader-stopped", _terminate, _start)
     yield Case("leader-stopped-at-node", _terminate, _start, at_node=True)
     yield Case("leader-frozen", _freeze, _thaw)
@@ -198,21 +198,21 @@ def _cases():
     yield Case("leader-deaf", _deaf, mend)
     yield Case("leader-mute", _mute, mend)
     yield Case("leader-slow-network", _slow, mend, seconds=_PAST_A_READ)
-    yield Case("follower-cut-off", _cut_off, mend, holder=False)
-    yield Case("follower-cut-off-at-node", _cut_off, mend, holder=False, at_node=True, seconds=_PAST_A_READ)
+    yield Case("follower-cut-off", _cut_off, mend, leader=False)
+    yield Case("follower-cut-off-at-node", _cut_off, mend, leader=False, at_node=True, seconds=_PAST_A_READ)
     yield Case("node-cut-from-its-replica", _cut_from_node, mend, at_node=True, seconds=_PAST_A_READ)
-    yield Case("leader-and-nodes-replica-apart", _cut_from_holder, mend, holder=False, at_node=True)
+    yield Case("leader-and-nodes-replica-apart", _cut_from_leader, mend, leader=False, at_node=True)
     yield Case("two-killed", _kill_two, _start)
     yield Case("all-killed", _kill_all, _start, seconds=1.0)
     yield Case("replicas-all-apart", _cut_replicas, mend)
     yield Case("weather", _foul_weather, mend)
     yield Case("leader-slow-disk-50ms", slow_disk(0.05), right_dials)
-    yield Case("follower-slow-disk-50ms", slow_disk(0.05), right_dials, holder=False)
+    yield Case("follower-slow-disk-50ms", slow_disk(0.05), right_dials, leader=False)
     yield Case("leader-disk-hangs-3s", slow_disk(3.0), right_dials, seconds=5.0)
-    yield Case("follower-disk-hangs-3s", slow_disk(3.0), right_dials, holder=False, seconds=5.0)
+    yield Case("follower-disk-hangs-3s", slow_disk(3.0), right_dials, leader=False, seconds=5.0)
     yield Case("leader-full-disk", _fill_disk, _make_room, disk_bytes=_SMALL_DISK_BYTES)
     yield Case("leader-fused", slow_disk(FAILING), right_dials, final=True)
-    yield Case("follower-fused", slow_disk(FAILING), right_dials, holder=False, final=True)
+    yield Case("follower-fused", slow_disk(FAILING), right_dials, leader=False, final=True)
     yield Case("leader-clock-an-hour-ahead", _clock(_AN_HOUR), right_dials)
     yield Case("all-clocks-an-hour-back", _clocks(-_AN_HOUR), right_dials)
     yield Case("node-restarts", _stop_node, _start_node, at_node=True, seconds=1.0)

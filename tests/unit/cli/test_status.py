@@ -138,7 +138,7 @@ class TestOutput:
 def test_status_of_previous_release_is_parsed():
     body = json.loads(status_json(STATUS))
     for chain in body["chains"]:
-        for new in (*ChainHealth.__struct_fields__, "inclusion"):
+        for new in (*ChainHealth.__struct_encode_fields__, "inclusion"):
             if new not in {"can_sign", "waiting_for"}:
                 del chain[new]
     reported = read_status(json.dumps(body), "here")

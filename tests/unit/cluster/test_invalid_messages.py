@@ -21,11 +21,11 @@ def test_vote_from_non_voter_is_ignored():
 
 
 def test_garbage_is_rejected_and_changes_nothing(cluster):
-    holder = cluster.holder
+    leader = cluster.leader
     with pytest.raises(PeerError):
-        leadership(cluster, holder).received(cluster.others[0], b"garbage")
+        leadership(cluster, leader).received(cluster.others[0], b"garbage")
     cluster.run(1)
-    assert cluster.holder == holder
+    assert cluster.leader == leader
 
 
 def test_repeated_vote_counts_once():
@@ -55,12 +55,12 @@ def test_acknowledgment_from_another_term_neither_renews_lease_nor_commits():
 
 
 def test_vote_request_does_not_depose_a_leader(cluster):
-    holder, (liar, other) = cluster.holder, cluster.others
-    term = leadership(cluster, holder).term
-    for name in (holder, other):
+    leader, (liar, other) = cluster.leader, cluster.others
+    term = leadership(cluster, leader).term
+    for name in (leader, other):
         leadership(cluster, name).received(liar, encode(RequestVote(term + 8, LogEnd(9, 99), transfer=False)))
     cluster.run(1)
-    assert cluster.holder == holder
+    assert cluster.leader == leader
     assert {leadership(cluster, name).term for name in cluster.hosts} == {term}
 
 
@@ -68,9 +68,9 @@ def test_late_append_entries_does_not_truncate_the_view(cluster):
     """Such a message makes pysyncobj drop applied entries (audit S4), but the view keeps their content."""
     assert cluster.ask(prevote(5)).signed
     cluster.run(0.5)
-    holder, follower = cluster.holder, leadership(cluster, cluster.others[0])
+    leader, follower = cluster.leader, leadership(cluster, cluster.others[0])
     end = follower._raft.end
-    follower.received(holder, encode(AppendEntries(follower.term, 1.0, end.index, 1, 0, ())))
+    follower.received(leader, encode(AppendEntries(follower.term, 1.0, end.index, 1, 0, ())))
     assert follower._raft.end.index == 1
     assert follower.view.last_issued(CHAIN).hrs.height == 5
     cluster.run(0.5)

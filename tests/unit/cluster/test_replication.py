@@ -47,10 +47,10 @@ def test_replication_continues_after_majority_loses_its_logs(tmp_path, monkeypat
     for height in range(1, 50):
         assert cluster.ask(prevote(height)).signed
         cluster.run(0.1)
-    assert cluster.process(cluster.holder).replica.leadership._raft._first_index > 1
+    assert cluster.process(cluster.leader).replica.leadership._raft._first_index > 1
     cluster.start(away)
     cluster.run(1)
-    assert cluster.process(cluster.holder).replica.leadership.hand_over(cluster.others[0])
+    assert cluster.process(cluster.leader).replica.leadership.hand_over(cluster.others[0])
     cluster.run(1)
     for name in cluster.others:
         cluster.kill(name)

@@ -21,7 +21,7 @@ def test_vote_is_durable_before_it_is_sent(tmp_path):
         return say
 
     cluster.links.send = watched(cluster.links.send)
-    assert cluster.run(3, until=lambda: bool(cluster.holder))
+    assert cluster.run(3, until=lambda: bool(cluster.leader))
     assert voted
 
 

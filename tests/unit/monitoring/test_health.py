@@ -57,7 +57,7 @@ SIGNED = [
         "and 1 more replica can fail",
     ),
     (
-        "the holder reaches more than we do",
+        "the leader reaches more than we do",
         ChainView(BOTH_GONE, 2, leader="b"),
         0,
         ("but signing will stop if one more replica fails"),
@@ -85,7 +85,7 @@ UNSIGNED = [
     ("an election", ChainView(parts, 2, why_no_leader=Electing()), Electing()),
     ("its key is out of reach", ChainView(parts, 2, is_able=False, key=KeyNotRead()), KeyFails(KeyNotRead())),
     (
-        "the holder reaches fewer than we do",
+        "the leader reaches fewer than we do",
         ChainView(parts, 2, leader="b", is_able=False),
         LeaderCutOff("b"),
     ),

@@ -103,9 +103,9 @@ class IsolatedReplica:
         hello = Hello(PROTOCOL_VERSION, PROTOCOL_VERSION, "tested", member, member.encode().ljust(16), 400, MEMBERS, ())
         self.handlers.peer_up(member, hashlib.sha256(member.encode()).digest(), hello)
 
-    def report_leader(self, holder, *, by, able=()):
+    def report_leader(self, leader, *, by, able=()):
         """Deliver a heartbeat that names the leader."""
-        self.handlers.received(by, Status(3, holder, IDS, 0, able, ()))
+        self.handlers.received(by, Status(3, leader, IDS, 0, able, ()))
 
     def of_kind(self, kind):
         return [(at, to, message) for at, to, message in self.sent if isinstance(message, kind)]
