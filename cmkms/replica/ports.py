@@ -230,7 +230,7 @@ class Supervisor(Protocol):
         """Save `members` as this host's peer list. May raise `CmkmsError`."""
 
     def key_generated(self, key_id: KeyId, *, is_new: bool) -> None:
-        """Start signing with a threshold key once its public key is known. `is_new` means that DKG created it."""
+        """Start signing with a threshold key once its public key is known. `is_new` means that it never signed."""
 
     def key_split(self) -> None:
         """Restart the replica with its share of a key that was whole, dropping everything derived from that key."""

@@ -3,6 +3,7 @@
 import itertools
 import random
 from collections import defaultdict, deque
+from functools import partial
 
 from cmkms.config.home import Home
 from cmkms.monitoring.logs import Log, configure_logging
@@ -42,6 +43,8 @@ class SharingCluster:
         self.typed = {}
         self.live = {}
         self.keys_learnt = defaultdict(list)
+        self.self_activated = set()
+        """The replicas that would have activated the key without an operator."""
         self.dealings = defaultdict(list)
         """Each replica's reports of the sessions in which it was a dealer."""
         self.wires = {}
@@ -62,7 +65,7 @@ class SharingCluster:
                 random=self.random.randbytes,
                 log=Log(),
                 save_peers=lambda _members: None,
-                on_key=lambda _is_new, name=name: self.keys_learnt[name].append(self.live[name].key),
+                on_key=partial(self._on_key, name),
                 on_dealt=self.dealings[name].append,
             )
             self.live[name] = self._open(name, store, ports)
@@ -178,6 +181,11 @@ class SharingCluster:
     def _open(self, name, store, ports):
         listed = {other: self.typed.get(other, other.encode()) for other in self.lists.get(name, self.members)}
         return Sharing(self.chain, SavedPeers(name, listed, store), store, ports, self.renew)
+
+    def _on_key(self, name, is_new):
+        self.keys_learnt[name].append(self.live[name].key)
+        if is_new:
+            self.self_activated.add(name)
 
     def _send(self, name, to, data):
         if (name, to) in self.wires:

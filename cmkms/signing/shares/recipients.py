@@ -78,7 +78,7 @@ class SharingPorts(Struct, frozen=True):
         random: Returns the given number of cryptographically secure random bytes.
         log: The logger.
         save_peers: Stores these IDs as this host's peer list. Raises `CmkmsError` on failure.
-        on_key: Called with `Sharing.is_new` when the public key becomes known.
+        on_key: Called when the public key becomes known, with True if this process has just helped to generate it.
         on_dealt: Called with a human-readable description of each session in which this replica deals.
     """
 

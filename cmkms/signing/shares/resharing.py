@@ -104,6 +104,8 @@ class Sharing(DealingPolicy):
         """The last time at which no guard had a staged epoch."""
         self._made_at = ports.clock() - RETRY_SECONDS
         """When the last session succeeded. Sessions from before this process started are not known."""
+        self._staged_here = b""
+        """The ID of the last epoch that this process stored at the end of a session."""
         self._refused_at = -RETRY_SECONDS
         self._refusal: Problem | None = None
         """The reason a replica refused the last session, if the refusal is permanent."""
@@ -449,7 +451,7 @@ class Sharing(DealingPolicy):
         if not self._store.look_for_key():
             return self.plan_first_shares()
         self._announce()
-        self._ports.on_key(self.is_new)
+        self._ports.on_key(False)
         return None
 
     def _forget_unused_key(self) -> Problem | None:
@@ -544,6 +546,7 @@ class Sharing(DealingPolicy):
         if failure := self._write(lambda: self._store.stage(new)):
             self._fail(failure)
             return
+        self._staged_here = new.id
         self._announce()
         self._use_complete()
 
@@ -579,7 +582,7 @@ class Sharing(DealingPolicy):
                 self._use(epoch)
 
     def _use(self, epoch: Epoch) -> None:
-        is_new = not self.key
+        is_first = not self.key
         if self._write(lambda: self._store.use(epoch.id)):
             return
         self._log.info(
@@ -594,8 +597,9 @@ class Sharing(DealingPolicy):
         self._choose_epoch()
         self._announce()
         self._send_sealed(self._connected)
-        if is_new:
-            self._ports.on_key(self.is_new)
+        if is_first:
+            # Shares that were found on disk may come from a snapshot, and the key may have signed since.
+            self._ports.on_key(self.is_new and epoch.id == self._staged_here)
 
     def _send_sealed(self, members: Iterable[str]) -> None:
         """Send this replica's share, encrypted to the recovery key, for the peers to store."""

@@ -1,6 +1,7 @@
 """Tests for DKG and resharing under crashes and partitions. They must converge on one epoch without losing the key."""
 
 import itertools
+import shutil
 
 import pytest
 
@@ -19,6 +20,28 @@ def test_key_is_generated_once_all_replicas_connect_and_then_renewed(tmp_path):
     first = cluster.live["a"].current
     cluster.until(lambda: cluster.settled() and cluster.live["a"].current.number == first.number + 2, 200)
     assert cluster.recoverable() == {key}
+
+
+def test_homes_restored_to_the_middle_of_the_dkg_do_not_activate_the_key_again(tmp_path):
+    cluster = SharingCluster(tmp_path, ["a", "b", "c"])
+    snapshots = {}
+
+    def snapshot_unused_shares():
+        for name, home in cluster.homes.items():
+            if name not in snapshots and cluster.stored(name):
+                snapshots[name] = shutil.copytree(home.path, tmp_path / "snapshots" / name)
+
+    cluster.start()
+    cluster.run(3, snapshot_unused_shares)
+    assert cluster.self_activated == {"a", "b", "c"}
+    keys, cluster.self_activated = cluster.recoverable(), set()
+    for name, snapshot in snapshots.items():
+        cluster.kill(name)
+        shutil.rmtree(cluster.homes[name].path)
+        snapshot.rename(cluster.homes[name].path)
+    cluster.up()
+    assert max(map(len, cluster.keys_learnt.values())) == 2
+    assert (cluster.recoverable(), cluster.self_activated) == (keys, set())
 
 
 def test_lagging_replica_joins_resharing_without_lost_one(tmp_path):
