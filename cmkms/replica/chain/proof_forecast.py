@@ -114,13 +114,13 @@ class ProofForecast:
         self._withheld_since = min(self._withheld_since, now) if is_withheld else math.inf
         if self.reported is None or not isinstance(trust, MaybeRestored | Unproven) or record is None:
             return
-        since, height = trust.inquiry.watch.since, min(record.hrs.height + 1, MAX_HEIGHT)
-        interval = min(max(self._probed_at - since, _MIN_PROBE_SECONDS), _MAX_PROBE_SECONDS)
-        is_open = not self._tips or any(tip.height < height for tip in self._tips.values())
+        latest = max([record.hrs.height, *(tip.height for tip in self._tips.values())])
+        interval = min(max(self._probed_at - trust.inquiry.watch.since, _MIN_PROBE_SECONDS), _MAX_PROBE_SECONDS)
+        may_suggest = latest == record.hrs.height or self.needs_operator
         is_idle = self._verifier.height_of(Outcome.WAIT) is None  # A held vote makes its own queries.
-        if self.reported.needs_proof_at and is_open and is_idle and now >= self._probed_at + interval:
+        if self.reported.needs_proof_at and may_suggest and is_idle and now >= self._probed_at + interval:
             self._probed_at = now
-            self._rpc.ask(height)
+            self._rpc.ask(min(latest + 1, MAX_HEIGHT))
 
     # ---------------------------------------------------------------------------------------------------------- queries
 

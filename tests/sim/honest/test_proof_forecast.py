@@ -117,16 +117,18 @@ class ClockAhead(dict):
         super().__setitem__(height, began - 3600)
 
 
-def test_height_at_which_a_sentry_shows_a_lost_vote_is_never_suggested(tmp_path):
+@pytest.mark.parametrize("lost_blocks", [0, 1, 5])
+def test_height_at_which_a_sentry_shows_a_lost_vote_is_never_suggested(tmp_path, lost_blocks):
     validator = Validator(tmp_path)
     cluster = validator.cluster.up()
     validator.sign_blocks(2)
     snapshots = {name: validator.snapshot(name) for name in cluster.hosts}
+    validator.sign_blocks(lost_blocks)
     assert validator.vote()
     validator.lose_all_and_restore(snapshots)
     cluster.start()
-    assert commands(halted(validator)) == {f"{CONFIRM} 4"}
-    assert {one.proof.unknown_vote for one in statuses(validator)} == {"prevote at 3/0"}
+    assert commands(halted(validator)) == {f"{CONFIRM} {4 + lost_blocks}"}
+    assert {one.proof.unknown_vote for one in statuses(validator)} == {f"prevote at {3 + lost_blocks}/0"}
 
 
 def stop_for_a_while(life):
