@@ -32,7 +32,8 @@ EXAMPLES: Final = {
             --key priv_validator_key.json \\
             --replica kms-0=10.0.0.10:9430 --replica kms-1=10.0.0.11:9430 \\
             --replica kms-2=10.0.0.12:9430 \\
-            --validator-addr tcp://10.0.0.20:9440 --rpc http://10.0.0.30:26657
+            --validator-addr tcp://10.0.0.20:9440 \\
+            --rpc http://10.0.0.30:26657 --rpc http://10.0.0.31:26657
     """,
     "cluster activate": """
         # With `rpc` configured:
@@ -58,15 +59,19 @@ EXAMPLES: Final = {
         # Create the homes:
         cmkms import /etc/tmkms/tmkms.toml --out homes \\
             --replica kms-0=10.0.0.10:9430 --replica kms-1=10.0.0.11:9430 \\
-            --replica kms-2=10.0.0.12:9430
+            --replica kms-2=10.0.0.12:9430 \\
+            --validator-addr tcp://10.0.0.20:9440 \\
+            --rpc http://10.0.0.30:26657 --rpc http://10.0.0.31:26657
     """,
     "init": """
         cmkms init --standalone --chain-id testnet-1 \\
-            --validator-addr tcp://10.0.0.20:26659
+            --validator-addr tcp://10.0.0.20:9440 \\
+            --rpc http://10.0.0.30:26657 --rpc http://10.0.0.31:26657
     """,
     "chain add": """
         cmkms chain add testnet-2 --key /run/priv_validator_key.json \\
-            --validator-addr tcp://10.0.0.21:26659 --rpc http://10.0.0.31:26657
+            --validator-addr tcp://10.0.0.40:9440 \\
+            --rpc http://10.0.0.50:26657 --rpc http://10.0.0.51:26657
     """,
     "chain allow-height": "cmkms chain allow-height testnet-1 1042318",
     "relay": """

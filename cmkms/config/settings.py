@@ -149,10 +149,10 @@ CHAIN_ID: Final = Setting(
 )
 VALIDATOR_ADDR: Final = Setting(
     "validator_addr",
-    "The addresses on which the chain's nodes listen for a signer (their `priv_validator_laddr`): "
+    "The address of each node's relay or, without a relay, the node's `priv_validator_laddr`: "
     "`tcp://host:port`, `tcp://ID@host:port` to verify the node's ID, `noise://ID@host:port` (docs/KEYS.md) or "
     "`unix:///path`. A string or an array.",
-    "tcp://10.0.0.20:26659",
+    "tcp://10.0.0.20:9440",
     kind=Kind.LIST,
     metavar="ADDR",
     hint="Node's signer address: tcp://[ID@]host:port, noise://ID@host:port or unix:///path. Repeatable.",
@@ -188,12 +188,12 @@ RAW_BYTES: Final = Setting(
 )
 RPC: Final = Setting(
     "rpc",
-    "RPC endpoints of the chain's nodes. Include at least one sentry (a node that does not depend on a signer), "
+    "RPC endpoints of the chain's nodes. Include two independent sentries (nodes that do not depend on a signer), "
     "and list each node directly rather than through a load balancer. After a restart or an outage, cmkms "
     "queries them for what the key has signed, and a vote may wait for the response. It also uses them to count "
     "missed blocks and to detect another signer. By default a node's RPC listens only on 127.0.0.1; change "
     "`laddr` under `[rpc]` in the node's config.toml.",
-    "http://10.0.0.20:26657",
+    "http://10.0.0.30:26657",
     "none",
     kind=Kind.LIST,
     metavar="URL",

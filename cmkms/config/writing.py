@@ -47,7 +47,7 @@ _HEAD: Final = f"""\
 """
 
 _TAIL: Final = f"""\
-# How often key shares (docs/KEYS.md) are renewed, which invalidates any stolen shares.
+# How often key shares (docs/KEYS.md) are renewed. A stolen share does not combine with the renewed ones.
 #
 # [{settings.SHARES_TABLE}]
 # {settings.RENEW.key} = "{settings.RENEW.default}"
@@ -56,12 +56,14 @@ _TAIL: Final = f"""\
 #
 # [[{CHAIN_TABLE}]]
 # id = "testnet-1"
-# validator_addr = ["tcp://10.0.0.20:26659", "unix:///run/testnet-1/privval.sock"]
+# validator_addr = "tcp://10.0.0.20:9440"
+# rpc = ["http://10.0.0.30:26657", "http://10.0.0.31:26657"]
 # key = "priv/testnet-1/priv_validator_key.json"
 #
 # [[{CHAIN_TABLE}]]
 # id = "testnet-2"
-# validator_addr = "tcp://10.0.0.30:26659"
+# validator_addr = "tcp://10.0.0.40:9440"
+# rpc = ["http://10.0.0.50:26657", "http://10.0.0.51:26657"]
 # key = "priv/testnet-2/priv_validator_key.json"
 """
 

@@ -143,6 +143,7 @@ def refusal(state: GuardRecord, request: AcceptRequest) -> Refused | None:
     """Return the reason the guard declines to evaluate a request, or None if there is none."""
     if not signs_for(state.chain_id, request.chain_id):
         return Refused(RefusedBecause.CHAIN)
+    # The key ID `net#2` can belong to the chain `net` or to the chain `net#2`, so a vote for one rules out the other.
     if number_of(state.chain_id) > 1 and state.sign_bytes and chain_and_hrs_of(state.sign_bytes)[0] != request.chain_id:
         return Refused(RefusedBecause.CHAIN)
     if request.key_hash != state.key_hash:

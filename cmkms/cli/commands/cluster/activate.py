@@ -1,7 +1,8 @@
 """`cmkms cluster activate`: start signing above the last height that the key has signed (the cutover).
 
-Activation always requires an operator. State files and nodes can only raise the height at which signing starts. On a
-chain that is already active, the command can reclaim an exported key, raise the guards or unblock a skipped height.
+Activation requires an operator, unless the cluster has just generated the key. State files and nodes can only raise the
+height at which signing starts. On a chain that is already active, the command can reclaim an exported key, raise the
+guards or unblock a skipped height.
 """
 
 from __future__ import annotations
