@@ -62,14 +62,14 @@ class Validator:
 
     async def crash(self) -> float:
         """Kill the leader, and return the milliseconds until the next signature."""
-        self.cluster.kill(leader := self.cluster.wait_holder(READY_SECONDS))
+        self.cluster.kill(leader := self.cluster.wait_leader(READY_SECONDS))
         first, _ = await self.vote(1)
         await self._restart(leader)
         return first
 
     async def freeze(self) -> float:
         """Freeze the leader, and return the milliseconds until another replica leads."""
-        self.cluster.pause(leader := self.cluster.wait_holder(READY_SECONDS))
+        self.cluster.pause(leader := self.cluster.wait_leader(READY_SECONDS))
         others = [self.cluster.replica(member) for member in self.cluster.others(leader)]
         elapsed = _time_until(lambda: any((status := other.status()) and status.is_leader for other in others))
         self.cluster.kill(leader)

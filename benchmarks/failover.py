@@ -150,7 +150,7 @@ class Drill:
     async def _arrange(self, case: Case) -> str:
         """Reconnect the node until it reaches the replica that the case requires, and return the target."""
         for _ in range(20 * len(self.cluster.members)):
-            leader = await asyncio.to_thread(self.cluster.holder)
+            leader = await asyncio.to_thread(self.cluster.leader)
             serving = await asyncio.to_thread(self.cluster.connected_to, self.node.address)
             if leader and serving and (leader == serving) is (case.at_leader and case.at_node):
                 return leader if case.at_leader else serving

@@ -174,7 +174,7 @@ class Three:
             deadline = time.monotonic() + NOTICED_SECONDS
             while (serving := self._cluster.connected_to(address)) is None and time.monotonic() < deadline:
                 time.sleep(POLL_SECONDS)
-            if serving is not None and (serving == self._cluster.holder()) is at_leader:
+            if serving is not None and (serving == self._cluster.leader()) is at_leader:
                 return
         raise UnsettledError(f"{self.name}: could not establish the required connection\n{self._cluster.logs()}")
 
@@ -186,7 +186,7 @@ class Three:
 
     def confirm(self) -> None:
         serving = self._cluster.connected_to(self._address)
-        if serving is None or (serving == self._cluster.holder()) is not self._at_leader:
+        if serving is None or (serving == self._cluster.leader()) is not self._at_leader:
             raise UnsettledError(f"{self.name}: the leader or the connection changed during the measurement")
 
     @property

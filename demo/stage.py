@@ -153,7 +153,7 @@ class Stage:
 
     async def leader(self) -> str:
         """Return the leader, waiting until there is one."""
-        while (leader := await asyncio.to_thread(self.cluster.holder)) is None:  # noqa: ASYNC110 - polls other processes
+        while (leader := await asyncio.to_thread(self.cluster.leader)) is None:  # noqa: ASYNC110 - polls other processes
             await asyncio.sleep(_POLL_SECONDS)
         return leader
 

@@ -51,13 +51,13 @@ class PeerReport:
 class ReplicaStatus:
     """A snapshot of one replica's status.
 
-    `holder` is the leader's ID according to this replica, or empty if there is none. `last_signed` is the HRS of the
+    `leader` is the leader's ID according to this replica, or empty if there is none. `last_signed` is the HRS of the
     last signature it knows about, whichever replica issued it.
     """
 
     id: str
     is_leader: bool
-    holder: str
+    leader: str
     term: int
     can_sign: bool
     last_signed: HRS | None
@@ -85,7 +85,7 @@ def parse_status(body: bytes) -> ReplicaStatus:
         return ReplicaStatus(
             id=str(status["id"]),
             is_leader=bool(status["is_leader"]),
-            holder=str(status.get("leader_id", "")),
+            leader=str(status.get("leader_id", "")),
             term=int(status["term"]),
             can_sign=bool(status["can_sign"]),
             last_signed=_place(status["last_sign_state"]) if "last_sign_state" in status else None,

@@ -193,7 +193,7 @@ class CmkmsCluster:
         found = {member: replica.status() for member, replica in self._replicas.items() if replica.alive}
         return {member: status for member, status in found.items() if status is not None}
 
-    def holder(self) -> str | None:
+    def leader(self) -> str | None:
         """Return the replica that claims to be the leader. If several do, the highest term wins."""
         leading = [status for status in self.statuses().values() if status.is_leader]
         return max(leading, key=lambda status: status.term).id if leading else None
@@ -202,15 +202,15 @@ class CmkmsCluster:
         """Return the replica that is connected to the node at `address`, if any."""
         return next((member for member, status in self.statuses().items() if status.serves(address)), None)
 
-    def wait_holder(self, seconds: float, *, other_than: str | None = None) -> str:
+    def wait_leader(self, seconds: float, *, other_than: str | None = None) -> str:
         """Wait for a leader other than `other_than` and return its ID, or raise `SignerProcessError` on timeout."""
         deadline = time.monotonic() + seconds
-        while (holder := self.holder()) is None or holder == other_than:
+        while (leader := self.leader()) is None or leader == other_than:
             if time.monotonic() > deadline:
                 besides = f" besides {other_than}" if other_than else ""
                 raise SignerProcessError(f"nobody{besides} leads after {seconds:g} s\n{self.logs()}")
             time.sleep(_POLL_SECONDS)
-        return holder
+        return leader
 
     def logs(self) -> str:
         """Return the tail of each replica's log, together with what it is waiting for."""

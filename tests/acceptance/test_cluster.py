@@ -142,7 +142,7 @@ async def test_failover_after_leader_is_killed(cluster, height):
 
     answer = await cluster.node.sign_vote(prevote(height))
     assert answer.waited < TAKEOVER_SECONDS
-    assert await asyncio.to_thread(cluster.cluster.wait_holder, 5.0, other_than=leader) != leader
+    assert await asyncio.to_thread(cluster.cluster.wait_leader, 5.0, other_than=leader) != leader
 
 
 async def test_sign_state_survives_killing_all_replicas(cluster, height):

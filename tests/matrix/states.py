@@ -128,7 +128,7 @@ def waiting(at):
     with _cluster(at, 3) as cluster:
         cluster.initialise()
         cluster.start_all(never_signed=())
-        cluster.wait_holder(within(20))
+        cluster.wait_leader(within(20))
         yield cluster.homes["node-0"]
 
 

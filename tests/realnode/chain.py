@@ -83,7 +83,7 @@ class Chain:
 
     def leader(self):
         """Return the leader."""
-        return self.cluster.wait_holder(READY_SECONDS)
+        return self.cluster.wait_leader(READY_SECONDS)
 
     def check(self):
         """Verify every commit, that the node never had the key, and that the guard files cover the last commit.

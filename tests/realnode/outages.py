@@ -198,7 +198,7 @@ class Stage:
     async def strike(self, case):
         """Inject a fault, repair it, and count the missed precommits."""
         await self._until(lambda: self.cluster.ready() and self.node.witness.everybody_voted())
-        await self._until(lambda: self.cluster.holder() == self.serving())
+        await self._until(lambda: self.cluster.leader() == self.serving())
         victim = await asyncio.to_thread(self.serving)
         if not case.leader:
             victim = self.cluster.others(victim)[0]

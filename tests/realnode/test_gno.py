@@ -96,6 +96,6 @@ def test_gno_node_keeps_signing_through_failover(tmp_path, ended, through_relay,
     cluster.wait_ready(READY_SECONDS)
     node.wait_for_height(int(signed["height"]) + 10)
 
-    cluster.kill(cluster.wait_holder(READY_SECONDS))
+    cluster.kill(cluster.wait_leader(READY_SECONDS))
     node.wait_for_height(node.height() + 10)
     figure(f"{node.height() - int(signed['height'])} blocks signed by the replicas")

@@ -57,7 +57,7 @@ def test_leader_kills_cost_no_precommit(nodes, cluster, blocks, figure):
     kills = 0
     while (height := first.height()) < blocks:
         cluster.wait_ready(_BACK)
-        leader = cluster.wait_holder(_BACK)
+        leader = cluster.wait_leader(_BACK)
         cluster.kill(leader)
         kills += 1
         cluster.start(leader)

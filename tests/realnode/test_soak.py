@@ -87,7 +87,7 @@ class CommitChecker:
 
 
 def kill_leader(cluster):
-    while (leader := cluster.wait_holder(READY_SECONDS)) == SURVIVOR:
+    while (leader := cluster.wait_leader(READY_SECONDS)) == SURVIVOR:
         cluster.replica(SURVIVOR).command("cluster", "handover", "--home", str(cluster.homes[SURVIVOR]))
     cluster.kill(leader)
     cluster.start(leader)

@@ -72,7 +72,7 @@ class Attachment:
 
     async def leader(self):
         """Wait for a leader and return its ID."""
-        return await asyncio.to_thread(self.cluster.wait_holder, UP_SECONDS)
+        return await asyncio.to_thread(self.cluster.wait_leader, UP_SECONDS)
 
     async def served_by(self):
         """Wait until a replica serves the first node, and return its ID."""

@@ -43,7 +43,7 @@ async def test_votes_are_signed_while_the_leader_is_killed(moved, kms, node, ora
     def kill_leader_during_request(_operation, _arguments):
         if kms.calls["Sign"] >= before + 20:
             kms.recover()
-            killed.append(moved.wait_holder(READY))
+            killed.append(moved.wait_leader(READY))
             moved.kill(killed[0])
 
     kms.fault = kill_leader_during_request

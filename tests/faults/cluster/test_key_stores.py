@@ -29,7 +29,7 @@ async def test_replica_without_its_key_counts_toward_quorum_but_does_not_lead(cl
             await signed(node, vote(height))
         cluster.kill(gone)
         await signed(node, vote(4))
-        assert cluster.holder() == leads
+        assert cluster.leader() == leads
 
 
 @pytest.mark.slow
@@ -58,7 +58,7 @@ async def test_status_on_leader_reports_failed_hsm_of_a_follower(cluster, node, 
     for name, value in make_token(tmp_path, SECRET).items():
         monkeypatch.setenv(name, value)
     await signed(node, vote(1))
-    leader = await asyncio.to_thread(cluster.wait_holder, READY)
+    leader = await asyncio.to_thread(cluster.wait_leader, READY)
     dead = next(member for member in cluster.members if member != leader)
     config = cluster.replica(dead).home / "config.toml"
     table = f'[pkcs11]\nmodule = "{SOFTHSM}"\ntoken = "cmkms"\npin = "{SECRET}"\n'

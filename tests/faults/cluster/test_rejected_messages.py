@@ -40,7 +40,7 @@ def takes_the_lead(cluster, replica):
     """Ask for the leadership, which does not follow the node by itself while a busy host makes the store seem slow."""
     with suppress(OperatorError):  # It leads already, or an election is under way.
         call(Home(replica.home).control_socket, HandOver(to=replica.id))
-    return cluster.holder() == replica.id
+    return cluster.leader() == replica.id
 
 
 async def reject_then_sign(node, height):
@@ -67,7 +67,7 @@ async def test_oversized_extension_fails_on_leader_and_follower_but_next_vote_is
         await eventually(lambda: takes_the_lead(cluster, serving), cluster.logs, READY)
         await reject_then_sign(node, 2)
         await asyncio.to_thread(serving.command, "cluster", "handover", *home)
-        await asyncio.to_thread(cluster.wait_holder, READY, other_than=serving.id)
+        await asyncio.to_thread(cluster.wait_leader, READY, other_than=serving.id)
         await reject_then_sign(node, 4)
         status = unwrapped(await asyncio.to_thread(serving.command, "status", *home))
     assert status.startswith("CAN SIGN")

@@ -33,7 +33,7 @@ async def test_late_copies_are_not_refusals_but_a_restored_node_is_reported(unbo
         await signed(node, vote(1))
         await asyncio.to_thread(relay.wait_ready, READY)
         for first in range(2, 14, 3):
-            late = unborn.others(unborn.holder(), relay.first())[0]
+            late = unborn.others(unborn.leader(), relay.first())[0]
             unborn.pause(late)
             for height in range(first, first + 3):
                 await signed(node, vote(height))

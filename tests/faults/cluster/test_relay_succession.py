@@ -66,7 +66,7 @@ async def test_handover_under_load_closes_no_connection(unborn, node, relay):
 @pytest.mark.slow
 async def test_replica_that_owes_responses_keeps_its_connection(unborn, node, relay):
     standby = await asyncio.to_thread(relay.start_standby, READY)
-    late = unborn.others(unborn.holder(), relay.first())[0]
+    late = unborn.others(unborn.leader(), relay.first())[0]
     unborn.pause(late)
     await asyncio.sleep(1.2)  # The relay pings it once a second.
     assert await asyncio.to_thread(relay.process.wait_after, signal.SIGUSR1, READY) == 0

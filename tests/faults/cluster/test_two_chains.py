@@ -91,7 +91,7 @@ async def pair(tmp_path):
 async def test_both_chains_keep_signing_with_their_own_keys_after_failover(pair):
     await pair.sign()
     for _ in range(3):
-        leader = await asyncio.to_thread(pair.cluster.wait_holder, READY)
+        leader = await asyncio.to_thread(pair.cluster.wait_leader, READY)
         pair.cluster.kill(leader)
         await pair.sign()
         await pair.restart(leader)

@@ -78,7 +78,7 @@ class Drill:
     async def arrange(self, *, leader, at_node):
         """Reconnect the node until the topology fits the case, and return the replica to inject the fault into."""
         for _ in range(100):
-            leading = await asyncio.to_thread(self.stage.cluster.holder)
+            leading = await asyncio.to_thread(self.stage.cluster.leader)
             serving = await asyncio.to_thread(self.stage.cluster.connected_to, self.stage.node.address)
             if leading and serving:
                 if leader and (leading == serving) is at_node:
@@ -136,7 +136,7 @@ class Drill:
             else:
                 links = [f"{peer.id} {peer.connected} {peer.detail}" for peer in status.peers]
                 waits = status.waiting_for
-                said.append(f"{name}: can sign: {status.can_sign}, leader {status.holder}, waits: {waits}; {links}")
+                said.append(f"{name}: can sign: {status.can_sign}, leader {status.leader}, waits: {waits}; {links}")
         return said
 
 

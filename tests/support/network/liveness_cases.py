@@ -82,7 +82,7 @@ async def _cut_from_replicas(drill, victim):
 async def _cut_from_leader(drill, victim):
     stage = drill.stage
     stage.network.cut_both(
-        [stage.address(victim)], [stage.address(await asyncio.to_thread(stage.cluster.holder) or victim)]
+        [stage.address(victim)], [stage.address(await asyncio.to_thread(stage.cluster.leader) or victim)]
     )
 
 
