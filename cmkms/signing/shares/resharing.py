@@ -451,7 +451,7 @@ class Sharing(DealingPolicy):
         if not self._store.look_for_key():
             return self.plan_first_shares()
         self._announce()
-        self._ports.on_key(False)
+        self._ports.on_key(False)  # noqa: FBT003 - a `Callable` has no parameter names
         return None
 
     def _forget_unused_key(self) -> Problem | None:
