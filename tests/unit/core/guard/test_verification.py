@@ -64,7 +64,7 @@ class TestTable:
 
     def test_safety_page_lists_the_rows_in_order(self):
         page = (repository() / "docs/SAFETY.md").read_text()
-        rows = re.findall(r"^\| `([a-z-]+)` \| (.+) \| (Verify|Wait|Skip) \|$", page, re.MULTILINE)
+        rows = re.findall(r"^\| `([a-z-]+)` \| (.+) \| (Verify|Wait|Skip) \| .+ \|$", page, re.MULTILINE)
         assert rows == [(rule.name, rule.reason.capitalize(), rule.outcome.value.capitalize()) for rule in RULES]
 
     def test_outcome_determines_the_response(self):
