@@ -5,6 +5,7 @@ import contextlib
 import re
 import time
 
+from tests.drills.commands import DRASTIC
 from tests.drills.outcomes import DEADLINE_SECONDS, DrillError, require, until
 from tests.drills.terminal import together
 from tests.support.screens import unwrapped
@@ -13,7 +14,8 @@ _STREAK = 3
 """Consecutive blocks that must contain our precommit. Isolated misses are normal on a busy host."""
 _SELF_HEALING_SECONDS = DEADLINE_SECONDS / 5
 """How long the operator lets a degraded cluster recover on its own before following the advice in its status."""
-_DRASTIC_ADVICE = re.compile(r"cmkms (cluster (add|begin|remove|renew-guard)|guard replace)")
+_DRASTIC_ADVICE = re.compile(f"cmkms ({'|'.join(DRASTIC)}|cluster begin)")
+"""Earlier releases advise `cluster begin` instead of `cluster activate`."""
 
 
 def check_safety(site):

@@ -4,7 +4,7 @@ import re
 import shlex
 from typing import NamedTuple
 
-from tests.drills.commands import READ_ONLY
+from tests.support.read_only_commands import is_read_only
 
 _COMMAND = re.compile(r"`(?:sudo -u \S+ )?cmkms ([^`]+)`")
 _REPLICA = r"kms-\d+"
@@ -23,8 +23,7 @@ def remedies_in(message, here, everywhere):
     for line in message.splitlines():
         for match in _COMMAND.finditer(line):
             words = tuple(shlex.split(re.sub(r" --home \S+", "", match[1])))
-            is_read_only = not READ_ONLY.keys().isdisjoint({words[0], " ".join(words[:2])})
-            if not is_read_only and not any(map(_PLACEHOLDER.fullmatch, words)):
+            if not is_read_only(words) and not any(map(_PLACEHOLDER.fullmatch, words)):
                 replicas = _replicas(line[: match.start()], line[match.end() :], here, everywhere)
                 found += [Remedy(replica, words) for replica in replicas]
     return list(dict.fromkeys(found))

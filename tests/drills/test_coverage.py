@@ -4,10 +4,11 @@ import ast
 from pathlib import Path
 
 from tests.drills import procedures  # noqa: F401 - registers the steps
-from tests.drills.commands import OUT_OF_SCOPE, READ_ONLY
+from tests.drills.commands import DRASTIC, OUT_OF_SCOPE
 from tests.drills.secrets.procedures import PROCEDURES
 from tests.drills.steps import STEPS
 from tests.support.command_tree import tree
+from tests.support.read_only_commands import READ_ONLY
 
 COMMANDS = {name for name, _, is_listed in tree() if is_listed}
 DRILLED = {command for step in (*STEPS.values(), *PROCEDURES.values()) for command in step.commands}
@@ -16,12 +17,16 @@ EXEMPT = READ_ONLY.keys() | OUT_OF_SCOPE.keys()
 
 def test_every_command_is_drilled_or_exempt():
     uncovered = COMMANDS - DRILLED - EXEMPT
-    assert uncovered == set(), "add a procedure that runs these, or list them in tests/drills/commands.py"
+    assert uncovered == set(), "add a procedure that runs these, or list them in READ_ONLY or OUT_OF_SCOPE"
 
 
 def test_drilled_and_exempt_commands_exist():
     assert set() == DRILLED - COMMANDS
     assert set() == EXEMPT - COMMANDS
+
+
+def test_drastic_commands_have_their_current_names():
+    assert set() == DRASTIC - COMMANDS
 
 
 def test_no_drilled_command_is_exempt():

@@ -16,7 +16,7 @@ from cmkms.core.errors import CmkmsError
 from cmkms.secrets import KMSClient
 from tests.support.certificates import certify
 from tests.support.ports import free_port
-from tests.support.timeouts import within
+from tests.support.timeouts import wait_until, within
 
 OLD, NEW = "sha256:" + "ab" * 32, "sha256:" + "cd" * 32
 
@@ -54,14 +54,18 @@ class Service:
         flags = ["--chain-id", 1, "--node-id", number, "--home", self.home(number), "--dkg-at", 0]
         return [*flags, "--host", self.hosts[number], "--port", self.ports[number][1]]
 
-    def replace(self, *numbers):
-        """Add new servers to the configuration file and start them."""
+    def enter(self, *numbers):
+        """Add the servers' entries to the configuration file."""
         for number in numbers:
             ran = self.run(
                 "kms-server", "entry", "--node-id", number, "--home", self.home(number), "--url", "http://HOST"
             )
             self.keys[number] = re.search(r'public_key = "(.*)"', ran.stdout)[1]
         self.write()
+
+    def replace(self, *numbers):
+        """Add new servers to the configuration file and start them."""
+        self.enter(*numbers)
         for number in numbers:
             self.start(number)
 
@@ -173,4 +177,21 @@ def test_recovery_key_restores_a_lost_master_key(service):
     service.replace(1, 2)
     service.start(3)
     service.wait(lambda ran: ran.stdout.count("threshold 2 of 3") == 3)
+    assert service.application(OLD) == b"old"
+
+
+@pytest.mark.slow
+@pytest.mark.timeout(900)
+def test_unlisted_server_receives_a_share_once_its_entry_is_added(service):
+    service.mark_lost(3)
+    del service.keys[3]
+    service.write()
+    service.wait(lambda ran: ran.stdout.count("threshold 2 of 2") == 2)
+    service.start(3)
+    log = (service.folder / "3.log").read_text
+    wait_until(lambda: "this key server is not in the configuration file" in log(), within(60), "the warning", log)
+
+    service.enter(3)
+    service.wait(lambda ran: ran.stdout.count("threshold 2 of 3") == 3)
+    service.stop(1)
     assert service.application(OLD) == b"old"

@@ -5,25 +5,30 @@ Each test causes a problem, checks that it is reported as documented, and fixes 
 
 import asyncio
 import re
+import shutil
 import time
-from pathlib import Path
+from contextlib import ExitStack, closing
 
 import pytest
 
+from cmkms.core.guard.disk_operations import Disk
+from cmkms.core.guard.initial_watermark import NEVER_SIGNED
+from cmkms.core.guard.roster_id import Member
 from cmkms.problems.manual import entries, pattern
 from cmkms.replica.replica import HEARTBEAT_SECONDS
 from judge.signer_process import SignerProcessError
+from tests.support.guard_homes import open_offline
+from tests.support.operator import Operator
 from tests.support.ports import free_port
-from tests.support.replica_processes import CHAIN, READY, eventually
+from tests.support.read_only_commands import is_read_only
+from tests.support.replica_processes import CHAIN, READY, eventually, signed, vote
 from tests.support.screens import unwrapped
 
 pytestmark = [pytest.mark.timeout(300)]
 
 THREE = ("node-0", "node-1", "node-2")
 _COMMANDS = re.compile(r"`(?:sudo )?((?:cmkms|systemctl) [^`]+)`")
-_ADVISED = re.compile(
-    r"`(?:sudo )?((?:cmkms|systemctl) (?!doctor|status|history|key check)[^`]+)`(?: on (node-\d(?: and node-\d)*))?"
-)
+_ADVISED = re.compile(rf"{_COMMANDS.pattern}(?: on (node-\d(?: and node-\d)*))?")
 
 
 def disable(machines):
@@ -102,11 +107,14 @@ TROUBLES = {
 """For each message: the function that causes it, the host that reports it and the hosts that run the remedy."""
 
 
+def entry_of(quote):
+    return next(entry for entry in entries() if quote in entry.quotes)
+
+
 def named(quote):
     """Return the test parameter for a message. All but the first three are marked slow."""
     is_daily = quote in [*TROUBLES][:3]
-    name = re.sub(r"\W+", "-", quote).strip("-")[:40]
-    return pytest.param(quote, id=name, marks=[] if is_daily else pytest.mark.slow)
+    return pytest.param(quote, id=entry_of(quote).code, marks=[] if is_daily else pytest.mark.slow)
 
 
 @pytest.mark.parametrize("quote", [named(quote) for quote in TROUBLES])
@@ -123,8 +131,7 @@ async def test_problem_is_reported_and_fixed_by_its_remedy(operator, quote):
             return False  # That replica is not running.
 
     await eventually(reported, machines.logs, READY)
-    row = next(row for row in entries() if quote in row.quotes)
-    command = _COMMANDS.search(row.remedy)[1]
+    command = _COMMANDS.search(entry_of(quote).remedy)[1]
     for name in there:
         await asyncio.to_thread(type_it, machines, name, command)
     await eventually(lambda: not reported(), machines.logs, READY)
@@ -148,7 +155,8 @@ async def test_command_advised_by_status_fixes_the_problem(operator, trouble):
 
     def advised():
         said = re.search(r"What to do: (.*)", unwrapped(machines["node-0"].run("status")))
-        return _ADVISED.findall(said[1]) if said else []
+        found = _ADVISED.findall(said[1]) if said else []
+        return [(command, names) for command, names in found if not is_read_only(command.split()[1:])]
 
     await eventually(lambda: any(found.startswith(begins) for found, _ in advised()), machines.logs, READY)
     for command, names in advised():
@@ -217,37 +225,6 @@ def type_it(machines, name, command):
         machines[name].run(*words[1:], "--yes")
 
 
-def test_every_state_changing_remedy_is_covered_by_a_test():
-    changes = re.compile(
-        r"cmkms (cluster (add|renew-guard|remove|lower|change)|identity forget|state import|guard replace)"
-    )
-    rest = {
-        row.quotes[0]: row.quotes for row in entries() if changes.search(row.remedy) and not {*row.quotes} & {*TROUBLES}
-    }
-    assert {*rest} == {*ELSEWHERE}
-    for where in ELSEWHERE.values():
-        path, name = where.split("::")
-        assert f"def {name}(" in Path(path).read_text()
-
-
-ELSEWHERE = {
-    "its home was recreated, so it is not yet a member": (
-        "tests/faults/cluster/test_remedies.py::test_recreated_home_is_admitted_by_the_advised_command"
-    ),
-    "CAN SIGN": "tests/faults/cluster/test_remedies.py::test_problem_is_reported_and_fixed_by_its_remedy",
-    "key shares are dealt only to replicas that an operator has approved": (
-        "tests/faults/cluster/test_remedies.py::test_split_names_the_command_that_approves_a_new_member"
-    ),
-    "two running processes have the same replica identity": (
-        "tests/faults/cluster/test_copied_home.py::test_original_gets_new_guard_after_duplicate_is_removed"
-    ),
-    "the identity of … has changed": (
-        "tests/unit/cluster/peers/test_trust_on_first_use.py::test_changed_identity_requires_operator_confirmation"
-    ),
-}
-"""The tests that cover the remaining remedies, keyed by the entry's first message."""
-
-
 @pytest.mark.slow
 async def test_new_cluster_resumes_signing_after_majority_of_guards_is_lost(operator):
     machines, new = operator.machines, ("new-0", "new-1", "new-2")
@@ -259,5 +236,98 @@ async def test_new_cluster_resumes_signing_after_majority_of_guards_is_lost(oper
     machines.start(*new)
     # This is the only validator, so the chain is halted at the next height.
     words = ("--above", str(operator.height), "--chain-waits", "--yes", "--confirm", CHAIN)
-    await asyncio.to_thread(machines["new-0"].run, "cluster", "begin", *words)
+    await asyncio.to_thread(machines["new-0"].run, "cluster", "activate", *words)
     await operator.the_chain_goes_on()
+
+
+async def run(replica, *words):
+    return await asyncio.to_thread(replica.command, *words, "--home", str(replica.home))
+
+
+async def status_shows(replica, text, *, is_shown=True):
+    """Wait until `text` appears in the output of `cmkms status`, or disappears from it."""
+
+    def status():
+        return unwrapped(replica.command("status", "--home", str(replica.home)))
+
+    await eventually(replica.status, replica.log_tail, READY)
+    await eventually(lambda: (text in status()) == is_shown, status, READY)
+
+
+@pytest.mark.slow
+async def test_third_replica_lets_the_cluster_tolerate_a_failure(operator):
+    machines, warning = operator.machines, "signing will stop if one more replica fails"
+    await operator.found(*THREE[:2])
+    await status_shows(machines["node-0"], warning)
+    await operator.add("node-0", "node-2")
+    await status_shows(machines["node-0"], warning, is_shown=False)
+    machines["node-1"].kill()
+    await operator.the_chain_goes_on()
+
+
+@pytest.mark.slow
+async def test_recreated_peer_is_accepted_once_its_old_identity_is_forgotten(operator):
+    machines, names = operator.machines, THREE[:2]
+    for name in names:
+        await asyncio.to_thread(machines.make, name)
+    kept, recreated = (machines[name] for name in names)
+    unpinned = [machine.line.partition("#")[0] for machine in (kept, recreated)]
+    for machine in (kept, recreated):
+        machine.write_peer(unpinned)
+    machines.start(*names)
+    await eventually(lambda: kept.sees_all, machines.logs, READY)
+    recreated.kill()
+    shutil.rmtree(recreated.home)
+    await asyncio.to_thread(recreated.initialise, kept.key_file)
+    recreated.write_peer(unpinned)
+    machines.start("node-1")
+    await status_shows(kept, "the identity of node-1 has changed")
+
+    await run(kept, "identity", "forget", "node-1")
+    await eventually(lambda: kept.sees_all, machines.logs, READY)
+    operator.begin(kept.pub_key())
+    await operator.run("node-0", "activate", "--never-signed")
+
+
+def interrupt_activation(cluster):
+    """Leave the homes as if all replicas had crashed just after node-0's guard was bound to an activation."""
+    with ExitStack() as stack:
+        guards, members = [], []
+        for home in cluster.homes.values():
+            files = Operator(home).loaded().files
+            guards.append(guard := stack.enter_context(closing(open_offline(files, Disk()))))
+            members.append(Member(id=files.member_id, identity=files.identity, file_id=guard.record.file_id))
+        guards[0].bind(tuple(members), NEVER_SIGNED)
+
+
+@pytest.mark.slow
+async def test_activation_that_lost_a_guard_completes_after_it_is_restarted(unborn, node):
+    bound = unborn.replica("node-0")
+    interrupt_activation(unborn)
+    shutil.rmtree(unborn.homes["node-2"] / "data" / CHAIN)
+    unborn.start_all()
+    await status_shows(bound, "the activation cannot complete")
+    await status_shows(bound, "Stop node-0, run")
+
+    await asyncio.to_thread(bound.terminate)
+    await run(bound, "cluster", "retry-activation", "--restart", "--confirm", CHAIN)
+    bound.start(never_signed=True)
+    await asyncio.to_thread(unborn.wait_ready, READY)
+    await signed(node, vote(1))
+
+
+@pytest.mark.slow
+async def test_replica_that_lacks_a_chain_signs_for_it_once_it_is_added(cluster, node):
+    first, lacking = cluster.replica("node-0"), cluster.replica("node-2")
+    key = ("--key", str(lacking.key_file))
+    await signed(node, vote(1))
+    # A replica's only chain cannot be removed.
+    await run(lacking, "chain", "add", "other-1", "--validator-addr", "tcp://127.0.0.1:1", *key)
+    await run(lacking, "chain", "remove", CHAIN, "--yes")
+    await status_shows(first, "it does not serve this chain")
+
+    await run(lacking, "chain", "add", CHAIN, "--validator-addr", node.address, *key)
+    await status_shows(first, "it does not serve this chain", is_shown=False)
+    await signed(node, vote(2))
+    cluster.kill("node-1")
+    await signed(node, vote(3))

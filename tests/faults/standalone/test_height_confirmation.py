@@ -130,3 +130,6 @@ async def test_only_the_halted_one_of_two_chains_needs_a_confirmation(replica, n
     shown = (await replica.invoke("status")).stdout
     assert (shown.startswith("CAN SIGN for 1 of 2 chains"), SUGGESTED in shown) == (True, True)
     assert re.search(rf"^{CHAIN} +CONFIRMATION NEEDED  ", shown, re.MULTILINE)
+
+    assert (await replica.invoke(*CONFIRM, "--confirm", CHAIN)).exit_code == 0
+    assert await signs(node, vote(HEIGHT))

@@ -71,7 +71,7 @@ async def test_suspicious_or_misconfigured_chains_are_skipped_and_others_are_act
     config.write_text(f'{good}\n[[chain]]\nid = "delta-1"\nvalidatr_addr = "tcp://127.0.0.1:1"\n')
     await replica.start()
     served = [asking("alpha-1", 1), asking("beta-1", 1)]
-    asking("gamma-1", 400)
+    left_out = asking("gamma-1", 400)
     ran = await begin(replica, "--never-signed", "--yes")
     assert ran.exit_code == 1
     assert await asyncio.gather(*served) == [True, True]
@@ -82,6 +82,9 @@ async def test_suspicious_or_misconfigured_chains_are_skipped_and_others_are_act
     assert "delta-1: " in ran.stderr
     assert "validatr_addr" in ran.stderr
     assert re.search(r"gamma-1: the chain is ahead of .*`cmkms cluster activate gamma-1", ran.stderr)
+
+    assert (await begin(replica, "gamma-1", "--never-signed", "--yes", "--confirm", "gamma-1")).exit_code == 0
+    assert await left_out
 
 
 async def test_change_during_prompt_aborts_only_the_affected_chain(replica, asking):

@@ -31,8 +31,7 @@ async def test_activation_without_connected_node_requires_confirmation(replica, 
     assert (await replica.invoke(*begin, "--confirm", CHAIN)).exit_code == 0
 
 
-async def test_node_far_ahead_is_reported_with_allow_height_command(replica, node):
-
+async def test_node_far_ahead_is_reported_and_served_once_its_height_is_allowed(replica, node):
     await replica.start(never_signed=True)
     await node.sign_vote(vote(1))
     await replica.stop()
@@ -42,6 +41,13 @@ async def test_node_far_ahead_is_reported_with_allow_height_command(replica, nod
     status = await replica.chain_status()
     assert not status["can_sign"]
     assert f"`cmkms chain allow-height {CHAIN} 20000000`" in status["waiting_for"]
+
+    await replica.stop()
+    assert (await replica.invoke("chain", "allow-height", CHAIN, "20000000", "--confirm", CHAIN)).exit_code == 0
+    await replica.start()
+    with pytest.raises(RemoteSignerError, match="is skipped"):  # No sentry can rule out a restore during the restart.
+        await node.sign_vote(vote(20_000_000))
+    await node.sign_vote(vote(20_000_001))
 
 
 async def test_node_of_wrong_chain_is_reported_by_every_command(replica, node):

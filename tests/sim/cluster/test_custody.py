@@ -411,6 +411,8 @@ class TestTakeover:
         assert "another signer was detected" in plan(cluster, FIRST)["why"]
         assert are_signed(cluster, 12, 13) == [False, False]
         assert re.search("was detected .* run .cmkms cluster activate", cluster.ask(prevote(14)).answer.description)
+        reclaim(cluster)
+        assert signs_after_node_restart(cluster, 15)
 
     def test_replica_that_missed_the_reclaim_does_not_stop_the_others(self, cluster):
         cluster.kill(THIRD)
