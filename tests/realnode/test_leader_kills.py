@@ -69,8 +69,8 @@ def test_leader_kills_cost_no_precommit(nodes, cluster, blocks, figure):
     assert len({tuple(node.block_hashes(1, last)) for node in nodes}) == 1, "the nodes have different chains"
     late = sum(commit.round > 0 for commit in commits)
     figure(
-        f"{len(commits)} commits of four validators verified, no evidence, {late} in a later round; {kills} lease "
-        f"holders killed, {len(unsigned)} precommits of ours missed, at {unsigned}"
+        f"{len(commits)} commits of four validators verified, no evidence, {late} in a later round; {kills} "
+        f"leaders killed, {len(unsigned)} precommits of ours missed, at {unsigned}"
     )
     kill_all(cluster)
     assert watermark(cluster) >= HRS(last, commits[-1].round, 3)

@@ -35,5 +35,5 @@ def test_chain_advances_through_leader_kills_and_share_renewals(make_chain, figu
         chain.cluster.start(leader)
         chain.grow(_BETWEEN_KILLS - 2)
     figure(
-        f"{chain.check()}; {renewals} renewals, {len(pauses)} lease holders killed, longest pause {max(pauses):.2f} s"
+        f"{chain.check()}; {renewals} renewals, {len(pauses)} leaders killed, longest pause {max(pauses):.2f} s"
     )
