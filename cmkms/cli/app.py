@@ -14,7 +14,7 @@ import re
 import sys
 from collections.abc import Generator
 from contextlib import closing, contextmanager
-from functools import partial
+from functools import cache, partial
 from importlib import import_module
 from shlex import quote
 from typing import Annotated, Any, Final
@@ -247,6 +247,7 @@ def _normalize(command: Any, words: list[str]) -> list[str]:
     return words
 
 
+@cache
 def _load(name: str) -> Any:
     location, about = _COMMANDS[name]
     module, _, attribute = location.rpartition(".")
