@@ -13,7 +13,7 @@ README_ROWS = {
     "A replica hangs": ["leader-frozen-at-node", "leader-disk-hangs-3s", "follower-disk-hangs-3s"],
     "A replica is slow": [name for name in BUDGETS if {"slow", "link", "packets", "starved"} & {*name.split("-")}],
     "Rolling reboot": ["rolling-reboot"],
-    "Upgrade": ["upgrade"],
+    "Upgrade of the replicas and the relay": ["upgrade"],
     "Node move": ["node-move"],
     "Reboot of all hosts, plus the blocks that pass while they boot": ["all-rebooted"],
 }

@@ -147,8 +147,8 @@ class TestMissingValues:
             ),
             'chain_id is missing; add chain_id = "testnet-1" to config.toml, or pass --chain-id testnet-1',
             (
-                'validator_addr is missing; add validator_addr = ["tcp://10.0.0.20:26659"] to config.toml, '
-                "or pass --validator-addr tcp://10.0.0.20:26659"
+                'validator_addr is missing; add validator_addr = ["tcp://10.0.0.20:9440"] to config.toml, '
+                "or pass --validator-addr tcp://10.0.0.20:9440"
             ),
         ]
 
