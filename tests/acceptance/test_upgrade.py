@@ -2,8 +2,9 @@
 
 import asyncio
 import json
-import subprocess
+import signal
 from contextlib import suppress
+from tempfile import TemporaryFile
 
 import pytest
 
@@ -16,7 +17,7 @@ from judge.oracle import Oracle
 from judge.signer_process import SignerProcessError, free_port, run_cmkms
 from judge.values import MessageType, Time, Vote
 from tests.support.relay_process import Relay
-from tests.support.releases import NOW, command_of
+from tests.support.releases import NOW, command_of, fork
 from tests.support.replica_processes import eventually
 from tests.support.sentry_rpc import sentry
 from tests.support.timeouts import within
@@ -51,13 +52,25 @@ def start(tmp_path):
 
     def start(program, home, *words):
         with (tmp_path / f"{home.name}.log").open("ab") as log:
-            processes.append(subprocess.Popen([*program, "start", "--home", str(home), *words], stdout=log, stderr=log))
+            processes.append(fork(program, ["start", "--home", str(home), *words], log))
         return processes[-1]
 
     yield start
     for process in processes:
         process.kill()
         process.wait()
+
+
+async def stop(process):
+    process.send_signal(signal.SIGTERM)
+    await eventually(lambda: process.poll() is not None, lambda: "the replica did not stop", STOP_SECONDS)
+
+
+def run(program, *words):
+    with TemporaryFile() as output:
+        code = fork(program, words, output).wait()
+        output.seek(0)
+        assert code == 0, output.read().decode()
 
 
 async def signs(node, height):
@@ -67,26 +80,21 @@ async def signs(node, height):
 
 async def upgrade(process, home, start):
     """Restart a replica with the code in this checkout, and wait until the whole cluster is ready."""
-    process.terminate()
-    await asyncio.to_thread(process.wait, STOP_SECONDS)
+    await stop(process)
     start(NOW, home)
     await asyncio.to_thread(run_cmkms, "cluster", "wait", "--all", "--timeout", READY_SECONDS, "--home", str(home))
 
 
 def make_homes(program, folder, node, count, chain=CHAIN):
     """Create home directories for `count` replicas and a new key, using the release `program`."""
-
-    def run(*words):
-        subprocess.run([*program, *words], check=True, capture_output=True)
-
     homes = [folder / f"node-{number}" for number in range(count)]
     settings = ("--chain-id", chain, "--validator-addr", node, "--http-addr", f"127.0.0.1:{free_port()}")
     if count == 1:
-        run("init", "--alone", "--home", str(homes[0]), *settings)
-        run("key", "generate", "--home", str(homes[0]))
+        run(program, "init", "--alone", "--home", str(homes[0]), *settings)
+        run(program, "key", "generate", "--home", str(homes[0]))
     else:
         nodes = [part for home in homes for part in ("--node", f"{home.name}=127.0.0.1:{free_port()}")]
-        run("cluster", "init", *nodes, *settings, "--generate-key", "--out", str(folder / "all"))
+        run(program, "cluster", "init", *nodes, *settings, "--generate-key", "--out", str(folder / "all"))
         homes = [folder / "all" / home.name for home in homes]
     return homes
 
@@ -148,7 +156,7 @@ async def test_earlier_release_signs_through_current_relay(node, oracle, start, 
     request.addfinalizer(relay.kill_9)
     relay.start()
     waits = ("cluster", "wait", "--timeout", READY_SECONDS, "--home", str(homes["node-0"]))
-    await asyncio.to_thread(subprocess.run, [*program, *waits], check=True)
+    await asyncio.to_thread(run, program, *waits)
     await asyncio.to_thread(relay.wait_ready, within(10.0))
     node.knows(await node.boot())
     await signs(node, 10)
@@ -185,13 +193,10 @@ class MixedCluster:
         self._processes[number] = self._start(program, self._homes[number], *words)
 
     async def stop(self, number):
-        self._processes[number].terminate()
-        await asyncio.to_thread(self._processes.pop(number).wait, STOP_SECONDS)
+        await stop(self._processes.pop(number))
 
     async def run(self, number, *words):
-        command = [*self._programs[number], *words, "--home", str(self._homes[number])]
-        ran = await asyncio.to_thread(subprocess.run, command, capture_output=True, text=True, check=False)
-        assert ran.returncode == 0, ran.stderr
+        await asyncio.to_thread(run, self._programs[number], *words, "--home", str(self._homes[number]))
 
     async def become(self, holder):
         """Wait until the guard of every running replica records this holder."""

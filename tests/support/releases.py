@@ -3,15 +3,20 @@
 import os
 import subprocess
 import sys
+from functools import cache
 from pathlib import Path
 
 import pytest
+
+from judge.signer_process import environment
+from tests.support.fork_server import ForkServer, launch
 
 _REPOSITORY = Path(__file__).resolve().parents[2]
 NOW = (sys.executable, "-m", "cmkms")
 """The command that runs this checkout."""
 LAST_RELEASE = "6bf9bd4"
 """The commit that operators upgrade from."""
+_server_for = cache(ForkServer)
 
 
 def unpack(commit, folder):
@@ -34,3 +39,10 @@ def command_of(commit, source):
     unpack(commit, source)
     run = "import sys; sys.path.insert(0, sys.argv.pop(1)); from cmkms.__main__ import main; main()"
     return sys.executable, "-c", run, str(source)
+
+
+def fork(program, arguments, output):
+    """Start `NOW` or a command from `command_of` through a fork server, so that its modules are imported only once."""
+    if program == NOW:
+        return launch(program, arguments, output, output)
+    return _server_for(program[-1]).start(arguments, output, output, environment(), Path.cwd())
