@@ -36,6 +36,14 @@ done
     "  Debian 12, Ubuntu 24.04 and later: apt install python3 python3-venv" \
     "  Another location:                  make PYTHON=/path/to/python3.12 ..."
 
+# Builds from source, such as pyenv's, are usually unoptimized. The distribution's build of that version is faster.
+SERIES='import ensurepip, sys; print(sys.version_info[:2])'
+UNOPTIMIZED='import sysconfig; print("--enable-optimizations" not in (sysconfig.get_config_var("CONFIG_ARGS") or ""))'
+if [ -z "${PYTHON:-}" ] && [ "$("$found" -c "$UNOPTIMIZED")" = True ] &&
+    series=$(/usr/bin/python3 -c "$SERIES" 2>/dev/null) && [ "$series" = "$("$found" -c "$SERIES" 2>/dev/null)" ]; then
+    found=/usr/bin/python3
+fi
+
 "$found" -c 'import venv, ensurepip' 2>/dev/null || fail \
     "cmkms: $(command -v "$found") has no venv module." \
     "  On Debian and Ubuntu it is a separate package: apt install python3-venv"

@@ -9,6 +9,8 @@ import tomllib
 from itertools import combinations
 from pathlib import Path
 
+import pytest
+
 REPOSITORY = Path(__file__).resolve().parents[2]
 NOT_THERE = "/not-there/venv"
 VENV_SCRIPT = REPOSITORY / "requirements" / "venv.sh"
@@ -67,6 +69,22 @@ def test_newer_python_is_found_when_python3_is_too_old(tmp_path):
     done = run(VENV_SCRIPT, tmp_path / "venv", path=tmp_path / "bin")
     assert done.returncode == 0, done.stderr
     assert (tmp_path / "made").exists()
+
+
+@pytest.mark.parametrize(
+    ("is_unoptimized", "is_same_series", "is_named", "is_replaced"),
+    [(True, True, False, True), (False, True, False, False), (True, False, False, False), (True, True, True, False)],
+)
+def test_unoptimized_python_gives_way_to_the_distributions(
+    tmp_path, is_unoptimized, is_same_series, is_named, is_replaced
+):
+    if run("sh", "-c", "/usr/bin/python3 -c 'import ensurepip'").returncode:
+        pytest.skip("the distribution's python3-venv is not installed")
+    series = '/usr/bin/python3 "$@"' if is_same_series else "echo other"
+    answers = f'case "$2" in *CONFIG_ARGS*) echo {is_unoptimized};; *print*) {series};; esac'
+    python = program(tmp_path / "bin" / "python3", answers)
+    done = run(VENV_SCRIPT, tmp_path / "venv", path=python.parent, PYTHON=str(python) if is_named else "")
+    assert (done.returncode, (tmp_path / "venv").exists()) == (0, is_replaced)
 
 
 def test_ci_continues_after_failed_step_then_fails_and_cleans_up(tmp_path):
