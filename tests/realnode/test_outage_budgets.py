@@ -15,7 +15,7 @@ README_ROWS = {
     "Rolling reboot": ["rolling-reboot"],
     "Upgrade of the replicas and the relay": ["upgrade"],
     "Node move": ["node-move"],
-    "Reboot of all hosts, plus the blocks that pass while they boot": ["all-rebooted"],
+    "Reboot of all hosts, not counting their boot time": ["all-rebooted"],
 }
 """The cases that each row of the README's table summarizes."""
 

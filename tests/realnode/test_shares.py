@@ -34,6 +34,4 @@ def test_chain_advances_through_leader_kills_and_share_renewals(make_chain, figu
         pauses.append(chain.grow(2))
         chain.cluster.start(leader)
         chain.grow(_BETWEEN_KILLS - 2)
-    figure(
-        f"{chain.check()}; {renewals} renewals, {len(pauses)} leaders killed, longest pause {max(pauses):.2f} s"
-    )
+    figure(f"{chain.check()}; {renewals} renewals, {len(pauses)} leaders killed, longest pause {max(pauses):.2f} s")
