@@ -114,11 +114,13 @@ class ProofForecast:
         self._withheld_since = min(self._withheld_since, now) if is_withheld else math.inf
         if self.reported is None or not isinstance(trust, MaybeRestored | Unproven) or record is None:
             return
-        latest = max([record.hrs.height, *(tip.height for tip in self._tips.values())])
+        tips = [tip.height for tip in self._tips.values()]
+        # After a reset, an endpoint that is ahead may be on the old chain, whose votes would block the new one.
+        latest = record.hrs.height if self._guards.membership.reset else max([record.hrs.height, *tips])
         interval = min(max(self._probed_at - trust.inquiry.watch.since, _MIN_PROBE_SECONDS), _MAX_PROBE_SECONDS)
-        may_suggest = latest == record.hrs.height or self.needs_operator
+        is_open = min(tips, default=0) <= (latest if self.needs_operator else record.hrs.height)
         is_idle = self._verifier.height_of(Outcome.WAIT) is None  # A held vote makes its own queries.
-        if self.reported.needs_proof_at and may_suggest and is_idle and now >= self._probed_at + interval:
+        if self.reported.needs_proof_at and is_open and is_idle and now >= self._probed_at + interval:
             self._probed_at = now
             self._rpc.ask(min(latest + 1, MAX_HEIGHT))
 
