@@ -52,18 +52,17 @@ _TAIL: Final = f"""\
 # [{settings.SHARES_TABLE}]
 # {settings.RENEW.key} = "{settings.RENEW.default}"
 #
-# To sign for several chains, replace chain_id and the settings after it with one table per chain:
+# To sign for several chains, replace chain_id and the settings after it with one table per chain.
+# Give each table its own relay, and its own two sentries in `rpc`:
 #
 # [[{CHAIN_TABLE}]]
 # id = "testnet-1"
 # validator_addr = "tcp://10.0.0.20:9440"
-# rpc = ["http://10.0.0.30:26657", "http://10.0.0.31:26657"]
 # key = "priv/testnet-1/priv_validator_key.json"
 #
 # [[{CHAIN_TABLE}]]
 # id = "testnet-2"
 # validator_addr = "tcp://10.0.0.40:9440"
-# rpc = ["http://10.0.0.50:26657", "http://10.0.0.51:26657"]
 # key = "priv/testnet-2/priv_validator_key.json"
 """
 
