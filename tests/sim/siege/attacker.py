@@ -117,7 +117,7 @@ class Attacker:
         """Choose a new lie to repeat for the next `LIE_SECONDS`."""
         process = self._cluster.hosts[self._name].process
         if process is not None and process.chain.guard.record is not None:
-            message = self._random.choice((process.replica.status(), *samples(process, tuple(self._honest))))
+            message = self._random.choice((process.replica.broadcast.status(), *samples(process, tuple(self._honest))))
             path, value = self._random.choice([*places(message)])
             self._lie = type(message).__name__, path, self._random.choice(lies(value) or (value,))
         self._thinks_at = self._cluster.events.now + LIE_SECONDS

@@ -46,7 +46,7 @@ def test_false_field_does_not_disrupt_other_replicas(tmp_path, threshold, every)
     assert cluster.ask(precommit(height)).signed
     cluster.run(1)
     liar, roster = Liar(cluster), cluster.process("node-0").chain.roster
-    for message in (liar.process.replica.status(), *samples(liar.process, HONEST)):
+    for message in (liar.process.replica.broadcast.status(), *samples(liar.process, HONEST)):
         kind = type(message).__name__
         for path, value in places(message):
             for new in lies(value):

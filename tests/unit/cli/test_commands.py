@@ -86,6 +86,8 @@ def test_missing_extra_is_reported_with_install_command(operator, monkeypatch, c
     for name in [name for name in sys.modules if name.startswith(("cmkms.secrets", "cmkms.cli.commands.secrets"))]:
         monkeypatch.delitem(sys.modules, name)
     monkeypatch.setitem(sys.modules, "httpx", None)
+    root = sys.modules["cmkms.cli.app"]
+    monkeypatch.setattr(root, "_load", root._load.__wrapped__)  # Other tests have cached the real command.
     missing = "httpx is not installed; run pip install 'cmkms[secrets]'"
     shown, ran = operator.run(command, "--help"), operator.run(command, "run", "--", "program", "--json")
     assert (shown.code, missing in shown.out) == (0, True)
