@@ -54,7 +54,7 @@ class SignEvent(Struct, frozen=True):
         step: 1 for a proposal, 2 for a prevote or 3 for a precommit.
         block_hash: The 32-byte block hash, or empty for nil.
         who: The node's address.
-        reason: A short, fixed label for a refusal (conflict, regression, sealed, held, policy and so on), or empty.
+        reason: A short, fixed label for a refusal (conflict, regression, sealed, held and so on), or empty.
         detail: A human-readable explanation for the log.
         seconds: The time from the last byte of the request to the first byte of the response.
     """

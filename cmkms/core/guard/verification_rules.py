@@ -70,13 +70,13 @@ RULES: Final = (
     Row(
         "awaiting-proof",
         Outcome.WAIT,
-        "the guard needs proof, and the chain is at this height or cannot advance without this key",
+        "the guard needs proof, and either a sentry is at this height or the chain cannot advance without this key",
         lambda case: case.needs_proof and (case.may_be_halted or case.may_need_key),
     ),
     Row(
         "no-proof",
         Outcome.SKIP,
-        "the guard needs proof, and the node must advance to supply it",
+        "the guard needs proof, and only the validator's own node can supply it by moving past this height",
         lambda case: case.needs_proof,
     ),
     Row(
