@@ -7,7 +7,7 @@ import base64
 import json
 import re
 import shutil
-import tarfile
+import subprocess
 import time
 from unittest.mock import ANY
 
@@ -152,8 +152,7 @@ def test_upgrade_from_the_released_playbook_interrupts_the_guards_only_once(
     site, chain, archive, build_archive, tmp_path, figure
 ):
     released, playbook = build_archive(RELEASED_WITH_PLAYBOOK), site.playbook
-    with tarfile.open(released) as packed:
-        packed.extractall(tmp_path, filter="data")
+    subprocess.run(["tar", "-xf", released, "-C", tmp_path], check=True)
     [site.playbook] = tmp_path.glob("cmkms-*/configs/ansible/cmkms.yaml")
     site.variables["cmkms_archive"] = str(released)
     first, homes = deploy_and_sign(site, chain), read_homes(site)

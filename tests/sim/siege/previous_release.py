@@ -3,11 +3,9 @@
 from __future__ import annotations
 
 import importlib
-import io
 import re
 import subprocess
 import sys
-import tarfile
 from functools import cache
 from pathlib import Path
 from tempfile import TemporaryDirectory
@@ -25,8 +23,7 @@ _FOLDER = TemporaryDirectory(prefix="cmkms-released-")
 def _unpack():
     """Make the release importable, raising `CalledProcessError` if this checkout lacks the commit."""
     packed = subprocess.run(["git", "archive", RELEASED, "cmkms"], cwd=repository(), capture_output=True, check=True)
-    with tarfile.open(fileobj=io.BytesIO(packed.stdout)) as archive:
-        archive.extractall(_FOLDER.name, filter="data")
+    subprocess.run(["tar", "-x", "-C", _FOLDER.name], input=packed.stdout, check=True)
     source = Path(_FOLDER.name, "cmkms").rename(Path(_FOLDER.name, _NAME))
     for path in source.rglob("*.py"):
         path.write_text(_IMPORT.sub(rf"\1{_NAME}", path.read_text(encoding="utf-8")), encoding="utf-8")
