@@ -10,9 +10,9 @@ from pathlib import Path
 from judge.guard_files import read_watermark
 from tests.drills.outcomes import DEADLINE_SECONDS, DrillError, require, until
 from tests.drills.program import exit_status
+from tests.support.liveness_markers import marker_path
 
 _RAFT_PORT, HTTP_PORT, _RELAY_PORT = 19430, 18080, 26661
-_SHARED_MEMORY = Path("/dev/shm")  # noqa: S108 - holds the liveness markers, which a reboot clears
 
 
 class Service:
@@ -103,7 +103,7 @@ class Machine(Service):
         self.fingerprint = ""
         self.snapshot = home.with_name(f"{home.name}.snapshot")
         self._config = home / "config.toml"
-        self._notes = set()
+        self._markers = set()
 
     @property
     def raft_address(self):
@@ -124,13 +124,13 @@ class Machine(Service):
         await super().stop(how)
         guards = (path for path in self.home.glob("data/**/guard*") if path.is_file())
         watermarks = filter(None, (read_watermark(path.read_bytes()) for path in guards))
-        self._notes |= {_SHARED_MEMORY / f"cmkms-{watermark.nonce.hex()}" for watermark in watermarks}
+        self._markers |= {marker_path(watermark) for watermark in watermarks}
 
     async def power_off(self):
         """Kill the replica and clear its liveness markers, as a power failure would."""
         await self.kill()
-        for note in self._notes:
-            note.unlink(missing_ok=True)
+        for marker in self._markers:
+            marker.unlink(missing_ok=True)
 
     async def chain_statuses(self):
         status = await self.status() or {"chains": []}

@@ -5,13 +5,13 @@ import re
 import shutil
 import time
 from contextlib import suppress
-from pathlib import Path
 
 from judge.guard_files import read_watermark
 from judge.signer_process import SignerProcessError, run_cmkms
 from tests.realnode.chain import READY_SECONDS, kill_all, replicas_for
 from tests.realnode.commits import Flag
 from tests.realnode.networks import four_validators
+from tests.support.liveness_markers import marker_path
 from tests.support.relay_process import Relay
 from tests.support.screens import unwrapped
 from tests.support.timeouts import wait_until
@@ -30,7 +30,7 @@ def set_rpc(cluster, url):
 def forget_markers(cluster):
     """Simulate a reboot of the hosts by deleting the guards' liveness markers."""
     for data in cluster.guard_files().values():
-        (Path("/dev/shm") / f"cmkms-{read_watermark(data).nonce.hex()}").unlink(missing_ok=True)  # noqa: S108
+        marker_path(read_watermark(data)).unlink(missing_ok=True)
 
 
 def run_on(cluster, *words):

@@ -5,13 +5,13 @@ import re
 import shutil
 import subprocess
 from operator import gt
-from pathlib import Path
 
 from judge.guard_files import read_watermark
 from judge.signer_process import CMKMS, environment, run_cmkms
 from tests.realnode.networks import AT_THE_USUAL_PACE, four_validators
 from tests.realnode.node import Transport
 from tests.support.binaries import COMETBFT_0_38
+from tests.support.liveness_markers import marker_path
 from tests.support.logged_process import Child
 from tests.support.ports import free_port
 from tests.support.relay_process import Relay
@@ -22,7 +22,6 @@ FOUNDERS = ("node-0", "node-1", "node-2")
 SECONDS = 120.0
 AWAY_SECONDS = 1.6
 """How long the node has no relay in `relay_outage`: longer than one block, and shorter than two."""
-_SHARED_MEMORY = Path("/dev/shm")  # noqa: S108 - holds the liveness markers, which a reboot clears
 
 
 class Validator:
@@ -172,7 +171,7 @@ class Validator:
 
     def _remove_liveness_marker(self, name):
         guard = read_watermark((self._homes[name] / "data" / CHAIN / "guard").read_bytes())
-        (_SHARED_MEMORY / f"cmkms-{guard.nonce.hex()}").unlink()
+        marker_path(guard).unlink()
 
     def _make_relay(self, node):
         return Relay(node.directory / "relay", node.laddr, node_rpc=node.rpc, program=self._program)

@@ -13,7 +13,6 @@ from contextlib import closing, contextmanager
 import httpx
 import yaml
 
-from cmkms.core.guard.liveness_marker import FOLDER
 from judge.chain import block_id
 from judge.guard_files import read_watermark
 from judge.node import SimulatedNode
@@ -23,6 +22,7 @@ from judge.values import MessageType, Time, Vote
 from tests.realnode.chain import READY_SECONDS
 from tests.realnode.sdk import BLOCKS_SECONDS, CHAIN_ID
 from tests.support.binaries import REFERENCE_SIGNER, binary
+from tests.support.liveness_markers import marker_path
 from tests.support.logged_process import Child
 from tests.support.markdown import repository
 from tests.support.network.fault_controls import FAILING, FaultControls
@@ -220,7 +220,7 @@ def rebooted_without_sentry(site):
     for member in site.cluster.members:
         site.cluster.kill(member)
     for data in site.cluster.guard_files().values():
-        (FOLDER / f"cmkms-{read_watermark(data).nonce.hex()}").unlink()
+        marker_path(read_watermark(data)).unlink()
     site.cluster.start_all()
     for member in site.cluster.members:
         site.cluster.replica(member).wait_healthy(READY_SECONDS)
