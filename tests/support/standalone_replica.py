@@ -194,6 +194,13 @@ class Replica:
         (found,) = [entry for entry in (await self.status())["chains"] if entry["chain_id"] == chain]
         return found
 
+    async def wait_for_status(self, holds):
+        """Return the chain's status as soon as it satisfies a predicate, or raise `TimeoutError`."""
+        async with asyncio.timeout(PATIENCE):
+            while not holds(chain := await self.chain_status()):  # noqa: ASYNC110 - there is no event to await
+                await asyncio.sleep(0.1)
+        return chain
+
     async def guard_state(self, chain=CHAIN):
         return (await self.chain_status(chain))["guard"]["state"]
 

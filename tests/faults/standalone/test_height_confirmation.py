@@ -11,7 +11,7 @@ from judge.errors import NodeSideError
 from tests.support import standalone_replica
 from tests.support.releases import command_of
 from tests.support.sentry_rpc import HEIGHT, sentry
-from tests.support.standalone_replica import CHAIN, KEY, OTHER, PATIENCE, precommit, signs, vote
+from tests.support.standalone_replica import CHAIN, KEY, OTHER, precommit, signs, vote
 
 RELEASED = "5922f8e7"
 CONFIRM = ("chain", "allow-height", CHAIN, str(HEIGHT))
@@ -37,13 +37,6 @@ async def stop_at_the_halt(replica, node, url, *, reboots=True):
         (FOLDER / f"cmkms-{file_id}").unlink()
 
 
-async def status_with(replica, holds):
-    async with asyncio.timeout(PATIENCE):
-        while not holds(chain := await replica.chain_status()):  # noqa: ASYNC110 - there is no event to await
-            await asyncio.sleep(0.1)
-    return chain
-
-
 def has_heard_sentry(chain):
     return "confirmation-needed" in chain["warnings"] and "last block" in str(chain["proof"]["endpoints"])
 
@@ -61,7 +54,7 @@ async def test_commands_warn_before_the_first_vote_and_keep_their_exit_codes(rep
     await stop_at_the_halt(replica, node, halted[0])
     await replica.start()
     await node.pub_key()
-    await status_with(replica, has_heard_sentry)
+    await replica.wait_for_status(has_heard_sentry)
     waited, status, doctor = [await replica.invoke(*words.split()) for words in ("cluster wait", "status", "doctor")]
     assert [SUGGESTED in result.output for result in (waited, status, doctor)] == [True] * 3
     assert (waited.exit_code, status.exit_code) == (0, 0)
@@ -72,7 +65,7 @@ async def test_commands_warn_before_the_first_vote_and_keep_their_exit_codes(rep
 async def test_prompt_after_a_reboot_shows_the_evidence_and_calls_confirming_safe(replica, node, halted):
     await stop_at_the_halt(replica, node, halted[0])
     await replica.start()
-    await status_with(replica, has_heard_sentry)
+    await replica.wait_for_status(has_heard_sentry)
     asked = await replica.invoke(*CONFIRM)
     assert asked.exit_code == 1
     for expected in ("as after a reboot", "host booted", "precommit at 8/0, 20", "last block 8", "confirming is safe"):
@@ -84,7 +77,7 @@ async def test_prompt_after_a_restore_shows_the_lost_vote_and_does_not_call_conf
     await stop_at_the_halt(replica, node, url)
     voters.append(KEY.address)
     await replica.start()
-    chain = await status_with(replica, lambda chain: f"{CHAIN} {HEIGHT + 1}" in str(chain["warnings"]))
+    chain = await replica.wait_for_status(lambda chain: f"{CHAIN} {HEIGHT + 1}" in str(chain["warnings"]))
     asked = await replica.invoke(*CONFIRM)
     assert (chain["proof"]["unknown_vote"], "WARNING" in asked.stderr) == ("prevote at 9/0", True)
     assert "safe" not in asked.stderr
@@ -100,7 +93,7 @@ async def test_confirmation_reports_the_signature_of_a_node_that_is_still_asking
                 return await signs(node, vote(HEIGHT))
 
     asking = asyncio.create_task(keep_asking())
-    await status_with(replica, lambda chain: not chain["can_sign"])
+    await replica.wait_for_status(lambda chain: not chain["can_sign"])
     confirmed = await replica.invoke(*CONFIRM, "--confirm", CHAIN)
     assert (await asking, "The prevote at height 9 is signed" in confirmed.stdout) == (True, True)
 
@@ -126,7 +119,7 @@ async def test_only_the_halted_one_of_two_chains_needs_a_confirmation(replica, n
     await stop_at_the_halt(replica, node, halted[0])
     await replica.start()
     assert await signs(other, vote(1))
-    await status_with(replica, has_heard_sentry)
+    await replica.wait_for_status(has_heard_sentry)
     shown = (await replica.invoke("status")).stdout
     assert (shown.startswith("CAN SIGN for 1 of 2 chains"), SUGGESTED in shown) == (True, True)
     assert re.search(rf"^{CHAIN} +CONFIRMATION NEEDED  ", shown, re.MULTILINE)

@@ -6,13 +6,13 @@ from itertools import count
 import pytest
 
 from cmkms.config.home import Home
+from cmkms.nodes.rpc.validator import MAX_LAG_BLOCKS
 from cmkms.replica.control.client import call
 from cmkms.replica.control.requests import GetKeyHistory
 from judge.errors import RemoteSignerError
 from tests.support.screens import unwrapped
 from tests.support.sentry_rpc import HEIGHT, sentry
 from tests.support.standalone_replica import CHAIN, vote
-from tests.support.timeouts import within
 
 
 async def test_activation_without_connected_node_requires_confirmation(replica, listener, monkeypatch):
@@ -67,24 +67,31 @@ async def test_node_of_wrong_chain_is_reported_by_every_command(replica, node):
 
 
 async def test_promotion_of_the_only_sentry_is_a_warning_that_fails_no_check(replica, node):
-    is_promoted = False
+    """The node is well ahead from the start, since the check fails if a sentry that is in sync shows no precommit."""
+    is_promoted, heights = False, count(HEIGHT + MAX_LAG_BLOCKS)
 
-    async def observe(*, has_warning):
-        async with asyncio.timeout(within(10)):
-            while ("no-sentry" in (await replica.chain_status())["warnings"]) != has_warning:
-                await node.sign_vote(vote(next(heights)))
-                await asyncio.sleep(0.2)
-        assert ("lists no sentry" in (await replica.invoke("status")).output) == has_warning
-        return [(await replica.invoke(*words)).exit_code for words in (("status", "--check"), ("cluster", "wait"))]
+    async def keep_voting():
+        for height in heights:
+            await node.sign_vote(vote(height))
+            await asyncio.sleep(0.2)
+
+    def is_up_to_date(chain):
+        return ("no-sentry" in chain["warnings"]) == is_promoted
 
     with sentry((), is_own=lambda: is_promoted) as url:
-        config, heights = replica.home / "config.toml", count(HEIGHT)
+        config = replica.home / "config.toml"
         config.write_text(config.read_text() + f'rpc = "{url}"\n')
         await replica.start(never_signed=True)
         await node.sign_vote(vote(next(heights)))
-        exit_codes = await observe(has_warning=False)
-        for is_promoted in (True, False):
-            assert await observe(has_warning=is_promoted) == exit_codes
+        async with asyncio.TaskGroup() as tasks:
+            voting = tasks.create_task(keep_voting())
+            for is_promoted in (False, True, False):
+                await replica.wait_for_status(is_up_to_date)
+                assert ("lists no sentry" in (await replica.invoke("status")).output) == is_promoted
+                for words in (("status", "--check"), ("cluster", "wait")):
+                    checked = await replica.invoke(*words)
+                    assert checked.exit_code == 0, checked.output
+            voting.cancel()
 
 
 async def test_maintenance_window_is_validated_and_shown_in_status(replica):
