@@ -10,13 +10,14 @@ import ssl
 import time
 import zlib
 from collections.abc import Iterable, Iterator
+from contextlib import contextmanager
 from http import HTTPStatus
 from http.client import BadStatusLine
 from typing import Any, Final
 
 import urllib3
 from urllib3.connection import HTTPConnection, HTTPSConnection
-from urllib3.exceptions import NameResolutionError
+from urllib3.exceptions import NameResolutionError, NewConnectionError
 
 from cmkms.common.binary import inert
 from cmkms.common.dns import ResolveError, host_named
@@ -34,6 +35,19 @@ class LimitError(UnavailableError):
     """A response exceeded its size limit or its deadline."""
 
 
+@contextmanager
+def connecting(connection: HTTPConnection) -> Iterator[None]:
+    """Raise a socket error as `NewConnectionError`, as urllib3's own connections do.
+
+    A pool connects while it sends a request, and ignores a reset at that stage because a response may have preceded it.
+    It would then try to read that response without a socket.
+    """
+    try:
+        yield
+    except OSError as error:
+        raise NewConnectionError(connection, describe(error)) from error
+
+
 class Connection(HTTPConnection):
     """An HTTP connection that gets its addresses from our resolver. `turn` is as for `tcp.dial`."""
 
@@ -42,7 +56,8 @@ class Connection(HTTPConnection):
         self._target, self._turn = host_named(host), turn
 
     def connect(self) -> None:
-        self.sock = dial_blocking(self._target, self.port, self.timeout, self._turn)
+        with connecting(self):
+            self.sock = dial_blocking(self._target, self.port, self.timeout, self._turn)
 
 
 class TlsConnection(Connection, HTTPSConnection):

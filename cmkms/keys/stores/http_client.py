@@ -307,7 +307,8 @@ class _SocketConnection(HTTPConnection):
         sock = socket.socket(socket.AF_UNIX)
         try:
             sock.settimeout(self.timeout)
-            sock.connect(self._socket_path)
+            with http.connecting(self):
+                sock.connect(self._socket_path)
         except BaseException:
             sock.close()
             raise
