@@ -122,15 +122,15 @@ def store(request, monkeypatch, tmp_path):
             opened = faulty_stores.aws(monkeypatch, tmp_path)
         case "pkcs11":
             opened = faulty_stores.softhsm(monkeypatch, tmp_path)
+    earlier_threads = {*threading.enumerate()}
     with opened as store:
         store.signs = request.param not in {"vault", "infisical"}
         yield store
         store.requests.heal()
         store.logins.heal()
         # Let a call that was hung return before the module is unloaded.
-        wait_until(
-            lambda: not {"key load", "PKCS#11 load", "consensus key"} & {one.name for one in threading.enumerate()}
-        )
+        callers = {"key load", "PKCS#11 load", "consensus key"}
+        wait_until(lambda: not callers & {one.name for one in {*threading.enumerate()} - earlier_threads})
         CONNECTIONS.close()
 
 
