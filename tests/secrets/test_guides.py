@@ -152,7 +152,7 @@ def test_both_guides_work_as_written(accounts, archive):
     me.write("releases.toml", release)
     me.run(operators["sign-releases"])
     distribute(accounts, me.run("cat signed.toml"), "signed.toml")
-    distribute(accounts, recovery + operators["[developers]"].replace("...", key) + entries)
+    distribute(accounts, recovery + operators["\n[developers]"].replace("...", key) + entries)
     me.run("rm signed.toml")
     expect_password(me, "swordfish")
     me.write("releases.toml", developers["[[release]]"] + re.search("keys = .*", release)[0])
