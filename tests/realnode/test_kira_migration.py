@@ -189,6 +189,6 @@ def wait_for_guards(shell: Shell, cmkms: str, above: int) -> None:
         return shell.run(f"{cmkms} status")
 
     def have_voted() -> bool:
-        return sum(int(height) > above for height in re.findall(r"ready at (\d+)", status())) == len(SIGNERS)
+        return sum(int(height) > above for height in re.findall(r"ready at (\d+)(?:\n|  )", status())) == len(SIGNERS)
 
     wait_until(have_voted, BLOCK_SECONDS, f"all guards are above height {above}", status)

@@ -18,7 +18,7 @@ from tests.support.machines import why_none
 from tests.support.node_rpc import node as rpc_of_a_node
 from tests.support.ports import free_port
 from tests.support.screens import unwrapped
-from tests.support.standalone_replica import CHAIN, KEY, PATIENCE, precommit, signs, vote
+from tests.support.standalone_replica import CHAIN, KEY, precommit, signs, vote
 from tests.support.web_server import web
 
 NEVER_LED = {"height": "0", "round": 0, "step": 0}
@@ -55,9 +55,7 @@ def configure_rpc(replica, rpc):
 
 async def on_chain(replica):
     """Wait until the replica has queried the RPC endpoint."""
-    async with asyncio.timeout(PATIENCE):
-        while (await replica.chain_status())["on_chain"] is None:  # noqa: ASYNC110 - a process has no event to await
-            await asyncio.sleep(0.05)
+    await replica.wait_for_status(lambda chain: chain["on_chain"] is not None)
 
 
 async def test_state_at_height_zero_has_no_effect(replica, node):
