@@ -114,17 +114,19 @@ ROWS = [
 
 @dataclass(slots=True)
 class Cost:
-    """The cost of one fault: missed blocks, and the longest gap between two of our precommits."""
+    """The cost of one fault: the missed heights, and the longest gap between two of our precommits."""
 
-    missed: int
+    missed: list[int]
     seconds: float
+    logs: str
 
 
-def _cost(witness, ours, first):
-    """Count the blocks since the height `first` that lack the precommit of the validator with the address `ours`."""
+def _cost(witness, ours, first, logs):
+    """Find the blocks since the height `first` that lack the precommit of the validator with the address `ours`."""
     commits = witness.check_commits(first, witness.height() - 1)
     signed = [commit.times[ours] for commit in commits if commit.flags[ours] is Flag.COMMIT]
-    return Cost(len(commits) - len(signed), max(later - sooner for sooner, later in pairwise(signed)))
+    missed = [height for height, commit in enumerate(commits, first) if commit.flags[ours] is not Flag.COMMIT]
+    return Cost(missed, max(later - sooner for sooner, later in pairwise(signed)), logs)
 
 
 def _make_node(directory, program, name, **how):
@@ -212,7 +214,8 @@ class Stage:
         await self._until(lambda: self.node.witness.height() > undone + 1 and self.node.witness.everybody_voted())
         ended = self.node.witness.height()
         await self._until(lambda: self.node.witness.height() > ended + _BLOCKS_AFTERWARDS)
-        return await asyncio.to_thread(_cost, self.node.witness, self.node.ours.validator_address(), begun)
+        logs = await asyncio.to_thread(self._logs)
+        return await asyncio.to_thread(_cost, self.node.witness, self.node.ours.validator_address(), begun, logs)
 
     async def _until(self, holds):
         await asyncio.to_thread(wait_until, holds, _PATIENCE, "the chain or its replicas are well", self._logs)
@@ -281,11 +284,18 @@ def _work(name, *, relayed):
         ROUTINE[name](validator, 0)
         validator.wait_until_voting()
         sentry.wait_for_height(sentry.height() + _BLOCKS_AFTERWARDS, _PATIENCE)
-        return _cost(sentry, validator.address, begun)
+        return _cost(sentry, validator.address, begun, "\n".join(validator.full_logs()))
+
+
+def _budget(name, *, relayed):
+    return BUDGETS[name].relayed if relayed else BUDGETS[name].direct
 
 
 def _report(name, costs, *, relayed):
-    missed, seconds = [cost.missed for cost in costs], max(cost.seconds for cost in costs)
+    for cost in costs:
+        if len(cost.missed) > _budget(name, relayed=relayed):
+            print(f"{cost.logs}\n{name} missed the heights {cost.missed}")  # noqa: T201
+    missed, seconds = [len(cost.missed) for cost in costs], max(cost.seconds for cost in costs)
     how = "with the relay" if relayed else "without"
     print(f"{name:34} {how:15} missed {missed}  at most {seconds:.1f} s", flush=True)  # noqa: T201
 
@@ -294,7 +304,7 @@ def over_budget(found):
     """Yield a line for each row of the results that exceeds its budget."""
     for name, rows in found.items():
         for how, row in rows.items():
-            budget = BUDGETS[name].relayed if how == "with" else BUDGETS[name].direct
+            budget = _budget(name, relayed=how == "with")
             if max(row["missed"]) > budget:
                 yield f"{name} {how} the relay exceeded its budget of {budget} with {max(row['missed'])} missed"
 
@@ -326,7 +336,7 @@ def main(given):
             _report(name, costs[name], relayed=relayed)
         for name, blows in costs.items():
             reported = {
-                "missed": [blow.missed for blow in blows],
+                "missed": [len(blow.missed) for blow in blows],
                 "seconds": [round(blow.seconds, 1) for blow in blows],
             }
             found.setdefault(name, {})[how] = reported

@@ -15,6 +15,7 @@ from tests.support.liveness_markers import marker_path
 from tests.support.logged_process import Child
 from tests.support.ports import free_port
 from tests.support.relay_process import Relay
+from tests.support.standalone_replica import UP
 from tests.support.timeouts import wait_until
 
 CHAIN = "routine-1"
@@ -43,6 +44,8 @@ class Validator:
         for name in FOUNDERS:
             self._start(name, "--never-signed", CHAIN)
         self._wait_for_all("node-0")
+        # A replica signs before it has finished starting, but slowly, which must not count against the procedure.
+        wait_until(lambda: all(UP in log for log in self.full_logs()), SECONDS, "the replicas are up", self.logs)
         for node in self._nodes:
             node.start()
         self.wait_until_voting()
@@ -146,6 +149,9 @@ class Validator:
     def logs(self):
         return "\n".join(replica.tail() for replica in self._running.values())
 
+    def full_logs(self):
+        return [replica.log.read_text() for replica in self._running.values()]
+
     @property
     def _settings(self):
         return "--chain-id", CHAIN, "--validator-addr", self._validator_addr, "--rpc", self._rpc
@@ -189,7 +195,7 @@ class Validator:
         """Edit every replica's config.toml, and wait until all have applied it."""
 
         def reloads():
-            return [replica.log.read_text().count("config.toml has changed") for replica in self._running.values()]
+            return [log.count("config.toml has changed") for log in self.full_logs()]
 
         before = reloads()
         for config in (home / "config.toml" for home in self._homes.values()):
