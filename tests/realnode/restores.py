@@ -11,6 +11,7 @@ from judge.signer_process import SignerProcessError, run_cmkms
 from tests.realnode.chain import READY_SECONDS, kill_all, replicas_for
 from tests.realnode.commits import Flag
 from tests.realnode.networks import four_validators
+from tests.realnode.node import REFUSAL
 from tests.support.liveness_markers import marker_path
 from tests.support.relay_process import Relay
 from tests.support.screens import unwrapped
@@ -19,6 +20,7 @@ from tests.support.timeouts import wait_until
 _BLOCKS_SECONDS = 90.0
 
 _NOBODY = "http://127.0.0.1:9"
+_CONNECTED = "SignerListener: Connected"
 
 
 def set_rpc(cluster, url):
@@ -126,18 +128,38 @@ def reboot_while_the_chain_waits(world):
     return stood
 
 
-def confirm_after_a_reboot(world, *, restarts_node=False):
-    """Check that a halted chain resumes after a reboot, but only once the operator has followed the status."""
+def confirm_after_a_reboot(world, *, may_refuse=False):
+    """Check that a halted chain resumes after a reboot, but only once the operator has followed the status.
+
+    The guards hold the vote while a sentry shows the halt. Otherwise they refuse it, and the node must be restarted.
+    """
+    node, sentry, *_ = world.nodes
+
+    def logged(text):
+        return node.log.read_text().count(text)
+
+    def is_refused_before(condition, what):
+        wait_until(lambda: condition() or logged(REFUSAL) > refusals, _BLOCKS_SECONDS, what, world.cluster.logs)
+        return not condition()
+
+    refusals = logged(REFUSAL)
     stood = reboot_while_the_chain_waits(world)
     command = world.advised_confirmation()
-    time.sleep(6)  # The node times out and repeats a held request.
-    assert world.nodes[1].height() == stood
-    if restarts_node:
-        world.first.stop()
-    world.run(*command)
-    if restarts_node:
-        world.first.start()
-    world.nodes[1].wait_for_height(stood + 4, _BLOCKS_SECONDS)
+    # The node reconnects every 5 s to repeat a held request. That voids a confirmation, so confirm just afterward.
+    connections = logged(_CONNECTED) + 2
+    is_refused = is_refused_before(lambda: logged(_CONNECTED) >= connections, "the node retries twice")
+    assert sentry.height() == stood
+    if not is_refused:
+        world.run(*command)
+        is_refused = is_refused_before(lambda: sentry.height() > stood, "the chain resumes")
+    if is_refused:
+        assert may_refuse, world.cluster.logs()
+        time.sleep(6)  # Long enough for the node to request its next vote, which must not be signed either.
+        assert sentry.height() == stood
+        node.stop()
+        world.run(*command)
+        node.start()
+    sentry.wait_for_height(stood + 4, _BLOCKS_SECONDS)
 
 
 def upgrade_halt_with_a_reboot(world):

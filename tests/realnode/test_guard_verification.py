@@ -74,7 +74,7 @@ def test_halted_chain_resumes_after_a_reboot_if_no_sentry_is_listed(make_node, e
     ("rpc", "has_relay"), [("sentry", False), ("sentry", True), ("silent", False), ("silent", True)]
 )
 def test_halted_chain_resumes_after_a_reboot_and_a_confirmation(make_node, ended, rpc, has_relay):
-    confirm_after_a_reboot(RestoreHarness(make_node, ended, rpc, has_relay=has_relay), restarts_node=rpc == "silent")
+    confirm_after_a_reboot(RestoreHarness(make_node, ended, rpc, has_relay=has_relay), may_refuse=rpc == "silent")
 
 
 @pytest.mark.parametrize("has_relay", [False, True])
