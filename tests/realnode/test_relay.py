@@ -36,6 +36,7 @@ CASES = (
 """The most common of the faults in `python -m tests.realnode.outages`."""
 
 
+@pytest.mark.exclusive  # The killed relay must start again within a block, which it cannot on an overloaded host.
 @pytest.mark.timeout(900)
 def test_host_failure_costs_no_block_with_relay(figure):
     if lacking := why_not(sys.executable):
