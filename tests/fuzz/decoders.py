@@ -236,11 +236,13 @@ def secret_opening():
 
 
 def peer_message(data):
-    decode(data)
-    # Decoding quotes human-readable text. With that disabled, every message has exactly one encoding.
-    with patch.object(binary, "quoted", str):
-        found = decode(data)
-        assert found is None or encode(found) == data, "not the only form"
+    cached = decode(data)
+    with patch.object(binary.Remembered, "_decoded", property(lambda _: {}), create=True):
+        assert decode(data) == cached, "the cache changed the message"
+        # Decoding quotes human-readable text. With that disabled, every message has exactly one encoding.
+        with patch.object(binary, "quoted", str):
+            found = decode(data)
+    assert found is None or encode(found) == data, "not the only form"
 
 
 def peer_frames(data):
