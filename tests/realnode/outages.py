@@ -125,7 +125,7 @@ def _cost(witness, ours, first, logs):
     """Find the blocks since the height `first` that lack the precommit of the validator with the address `ours`."""
     commits = witness.check_commits(first, witness.height() - 1)
     signed = [commit.times[ours] for commit in commits if commit.flags[ours] is Flag.COMMIT]
-    missed = [height for height, commit in enumerate(commits, first) if commit.flags[ours] is not Flag.COMMIT]
+    missed = [commit.height for commit in commits if commit.flags[ours] is not Flag.COMMIT]
     return Cost(missed, max(later - sooner for sooner, later in pairwise(signed)), logs)
 
 
