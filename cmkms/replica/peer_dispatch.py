@@ -174,14 +174,11 @@ class PeerDispatcher:
             case _:
                 self._handle_control_message(other, message)
 
-    def _handle_report(self, other: OtherReplica, message: _Report) -> None:  # noqa: C901 - one case per message
+    def _handle_report(self, other: OtherReplica, message: _Report) -> None:
         """Store a peer's report about its nodes, or other information meant for an operator."""
         match message:
             case NodeInfo():
-                for key in (
-                    key for chain_id in other.update_node_info(message) for key in self._replica.keys_of(chain_id)
-                ):
-                    key.peer_nodes_changed(is_serving=key.chain_id in other.served)
+                self._apply_node_info(other, message)
             case PeerList(members=members):
                 other.listed = {line.id: line.identity for line in members}
             case ProofReport():
@@ -198,6 +195,11 @@ class PeerDispatcher:
                 self._others.report(other.member, message)
             case DisableGuard() if message.chain_id in self._chains:
                 other.distrusts[message.chain_id] = message.file_id  # A peer is not allowed to disable our guard.
+
+    def _apply_node_info(self, other: OtherReplica, info: NodeInfo) -> None:
+        for chain_id in other.update_node_info(info):
+            for key in self._replica.keys_of(chain_id):
+                key.peer_nodes_changed(is_serving=chain_id in other.served)
 
     def _handle_control_message(self, other: OtherReplica, message: Message) -> None:
         replica = self._replica

@@ -85,9 +85,10 @@ class _Imported(Struct, frozen=True):
     def old_ports(self) -> set[int]:
         """The TCP ports that the other signer dials, even if --validator-addr overrides its addresses."""
         ports: set[int] = set()
-        for addr in (addr for chain in self.found for addr in chain.nodes):
-            with suppress(ValueError):
-                ports.add(parse_validator_addr(addr).port)
+        for chain in self.found:
+            for addr in chain.nodes:
+                with suppress(ValueError):
+                    ports.add(parse_validator_addr(addr).port)
         return ports - {0}
 
     @property
@@ -328,7 +329,8 @@ def _per_chain(option: str, values: Sequence[str], ids: Sequence[str | None]) ->
     """Assign an option's values to chains. With several chains, each value must start with `CHAIN=`."""
     assigned: dict[str | None, tuple[str, ...]] = dict.fromkeys(ids, ())
     next_chain = re.compile(rf",\s*(?=(?:{'|'.join(re.escape(name or '') for name in ids)})=)")
-    for value in (part for text in values for part in next_chain.split(text) if part):
+    parts = [part for text in values for part in next_chain.split(text) if part]
+    for value in parts:
         chain = max((name for name in ids if name and value.startswith(f"{name}=")), key=len, default=None)
         if chain is None and len(ids) > 1:
             example = shlex.quote(f"{ids[0]}=ADDRESS")

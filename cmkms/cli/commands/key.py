@@ -44,6 +44,7 @@ from cmkms.keys.derived_identities import identity_for_nodes
 from cmkms.keys.file import generate_key, genesis_pub_key, sdk_pub_key
 from cmkms.keys.loading import KeyStores, Owner
 from cmkms.keys.types import ED25519, KEY_TYPES, WholeKey
+from cmkms.monitoring.summaries import group_by_text
 from cmkms.privval.noise import peer_id
 from cmkms.replica.home.guard_opening import inspect_guard
 from cmkms.replica.home.key_deletion import delete_key, is_key_file_in_use, spare_copies
@@ -167,7 +168,7 @@ def check(home: HomeDir = None) -> None:
     harden_process()
     config = load_config(Flags(home=home), os.environ)
     faults: list[str] = []
-    unused: dict[Path, list[str]] = {}  # Chains can share a key, but each copy can be deleted only once.
+    unused: list[tuple[str, str]] = []
     temporary = 0
     for chain, loading in load_all_keys(config):
         name = chain.chain_id
@@ -186,11 +187,11 @@ def check(home: HomeDir = None) -> None:
             continue
         place = "shares" if isinstance(loaded.key, KeyInShares) else chain.key.place
         typer.echo(f"{name}: key for validator {loaded.key.address}, in {place}")
-        for path in spare_copies(config, loaded.key.pub_key):
-            unused.setdefault(path, []).append(name)
+        unused += [(str(path), name) for path in spare_copies(config, loaded.key.pub_key)]
+    # Chains can share a key, but each copy can be deleted only once.
     faults += [
-        f"{path} is an unused copy of the key for {', '.join(names)}; delete it with: rm {quote(str(path))}"
-        for path, names in unused.items()
+        f"{path} is an unused copy of the key for {', '.join(names)}; delete it with: rm {quote(path)}"
+        for path, names in group_by_text(unused).items()
     ]
     if faults:
         kind = UnavailableError if temporary == len(faults) else OperatorError

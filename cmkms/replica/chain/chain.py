@@ -384,14 +384,18 @@ class Chain:
     @property
     def serving(self) -> list[str]:
         """The replicas that are connected to one of this chain's nodes."""
-        others, seen = self.guards.others, self._context.ports.nodes.seen(self.chain_id)
-        here = [others.me] if any(node.state == "served" for node in seen) else []
+        others = self.guards.others
+        here = [others.me] if self._is_served_here else []
         return [*here, *others.serving(self.chain_id)]
 
     @property
     def is_served(self) -> bool:
         """Whether any replica is connected to one of this chain's nodes."""
-        return bool(self.serving)
+        return self._is_served_here or bool(self.guards.others.serving(self.chain_id))
+
+    @property
+    def _is_served_here(self) -> bool:
+        return any(node.state == "served" for node in self._context.ports.nodes.seen(self.chain_id))
 
     @property
     def _passed(self) -> HRS:
@@ -737,10 +741,10 @@ class Chain:
         if self.transport.quorum is not None and member in self.transport.quorum.problems:
             self.transport.quorum.peer_up(member)
 
-    def peer_up(self, member: str) -> None:
+    def peer_up(self, member: str, *, has_missed_news: bool = False) -> None:
         self._is_due = True
         self.transport.peer_up(member)
-        self.roster_change.peer_up(member)
+        self.roster_change.peer_up(member, has_missed_news=has_missed_news)
 
     def peer_down(self, member: str) -> None:
         self._is_due = True

@@ -112,7 +112,7 @@ def open_guard(
         file = GuardFile.open(disk, files.path)
     except FileNotFoundError:
         if (
-            objection := _peer_list_objection(files)
+            objection := _peer_list_objection(files, proofs)
             or _why_lost(files, marker)
             or _under_another_name(files, index or GuardIndex())
         ):
@@ -267,7 +267,7 @@ def _objections(
         found.append(MarkerLost(files.path, files.marker_file, files.home.identity_file, recovery_hint(files)))
     elif marker is not None:
         found.append(_marker_objection(files, record, marker))
-    found.append(_peer_list_objection(files))
+    found.append(_peer_list_objection(files, proofs))
     if record.armed and files.alone:
         # In a cluster, a guard may legitimately lag behind signatures that peers reported, and it catches up on its
         # own.
@@ -313,7 +313,7 @@ def _marker_objection(files: GuardFiles, record: GuardRecord, marker: ExpectedGu
     return MarkerMismatch(files.path, files.marker_file, str(why), recovery_hint(files))
 
 
-def _peer_list_objection(files: GuardFiles) -> Problem | None:
+def _peer_list_objection(files: GuardFiles, proofs: tuple[MembershipProof, ...]) -> Problem | None:
     """Return the reason, if any, why the peer list is unsafe for this guard.
 
     A standalone replica queries no other guards, so its guard must be the only guard. In a cluster, the roster rather
@@ -322,7 +322,7 @@ def _peer_list_objection(files: GuardFiles) -> Problem | None:
     """
     if not files.alone:
         return _unlisted_founders(files)
-    if not (others := others_that_sign(files)):
+    if not (others := _others_that_sign(files, proofs)):
         return None
     return PeerListShortened(files.member_id, others, files.key_id, files.chain_id)
 
@@ -384,7 +384,10 @@ def others_that_sign(files: GuardFiles) -> tuple[str, ...]:
     roster that it voted for. It also covers the replicas with which it is bound to an activation, because they may have
     activated without it.
     """
-    proofs = _read_proofs(files)
+    return _others_that_sign(files, _read_proofs(files))
+
+
+def _others_that_sign(files: GuardFiles, proofs: tuple[MembershipProof, ...]) -> tuple[str, ...]:
     marker, record = readable_expected_guard(files.marker_file), readable_record(files.path)
     if marker is None and record is not None:
         marker = reconstruct_marker(files, record, proofs)

@@ -149,16 +149,13 @@ class RosterChange:
 
     # ------------------------------------------------------------------------------------------------------ peer events
 
-    def peer_up(self, member: str) -> None:
+    def peer_up(self, member: str, *, has_missed_news: bool) -> None:
+        """Send our `News` to a peer, and ask for its own if it connected before this replica opened the key."""
         self._peer_rosters.pop(member, None)
-        self._send(member, self.approvals.news)
+        self._send(member, replace(self.approvals.news, wants_reply=has_missed_news))
 
     def peer_down(self, member: str) -> None:
         self._peer_rosters.pop(member, None)
-
-    def request_news(self) -> None:
-        """Ask the connected peers to repeat what they reported before this replica opened the key."""
-        self._send_news(wants_reply=True)
 
     @property
     def peer_rosters(self) -> list[Roster]:
@@ -231,8 +228,8 @@ class RosterChange:
         else:
             self._send_to(member, RosterMessage(self._guards.key_id, msgspec.msgpack.encode(message)))
 
-    def _send_news(self, *, wants_reply: bool = False) -> None:
-        news = replace(self.approvals.news, wants_reply=wants_reply)
+    def _send_news(self) -> None:
+        news = self.approvals.news
         for member in self._guards.others.names:
             self._send(member, news)
 

@@ -69,7 +69,10 @@ class LeaderPlacement:
         self._clock = others.clock
         self._nodes = nodes
         self._checked_at = others.clock()
-        self._faster_since: dict[bool, float] = {}
+        self._peer_faster_since = inf
+        """When a peer became much faster than this replica, or infinity if none is."""
+        self._leader_slower_since = inf
+        """When a leader that compares no times became much slower than this replica, or infinity if it is not."""
         self._gave_way_at = self._led_since = -inf
         self._leader = self._former = ""
         self.handover = ""
@@ -164,7 +167,8 @@ class LeaderPlacement:
             reason = f"because {former} was slow: {short_duration(slow)} per signature, against {short_duration(fast)}"
             self.handover = reason if is_much_lower(fast, slow) else ""
             if leader == self._others.me and self._others.leadership.was_transferred:
-                self._faster_since = {}  # Let an operator see the requested leader take over.
+                # Let an operator see the requested leader take over.
+                self._peer_faster_since = self._leader_slower_since = inf
         elif self._clock() > self._led_since + _EXPLAIN_SECONDS:
             self.handover = ""
 
@@ -191,11 +195,17 @@ class LeaderPlacement:
 
     def _faster_replica(self) -> str | None:
         """Return a peer that has been much faster than this replica for long enough, or this replica itself."""
-        now, faster = self._clock(), self._faster_peer() or (self._others.me if self._outpaces_leader() else "")
-        since = self._faster_since.get(is_me := faster == self._others.me, now)
-        self._faster_since = {is_me: since} if faster else {}
-        heard = peer.heard if (peer := self._others.get(faster)) else now  # Silence confirms nothing.
-        return faster if faster and heard > since + _CONFIRM_SECONDS + self._meter.low.quorum / 2 else None
+        now = self._clock()
+        peer = self._faster_peer()
+        is_leader_slower = peer is None and self._outpaces_leader()
+        self._peer_faster_since = min(self._peer_faster_since, now) if peer else inf
+        self._leader_slower_since = min(self._leader_slower_since, now) if is_leader_slower else inf
+
+        wait = _CONFIRM_SECONDS + self._meter.low.quorum / 2
+        if peer and (other := self._others.get(peer)):
+            # Silence confirms nothing, so the peer must have been heard from after the wait.
+            return peer if other.heard > self._peer_faster_since + wait else None
+        return self._others.me if now > self._leader_slower_since + wait else None
 
     def _faster_peer(self) -> str | None:
         slow = self._meter.low.seconds

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable, Mapping
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from math import inf
 from operator import attrgetter
 from typing import Final
@@ -57,8 +57,11 @@ class SigningTimeMeter:
         now = self._others.clock()
         self._pauses.record(max(0.0, now - self._due_at))  # A starved process is late for votes too.
         self._due_at = now + interval
+        relays = self._ports.nodes.relay_round_trips()
+        served = self._ports.nodes.count_served()
         # The pauses of the replica that forwards a request would delay any other leader as much as this one.
-        self.low, self.high = self._estimate(_LOW, forwarding=min), self._estimate(_HIGH, forwarding=_HIGH)
+        self.low = self._estimate(relays, served, _LOW, forwarding=min)
+        self.high = self._estimate(relays, served, _HIGH, forwarding=_HIGH)
         if repeat or abs(self.high.seconds - self._published.seconds) > MARGIN_SECONDS / 4:
             self._published = self.high
             for member in self._others.names:
@@ -92,12 +95,12 @@ class SigningTimeMeter:
     def _stored_keys(self) -> list[AsyncKey]:
         return [chain.key for chain in self._chains.values() if is_async(chain.key)]
 
-    def _estimate(self, pick: _Pick, forwarding: _Pick) -> SigningTime:
+    def _estimate(self, relays: Sequence[float], served: int, pick: _Pick, forwarding: _Pick) -> SigningTime:
+        """Estimate the time, given the round trips to the `relays` and the number of nodes `served` here."""
         voters = self._others.voters
         # Every replica serves every relay. Any other node's requests are forwarded by the replica that serves it.
-        relays = self._ports.nodes.relay_round_trips()
         counts = {other.member: max(0, other.status.nodes - len(relays)) for other in voters if other.status}
-        nodes = self._ports.nodes.count_served() + sum(counts.values())
+        nodes = served + sum(counts.values())
         hops = sum(relays) + sum(count * self.round_trip(via, forwarding) for via, count in counts.items() if count)
         stores = [pick(key.durations) for key in self._stored_keys] or [0.0]
         return SigningTime(

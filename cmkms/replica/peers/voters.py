@@ -40,8 +40,9 @@ class Voters:
         if any(now is not before for now, before in zip_longest(rosters, self._rosters)):
             self._rosters = rosters
             identities = defaultdict[str, set[bytes]](set)
-            for member in (member for roster in filter(None, rosters) for member in roster.members):
-                identities[member.id].add(member.identity)
+            for roster in filter(None, rosters):
+                for member in roster.members:
+                    identities[member.id].add(member.identity)
             signing = self._others.identities = {member: frozenset(found) for member, found in identities.items()}
             self._leadership.set_voters(frozenset(signing or self._others.members))
             self.follow_connections()
