@@ -117,9 +117,8 @@ class NodeConnection(asyncio.Protocol):
     """
 
     def __init__(self, address: ValidatorAddress, caller: Connector) -> None:
-        self._address = address
+        self.address = address
         self._caller = caller
-        self._name = str(address)
         self._loop = asyncio.get_running_loop()
         self._transport: asyncio.Transport | None = None
         self._session = _session(address, caller)
@@ -149,7 +148,7 @@ class NodeConnection(asyncio.Protocol):
         """Start the handshake. The node responds once it accepts the connection from its backlog."""
         # uvloop's transports do not subclass `asyncio.Transport`.
         self._transport = stream = cast("asyncio.Transport", transport)
-        if self._address.scheme != "unix":
+        if self.address.scheme != "unix":
             set_options(stream)
         self._start()
 
@@ -157,13 +156,13 @@ class NodeConnection(asyncio.Protocol):
         """Handle received bytes. Any error closes this connection, and a bug is also passed to `fatal`."""
         self._received_at = time.perf_counter()
         self._last_data_at = self._loop.time()
-        if self.state == "waiting" and self._address.scheme != "unix":
+        if self.state == "waiting" and self.address.scheme != "unix":
             self._start_handshake_timer()
         try:
             for event in self._session.receive(data):
                 self._handle_event(event)
         except WrongNodeError as error:
-            self._end(_wrong_id(error.remote_id, self._address))
+            self._end(_wrong_id(error.remote_id, self.address))
         except HandshakeError as error:
             self._end(ConnectionProblem(ConnectionProblemKind.PROTOCOL, f"the handshake failed: {error}"))
         except PeerError as error:
@@ -206,8 +205,9 @@ class NodeConnection(asyncio.Protocol):
         since = self.since.monotonic if self.state == "connected" and not self.complaint else None
         return None if self.relay and self._pending is not None else Pulse(silence, self._name, since, bool(self.relay))
 
-    def rename(self, address: ValidatorAddress) -> None:
-        self._address, self._name = address, str(address)
+    @property
+    def _name(self) -> str:
+        return str(self.address)
 
     def hang_up(self) -> None:
         """Reset the connection. The node then tries its next signer after 0.1 s, compared with 0.2 s after a FIN."""
@@ -305,9 +305,9 @@ class NodeConnection(asyncio.Protocol):
     def _check_remote_id(self, remote_id: str) -> None:
         self._stop_timer()
         self.remote_id = remote_id
-        expected = self._address.node_id
+        expected = self.address.node_id
         if expected is not None and expected != remote_id:
-            self._end(_wrong_id(remote_id, self._address))
+            self._end(_wrong_id(remote_id, self.address))
 
     def _set_connected(self) -> None:
         self._last_data_at = self._loop.time()
@@ -333,7 +333,7 @@ class NodeConnection(asyncio.Protocol):
 
     def _why_ended(self, error: Exception | None) -> ConnectionProblem:
         own = self._caller.noise
-        if self._address.scheme is Scheme.NOISE and own is not None and self.remote_id and not self.requests:
+        if self.address.scheme is Scheme.NOISE and own is not None and self.remote_id and not self.requests:
             # A node rejects an unknown signer only after the handshake.
             named = f"noise://{peer_id(own.public_key)}@"
             why = f"closed right after the handshake; check that the node's priv_validator_laddr starts with {named}"

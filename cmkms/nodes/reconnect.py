@@ -132,7 +132,7 @@ class NodeLink:
         """Switch to an address for which `is_served_at` holds, without reconnecting."""
         self.address, self._name = address, str(address)
         if self.connection is not None:
-            self.connection.rename(address)
+            self.connection.address = address
 
     def seen(self, chain_id: ChainId) -> NodeSeen:
         """The node's state, as reported to other replicas."""

@@ -170,8 +170,9 @@ class ChainNodes:
             self.why_no_noise = NoiseIdentityMissing(self._chain_id, first.files.home.noise_key_file(first.key_id))
             log.warning(str(self.why_no_noise))
         for link, address in product(self.links, wanted):
-            if link.address not in wanted and link.is_served_at(address):
-                self._services.links.rename(link, address)
+            is_renamed = link.address not in wanted and link.is_served_at(address)
+            if is_renamed and self._services.links.find(address) is None:
+                link.rename(address)
         plain = {address for address in wanted if address.scheme is not Scheme.NOISE}
         kept = wanted if noise is not None and noise == self._noise else plain
         for job in self._leave([link for link in self.links if link.address not in kept]):

@@ -44,6 +44,13 @@ class _Users:
             user.observer.connection(replace(event, chain_id=user.chain_id))
 
 
+class _SharedLink(NamedTuple):
+    """The chains that use a link, and the job that keeps it connected."""
+
+    users: _Users
+    job: asyncio.Task[None]
+
+
 class SharedLinks:
     """The links to all of a replica's nodes. `chains_at` returns the chains that list an address, in order."""
 
@@ -53,43 +60,40 @@ class SharedLinks:
         self._identity = identity
         self._faults = faults
         self._chains_at = chains_at
-        self._users: dict[ValidatorAddress, _Users] = {}
-        self._links: dict[ValidatorAddress, tuple[NodeLink, asyncio.Task[None]]] = {}
+        self._links: dict[NodeLink, _SharedLink] = {}
         self._down: set[str] = set()
+
+    def find(self, address: ValidatorAddress) -> NodeLink | None:
+        """Return the link to an address, if there is one. Links are not indexed by address, which can change."""
+        return next((link for link in self._links if link.address == address), None)
 
     def join(self, address: ValidatorAddress, user: LinkUser) -> NodeLink:
         """Start serving a chain at this address, without disturbing an existing connection."""
-        users = self._users.setdefault(address, _Users())
-        users.by_chain[user.chain_id], users.keys[user.chain_id] = user, user.keys
-        context = self._context(address)
-        if address not in self._links:
+        link = self.find(address)
+        users = _Users() if link is None else self._links[link].users
+        users.by_chain[user.chain_id] = user
+        users.keys[user.chain_id] = user.keys
+        context = self._context(address, users)
+        if link is None:
             link = NodeLink(address, context, self._down)
-            self._links[address] = link, self._faults.start(user.chain_id, link.run)
-        link, _ = self._links[address]
+            self._links[link] = _SharedLink(users, self._faults.start(user.chain_id, link.run))
         link.caller = context
         return link
 
-    def rename(self, link: NodeLink, address: ValidatorAddress) -> None:
-        """Move a link to another address of the same connection, unless that has a link already."""
-        if address not in self._links:
-            self._users[address], self._links[address] = self._users.pop(link.address), self._links.pop(link.address)
-            link.rename(address)
-
     def leave(self, link: NodeLink, chain_id: ChainId) -> list[asyncio.Task[None]]:
         """Stop serving a chain over a link. If it was the last one, return the link's job for the caller to end."""
-        users = self._users[link.address]
+        users = self._links[link].users
         del users.by_chain[chain_id], users.keys[chain_id]
         if isinstance(link.connection, SignerEndpoint) and link.connection.chain_id == chain_id:
             link.connection.hang_up()
         if users.by_chain:
-            link.caller = self._context(link.address)
+            link.caller = self._context(link.address, users)
             return []
-        del self._users[link.address]
-        return [self._links.pop(link.address)[1]]
+        return [self._links.pop(link).job]
 
-    def _context(self, address: ValidatorAddress) -> ConnectionContext:
+    def _context(self, address: ValidatorAddress, users: _Users) -> ConnectionContext:
         """Return the settings for new connections. A node admits one Noise identity, which is the oldest chain's."""
-        users, listed = self._users[address], partial(self._chains_at, address)
+        listed = partial(self._chains_at, address)
         first = next(users.by_chain[chain] for chain in (*listed(), *users.by_chain) if chain in users.by_chain)
         report = self._faults.reporter(first.chain_id)
         return ConnectionContext(first.chain_id, users, self._identity.seed, first.noise, report, users.keys, listed)
