@@ -1,4 +1,4 @@
-"""Rate limits for costly requests that an honest peer makes only occasionally.
+"""Token buckets, which limit the rate of requests, log lines and writes.
 
 Validation cannot stop a compromised peer from repeating a valid request. Wherever such a request costs a synced write
 or a call to the key store, the handler draws on an allowance first.
@@ -6,31 +6,50 @@ or a call to the key store, the handler draws on an allowance first.
 
 from __future__ import annotations
 
+from collections import OrderedDict
 from collections.abc import Hashable
 
 
 class Allowance:
     """A token bucket for each requester, which holds `burst` tokens and regains `per_second`.
 
-    `now` is monotonic time in seconds. A bucket that has refilled takes no memory.
+    `now` is in seconds. If it steps back, as a wall clock can, no tokens are gained or lost. Buckets are forgotten once
+    they have refilled, so memory is bounded by the number of requesters in the last `burst / per_second` seconds.
     """
 
-    def __init__(self, *, burst: int, per_second: float) -> None:
-        self._interval = 1 / per_second
-        self._slack = (burst - 1) * self._interval
-        self._full_at: dict[Hashable, float] = {}
-        """When each bucket will be full again, least recently used first."""
+    def __init__(self, *, burst: float, per_second: float) -> None:
+        self._burst = burst
+        self._per_second = per_second
+        self._buckets: OrderedDict[Hashable, tuple[float, float]] = OrderedDict()
+        """The tokens that each bucket lacked when it was last used, and that time. The oldest comes first."""
+
+    def spent(self, requester: Hashable, now: float) -> float:
+        """Return the number of tokens that the requester has spent and not yet regained."""
+        spent, used_at = self._buckets.get(requester, (0.0, now))
+        regained = max(0.0, now - used_at) * self._per_second
+        return max(0.0, spent - regained)
 
     def permits(self, requester: Hashable, now: float) -> bool:
         """Return True if the requester has a token left."""
-        return self._full_at.get(requester, now) <= now + self._slack
+        return self.spent(requester, now) + 1 <= self._burst
 
     def take(self, requester: Hashable, now: float) -> bool:
         """Spend one of the requester's tokens, or return False if it has none."""
-        if not self.permits(requester, now):
-            return False
-        full_at = self._full_at
-        full_at[requester] = max(full_at.pop(requester, now), now) + self._interval
-        while full_at[oldest := next(iter(full_at))] < now:
-            del full_at[oldest]
-        return True
+        is_permitted = self.permits(requester, now)
+        # Record the time of a refusal too, or an empty bucket would not refill after the clock has stepped back.
+        self.spend(requester, now, tokens=1 if is_permitted else 0)
+        return is_permitted
+
+    def spend(self, requester: Hashable, now: float, *, tokens: int = 1) -> None:
+        """Spend the requester's tokens, or as many as it has left."""
+        spent = min(self.spent(requester, now) + tokens, self._burst)
+        self._buckets[requester] = spent, now
+        self._buckets.move_to_end(requester)
+        self._forget_refilled(now)
+
+    def _forget_refilled(self, now: float) -> None:
+        while self._buckets:
+            oldest = next(iter(self._buckets))
+            if self.spent(oldest, now) > 0:
+                return
+            del self._buckets[oldest]

@@ -14,6 +14,8 @@ from typing import Final, Literal, NewType
 
 from msgspec import Struct
 
+from cmkms.common.allowance import Allowance
+
 Kind = Literal["good", "note", "doubt", "bad"]
 """An entry's severity. "bad" means that signing failed or was impossible, and "doubt" is a warning."""
 
@@ -139,17 +141,15 @@ class WriteBudget:
     """Limits how often each topic has the file rewritten, because it shares a disk with the guards."""
 
     def __init__(self) -> None:
-        self._used: dict[Topic, float] = {}
-        """The prompt writes that each topic had used up at the last write."""
+        self._prompt_writes = Allowance(burst=_PROMPT_WRITES, per_second=1 / _REFILL_SECONDS)
         self._written_at = 0.0
 
     def allows(self, changed: Iterable[Topic], now: float) -> bool:
         """Return True if changes to these topics may be written now."""
         is_overdue = abs(now - self._written_at) >= _DEFERRED_SECONDS
-        return any(is_overdue or self._used.get(topic, 0.0) + 1 <= _PROMPT_WRITES for topic in changed)
+        return any(is_overdue or self._prompt_writes.permits(topic, self._written_at) for topic in changed)
 
     def spend(self, changed: Iterable[Topic], now: float) -> None:
-        earned = max(0.0, now - self._written_at) / _REFILL_SECONDS
-        used = {topic: writes - earned for topic, writes in self._used.items() if writes > earned}
-        self._used = used | {topic: min(used.get(topic, 0.0) + 1, _PROMPT_WRITES) for topic in changed}
+        for topic in changed:
+            self._prompt_writes.spend(topic, now)
         self._written_at = now

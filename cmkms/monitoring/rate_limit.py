@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from cmkms.common.allowance import Allowance
+
 REPEAT_SECONDS = 30.0
 """Interval for logging a repeated event. We dial a dead node four times a second, so each line covers 120 tries."""
 
@@ -15,11 +17,10 @@ REFILL_SECONDS = 2.0
 class RepeatFilter:
     """Deduplicates and rate-limits the events from one source, such as a connection, a node or a disk."""
 
-    __slots__ = ("_budget", "_budget_at", "_key", "_logged_at", "_suppressed", "_times")
+    __slots__ = ("_budget", "_key", "_logged_at", "_suppressed", "_times")
 
     def __init__(self) -> None:
-        self._budget = float(BURST)
-        self._budget_at = 0.0
+        self._budget = Allowance(burst=BURST, per_second=1 / REFILL_SECONDS)
         self._suppressed = 0
         self._key: object = None
         self._times = 0
@@ -28,7 +29,7 @@ class RepeatFilter:
     def should_log(self, key: object, now: float) -> int:
         """Record an occurrence of `key`. Return its count so far if it should be logged now, otherwise 0."""
         if key != self._key:
-            if not self._has_budget(now):
+            if not self._budget.take(None, now):
                 self._suppressed += 1
                 return 0
             self._key, self._times, self._logged_at = key, 1, now
@@ -48,11 +49,3 @@ class RepeatFilter:
         """Return and reset the number of events suppressed by the rate limit."""
         suppressed, self._suppressed = self._suppressed, 0
         return suppressed
-
-    def _has_budget(self, now: float) -> bool:
-        refill = max(0.0, now - self._budget_at) / REFILL_SECONDS
-        self._budget, self._budget_at = min(float(BURST), self._budget + refill), now
-        if self._budget < 1:
-            return False
-        self._budget -= 1
-        return True

@@ -27,6 +27,7 @@ from starlette.types import ASGIApp, Receive, Scope, Send
 from uvicorn.middleware.proxy_headers import ProxyHeadersMiddleware
 
 from cmkms import __version__
+from cmkms.common.allowance import Allowance
 from cmkms.common.binary import inert
 from cmkms.config.shortening import shorten
 from cmkms.core.errors import CmkmsError, OperatorError, PeerError
@@ -58,7 +59,6 @@ from cmkms.secrets.server.master_key import Answers
 from cmkms.secrets.server.metrics import KeyServerMetrics
 
 _log: Final = Log()
-_MAX_ADDRESSES: Final = 10_000
 BURST: Final = 1000
 """Burst size per client address, so that this many applications can start at once. Serving them takes 3 s."""
 RATE: Final = 100
@@ -117,23 +117,20 @@ class _NoShareError(ProofError):
 class _RateLimit:
     """A token bucket rate limiter, keyed by client address."""
 
-    def __init__(self, rate: float, burst: float) -> None:
-        self._rate, self._burst = rate, burst
-        self._buckets: dict[str, tuple[float, float, float]] = {}
-        """Each address's remaining tokens, its backlog of refused requests and the time of the last update."""
+    def __init__(self, rate: float, burst: int) -> None:
+        self._rate = rate
+        self._requests = Allowance(burst=burst, per_second=rate)
+        self._backlog = Allowance(burst=_MAX_WAIT_SECONDS * rate, per_second=rate)
+        """Counts the refused requests that are expected back, so that each new one is told to wait behind them."""
 
     def take(self, address: str) -> None:
         """Count a request, or raise `_BusyError` with a delay that staggers the retries of refused requests."""
         now = time.monotonic()
-        tokens, refused, at = self._buckets.get(address, (self._burst, 0.0, now))
-        refill = (now - at) * self._rate
-        tokens, refused = min(self._burst, tokens + refill), max(0.0, refused - refill)
-        if len(self._buckets) >= _MAX_ADDRESSES:
-            self._buckets.clear()
-        if tokens < 1:
-            self._buckets[address] = tokens, refused + 1, now
-            raise _BusyError(min(_MAX_WAIT_SECONDS, 1 + int(refused / self._rate)))
-        self._buckets[address] = tokens - 1, refused, now
+        if self._requests.take(address, now):
+            return
+        waiting = self._backlog.spent(address, now)
+        self._backlog.spend(address, now)
+        raise _BusyError(min(_MAX_WAIT_SECONDS, 1 + int(waiting / self._rate)))
 
 
 def create_app(server: Server, rate: float = RATE, burst: int = BURST) -> ASGIApp:
@@ -208,9 +205,10 @@ class _Routes:
         try:
             yield
         except ProofError as error:
-            access = self._server.published.access(app_id, self._server.service)
-            if access.is_revoked and error.status in {HTTPStatus.FORBIDDEN, HTTPStatus.NOT_FOUND}:
-                raise ProofError(error.status, f"{error}: {access.describe()}") from None
+            if error.status in {HTTPStatus.FORBIDDEN, HTTPStatus.NOT_FOUND}:
+                access = self._server.published.access(app_id, self._server.service)
+                if access.is_revoked:
+                    raise ProofError(error.status, f"{error}: {access.describe()}") from None
             raise
 
     def _limited(self, rate: _RateLimit, answer: Callable[[Request], Awaitable[Response]]) -> Callable[..., Any]:
