@@ -14,8 +14,8 @@ from msgspec.structs import replace
 
 from cmkms.monitoring.times import rfc3339
 from cmkms.secrets.config import Service
-from cmkms.secrets.developers import needs_approval
-from cmkms.secrets.encoding import digest_of
+from cmkms.secrets.developers import accept_entry
+from cmkms.secrets.encoding import RequestNonce, digest_of
 from cmkms.secrets.releases import Release, ReleaseSummary
 
 MAX_APPS_PER_REQUEST: Final = 100
@@ -121,12 +121,10 @@ class Access(Struct, frozen=True):
         return replace(self, developer=key, listed=key, pinned=key or self.pinned, issuer=issuer, in_file=in_file)
 
     def once_installed(self, app_id: str, service: Service) -> Self:
-        """Return the access after the running server has loaded another file (see `Developers.judge`)."""
+        """Return the access after the running server has loaded another file."""
         written = self.as_written(app_id, service)
-        if not needs_approval(app_id, self.pinned, service):
-            return written
-        in_file = self.in_file if written.in_file else ()
-        return replace(written, developer=self.pinned, pinned=self.pinned, in_file=in_file)
+        key, in_file = accept_entry(app_id, service, pinned=self.pinned, listed=written.in_file, previous=self.in_file)
+        return replace(written, developer=key, pinned=key or self.pinned, in_file=in_file)
 
     def describe(self) -> str:
         """Say which releases are in effect and, after a revocation, how to undo it."""
@@ -148,7 +146,7 @@ class AccessRequest(Struct, frozen=True):
     """The body of `POST /access`. The response's signature covers the nonce, so that it cannot be replayed."""
 
     apps: Annotated[list[str], Meta(max_length=MAX_APPS_PER_REQUEST)]
-    nonce: Annotated[str, Meta(pattern=r"\A[0-9a-f]{32}\Z")]
+    nonce: RequestNonce
 
 
 class AccessReport(Struct, frozen=True):

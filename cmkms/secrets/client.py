@@ -273,18 +273,21 @@ class KMSClient:
             The number of key servers that accepted the releases. The others fetch them from these.
         """
         listed = read_releases(releases)
-        app_id, warnings = listed[0].app_id, list[str]()
-        if env is not None:
-            content, comment, warnings = prepare_secrets(env, key)
-            releases = comment + with_values(releases, "encrypted_env", [self.encrypt(app_id, content)] * len(listed))
+        app_id = listed[0].app_id
+        warnings: list[str] = []
+        prepared = None if env is None else prepare_secrets(env, key)
+        if prepared is not None:
+            warnings = prepared.warnings
+            encrypted = self.encrypt(app_id, prepared.content)
+            releases = prepared.comment + with_values(releases, "encrypted_env", [encrypted] * len(listed))
         if (size := len(msgspec.json.encode(releases))) > MAX_PUBLICATION_BYTES:
             raise OperatorError(
                 f"the releases and their secrets take {size} bytes, but the limit is {MAX_PUBLICATION_BYTES}; list "
                 "fewer images, since each has its own copy of the secrets"
             )
         current = _run(self._find_inventory(app_id, SigningKey(key)))
-        if env is not None and current is not None:
-            refuse_malformed(env, current, key)
+        if prepared is not None and current is not None:
+            refuse_malformed(prepared, current, key)
         if warnings := [*warnings, *review(releases, current, key)]:
             warn(warnings)
         body = msgspec.json.encode(publish(releases, self._next_number(app_id), key))

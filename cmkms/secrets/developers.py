@@ -5,7 +5,7 @@ from __future__ import annotations
 import json
 from collections.abc import Mapping
 from pathlib import Path
-from typing import Final
+from typing import Final, TypeVar
 
 from msgspec.structs import replace
 from nacl.signing import SigningKey
@@ -19,13 +19,29 @@ from cmkms.secrets.encoding import signed_fields, to_base64
 
 _MAX_FILE_BYTES: Final = 4 * 1024 * 1024
 
+_R = TypeVar("_R")
+
 
 def hand_over(app_id: str, key: bytes, successor: bytes) -> str:
     """Sign a developer key rotation from private `key` to public `successor`. The signature is in base64."""
     return to_base64(SigningKey(key).sign(signed_fields("cmkms developer", app_id, successor.hex())).signature)
 
 
-def needs_approval(app_id: str, pinned: bytes, service: Service) -> bool:
+def accept_entry(
+    app_id: str, service: Service, *, pinned: bytes, listed: tuple[_R, ...], previous: tuple[_R, ...]
+) -> tuple[bytes, tuple[_R, ...]]:
+    """Return the developer key and the releases that an application has once a key server has loaded `service`.
+
+    The commands predict this from summaries of the releases, so the releases `listed` in `service` and the `previous`
+    ones may be in either form.
+    """
+    if not _needs_approval(app_id, pinned, service):
+        return service.developers.get(app_id, b""), listed
+    # An unapproved file can withdraw all of the releases, but cannot change them.
+    return pinned, previous if listed else ()
+
+
+def _needs_approval(app_id: str, pinned: bytes, service: Service) -> bool:
     """Return True if a file takes an application away from its pinned developer without that developer's signature."""
     if not pinned:
         return False
@@ -45,24 +61,29 @@ class Developers:
     def __init__(self, path: Path) -> None:
         self.path = path
 
-    def judge(self, new: Service, last: Service | None) -> tuple[Service, list[str]]:
-        """Return the accepted part of a new configuration, and the applications whose new developer key was refused.
-
-        Those applications keep their previous releases. May raise `DiskError`.
-        """
+    def judge(self, new: Service, last: Service | None) -> Service:
+        """Return the accepted part of a new configuration, and pin its developer keys. May raise `DiskError`."""
         on_disk = self._read()
-        refused = [app for app in sorted(on_disk) if needs_approval(app, on_disk[app], new)]
-        accepted = on_disk | {app: key for app, key in new.developers.items() if app not in refused}
-        if accepted != on_disk:
-            self._write(accepted)
         before = last.releases if last else {}
-        releases = {app: before.get(app, ()) if app in refused else some for app, some in new.releases.items()}
-        developers = {app: key for app, key in accepted.items() if app in new.developers or app in refused}
-        unapproved = {app: new.developers.get(app, b"") for app in refused}
-        service = replace(
-            new, releases=releases, developers=developers, unapproved_developers=unapproved, pinned_developers=accepted
+        developers: dict[str, bytes] = {}
+        unapproved: dict[str, bytes] = {}
+        releases = dict(new.releases)
+        for app in new.applications:
+            key, accepted = accept_entry(
+                app, new, pinned=on_disk.get(app, b""), listed=new.releases.get(app, ()), previous=before.get(app, ())
+            )
+            if key:
+                developers[app] = key
+            if key != (listed_key := new.developers.get(app, b"")):
+                unapproved[app] = listed_key
+            if app in releases:
+                releases[app] = accepted
+        pinned = on_disk | developers
+        if pinned != on_disk:
+            self._write(pinned)
+        return replace(
+            new, releases=releases, developers=developers, unapproved_developers=unapproved, pinned_developers=pinned
         )
-        return service, refused
 
     def accept(self, app_id: str, key: bytes) -> None:
         """Pin `key` for an application. An empty key removes the need for signatures. May raise `CmkmsError`."""

@@ -11,7 +11,7 @@ import hashlib
 import json
 import re
 from collections.abc import Callable
-from typing import Final
+from typing import Annotated, Final
 
 import msgspec
 
@@ -51,6 +51,9 @@ def digest_of(value: object) -> str:
 
 
 SIGNATURE_HEADER: Final = "kms-signature"
+
+RequestNonce = Annotated[str, msgspec.Meta(pattern=r"\A[0-9a-f]{32}\Z")]
+"""Sixteen random bytes in hex, which tie a signed response to its request."""
 
 
 def signed_fields(purpose: str, *fields: object) -> bytes:

@@ -17,7 +17,7 @@ from nacl.signing import SigningKey, VerifyKey
 from cmkms.core.errors import PeerError
 from cmkms.core.json_text import read_json_as
 from cmkms.keys.ed25519 import verify
-from cmkms.secrets.encoding import signed_fields
+from cmkms.secrets.encoding import RequestNonce, signed_fields
 from cmkms.secrets.publications import MAX_PUBLICATION_BYTES, PublicationLog
 from cmkms.secrets.releases import MAX_NAME, Release
 
@@ -29,7 +29,7 @@ class InventoryRequest(Struct, frozen=True):
     """The request. Only a key server may leave `app_id` empty, which asks for the digests of all applications."""
 
     app_id: Annotated[str, Meta(max_length=MAX_NAME)]
-    nonce: Annotated[str, Meta(pattern=r"\A[0-9a-f]{32}\Z")]
+    nonce: RequestNonce
     public_key: bytes
     signature: bytes
 

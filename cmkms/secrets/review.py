@@ -41,6 +41,8 @@ class PreparedSecrets(NamedTuple):
     content: bytes
     comment: str
     warnings: list[str]
+    syntax_error: OperatorError | None = None
+    """Why the content could not be read as variables."""
 
 
 def find_defects(releases: Iterable[Release]) -> Iterator[str]:
@@ -67,27 +69,26 @@ def prepare_secrets(env: bytes, key: bytes) -> PreparedSecrets:
         names = sorted(read_environment(env))
     except OperatorError as error:
         effect = "`cmkms kms-client run` will fail, so the application must parse the secrets itself"
-        return PreparedSecrets(env, "", [f"--env: {error}; {effect}"])
+        return PreparedSecrets(env, "", [f"--env: {error}; {effect}"], error)
     comment = f"{_NAMES_PREFIX}{to_base64(_box(key).encrypt(json.dumps(names).encode()))}\n"
     # Clients in other languages do not expect a byte order mark.
     return PreparedSecrets(normalize_utf8(env), comment, warn_about_references(env))
 
 
-def refuse_malformed(env: bytes, current: Inventory, key: bytes) -> None:
-    """Raise `OperatorError` if `env` has a typo, and would replace a publication that consists of variables."""
+def refuse_malformed(secrets: PreparedSecrets, current: Inventory, key: bytes) -> None:
+    """Raise `OperatorError` if the secrets have a typo, and would replace a publication that consists of variables."""
+    if secrets.syntax_error is None:
+        return
     log = current.log or current.revoked
-    if log is None or not log.newest.releases.startswith(_NAMES_PREFIX) or _BASE64.fullmatch(env):
+    if log is None or not log.newest.releases.startswith(_NAMES_PREFIX):
         return
     names = _secret_names(log.newest.releases, key)  # None if a former developer listed them.
-    try:
-        read_environment(env)
-    except OperatorError as error:
-        if names != frozenset() and resembles_variables(env, names or ()):
-            raise OperatorError(
-                f"--env: {error}, so `cmkms kms-client run` would fail. Nothing was published; correct the file. If "
-                "the application now parses another format, omit --env and set encrypted_env to the output of "
-                "`cmkms kms-client encrypt`"
-            ) from None
+    if names != frozenset() and resembles_variables(secrets.content, names or ()):
+        raise OperatorError(
+            f"--env: {secrets.syntax_error}, so `cmkms kms-client run` would fail. Nothing was published; correct the "
+            "file. If the application now parses another format, omit --env and set encrypted_env to the output of "
+            "`cmkms kms-client encrypt`"
+        )
 
 
 def _secret_names(text: str, key: bytes) -> frozenset[str] | None:

@@ -185,7 +185,7 @@ class Server:
         self._listed: Mapping[str, Operator] = {}
         """The key servers listed in the registry. Empty until its first response."""
         try:
-            self.service, _ = self._developers.judge(self._read_service(), None)
+            self.service = self._developers.judge(self._read_service(), None)
         except ConfigError as error:
             own = _entry(options, self.key, f"http://HOST:{options.address(None).port}")
             raise ConfigError(f"{error}\nThis server's entry is:\n{own}") from None
@@ -264,13 +264,13 @@ class Server:
 
     def _accept_changes(self, service: Service) -> Service:
         """Return the accepted part of a changed configuration, and log any developer keys that were refused."""
-        service, refused = self._developers.judge(service, self.service)
+        service = self._developers.judge(service, self.service)
         self.published.apply_config(service)
-        if refused:
+        if service.unapproved_developers:
             self._report(DeveloperKeyChanged())
         else:
             self._resolve(DeveloperKeyChanged)
-        for app in refused:
+        for app, listed_key in service.unapproved_developers.items():
             accept = "sudo", "-u", user_name(os.geteuid()), "cmkms", "kms-server", "accept-developer"
             where = (
                 "--config",
@@ -282,7 +282,7 @@ class Server:
             )
             remedy = (
                 "sign the new key with the old one, using cmkms kms-client hand-over"
-                if service.unapproved_developers[app]
+                if listed_key
                 else "to lock the application out, remove its [[release]] tables too"
             )
             self._log.error(
