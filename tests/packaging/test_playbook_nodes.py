@@ -82,6 +82,21 @@ def test_planned_move_retires_the_old_node_only_after_the_new_one_votes():
     assert cluster.steps[-1].endswith("Remove old from cmkms_nodes in the inventory.")
 
 
+@pytest.mark.parametrize(
+    ("dialed", "served", "quote"),
+    [
+        ([OLD], [OLD], "says `2 nodes are voting` and "),
+        ([OLD, "tcp://10.0.0.22:26659"], [OLD], "says `2 nodes are voting` and "),
+        ([OLD, "tcp://10.0.0.22:26659"], [OLD, "tcp://10.0.0.22:26659"], "says `3 nodes are voting` and "),
+        (["tcp://10.0.0.21:26659"], ["tcp://10.0.0.21:26659"], ""),
+    ],
+    ids=["move", "spare is down", "spare is voting", "same node gains a relay"],
+)
+def test_planned_move_quotes_the_status_to_wait_for(dialed, served, quote):
+    steps = "\n".join(Cluster([new_node()], dialed, served).steps)
+    assert f"repeat this until it {quote}shows the node at 10.0.0.21:9440 voting:" in steps
+
+
 def test_connected_node_is_kept_until_the_end_even_if_the_inventory_has_dropped_it():
     edits = [line for line in Cluster([new_node()], [OLD], [OLD]).to_copy if line.startswith("validator_addr")]
     assert edits == [f"validator_addr = ['{OLD}', '{NEW}']", f"validator_addr = ['{NEW}']"]

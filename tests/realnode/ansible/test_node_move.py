@@ -40,6 +40,8 @@ def follow_line(site, host, line):
         site.follow(host, line)
     elif awaited := re.search(r"shows the node at (\S+) voting", line):
         site.wait_for_status(host, rf"{awaited[1]}: served, voting")
+        for quoted in re.findall(r"`(.+?)`", line):
+            site.wait_for_status(host, quoted)
 
 
 def check_settled(site, chain):

@@ -8,8 +8,13 @@ node's own signer port, because a starting node would take the connection for it
 
 from __future__ import annotations
 
+import sys
 from collections.abc import Callable, Mapping, Sequence
+from pathlib import Path
 from typing import Any
+
+sys.path.append(str(Path(__file__).resolve().parents[1] / "plugin_utils"))
+from cmkms_addresses import Address
 
 Facts = Mapping[str, Any]
 
@@ -74,11 +79,10 @@ def _relay_addresses(replica: Facts, node: Facts) -> list[str]:
     if not _is_saved(replica, node):
         return [node["relay_address"]]
     known = (node["relay_address"], node["relay_listen"])
-    dialed = (text.removeprefix("tcp://").rpartition("@") for text in replica["settings"]["validator_addr"])
     return [
-        address
-        for relay_id, _, address in dialed
-        if (relay_id.lower() == node["relay_id"] if relay_id and node["relay_id"] else address in known)
+        dialed.endpoint
+        for dialed in map(Address.parse, replica["settings"]["validator_addr"])
+        if (dialed.pinned_id == node["relay_id"] if dialed.pinned_id and node["relay_id"] else dialed.endpoint in known)
     ]
 
 

@@ -62,10 +62,17 @@ def node_steps(changes: Facts, chain_id: str, replica: str) -> list[str]:
     else:
         headline = f"The replicas keep serving the current node. To add {names}, complete these steps in order."
         sync = [f'Wait until the node on {names} is in sync, which its /status shows as "catching_up": false.']
-        addresses = " and ".join(node["relay_address"] for node in joining)
-        check = [f"On {replica}, repeat this until it shows the node at {addresses} voting:", status]
+        check = [f"On {replica}, repeat this until it {_awaited_status(changes)}:", status]
         steps = [sync, *connect, check, *_retire(changes, chain_id)]
     return [headline, *_numbered(steps)]
+
+
+def _awaited_status(changes: Facts) -> str:
+    """Describe the status once the joining nodes vote. It counts the voting nodes only if there are several."""
+    addresses = " and ".join(node["relay_address"] for node in changes["joining"])
+    shown = f"shows the node at {addresses} voting"
+    voting = len(changes["joining"]) + sum(node["is_served"] for node in changes["former"])
+    return f"says `{voting} nodes are voting` and {shown}" if voting > 1 else shown
 
 
 def _edit_replicas(changes: Facts, chain_id: str) -> list[Step]:

@@ -8,10 +8,15 @@ The playbook never edits a replica's config.toml, so the result only feeds its c
 
 from __future__ import annotations
 
+import sys
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import suppress
+from pathlib import Path
 from typing import Any
 from urllib.parse import urlsplit
+
+sys.path.append(str(Path(__file__).resolve().parents[1] / "plugin_utils"))
+from cmkms_addresses import Address
 
 Facts = Mapping[str, Any]
 
@@ -24,7 +29,8 @@ def node_changes(replicas: Sequence[Facts], nodes: Sequence[Facts], chain: Facts
         awaits_node: Whether no node is connected until one of those has joined.
         postpones_upgrade: Whether services must be left running as they are, because a move is under way.
         edits: The `validator_addr` that adds the joining nodes, with the `replicas` that need it.
-        former: The other nodes that the replicas will then dial, each with its `address` and, if it is listed, `node`.
+        former: The other nodes that the replicas will then dial, each with `address`, `is_served` and, if it is
+            listed, `node`.
         unlisted: The addresses that the replicas dial now and that the inventory does not account for.
         listed: The `validator_addr` without those.
     """
@@ -63,7 +69,7 @@ def node_changes(replicas: Sequence[Facts], nodes: Sequence[Facts], chain: Facts
         "postpones_upgrade": awaits_node or any(node["relay_home"] != "complete" for node in nodes),
         "edits": [{"replicas": names, "validator_addr": list(addresses)} for addresses, names in edits.items()],
         "former": [
-            {"address": address, "node": owner}
+            {"address": address, "node": owner, "is_served": address in served}
             for address, owner in owners.items()
             if owner not in joining and address not in replaced
         ],
@@ -80,22 +86,24 @@ def _served(chain: Facts) -> set[str]:
 
 
 def _is_relay(node: Facts, address: str, remote_id: str) -> bool:
-    pinned, _, endpoint = address.removeprefix("tcp://").rpartition("@")
-    is_there = endpoint in {node["relay_address"], node["relay_listen"]}
+    dialed = Address.parse(address)
+    is_there = dialed.endpoint in {node["relay_address"], node["relay_listen"]}
     if not node["relay_id"]:  # The relay has yet to get an ID, or its release cannot print it.
-        return is_there and not (pinned and node["relay_home"] == "empty")
-    return node["relay_id"] == (pinned.lower() or remote_id) or (is_there and not pinned)
+        return is_there and not (dialed.pinned_id and node["relay_home"] == "empty")
+    return node["relay_id"] == (dialed.pinned_id or remote_id) or (is_there and not dialed.pinned_id)
 
 
 def _relay_address(node: Facts) -> str:
     return f"tcp://{node['relay_id'] or 'ID'}@{node['relay_address']}"
 
 
-def _host(url: str) -> str:
-    return _endpoint(url)[0]
+def _host(address: str) -> str:
+    """Return the host in a node's address, or an empty string for a Unix socket."""
+    parsed = Address.parse(address)
+    return parsed.host.lower() if parsed.port else ""
 
 
-def _endpoint(url: str) -> tuple[str, int | None]:
+def _rpc_endpoint(url: str) -> tuple[str, int | None]:
     with suppress(ValueError):
         parts = urlsplit(url if "://" in url else f"//{url}")
         return parts.hostname or "", parts.port
@@ -141,9 +149,9 @@ def _joining_warnings(node: Facts, replicas: Sequence[Facts], chain: Facts) -> I
         yield f"No node for {chain['chain_id']} was found on {name}. Sync one there, without the validator's key."
     if node["relay_home"] != "empty":  # The playbook refuses to install a relay beside the key.
         yield from key_copies(node, chain)
-    port = _endpoint((node["saved_relay"] or node["relay_settings"]).get("node_rpc", ":26657"))[1]
+    port = _rpc_endpoint((node["saved_relay"] or node["relay_settings"]).get("node_rpc", ":26657"))[1]
     own = {(host, port) for host in (name, node["address"], *node["ip_addresses"])}
-    if any(_endpoint(url) in own for replica in replicas for url in replica["settings"].get("rpc", ())):
+    if any(_rpc_endpoint(url) in own for replica in replicas for url in replica["settings"].get("rpc", ())):
         yield (
             f"The replicas use the node on {name} as a sentry, which it ceases to be once it depends on them. Put "
             "another node in its place, in cmkms_rpc and in rpc in /var/lib/cmkms/config.toml on every replica."

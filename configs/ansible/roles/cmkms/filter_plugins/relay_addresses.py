@@ -12,35 +12,20 @@ or empty if no replica is running.
 from __future__ import annotations
 
 import ipaddress
-import os
 import re
+import sys
 from collections.abc import Callable, Iterator, Mapping, Sequence
-from typing import Any, NamedTuple
+from pathlib import Path
+from typing import Any
+
+sys.path.append(str(Path(__file__).resolve().parents[1] / "plugin_utils"))
+from cmkms_addresses import Address
 
 Facts = Mapping[str, Any]
 
 _USUAL_NODE_PORTS = range(26656, 26661)
 """CometBFT's defaults for P2P, RPC, ABCI and Prometheus, and the customary port of `priv_validator_laddr`."""
 _RELAY_HTTP_ADDR = "127.0.0.1:8081"
-_TCP_ADDRESS = re.compile(r"(?:\w+://)?(?:(\w+)@)?\[?(.*?)\]?:([0-9]+)")
-
-
-class _Address(NamedTuple):
-    """A TCP address, or a Unix socket, whose `host` is its path and whose `port` is 0."""
-
-    host: str
-    port: int
-    has_id: bool = False
-
-    @classmethod
-    def parse(cls, text: str) -> _Address:
-        if found := _TCP_ADDRESS.fullmatch(text):
-            return cls(found[2], int(found[3]), has_id=bool(found[1]))
-        return cls(re.sub(r"^/var/run/", "/run/", os.path.normpath(text.removeprefix("unix://"))), 0)
-
-    def is_like(self, other: _Address) -> bool:
-        """Return whether both are the same socket, or the same port on any interface."""
-        return self.port == other.port and (self.port != 0 or self.host == other.host)
 
 
 def with_relays(nodes: Sequence[Facts], chain: Facts) -> list[Facts]:
@@ -53,10 +38,10 @@ def with_relays(nodes: Sequence[Facts], chain: Facts) -> list[Facts]:
         uses_relay: Whether the node's settings have that address.
         relay_problems: The addresses that it must not use.
     """
-    dialed = [_Address.parse(connection["address"]) for connection in chain.get("connections", ())]
+    dialed = [Address.parse(connection["address"]) for connection in chain.get("connections", ())]
     hosts = {node["address"] for node in nodes}
     # A relay's ID that is dialed at an unknown host belongs to a node that has moved.
-    moved = [address for address in dialed if address.has_id and address.host not in hosts]
+    moved = [address for address in dialed if address.pinned_id and address.host not in hosts]
     is_active = bool(chain) and chain["guard"]["state"] != "unborn"
     return [
         _with_relay(node, [address for address in dialed if address.host == node["address"]] or moved, is_active)
@@ -64,13 +49,13 @@ def with_relays(nodes: Sequence[Facts], chain: Facts) -> list[Facts]:
     ]
 
 
-def _with_relay(node: Facts, dialed: Sequence[_Address], is_active: bool) -> Facts:
+def _with_relay(node: Facts, dialed: Sequence[Address], is_active: bool) -> Facts:
     # Without an ID, the replicas may be dialing the node itself.
-    earlier = [one.port for one in dialed if one.has_id or not _conflict(node, _listen(node, one.port), exact=True)]
+    earlier = [one.port for one in dialed if one.pinned_id or not _conflict(node, _listen(node, one.port), exact=True)]
     wanted = int(node["relay_port"])
     problems: list[str] = []
     if node["saved_listen"]:
-        listen = _Address.parse(node["saved_listen"])
+        listen = Address.parse(node["saved_listen"])
         remedy = "Change listen in the relay's config.toml and validator_addr on every replica, and restart them."
     elif earlier:
         listen = _listen(node, wanted if wanted in earlier else earlier[0])
@@ -93,11 +78,11 @@ def _with_relay(node: Facts, dialed: Sequence[_Address], is_active: bool) -> Fac
     laddr = node["saved_relay"].get("node", node["node_laddr"])
     return {
         **node,
-        "relay_listen": [_join(listen.host, listen.port), *overrides][-1],
-        "relay_address": _join(node["address"], listen.port),
+        "relay_listen": [listen.endpoint, *overrides][-1],
+        "relay_address": Address(node["address"], listen.port).endpoint,
         # The relay names the node's Noise ID, whereas the node names the relay's.
         "relay_laddr": node.get("noise_laddr") or re.sub(r"^noise://\w+@", "noise://RELAY_ID@", laddr),
-        "uses_relay": _conflict(node, _Address.parse(laddr), configured_only=True) is not None,
+        "uses_relay": _conflict(node, Address.parse(laddr), configured_only=True) is not None,
         "relay_problems": problems,
     }
 
@@ -106,7 +91,7 @@ def _setting_problems(node: Facts, is_active: bool) -> Iterator[str]:
     """Check the other addresses that a new relay would be given. Its options override the playbook's own."""
     options = node["relay_options"]
     laddr = [node["node_laddr"], *_option_values(options, "--node")][-1]
-    if not is_active and (why := _suspected_conflict(node, _Address.parse(laddr))):
+    if not is_active and (why := _suspected_conflict(node, Address.parse(laddr))):
         yield (
             f"The relay on {node['name']} cannot dial {laddr} before the cutover: {why}. It could displace the node's "
             "current signer. Set cmkms_node_laddr to an address that the node does not use yet, and point the node at "
@@ -114,27 +99,27 @@ def _setting_problems(node: Facts, is_active: bool) -> Iterator[str]:
         )
     for option, defaults in (("--listen", []), ("--http-addr", [_RELAY_HTTP_ADDR])):
         for text in [*defaults, *_option_values(options, option)][-1:]:
-            if why := _conflict(node, _Address.parse(text), configured_only=True):
+            if why := _conflict(node, Address.parse(text), configured_only=True):
                 yield f"The relay on {node['name']} cannot use {text}: {why}. Set {option} in cmkms_relay_options."
 
 
-def _listen(node: Facts, port: int) -> _Address:
-    return _Address(node["address"] if node["owns_address"] else "", port)
+def _listen(node: Facts, port: int) -> Address:
+    return Address(node["address"] if node["owns_address"] else "", port)
 
 
-def _conflict(node: Facts, wanted: _Address, *, exact: bool = False, configured_only: bool = False) -> str | None:
+def _conflict(node: Facts, wanted: Address, *, exact: bool = False, configured_only: bool = False) -> str | None:
     """Return the evidence that an address is taken. With `exact`, the same port on another IP address is not."""
     evidence = [(use["address"], f"{use['source']} has {use['address']}") for use in node["configured"]]
     if not configured_only:
         evidence += [(address, f"another program is listening on {address}") for address in node["listening"]]
     for text, why in evidence:
-        used = _Address.parse(text)
+        used = Address.parse(text)
         if used.is_like(wanted) and not (exact and _are_distinct_ips(used.host, wanted.host)):
             return why
     return None
 
 
-def _suspected_conflict(node: Facts, wanted: _Address) -> str | None:
+def _suspected_conflict(node: Facts, wanted: Address) -> str | None:
     """Like `_conflict`, but assume the usual ports for a node whose configuration was not found."""
     if why := _conflict(node, wanted):
         return why
@@ -149,10 +134,6 @@ def _are_distinct_ips(*hosts: str) -> bool:
     except ValueError:
         return False
     return len(ips) == len(hosts) and not any(ip.is_unspecified for ip in ips)
-
-
-def _join(host: str, port: int) -> str:
-    return f"[{host}]:{port}" if ":" in host else f"{host}:{port}"
 
 
 def _option_values(options: Sequence[object], name: str) -> list[str]:
