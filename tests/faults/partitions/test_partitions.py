@@ -3,6 +3,7 @@
 This runs a sample of the cases in `python -m tests.faults.partitions.liveness`.
 """
 
+import json
 import subprocess
 import sys
 from pathlib import Path
@@ -20,11 +21,13 @@ CASES = (
 
 @pytest.mark.slow
 @pytest.mark.timeout(300)
-def test_faults_cause_no_double_sign_and_no_halt():
+def test_faults_cause_no_double_sign_and_no_halt(tmp_path):
     if lacking := why_not(sys.executable):
         pytest.skip(lacking)
     cases = [part for case in CASES for part in ("--case", case)]
-    command = [sys.executable, "-m", "tests.faults.partitions.liveness", "--times", "1", *cases]
+    report = tmp_path / "liveness.json"
+    command = [sys.executable, "-m", "tests.faults.partitions.liveness", "--times", "1", "--json", report, *cases]
     done = subprocess.run(command, cwd=REPOSITORY, capture_output=True, text=True, check=False)
     assert done.returncode == 0, done.stdout + done.stderr
-    assert done.stdout.count("silence") == len(CASES)
+    measured = json.loads(report.read_text())["cases"]
+    assert {case: len(faults) for case, faults in measured.items()} == dict.fromkeys(CASES, 1)
