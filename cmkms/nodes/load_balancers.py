@@ -8,10 +8,13 @@ from that node, and as a sentry as soon as any of its backends is one.
 
 from __future__ import annotations
 
-from collections.abc import Collection
+import time
+from collections.abc import Collection, Iterator
+from contextlib import suppress
 from typing import Final, NamedTuple
 
-from cmkms.nodes.rpc.client import NodeRpc
+from cmkms.nodes.rpc.client import TIMEOUT_SECONDS, NodeRpc
+from cmkms.nodes.rpc.endpoint import RpcError
 from cmkms.nodes.rpc.replies import Status
 
 SAMPLES: Final = 16
@@ -39,17 +42,19 @@ class Backends:
         self._rpc = rpc
         self._addresses = addresses
         self._by_id: dict[str, _Backend] = {}
+        self._replies = 0
         self._own_replies = 0
         """The number of consecutive replies from the validator's own node."""
 
-    def sample(self) -> Status:
+    def sample(self, seconds: float = TIMEOUT_SECONDS) -> Status:
         """Request `/status` over a new connection, record which node replied and return the reply.
 
         Raises `RpcError`.
         """
         # An error may come from a sentry that is down, so it resets an unfinished count. A retry would hide it.
         replies, self._own_replies = self._own_replies, self._own_replies if self.is_own_node else 0
-        status = self._rpc.status(retry=False)
+        status = self._rpc.status(seconds, retry=False)
+        self._replies += 1
         node_id, backend = status.node_info.id, _Backend(status.validator_address, status.node_info.version)
         if node_id in self._by_id or len(self._by_id) < _MAX_BACKENDS:
             self._by_id[node_id] = backend
@@ -62,6 +67,20 @@ class Backends:
             if self.is_own_node or self.has_sentry:
                 return
             self.sample()
+
+    def search(self, seconds: float) -> Iterator[Status]:
+        """Yield up to `SAMPLES` samples, until `seconds` have passed or a request fails."""
+        deadline = time.monotonic() + seconds
+        with suppress(RpcError):
+            for _ in range(SAMPLES):
+                if (remaining := deadline - time.monotonic()) <= 0:
+                    return
+                yield self.sample(remaining)
+
+    @property
+    def is_surveyed(self) -> bool:
+        """Whether there have been enough replies for every backend to be known."""
+        return self._replies >= SAMPLES
 
     @property
     def ids(self) -> tuple[str, ...]:

@@ -2,6 +2,10 @@
 
 Calls block, and nothing is decided here. A node that is waiting for a signature responds to `/status` and `/commit` but
 not to `/dump_consensus_state` (measured with CometBFT 0.37 to 0.40), so results are yielded in stages, fastest first.
+
+A load balancer may route any query for the votes to that node. If the sentry beside it then seemed to be down, a guard
+would refuse a vote that a halted chain is waiting for. The observer therefore falls back on the sentry's `/status`,
+which shows its height but no votes. That can make a guard hold a request, but never accept one.
 """
 
 from __future__ import annotations
@@ -9,6 +13,7 @@ from __future__ import annotations
 import re
 import time
 from collections.abc import Collection, Iterator
+from concurrent.futures import wait
 from contextlib import suppress
 from statistics import median
 from typing import Annotated, Final, NamedTuple
@@ -17,6 +22,7 @@ from msgspec import Meta, Raw, Struct
 from msgspec.msgpack import Decoder, encode
 from msgspec.structs import asdict, replace
 
+from cmkms.common.background import in_background
 from cmkms.core import json_text
 from cmkms.core.guard.observation import ChainObservation, Observation, VoteObservation
 from cmkms.core.votes.hrs import HRS, NEVER, Step
@@ -25,7 +31,7 @@ from cmkms.monitoring.times import unix
 from cmkms.nodes.load_balancers import SAMPLES, Backends
 from cmkms.nodes.rpc.client import HANGING_VERSIONS, TIMEOUT_SECONDS, MalformedError, NodeRpc
 from cmkms.nodes.rpc.commit_dates import CommitDates
-from cmkms.nodes.rpc.endpoint import RpcError
+from cmkms.nodes.rpc.endpoint import RpcError, RpcTimeoutError
 from cmkms.nodes.rpc.replies import ConsensusState, RoundState, SignedHeader
 from cmkms.problems import Problem, Verbatim
 
@@ -36,6 +42,10 @@ _BALANCED_SECONDS: Final = 0.5
 
 It leaves time to try another backend while the guard is still waiting (see `PATIENCE_SECONDS`).
 """
+_SEARCH_SECONDS: Final = 0.5
+"""How long to sample the backends after such a timeout. The guard is still waiting, so this has to be brief too."""
+_NO_ROUND: Final = -1
+"""The round in the position of a sentry whose votes do not count yet."""
 _VOTE: Final = rb'"(?:nil-Vote|Vote\{(?:index=)?\d+:(?:[0-9A-F]{12}|[0-9A-F]{40}) [^"]*+)"'
 _KNOWN_VOTES: Final = re.compile(rb"\[(?:\s*+" + _VOTE + rb"\s*+,?)*+\s*\]")
 """Matches a JSON array of votes in a known format. Any other text could conceal a vote by this key.
@@ -123,6 +133,10 @@ class _UnknownFormatError(RpcError):
         self.voted: Final = voted
 
 
+class _MisroutedError(RpcError):
+    """Every query for the votes timed out, probably because a load balancer sent it to the validator's own node."""
+
+
 class RpcObserver:
     """Queries one RPC endpoint about one chain and validator address. Only `show` needs the `key_id`.
 
@@ -142,6 +156,8 @@ class RpcObserver:
         """The height and time of the block at which `_power` was determined."""
         self._position: tuple[int, int] | None = None
         self._since = 0.0
+        self._timeouts = 0
+        """The number of consecutive queries for the votes that have timed out."""
         self.problem: Problem | None = None
         """Why the last `show` was incomplete, or None if it was complete."""
         self.unreadable: Problem | None = None
@@ -161,7 +177,10 @@ class RpcObserver:
                 yield from self._show_sentry(blocks)
         except RpcError as error:
             self.problem, self._position = Verbatim(str(error)), None
-            yield VoteObservation()  # The endpoint no longer shows where the chain is.
+            if isinstance(error, _MisroutedError):
+                yield self._locate_sentry()
+            else:
+                yield VoteObservation()  # The endpoint no longer shows where the chain is.
         else:
             self.problem = None
         # The exact date may take another request, which must not delay an objection.
@@ -181,6 +200,15 @@ class RpcObserver:
             raise RpcError(f"{self._node.name}: it is still catching up; wait until it is in sync")
         if blocks.newest < blocks.height:
             yield from self._show_votes(blocks.height)
+
+    def _locate_sentry(self) -> VoteObservation:
+        """Return the height of a sentry that shares the endpoint with the validator's node, if one replies now."""
+        for status in self.backends.search(_SEARCH_SECONDS):
+            if status.validator_address in self._addresses:
+                continue
+            if signs_for(self._key_id, status.node_info.network) and not status.sync_info.catching_up:
+                return VoteObservation((status.sync_info.latest_block_height + 1, _NO_ROUND))
+        return VoteObservation()
 
     def show_tip(self) -> Iterator[ChainObservation]:
         """Yield an observation of the latest block, unless the endpoint fails."""
@@ -300,13 +328,19 @@ class RpcObserver:
                 yield from self._read_votes(height)
             except RpcError as error:
                 problems.append(str(error))
+                self._timeouts = self._timeouts + 1 if isinstance(error, RpcTimeoutError) else 0
+            else:
+                self._timeouts = 0
+        # Of `SAMPLES` queries in a row, some must have reached the sentry, which then hangs too.
+        if self.backends.has_own_node and len(backends) <= self._timeouts < SAMPLES:
+            raise _MisroutedError(problems[0])
         if len(problems) == len(backends):
             raise RpcError(problems[0])
 
     def _read_votes(self, height: int) -> Iterator[VoteObservation]:
         """Yield this key's last vote up to `height`, and the position that the node shares with its peers."""
         try:
-            dump = self._read_state(height, _BALANCED_SECONDS if self.backends.has_own_node else TIMEOUT_SECONDS)
+            dump = self._read_sentry_state(height)
         except _UnknownFormatError as error:
             yield VoteObservation(voted=error.voted)
             raise
@@ -325,7 +359,24 @@ class RpcObserver:
         now = time.monotonic()
         if self._position != position:
             self._position, self._since = position, now
-        yield VoteObservation(position if now >= self._since + _SETTLED_SECONDS else (state.height, -1), voted)
+        yield VoteObservation(position if now >= self._since + _SETTLED_SECONDS else (state.height, _NO_ROUND), voted)
+
+    def _read_sentry_state(self, height: int) -> ConsensusState:
+        """Like `_read_state`, but give up early if the query may have reached the validator's own node."""
+        if self.backends.has_own_node:
+            return self._read_state(height, _BALANCED_SECONDS)
+        if self.backends.is_surveyed:
+            return self._read_state(height)
+        # Just after a start, that node may be an undiscovered backend. Look for it only if the response is late, and
+        # leave the query running meanwhile, because the sentry may merely be slow.
+        query = in_background("rpc", lambda: self._read_state(height))
+        if wait([query], _BALANCED_SECONDS).not_done:
+            for _ in self.backends.search(_SEARCH_SECONDS):
+                if query.done():
+                    break
+                if self.backends.has_own_node:
+                    raise RpcTimeoutError(f"{self._node.name}: it also leads to the validator's node; list a sentry")
+        return query.result()
 
     def _read_state(self, height: int, idle_seconds: float = TIMEOUT_SECONDS) -> ConsensusState:
         """Return a consensus state in which every author is known, or raise `RpcError`.

@@ -150,6 +150,7 @@ def confirm_after_a_reboot(world, *, may_refuse=False):
     is_refused = is_refused_before(lambda: logged(_CONNECTED) >= connections, "the node retries twice")
     assert sentry.height() == stood
     if not is_refused:
+        time.sleep(1)  # The other replicas learn of the reconnection up to a heartbeat later.
         world.run(*command)
         is_refused = is_refused_before(lambda: sentry.height() > stood, "the chain resumes")
     if is_refused:

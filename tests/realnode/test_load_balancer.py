@@ -35,8 +35,7 @@ def world(make_node, ended, tmp_path):
 
 
 def test_halted_chain_resumes_after_a_reboot_and_a_confirmation(world):
-    """By chance, every query for the votes may reach the validator's node, so that no sentry shows the halt."""
-    confirm_after_a_reboot(world, may_refuse=True)
+    confirm_after_a_reboot(world)
 
 
 def test_restore_on_a_halted_chain_causes_no_double_sign(world, tmp_path):

@@ -55,6 +55,10 @@ class RpcError(UnavailableError):
     """An RPC call failed. The message names the endpoint, the cause and the fix."""
 
 
+class RpcTimeoutError(RpcError):
+    """The endpoint did not respond in time."""
+
+
 class _TransientError(RpcError):
     """A transient failure; the same request may succeed if retried."""
 
@@ -234,7 +238,7 @@ class Endpoint:
             return RpcError(f"{self.name}: {cause}")
         if isinstance(cause, TimeoutError) or time.monotonic() >= deadline:
             remedy = "check the node's load, and that no firewall blocks this host"
-            return RpcError(f"{self.name}: {call} timed out; {remedy}")
+            return RpcTimeoutError(f"{self.name}: {call} timed out; {remedy}")
         kind = _TransientError if isinstance(cause, ConnectionResetError) else RpcError
         remedy = CHECK_ADDRESS + http.suggest_https(self.name, cause)
         return kind(f"{self.name}: no response: {http.describe(cause)}; {remedy}")

@@ -1,18 +1,20 @@
 """RPC endpoints behind a load balancer: an address counts as a sentry if any of its backends is one."""
 
 import threading
+import time
 from contextlib import ExitStack, contextmanager
 from itertools import cycle
 
 import pytest
 import urllib3
 
+from cmkms.core.guard.observation import VoteObservation
 from cmkms.core.votes.hrs import HRS, Step
 from cmkms.nodes.load_balancers import SAMPLES
 from cmkms.nodes.rpc.client import NodeRpc
 from cmkms.nodes.rpc_observer import RpcObserver
 from tests.support.web_server import web
-from tests.unit.nodes.vote_rpc import OURS, blocks_in, doctor, rpc, votes_in
+from tests.unit.nodes.vote_rpc import OURS, blocks_in, doctor, node, rpc, votes_in
 
 VOTED = HRS(100, 0, Step.PRECOMMIT)
 NODES = {
@@ -20,28 +22,44 @@ NODES = {
     "s": {"votes": [(0, 2)], "node_id": "5e" * 20},
     "b": {"node_id": "b1" * 20},
     "h": {"version": "0.37.1", "node_id": "4a" * 20},
+    "l": {"newest": 90},
+    "c": {"rewrite": lambda body: body.replace('"sync_info": {', '"sync_info": {"catching_up": true, ')},
+    "f": {"network": "c-2"},
 }
-"""The validator's own node, sentries that did and did not see the vote, and a node that hangs on a vote query."""
+"""The validator's own node, sentries that did and did not see the vote, a node that hangs on a vote query, and sentries
+that lag, are catching up or follow a foreign chain."""
+HEIGHT_ONLY = VoteObservation((100, -1))
 
 
 @contextmanager
-def balancer(order):
-    """Proxy round-robin to the nodes with these letters, where "-" is a node that is down."""
-    turns, lock = cycle(order), threading.Lock()
+def balancer(order, votes=None):
+    """Proxy round-robin to the nodes with these letters, where "-" is a node that is down and "w" never responds.
+
+    Queries for the votes follow their own order, if `votes` gives one.
+    """
+    turns = cycle(order)
+    vote_turns = cycle(votes) if votes else turns
+    lock = threading.Lock()
+    closed = threading.Event()
     with ExitStack() as stack:
-        urls = {letter: stack.enter_context(rpc(**NODES[letter])) for letter in set(order) - {"-"}}
+        urls = {letter: stack.enter_context(rpc(**NODES[letter])) for letter in NODES.keys() & order}
 
         def forward(_method, path, _data):
             with lock:
-                url = urls.get(next(turns))
+                letter = next(vote_turns if path == "/dump_consensus_state" else turns)
+            if letter == "w":
+                closed.wait()
+            url = urls.get(letter)
             reply = url and urllib3.request("GET", url + path, retries=False)
             return (reply.status, reply.data) if reply else (502, b"")
 
-        yield stack.enter_context(web(forward))
+        url = stack.enter_context(web(forward))
+        stack.callback(closed.set)
+        yield url
 
 
-def observe(order, polls, height=100):
-    with balancer(order) as url:
+def observe(order, polls, height=100, votes=None):
+    with balancer(order, votes) as url:
         witness = RpcObserver(NodeRpc(url), "c-1", OURS)
         for _ in witness.survey():
             pass
@@ -64,6 +82,52 @@ def test_vote_that_only_one_backend_shows_is_reported(order):
 
 def test_votes_are_not_requested_if_that_would_hang_any_backend():
     assert {observed.voted for observed in observe("sh", polls=4)} == {None}
+
+
+def test_sentry_shows_its_height_if_every_query_for_the_votes_reaches_the_blocked_node():
+    assert observe("os", polls=1, votes="w") == [HEIGHT_ONLY]
+
+
+@pytest.mark.parametrize(
+    ("later", "position"),
+    [("o", None), ("-", None), ("w", None), ("c", None), ("f", None), ("l", (91, -1))],
+    ids=["removed", "down", "hung", "catching up", "other chain", "behind"],
+)
+def test_only_a_sentry_that_is_at_the_height_now_makes_the_guard_hold_a_vote(later, position):
+    order = "s" + "o" * (SAMPLES + 4) + later * 2 * SAMPLES
+    assert observe(order, polls=1, votes="w") == [VoteObservation(position)]
+
+
+def test_blocked_node_does_not_excuse_errors_other_than_timeouts():
+    assert observe("os", polls=1, votes="wo") == [VoteObservation()]
+
+
+def test_blocked_node_does_not_excuse_a_sentry_that_never_shows_its_votes():
+    polls = SAMPLES // 2  # Each poll queries both backends.
+    *excused, hung, recovered, excused_again = observe("os", polls + 2, votes="w" * (SAMPLES + 1) + "s")
+    assert excused == [HEIGHT_ONLY] * (polls - 1)
+    assert (hung, recovered.voted, excused_again) == (VoteObservation(), VOTED, HEIGHT_ONLY)
+
+
+def test_query_before_the_survey_is_abandoned_once_the_blocked_node_is_discovered():
+    with balancer("ssso", votes="w") as url:
+        witness = RpcObserver(NodeRpc(url), "c-1", OURS)
+        assert votes_in(witness.show(100)) == [HEIGHT_ONLY]
+    assert "also leads to the validator's node" in str(witness.problem)
+
+
+def test_query_before_the_survey_still_waits_for_a_slow_sentry():
+    def delay_votes(body):
+        if "round_state" in body:
+            time.sleep(1.2)
+        return body
+
+    with node(votes=[(0, 2)], rewrite=delay_votes) as witness:
+        assert [observed.voted for observed in votes_in(witness.show(100))] == [VOTED]
+
+
+def test_hung_sentry_without_the_blocked_node_shows_nothing():
+    assert observe("s", polls=1, votes="w") == [VoteObservation()]
 
 
 def test_own_node_becomes_a_sentry_when_one_appears_behind_it():

@@ -96,6 +96,13 @@ class TestWithoutProof:
         assert scene.ask_patiently() == "awaiting-proof"
         assert scene.show([VoteObservation()]).ask() == "no-proof"
 
+    @pytest.mark.parametrize("kind", [Intact, MaybeRestored, Unproven])
+    @pytest.mark.parametrize("needs_key", [False, True])
+    def test_height_without_votes_does_not_count_as_a_response(self, kind, needs_key):
+        scene = Scene(kind, sentry(8, -1, needs_key=needs_key), mark=GAP)
+        assert scene.ask() == "awaiting-sentry"
+        assert scene.ask_patiently() == ("skip-one-height" if kind is Intact else "awaiting-proof")
+
     @pytest.mark.parametrize(
         ("kind", "mark", "repeated", "expected"),
         [
