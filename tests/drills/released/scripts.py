@@ -85,6 +85,14 @@ async def routine_work(sh, site):
 
     async def unconfirmed():
         """The chain has only just started, so the replicas may not have seen a vote in a block yet."""
+        # The check alone is not enough, because it also passes before a replica has reached the sentry.
+        for machine in (a, b):
+            status = await machine.chain_status("testnet-1")
+            if status is None:
+                return f"{machine.name} reports no status"
+            inclusion = status.get("inclusion")  # Earlier releases do not report it.
+            if inclusion and inclusion["state"] != "included":
+                return inclusion["text"]
         results = [await site.terminal.attempt(machine, "status", "--check") for machine in (a, b)]
         return next((result.out for result in results if result.status), "")
 
