@@ -93,7 +93,8 @@ def test_planned_move_retires_the_old_node_only_after_the_new_one_votes():
     ids=["move", "spare is down", "spare is voting", "same node gains a relay"],
 )
 def test_planned_move_quotes_the_status_to_wait_for(dialed, served, quote):
-    steps = "\n".join(Cluster([new_node()], dialed, served).steps)
+    node = new_node(configured=[{"source": "config.toml", "address": ":26659"}])
+    steps = "\n".join(Cluster([node], dialed, served).steps)
     assert f"repeat this until it {quote}shows the node at 10.0.0.21:9440 voting:" in steps
 
 
