@@ -14,6 +14,8 @@ from judge import signer_process
 from tests.support import aws_kms, child_processes, fork_server
 from tests.support.packaging import dockerfile_steps
 
+pytest_plugins = ["tests.support.exclusive"]
+
 # Per-example deadlines measure the host rather than the code, so rely on the test timeout instead. The blob makes a
 # failure on another host reproducible.
 settings.register_profile("cmkms", deadline=None, print_blob=True)
@@ -42,7 +44,7 @@ child_processes.kill_descendants_on_exit()
 signer_process.launch = fork_server.launch
 
 TURNS = 20
-"""The number of CI runs that it takes to run every long test once."""
+"""The number of turns that `.ci/extended` takes to run every long test once."""
 _SPREAD_OVER_TURNS = {
     "test_key_rotation.py",
     "test_guard_verification.py",
@@ -51,7 +53,7 @@ _SPREAD_OVER_TURNS = {
     "test_chain_upgrades.py",
     "test_missed_blocks.py",
 }
-"""Files that are too slow for a single CI run and whose programs are quick to build or never built on demand."""
+"""Files that are too slow for a single turn and whose programs are quick to build or never built on demand."""
 
 
 @pytest.fixture(autouse=True)
