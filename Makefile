@@ -72,7 +72,7 @@ test-all: ## install every tool, run every test, and fail on any skip (requires 
 	@tests/all.sh $(BIN)/python $(PARTS)
 
 .PHONY: proof
-proof: $(DEV) ## run the slow tests: faults, simulations, injected bugs, real nodes, a soak (TURN=N runs one CI slice)
+proof: $(DEV) ## run the slow tests: faults, simulations, injected bugs, real nodes, a soak (TURN=N runs one slice)
 	$(BIN)/python -m tests.sim.campaign --seeds 1-20 --seconds 8
 	$(if $(TURN),,$(BIN)/python -m tests.sim.verification)
 	$(PYTEST) $(AT_ONCE) -m "(slow or realnode) and not proof" $(if $(TURN),--turn $(TURN))
@@ -140,11 +140,9 @@ lint-imports: $(DEV) ## check the import contracts between layers
 	$(BIN)/lint-imports
 
 # The import contracts ensure that the core depends on nothing else in the package.
-CORE := $(shell find cmkms/core -name '*.py')
-
 .PHONY: lint-core
-lint-core: ## check that the safety core stays under 6,000 lines, so that it can be read in a day
-	@lines=$$(cat $(CORE) | wc -l); echo "the core has $$lines lines"; test $$lines -lt 6000
+lint-core: $(RUNTIME) ## limit the number of branches in the safety core, so that it can be read in a day
+	@$(BIN)/python -m tests.structure.core_size
 
 .PHONY: lint-proto
 lint-proto: $(DEV) ## check that the generated protobuf code matches proto/
@@ -226,7 +224,8 @@ $(RUNTIME): requirements/runtime.txt requirements/build.txt pyproject.toml requi
 	@$(PIP_INSTALL) --no-deps --no-build-isolation -e .
 	@touch $@
 
+# Most of the tools' modules are never imported, so let Python compile them on demand.
 $(DEV): $(RUNTIME) requirements/dev.txt
 	@echo "Installing the development tools from requirements/dev.txt into $(VENV) ..."
-	@$(INSTALL) $(FROM_SOURCE) -r requirements/dev.txt
+	@$(INSTALL) $(FROM_SOURCE) --no-compile -r requirements/dev.txt
 	@touch $@
