@@ -1,4 +1,4 @@
-# All checks live in .ci/run, so that they also run on other CI systems and on your own machine.
+# The gate lives in .ci/run, so that it also runs on other CI systems and on your own machine.
 name: CI
 on:
   # Tags are left to release.yml, which calls this workflow.
@@ -23,8 +23,5 @@ jobs:
       - uses: actions/cache@v5
         with:
           path: .cache
-          # A saved cache never changes, and each run builds only what its slice of the slow tests needs. A key per run lets
-          # the cache grow.
-          key: tools-${{ hashFiles('tests/support/binaries.py') }}-${{ github.run_id }}
-          restore-keys: tools-${{ hashFiles('tests/support/binaries.py') }}-
+          key: gate-${{ hashFiles('tests/support/binaries.py') }}
       - run: .ci/run

@@ -18,9 +18,14 @@ jobs:
     permissions: {contents: read}
     uses: ./.github/workflows/ci.yml
 
-  # CI runs a slice of the slow tests, and skips those that need root or a missing tool. This job runs them all.
-  test-all:
+  extended:
     needs: test
+    permissions: {contents: read}
+    uses: ./.github/workflows/extended.yml
+
+  # The jobs above run only a slice of the slow tests, and skip those that need root or a missing tool. This one runs all.
+  test-all:
+    needs: extended
     runs-on: ubuntu-24.04
     timeout-minutes: 360
     permissions: {contents: read}

@@ -32,7 +32,7 @@ from tests.support import child_processes, releases
 
 _REPOSITORY = Path(__file__).resolve().parents[2]
 _SLICE_SIZE = 8
-"""Drills per CI run, which take about 90 seconds on two cores."""
+"""Drills per run of `.ci/extended`, which take about 90 seconds on two cores."""
 _SECRETS_SLICE_SIZE = 3
 
 

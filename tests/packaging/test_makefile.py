@@ -1,4 +1,4 @@
-"""The Makefile and virtual environment setup on a fresh clone, and failure handling in `.ci/run` and `test-all`."""
+"""The Makefile and virtual environment setup on a fresh clone, the scripts in `.ci/`, and `make test-all`."""
 
 import os
 import re
@@ -87,15 +87,53 @@ def test_unoptimized_python_gives_way_to_the_distributions(
     assert (done.returncode, (tmp_path / "venv").exists()) == (0, is_replaced)
 
 
-def test_ci_continues_after_failed_step_then_fails_and_cleans_up(tmp_path):
-    programs, temporary = tmp_path / "bin", tmp_path / "temporary"
+GATE = {"venv", "test", "test-faults", "test-install", "--keep-going lint"}
+
+
+def slices(turn):
+    return {"venv", f"drills DRILLS=--turn {turn}", f"proof TURN={turn}", f"outages OUTAGES=--turn {turn}"}
+
+
+def run_ci(directory, script, *arguments, failing=""):
+    """Run a script in `.ci/` at the 42nd commit. Return the result, and the arguments of each call to `make`."""
+    temporary = directory / "temporary"
     temporary.mkdir()
-    program(programs / "make", 'echo "ran $1"; test "$1" != test')
-    done = run(REPOSITORY / ".ci" / "run", path=programs, TMPDIR=str(temporary))
-    assert done.returncode == 1
-    assert "FAILED: tests" in done.stdout
-    assert "ran proof" in done.stdout
+    program(directory / "make", f'echo "ran $*"; test "$*" != "{failing}"')
+    program(directory / "git", "echo 42")
+    done = run(REPOSITORY / ".ci" / script, *arguments, path=directory, TMPDIR=str(temporary))
     assert list(temporary.iterdir()) == []
+    return done, set(re.findall(r"(?m)^ran (.*)", done.stdout))
+
+
+@pytest.mark.parametrize(("command", "steps"), [("run", GATE), ("extended", slices(42)), ("extended 0", slices(0))])
+def test_only_the_extended_checks_depend_on_the_commit(tmp_path, command, steps):
+    done, ran = run_ci(tmp_path, *command.split())
+    assert (done.returncode, ran) == (0, steps)
+
+
+@pytest.mark.parametrize(
+    ("script", "failing", "name", "steps"),
+    [
+        ("run", "test", "tests", GATE),
+        ("run", "--keep-going lint", "ruff", GATE),
+        ("extended", "proof TURN=42", "slow tests, turn 42", slices(42)),
+    ],
+)
+def test_ci_continues_after_failed_step_then_fails_and_cleans_up(tmp_path, script, failing, name, steps):
+    done, ran = run_ci(tmp_path, script, failing=failing)
+    assert (done.returncode, ran) == (1, steps)
+    assert f"FAILED: {name}" in done.stdout
+
+
+def test_ci_stops_if_the_environment_cannot_be_built(tmp_path):
+    done, ran = run_ci(tmp_path, "run", failing="venv")
+    assert (done.returncode, ran) == (1, {"venv"})
+
+
+def test_extended_checks_reject_a_turn_that_is_not_a_number(tmp_path):
+    done, ran = run_ci(tmp_path, "extended", "--help")
+    assert (done.returncode, ran) == (2, set())
+    assert "usage: .ci/extended [TURN]" in done.stderr
 
 
 def test_test_all_asks_for_root_before_doing_any_work(tmp_path):

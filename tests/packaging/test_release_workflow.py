@@ -46,7 +46,7 @@ def test_actionlint_accepts_the_workflows():
 def test_files_that_workflows_name_exist():
     text = "".join(path.read_text() for path in WORKFLOWS.iterdir())
     named = set(re.findall(r"(?:release|tests|\.ci)/[\w/.]+\w", text))
-    assert {".ci/run", "release/check.sh", "tests/support/binaries.py"} <= named
+    assert {".ci/run", ".ci/extended", "release/check.sh", "tests/support/binaries.py"} <= named
     assert [name for name in named if not (REPOSITORY / name).is_file()] == []
 
 
@@ -54,9 +54,18 @@ def test_nothing_gets_write_access_before_the_tag_tests_and_build_have_passed():
     workflow = yaml.safe_load((WORKFLOWS / "release.yml").read_text())
     jobs = workflow["jobs"]
     assert workflow["permissions"] == {}
-    assert list(jobs) == ["check", "test", "test-all", "build", "image", "publish"]
+    assert list(jobs) == ["check", "test", "extended", "test-all", "build", "image", "publish"]
     assert [job.get("needs") for job in jobs.values()] == [None, *list(jobs)[:-1]]
     assert [name for name, job in jobs.items() if "write" in job["permissions"].values()] == ["image", "publish"]
+
+
+def test_extended_checks_run_on_a_schedule_and_before_a_release():
+    workflow = yaml.safe_load((WORKFLOWS / "extended.yml").read_text())
+    assert {"schedule", "workflow_call"} <= workflow[True].keys()  # YAML 1.1 reads the key `on` as a Boolean.
+    assert workflow["jobs"]["slice"]["steps"][-1] == {"run": '.ci/extended "$GITHUB_RUN_NUMBER"'}
+    job = yaml.safe_load((WORKFLOWS / "release.yml").read_text())["jobs"]["extended"]
+    assert job["uses"] == "./.github/workflows/extended.yml"
+    assert "if" not in job
 
 
 def test_release_runs_every_test_as_root_with_the_full_history():
