@@ -43,6 +43,8 @@ class Backends:
         self._addresses = addresses
         self._by_id: dict[str, _Backend] = {}
         self._replies = 0
+        self._latency = 0.0
+        """How long the last reply took, in seconds."""
         self._own_replies = 0
         """The number of consecutive replies from the validator's own node."""
 
@@ -53,7 +55,9 @@ class Backends:
         """
         # An error may come from a sentry that is down, so it resets an unfinished count. A retry would hide it.
         replies, self._own_replies = self._own_replies, self._own_replies if self.is_own_node else 0
+        sent_at = time.monotonic()
         status = self._rpc.status(seconds, retry=False)
+        self._latency = time.monotonic() - sent_at
         self._replies += 1
         node_id, backend = status.node_info.id, _Backend(status.validator_address, status.node_info.version)
         if node_id in self._by_id or len(self._by_id) < _MAX_BACKENDS:
@@ -73,8 +77,9 @@ class Backends:
         deadline = time.monotonic() + seconds
         with suppress(RpcError):
             for _ in range(SAMPLES):
-                if (remaining := deadline - time.monotonic()) <= 0:
-                    return
+                remaining = deadline - time.monotonic()
+                if remaining <= self._latency or self._rpc.endpoint.throttled:
+                    return  # The reply would come too late, and waiting for it would only delay the caller.
                 yield self.sample(remaining)
 
     @property

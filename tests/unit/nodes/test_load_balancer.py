@@ -10,7 +10,7 @@ import urllib3
 
 from cmkms.core.guard.observation import VoteObservation
 from cmkms.core.votes.hrs import HRS, Step
-from cmkms.nodes.load_balancers import SAMPLES
+from cmkms.nodes.load_balancers import SAMPLES, Backends
 from cmkms.nodes.rpc.client import NodeRpc
 from cmkms.nodes.rpc_observer import RpcObserver
 from tests.support.web_server import web
@@ -124,6 +124,21 @@ def test_query_before_the_survey_still_waits_for_a_slow_sentry():
 
     with node(votes=[(0, 2)], rewrite=delay_votes) as witness:
         assert [observed.voted for observed in votes_in(witness.show(100))] == [VOTED]
+
+
+def test_search_sends_no_request_that_would_outlast_it():
+    replies = []
+
+    def delay(body):
+        replies.append(body)
+        time.sleep(0.2)
+        return body
+
+    with rpc(rewrite=delay) as url:
+        backends = Backends(NodeRpc(url), {OURS})
+        backends.sample()
+        assert list(backends.search(0.19)) == []
+    assert len(replies) == 1
 
 
 def test_hung_sentry_without_the_blocked_node_shows_nothing():
