@@ -1,11 +1,8 @@
 """The plugin that runs `exclusive` tests alone."""
 
-import subprocess
-import sys
-
 import pytest
 
-from tests.support.markdown import repository
+from tests.structure.nested_pytest import run_with_plugin
 
 # Each test logs its start and its end. So does the fixture, which stands for a cluster that a module's tests share.
 HEADER = """
@@ -33,10 +30,7 @@ EXCLUSIVE = "@pytest.mark.exclusive\n@pytest.mark.parametrize('_', range(2))\nde
 def run_pytest(directory, modules, *options):
     for number, source in enumerate(modules):
         (directory / f"test_{number}.py").write_text(HEADER + source)
-    plugins = ("-p", "tests.support.exclusive", "-p", "xdist", "-o", "markers=exclusive")
-    command = [sys.executable, "-m", "pytest", *plugins, "-n2", f"--basetemp={directory / 'temp'}", *options]
-    environment = {"PYTHONPATH": str(repository()), "PYTEST_DISABLE_PLUGIN_AUTOLOAD": "1"}
-    return subprocess.run(command, cwd=directory, env=environment, capture_output=True, text=True, check=False)
+    return run_with_plugin("tests.support.exclusive", directory, "-n2", "-o", "markers=exclusive", *options)
 
 
 def test_every_run_loads_the_plugin(pytestconfig):

@@ -1,11 +1,8 @@
 """The plugin with which `make test-all` fails on skipped tests."""
 
-import subprocess
-import sys
-
 import pytest
 
-from tests.support.markdown import repository
+from tests.structure.nested_pytest import run_with_plugin
 
 # The source of each module, and the name under which its skip is reported.
 SKIPS = {
@@ -24,10 +21,7 @@ def run_pytest(directory, workers, kinds):
     (directory / "test_passing.py").write_text("def test(): ...")
     for kind in kinds:
         (directory / f"test_{kind}.py").write_text(f"import pytest\n{SKIPS[kind][0]}")
-    plugins = ("-p", "tests.support.fail_on_skip", "-p", "xdist")
-    command = [sys.executable, "-m", "pytest", *plugins, f"-n{workers}", f"--basetemp={directory / 'temp'}"]
-    environment = {"PYTHONPATH": str(repository()), "PYTEST_DISABLE_PLUGIN_AUTOLOAD": "1"}
-    return subprocess.run(command, cwd=directory, env=environment, capture_output=True, text=True, check=False)
+    return run_with_plugin("tests.support.fail_on_skip", directory, f"-n{workers}")
 
 
 def test_run_without_skips_passes(tmp_path, workers):
