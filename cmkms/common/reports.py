@@ -177,7 +177,7 @@ class UnverifiedGuard(Struct, frozen=True):
     """A guard that may have lost votes, as its own replica sees it.
 
     Attributes:
-        voted_at: The Unix time at which it recorded its last vote, or 0 if that is unknown.
+        voted_at: The Unix time in its last vote, or 0 if that is unknown.
         needs_proof_at: The height of the next vote, or 0 if the guard would accept that without further proof.
         is_confirmed: Whether it holds an operator's confirmation, which the node's next restart would void.
     """

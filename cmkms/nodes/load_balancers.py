@@ -47,6 +47,8 @@ class Backends:
         """How long the last reply took, in seconds."""
         self._own_replies = 0
         """The number of consecutive replies from the validator's own node."""
+        self.chain_id: str | None = None
+        """The chain in the last sample, or None if that sample failed or there has been none."""
 
     def sample(self, seconds: float = TIMEOUT_SECONDS) -> Status:
         """Request `/status` over a new connection, record which node replied and return the reply.
@@ -56,7 +58,12 @@ class Backends:
         # An error may come from a sentry that is down, so it resets an unfinished count. A retry would hide it.
         replies, self._own_replies = self._own_replies, self._own_replies if self.is_own_node else 0
         sent_at = time.monotonic()
-        status = self._rpc.status(seconds, retry=False)
+        try:
+            status = self._rpc.status(seconds, retry=False)
+        except RpcError:
+            self.chain_id = None
+            raise
+        self.chain_id = status.node_info.network
         self._latency = time.monotonic() - sent_at
         self._replies += 1
         node_id, backend = status.node_info.id, _Backend(status.validator_address, status.node_info.version)

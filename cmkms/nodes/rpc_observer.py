@@ -158,12 +158,22 @@ class RpcObserver:
         self._since = 0.0
         self._timeouts = 0
         """The number of consecutive queries for the votes that have timed out."""
+        self._has_queried_sentry = False
         self.problem: Problem | None = None
         """Why the last `show` was incomplete, or None if it was complete."""
         self.unreadable: Problem | None = None
         """Set if the last votes that the endpoint sent had an unknown format. This is only for monitoring."""
         self._author = f":{address[:_SHORT_ADDRESS]}(?:{address[_SHORT_ADDRESS:]})? ".encode()
         """The pattern for this key's address in the text of a vote."""
+
+    @property
+    def is_identifying(self) -> bool:
+        """Whether the endpoint responds, and has either shown only the validator's node or not finished a query.
+
+        Identifying a node takes many requests, so a slow one can outlast the guard's patience.
+        """
+        chain_id = self.backends.chain_id
+        return chain_id is not None and signs_for(self._key_id, chain_id) and not self._has_queried_sentry
 
     def show(self, height: int) -> Iterator[Observation]:
         """Yield observations about a vote at `height`: the blocks, any corrections to them, and a sentry's votes."""
@@ -183,6 +193,7 @@ class RpcObserver:
                 yield VoteObservation()  # The endpoint no longer shows where the chain is.
         else:
             self.problem = None
+        self._has_queried_sentry = self.backends.has_sentry
         # The exact date may take another request, which must not delay an objection.
         if blocks is not None and (dated := self._with_exact_date(blocks, signed)) != blocks:
             yield dated
@@ -273,14 +284,16 @@ class RpcObserver:
         """Return the blocks with an estimated date, and the commit that it is based on."""
         status = self.backends.sample()
         sync = status.sync_info
+        newest_at = unix(sync.latest_block_time)
         observed = ChainObservation(
             status.node_info.network,
             height or sync.latest_block_height + 1,
             sync.latest_block_height,
             is_own=self.backends.is_own_node,
             needs_key=self._needs_key,
-            newest_at=unix(sync.latest_block_time),
+            newest_at=newest_at,
             is_lagging=sync.catching_up,
+            is_provisional=(sync.latest_block_height, newest_at) != self._weighed_at,
         )
         if not observed.dated:
             return observed, None
@@ -303,7 +316,7 @@ class RpcObserver:
             self._power = self._weighed_at = None
             with suppress(RpcError):
                 self._power, self._weighed_at = self._read_power(), block
-        return replace(observed, needs_key=self._needs_key)
+        return replace(observed, needs_key=self._needs_key, is_provisional=False)
 
     @property
     def _needs_key(self) -> bool | None:

@@ -162,6 +162,10 @@ class RpcNodes(Protocol):
         """Return the problems with the endpoints. `is_awaited` is True if a vote is waiting on them."""
 
     @property
+    def identifying(self) -> Sequence[str]:
+        """The endpoints that respond, and may yet prove to be the validator's own node or to need the key."""
+
+    @property
     def are_all_own(self) -> bool:
         """Whether there are endpoints, and each has shown that it is the validator's own node."""
 

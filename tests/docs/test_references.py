@@ -34,5 +34,5 @@ def test_mentioned_paths_exist(pattern):
 
 
 def test_checker_detects_missing_file_directory_and_heading():
-    text = "See tests/gone.py, configs/gone and docs/SAFETY.md#gone, or docs/SAFETY.md#the-rule and configs/kubernetes."
+    text = "See tests/gone.py, configs/gone, docs/SAFETY.md#gone, or docs/SAFETY.md#the-proof-rule and configs/ansible."
     assert stale(text) == ["tests/gone.py", "configs/gone", "docs/SAFETY.md#gone"]

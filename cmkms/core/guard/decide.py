@@ -1,6 +1,6 @@
 """The double-sign protection rules: how a guard decides whether to accept a vote or proposal.
 
-A guard may have lost votes, so `verification_rules.py` is consulted first. The rules below then apply in order to the
+A guard may have lost votes, so the rule in `proof_rule.py` comes first. The rules below then apply in order to the
 request's height/round/step (HRS):
 
 1. Wrong chain, key or roster, an inactive guard, or an implausibly large jump in height: REFUSED.

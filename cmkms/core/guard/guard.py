@@ -80,16 +80,19 @@ class Guard:
         self._clocks = clocks
         self._host = host
         self._last_record = None if refused or file is not None else readable_record(files.path)
-        self._claim: tuple[object, GuardStatus] | None = None
+        self._claim: GuardStatus | None = None
+        self._claim_inputs: object = None
+        """The values from which the cached `_claim` was built."""
         self._is_stopping = False
         self.verifier: Final = GuardVerifier(files.key_id, clocks, host)
         """Tracks how far this guard can trust its watermark."""
         self.disabled_state = disabled_state
         self.refused: Final = refused
         """The reason the replica refuses to use this guard until it restarts. If set, no file is read."""
-        self._members = () if refused else members_in(files.marker_file, None if file is None else file.record)
-        if file is not None and not self._members:
-            self._members = members_in(files.founders_file, file.record)
+        record = None if file is None else file.record
+        self._members = () if refused else members_in(files.marker_file, record)
+        if record is not None and not self._members:
+            self._members = members_in(files.founders_file, record)  # A guard has no marker until it is active.
         self.joins = False
         """Whether the guard is waiting for a roster that includes it, instead of taking part in an activation."""
         self.opened_at: Final = 0 if file is None else file.opened_at
@@ -114,7 +117,9 @@ class Guard:
         record = self.record
         if self.refused:
             return GuardPhase.REFUSED
-        return GuardPhase.DISABLED if self.disabled_state.disabled is not None or record is None else _phase_of(record)
+        if self.disabled is not None or record is None:
+            return GuardPhase.DISABLED
+        return _phase_of(record)
 
     @property
     def disabled(self) -> DisabledReason | None:
@@ -123,21 +128,22 @@ class Guard:
     def accept(self, request: AcceptRequest) -> Decision:
         """Evaluate one request. If the result is `Accepted`, the sign-bytes are already durable."""
         if self.disabled_state.disabled is not None or self._file is None:
-            return Refused(
-                RefusedBecause.DISABLED,
-                self.disabled.reason if self.disabled and not self.refused else str(self.refused),
-            )
+            reason = self.disabled.reason if self.disabled and not self.refused else str(self.refused)
+            return Refused(RefusedBecause.DISABLED, reason)
         if self._is_stopping:
             return Refused(RefusedBecause.NOT_READY, "the guard is closed because this process is shutting down")
         try:
-            while (reported := self.verifier.check_vote(self._file.record, request)) is not None:
-                if not isinstance(reported, Watermark):
-                    return reported
-                self.raise_to(reported.hrs, reported.sign_bytes)
+            obstacle = self.verifier.check_vote(self._file.record, request)
+            while isinstance(obstacle, Watermark):  # The guard has to catch up with its peers first.
+                self.raise_to(obstacle.hrs, obstacle.sign_bytes)
+                obstacle = self.verifier.check_vote(self._file.record, request)
+            if obstacle is not None:
+                return obstacle
             record = self._file.record
-            verdict = decide(record, request)
-            if not (isinstance(verdict, Accepted) and verdict.advances):
-                return verdict
+            decision = decide(record, request)
+            is_new_vote = isinstance(decision, Accepted) and decision.advances
+            if not is_new_vote:
+                return decision
             after = record.advanced(request.hrs, request.sign_bytes, int(self._clocks.wall()))
             if record.is_unproven:
                 after = replace(after, is_unproven=False)
@@ -148,7 +154,7 @@ class Guard:
             raise
         except Exception as error:  # `updates_guard` is inlined here to save a call per signature.
             raise GuardBugError(f"{type(error).__name__} in Guard.accept") from error
-        return verdict
+        return decision
 
     @updates_guard()
     def raise_to(self, hrs: HRS, sign_bytes: bytes | None, *, elsewhere: bool = False) -> bool:
@@ -165,7 +171,9 @@ class Guard:
         record = self._usable_record()
         if hrs < record.hrs:
             raise LowersWatermarkError(f"the guard's watermark is at {record.hrs} and cannot be lowered to {hrs}")
-        signed = possible(Watermark(hrs, sign_bytes if record.custody.is_ours else None), record.chain_id)
+        if not record.custody.is_ours:
+            sign_bytes = None
+        signed = possible(Watermark(hrs, sign_bytes), record.chain_id)
         raised = record.raised(hrs, signed.sign_bytes, int(self._clocks.wall()))
         if raised is record:
             return False
@@ -180,7 +188,8 @@ class Guard:
         """Load the liveness marker that the previous process left for this guard file, and return its contents."""
         if (record := self.record) is None:
             return None
-        self.verifier.start(record, marker := open_marker(record.file_id), self.opened_at)
+        marker = open_marker(record.file_id)
+        self.verifier.start(record, marker, self.opened_at)
         return marker.found
 
     def tick(self, *, is_served: bool) -> None:
@@ -219,7 +228,7 @@ class Guard:
             self._write_custody(record, custody)
 
     def _write_custody(self, record: GuardRecord, custody: Custody) -> None:
-        """Every reclaim leaves the record unproven, because a guard can miss the export that preceded it."""
+        """Store a new custody. Every reclaim leaves the record unproven, as a guard can miss the preceding export."""
         self._write(replace(record, sequence=record.sequence + 1, custody=custody).unproven())
         self.verifier.apply(Interrupted())
 
@@ -230,6 +239,7 @@ class Guard:
         The watermark is unchanged. Raises `DiskError` on failure.
         """
         record = self._usable_record()
+        # On disk, the other two states take up the field for the allowed height.
         if record.custody.is_ours and not record.is_unproven:
             height = max(height, record.allowed_height or 0)
             record = replace(record, sequence=record.sequence + 1, allowed_height=min(height, MAX_ALLOWED_HEIGHT))
@@ -246,8 +256,8 @@ class Guard:
     def founders(self) -> frozenset[tuple[str, bytes]]:
         """The IDs and identities that must activate this key's successor: its members, as long as this guard signs."""
         record = self.record
-        signs = record is not None and record.armed and record.custody.is_ours and not self.disabled
-        return frozenset((member.id, member.identity) for member in self.members if signs)
+        is_signing = record is not None and record.armed and record.custody.is_ours and not self.disabled
+        return _identities_of(self.members) if is_signing else frozenset()
 
     @updates_guard()
     def bind(self, members: tuple[Member, ...], initial: InitialWatermark, predecessor: Guard | None = None) -> None:
@@ -263,20 +273,13 @@ class Guard:
             DiskError: If a write fails. This disables the guard unless only the founders file was affected, in which
                 case the call can be retried.
         """
-        record, members = self._usable_record(), _in_order(members)
+        record = self._usable_record()
+        members = _in_order(members)
         if record.armed or record.roster_id != NO_ROSTER:
             raise GuardInvariantError(f"guard {self.path} already belongs to membership version {record.roster_id}")
-        ids, replicas, files = {member.id for member in members}, self._files.members, self._files
-        if files.marker_file.exists() or files.joins_file.exists():
+        if self._files.marker_file.exists() or self._files.joins_file.exists():
             raise GuardInvariantError(f"guard {self.path} is new, but replaces one that may have signed")
-        if predecessor is not None:
-            is_same_chain = predecessor.record and chain_of(predecessor.record.chain_id) == chain_of(record.chain_id)
-            if not is_same_chain or {(member.id, member.identity) for member in members} != predecessor.founders:
-                raise GuardInvariantError(f"attempt to activate guard {self.path} without its predecessor's members")
-        elif not ids <= {*replicas} or len(ids) < majority(len(replicas)):
-            raise GuardInvariantError(
-                f"attempt to activate guard {self.path} without a majority of {', '.join(replicas)}"
-            )
+        self._check_founders(record, members, predecessor)
         bound = replace(
             record,
             sequence=record.sequence + 1,
@@ -290,6 +293,20 @@ class Guard:
         self._write(bound)
         self._members = members
         self.verifier.apply(Vouched())
+
+    def _check_founders(self, record: GuardRecord, members: tuple[Member, ...], predecessor: Guard | None) -> None:
+        """Check that any other activation of this key would need one of `members`. A failure is a bug."""
+        if predecessor is not None:
+            is_same_chain = predecessor.record and chain_of(predecessor.record.chain_id) == chain_of(record.chain_id)
+            if not is_same_chain or _identities_of(members) != predecessor.founders:
+                raise GuardInvariantError(f"attempt to activate guard {self.path} without its predecessor's members")
+            return
+        replicas = self._files.members
+        member_ids = {member.id for member in members}
+        if not member_ids.issubset(replicas) or len(member_ids) < majority(len(replicas)):
+            raise GuardInvariantError(
+                f"attempt to activate guard {self.path} without a majority of {', '.join(replicas)}"
+            )
 
     @updates_guard()
     def activate(self, members: tuple[Member, ...] = (), reported: Iterable[GuardStatus] = ()) -> None:
@@ -305,17 +322,16 @@ class Guard:
         record = self._usable_record()
         if record.armed:
             return
-        members, agreed = members or self.members, _activation_of(record)
+        members = members or self.members
+        activation = _activation_of(record)
         claims = [claim for claim in reported if claim.roster_id == record.roster_id]
-        bound = {record.file_id, *(claim.file_id for claim in claims if claim.agrees == agreed)}
-        has_begun = any(
-            claim.phase is GuardPhase.ARMED or (claim.phase is GuardPhase.DISABLED and not claim.agrees)
-            for claim in claims
-        )
-        if not has_begun and not {member.file_id for member in members} <= bound:
+        bound_files = {record.file_id} | {claim.file_id for claim in claims if claim.agrees == activation}
+        are_all_bound = all(member.file_id in bound_files for member in members)
+        if not are_all_bound and not any(map(_has_been_active, claims)):
             raise GuardInvariantError(f"attempt to activate guard {self.path} before all other members are ready")
-        beyond = (claim.beyond for claim in claims)
-        self._arm(members, above=joined(mark for mark in beyond if not unusable(mark, record.chain_id)))
+        # A later state file may have reached a member's home since the guards were bound.
+        later_states = [claim.beyond for claim in claims if not unusable(claim.beyond, record.chain_id)]
+        self._arm(members, above=joined(later_states))
 
     @updates_guard()
     def resume(self, above: InitialWatermark = UNKNOWN) -> None:
@@ -323,11 +339,12 @@ class Guard:
 
         `above` is the last signature that another signer has issued since. Raises `DiskError` on failure.
         """
-        record, marker = self._usable_record(), read_expected_guard(self._files.marker_file)
-        if marker is None or (why := marker.mismatch(record)):
-            raise GuardInvariantError(
-                f"guard {self.path} has no activation to resume: {why if marker else 'no marker'}"
-            )
+        record = self._usable_record()
+        marker = read_expected_guard(self._files.marker_file)
+        if marker is None:
+            raise GuardInvariantError(f"guard {self.path} has no activation to resume: no marker")
+        if mismatch := marker.mismatch(record):
+            raise GuardInvariantError(f"guard {self.path} has no activation to resume: {mismatch}")
         self._arm(marker.members, link=marker.link, above=above)
 
     def _arm(
@@ -346,11 +363,15 @@ class Guard:
         record = replace(record, armed=True)
         write_expected_guard(self._files, self._disk, record, link, members)
         raised = record.raised(above.hrs, above.sign_bytes, above.accepted_at)
-        if link == NO_ROSTER.hash and raised.hrs.step is not Step.NONE:
+        is_activation = link == NO_ROSTER.hash
+        # A watermark before a height's first step means that an operator has declared that height unsigned.
+        is_declared_unsigned = raised.hrs.step is Step.NONE
+        if is_activation and not is_declared_unsigned:
             # The starting height came from a state file, an operator or the chain, so more may have been signed since.
             raised = raised.unproven()
         self._write(replace(raised, sequence=record.sequence + 1))
-        self._members, self.joins = members, False
+        self._members = members
+        self.joins = False
         self.verifier.apply(Interrupted())
 
     def _stop_answering(self, after: RosterId) -> None:
@@ -359,10 +380,10 @@ class Guard:
         if record.roster_id != after:
             self._write(replace(record, sequence=record.sequence + 1, roster_id=after, armed=False))
 
-    def _enter(self, roster: Roster, stand: Watermark) -> None:
+    def _enter(self, roster: Roster, watermark: Watermark) -> None:
         """Move the guard to `roster` as an inactive member. Raises `DiskError` on failure.
 
-        Once active, it accepts nothing at or below `stand` except the sign-bytes stored there.
+        Once active, it accepts nothing at or below `watermark` except the sign-bytes stored there.
         """
         record = self._usable_record()
         entered = replace(
@@ -370,17 +391,18 @@ class Guard:
             sequence=record.sequence + 1,
             roster_id=roster.id,
             armed=False,
-            hrs=stand.hrs,
-            sign_bytes=stand.sign_bytes,
+            hrs=watermark.hrs,
+            sign_bytes=watermark.sign_bytes,
             accepted_at=int(self._clocks.wall()) if roster.lowered else record.accepted_at,
         )
-        if stand.hrs < record.hrs:
+        if watermark.hrs < record.hrs:
+            # Only a watermark reset gets here, and both fields concern the heights that it has released.
             entered = replace(entered, is_unproven=False, allowed_height=None)
-        holds = (record.hrs, record.sign_bytes)
-        if stand.sign_bytes is not None and stand.hrs <= record.hrs and holds != (stand.hrs, stand.sign_bytes):
+        is_unchanged = watermark == Watermark(record.hrs, record.sign_bytes)
+        if watermark.sign_bytes is not None and watermark.hrs <= record.hrs and not is_unchanged:
             # The file rejects a record with sign-bytes at a lower HRS, or with different ones at the same HRS, so step
             # down to a blocked HRS just below first.
-            self._write(replace(entered, hrs=just_below(stand.hrs), sign_bytes=None))
+            self._write(replace(entered, hrs=just_below(watermark.hrs), sign_bytes=None))
             entered = replace(entered, sequence=entered.sequence + 1)
         self._write(entered)
 
@@ -419,11 +441,13 @@ class Guard:
         if record is not None and record.armed:
             initial = with_custody(self.verifier.report(), record.custody, announces_reclaim=announces_reclaim)
         disabled = self.disabled_state.disabled
-        reported = (record, disabled.reason if disabled else note, initial, agrees)
-        if self._claim is None or self._claim[0] != reported:
-            claim = GuardStatus(chain_id, key_hash, self.phase, agrees=agrees, reason=short_reason(reported[1]))
-            self._claim = reported, claim if record is None else _with_record(claim, record, initial)
-        return self._claim[1]
+        reason = disabled.reason if disabled else note
+        inputs = (record, reason, initial, agrees)
+        if self._claim is None or inputs != self._claim_inputs:
+            claim = GuardStatus(chain_id, key_hash, self.phase, agrees=agrees, reason=short_reason(reason))
+            self._claim = claim if record is None else _with_record(claim, record, initial)
+            self._claim_inputs = inputs
+        return self._claim
 
     # ------------------------------------------------------------------------------------------------------------- file
 
@@ -444,16 +468,19 @@ class Guard:
             self._file.close()
 
     def _write(self, record: GuardRecord) -> None:
+        """Check a record's invariants and make it durable. A `DiskError` disables the guard."""
         file = self._file
         if file is None:
             raise GuardInvariantError(f"guard {self.path} has no file to write to")
-        places = ((record.chain_id, record.hrs), (chain_of(record.chain_id), record.hrs))  # See `signs_for`.
-        if record.sign_bytes is not None and chain_and_hrs_of(record.sign_bytes) not in places:
+        # A key ID is either the chain ID itself, or the chain ID with a rotated key's number (see `signs_for`).
+        expected = ((record.chain_id, record.hrs), (chain_of(record.chain_id), record.hrs))
+        if record.sign_bytes is not None and chain_and_hrs_of(record.sign_bytes) not in expected:
             raise GuardInvariantError(
                 f"attempt to store a vote for another chain or height/round/step in guard {self.path} at {record.hrs}"
             )
         if not (file.record.armed and record.armed):  # A vote leaves the guard armed, so the hot path skips this.
-            old, new = _phase_of(file.record), _phase_of(record)
+            old = _phase_of(file.record)
+            new = _phase_of(record)
             if old is not new and (old, new) not in PHASE_TRANSITIONS:
                 raise GuardInvariantError(f"invalid transition from {old.name} to {new.name} for guard {self.path}")
         started = self._clocks.monotonic()
@@ -476,7 +503,7 @@ class Guard:
 def _with_record(claim: GuardStatus, record: GuardRecord, initial: InitialWatermark) -> GuardStatus:
     """Add the record's contents to a report. They override the values from the state file or the operator."""
     agrees = claim.agrees
-    if not record.armed and record.roster_id != NO_ROSTER:
+    if _phase_of(record) is GuardPhase.BOUND:
         kind = WatermarkKind.NEVER_SIGNED if record.hrs == NEVER else WatermarkKind.STATE
         initial = InitialWatermark(kind, record.hrs, record.sign_bytes, record.accepted_at)
         if record.roster_id.number == FIRST_ROSTER:
@@ -504,6 +531,15 @@ def _phase_of(record: GuardRecord) -> GuardPhase:
 def _activation_of(record: GuardRecord) -> bytes:
     """Return the digest of the activation that a guard is bound to."""
     return activation_digest(record.roster_id, record.hrs, record.sign_bytes, record.accepted_at)
+
+
+def _has_been_active(claim: GuardStatus) -> bool:
+    """Return True if a guard has completed its activation. One that was disabled while bound still reports `agrees`."""
+    return claim.phase is GuardPhase.ARMED or (claim.phase is GuardPhase.DISABLED and not claim.agrees)
+
+
+def _identities_of(members: tuple[Member, ...]) -> frozenset[tuple[str, bytes]]:
+    return frozenset((member.id, member.identity) for member in members)
 
 
 def _in_order(members: tuple[Member, ...]) -> tuple[Member, ...]:

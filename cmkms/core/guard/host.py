@@ -5,10 +5,45 @@ from __future__ import annotations
 from collections.abc import Mapping, Sequence
 from typing import Protocol
 
+from msgspec import Struct
+
+from cmkms.core.guard.record_format import GuardRecord
 from cmkms.core.guard.roster import Roster
 from cmkms.core.guard.status import ObservedGuard
-from cmkms.core.guard.verdict import Verdict
-from cmkms.core.guard.watermark_reset import WatermarkReset
+from cmkms.core.guard.trust import Trust
+from cmkms.core.guard.trust_transitions import Event
+from cmkms.core.votes.hrs import HRS
+
+
+class Objection(Struct, frozen=True):
+    """A filter's objection to a vote, which the guard refuses if `is_final` and holds otherwise."""
+
+    rule: str
+    is_final: bool
+
+
+class Filters(Protocol):
+    """Best-effort checks that can hold or refuse a vote. The guarantee does not depend on them.
+
+    They receive only immutable values, and nothing that they return can admit a vote or count as evidence.
+    """
+
+    @property
+    def skipped(self) -> int | None:
+        """The height that was given up so that the next one can be signed, for the guard's status."""
+
+    @property
+    def withheld(self) -> int | None:
+        """The height that an operator would have to confirm, for the guard's status."""
+
+    def follow(self, event: Event, trust: Trust, /) -> None:
+        """Take note of an event, and of the guard's trust after it."""
+
+    def prepare(self, record: GuardRecord, asked: HRS, /) -> None:
+        """Take note of a request at any HRS, before the guard does anything else with it."""
+
+    def objection(self, record: GuardRecord, asked: HRS, /) -> Objection | None:
+        """Return an objection to a vote above the watermark, or None to leave the decision to the proof rule."""
 
 
 class GuardHost(Protocol):
@@ -23,10 +58,6 @@ class GuardHost(Protocol):
         """The current roster, which determines whose guards count."""
 
     @property
-    def reset(self) -> WatermarkReset | None:
-        """The most recent watermark reset, or None if the home has no record of one."""
-
-    @property
     def last_issued(self) -> bytes | None:
         """The sign-bytes of the key's last known signature."""
 
@@ -34,14 +65,12 @@ class GuardHost(Protocol):
     def node_names(self) -> Sequence[str]:
         """The nodes that are queried over RPC. Their responses are passed to `GuardVerifier.observe`."""
 
-    def ask_nodes(self, height: int, /) -> None:
-        """Query the nodes immediately for this key's signatures at `height`."""
+    @property
+    def filters(self) -> Filters:
+        """The checks that a vote must pass in addition to the proof rule."""
 
     def status_changed(self) -> None:
         """Send the guard's new status to the other replicas immediately."""
-
-    def decided(self, verdict: Verdict, /) -> None:
-        """Report that an unverified guard has accepted or skipped a height."""
 
     def synced(self, seconds: float, /) -> None:
         """Record the duration of a durable write."""

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from typing import TypeVar
+
 from msgspec import Struct
 
 from cmkms.core.votes.hrs import HRS
@@ -17,7 +19,9 @@ class ChainObservation(Struct, frozen=True):
         needs_key: Whether the validator has a third of the voting power or more.
         newest_at: The timestamp of the node's latest block.
         is_lagging: Whether the tip is known to be unreliable, because the node is syncing or the report was cached.
-        commit_round: The round of that commit.
+        commit_round: The round in which block `dated` was committed.
+        is_provisional: Whether `needs_key` has yet to be determined for this tip. It is then unknown, or left over from
+            an earlier block.
     """
 
     chain_id: str
@@ -29,6 +33,7 @@ class ChainObservation(Struct, frozen=True):
     newest_at: float | None = None
     is_lagging: bool = False
     commit_round: int = 0
+    is_provisional: bool = False
 
     @property
     def dated(self) -> int:
@@ -37,7 +42,7 @@ class ChainObservation(Struct, frozen=True):
 
 
 class VoteObservation(Struct, frozen=True):
-    """A sentry's view of the votes at its current height.
+    """A sentry's view of the votes at its current height. Only the filters use it.
 
     Attributes:
         position: The height that it shares with its peers, and the last round whose votes it has received, or -1.
@@ -49,3 +54,13 @@ class VoteObservation(Struct, frozen=True):
 
 
 Observation = ChainObservation | VoteObservation
+
+_Value = TypeVar("_Value")
+ByNode = tuple[tuple[str, _Value], ...]
+"""An immutable mapping: pairs of a node's name and a value, sorted by name."""
+
+
+def with_node(values: ByNode[_Value], name: str, value: _Value) -> ByNode[_Value]:
+    """Return `values` with the entry for one node added or replaced."""
+    updated = dict(values) | {name: value}
+    return tuple(sorted(updated.items()))

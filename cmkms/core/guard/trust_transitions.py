@@ -1,26 +1,25 @@
 """The events that change a guard's trust, and the one function that applies them.
 
-A guard becomes `Intact` only on proof that it has lost nothing (`Vouched` or `CaughtUp`), and `Verified` only through
-the decision table.
+An interruption discards the evidence, and may raise a doubt. Only `Vouched`, `CaughtUp` and `VoteAllowed` can leave a
+guard without any doubt.
 """
 
 from __future__ import annotations
 
-from typing import Final, TypeVar, assert_never
+from typing import assert_never
 
 from msgspec import Struct
 from msgspec.structs import replace
 
-from cmkms.core.guard.observation import ChainObservation, VoteObservation
-from cmkms.core.guard.trust import Inquiry, Intact, MaybeRestored, Tip, Trust, Unproven, Verified, Watch
-from cmkms.core.guard.verdict import Outcome
-from cmkms.core.guard.verification_rules import AWAITING_SENTRY, LAST_RESORT, PATIENCE_SECONDS, judge
-from cmkms.core.guard.vote_case import Case, LocalKnowledge
-from cmkms.core.votes.hrs import HRS, MAX_HEIGHT
+from cmkms.core.guard.block_watch import Watch
+from cmkms.core.guard.observation import ChainObservation, Observation, with_node
+from cmkms.core.guard.trust import Trust
 
-_MAX_REQUESTED: Final = 64
-"""How many heights keep their own waiting time. Each node waits at only one."""
-_Value = TypeVar("_Value")
+# -------------------------------------------------------------------------------------------------------- interruptions
+
+
+class Interrupted(Struct, frozen=True):
+    """The guard became active, the key changed hands, the process was paused or the clock was stepped."""
 
 
 class Vouched(Struct, frozen=True):
@@ -29,10 +28,6 @@ class Vouched(Struct, frozen=True):
     The latter holds when it binds to its key's activation, or installs a reset that was approved since this process
     started. It holds at no later step, because a guard that is restored from a snapshot repeats those steps.
     """
-
-
-class Interrupted(Struct, frozen=True):
-    """The guard became active, the key changed hands, the process was paused or the clock was stepped."""
 
 
 class StartingPointAdopted(Struct, frozen=True):
@@ -58,17 +53,11 @@ class NodeFound(Struct, frozen=True):
     """A replica is connected to a node."""
 
 
+# ------------------------------------------------------------------------------------------------------------- evidence
+
+
 class CaughtUp(Struct, frozen=True):
-    """A majority of guards have lost nothing, and none of them is above this guard's watermark or above `height`."""
-
-    height: int
-
-
-class Observed(Struct, frozen=True):
-    """A node responded to a query about this key."""
-
-    node: str
-    observation: ChainObservation | VoteObservation
+    """A majority of guards have lost nothing, and none of them is above this guard's watermark."""
 
 
 class TipSeen(Struct, frozen=True):
@@ -79,148 +68,98 @@ class TipSeen(Struct, frozen=True):
     wall: float
 
 
-class Repeated(Struct, frozen=True):
-    """The node requested the key's last vote again, so the chain has not advanced beyond `height`."""
-
-    height: int
-
-
 class Confirmed(Struct, frozen=True):
     """An operator confirmed that nothing was signed at `height` or above."""
 
     height: int
 
 
-class Requested(Struct, frozen=True):
-    """A vote above the watermark was requested. The next state has the verdict."""
+class Observed(Struct, frozen=True):
+    """A node responded to a query about this key."""
 
-    hrs: HRS
-    known: LocalKnowledge
+    node: str
+    observation: Observation
 
 
-_Evidence = Observed | TipSeen | Repeated | Confirmed
-_Change = Vouched | Interrupted | StartingPointAdopted | WatermarkLowered | SignedElsewhere
-Event = _Change | NodeLost | NodeFound | CaughtUp | _Evidence | Requested
-_Unverified = Intact | MaybeRestored | Unproven
+class VoteAllowed(Struct, frozen=True):
+    """The proof rule allowed a vote, which takes the watermark past everything that was in doubt."""
+
+
+Interruption = Interrupted | Vouched | StartingPointAdopted | WatermarkLowered | SignedElsewhere
+"""Every interruption other than a reconnection of the node."""
+_Evidence = CaughtUp | TipSeen | Confirmed | Observed | VoteAllowed
+Event = Interruption | NodeLost | NodeFound | _Evidence
 
 
 def advance(trust: Trust, event: Event, now: float) -> Trust:
     """Return the state that follows `event`, which happened at the monotonic time `now`."""
-    if isinstance(event, _Change):
-        return _changed(_interrupted(trust, now), event)
-    if isinstance(event, NodeLost | NodeFound):
-        return _connected(trust, now, has_node=isinstance(event, NodeFound))
-    if isinstance(event, Observed) and isinstance(event.observation, ChainObservation):
-        return replace(trust, nodes=_put(trust.nodes, event.node, event.observation))
-    if isinstance(trust, Verified):
-        return trust
-    if isinstance(event, CaughtUp):
-        intact = Intact(trust.nodes, replace(trust.inquiry, withheld=None), max(event.height, 1))
-        return intact if isinstance(trust, MaybeRestored) else trust
-    if isinstance(event, Requested):
-        return _decided(trust, Case(trust, event.known, event.hrs, now), now)
-    return replace(trust, inquiry=_informed(trust.inquiry, event, now))
+    if isinstance(event, NodeLost):
+        return _after_node_lost(trust, now)
+    if isinstance(event, NodeFound):
+        return _after_node_found(trust, now)
+    if isinstance(event, Interruption):
+        return _with_doubts(_without_evidence(trust, now), event)
+    return _with_evidence(trust, event, now)
 
 
-def _interrupted(trust: Trust, now: float) -> _Unverified:
-    """Discard the evidence that a signature issued up to `now` would invalidate. This never raises the trust."""
-    nodes = tuple(
-        (name, ChainObservation(node.chain_id, 0, is_own=node.is_own, needs_key=node.needs_key))
-        for name, node in trust.nodes
+def _without_evidence(trust: Trust, now: float) -> Trust:
+    """Discard everything that a signature issued up to `now` would invalidate."""
+    return Trust(
+        may_have_lost_votes=trust.may_have_lost_votes,
+        had_other_signer=trust.had_other_signer,
+        has_node=trust.has_node,
+        watch=Watch(now),
+        nodes=tuple((name, node) for name, node in trust.nodes if node.is_own),
     )
-    if isinstance(trust, Verified):
-        return Intact(nodes, Inquiry(Watch(now)), trust.verdict.hrs.height)
-    before = trust.inquiry
-    refusal = before.verdict if before.verdict and before.verdict.rule.outcome is Outcome.SKIP else None
-    inquiry = Inquiry(Watch(now), before.has_node, seen=before.seen, withheld=before.withheld, verdict=refusal)
-    return replace(trust, nodes=nodes, inquiry=inquiry)
 
 
-def _changed(trust: _Unverified, event: _Change) -> Trust:
-    """Apply an event to the state that it has interrupted."""
-    fresh = Inquiry(trust.inquiry.watch, trust.inquiry.has_node)
+def _with_doubts(trust: Trust, event: Interruption) -> Trust:
     match event:
-        case Vouched():
-            return Intact(trust.nodes, fresh)
         case Interrupted():
             return trust
+        case Vouched():
+            return replace(trust, may_have_lost_votes=False, had_other_signer=False)
         case StartingPointAdopted():
-            return MaybeRestored(trust.nodes, trust.inquiry) if isinstance(trust, Intact) else trust
-        case WatermarkLowered():
-            return (Intact if isinstance(trust, Intact) else MaybeRestored)((), fresh)
+            return replace(trust, may_have_lost_votes=True)
         case SignedElsewhere():
-            return Unproven(trust.nodes, trust.inquiry)
+            return replace(trust, had_other_signer=True)
+        case WatermarkLowered():
+            # The other signer's votes were on the old chain, but the guard has still not ruled out a restore.
+            return replace(trust, may_have_lost_votes=trust.has_doubt, had_other_signer=False, nodes=())
         case _:
             assert_never(event)
 
 
-def _connected(trust: Trust, now: float, *, has_node: bool) -> Trust:
-    """Begin or end the node's absence. A confirmation that is given during an absence lasts until the next one."""
-    before = Inquiry(Watch(now)) if isinstance(trust, Verified) else trust.inquiry
-    if before.has_node == has_node:
+def _after_node_lost(trust: Trust, now: float) -> Trust:
+    if not trust.has_node:
         return trust
-    after = _interrupted(trust, now)
-    first_watch = before.first_watch or (None if has_node or isinstance(after, Intact) else before.watch)
-    inquiry = replace(after.inquiry, has_node=has_node, opened=before.opened, first_watch=first_watch)
-    if has_node:  # A repeated request can arrive before the report that its node has connected.
-        inquiry = replace(inquiry, confirmed=before.confirmed, repeated=before.repeated)
-    return replace(after, inquiry=inquiry)
+    # Keep the oldest watch, so that a node that reconnects between any two blocks cannot prevent all proof.
+    earliest = min(trust.earlier_watch, trust.watch, key=lambda watch: watch.since)
+    return replace(_without_evidence(trust, now), has_node=False, earlier_watch=earliest)
 
 
-def _informed(inquiry: Inquiry, event: _Evidence, now: float) -> Inquiry:
+def _after_node_found(trust: Trust, now: float) -> Trust:
+    if trust.has_node:
+        return trust
+    # An operator confirms a height while the node is stopped, and then starts the node.
+    return replace(
+        _without_evidence(trust, now), has_node=True, earlier_watch=trust.earlier_watch, confirmed=trust.confirmed
+    )
+
+
+def _with_evidence(trust: Trust, event: _Evidence, now: float) -> Trust:
     match event:
-        case Observed(node=node, observation=VoteObservation(position=position, voted=voted)):
-            if voted is not None and (inquiry.seen is None or voted > inquiry.seen):
-                # A sentry that shows a new vote has evidently recovered, and may show more.
-                inquiry = replace(inquiry, seen=voted, timed_out=frozenset())
-            return replace(inquiry, positions=_put(inquiry.positions, node, position))
-        case TipSeen() if inquiry.has_node and not event.observation.is_lagging:
-            first_watch = inquiry.first_watch and _with_tip(inquiry.first_watch, event, now)
-            inquiry = replace(inquiry, watch=_with_tip(inquiry.watch, event, now), first_watch=first_watch)
-            return replace(inquiry, withheld=None) if inquiry.is_settled(event.observation.dated + 1) else inquiry
-        case Repeated(height=height):
-            return replace(inquiry, repeated=height)
+        case CaughtUp():
+            return replace(trust, may_have_lost_votes=False)
+        case VoteAllowed():
+            return replace(trust, may_have_lost_votes=False, had_other_signer=False)
         case Confirmed(height=height):
-            return replace(inquiry, confirmed=height, opened=height, skipped=None, withheld=None, verdict=None)
-    return inquiry
-
-
-def _with_tip(watch: Watch, seen: TipSeen, now: float) -> Watch:
-    """Recognize a new block: it was not there when the node first responded, and is dated after the watch began.
-
-    The first condition holds for an old block if the node lags, and the second if our clock is behind. Even then,
-    another node gives the block away if it had that block from the start.
-    """
-    node, before = seen.observation, dict(watch.tips).get(seen.node)
-    is_recent = node.made is not None and seen.wall - node.made < now - watch.since
-    if before is not None and node.newest < before.first and is_recent and not before.is_recent:
-        before = None  # A lower block with a later date means that the node has followed a testnet reset.
-    tips = _put(watch.tips, seen.node, Tip(node.newest if before is None else before.first, is_recent))
-    is_new = is_recent and all(tip.first < node.dated for _, tip in tips if tip.is_recent)
-    # Our node may have committed the same block in an earlier round, and voted at the next height long ago. Nobody can
-    # have committed that height, though, while the authors of this commit were still voting at the one before.
-    block = node.dated + (node.commit_round != 0)
-    return Watch(watch.since, tips, min(block, watch.new_block or block) if is_new else watch.new_block)
-
-
-def _decided(trust: _Unverified, case: Case, now: float) -> Trust:
-    verdict, before, height = judge(case), trust.inquiry, case.asked.height
-    if verdict.rule.outcome is Outcome.VERIFY:
-        return Verified(trust.nodes, verdict)
-    requested = before.requested if height in dict(before.requested) else (*before.requested, (height, now))
-    has_expired = case.waited >= PATIENCE_SECONDS and not case.is_committed
-    timed_out = case.silent if has_expired else before.timed_out & case.silent
-    inquiry = replace(before, requested=requested[-_MAX_REQUESTED:], timed_out=timed_out, verdict=verdict)
-    if verdict.rule is LAST_RESORT:
-        inquiry = replace(inquiry, skipped=height, withheld=None)
-    is_brief = verdict.rule is AWAITING_SENTRY and len(requested) == 1
-    is_past = case.is_committed and before.is_settled(MAX_HEIGHT)
-    if case.needs_proof and not is_brief and (case.has_unknown_vote or not is_past):
-        # Never invite an operator to confirm a height at which the key is known to have cast a lost vote.
-        lost = before.seen.height if before.seen is not None and case.has_unknown_vote else 0
-        inquiry = replace(inquiry, withheld=min(max(height, lost + 1), MAX_HEIGHT))
-    return replace(trust, inquiry=inquiry)
-
-
-def _put(pairs: tuple[tuple[str, _Value], ...], name: str, value: _Value) -> tuple[tuple[str, _Value], ...]:
-    return tuple(sorted({**dict(pairs), name: value}.items()))
+            return replace(trust, confirmed=height)
+        case Observed(node=name, observation=ChainObservation() as node):
+            return replace(trust, nodes=with_node(trust.nodes, name, node))
+        case TipSeen(node=name, observation=node, wall=wall) if trust.has_node and not node.is_lagging:
+            watch = trust.watch.with_tip(name, node, now=now, wall=wall)
+            earlier_watch = trust.earlier_watch.with_tip(name, node, now=now, wall=wall)
+            return replace(trust, watch=watch, earlier_watch=earlier_watch)
+        case _:
+            return trust  # In particular, the votes that a sentry shows or lacks are never proof.

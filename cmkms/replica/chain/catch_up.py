@@ -14,13 +14,15 @@ from cmkms.core.guard.disk_operations import Disk
 from cmkms.core.guard.guard import Guard
 from cmkms.core.guard.initial_watermark import UNKNOWN
 from cmkms.core.guard.record_format import GuardRecord
+from cmkms.core.guard.roster import Watermark
 from cmkms.core.guard.roster_id import majority
-from cmkms.core.guard.status import GuardPhase
+from cmkms.core.guard.status import GuardPhase, ObservedGuard
 from cmkms.keys.guard_files import home_state, last_known_signature, set_state_file_aside
 from cmkms.keys.state_file import SignState
 from cmkms.monitoring.logs import Log
 from cmkms.problems import Problem, problem_of
 from cmkms.problems.guards import StateAtNonMember, StateUnapplied, StateUnknownToMost
+from cmkms.replica.chain.key_custody import KeyCustody
 from cmkms.replica.home.guard_opening import SIGNED_ELSEWHERE, state_objection
 from cmkms.replica.membership.guard_set import GuardSet
 from cmkms.signing.last_signature import Signatures
@@ -29,8 +31,9 @@ from cmkms.signing.last_signature import Signatures
 class CatchUp:
     """Keeps one key's local guard up to date with the last known signature."""
 
-    def __init__(self, guards: GuardSet, disk: Disk, signatures: Signatures, log: Log) -> None:
+    def __init__(self, guards: GuardSet, custody: KeyCustody, disk: Disk, signatures: Signatures, log: Log) -> None:
         self._guards = guards
+        self._custody = custody
         self._disk = disk
         self._signatures = signatures
         self._log = log
@@ -87,6 +90,7 @@ class CatchUp:
         if beyond != UNKNOWN:
             guard.raise_to(beyond.hrs, beyond.sign_bytes, elsewhere=True)
             self._log.warning(SIGNED_ELSEWHERE, chain=self._guards.files.key_id, signed_at=str(beyond.hrs))
+        self._custody.note_import(Watermark(state.hrs, state.sign_bytes))
         record = guard.record or record
         if state.signature is not None and state.hrs == record.hrs:
             # Peers treat this like any other signature and raise their guards. Announce it even if our guard was
@@ -95,12 +99,18 @@ class CatchUp:
         return self._majority_knows(state)
 
     def _majority_knows(self, state: SignState) -> bool:
-        """Return True if a majority of guards would reject anything that conflicts with `state`."""
-        if (roster := self._guards.roster) is None:
+        """Return True if a majority of guards would reject what conflicts with `state`, and need proof beyond it."""
+        roster = self._guards.roster
+        if roster is None or self._custody.has_unshared_import:
             return False
-        claims = (guard.claim for guard in self._guards.all.values() if guard.member in roster.members)
-        knowing = sum(claim.answers_for(roster.id) and claim.knows(state.hrs, state.sign_bytes) for claim in claims)
+        members = [guard for guard in self._guards.all.values() if roster.has(guard.member)]
+        knowing = sum(guard.claim.answers_for(roster.id) and self._knows(guard, state) for guard in members)
         return knowing >= majority(len(roster.members))
+
+    def _knows(self, guard: ObservedGuard, state: SignState) -> bool:
+        if guard.claim.hrs > state.hrs:
+            return True
+        return guard.claim.knows(state.hrs, state.sign_bytes) and self._custody.has_followed(guard)
 
     def _warn(self, event: str, why: str) -> None:
         if why and why != self._logged:

@@ -34,9 +34,7 @@ from cmkms.core.guard.roster import IN_SHARES, Roster
 from cmkms.core.guard.roster_id import NO_ROSTER, majority
 from cmkms.core.guard.service import GuardService
 from cmkms.core.guard.status import GuardPhase, ObservedGuard
-from cmkms.core.guard.trust import Verified
 from cmkms.core.guard.trust_transitions import Interrupted, NodeFound, NodeLost, Observed
-from cmkms.core.guard.verdict import Outcome
 from cmkms.core.membership.files import roster_of
 from cmkms.core.membership.signed_statements import Sign
 from cmkms.core.votes.hrs import HRS, NEVER
@@ -60,6 +58,7 @@ from cmkms.replica.chain.participation import Availability
 from cmkms.replica.chain.proof_forecast import ProofForecast
 from cmkms.replica.chain.saved_signature import SavedSignature
 from cmkms.replica.chain.skipped_heights import SkippedHeights
+from cmkms.replica.filters.verdict import Outcome
 from cmkms.replica.home.guard_index import GuardIndex
 from cmkms.replica.home.key_loading import LoadedKey
 from cmkms.replica.membership.activation import Activation, HighestRequest
@@ -139,6 +138,7 @@ def open_chain(loaded: LoadedKey, context: ChainContext, sharing: Sharing | None
         partial(ports.synced, loaded.config.chain_id),
         context.on_disabled,
         ports.environment.log,
+        ports.environment.clock,
     )
     opened = open_for_replica(loaded, host, ports, context.guard_index, never_signed=never_signed)
     try:
@@ -180,6 +180,7 @@ class Chain:
         self.never_signed: Final = never_signed
         self.opened_at: Final = environment.clock()
         self.guard: Final = opened.guard
+        self.filters: Final = host.filters
         self.guards: Final = GuardSet(loaded.files, opened.guard, others, host.membership)
         self.signatures: Final = host.signatures
         if opened.last_issued is not None:
@@ -192,13 +193,13 @@ class Chain:
 
         guards, signatures, in_shares = self.guards, self.signatures, sharing is not None
         self.saved_signature: Final = SavedSignature(guards, signatures, ports.disk, environment)
-        self._catch_up = CatchUp(guards, ports.disk, signatures, log)
         self.custody: Final = KeyCustody(guards, log)
+        self._catch_up = CatchUp(guards, self.custody, ports.disk, signatures, log)
         self.on_chain: Final = OnChainSignatures(guards, signatures, rpc.ask, environment, send, in_shares=in_shares)
         self.proof: Final = ProofForecast(
-            guards, rpc, environment, partial(ports.recent.block_seconds, self.chain_id), opened.reason
+            guards, self.filters, rpc, environment, partial(ports.recent.block_seconds, self.chain_id), opened.reason
         )
-        self.skipped_heights: Final = SkippedHeights(guards, self.proof, send)
+        self.skipped_heights: Final = SkippedHeights(guards, self.filters, self.proof, send)
         self.asked: Final = HighestRequest(environment.clock)
         self.roster_change: Final = RosterChange(
             guards,
@@ -281,7 +282,8 @@ class Chain:
         verifier = self.guard.verifier
         for nothing in (ChainObservation(self.chain_id, 0), VoteObservation()):
             verifier.apply(Observed(name, nothing))
-        if not isinstance(verifier.trust, Verified):
+        # A verified guard depends on no evidence, and interrupting it could cost a block.
+        if verifier.trust.has_doubt or not self.filters.is_verified:
             verifier.apply(Interrupted())
 
     # ----------------------------------------------------------------------------------------------------------- status
@@ -301,7 +303,7 @@ class Chain:
 
     @property
     def rpc_problems(self) -> tuple[Problem, ...]:
-        verdict = self.guard.verifier.verdict
+        verdict = self.filters.verdict
         is_awaited = verdict is not None and verdict.rule.outcome in {Outcome.WAIT, Outcome.SKIP}
         return tuple(dict.fromkeys((*self.rpc.problems(is_awaited=is_awaited), *self.on_chain.unreliable.values())))
 
@@ -531,7 +533,7 @@ class Chain:
             and (guard.record, self.signatures.last) == self._stepped_at
             and self._sees_state_file == saw_state_file
             and not (saw_state_file and self.is_active)  # An inactive key's file may be there for days.
-            and guard.verifier.height_of(Outcome.WAIT) is None
+            and self.filters.height_of(Outcome.WAIT) is None
             and guard.closed is None
             and not (self.sharing is not None and self.roster_change.why)  # No event announces the end of a resharing.
             and (self.is_active or self.asked_now.height <= self.asked.height)
@@ -575,8 +577,10 @@ class Chain:
             if (is_taken or has_rival) and self.custody.own.is_ours:
                 self.custody.transfer(Holder.TAKEN)
             self.custody.follow(roster, peers, is_served=is_served)
+            if self.custody.share_import(roster):
+                self._context.announce()
         guard.tick(is_served=is_served)
-        if is_served and guard.verifier.awaits_block:
+        if is_served and self.filters.awaits_block:
             self.rpc.watch()
 
     # ---------------------------------------------------------------------------------------------- nodes and operators
@@ -658,7 +662,7 @@ class Chain:
         record = self.guard.record
         if self.roster is None or self.signatures.is_past(hrs):
             return True
-        is_refused_here = hrs.height == self.guard.verifier.height_of(Outcome.SKIP) or self.guards.claim.would_reject(
+        is_refused_here = hrs.height == self.filters.height_of(Outcome.SKIP) or self.guards.claim.would_reject(
             hrs, sign_bytes
         )
         if self.healthy and record is not None and is_refused_here:
@@ -736,13 +740,15 @@ class Chain:
     def claim_changed(self, member: str) -> None:
         """Handle a change in a peer's guard status, retrying the guard at once if it was failing."""
         self._is_due = True
-        if self.custody.is_reclaimed_by(member):
+        self.custody.compare_import()
+        if self.custody.is_reclaimed_by(member) or self.custody.has_unshared_import:
             self._advance_guard(self.guards.peers)  # The operator may start the node as soon as a reclaim returns.
         if self.transport.quorum is not None and member in self.transport.quorum.problems:
             self.transport.quorum.peer_up(member)
 
     def peer_up(self, member: str, *, has_missed_news: bool = False) -> None:
         self._is_due = True
+        self.custody.compare_import()
         self.transport.peer_up(member)
         self.roster_change.peer_up(member, has_missed_news=has_missed_news)
 

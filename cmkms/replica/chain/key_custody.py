@@ -1,6 +1,7 @@
 """Apply the custody rules of `core/guard/custody.py` to one key's local guard and to the members' reports.
 
-An operator exports or reclaims a key on one replica, or a replica detects another signer. The others follow.
+An operator exports or reclaims a key or imports a state file on one replica, or a replica detects another signer. The
+others follow.
 """
 
 from __future__ import annotations
@@ -10,21 +11,25 @@ from collections.abc import Mapping
 from cmkms.cluster.compat import UncountedCustody
 from cmkms.core.errors import DiskError, OperatorError
 from cmkms.core.guard.custody import NEVER_TRANSFERRED, Custody, Holder, next_custody
-from cmkms.core.guard.roster import Roster
+from cmkms.core.guard.roster import Roster, Watermark
 from cmkms.core.guard.status import GuardPhase, GuardStatus, ObservedGuard
 from cmkms.monitoring.logs import Log
 from cmkms.problems import Problem
 from cmkms.problems.guards import KeyExported, KeyTaken
+from cmkms.replica.chain.imported_vote import ImportedVote, reports_needed
 from cmkms.replica.membership.guard_set import GuardSet
 
 
 class KeyCustody:
-    """One replica's view of who holds a key. Only `Chain` calls `transfer` and `follow`."""
+    """One replica's view of who holds a key. Only `Chain` calls the methods that write to the guard."""
 
     def __init__(self, guards: GuardSet, log: Log) -> None:
         self._guards = guards
         self._log = log
         self._uncounted = UncountedCustody()
+        self._imported = ImportedVote(guards.local.record)
+        self._has_state_file = False
+        """Whether the home has had a state file since the last `follow`."""
         self._has_interrupted = False
         """Whether a peer's reclaim has made the guard unproven since the node connected."""
 
@@ -119,11 +124,14 @@ class KeyCustody:
         """Adopt a later custody that the peers report. Raises `DiskError` if the write fails."""
         guard, before = self._guards.local, self.own
         self._has_interrupted &= is_served
+        has_state_file = self._has_state_file
+        self._has_state_file = False
         if before == NEVER_TRANSFERRED and not [peer for peer in peers.values() if peer.claim.reports_transfer]:
             return  # Most keys never change hands, and this runs every second for each of them.
         claims = _claims_of_members(roster, peers)
         reported = self._uncounted.interpret(before, claims)
-        custody = next_custody(before, reported, believes=roster.believes, is_served=is_served)
+        believes = reports_needed(before, roster, claims.values(), has_state_file=has_state_file)
+        custody = next_custody(before, reported, believes=believes, is_served=is_served)
         # Each reclaim costs a block, so a lying peer could otherwise keep a validator from signing for good.
         is_interruption = is_served and before.is_ours
         if custody != before and guard.phase is GuardPhase.ARMED and not (is_interruption and self._has_interrupted):
@@ -132,6 +140,40 @@ class KeyCustody:
             if custody.holder is not before.holder:
                 self._changed_hands()
         self._announce(claims)
+
+    # ------------------------------------------------------------------------------------------------------ state files
+
+    @property
+    def has_unshared_import(self) -> bool:
+        """Whether the key has yet to be reclaimed on account of an imported vote."""
+        return self._imported.needs_reclaim
+
+    def note_import(self, vote: Watermark) -> None:
+        """Take note of the vote in a state file. Call this before the peers can learn its signature."""
+        self._has_state_file = True
+        self._imported.note(vote)
+        self.compare_import()
+
+    def compare_import(self) -> None:
+        """Check whether a peer lacks the imported vote. Call this as soon as one connects, before it can catch up."""
+        if self._imported.is_open and (record := self._guards.local.record) is not None:
+            self._imported.compare(record, self._claims.values())
+
+    def share_import(self, roster: Roster) -> bool:
+        """Reclaim the key if an import requires it, and return True if so. Raises `DiskError` if the write fails."""
+        self.compare_import()
+        return self._imported.needs_reclaim and self._imported.reclaim(
+            self._guards.local, roster, self._claims.values()
+        )
+
+    def has_followed(self, guard: ObservedGuard) -> bool:
+        """Return True unless a member's guard can be expected to adopt the local guard's custody, and has not yet."""
+        peer = self._guards.others.get(guard.member_id)
+        if peer is not None and peer.proof_report is None:
+            return True  # Its release is too old to send that report, and may have no custody counter either.
+        return (guard.claim.custody or NEVER_TRANSFERRED) >= self.own
+
+    # -------------------------------------------------------------------------------------------------------- reporting
 
     def _changed_hands(self) -> None:
         key_id, roster, me = self._guards.key_id, self._guards.roster, self._guards.files.member_id

@@ -3,27 +3,26 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Mapping, Sequence
+from dataclasses import dataclass, field
 from typing import NamedTuple
-
-from msgspec import Struct
 
 from cmkms.cluster.peer_state import OtherReplicas
 from cmkms.common.reports import ProofReason
 from cmkms.core.guard.activation_marker import ExpectedGuard, GuardRefusedError, readable_expected_guard
 from cmkms.core.guard.guard import Guard
-from cmkms.core.guard.host import GuardHost
 from cmkms.core.guard.liveness_marker import Mark
 from cmkms.core.guard.roster import Roster
 from cmkms.core.guard.status import GuardPhase, ObservedGuard
-from cmkms.core.guard.verdict import Outcome, Verdict
 from cmkms.core.guard.verification import GuardClocks
-from cmkms.core.guard.watermark_reset import WatermarkReset
 from cmkms.core.membership.voting import VotingGuard
 from cmkms.core.votes.hrs import NEVER
 from cmkms.core.votes.names import KeyId
 from cmkms.keys.guard_files import GuardFiles, load_last_issued
 from cmkms.keys.state_file import SignState
 from cmkms.monitoring.logs import Log
+from cmkms.replica.filters.verdict import Outcome, Verdict
+from cmkms.replica.filters.vote_filters import VoteFilters
+from cmkms.replica.filters.watermark_reset import WatermarkReset
 from cmkms.replica.home.guard_index import GuardIndex
 from cmkms.replica.home.guard_opening import open_guard, recovery_hint, refused_guard
 from cmkms.replica.home.guard_recovery import set_unused_guards_aside
@@ -34,8 +33,9 @@ from cmkms.replica.ports import Ports, RpcNodes
 from cmkms.signing.last_signature import Signatures
 
 
-class ReplicaHost(Struct, frozen=True):
-    """The `GuardHost` implementation for a running replica."""
+@dataclass(slots=True)
+class ReplicaHost:
+    """The `GuardHost` and `FilterHost` implementation for a running replica."""
 
     key_id: KeyId
     others: OtherReplicas
@@ -46,6 +46,11 @@ class ReplicaHost(Struct, frozen=True):
     synced: Callable[[float], None]
     on_disabled: Callable[[KeyId, str, bool], None]
     log: Log
+    clock: Callable[[], float]
+    filters: VoteFilters = field(init=False)
+
+    def __post_init__(self) -> None:
+        self.filters = VoteFilters(self, self.clock)
 
     @property
     def peer_guards(self) -> Mapping[str, ObservedGuard]:
@@ -66,6 +71,10 @@ class ReplicaHost(Struct, frozen=True):
     @property
     def node_names(self) -> Sequence[str]:
         return self.rpc.names
+
+    @property
+    def identifying(self) -> Sequence[str]:
+        return self.rpc.identifying
 
     def ask_nodes(self, height: int, /) -> None:
         self.rpc.ask(height)
@@ -93,7 +102,7 @@ class OpenedGuard(NamedTuple):
 
 
 def open_for_replica(
-    loaded: LoadedKey, host: GuardHost, ports: Ports, index: GuardIndex, *, never_signed: bool
+    loaded: LoadedKey, host: ReplicaHost, ports: Ports, index: GuardIndex, *, never_signed: bool
 ) -> OpenedGuard:
     """Open a key's guard. If this raises, the guard is closed so that a later attempt can take its lock."""
     files, disk, environment = loaded.files, ports.disk, ports.environment
@@ -131,7 +140,7 @@ def open_for_replica(
                     "in an empty home it would let the key sign old heights again",
                     chain=key_id,
                 )
-            _log_guard(guard, files, log)
+            _log_guard(guard, host.filters, files, log)
             _log_members(guard, files, log)
             if last_issued is not None and guard.record is not None and last_issued.hrs < guard.record.hrs:
                 # The process was killed before it saved its last signature, and older requests are no longer served.
@@ -163,8 +172,8 @@ def _position(guard: Guard) -> str:
     return str(NEVER if guard.record is None else guard.record.hrs)
 
 
-def _log_guard(guard: Guard, files: GuardFiles, log: Log) -> None:
-    status, at = guard_status(guard), _position(guard)
+def _log_guard(guard: Guard, filters: VoteFilters, files: GuardFiles, log: Log) -> None:
+    status, at = guard_status(guard, filters), _position(guard)
     if status.fuse is not None:
         log_disabled_guard(guard, files, status.fuse.reason, log)
         return

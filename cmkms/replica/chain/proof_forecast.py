@@ -1,6 +1,6 @@
 """Predict whether the guards would hold the next vote for lack of proof, and whether only an operator can supply it.
 
-The prediction is for display. The guards decide by `core/guard/verification_rules.py` alone.
+The prediction is only for display.
 """
 
 from __future__ import annotations
@@ -13,10 +13,12 @@ from cmkms.cluster.peers.messages import MAX_UNIX_TIME
 from cmkms.common.reports import ProofReason, UnverifiedGuard
 from cmkms.core.guard.record_format import GuardRecord
 from cmkms.core.guard.status import GuardPhase, GuardStatus
-from cmkms.core.guard.trust import MaybeRestored, Unproven
-from cmkms.core.guard.verdict import Outcome
-from cmkms.core.guard.vote_case import Case
+from cmkms.core.votes.errors import SignBytesError
 from cmkms.core.votes.hrs import HRS, MAX_HEIGHT, Step
+from cmkms.core.votes.signbytes import parse_sign_bytes
+from cmkms.replica.filters.verdict import Outcome
+from cmkms.replica.filters.vote_case import Case
+from cmkms.replica.filters.vote_filters import VoteFilters
 from cmkms.replica.membership.guard_set import GuardSet
 from cmkms.replica.ports import Environment, RpcNodes
 
@@ -40,6 +42,7 @@ class ProofForecast:
 
     Args:
         guards: The key's guards.
+        filters: The local guard's filters.
         rpc: The chain's endpoints.
         environment: The clocks.
         block_seconds: Returns the chain's usual block time.
@@ -49,6 +52,7 @@ class ProofForecast:
     def __init__(
         self,
         guards: GuardSet,
+        filters: VoteFilters,
         rpc: RpcNodes,
         environment: Environment,
         block_seconds: Callable[[], float],
@@ -56,6 +60,7 @@ class ProofForecast:
     ) -> None:
         self._guards = guards
         self._verifier = guards.local.verifier
+        self._filters = filters
         self._rpc = rpc
         self._clock, self._wall = environment.clock, environment.wall
         self._block_seconds = block_seconds
@@ -88,20 +93,20 @@ class ProofForecast:
     def update(self) -> None:
         """Bring `reported` up to date."""
         trust, record = self._verifier.trust, self._guards.local.record
-        if not isinstance(trust, MaybeRestored | Unproven):
-            self.reported, self._reason = None, ProofReason.MEMBERSHIP  # Nothing else makes it `MaybeRestored` again.
+        if not trust.has_doubt:
+            self.reported, self._reason = None, ProofReason.MEMBERSHIP  # Only that can make it lose votes from now on.
             return
         if record is None or self._guards.local.phase is not GuardPhase.ARMED or not record.custody.is_ours:
             self.reported = None
             return
-        is_handed_over = isinstance(trust, Unproven) and self._reason is not ProofReason.UNKNOWN_VOTE
+        is_handed_over = trust.had_other_signer and self._reason is not ProofReason.UNKNOWN_VOTE
         case = self._next_case(record)
         self.reported = UnverifiedGuard(
             self._guards.key_id,
             ProofReason.HANDED_OVER if is_handed_over else self._reason,
-            min(record.accepted_at, MAX_UNIX_TIME),
-            case.asked.height if case is not None and _would_need_proof(case) else 0,
-            is_confirmed=case is not None and case.needs_proof and case.is_confirmed,
+            last_vote_time(record),
+            case.asked.height if _would_need_proof(case) else 0,
+            is_confirmed=case.needs_proof and case.is_confirmed,
         )
 
     def step(self) -> None:
@@ -112,14 +117,14 @@ class ProofForecast:
         now, trust, record = self._clock(), self._verifier.trust, self._guards.local.record
         is_withheld = any(guard.claim.awaits_proof for guard in self._guards.all.values())
         self._withheld_since = min(self._withheld_since, now) if is_withheld else math.inf
-        if self.reported is None or not isinstance(trust, MaybeRestored | Unproven) or record is None:
+        if self.reported is None or not trust.has_doubt or record is None:
             return
         tips = [tip.height for tip in self._tips.values()]
         # After a reset, an endpoint that is ahead may be on the old chain, whose votes would block the new one.
         latest = record.hrs.height if self._guards.membership.reset else max([record.hrs.height, *tips])
-        interval = min(max(self._probed_at - trust.inquiry.watch.since, _MIN_PROBE_SECONDS), _MAX_PROBE_SECONDS)
+        interval = min(max(self._probed_at - trust.watch.since, _MIN_PROBE_SECONDS), _MAX_PROBE_SECONDS)
         is_open = min(tips, default=0) <= (latest if self.needs_operator else record.hrs.height)
-        is_idle = self._verifier.height_of(Outcome.WAIT) is None  # A held vote makes its own queries.
+        is_idle = self._filters.height_of(Outcome.WAIT) is None  # A held vote makes its own queries.
         if self.reported.needs_proof_at and is_open and is_idle and now >= self._probed_at + interval:
             self._probed_at = now
             self._rpc.ask(min(latest + 1, MAX_HEIGHT))
@@ -153,15 +158,29 @@ class ProofForecast:
             return self.reported  # An earlier release does not tell, but has usually seen what this replica has.
         return next((guard for guard in other.proof_report.guards if guard.key_id == claim.chain_id), None)
 
-    def _next_case(self, record: GuardRecord) -> Case | None:
+    def _next_case(self, record: GuardRecord) -> Case:
         """Return the facts about the vote that a node would request next, above any lost vote that a sentry shows."""
         last, tip = record.hrs, max((tip.height for tip in self._tips.values()), default=None)
         is_finished = last.step is Step.PRECOMMIT and tip != last.height - 1
         height = min(max(last.height + is_finished, (tip or 0) + 1), MAX_HEIGHT)
-        case = self._verifier.case(record, HRS(height, 0, Step.PREVOTE))
-        if case is None or case.inquiry.seen is None or not case.has_unknown_vote:
+        case = self._filters.case(record, HRS(height, 0, Step.PREVOTE))
+        if case.inquiry.seen is None or not case.has_unknown_vote:
             return case
-        return self._verifier.case(record, HRS(min(case.inquiry.seen.height + 1, MAX_HEIGHT), 0, Step.PREVOTE))
+        return self._filters.case(record, HRS(min(case.inquiry.seen.height + 1, MAX_HEIGHT), 0, Step.PREVOTE))
+
+
+def last_vote_time(record: GuardRecord) -> int:
+    """Return the Unix time in a guard's last vote, or 0 if the guard does not have that vote's sign-bytes.
+
+    The record's own time will not do. A guard that catches up after a restore records an old vote at that later time.
+    """
+    if record.sign_bytes is None:
+        return 0
+    try:
+        seconds = parse_sign_bytes(record.sign_bytes).timestamp.seconds
+    except SignBytesError:
+        return 0  # A guard reads only the chain ID and the HRS of what a leader sends it.
+    return seconds if 0 < seconds <= MAX_UNIX_TIME else 0
 
 
 def _would_need_proof(case: Case) -> bool:

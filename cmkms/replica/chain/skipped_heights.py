@@ -1,6 +1,6 @@
 """Track heights that unverified guards skip or hold, and confirmations that nothing was signed there.
 
-`core/guard/trust_transitions.py` defines when a guard becomes unverified and how it is verified.
+`core/guard/proof_rule.py` and `replica/filters/` decide which votes are skipped or held.
 """
 
 from __future__ import annotations
@@ -13,13 +13,14 @@ from cmkms.core.guard.custody import Custody
 from cmkms.core.guard.decide import MAX_HEIGHT_JUMP
 from cmkms.core.guard.roster_id import RosterId
 from cmkms.core.guard.status import GuardPhase, GuardStatus, ObservedGuard
-from cmkms.core.guard.trust_transitions import Confirmed, Repeated
-from cmkms.core.guard.verdict import Outcome
+from cmkms.core.guard.trust_transitions import Confirmed
 from cmkms.core.votes.hrs import MAX_ROUND
 from cmkms.monitoring.health import Participant
 from cmkms.problems.guards import GuardAwaitsProof, SentriesSilent
 from cmkms.problems.signing import ConfirmationNeeded, QuorumAwaitsBlock, QuorumAwaitsProof
 from cmkms.replica.chain.proof_forecast import ProofForecast
+from cmkms.replica.filters.verdict import Outcome
+from cmkms.replica.filters.vote_filters import VoteFilters
 from cmkms.replica.membership.guard_set import GuardSet
 from cmkms.replica.ports import Send
 
@@ -40,8 +41,9 @@ class _Confirmation(NamedTuple):
 class SkippedHeights:
     """Collects confirmations that a height is unsigned, and reports when an operator's confirmation is needed."""
 
-    def __init__(self, guards: GuardSet, proof: ProofForecast, send: Send) -> None:
+    def __init__(self, guards: GuardSet, filters: VoteFilters, proof: ProofForecast, send: Send) -> None:
         self._guards = guards
+        self._filters = filters
         self._proof = proof
         self._others = guards.others
         self._send_to = send
@@ -83,7 +85,7 @@ class SkippedHeights:
     def asked_again(self, height: int) -> None:
         """Handle a node that repeats its last request, which was already signed at `height`."""
         if not all(guard.claim.is_sure for guard in self._guards.all.values()):
-            self._verifier.apply(Repeated(height))
+            self._filters.note_repeat(height)
             self._broadcast(UnsignedHeight(self._guards.key_id, height + 1))
 
     def _broadcast(self, unsigned: UnsignedHeight) -> None:
@@ -97,7 +99,7 @@ class SkippedHeights:
         elif unsigned.round == MAX_ROUND:
             self._repeats[member] = unsigned.height
             if self._suffice(list(self._repeats.values()).count(unsigned.height)):
-                self._verifier.apply(Repeated(unsigned.height - 1))
+                self._filters.note_repeat(unsigned.height - 1)
 
     def _count(self, member: str, height: int) -> None:
         """Apply the confirmations once there are enough. Each is used only once, so that a voided one stays void."""
@@ -140,16 +142,16 @@ class SkippedHeights:
     @property
     def waiting(self) -> SentriesSilent | None:
         """The problem that names the unresponsive sentries for which a vote is being held, if any."""
-        record, verdict = self._guards.local.record, self._verifier.verdict
+        record, verdict = self._guards.local.record, self._filters.verdict
         if record is None or verdict is None or verdict.rule.outcome is not Outcome.WAIT:
             return None
-        case = self._verifier.case(record, verdict.hrs)
-        return SentriesSilent(tuple(sorted(case.silent)), verdict.hrs.height) if case and case.silent else None
+        case = self._filters.case(record, verdict.hrs)
+        return SentriesSilent(tuple(sorted(case.silent)), verdict.hrs.height) if case.silent else None
 
     @property
     def last(self) -> int:
         """The highest height that a member's guard is skipping or holding but could still sign, or 0."""
-        held = self._verifier.height_of(Outcome.WAIT) or 0
+        held = self._filters.height_of(Outcome.WAIT) or 0
         return max([held, *[claim.skipped for claim in self._active_claims if claim.is_ours]])
 
     def recheck(self, own: GuardStatus, peers: Mapping[str, ObservedGuard]) -> None:

@@ -135,6 +135,10 @@ class PolledNodes:
         return bool(self._polled) and all(node.is_own for node in self._polled)
 
     @property
+    def identifying(self) -> Sequence[str]:
+        return [node.name for node in self._polled if node.is_identifying]
+
+    @property
     def reports(self) -> Mapping[str, OnChain]:
         return {node.name: node.report for node in self._polled if node.report is not None}
 
@@ -190,6 +194,10 @@ class _PolledNode:
         self._poller, self._observer = _Worker(self._poll, self._persistent), _Worker(self._observe, node)
         self.poll(Poll.THOROUGH)
         self._observer.start()
+
+    @property
+    def is_identifying(self) -> bool:
+        return self._witness.is_identifying
 
     def problem(self, *, is_awaited: bool) -> Problem | None:
         """Return the reason, if any, why the endpoint is currently unusable."""

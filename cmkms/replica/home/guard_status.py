@@ -7,9 +7,9 @@ from typing import Final
 from cmkms.core.guard.guard import Guard
 from cmkms.core.guard.roster_id import FIRST_ROSTER, NO_ROSTER, RosterId
 from cmkms.core.guard.status import GuardPhase
-from cmkms.core.guard.trust import Intact, MaybeRestored, Trust, Unproven, Verified
 from cmkms.monitoring.chain_status import DisabledStatus, OwnGuardStatus, VerificationStatus
 from cmkms.monitoring.times import rfc3339
+from cmkms.replica.filters.vote_filters import VoteFilters
 
 _STATES: Final = {
     GuardPhase.REFUSED: "refused",
@@ -17,12 +17,6 @@ _STATES: Final = {
     GuardPhase.BOUND: "bound",
     GuardPhase.ARMED: "armed",
     GuardPhase.DISABLED: "fused",
-}
-_TRUST: Final = {
-    Verified: "verified",
-    Intact: "intact",
-    MaybeRestored: "maybe-restored",
-    Unproven: "unproven",
 }
 
 
@@ -33,7 +27,7 @@ def guard_state_name(phase: GuardPhase, roster_id: RosterId) -> str:
     return _STATES[phase]
 
 
-def guard_status(guard: Guard) -> OwnGuardStatus:
+def guard_status(guard: Guard, filters: VoteFilters) -> OwnGuardStatus:
     """Return a local guard's state for display."""
     record, disabled = guard.record, guard.disabled_state.disabled
     fuse = None if disabled is None else DisabledStatus(disabled.reason, rfc3339(disabled.since))
@@ -52,12 +46,12 @@ def guard_status(guard: Guard) -> OwnGuardStatus:
         sealed=record.sign_bytes is None,
         fuse=fuse,
         members=tuple(member.id for member in guard.members),
-        verification=_verification(guard.verifier.trust) if guard.phase is GuardPhase.ARMED else None,
+        verification=_verification(filters) if guard.phase is GuardPhase.ARMED else None,
     )
 
 
-def _verification(trust: Trust) -> VerificationStatus:
-    if (verdict := trust.verdict) is None:
-        return VerificationStatus(_TRUST[type(trust)])
+def _verification(filters: VoteFilters) -> VerificationStatus:
+    if (verdict := filters.verdict) is None:
+        return VerificationStatus(filters.state.value)
     rule = verdict.rule
-    return VerificationStatus(_TRUST[type(trust)], verdict.hrs.height, rule.outcome.value, rule.name, rule.reason)
+    return VerificationStatus(filters.state.value, verdict.hrs.height, rule.outcome.value, rule.name, rule.reason)

@@ -5,10 +5,29 @@ from __future__ import annotations
 from collections.abc import Mapping, Sequence
 from typing import Final
 
+from cmkms.core.guard.host import Filters
+from cmkms.core.guard.record_format import GuardRecord
 from cmkms.core.guard.roster import Roster
 from cmkms.core.guard.status import ObservedGuard
-from cmkms.core.guard.verdict import Verdict
-from cmkms.core.guard.watermark_reset import WatermarkReset
+from cmkms.core.guard.trust import Trust
+from cmkms.core.guard.trust_transitions import Event
+from cmkms.core.votes.hrs import HRS
+
+
+class NoFilters:
+    """The `Filters` of a guard that is never asked for a vote."""
+
+    skipped: int | None = None
+    withheld: int | None = None
+
+    def follow(self, event: Event, trust: Trust, /) -> None:
+        """Do nothing; there is no state to update."""
+
+    def prepare(self, record: GuardRecord, asked: HRS, /) -> None:
+        """Do nothing; there are no nodes to query."""
+
+    def objection(self, record: GuardRecord, asked: HRS, /) -> None:
+        """Leave every vote to the proof rule."""
 
 
 class OfflineHost:
@@ -16,18 +35,12 @@ class OfflineHost:
 
     peer_guards: Mapping[str, ObservedGuard] = {}
     roster: Roster | None = None
-    reset: WatermarkReset | None = None
     last_issued: bytes | None = None
     node_names: Sequence[str] = ()
-
-    def ask_nodes(self, height: int, /) -> None:
-        """Do nothing; there are no nodes to query."""
+    filters: Filters = NoFilters()
 
     def status_changed(self) -> None:
         """Do nothing; the peers receive the status when the replica starts."""
-
-    def decided(self, verdict: Verdict, /) -> None:
-        """Do nothing; commands request no votes."""
 
     def synced(self, seconds: float, /) -> None:
         """Do nothing; commands do not record metrics."""

@@ -14,7 +14,6 @@ from cmkms.core.guard.guard import Guard
 from cmkms.core.guard.initial_watermark import NEVER_SIGNED, UNKNOWN, InitialWatermark, joined
 from cmkms.core.guard.roster_id import majority
 from cmkms.core.guard.status import GuardPhase
-from cmkms.core.guard.trust import has_lost_nothing
 from cmkms.core.guard.trust_transitions import StartingPointAdopted
 from cmkms.core.votes.names import KeyId, chain_of, keys_of
 from cmkms.keys.guard_files import home_state, last_known_signature, missing_state
@@ -259,7 +258,7 @@ class Activation:
     @property
     def _may_repeat_activation(self) -> bool:
         """Whether the hosts may have been restored to the middle of an activation, and have signed since."""
-        is_predecessor_sure = self._predecessor is None or has_lost_nothing(self._predecessor.verifier.trust)
+        is_predecessor_sure = self._predecessor is None or not self._predecessor.verifier.trust.has_doubt
         return not (self._has_heard_operator and is_predecessor_sure)
 
     def _wait(self, why: Problem, agrees: bytes, *, progress: bool = True) -> bool:

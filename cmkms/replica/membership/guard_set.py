@@ -12,11 +12,11 @@ from cmkms.common.reports import UNUSED_STATE
 from cmkms.core.guard.initial_watermark import UNKNOWN, InitialWatermark
 from cmkms.core.guard.roster import Roster
 from cmkms.core.guard.status import GuardPhase, GuardStatus, ObservedGuard, short_reason
-from cmkms.core.guard.watermark_reset import WatermarkReset
 from cmkms.core.membership.voting import VotingGuard
 from cmkms.core.votes.hrs import HRS
 from cmkms.keys.guard_files import GuardFiles
 from cmkms.problems import Problem, problem_of, text_of
+from cmkms.replica.filters.watermark_reset import WatermarkReset
 
 
 @dataclass(slots=True)

@@ -13,11 +13,11 @@ from msgspec import Struct
 
 from cmkms.core.guard.record_format import GuardRecord
 from cmkms.core.guard.roster import Roster, Watermark, can_sign
-from cmkms.core.guard.watermark_reset import WatermarkReset
 from cmkms.core.membership.rules import RosterError, plan_of
 from cmkms.core.membership.signed_statements import Approval, Machine, MembershipProof, read_all
 from cmkms.monitoring.chain_status import RosterStatus
 from cmkms.monitoring.times import rfc3339
+from cmkms.replica.filters.watermark_reset import WatermarkReset
 
 
 class KeptRoster(Struct, frozen=True):

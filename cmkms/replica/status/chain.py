@@ -10,7 +10,6 @@ from weakref import WeakKeyDictionary
 from msgspec.structs import asdict, replace
 
 from cmkms.core.guard.status import GuardPhase
-from cmkms.core.guard.trust import Unverified
 from cmkms.monitoring.chain_status import ChainStatus, Inclusion, LastSigned, PubKey, RpcStatus
 from cmkms.monitoring.health import ChainHealth, Code, evaluate_chain, explained_by
 from cmkms.monitoring.miss_causes import grace_seconds
@@ -122,7 +121,7 @@ class ChainStatuses:
             chain_id=chain.chain_id,
             address=chain.key.address,
             pub_key=PubKey(chain.key.type_name, b64encode(chain.key.pub_key).decode()),
-            guard=replace(guard_status(chain.guard), reason=text_of(chain.guards.note)),
+            guard=replace(guard_status(chain.guard, chain.filters), reason=text_of(chain.guards.note)),
             last_signed=last,
             signed_at="" if signed is None else rfc3339(signed.unix_time),
             heights_missed=missed,
@@ -181,8 +180,7 @@ class ChainStatuses:
     def _awaits_block(self, chain: Chain) -> bool:
         """Return True if the guard was just opened, and would have to wait for a sentry before accepting a vote."""
         is_new = self._clock() < chain.opened_at + _FIRST_BLOCK_SECONDS and chain.guard.phase is GuardPhase.ARMED
-        is_unverified = isinstance(chain.guard.verifier.trust, Unverified)
-        return is_new and bool(chain.config.rpc) and is_unverified and chain.is_served
+        return is_new and bool(chain.config.rpc) and not chain.filters.is_verified and chain.is_served
 
 
 def rpc_statuses(chain: Chain) -> tuple[RpcStatus, ...]:

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from cmkms.core.guard.status import GuardPhase
-from cmkms.core.guard.trust import Unverified
 from cmkms.core.votes.hrs import NEVER
 from cmkms.monitoring.chain_status import GuardEvidence, ProofEvidence
 from cmkms.monitoring.health import ELSEWHERE_SECONDS, UNANSWERED_SECONDS, ChainHealth, exclusion
@@ -14,6 +13,7 @@ from cmkms.nodes.rpc_observer import Standstill
 from cmkms.problems import Problem
 from cmkms.problems.signing import NodeGaveUp, NodeGaveUpBeforeConfirmation
 from cmkms.replica.chain.chain import Chain
+from cmkms.replica.chain.proof_forecast import last_vote_time
 from cmkms.replica.ports import Environment
 
 
@@ -48,9 +48,8 @@ def proof_evidence(chain: Chain, environment: Environment) -> ProofEvidence | No
     if not chain.skipped_heights.is_confirmable:
         return None
     guards, reports, standstills = chain.guards, chain.rpc.reports, chain.rpc.standstills
-    trust = chain.guard.verifier.trust
     shown = [
-        trust.inquiry.seen or NEVER if isinstance(trust, Unverified) else NEVER,
+        chain.filters.shown_vote or NEVER,
         *(standstill.voted for standstill in standstills.values()),
     ]
     signed = max((report.signed for report in reports.values()), default=0)
@@ -72,7 +71,7 @@ def _guards(chain: Chain, environment: Environment) -> tuple[GuardEvidence, ...]
         state, peer = unverified.get(member), others.get(member)
         booted_at, voted_at = 0, 0
         if peer is None and (record := chain.guard.record) is not None:
-            booted_at, voted_at = environment.booted_at, record.accepted_at
+            booted_at, voted_at = environment.booted_at, last_vote_time(record)
         elif peer is not None and peer.proof_report is not None:
             booted_at, voted_at = peer.proof_report.booted_at, state.voted_at if state else 0
         found.append(

@@ -62,6 +62,7 @@ class LedgerRpc:
     names = ()
     reports = standstills = MappingProxyType({})
     are_all_own = False
+    identifying = ()
 
     def __init__(self, process, key):
         self._address, self._ledger = key.key.address, process.host.keyring.ledger

@@ -63,9 +63,7 @@ def test_restored_guards_consult_the_sentry_of_a_stalled_chain(tmp_path, size, i
     restore_all_after(validator, lambda: validator.ask(prevote(height, 1)))
 
     assert not validator.ask(prevote(height, 1, BLOCK_B))
-    assert {process.chain.guard.verifier.verdict.rule.name for process in validator.cluster.running} == {
-        "already-voted"
-    }
+    assert {process.chain.filters.verdict.rule.name for process in validator.cluster.running} == {"already-voted"}
     assert validator.votes_after_new_blocks()
 
 

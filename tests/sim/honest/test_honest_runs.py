@@ -3,9 +3,9 @@
 import pytest
 
 from cmkms.core.errors import GuardBugError
-from cmkms.core.guard import verification, verification_rules
+from cmkms.core.guard import verification
 from cmkms.core.guard.trust_transitions import Vouched
-from cmkms.core.guard.verdict import Outcome
+from cmkms.replica.filters.vote_filters import VoteFilters
 from tests.sim.cluster.operators import change, renew_guard
 from tests.sim.honest.scenario import LIVES, STEPS, Life
 
@@ -20,7 +20,8 @@ def test_honest_run_is_safe_and_live(tmp_path, seed, rpc, forgets, size):
 
 
 def accept_all(product):
-    product.setattr(verification_rules, "RULES", [verification_rules.Row("always", Outcome.VERIFY, "", lambda _: True)])
+    product.setattr(verification, "may_accept", lambda *_: True)
+    product.setattr(VoteFilters, "objection", lambda *_: None)
 
 
 def believe_one_guard(product):

@@ -6,7 +6,6 @@ import pytest
 
 from cmkms.core.guard.custody import Custody, Holder
 from cmkms.core.guard.observation import ChainObservation, VoteObservation
-from cmkms.core.guard.trust import Intact, Unproven, Verified
 from cmkms.core.votes.hrs import end_of
 from cmkms.monitoring.health import evaluate_chain
 from tests.sim.cluster.operators import lower
@@ -129,12 +128,12 @@ def test_every_transfer_interrupts_the_guard(tmp_path):
     life = signing(tmp_path, 1)
     guard = life.cluster.running[0].chain.guard
     guard.adopt_custody(Custody(2))
-    assert isinstance(guard.verifier.trust, Unproven)
+    assert guard.verifier.trust.had_other_signer
     for holder in (Holder.TAKEN, Holder.OURS, Holder.OURS):
         life.chain.trouble = ""
         with_new_block(life)
         guard.transfer_custody(holder)
-        assert (guard.record.custody.holder, guard.verifier.awaits_block) == (holder, True)
+        assert (guard.record.custody.holder, guard.verifier.trust.watch.new_block) == (holder, None)
 
 
 def test_each_imported_state_voids_earlier_proof(tmp_path):
@@ -165,7 +164,7 @@ def test_one_observation_serves_every_key_of_the_chain(tmp_path):
     process = site.cluster.running[0]
     site.cluster.sentries[0].connect(process.host.name)
     site.cluster.run(2)
-    pending = process.replica.chains[NEXT].guard.verifier
+    pending = process.replica.chains[NEXT].filters
     for newest in (20, 21):
         assert pending.awaits_block
         shown = ChainObservation(CHAIN, newest + 1, newest, process.host.wall())
@@ -215,11 +214,11 @@ def test_reset_confirms_the_new_chain_until_the_hosts_reboot(tmp_path, power):
 
 def test_idle_guard_stays_verified_unless_its_process_is_paused(tmp_path):
     cluster = signing(tmp_path, 1).cluster
-    verifier = cluster.running[0].chain.guard.verifier
+    filters = cluster.running[0].chain.filters
     cluster.run(5)
-    assert isinstance(verifier.trust, Verified)
+    assert filters.state == "verified"
     cluster.stop("node-0")
     cluster.run(3)
     cluster.resume("node-0")
     cluster.run(0.3)
-    assert isinstance(verifier.trust, Intact)
+    assert filters.state == "intact"

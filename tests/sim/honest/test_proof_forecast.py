@@ -1,12 +1,16 @@
 """What the status says about proof before a vote is requested, and after a node has stopped requesting it."""
 
 import pytest
+from msgspec.structs import replace
 
 from cmkms.common.reports import ProofReason, SignEvent
-from cmkms.core.votes.hrs import end_of
+from cmkms.core.votes.hrs import chain_and_hrs_of, end_of
+from cmkms.core.votes.signbytes import encode_sign_bytes, parse_sign_bytes
+from cmkms.core.votes.values import Timestamp
 from cmkms.monitoring.health import Code
 from cmkms.monitoring.status import NodeStatus
 from cmkms.monitoring.tables import replica_rows
+from cmkms.monitoring.times import unix
 from cmkms.monitoring.verdict import Outcome, summary
 from cmkms.replica.status.chain import ChainStatuses
 from tests.sim.cluster.operators import change, renew_guard
@@ -174,6 +178,18 @@ def test_evidence_has_each_guards_reason_and_its_hosts_boot_time(tmp_path, event
     guards = [guard for guard in evidence.guards if guard.replica in members]
     assert [(guard.replica, guard.reason) for guard in guards] == [(member, reason) for member in members]
     assert all(guard.booted_at for guard in guards)
+
+
+@pytest.mark.parametrize("has_sign_bytes", [True, False])
+def test_evidence_never_dates_a_vote_by_the_guards_catch_up(tmp_path, has_sign_bytes):
+    life = signing(tmp_path)
+    restart(life.cluster)
+    last = parse_sign_bytes(life.cluster.running[0].chain.guard.record.sign_bytes)
+    vote = encode_sign_bytes(replace(last, round=1, timestamp=Timestamp(1_000_000_000, 0)))
+    for process in life.cluster.running:
+        process.chain.guard.raise_to(chain_and_hrs_of(vote)[1], vote if has_sign_bytes else None)
+    evidence = status(halted(life).cluster.process("node-0")).proof
+    assert [unix(guard.voted_at) for guard in evidence.guards] == [1_000_000_000 if has_sign_bytes else None] * 3
 
 
 def test_replaced_guard_that_the_others_vouch_for_needs_no_confirmation(tmp_path):

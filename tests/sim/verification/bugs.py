@@ -5,15 +5,18 @@ from typing import NamedTuple
 import pytest
 from msgspec.structs import replace
 
-from cmkms.core.guard import liveness_marker, verification, verification_rules
+from cmkms.core.guard import liveness_marker, verification
 from cmkms.core.guard import trust_transitions as events
+from cmkms.core.guard.block_watch import NOT_BEGUN
 from cmkms.core.guard.guard import Guard
+from cmkms.core.guard.proof_rule import may_accept
 from cmkms.core.guard.record_format import GuardRecord
-from cmkms.core.guard.trust import Inquiry
 from cmkms.core.guard.verification import GuardVerifier
-from cmkms.core.guard.vote_case import Case
-from cmkms.core.guard.watermark_reset import WatermarkReset
 from cmkms.core.membership import voting
+from cmkms.replica.chain.imported_vote import ImportedVote
+from cmkms.replica.filters import rules
+from cmkms.replica.filters.vote_case import Case
+from cmkms.replica.filters.watermark_reset import WatermarkReset
 from tests.sim.verification.search import SETUPS, Search
 
 
@@ -32,8 +35,25 @@ class SeededBug(NamedTuple):
 
 
 def _rule(name, applies, setup="sentry"):
-    rules = tuple(replace(row, applies=applies) if row.name == name else row for row in verification_rules.RULES)
-    return SeededBug(verification_rules, "RULES", rules, setup)
+    rows = tuple(replace(row, applies=applies) if row.name == name else row for row in rules.RULES)
+    return SeededBug(rules, "RULES", rows, setup)
+
+
+def _proof(rule):
+    """Replace the proof rule. The filters are removed, because they would hide the bug."""
+    return SeededBug(verification, "may_accept", rule, "sentry-unfiltered")
+
+
+def _also_proof(counts):
+    return _proof(lambda trust, *request: counts(trust) or may_accept(trust, *request))
+
+
+def _proof_with(**changes):
+    return _proof(lambda trust, *request: may_accept(replace(trust, **changes), *request))
+
+
+def _with_one_doubt(trust, *request):
+    return may_accept(replace(trust, may_have_lost_votes=trust.has_doubt, had_other_signer=False), *request)
 
 
 def _event(kind, rewrite=None, setup="sentry"):
@@ -52,14 +72,12 @@ def _tip(**changes):
 
 
 def _outlives_interruption(field):
-    interrupted = events._interrupted
+    interrupted = events._without_evidence
 
     def patched(trust, now):
-        after = interrupted(trust, now)
-        kept = {field: getattr(trust.inquiry, field)} if hasattr(trust, "inquiry") else {}
-        return replace(after, inquiry=replace(after.inquiry, **kept))
+        return replace(interrupted(trust, now), **{field: getattr(trust, field)})
 
-    return SeededBug(events, "_interrupted", patched)
+    return SeededBug(events, "_without_evidence", patched)
 
 
 def _start_trusting(verifier, record, liveness, opened_at, start=GuardVerifier.start):
@@ -85,25 +103,25 @@ def _arm_proven(guard, *arguments, arm=Guard._arm, **options):
 
 
 BUGS = {
-    "absent-vote-is-proof": _rule("no-vote", lambda case: case.have_all_responded),
-    "timeout-is-proof": _rule("no-proof", lambda _: False),
+    "any-response-is-proof": _also_proof(lambda trust: len(trust.nodes) > 1),
+    "silence-is-proof": _also_proof(lambda trust: not trust.nodes),
+    "earlier-block-rules-out-other-signer": _proof(_with_one_doubt),
+    "import-reaches-one-guard": SeededBug(ImportedVote, "compare", lambda *_: None, "cluster"),
     "shown-vote-is-ignored": _rule("already-voted", lambda _: False),
     "commit-is-ignored": _rule("already-committed", lambda _: False),
     "sentry-is-not-awaited": _rule("awaiting-sentry", lambda _: False),
     "wait-has-no-limit": _rule("awaiting-sentry", lambda case: bool(case.silent)),
     "one-sentry-suffices": _rule("key-needed", lambda case: case.silent < case.sentries, "needed-key"),
-    "confirmation-covers-earlier-heights": _rule("confirmed", lambda case: bool(case.inquiry.confirmed)),
-    "new-block-covers-earlier-heights": _rule("new-block", lambda case: bool(case.inquiry.watch.new_block)),
+    "confirmation-covers-earlier-heights": _also_proof(lambda trust: trust.confirmed),
+    "new-block-covers-earlier-heights": _also_proof(lambda trust: trust.watch.new_block),
     "unknown-vote-is-ignored": SeededBug(Case, "has_unknown_vote", value=False),
     "old-block-is-new": _tip(made=float("inf")),
     "syncing-tip-counts": _tip(is_lagging=False),
     "stale-response-counts": SeededBug(GuardVerifier, "_is_relevant", lambda *_: True),
     "confirmation-outlives-interruption": _outlives_interruption("confirmed"),
     "new-block-outlives-interruption": _outlives_interruption("watch"),
-    "earlier-block-covers-every-height": SeededBug(Inquiry, "is_settled", lambda inquiry, _: bool(inquiry.first_watch)),
-    "reconnection-discards-proof": SeededBug(
-        Inquiry, "is_settled", lambda inquiry, height: inquiry.watch.covers(height)
-    ),
+    "earlier-block-covers-every-height": _also_proof(lambda trust: trust.earlier_watch.new_block),
+    "reconnection-discards-proof": _proof_with(earlier_watch=NOT_BEGUN),
     "later-round-is-first": _tip(commit_round=0),
     "marker-never-expires": SeededBug(liveness_marker, "LIFETIME_SECONDS", float("inf")),
     "unseen-export-needs-no-proof": SeededBug(Guard, "adopt_custody", _adopt_quietly, "cluster"),

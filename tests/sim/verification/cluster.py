@@ -151,7 +151,9 @@ def connected(world, group):
         elif len(host.membership.proofs) < len(proofs) and proofs[-1].roster.has(host.report.member):
             with suppress(RosterError):
                 world = world.run(Process.install, proofs, on=[index])
-    return world.run(Process.tick, world.has_node, on=group, among=group)
+    for _ in range(2):  # The first exchange may cause a reclaim, which the second one spreads.
+        world = world.run(Process.tick, world.has_node, on=group, among=group)
+    return world
 
 
 @memoized
@@ -176,7 +178,7 @@ def changed(world, voters, stay, *, joins=None, lowers=False, is_approved=True):
     members = {index: one for index in stay if (one := before.member(NAMES[index]))}
     if joins is not None:
         members[joins], old = member(NAMES[joins], world.files), world.hosts[joins]
-        new = hosts.created(members[joins], (before.chain_id, before.key_hash), old.ledger.rpc, world.now)
+        new = hosts.created(members[joins], (before.chain_id, before.key_hash), old.ledger, world.now)
         world = replace(world.with_host(joins, new), files=world.files + 1)
     listed = tuple(members[index] for index in sorted(members))
     plan = Plan(listed, len(listed) // 2 + 1, lowers_to=NEVER if lowers else None)

@@ -23,12 +23,13 @@ from tests.sim.verification.cluster import (
     Signature,
     World,
     changed,
+    connected,
     groups,
     names,
     quorums,
 )
 from tests.sim.verification.hosts import INTERRUPTED, Process
-from tests.sim.verification.ledger import HANDED_OVER, MARKER_SECONDS, SIGNING
+from tests.sim.verification.ledger import HANDED_OVER, MARKER_SECONDS, SIGNING, Ledger
 from tests.sim.verification.properties import committed, is_exposed, recovered, request, shown, sign_bytes, watched
 from tests.support.guard_records import CHAIN, KEY_HASH, NOW
 from tests.support.voters import member
@@ -40,12 +41,12 @@ _VISIT_SECONDS = 4
 def initial(setup):
     """Return a cluster that is about to be activated on a chain without blocks."""
     world = World(NOW, Chain(setup.needs_key), (*setup.rpc, *setup.relayed), ())
-    return _founded(world, setup.replicas, setup.rpc, KEYS[0], NEVER_SIGNED)
+    return _founded(world, setup.replicas, Ledger(setup.rpc, setup.has_filters), KEYS[0], NEVER_SIGNED)
 
 
-def _founded(world, count, rpc, key, watermark):
+def _founded(world, count, ledger, key, watermark):
     members = tuple(member(name, world.files) for name in NAMES[:count])
-    new = tuple(hosts.created(me, key, rpc, world.now) for me in members)
+    new = tuple(hosts.created(me, key, ledger, world.now) for me in members)
     return replace(world, hosts=new, files=world.files + 1).run(Process.bind, members, watermark)
 
 
@@ -255,10 +256,12 @@ def _reverted(world, snapshot, group, kind):
 
 
 def confirmations(world, _past):
-    """The operator confirms only what is true."""
+    """The operator confirms only what is true. The confirmation reaches only the replicas that are connected."""
     unsigned = max((hrs.height for hrs in world.chain.votes), default=0) + 1
     for height in range(max(unsigned, world.chain.head - 1), world.chain.head + 2):
-        yield f"an operator confirms height {height}", partial(world.run, Process.confirm, height)
+        for group in groups(len(world.hosts)):
+            confirm = partial(world.run, Process.confirm, height, on=group)
+            yield f"an operator confirms height {height} on {names(group)}", confirm
 
 
 def changes(world, _past):
@@ -283,24 +286,44 @@ def _reset(world, group, *, is_approved):
 
 
 def transfers(world, _past):
-    for group, after in quorums(world).items():
-        stops = {"export the key": Holder.EXPORTED, "detect a takeover": Holder.TAKEN} if _is_ours(after, group) else {}
-        for text, holder in (stops | {"reclaim the key": Holder.OURS}).items():
-            yield f"{names(group)} {text}", partial(after.run, Process.transfer, holder, on=group, among=group)
-    for index, host in enumerate(world.hosts):
-        if len(world.hosts) > 1 and host.record.armed and host.record.custody.is_ours:
-            export = partial(world.run, Process.transfer, Holder.EXPORTED, on=[index])
-            yield f"{NAMES[index]} exports the key while it is stopped", export
-        elif len(world.hosts) > 1 and host.record.armed:
-            yield f"{NAMES[index]} reclaims the key for all", partial(_reclaimed, world, index)
-    for signature in world.signatures:
-        if isinstance(signature.signer, str):
-            yield f"import a state file at {signature.hrs}", partial(world.run, Process.import_state, signature.hrs)
+    """Each transfer happens on one replica. The rest of its group learn of it only by following its reports."""
+    for index, group, text in _commands(world):
+        is_ours = _is_ours(world, [index])
+        stops = {"exports the key": Holder.EXPORTED, "detects a takeover": Holder.TAKEN} if is_ours else {}
+        for action, holder in (stops | {"reclaims the key": Holder.OURS}).items():
+            yield text.format(action), partial(_transferred, world, index, group, holder)
 
 
-def _reclaimed(world, index):
-    world = world.run(Process.transfer, Holder.OURS, on=[index], among=world.everyone)
-    return world.run(Process.tick, world.has_node, among=world.everyone)
+def imports(world, _past):
+    foreign = [one.hrs for one in world.signatures if isinstance(one.signer, str)]
+    for index, group, text in _commands(world):
+        for hrs in foreign:
+            if _is_ours(world, [index]) and hrs > world.hosts[index].record.hrs:
+                yield text.format(f"imports a state file at {hrs}"), partial(_imported, world, index, group, hrs)
+
+
+def _commands(world):
+    """Yield each active replica with each group that it could be connected to, and a template that describes both."""
+    for group in groups(len(world.hosts)):
+        for index in group:
+            if world.hosts[index].record.armed:
+                yield index, group, f"{NAMES[index]} {{}} among {names(group)}"
+
+
+def _transferred(world, index, group, holder):
+    if holder is not Holder.OURS and len(group) > 1:
+        world = world.serving(has_node=False)  # The peers stop on a report only once the node has left.
+    return connected(world.run(Process.transfer, holder, on=[index], among=group), group)
+
+
+def _imported(world, index, group, hrs):
+    """An import in a quorum promises that all of its guards know of the other signer, whatever they did about it."""
+    is_news = all(hrs > world.hosts[other].record.hrs for other in group)
+    world = connected(world.run(Process.import_state, hrs, on=[index]), group)
+    if not (is_news and group in quorums(world) and _is_ours(world, group)):
+        return world
+    noted = (one.noting(group, HANDED_OVER) if one.hrs >= hrs else one for one in world.signatures)
+    return replace(world, signatures=tuple(noted))
 
 
 def other_signers(world, _past):
@@ -314,7 +337,7 @@ def other_signers(world, _past):
 
 def activations(world, _past):
     """The search follows the new guards from here on, and no earlier snapshot has them."""
-    found = partial(_founded, count=len(world.hosts), rpc=world.hosts[0].ledger.rpc)
+    found = partial(_founded, count=len(world.hosts), ledger=world.hosts[0].ledger)
     world = replace(world, activation=world.activation + 1)
     unused = replace(world, chain=replace(world.chain, votes=frozenset()), signatures=())
     yield "rotate the key", partial(found, unused, key=KEYS[1], watermark=NEVER_SIGNED)
@@ -328,7 +351,7 @@ def activations(world, _past):
 
 PROBES = (trials, next_vote)
 """The requests that are made in the deepest states of an exhaustive search."""
-GROUP_EVENTS = (main_votes, blocks, restarts, moves, restores, changes, transfers)
+GROUP_EVENTS = (main_votes, blocks, restarts, moves, restores, changes, transfers, imports)
 """The families that can set hosts apart. An exhaustive search of a cluster cannot afford the others."""
 WEIGHTS = {
     main_votes: 4,
@@ -346,7 +369,8 @@ WEIGHTS = {
     restores: 3,
     confirmations: 2,
     changes: 1,
-    transfers: 1.5,
+    transfers: 1.2,
+    imports: 0.6,
     other_signers: 3,
     activations: 0.3,
 }

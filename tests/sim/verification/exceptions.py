@@ -39,6 +39,8 @@ class Trial(NamedTuple):
         can_wait = SENTRY in self.world.endpoints and not self.world.chain.needs_key
         if can_wait and not host.ledger.has_lost_nothing_at(hrs.height) and not may_be_vouched_for:
             return True  # This guard needs a new block, whatever the sentries show.
+        if not host.ledger.has_filters:
+            return False
         awaited = host.ledger.awaited(hrs, host.monotonic)
         votes = [shown.voted for name, shown in self._fresh("voted") if name in awaited]
         blocks = [shown for name, shown in self._fresh("newest") if name in awaited and shown.chain_id != "other"]
@@ -48,6 +50,8 @@ class Trial(NamedTuple):
     def has_every_response(self, index):
         """A guard that has voted since its loss needed the responses for that vote instead."""
         ledger, hrs = self.world.hosts[index].ledger, self.signature.hrs
+        if not ledger.has_filters:
+            return True  # Waiting for the sentries is a best-effort promise.
         responded = {name for name, shown in self._fresh("position") if reaches(shown.position, hrs)}
         responded |= {name for name, shown in self._fresh("is_own") if shown.is_own}
         return ledger.has_lost_nothing_at(hrs.height) or ledger.silent(hrs) <= responded

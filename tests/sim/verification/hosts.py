@@ -19,7 +19,7 @@ from cmkms.core.guard.liveness_marker import Mark
 from cmkms.core.guard.messages import digest_of
 from cmkms.core.guard.observation import VoteObservation
 from cmkms.core.guard.record_format import GuardRecord
-from cmkms.core.guard.roster import Roster
+from cmkms.core.guard.roster import Roster, Watermark
 from cmkms.core.guard.roster_id import NO_ROSTER
 from cmkms.core.guard.status import GuardPhase, ObservedGuard
 from cmkms.core.guard.trust_transitions import Confirmed, NodeLost
@@ -28,7 +28,9 @@ from cmkms.core.membership.rules import FIRST_BALLOT
 from cmkms.core.membership.signed_statements import ApprovedPlan
 from cmkms.core.membership.voting import VotingGuard
 from cmkms.core.votes.hrs import MAX_HEIGHT, NEVER
-from cmkms.replica.home.offline_host import OfflineHost
+from cmkms.replica.chain.imported_vote import ImportedVote
+from cmkms.replica.filters.vote_filters import VoteFilters
+from cmkms.replica.home.offline_host import NoFilters, OfflineHost
 from cmkms.replica.membership.history import last_reset
 from tests.sim.verification import ledger as spec
 from tests.sim.verification.ledger import ACCEPTS, HANDED_OVER, HOLDS, INTACT, REFUSES, RESTORED, SIGNING, Ledger
@@ -38,7 +40,7 @@ from tests.support.voters import member, sign
 DOUBLE_SIGN, UNFOUNDED_TRUST, STALL = "double-sign", "unfounded trust", "stall"
 INTERRUPTED = "interrupted"
 _NOWHERE = Path(__file__).with_name("no-such-home") / "no-such-file"
-_COLLABORATORS = {"_key_id", "_clocks", "_host", "_liveness", "_sequence"}
+_COLLABORATORS = {"_key_id", "_clock", "_clocks", "_host", "_liveness", "_sequence"}
 _CACHES = []
 
 
@@ -104,9 +106,13 @@ def run(host, action, *arguments, peers=()):
     return Outcome(process.save(), result, frozenset(process.happened))
 
 
-def created(me, key, rpc, wall):
-    """Return a host with a new guard file for `key`, which is a key ID and a key hash."""
-    return run(Host(_new_record(me, *key), Ledger(rpc), wall), Process.start).host
+def created(me, key, ledger, wall):
+    """Return a host with a new guard file for `key`, which is a key ID and a key hash. `ledger` has its set-up."""
+    return run(Host(_new_record(me, *key), ledger.cleared(RESTORED), wall), Process.start).host
+
+
+def _memory_of(part):
+    return tuple([item for item in vars(part).items() if item[0] not in _COLLABORATORS])
 
 
 def _new_record(me, key_id, key_hash):
@@ -162,19 +168,31 @@ class _Marker:
 class Process(OfflineHost):
     """The replica around a guard. It calls the guard as production does."""
 
+    identifying = ()
+
     def __init__(self, key_id, key_hash, name):
         self.home = _Home(key_id, key_hash, member(name))
         self.marker, self.wall, self.now = _Marker(), 0, 0
         self.clocks = GuardClocks(lambda: self.wall, lambda: self.now)
         self.guard = VotingGuard(self.home, self.home, DisabledState(_NullDisk(), _NOWHERE), self.clocks, self)
         self.guard.load_liveness(lambda *_: self.marker)
+        self._real_filters = VoteFilters(self, self.clocks.monotonic)
+        self.imported = ImportedVote(None)
+
+    @property
+    def _parts(self):
+        """The production objects that keep state in memory."""
+        return self.guard.verifier, self.filters, self.imported
 
     def load(self, host, peers):
         self.ledger, self.wall, self.now, self.membership = host.ledger, host.wall, host.monotonic, host.membership
         self.home.record, self.marker.found = host.record, None if host.marked_at is None else Mark(0, host.marked_at)
         self.node_names, self.peer_guards = host.ledger.rpc, {peer.member_id: peer for peer in peers}
         self.guard._members, self.guard._closed = self.roster.members if self.roster else (), host.membership.closed
-        vars(self.guard.verifier).update(host.memory, _sequence=0)
+        self.filters = self._real_filters if host.ledger.has_filters else NoFilters()
+        for part, memory in zip(self._parts, host.memory, strict=False):  # A new host has no memory yet.
+            vars(part).update(memory)
+        self.guard.verifier._sequence = 0
         self.happened, self.queried = set(), None
 
     def save(self):
@@ -182,7 +200,7 @@ class Process(OfflineHost):
         record = home.record = replace(home.record, sequence=0)
         claim = self._claim
         self._audit(claim, has_marker)
-        memory = tuple([item for item in vars(self.guard.verifier).items() if item[0] not in _COLLABORATORS])
+        memory = tuple(map(_memory_of, self._parts))
         report = ObservedGuard(home.member_id, home.identity, claim)
         marked_at = self.marker.found.at if has_marker else None
         return Host(record, self.ledger, self.wall, self.now, self.membership, memory, marked_at, report)
@@ -210,7 +228,7 @@ class Process(OfflineHost):
         if ledger.has_lost_nothing and not (has_marker and (claim.is_sure or ledger.skipped)):
             self._fail(STALL, "does not tell its peers or its next process that it has lost nothing")
         needs_block = ledger.standing is not SIGNING and ledger.has_node and not ledger.tips.unsigned_from
-        if self.guard.verifier.awaits_block != needs_block:
+        if ledger.has_filters and self.filters.awaits_block != needs_block:
             kind, verb = (UNFOUNDED_TRUST, "does not wait") if needs_block else (STALL, "waits")
             self._fail(kind, f"{verb} for a new block")
 
@@ -228,6 +246,9 @@ class Process(OfflineHost):
     def ask_nodes(self, height):
         self.queried = height
 
+    def decided(self, verdict):
+        pass
+
     # ---------------------------------------------------------------------------------------------------- interruptions
 
     def _interrupt(self, standing=None):
@@ -242,8 +263,11 @@ class Process(OfflineHost):
     def start(self):
         is_handed_over = self.ledger.standing is HANDED_OVER and self.home.record.custody.is_ours
         standing = HANDED_OVER if is_handed_over else INTACT if self._has_marker else RESTORED
-        self.ledger = Ledger(self.ledger.rpc, standing)
+        self.ledger = self.ledger.cleared(standing)
         self._interrupt()
+        if self.ledger.has_filters:
+            self.filters = VoteFilters(self, self.clocks.monotonic)
+        self.imported = ImportedVote(self.home.record)
         self.guard.verifier = GuardVerifier(self.home.key_id, self.clocks, self)
         self.guard.load_liveness(lambda *_: self.marker.reopened())
 
@@ -268,7 +292,7 @@ class Process(OfflineHost):
         self._note_node(has_node=False)
 
     def tick(self, is_served):
-        """Follow the peers' custody, and catch up with them if possible."""
+        """Follow the peers' custody, share an import, and catch up with them if possible."""
         record = self.home.record
         if not record.armed:
             return
@@ -277,6 +301,9 @@ class Process(OfflineHost):
             self.guard.adopt_custody(custody)
             if custody != record.custody:
                 self._interrupt(HANDED_OVER if custody.is_ours else None)
+            self.imported.compare(self.home.record, self._claims)
+            if self.imported.needs_reclaim and self.imported.reclaim(self.guard, self.roster, self._claims):
+                self._interrupt(HANDED_OVER)
         self._note_node(has_node=is_served)
         highest = self._vouched_watermark()
         for _ in range(3 if highest else 1):  # Raise the watermark, catch up, and write the marker.
@@ -340,10 +367,9 @@ class Process(OfflineHost):
         self._interrupt(HANDED_OVER if holder is Holder.OURS else None)
 
     def import_state(self, hrs):
-        record = self.home.record
-        if record.armed and record.custody.is_ours and hrs > record.hrs:
-            self.guard.raise_to(hrs, None, elsewhere=True)
-            self._interrupt(HANDED_OVER)
+        self.guard.raise_to(hrs, None, elsewhere=True)
+        self.imported.note(Watermark(hrs))
+        self._interrupt(HANDED_OVER)
 
     def confirm(self, height):
         self.guard.verifier.apply(Confirmed(height))
@@ -365,7 +391,7 @@ class Process(OfflineHost):
         if any(proof.roster.lowered for proof in missed):
             is_void = self.home.record.hrs < before.hrs or not before.custody.is_ours
             standing = RESTORED if standing is HANDED_OVER and is_void else standing
-            self.ledger = Ledger(self.ledger.rpc, standing, self.ledger.has_node)
+            self.ledger = self.ledger.cleared(standing, has_node=self.ledger.has_node)
         shrinks = any(len(proof.roster.members) // 2 < len(proof.before.members) // 2 for proof in missed)
         if standing is HANDED_OVER:
             self._interrupt()
@@ -397,7 +423,7 @@ class Process(OfflineHost):
             self.wall += step
             self._interrupt()
         answer = self._accept(vote)
-        for response in responses if self.queried else ():
+        for response in responses if self.queried or not self.ledger.has_filters else ():
             self.observe([response])
             if answer is HOLDS:
                 answer = self._accept(vote)
@@ -418,7 +444,7 @@ class Process(OfflineHost):
         ledger, allowed, reason = self._required(record, hrs, vote)
         if answer not in allowed:
             self._fail(UNFOUNDED_TRUST if answer is ACCEPTS else STALL, f"{answer} {hrs}, although {reason}")
-        if is_held and self.queried != hrs.height:
+        if is_held and ledger.has_filters and self.queried != hrs.height:
             self._fail(STALL, f"holds {hrs} without querying the endpoints")
         self.ledger = ledger
         if allowed == [REFUSES] and hrs > record.hrs and ledger.sentries and not ledger.has_lost_nothing_at(MAX_HEIGHT):

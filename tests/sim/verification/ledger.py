@@ -63,10 +63,12 @@ class Request(NamedTuple):
 class Ledger(Struct, frozen=True, cache_hash=True):
     """The fields from `tips` onward describe the time after the last interruption, except for `earlier_tips`.
 
-    Those began with the node's first connection, and outlast its reconnections.
+    Those began with the node's first connection, and outlast its reconnections. Without `has_filters`, only the proof
+    rule applies.
     """
 
     rpc: tuple
+    has_filters: bool
     standing: str = RESTORED
     has_node: bool = False
     endpoints: tuple = ()
@@ -85,12 +87,17 @@ class Ledger(Struct, frozen=True, cache_hash=True):
         return self.standing in {SIGNING, INTACT}
 
     def has_lost_nothing_at(self, height):
-        return self.has_lost_nothing or any(tips and tips.proves(height) for tips in (self.tips, self.earlier_tips))
+        if self.has_lost_nothing or self.tips.proves(height):
+            return True
+        return self.standing is RESTORED and self.earlier_tips is not None and self.earlier_tips.proves(height)
+
+    def cleared(self, standing, *, has_node=False):
+        return Ledger(self.rpc, self.has_filters, standing, has_node)
 
     def interrupted(self, now, standing=None):
         standing = standing or (INTACT if self.standing is SIGNING else self.standing)
         endpoints = tuple((name, Endpoint(one.is_own, one.needs_key)) for name, one in self.endpoints)
-        return Ledger(self.rpc, standing, self.has_node, endpoints, self.shown_vote, Tips(now))
+        return Ledger(self.rpc, self.has_filters, standing, self.has_node, endpoints, self.shown_vote, Tips(now))
 
     def with_node(self, now, *, has_node):
         """A confirmation survives the node's return. A reconnection loses no votes, so earlier tips keep counting."""
@@ -149,7 +156,10 @@ class Ledger(Struct, frozen=True, cache_hash=True):
             return self, ACCEPTS, "nothing has interrupted it"
         hrs, now, skipped = request.hrs, request.now, self.skipped
         is_committed = any(shows_commit(one.blocks, hrs.height, request.reset) for _, one in self.endpoints)
-        required = self._by_evidence(request, is_committed) or self._by_record(request)
+        if self.has_filters:
+            required = self._by_evidence(request, is_committed) or self._by_record(request)
+        else:
+            required = self._by_proof(hrs.height)
         if required is None:
             required, skipped = (REFUSES, "the key has missed a height"), hrs.height
         if required[0] is ACCEPTS:
@@ -158,6 +168,19 @@ class Ledger(Struct, frozen=True, cache_hash=True):
         timed_out = silent if now >= deadline and not is_committed else silent & self.timed_out
         deadlines = self.deadlines | {(hrs.height, deadline)}
         return replace(self, deadlines=deadlines, timed_out=timed_out, skipped=skipped), *required
+
+    def _by_proof(self, height):
+        if self.has_lost_nothing_at(height):
+            return ACCEPTS, "it has lost nothing there"
+        if self.confirmed and height >= self.confirmed:
+            return ACCEPTS, "an operator has confirmed the height"
+        if self._expects_no_block(height):
+            return ACCEPTS, "no sentry can show a new block"
+        return HOLDS, "it has no proof"
+
+    def _expects_no_block(self, height):
+        shown = [self._endpoint(name).blocks for name in self.sentries]
+        return all(one and one.needs_key and not one.is_lagging and one.newest in {0, height - 1} for one in shown)
 
     def _by_evidence(self, request, is_committed):
         hrs, shown = request.hrs, self.shown_vote
@@ -181,7 +204,7 @@ class Ledger(Struct, frozen=True, cache_hash=True):
 
     def _without_proof(self, hrs):
         needs = {name: one.needs_key for name, one in self.endpoints if not _has_block(one.blocks, hrs.height)}
-        if not self.silent(hrs) and all(map(needs.get, self.sentries)):
+        if not self.silent(hrs) and self._expects_no_block(hrs.height):
             return ACCEPTS, "the chain needs the key and no sentry objects"
         if any(one.position and one.position[0] == hrs.height for _, one in self.endpoints):
             return HOLDS, "it has no proof and a sentry is at this height"

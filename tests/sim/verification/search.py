@@ -18,6 +18,7 @@ _OPENING = ("the node asks {} for 1/0/2", "the node asks {} for 1/0/3", "a block
 _NEXT_BLOCK = ("the node asks {} for 2/0/3", "a block")
 _RESTORE = "restore the disk of {} to watermark 1/0/3"
 _MOVE = (*_NEXT_BLOCK, "move {} to", "an operator confirms height 3", "the node asks {} for 3/0/2", "the chain halts")
+_RECLAIM = ("a detects a takeover among {}", "another signer signs 2/0/3", "a reclaims the key among {}")
 STARTS = {
     "signing": (),
     "interrupted": ("another signer signs 2/0/3", "the node reconnects"),
@@ -28,7 +29,13 @@ STARTS = {
     "activated without blocks": ("activate from a sentry without blocks",),
     "clock behind": ("the clocks fall", _RESTORE),
     "confirmed": (*_NEXT_BLOCK, "reboot {}", "an operator confirms height 3"),
-    "reclaimed": ("{} detect a takeover", "another signer signs 2/0/3", "{} reclaim"),
+    "reclaimed": _RECLAIM,
+    "reclaimed too early": (
+        *_RECLAIM,
+        "the endpoints show a new block",
+        "another signer signs 3/0/2",
+        "the node reconnects",
+    ),
     "reset": ("{} reset the chain", "the node asks {} for 1/0/2", "the node asks {} for 1/0/3", "a block", "reboot {}"),
 }
 """The events that lead to each starting state, from a cluster that has signed block 1 and prevoted for block 2."""
@@ -36,9 +43,10 @@ _CLUSTER_STARTS = {
     "c missed a reset": (*STARTS["interrupted"], "the node asks abc for 2/0/3", "ab reset the chain", "ab renew"),
     "only c was exported": (
         "restart abc",
-        "c exports the key while it is stopped",
+        "c exports the key among c",
         "another signer signs 2/0/3",
     ),
+    "another signer went on": ("another signer signs 2/0/3", "another signer signs 2/1/2"),
     "c missed a vote": ("the node asks ab for 2/0/3",),
     "only b has a vote": ("the node asks ab for 2/0/3", "restore the disk of a to watermark 2/0/2"),
 }
@@ -57,6 +65,7 @@ class Setup(NamedTuple):
         relayed: The endpoints that report through the relay, without being in `rpc`.
         families: The events of the exhaustive search. Walks use all events.
         walks: The number of walks in CI.
+        has_filters: If False, the guards apply only the proof rule, and nothing is promised on a best-effort basis.
     """
 
     replicas: int
@@ -65,6 +74,7 @@ class Setup(NamedTuple):
     needs_key: bool = False
     families: tuple = tuple(WEIGHTS)
     walks: int = 600
+    has_filters: bool = True
 
     @property
     def ci(self):
@@ -83,6 +93,7 @@ SETUPS = {
     "needed-key": Setup(1, (SENTRY, SECOND_SENTRY), needs_key=True, families=_WITH_MAIN_VIEWS),
     "cluster": Setup(3, (SENTRY,), (OWN_NODE,), families=GROUP_EVENTS, walks=400),
 }
+SETUPS |= {f"{name}-unfiltered": setup._replace(has_filters=False) for name, setup in SETUPS.items()}
 
 
 class Path(NamedTuple):

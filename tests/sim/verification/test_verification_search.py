@@ -72,8 +72,10 @@ def test_search_finds_each_seeded_bug(name):
 @pytest.mark.parametrize(
     "name",
     [
-        "absent-vote-is-proof",
-        "timeout-is-proof",
+        "any-response-is-proof",
+        "silence-is-proof",
+        "earlier-block-rules-out-other-signer",
+        "import-reaches-one-guard",
         "old-block-is-new",
         "later-round-is-first",
         "marker-never-expires",
@@ -124,7 +126,7 @@ def test_guard_that_missed_several_changes_needs_proof_if_any_of_them_lowered_th
 
 
 def test_command_prints_a_counterexample(capsys):
-    assert main(["--bug", "absent-vote-is-proof"]) == 0
+    assert main(["--bug", "any-response-is-proof"]) == 0
     title, *_, restore, vote = capsys.readouterr().out.splitlines()
     assert title.startswith("unfounded trust: a (possibly restored) accepts 2/0/2")
     assert "restore the disk of a" in restore
@@ -140,5 +142,5 @@ def test_command_reports_the_excused_share(capsys, tmp_path):
 
 def test_safety_lists_exactly_these_exceptions():
     page = (repository() / "docs" / "SAFETY.md").read_text()
-    section = page.split("### Limits of verification")[1].split("\n#")[0]
+    section = page.split("## Limits of verification")[1].split("\n#")[0]
     assert re.findall(r"^\| `([a-z-]+)` \|", section, re.MULTILINE) == list(EXCEPTIONS)

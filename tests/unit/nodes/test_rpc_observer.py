@@ -275,7 +275,7 @@ def test_tip_is_dated_without_a_request():
 )
 def test_committed_height_is_reported_even_if_it_cannot_be_dated(fault):
     with node(newest=100, rewrite=Edits(fault)) as witness:
-        assert [*witness.show(100)] == [ChainObservation("c-1", 100, 100)]
+        assert [*witness.show(100)] == [ChainObservation("c-1", 100, 100, is_provisional=True)]
 
 
 @pytest.mark.parametrize(("newest", "is_usable"), [(0, True), (99, False)])

@@ -38,7 +38,7 @@ def report(lone, peer, state):
 
 
 def has_node(lone):
-    return lone.replica.chains[CHAIN].guard.verifier.trust.inquiry.has_node
+    return lone.replica.chains[CHAIN].guard.verifier.trust.has_node
 
 
 @pytest.mark.parametrize(

@@ -5,7 +5,7 @@ from types import SimpleNamespace
 import pytest
 
 from cmkms.cluster.peers.messages import UnsignedHeight
-from cmkms.core.guard.trust_transitions import Confirmed, Repeated
+from cmkms.core.guard.trust_transitions import Confirmed
 from cmkms.monitoring.health import Participant
 from cmkms.problems.guards import GuardAwaitsProof, Offline
 from cmkms.replica.chain.skipped_heights import SkippedHeights
@@ -31,7 +31,8 @@ class Guards:
         self.all = dict(enumerate(SimpleNamespace(claim=SimpleNamespace(is_sure=is_sure)) for is_sure in sure))
         self.local = SimpleNamespace(verifier=SimpleNamespace(apply=self.events.append))
         self.proof = SimpleNamespace(update=lambda: None, needs_operator=True)
-        self.heights = SkippedHeights(self, self.proof, lambda _member, message: self.sent.append(message))
+        filters = SimpleNamespace(note_repeat=lambda height: self.events.append(("repeated", height)))
+        self.heights = SkippedHeights(self, filters, self.proof, lambda _member, message: self.sent.append(message))
 
     def hear(self, members, height=8, **more):
         for member in members:
@@ -52,7 +53,7 @@ def test_operator_confirms_the_local_guard_at_once_and_counts_toward_the_others(
         pytest.param("bc", {"by_operator": True}, [Confirmed(8)], id="two operators"),
         pytest.param("bcb", {"by_operator": True}, [Confirmed(8)], id="a confirmation is used only once"),
         pytest.param("bb", {"by_operator": True}, [], id="one operator twice"),
-        pytest.param("bc", {}, [Repeated(7)], id="a repeated request is no confirmation"),
+        pytest.param("bc", {}, [("repeated", 7)], id="a repeated request is no confirmation"),
         pytest.param("bb", {}, [], id="one peer twice"),
         pytest.param("bc", {"round": 0}, [], id="an earlier release's view of a sentry"),
     ],
@@ -87,7 +88,7 @@ def test_inactive_key_ignores_confirmations():
 def test_repeated_request_is_reported_only_if_a_guard_has_a_use_for_it(is_sure):
     guards = Guards(*[True, is_sure])
     guards.heights.asked_again(7)
-    assert guards.events + guards.sent == ([] if is_sure else [Repeated(7), UnsignedHeight(CHAIN, 8)])
+    assert guards.events + guards.sent == ([] if is_sure else [("repeated", 7), UnsignedHeight(CHAIN, 8)])
 
 
 @pytest.mark.parametrize(

@@ -12,7 +12,6 @@ from cmkms.core.guard.decide import RefusedBecause
 from cmkms.core.guard.observation import VoteObservation
 from cmkms.core.guard.roster import Watermark
 from cmkms.core.guard.roster_id import NO_ROSTER
-from cmkms.core.guard.trust import Intact, MaybeRestored, Trust, Unproven, Verified
 from cmkms.core.guard.trust_transitions import (
     CaughtUp,
     Confirmed,
@@ -21,17 +20,16 @@ from cmkms.core.guard.trust_transitions import (
     NodeFound,
     NodeLost,
     Observed,
-    Repeated,
-    Requested,
     SignedElsewhere,
     StartingPointAdopted,
     TipSeen,
+    VoteAllowed,
     Vouched,
     WatermarkLowered,
 )
-from cmkms.core.guard.verdict import Outcome
 from cmkms.core.guard.verification import GuardVerifier
 from cmkms.core.votes.hrs import NEVER
+from cmkms.replica.filters.verdict import Outcome
 from cmkms.replica.home.offline_host import OFFLINE
 from tests.support.guard_records import CHAIN, CLOCKS, NOW, hrs, prevote, record
 from tests.support.markdown import repository
@@ -39,38 +37,42 @@ from tests.unit.core.guard.verifier_scene import (
     ASKED,
     COMMITTED,
     GAP,
+    INTACT,
     LAST,
+    MAYBE_RESTORED,
     NEXT,
     NO_VOTE,
     OWN,
     SILENT,
+    UNPROVEN,
+    VERIFIED,
     VOTE,
     Scene,
     sentry,
     tip,
 )
 
-KINDS = (Verified, Intact, MaybeRestored, Unproven)
-INTERRUPTED = (Intact, *KINDS[1:])
+KINDS = (VERIFIED, INTACT, MAYBE_RESTORED, UNPROVEN)
+INTERRUPTED = (INTACT, *KINDS[1:])
 TRANSITIONS = {
-    Vouched(): (Intact,) * 4,
+    Vouched(): (INTACT,) * 4,
     Interrupted(): INTERRUPTED,
     NodeLost(): INTERRUPTED,
     NodeFound(): KINDS,
-    StartingPointAdopted(): (*(MaybeRestored,) * 3, Unproven),
-    WatermarkLowered(): (*INTERRUPTED[:-1], MaybeRestored),
-    SignedElsewhere(): (Unproven,) * 4,
-    CaughtUp(7): (Verified, Intact, Intact, Unproven),
+    StartingPointAdopted(): (*(MAYBE_RESTORED,) * 3, UNPROVEN),
+    WatermarkLowered(): (*INTERRUPTED[:-1], MAYBE_RESTORED),
+    SignedElsewhere(): (UNPROVEN,) * 4,
+    CaughtUp(): (VERIFIED, INTACT, INTACT, UNPROVEN),
     Observed("0", tip()): KINDS,
     TipSeen("0", tip(), NOW): KINDS,
-    Repeated(7): KINDS,
+    VoteAllowed(): (VERIFIED, *(INTACT,) * 3),
     Confirmed(8): KINDS,
 }
 
 
 def verified(*nodes, **how):
-    scene = Scene(Intact, *nodes, **how)
-    assert (scene.check(), scene.kind) == (None, Verified)
+    scene = Scene(INTACT, *nodes, **how)
+    assert (scene.check(), scene.kind) == (None, VERIFIED)
     return scene
 
 
@@ -79,18 +81,18 @@ class TestTransitions:
     def test_event_from_every_state(self, event, expected):
         assert tuple(scene.then(event).kind for scene in (verified(), *map(Scene, KINDS[1:]))) == expected
 
-    def test_every_state_and_event_is_covered(self):
-        assert (get_args(Trust), {*get_args(Event)}) == (KINDS, {Requested, *map(type, TRANSITIONS)})
+    def test_every_event_is_covered(self):
+        assert {*get_args(Event)} == {*map(type, TRANSITIONS)}
 
     @pytest.mark.parametrize("change", [{"armed": False}, {"custody": Custody(1, Holder.EXPORTED)}])
     def test_vote_that_the_guard_refuses_anyway_does_not_verify_it(self, change):
-        scene = Scene(Intact)
+        scene = Scene(INTACT)
         scene.record = replace(scene.record, **change)
-        assert (scene.check(), scene.kind) == (None, Intact)
+        assert (scene.check(), scene.kind) == (None, INTACT)
 
     def test_unproven_record_is_noticed_at_startup_and_before_a_vote(self):
-        assert Scene(Unproven, has_node=False).kind is Unproven
-        scene = Scene(Intact, NO_VOTE)
+        assert Scene(UNPROVEN, has_node=False).kind is UNPROVEN
+        scene = Scene(INTACT, NO_VOTE)
         scene.record = replace(scene.record, is_unproven=True)
         assert scene.ask_patiently() == "no-proof"
 
@@ -98,22 +100,22 @@ class TestTransitions:
         scene = verified()
         assert scene.then(NodeLost()).marker.sequence == scene.record.sequence
         assert scene.then(StartingPointAdopted()).tick().marker.sequence is None
-        assert scene.then(CaughtUp(7)).tick().marker.sequence == scene.record.sequence
+        assert scene.then(CaughtUp()).tick().marker.sequence == scene.record.sequence
         scene.verifier.close()
         assert scene.marker.is_closed
 
-    @pytest.mark.parametrize(("stopped", "expected"), [(60, Intact), (60.25, MaybeRestored)])
+    @pytest.mark.parametrize(("stopped", "expected"), [(60, INTACT), (60.25, MAYBE_RESTORED)])
     def test_marker_expires_a_minute_after_its_process(self, stopped, expected):
-        assert Scene(Intact, stopped=stopped).kind is expected
+        assert Scene(INTACT, stopped=stopped).kind is expected
 
     def test_idle_guard_renews_its_marker_every_second_and_when_it_closes(self):
-        scene = Scene(Intact, has_node=False)
+        scene = Scene(INTACT, has_node=False)
         assert scene.wait(600.75).marker.at == scene.now - 0.75
         scene.verifier.close()
         assert scene.marker.at == scene.now
 
     def test_guard_that_may_have_lost_votes_leaves_no_marker_even_after_a_new_block(self):
-        scene = Scene(MaybeRestored, NO_VOTE).block().reconnect().wait(5)
+        scene = Scene(MAYBE_RESTORED, NO_VOTE).block().reconnect().wait(5)
         scene.verifier.close()
         assert (scene.marker.at, scene.claim.is_sure) == (None, False)
 
@@ -123,7 +125,7 @@ class TestTransitions:
         verifier.written(record(LAST))
         verifier.written(record(LAST).unproven())
         verifier.close()
-        assert type(verifier.trust) is Unproven
+        assert verifier.trust.had_other_signer
 
     def test_only_the_transition_function_changes_the_state(self):
         assigned = [
@@ -133,19 +135,19 @@ class TestTransitions:
             for statement in ast.walk(ast.parse(source))
             if isinstance(statement, ast.Assign) and "._trust" in ast.unparse(statement.targets[0])
         ]
-        assert [re.sub(r"\(.*", "", value) for value in assigned] == ["advance"]
+        assert [re.sub(r"\(.*", "", value) for value in assigned] == ["trust_at_start", "advance"]
 
 
 class TestInterruptions:
     @pytest.mark.parametrize(
         ("pause", "step", "expected"),
         [
-            (2, 0, Verified),
-            (0, 1, Verified),
-            (0, -1, Verified),
-            (2.25, 0, Intact),
-            (0, 1.25, Intact),
-            (0, -1.25, Intact),
+            (2, 0, VERIFIED),
+            (0, 1, VERIFIED),
+            (0, -1, VERIFIED),
+            (2.25, 0, INTACT),
+            (0, 1.25, INTACT),
+            (0, -1.25, INTACT),
         ],
     )
     def test_pause_or_clock_step_is_noticed_before_the_next_vote(self, pause, step, expected):
@@ -155,36 +157,36 @@ class TestInterruptions:
         assert scene.kind is expected
 
     def test_lost_node_is_noticed_even_right_after_a_request(self):
-        assert verified().tick(is_served=False).kind is Intact
+        assert verified().tick(is_served=False).kind is INTACT
 
     def test_request_stands_in_for_a_peers_report_of_its_node_for_three_seconds(self):
         scene = verified(has_node=False).tick(is_served=False)
-        assert scene.wait(2.75).tick(is_served=False).kind is Verified
-        assert scene.wait(0.25).tick(is_served=False).kind is Intact
+        assert scene.wait(2.75).tick(is_served=False).kind is VERIFIED
+        assert scene.wait(0.25).tick(is_served=False).kind is INTACT
 
     def test_discarded_tip_does_not_commit_the_first_height(self):
-        assert Scene(Intact, OWN, mark=NEVER).reconnect().ask(hrs(1, 0, 2)) == "next-height"
+        assert Scene(INTACT, OWN, mark=NEVER).reconnect().ask(hrs(1, 0, 2)) == "next-height"
 
     def test_repeated_request_counts_until_its_node_is_lost(self):
-        assert Scene(Unproven, has_node=False).then(Repeated(7)).ask() == "next-height"
-        assert Scene(Unproven).then(Repeated(7)).reconnect().ask() == "skip-one-height"
+        assert Scene(UNPROVEN, has_node=False).repeat(7).ask() == "next-height"
+        assert Scene(UNPROVEN).repeat(7).reconnect().ask() == "skip-one-height"
 
     def test_request_shows_that_a_node_is_connected(self):
-        scene = Scene(MaybeRestored, SILENT, has_node=False)
+        scene = Scene(MAYBE_RESTORED, SILENT, has_node=False)
         scene.ask()
         assert scene.show(NO_VOTE).block().ask(NEXT) == "new-block"
 
     @pytest.mark.parametrize("node", [NO_VOTE, COMMITTED])
     def test_responses_are_discarded_but_not_which_node_is_ours(self, node):
-        for scene in (verified(OWN, NO_VOTE), Scene(MaybeRestored, OWN, NO_VOTE)):
+        for scene in (verified(OWN, NO_VOTE), Scene(MAYBE_RESTORED, OWN, NO_VOTE)):
             scene.show(OWN, node).reconnect()
             assert (scene.ask(), scene.silent) == ("awaiting-sentry", ["1"])
 
     @pytest.mark.parametrize(("node", "outcome", "height"), [(VOTE, Outcome.SKIP, 8), (SILENT, Outcome.WAIT, None)])
     def test_refusal_is_still_shown_afterwards_but_a_hold_is_not(self, node, outcome, height):
-        scene = Scene(Intact, node)
+        scene = Scene(INTACT, node)
         scene.ask()
-        assert scene.reconnect().verifier.height_of(outcome) == height
+        assert scene.reconnect().filters.height_of(outcome) == height
 
 
 class TestOtherGuards:
@@ -192,40 +194,40 @@ class TestOtherGuards:
 
     @pytest.mark.parametrize("mark", [NEVER, LAST])
     def test_majority_that_has_lost_nothing_makes_the_guard_intact(self, mark):
-        scene = Scene(MaybeRestored, mark=mark).peer("b", mark).peer("c", NEVER).tick()
-        assert (scene.kind, scene.claim.is_sure, scene.announcements, scene.raised) == (Intact, True, 1, None)
+        scene = Scene(MAYBE_RESTORED, mark=mark).peer("b", mark).peer("c", NEVER).tick()
+        assert (scene.kind, scene.claim.is_sure, scene.announcements, scene.raised) == (INTACT, True, 1, None)
 
     @pytest.mark.parametrize("flaw", [{"is_sure": False}, {"roster_id": NO_ROSTER}, {"file_id": bytes(16)}])
     def test_only_members_that_have_lost_nothing_count(self, flaw):
-        assert Scene(MaybeRestored).peer("b", LAST).peer("c", LAST, **flaw).tick().kind is MaybeRestored
+        assert Scene(MAYBE_RESTORED).peer("b", LAST).peer("c", LAST, **flaw).tick().kind is MAYBE_RESTORED
 
     def test_they_cannot_rule_out_another_signer(self):
-        scene = Scene(Unproven).peer("b", NEXT).peer("c", NEXT).tick()
-        assert (scene.kind, scene.raised) == (Unproven, None)
+        scene = Scene(UNPROVEN).peer("b", NEXT).peer("c", NEXT).tick()
+        assert (scene.kind, scene.raised) == (UNPROVEN, None)
 
     def test_guard_adopts_their_highest_vote_once_it_knows_the_bytes(self):
-        scene = Scene(MaybeRestored).peer("b", ASKED, self.ONE).peer("c", LAST).tick()
-        assert (scene.kind, scene.raised, scene.check().because) == (MaybeRestored, None, RefusedBecause.NOT_READY)
+        scene = Scene(MAYBE_RESTORED).peer("b", ASKED, self.ONE).peer("c", LAST).tick()
+        assert (scene.kind, scene.raised, scene.check().because) == (MAYBE_RESTORED, None, RefusedBecause.NOT_READY)
         assert scene.peer("c", ASKED, self.ONE).check() == Watermark(ASKED, self.ONE)
         scene.last_issued = self.ONE
         assert scene.tick().raised == Watermark(ASKED, self.ONE)
 
     def test_unknown_vote_is_blocked_only_once_a_later_one_is_requested(self):
-        scene = Scene(MaybeRestored).peer("b", ASKED, self.OTHER).peer("c", LAST)
+        scene = Scene(MAYBE_RESTORED).peer("b", ASKED, self.OTHER).peer("c", LAST)
         assert (scene.check().because, scene.check(NEXT)) == (RefusedBecause.NOT_READY, Watermark(ASKED))
 
     @pytest.mark.parametrize("held", [(ONE, OTHER), (None, None)])
     def test_hrs_without_a_single_vote_is_blocked(self, held):
-        assert Scene(MaybeRestored).peer("b", ASKED, held[0]).peer("c", ASKED, held[1]).tick().raised == Watermark(
+        assert Scene(MAYBE_RESTORED).peer("b", ASKED, held[0]).peer("c", ASKED, held[1]).tick().raised == Watermark(
             ASKED
         )
 
     def test_intact_guard_continues_from_the_highest_vote_of_any_guard(self):
-        assert Scene(Intact, mark=GAP).peer("b", GAP).peer("c", LAST).ask() == "next-height"
-        assert Scene(Intact).peer("b", GAP).ask() == "next-height"
+        assert Scene(INTACT, mark=GAP).peer("b", GAP).peer("c", LAST).ask() == "next-height"
+        assert Scene(INTACT).peer("b", GAP).ask() == "next-height"
 
     def test_guard_without_a_roster_learns_nothing(self):
-        scene = Scene(MaybeRestored, NO_VOTE).peer("b", LAST).peer("c", LAST)
+        scene = Scene(MAYBE_RESTORED, NO_VOTE).peer("b", LAST).peer("c", LAST)
         scene.roster = None
         assert scene.ask() == "awaiting-proof"
 
@@ -234,15 +236,15 @@ class TestReport:
     @pytest.mark.parametrize(
         ("scene", "expected"),
         [
-            pytest.param(lambda: Scene(Intact, NO_VOTE), (True, 0, False), id="verified"),
-            pytest.param(lambda: Scene(Intact, COMMITTED), (True, 0, False), id="intact"),
-            pytest.param(lambda: Scene(Intact, mark=GAP), (False, 8, False), id="skips one height"),
-            pytest.param(lambda: Scene(MaybeRestored, SILENT), (False, 0, False), id="waits for a sentry"),
-            pytest.param(lambda: Scene(MaybeRestored, NO_VOTE), (False, 8, True), id="holds"),
-            pytest.param(lambda: Scene(MaybeRestored, COMMITTED), (False, 8, True), id="refuses"),
-            pytest.param(lambda: Scene(MaybeRestored, VOTE), (False, 9, True), id="has lost a vote at this height"),
+            pytest.param(lambda: Scene(INTACT, NO_VOTE), (True, 0, False), id="verified"),
+            pytest.param(lambda: Scene(INTACT, COMMITTED), (True, 0, False), id="intact"),
+            pytest.param(lambda: Scene(INTACT, mark=GAP), (False, 8, False), id="skips one height"),
+            pytest.param(lambda: Scene(MAYBE_RESTORED, SILENT), (False, 0, False), id="waits for a sentry"),
+            pytest.param(lambda: Scene(MAYBE_RESTORED, NO_VOTE), (False, 8, True), id="holds"),
+            pytest.param(lambda: Scene(MAYBE_RESTORED, COMMITTED), (False, 8, True), id="refuses"),
+            pytest.param(lambda: Scene(MAYBE_RESTORED, VOTE), (False, 9, True), id="has lost a vote at this height"),
             pytest.param(
-                lambda: Scene(MaybeRestored, sentry(voted=hrs(8, 0, 3)), mark=hrs(8, 0, 3)),
+                lambda: Scene(MAYBE_RESTORED, sentry(voted=hrs(8, 0, 3)), mark=hrs(8, 0, 3)),
                 (False, 8, True),
                 id="knows its vote",
             ),
@@ -257,33 +259,33 @@ class TestReport:
         [
             Scene.block,
             lambda scene: scene.then(Confirmed(1)),
-            lambda scene: scene.then(CaughtUp(0), StartingPointAdopted()),
+            lambda scene: scene.then(CaughtUp(), StartingPointAdopted()),
         ],
     )
     def test_withheld_height_is_reported_until_there_is_proof(self, prove):
-        scene = Scene(MaybeRestored, sentry(1), mark=NEVER)
+        scene = Scene(MAYBE_RESTORED, sentry(1), mark=NEVER)
         scene.ask(hrs(1, 0, 2))
         assert scene.tick(is_served=False).block(1).block(2).claim.skipped == 1
         assert not prove(scene.tick().show(NO_VOTE)).claim.awaits_proof
 
     @pytest.mark.parametrize(("node", "expected"), [(NO_VOTE, False), (VOTE, True)])
     def test_old_height_is_not_reported_once_a_new_block_covers_the_next_one(self, node, expected):
-        (scene := Scene(MaybeRestored, node).block()).ask()
+        (scene := Scene(MAYBE_RESTORED, node).block()).ask()
         assert scene.claim.awaits_proof is expected
 
     def test_height_after_a_block_from_a_later_round_is_reported(self):
-        (scene := Scene(MaybeRestored, NO_VOTE).block(commit_round=1)).show([VoteObservation((9, 0))]).ask(NEXT)
+        (scene := Scene(MAYBE_RESTORED, NO_VOTE).block(commit_round=1)).show([VoteObservation((9, 0))]).ask(NEXT)
         assert (scene.claim.skipped, scene.block(9).claim.awaits_proof) == (9, False)
 
     def test_confirmation_ends_the_report_of_a_skipped_height(self):
-        (scene := Scene(Intact, mark=GAP)).ask()
-        assert (scene.then(Confirmed(8)).claim.skipped, scene.verifier.verdict) == (0, None)
+        (scene := Scene(INTACT, mark=GAP)).ask()
+        assert (scene.then(Confirmed(8)).claim.skipped, scene.filters.verdict) == (0, None)
 
     def test_no_proof_is_needed_once_the_only_endpoint_turns_out_to_be_the_own_node(self):
-        scene = Scene(MaybeRestored, SILENT, mark=GAP)
+        scene = Scene(MAYBE_RESTORED, SILENT, mark=GAP)
         assert (scene.ask_patiently(), scene.show(OWN).ask()) == ("no-proof", "skip-one-height")
         assert not scene.claim.awaits_proof
 
     def test_guard_that_the_others_sign_without_reports_that_it_needs_proof(self):
-        scene = Scene(Unproven, SILENT)
+        scene = Scene(UNPROVEN, SILENT)
         assert (scene.ask(), scene.ask(NEXT), scene.claim.skipped) == ("awaiting-sentry", "awaiting-sentry", 9)

@@ -9,7 +9,6 @@ from cmkms.core.guard.decide import Blocked, RefusedBecause
 from cmkms.core.guard.initial_watermark import BEFORE_FIRST_BLOCK
 from cmkms.core.guard.observation import VoteObservation
 from cmkms.core.guard.roster import Watermark
-from cmkms.core.guard.trust import Intact, MaybeRestored, Unproven, Verified
 from cmkms.core.guard.trust_transitions import (
     Confirmed,
     Interrupted,
@@ -17,10 +16,10 @@ from cmkms.core.guard.trust_transitions import (
     StartingPointAdopted,
     WatermarkLowered,
 )
-from cmkms.core.guard.verdict import Outcome
-from cmkms.core.guard.verification_rules import RULES
-from cmkms.core.guard.watermark_reset import WatermarkReset
 from cmkms.core.votes.hrs import NEVER, end_of
+from cmkms.replica.filters.rules import RULES
+from cmkms.replica.filters.verdict import Outcome
+from cmkms.replica.filters.watermark_reset import WatermarkReset
 from tests.support.guard_records import NOW, hrs
 from tests.support.markdown import repository
 from tests.unit.core.guard.verifier_scene import (
@@ -28,11 +27,15 @@ from tests.unit.core.guard.verifier_scene import (
     BEHIND,
     COMMITTED,
     GAP,
+    INTACT,
     LAST,
+    MAYBE_RESTORED,
     NEXT,
     NO_VOTE,
     OWN,
     SILENT,
+    UNPROVEN,
+    VERIFIED,
     VOTE,
     Scene,
     sentry,
@@ -40,20 +43,20 @@ from tests.unit.core.guard.verifier_scene import (
 )
 
 NEEDED = sentry(needs_key=True)
-MAY_HAVE_LOST_VOTES = pytest.mark.parametrize("kind", [MaybeRestored, Unproven])
+MAY_HAVE_LOST_VOTES = pytest.mark.parametrize("kind", [MAYBE_RESTORED, UNPROVEN])
 EXAMPLES = {
-    "already-voted": lambda: Scene(Intact, NO_VOTE, VOTE).ask(),
-    "new-block": lambda: Scene(Unproven, NO_VOTE, SILENT, mark=GAP).block().ask(NEXT),
-    "already-committed": lambda: Scene(Intact, NO_VOTE, COMMITTED).ask(),
-    "awaiting-sentry": lambda: Scene(Intact, OWN, NO_VOTE, BEHIND).ask(),
-    "confirmed": lambda: Scene(MaybeRestored, SILENT, mark=GAP).then(Confirmed(8)).ask_patiently(),
-    "no-vote": lambda: Scene(Intact, OWN, NO_VOTE, mark=GAP).ask(),
-    "key-needed": lambda: Scene(Unproven, NEEDED, mark=GAP).ask(),
-    "awaiting-proof": lambda: Scene(MaybeRestored, NO_VOTE).ask(),
-    "no-proof": lambda: Scene(MaybeRestored, SILENT).ask_patiently(),
-    "next-height": lambda: Scene(Intact, NEEDED, SILENT).ask_patiently(),
-    "after-skip": lambda: (scene := Scene(MaybeRestored, mark=GAP)).ask() and scene.ask(NEXT),
-    "skip-one-height": lambda: Scene(MaybeRestored, OWN, mark=GAP).ask_patiently(),
+    "already-voted": lambda: Scene(INTACT, NO_VOTE, VOTE).ask(),
+    "new-block": lambda: Scene(UNPROVEN, NO_VOTE, SILENT, mark=GAP).block().ask(NEXT),
+    "already-committed": lambda: Scene(INTACT, NO_VOTE, COMMITTED).ask(),
+    "awaiting-sentry": lambda: Scene(INTACT, OWN, NO_VOTE, BEHIND).ask(),
+    "confirmed": lambda: Scene(MAYBE_RESTORED, SILENT, mark=GAP).then(Confirmed(8)).ask_patiently(),
+    "no-vote": lambda: Scene(INTACT, OWN, NO_VOTE, mark=GAP).ask(),
+    "key-needed": lambda: Scene(UNPROVEN, NEEDED, mark=GAP).ask(),
+    "awaiting-proof": lambda: Scene(MAYBE_RESTORED, NO_VOTE).ask(),
+    "no-proof": lambda: Scene(MAYBE_RESTORED, SILENT).ask_patiently(),
+    "next-height": lambda: Scene(INTACT, NEEDED, SILENT).ask_patiently(),
+    "after-skip": lambda: (scene := Scene(MAYBE_RESTORED, mark=GAP)).ask() and scene.ask(NEXT),
+    "skip-one-height": lambda: Scene(MAYBE_RESTORED, OWN, mark=GAP).ask_patiently(),
 }
 
 
@@ -63,21 +66,21 @@ class TestTable:
         assert EXAMPLES[name]() == name
 
     def test_safety_page_lists_the_rows_in_order(self):
-        page = (repository() / "docs/SAFETY.md").read_text()
+        page = (repository() / "docs/SAFETY_REVIEW.md").read_text()
         rows = re.findall(r"^\| `([a-z-]+)` \| (.+) \| (Verify|Wait|Skip) \| .+ \|$", page, re.MULTILINE)
         assert rows == [(rule.name, rule.reason.capitalize(), rule.outcome.value.capitalize()) for rule in RULES]
 
     def test_outcome_determines_the_response(self):
-        assert Scene(Intact, NO_VOTE).check() is None
-        assert Scene(Intact, SILENT).check().because is RefusedBecause.NOT_READY
-        assert Scene(Intact, VOTE).check() == Blocked(end_of(8))
+        assert Scene(INTACT, NO_VOTE).check() is None
+        assert Scene(INTACT, SILENT).check().because is RefusedBecause.NOT_READY
+        assert Scene(INTACT, VOTE).check() == Blocked(end_of(8))
 
     def test_each_decision_is_logged_once_and_announced(self):
-        scene = Scene(MaybeRestored, mark=GAP)
+        scene = Scene(MAYBE_RESTORED, mark=GAP)
         for asked in (ASKED, hrs(8, 1, 3), NEXT, hrs(10, 0, 2)):
             scene.check(asked)
         assert scene.logged == [(8, "skip-one-height"), (9, "after-skip")]
-        assert (scene.queries, scene.announcements) == ([8, 8, 9], 3)
+        assert (scene.queries, scene.announcements) == ([8, 8, 9], 4)
 
 
 class TestWithoutProof:
@@ -92,27 +95,27 @@ class TestWithoutProof:
 
     @pytest.mark.parametrize("round_", [-1, 0, 1])
     def test_vote_is_held_only_while_a_sentry_is_at_its_height(self, round_):
-        scene = Scene(MaybeRestored, sentry(8, round_), SILENT)
+        scene = Scene(MAYBE_RESTORED, sentry(8, round_), SILENT)
         assert scene.ask_patiently() == "awaiting-proof"
         assert scene.show([VoteObservation()]).ask() == "no-proof"
 
-    @pytest.mark.parametrize("kind", [Intact, MaybeRestored, Unproven])
+    @pytest.mark.parametrize("kind", [INTACT, MAYBE_RESTORED, UNPROVEN])
     @pytest.mark.parametrize("needs_key", [False, True])
     def test_height_without_votes_does_not_count_as_a_response(self, kind, needs_key):
         scene = Scene(kind, sentry(8, -1, needs_key=needs_key), mark=GAP)
         assert scene.ask() == "awaiting-sentry"
-        assert scene.ask_patiently() == ("skip-one-height" if kind is Intact else "awaiting-proof")
+        assert scene.ask_patiently() == ("skip-one-height" if kind is INTACT else "awaiting-proof")
 
     @pytest.mark.parametrize(
         ("kind", "mark", "repeated", "expected"),
         [
-            (MaybeRestored, LAST, None, "next-height"),
-            (MaybeRestored, NEVER, None, "next-height"),
-            (MaybeRestored, hrs(6, 0, 3), None, "skip-one-height"),
-            (Unproven, hrs(8, 0, 3), None, "next-height"),
-            (Unproven, LAST, None, "skip-one-height"),
-            (Unproven, LAST, LAST, "next-height"),
-            (Unproven, LAST, GAP, "skip-one-height"),
+            (MAYBE_RESTORED, LAST, None, "next-height"),
+            (MAYBE_RESTORED, NEVER, None, "next-height"),
+            (MAYBE_RESTORED, hrs(6, 0, 3), None, "skip-one-height"),
+            (UNPROVEN, hrs(8, 0, 3), None, "next-height"),
+            (UNPROVEN, LAST, None, "skip-one-height"),
+            (UNPROVEN, LAST, LAST, "next-height"),
+            (UNPROVEN, LAST, GAP, "skip-one-height"),
         ],
     )
     def test_without_a_sentry_the_guard_continues_from_its_record(self, kind, mark, repeated, expected):
@@ -124,7 +127,7 @@ class TestWithoutProof:
     def test_without_a_sentry_the_first_height_is_skipped_only_if_the_chain_can_launch_anyway(
         self, needs_key, expected
     ):
-        scene = Scene(Unproven, [tip(0, is_own=True, needs_key=needs_key)], mark=BEFORE_FIRST_BLOCK.hrs)
+        scene = Scene(UNPROVEN, [tip(0, is_own=True, needs_key=needs_key)], mark=BEFORE_FIRST_BLOCK.hrs)
         assert scene.ask(hrs(1, 0, 2)) == expected
 
     @pytest.mark.parametrize(
@@ -139,10 +142,33 @@ class TestWithoutProof:
         ],
     )
     def test_needed_key_signs_only_once_every_sentry_has_responded(self, nodes, expected):
-        assert Scene(MaybeRestored, *nodes).ask_patiently() == expected
+        assert Scene(MAYBE_RESTORED, *nodes).ask_patiently() == expected
 
     def test_needed_key_keeps_holding_after_the_node_reconnects(self):
-        assert Scene(MaybeRestored, NEEDED).reconnect().ask_patiently() == "awaiting-proof"
+        assert Scene(MAYBE_RESTORED, NEEDED).reconnect().ask_patiently() == "awaiting-proof"
+
+
+class TestSlowEndpoint:
+    @MAY_HAVE_LOST_VOTES
+    @pytest.mark.parametrize(
+        ("identified", "expected"),
+        [(OWN, "next-height"), (NEEDED, "key-needed"), ([tip(needs_key=False)], "no-proof")],
+    )
+    def test_vote_is_held_until_the_endpoint_is_identified(self, kind, identified, expected):
+        scene = Scene(kind, [tip()]).repeat(7)
+        scene.identifying = ["0"]
+        assert scene.ask_patiently() == scene.wait(60).ask() == "awaiting-proof"
+        assert scene.show(identified).ask() == expected
+
+    def test_own_node_beside_a_silent_sentry_delays_the_refusal_only_until_it_is_identified(self):
+        scene = Scene(MAYBE_RESTORED, SILENT, SILENT)
+        scene.identifying = ["0"]
+        assert (scene.ask_patiently(), scene.show(OWN).ask()) == ("awaiting-proof", "no-proof")
+
+    def test_intact_guard_does_not_wait_for_it(self):
+        scene = Scene(INTACT, SILENT)
+        scene.identifying = ["0"]
+        assert scene.ask_patiently() == "next-height"
 
 
 class TestNewBlock:
@@ -159,88 +185,97 @@ class TestNewBlock:
         ],
     )
     def test_both_a_higher_tip_and_a_later_date_are_required(self, block):
-        assert Scene(MaybeRestored, NO_VOTE).block(**block).ask_patiently(NEXT) == "no-proof"
+        assert Scene(MAYBE_RESTORED, NO_VOTE).block(**block).ask_patiently(NEXT) == "no-proof"
 
     def test_it_covers_only_later_heights(self):
-        assert Scene(MaybeRestored, NO_VOTE).block().ask() == "already-committed"
+        assert Scene(MAYBE_RESTORED, NO_VOTE).block().ask() == "already-committed"
 
     @pytest.mark.parametrize("next_round", [0, 3])
     def test_commit_from_a_later_round_covers_only_the_heights_after_the_next(self, next_round):
-        scene = Scene(MaybeRestored, NO_VOTE).block(commit_round=1)
+        scene = Scene(MAYBE_RESTORED, NO_VOTE).block(commit_round=1)
         assert scene.ask_patiently(NEXT) == "no-proof"
         assert scene.block(9, commit_round=next_round).ask(hrs(10, 0, 2)) == "new-block"
 
     def test_lowest_new_block_counts_even_if_the_chain_has_moved_on(self):
-        assert Scene(MaybeRestored, NO_VOTE).block(20).block(20, height=9).block(21).ask(NEXT) == "new-block"
+        assert Scene(MAYBE_RESTORED, NO_VOTE).block(20).block(20, height=9).block(21).ask(NEXT) == "new-block"
 
     def test_node_that_showed_one_still_exposes_an_older_block(self):
-        scene = Scene(MaybeRestored, [tip(8)], BEHIND).block(9).block(8, "1")
+        scene = Scene(MAYBE_RESTORED, [tip(8)], BEHIND).block(9).block(8, "1")
         assert scene.ask(NEXT) == "already-committed"
 
     def test_own_node_can_show_it_through_the_relay(self):
-        scene = Scene(MaybeRestored, SILENT).block(7, "relay", is_own=True).block(8, "relay", is_own=True)
+        scene = Scene(MAYBE_RESTORED, SILENT).block(7, "relay", is_own=True).block(8, "relay", is_own=True)
         assert scene.ask(NEXT) == "new-block"
 
     def test_clock_that_is_behind_does_not_hide_it(self):
-        assert Scene(MaybeRestored, NO_VOTE).block(made=NOW + 3600).ask(NEXT) == "new-block"
+        assert Scene(MAYBE_RESTORED, NO_VOTE).block(made=NOW + 3600).ask(NEXT) == "new-block"
 
     def test_current_node_exposes_an_old_block_that_a_lagging_one_presents_as_new(self):
-        scene = Scene(MaybeRestored, NO_VOTE, [tip(8, made=NOW + 3600)]).block(made=NOW + 3600)
+        scene = Scene(MAYBE_RESTORED, NO_VOTE, [tip(8, made=NOW + 3600)]).block(made=NOW + 3600)
         assert scene.ask_patiently(NEXT) == "no-proof"
 
     @pytest.mark.parametrize(("before", "lower"), [(NOW + 3600, NOW + 3600), (NOW - 1, NOW - 1)])
     def test_tip_that_falls_and_recovers_has_not_advanced(self, before, lower):
-        scene = Scene(MaybeRestored, [tip(8, made=before)]).block(7, made=lower).block(8)
+        scene = Scene(MAYBE_RESTORED, [tip(8, made=before)]).block(7, made=lower).block(8)
         assert scene.ask_patiently(NEXT) == "no-proof"
 
     def test_node_on_an_old_chain_does_not_hide_it(self):
-        assert Scene(MaybeRestored, NO_VOTE, [tip(900)]).block().ask(NEXT) == "new-block"
+        assert Scene(MAYBE_RESTORED, NO_VOTE, [tip(900)]).block().ask(NEXT) == "new-block"
 
     def test_node_that_follows_a_reset_can_show_it(self):
-        assert Scene(MaybeRestored, [tip(900)]).block(7).block(8).ask(NEXT) == "new-block"
+        assert Scene(MAYBE_RESTORED, [tip(900)]).block(7).block(8).ask(NEXT) == "new-block"
 
     def test_interruption_voids_it_and_the_first_tip(self):
-        scene = Scene(MaybeRestored, NO_VOTE).block().then(Interrupted())
+        scene = Scene(MAYBE_RESTORED, NO_VOTE).block().then(Interrupted())
         assert scene.block().ask_patiently(NEXT) == "no-proof"
 
     def test_block_from_before_the_node_connected_is_not_new(self):
-        assert Scene(MaybeRestored, NO_VOTE, has_node=False).block().ask_patiently(NEXT) == "no-proof"
+        assert Scene(MAYBE_RESTORED, NO_VOTE, has_node=False).block().ask_patiently(NEXT) == "no-proof"
 
     def test_response_to_a_query_from_before_the_interruption_is_ignored(self):
-        assert Scene(MaybeRestored, SILENT).show(NO_VOTE, age=1).block().ask_patiently(NEXT) == "no-proof"
-        assert Scene(Intact, SILENT).show(NO_VOTE, age=1).ask() == "awaiting-sentry"
+        assert Scene(MAYBE_RESTORED, SILENT).show(NO_VOTE, age=1).block().ask_patiently(NEXT) == "no-proof"
+        assert Scene(INTACT, SILENT).show(NO_VOTE, age=1).ask() == "awaiting-sentry"
 
     def test_nodes_are_watched_from_the_connection_until_there_is_one(self):
-        scene = Scene(MaybeRestored, SILENT, has_node=False)
-        assert not scene.verifier.awaits_block
-        assert scene.tick().show(NO_VOTE).verifier.awaits_block
-        assert not scene.block().verifier.awaits_block
-        assert (scene.check(NEXT), scene.verifier.awaits_block) == (None, False)
+        scene = Scene(MAYBE_RESTORED, SILENT, has_node=False)
+        assert not scene.filters.awaits_block
+        assert scene.tick().show(NO_VOTE).filters.awaits_block
+        assert not scene.block().filters.awaits_block
+        assert (scene.check(NEXT), scene.filters.awaits_block) == (None, False)
 
 
 class TestReconnection:
-    @MAY_HAVE_LOST_VOTES
-    def test_earlier_block_still_covers_the_lost_votes(self, kind):
-        scene = Scene(kind, NO_VOTE).block().reconnect().reconnect()
+    @pytest.mark.parametrize("block", ["before", "during"])
+    def test_key_from_another_signer_needs_a_block_after_it(self, block):
+        scene = Scene(UNPROVEN, NO_VOTE)
+        if block == "before":
+            scene.block()
+        scene.tick(is_served=False).wait(2).tick()
+        assert scene.show(sentry(9, made=scene.time - 1)).ask(NEXT) == "awaiting-proof"
+        assert scene.claim.skipped == 9
+        assert scene.block(9).ask(hrs(10, 0, 2)) == "new-block"
+
+    def test_earlier_block_still_covers_the_lost_votes(self):
+        scene = Scene(MAYBE_RESTORED, NO_VOTE).block().reconnect().reconnect()
         assert (scene.ask(NEXT), scene.show(sentry(9)).ask(NEXT)) == ("awaiting-sentry", "no-vote")
 
     def test_block_that_was_committed_in_the_gap_counts(self):
-        scene = Scene(MaybeRestored, NO_VOTE).tick(is_served=False).wait(2).tick()
+        scene = Scene(MAYBE_RESTORED, NO_VOTE).tick(is_served=False).wait(2).tick()
         assert scene.show(sentry(9, made=scene.time - 1)).ask(NEXT) == "no-vote"
 
     def test_it_covers_no_earlier_height(self):
-        assert Scene(MaybeRestored, NO_VOTE).block().reconnect().show(NO_VOTE).ask() == "awaiting-proof"
+        assert Scene(MAYBE_RESTORED, NO_VOTE).block().reconnect().show(NO_VOTE).ask() == "awaiting-proof"
 
     @pytest.mark.parametrize(("voted", "expected"), [(NEXT, "already-voted"), (ASKED, "awaiting-proof")])
     def test_it_does_not_rule_out_another_signer(self, voted, expected):
-        assert Scene(MaybeRestored, NO_VOTE).block().reconnect().show(sentry(9, voted=voted)).ask(NEXT) == expected
+        assert Scene(MAYBE_RESTORED, NO_VOTE).block().reconnect().show(sentry(9, voted=voted)).ask(NEXT) == expected
 
     def test_silent_sentry_costs_a_height_as_it_does_for_an_intact_guard(self):
-        assert Scene(MaybeRestored, NO_VOTE).block().reconnect().ask_patiently(NEXT) == "skip-one-height"
+        assert Scene(MAYBE_RESTORED, NO_VOTE).block().reconnect().ask_patiently(NEXT) == "skip-one-height"
 
     @pytest.mark.parametrize("event", [Interrupted(), SignedElsewhere(), StartingPointAdopted(), WatermarkLowered()])
     def test_any_other_interruption_voids_it(self, event):
-        scene = Scene(MaybeRestored, NO_VOTE).block().reconnect().then(event).reconnect()
+        scene = Scene(MAYBE_RESTORED, NO_VOTE).block().reconnect().then(event).reconnect()
         assert scene.show(sentry(9)).ask(NEXT) == "awaiting-proof"
 
 
@@ -252,31 +287,31 @@ class TestConfirmation:
 
     @pytest.mark.parametrize(("node", "expected"), [(VOTE, "already-voted"), (COMMITTED, "already-committed")])
     def test_it_does_not_override_an_objection(self, node, expected):
-        assert Scene(MaybeRestored, SILENT, node).then(Confirmed(8)).ask_patiently() == expected
+        assert Scene(MAYBE_RESTORED, SILENT, node).then(Confirmed(8)).ask_patiently() == expected
 
     @pytest.mark.parametrize("interrupt", [Scene.reconnect, lambda scene: scene.then(Interrupted())])
     def test_next_interruption_voids_it(self, interrupt):
-        assert interrupt(Scene(MaybeRestored, SILENT).then(Confirmed(8))).ask_patiently() == "no-proof"
+        assert interrupt(Scene(MAYBE_RESTORED, SILENT).then(Confirmed(8))).ask_patiently() == "no-proof"
 
     def test_it_can_be_given_while_the_node_is_stopped(self):
-        scene = Scene(MaybeRestored, SILENT).tick(is_served=False).then(Confirmed(8))
+        scene = Scene(MAYBE_RESTORED, SILENT).tick(is_served=False).then(Confirmed(8))
         assert scene.wait(60).tick(is_served=False).tick().ask_patiently() == "confirmed"
 
     def test_guard_that_needs_no_proof_signs_the_confirmed_height_after_a_node_restart(self):
-        assert Scene(Unproven, mark=GAP).then(Confirmed(8)).reconnect().ask() == "next-height"
+        assert Scene(UNPROVEN, mark=GAP).then(Confirmed(8)).reconnect().ask() == "next-height"
 
     def test_stored_height_limit_is_not_a_confirmation(self):
-        scene = Scene(MaybeRestored, NO_VOTE)
+        scene = Scene(MAYBE_RESTORED, NO_VOTE)
         scene.record = replace(scene.record, allowed_height=8)
         assert scene.ask() == "awaiting-proof"
 
     @pytest.mark.parametrize(
         ("kind", "lowered", "mark", "expected"),
         [
-            (Intact, True, end_of(3), "confirmed"),
-            (MaybeRestored, True, end_of(3), "no-proof"),
-            (Intact, True, GAP, "skip-one-height"),
-            (Intact, False, end_of(3), "skip-one-height"),
+            (INTACT, True, end_of(3), "confirmed"),
+            (MAYBE_RESTORED, True, end_of(3), "no-proof"),
+            (INTACT, True, GAP, "skip-one-height"),
+            (INTACT, False, end_of(3), "skip-one-height"),
         ],
     )
     def test_reset_counts_as_one_until_the_first_vote_or_a_reboot(self, kind, lowered, mark, expected):
@@ -287,49 +322,49 @@ class TestConfirmation:
 
 class TestObjections:
     def test_vote_counts_after_the_sentry_has_lost_it(self):
-        scene = Scene(Intact, VOTE).show(sentry(voted=hrs(8, 0, 2))).reconnect().show(NO_VOTE)
+        scene = Scene(INTACT, VOTE).show(sentry(voted=hrs(8, 0, 2))).reconnect().show(NO_VOTE)
         assert scene.ask() == "already-voted"
 
     def test_vote_does_not_outlive_a_reset(self):
-        assert Scene(Intact, VOTE).then(WatermarkLowered()).show(NO_VOTE).ask() == "no-vote"
+        assert Scene(INTACT, VOTE).then(WatermarkLowered()).show(NO_VOTE).ask() == "no-vote"
 
     def test_earlier_vote_at_the_same_height_does_not_block_a_later_one(self):
-        assert Scene(Intact, sentry(voted=hrs(8, 0, 3))).ask() == "no-vote"
+        assert Scene(INTACT, sentry(voted=hrs(8, 0, 3))).ask() == "no-vote"
 
     @pytest.mark.parametrize(
         ("kind", "reached", "expected"),
-        [(Intact, LAST, "awaiting-sentry"), (Intact, ASKED, "new-block"), (MaybeRestored, ASKED, "awaiting-sentry")],
+        [(INTACT, LAST, "awaiting-sentry"), (INTACT, ASKED, "new-block"), (MAYBE_RESTORED, ASKED, "awaiting-sentry")],
     )
     def test_new_block_proves_nothing_right_after_an_unknown_vote(self, kind, reached, expected):
         assert Scene(kind, VOTE).peer("b", reached).block().ask(NEXT) == expected
 
     def test_suspicion_ends_a_block_later(self):
-        assert Scene(MaybeRestored, VOTE).block().ask(hrs(10, 0, 2)) == "new-block"
+        assert Scene(MAYBE_RESTORED, VOTE).block().ask(hrs(10, 0, 2)) == "new-block"
 
 
 class TestSilentSentry:
     @pytest.mark.parametrize("silent", [SILENT, BEHIND, sentry(8, 0), [tip(is_own=True, chain_id="other-1")]])
     def test_vote_waits_three_seconds_for_every_sentry(self, silent):
-        scene = Scene(MaybeRestored, OWN, NO_VOTE, silent).then(Confirmed(8))
+        scene = Scene(MAYBE_RESTORED, OWN, NO_VOTE, silent).then(Confirmed(8))
         assert scene.ask() == scene.wait(2.75).ask() == "awaiting-sentry"
-        assert (scene.silent, scene.verifier.height_of(Outcome.WAIT)) == (["2"], 8)
+        assert (scene.silent, scene.filters.height_of(Outcome.WAIT)) == (["2"], 8)
         assert scene.wait(0.25).ask() == "confirmed"
-        assert (scene.silent, scene.verifier.height_of(Outcome.WAIT)) == ([], None)
+        assert (scene.silent, scene.filters.height_of(Outcome.WAIT)) == ([], None)
 
     def test_two_nodes_do_not_restart_each_others_wait(self):
-        scene = Scene(Intact, SILENT)
+        scene = Scene(INTACT, SILENT)
         for _ in range(3):
             assert scene.ask() == scene.ask(NEXT) == "awaiting-sentry"
             scene.wait(1)
-        assert (scene.ask(), scene.kind) == ("next-height", Verified)
+        assert (scene.ask(), scene.kind) == ("next-height", VERIFIED)
 
     def test_only_the_sentry_that_timed_out_is_not_awaited_again(self):
-        scene = Scene(MaybeRestored, SILENT, NO_VOTE)
+        scene = Scene(MAYBE_RESTORED, SILENT, NO_VOTE)
         assert [scene.ask_patiently(), scene.ask(NEXT)] == ["awaiting-proof", "awaiting-sentry"]
         assert scene.show(SILENT, sentry(9)).ask(NEXT) == "awaiting-proof"
 
     def test_sentry_does_not_time_out_on_a_height_that_it_has_committed(self):
-        scene = Scene(Intact, COMMITTED)
+        scene = Scene(INTACT, COMMITTED)
         assert [scene.ask_patiently(), scene.ask(NEXT)] == ["already-committed", "awaiting-sentry"]
 
     @pytest.mark.parametrize(
@@ -341,7 +376,7 @@ class TestSilentSentry:
         ],
     )
     def test_sentry_is_awaited_again_after_a_sign_of_life_or_an_interruption(self, recover):
-        scene = Scene(MaybeRestored, [VoteObservation(voted=LAST)])
+        scene = Scene(MAYBE_RESTORED, [VoteObservation(voted=LAST)])
         assert scene.ask_patiently() == scene.show([VoteObservation(voted=LAST)]).ask(NEXT) == "no-proof"
         assert scene.silent == []
         recover(scene)
@@ -365,13 +400,13 @@ BEFORE, AFTER = RESET_AT + 0.5, RESET_AT + 1.0
 )
 def test_sentry_that_may_predate_a_reset_is_silent(is_exact, node, counts):
     scene = Scene(
-        MaybeRestored, [node], reset=WatermarkReset(RESET_AT) if is_exact else WatermarkReset(RESET_AT, is_exact=False)
+        MAYBE_RESTORED, [node], reset=WatermarkReset(RESET_AT) if is_exact else WatermarkReset(RESET_AT, is_exact=False)
     )
     assert scene.ask_patiently() == ("already-committed" if counts else "no-proof")
 
 
 def test_sentry_that_has_been_halted_since_before_a_reset_counts():
-    scene = Scene(MaybeRestored, sentry(made=BEFORE, needs_key=True), reset=WatermarkReset(RESET_AT))
+    scene = Scene(MAYBE_RESTORED, sentry(made=BEFORE, needs_key=True), reset=WatermarkReset(RESET_AT))
     assert scene.ask() == "key-needed"
 
 

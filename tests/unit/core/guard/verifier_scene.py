@@ -1,4 +1,4 @@
-"""A guard's verifier, with a host and clocks that the test controls."""
+"""A guard's verifier and filters, with a host and clocks that the test controls."""
 
 from msgspec.structs import replace
 
@@ -6,16 +6,17 @@ from cmkms.core.guard.liveness_marker import Mark
 from cmkms.core.guard.messages import digest_of
 from cmkms.core.guard.observation import ChainObservation, VoteObservation
 from cmkms.core.guard.status import GuardPhase, GuardStatus, ObservedGuard, reported_when_armed
-from cmkms.core.guard.trust import Intact, Unproven
-from cmkms.core.guard.verdict import Outcome
 from cmkms.core.guard.verification import GuardClocks, GuardVerifier
 from cmkms.core.votes.hrs import Step
+from cmkms.replica.filters.verdict import Outcome, TrustState
+from cmkms.replica.filters.vote_filters import VoteFilters
 from cmkms.replica.home.offline_host import OfflineHost
 from tests.support.guard_records import CHAIN, KEY_HASH, NOW, hrs, precommit, prevote, record, request
 from tests.support.voters import first, member
 
 GAP, LAST, ASKED, NEXT = hrs(5, 0, 3), hrs(7, 0, 3), hrs(8, 1, 2), hrs(9, 0, 2)
 HEARTBEAT_SECONDS = 0.25
+VERIFIED, INTACT, MAYBE_RESTORED, UNPROVEN = TrustState
 
 
 def tip(newest=7, **more):
@@ -49,13 +50,15 @@ class Marker:
 class Scene(OfflineHost):
     """Guard "a" of three, which last voted at `mark`. Each of `nodes` holds the responses of one endpoint in `rpc`."""
 
-    def __init__(self, kind, *nodes, mark=LAST, reset=None, has_node=True, stopped=1):
+    def __init__(self, kind, *nodes, mark=LAST, reset=None, has_node=True, stopped=1, filters=None):
         self.now, self.skew = 100.0, 0.0
         self.roster, self.reset, self.peer_guards = first("abc", 2), reset, {}
         self.node_names = tuple(map(str, range(len(nodes))))
         self.queries, self.logged, self.announcements = [], [], 0
-        self.record = replace(record(mark), is_unproven=kind is Unproven)
-        self.marker = Marker(Mark(self.record.sequence, self.now - stopped) if kind is Intact else None)
+        self.record = replace(record(mark), is_unproven=kind is UNPROVEN)
+        self.marker = Marker(Mark(self.record.sequence, self.now - stopped) if kind is INTACT else None)
+        self.identifying = ()
+        self.filters = filters or VoteFilters(self, lambda: self.now)
         self.verifier = GuardVerifier(CHAIN, GuardClocks(lambda: self.time + self.skew, lambda: self.now), self)
         self.verifier.start(self.record, self.marker, self.record.sequence)
         if has_node:
@@ -78,7 +81,7 @@ class Scene(OfflineHost):
 
     @property
     def kind(self):
-        return type(self.verifier.trust)
+        return self.filters.state
 
     @property
     def claim(self):
@@ -86,8 +89,8 @@ class Scene(OfflineHost):
 
     @property
     def silent(self):
-        case = self.verifier.case(self.record, self.verifier.verdict.hrs)
-        return sorted(case.silent) if self.verifier.height_of(Outcome.WAIT) else []
+        case = self.filters.case(self.record, self.filters.verdict.hrs)
+        return sorted(case.silent) if self.filters.height_of(Outcome.WAIT) else []
 
     def peer(self, name, at, holds=None, *, is_sure=True, **more):
         initial, digest = reported_when_armed(sure_since=1 if is_sure else None), digest_of(holds) if holds else b""
@@ -98,6 +101,10 @@ class Scene(OfflineHost):
     def then(self, *events):
         for event in events:
             self.verifier.apply(event)
+        return self
+
+    def repeat(self, height):
+        self.filters.note_repeat(height)
         return self
 
     def tick(self, *, is_served=True):
@@ -131,7 +138,7 @@ class Scene(OfflineHost):
     def ask(self, asked=ASKED):
         """Request a vote, and return the name of the rule that decides it."""
         self.check(asked)
-        return self.verifier.verdict.rule.name
+        return self.filters.verdict.rule.name
 
     def ask_patiently(self, asked=ASKED):
         self.ask(asked)

@@ -1,4 +1,4 @@
-"""The facts about a vote request that the rules in `verification_rules.py` refer to. This reads no clock or file."""
+"""The facts about a vote request that the rules in `rules.py` refer to. This reads no clock or file."""
 
 from __future__ import annotations
 
@@ -6,16 +6,21 @@ from typing import Final
 
 from msgspec import Struct
 
-from cmkms.core.guard.trust import Unproven, Unverified, has_lost_nothing
-from cmkms.core.guard.watermark_reset import WatermarkReset
+from cmkms.core.guard.observation import ByNode, ChainObservation
+from cmkms.core.guard.proof_rule import may_accept
+from cmkms.core.guard.trust import Trust
 from cmkms.core.votes.hrs import HRS, NEVER
+from cmkms.replica.filters.inquiry import Inquiry
+from cmkms.replica.filters.watermark_reset import WatermarkReset
 
 
 class LocalKnowledge(Struct, frozen=True):
-    """What a guard knows without consulting the chain.
+    """What a replica knows about a key, whether or not its guard is verified.
 
     Attributes:
         endpoints: The names of the nodes in `rpc`.
+        identifying: See `FilterHost`.
+        nodes: Each node's latest blocks. Only `is_own` and `needs_key` outlast an interruption.
         reached: The highest HRS that the other guards have accepted, or None if too few of them can tell.
         reset: The last watermark reset, or None if there is no record of one.
         is_freshly_reset: Whether the watermark is still where that reset put it.
@@ -23,26 +28,38 @@ class LocalKnowledge(Struct, frozen=True):
 
     watermark: HRS
     endpoints: tuple[str, ...]
+    identifying: frozenset[str]
+    nodes: ByNode[ChainObservation]
     reached: HRS | None
     reset: WatermarkReset | None
     is_freshly_reset: bool
 
 
+def has_new_block(trust: Trust, height: int) -> bool:
+    """Return True if a new block ends the guard's doubts at `height`."""
+    if trust.watch.covers(height):
+        return True
+    return not trust.had_other_signer and trust.earlier_watch.covers(height)
+
+
 class Case:
     """A request for a vote at `asked`, with everything that bears on it at the monotonic time `now`."""
 
-    def __init__(self, trust: Unverified, known: LocalKnowledge, asked: HRS, now: float) -> None:
-        self._trust, self._known = trust, known
+    def __init__(self, trust: Trust, inquiry: Inquiry, known: LocalKnowledge, asked: HRS, now: float) -> None:
+        self._known = known
+        self.trust: Final = trust
+        self.now: Final = now
         self.asked: Final = asked
-        self.inquiry: Final = trust.inquiry
-        self.is_intact: Final = has_lost_nothing(trust)
+        self.inquiry: Final = inquiry
+        self.is_intact: Final = not trust.has_doubt
+        self.is_allowed: Final = may_accept(trust, asked.height, known.endpoints)
         self.waited: Final = now - dict(self.inquiry.requested).get(asked.height, now)
         self._nodes = {
             name: node
-            for name, node in trust.nodes
+            for name, node in known.nodes
             if known.reset is None or not known.reset.may_be_on_old_chain(node, asked.height)
         }
-        self.sentries: Final = frozenset(known.endpoints) - {name for name, node in trust.nodes if node.is_own}
+        self.sentries: Final = frozenset(known.endpoints) - {name for name, node in known.nodes if node.is_own}
         """The validator's own node is blocked on this very request, so no vote waits for it."""
         rounds = {name: at[1] for name, at in self.inquiry.positions if at is not None and at[0] == asked.height}
         self.may_be_halted: Final = bool(rounds)
@@ -50,9 +67,7 @@ class Case:
         self.silent: Final = self.sentries - {name for name, reached in rounds.items() if reached >= asked.round}
         """The sentries that do not show the votes: they have not responded, are behind or are on another chain."""
         self.have_all_responded: Final = bool(self.sentries) and not self.silent
-        self.is_complete: Final = self.is_intact or (
-            self.inquiry.is_settled(asked.height) and not self.has_unknown_vote
-        )
+        self.is_complete: Final = self.is_intact or (has_new_block(trust, asked.height) and not self.has_unknown_vote)
         """Whether the guard has lost no votes at this height or above."""
         self.needs_proof: Final = bool(self.sentries) and not self.is_complete
         """Whether the guard is barred from continuing from its own record."""
@@ -79,9 +94,8 @@ class Case:
     @property
     def is_confirmed(self) -> bool:
         """Whether an operator has vouched for this height, directly or by resetting the watermark."""
-        confirmed = self.inquiry.confirmed
         is_reset = self.is_intact and self._known.is_freshly_reset
-        return is_reset or (confirmed is not None and confirmed <= self.asked.height)
+        return is_reset or self.trust.is_confirmed(self.asked.height)
 
     # ------------------------------------------------------------------------------------------------------- the record
 
@@ -91,8 +105,14 @@ class Case:
         return {node.needs_key for node in self._nodes.values()} - {None} == {True}
 
     @property
+    def is_identifying(self) -> bool:
+        """Whether an endpoint may yet turn out to be the validator's own node, or show that the chain needs the key."""
+        identified = {name for name, node in self._known.nodes if node.is_own or node.needs_key is not None}
+        return bool(self._known.identifying - identified)
+
+    @property
     def needs_key(self) -> bool:
-        """Like `may_need_key`, but every sentry must say so."""
+        """Whether every sentry has said that the chain cannot advance without this key."""
         return self.sentries <= {name for name, node in self._nodes.items() if node.needs_key}
 
     @property
@@ -108,7 +128,10 @@ class Case:
         If another signer had the key, only a repeated request for the last vote suggests that there is no later one.
         Before the first block there is none to repeat, so the height is given up only if the chain can do without it.
         """
-        last, height = self._last_vote.height, self.asked.height
+        last = self._last_vote.height
+        height = self.asked.height
+        if height <= last or height == self.inquiry.opened:
+            return True
         is_launch = not last and all(node.needs_key is not False for node in self._nodes.values())
-        is_last_known = not isinstance(self._trust, Unproven) or self.inquiry.repeated == last or is_launch
-        return height <= last or height == self.inquiry.opened or (is_last_known and last in {height - 1, NEVER.height})
+        is_last_known = not self.trust.had_other_signer or self.inquiry.repeated == last or is_launch
+        return is_last_known and last in {height - 1, NEVER.height}

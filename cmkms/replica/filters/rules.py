@@ -1,9 +1,7 @@
-"""The decision table for a vote above the watermark of an unverified guard.
+"""The filters for an unverified guard's votes, as a table. The first row that applies is the verdict.
 
-A guard that may have lost votes needs positive proof that a height is unsigned: a new block, or an operator's
-confirmation. The votes that a sentry shows can only stop it. The two exceptions are a chain that cannot advance without
-the key (`key-needed`), and an `rpc` setting without a sentry. The first row of `RULES` that applies decides the vote,
-and `vote_case.py` defines the terms that the rows use.
+A row either objects to the vote, or ends the search for an objection and names the reason. No row can admit a vote: the
+guard applies `core/guard/proof_rule.py` afterward, whatever the verdict. `vote_case.py` defines the rows' terms.
 """
 
 from __future__ import annotations
@@ -11,8 +9,8 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import Final
 
-from cmkms.core.guard.verdict import Outcome, Rule, Verdict
-from cmkms.core.guard.vote_case import Case
+from cmkms.replica.filters.verdict import Outcome, Rule, Verdict
+from cmkms.replica.filters.vote_case import Case
 
 PATIENCE_SECONDS: Final = 3.0
 """How long a vote waits for a sentry to respond before the remaining rules are applied without it."""
@@ -35,7 +33,7 @@ RULES: Final = (
         "new-block",
         Outcome.VERIFY,
         "a new block shows that this height began after the last interruption, and no unknown vote was seen",
-        lambda case: case.inquiry.watch.covers(case.asked.height) and not case.has_unknown_vote,
+        lambda case: case.trust.watch.covers(case.asked.height) and not case.has_unknown_vote,
     ),
     Row(
         "already-committed",
@@ -70,8 +68,8 @@ RULES: Final = (
     Row(
         "awaiting-proof",
         Outcome.WAIT,
-        "the guard needs proof, and either a sentry is at this height or the chain cannot advance without this key",
-        lambda case: case.needs_proof and (case.may_be_halted or case.may_need_key),
+        "the guard needs proof, and either a sentry is at this height or the chain may be waiting for this key",
+        lambda case: case.needs_proof and (case.may_be_halted or case.may_need_key or case.is_identifying),
     ),
     Row(
         "no-proof",
@@ -101,4 +99,6 @@ RULES: Final = (
 
 
 def judge(case: Case) -> Verdict:
-    return Verdict(next(row for row in RULES if row.applies(case)), case.asked)
+    """Return the first row that applies. A vote that the proof rule forbids always gets a row that says why."""
+    rows = (row for row in RULES if case.is_allowed or row.outcome is not Outcome.VERIFY)
+    return Verdict(next(row for row in rows if row.applies(case)), case.asked)

@@ -1,0 +1,86 @@
+"""Decide when a vote that one guard has imported from another signer must make the other guards unproven too.
+
+That signer may have signed more than its state file shows, and the other guards could form a quorum by themselves. The
+replica therefore reclaims the key, which reaches every guard, even one that is offline.
+
+The reclaim waits until a quorum reports that the key is ours. Otherwise, a replica that has missed an export could undo
+it by importing a file.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Collection
+
+from cmkms.core.guard.custody import NEVER_TRANSFERRED, Custody, Holder, next_custody
+from cmkms.core.guard.guard import Guard
+from cmkms.core.guard.record_format import GuardRecord
+from cmkms.core.guard.roster import Roster, Watermark
+from cmkms.core.guard.status import GuardStatus
+
+
+class ImportedVote:
+    """Follows the last import of the guard that was opened with `record`. Each import causes at most one reclaim."""
+
+    def __init__(self, record: GuardRecord | None) -> None:
+        self._vote: Watermark | None = None
+        self.is_open = False
+        """Whether a peer that lacks the vote would have to be told."""
+        self.needs_reclaim = False
+        """Whether a peer has lacked the vote. The peer may have copied the vote since, but not the doubt."""
+        if record is not None and record.is_unproven:
+            # The vote may have been imported while the replica was stopped, or just before a crash.
+            self.note(Watermark(record.hrs, record.sign_bytes))
+
+    def note(self, vote: Watermark) -> None:
+        """Take note of the vote in a state file. Call this before the peers can learn its signature."""
+        if vote != self._vote:
+            self._vote = vote
+            self.is_open = True
+
+    def compare(self, record: GuardRecord, peers: Collection[GuardStatus]) -> None:
+        """Update `needs_reclaim` from the reports of the other members."""
+        if not record.is_unproven:
+            self._close()  # The guard has had proof since, or the key must be reclaimed anyway.
+        if self._vote is None or not self.is_open:
+            return
+        for peer in peers:
+            has_reclaim_coming = (peer.custody or NEVER_TRANSFERRED) < record.custody
+            if not has_reclaim_coming and not peer.knows(self._vote.hrs, self._vote.sign_bytes):
+                self.needs_reclaim = True
+
+    def reclaim(self, guard: Guard, roster: Roster, peers: Collection[GuardStatus]) -> bool:
+        """Reclaim the key unless that has to wait, and return True if it was reclaimed. May raise `DiskError`."""
+        record = guard.record
+        if record is None or not _is_ours_by_quorum(record.custody, roster, peers):
+            return False
+        # The peers follow only a counter above their own, which may be ahead of this guard's.
+        reported = [peer.custody or NEVER_TRANSFERRED for peer in peers]
+        latest = next_custody(record.custody, reported, believes=1, is_served=False)
+        guard.adopt_custody(latest.transferred(Holder.OURS))
+        self._close()
+        return True
+
+    def _close(self) -> None:
+        self.is_open = False
+        self.needs_reclaim = False
+
+
+def reports_needed(own: Custody, roster: Roster, peers: Collection[GuardStatus], *, has_state_file: bool) -> int:
+    """Return how many peers must report a reclaim. The one that follows an import has only a single report at first.
+
+    Where the roster requires two, a guard that adopts a false report would supply the second one itself. It may do so
+    only if the reclaim cannot undo an export, or if its own operator has supplied a state file too.
+    """
+    if not _is_ours_by_quorum(own, roster, peers):
+        return roster.believes
+    # If every member has reached our counter, any export from now on gets at least the next one, and wins a tie.
+    is_everyone_connected = 1 + len(peers) == len(roster.members)
+    leads = {(peer.custody or NEVER_TRANSFERRED).counter - own.counter for peer in peers}
+    loses_to_any_export = is_everyone_connected and leads <= {0, 1}
+    return 1 if loses_to_any_export or has_state_file else roster.believes
+
+
+def _is_ours_by_quorum(own: Custody, roster: Roster, peers: Collection[GuardStatus]) -> bool:
+    """Return True if a quorum is connected and none of it has stopped signing, so that a reclaim resumes nothing."""
+    has_quorum = 1 + len(peers) >= roster.needed
+    return has_quorum and own.is_ours and all(peer.is_ours for peer in peers)

@@ -1,0 +1,51 @@
+"""What the filters have learned since a guard's last interruption. None of it is proof."""
+
+from __future__ import annotations
+
+from msgspec import Struct
+from msgspec.structs import replace
+
+from cmkms.core.guard.observation import ByNode, VoteObservation, with_node
+from cmkms.core.votes.hrs import HRS
+
+
+class Inquiry(Struct, frozen=True, kw_only=True):
+    """The state of the filters while a guard is unverified. Times are monotonic, and None means that there is none yet.
+
+    Attributes:
+        positions: Each sentry's latest `VoteObservation.position`.
+        seen: The latest vote by this key that a node has shown.
+        requested: When each of the most recent heights was first requested.
+        timed_out: The sentries for which a vote's wait has expired. Later heights do not wait for them.
+        opened: The last height that an operator has confirmed, even if the node was lost since. It counts as the next
+            height.
+        repeated: A height at which the node has requested the key's last vote again.
+        skipped: The height that the guard gave up, so that it can sign the next one.
+        withheld: The height that an operator would have to confirm, if a vote was held or refused for lack of proof.
+    """
+
+    positions: ByNode[tuple[int, int] | None] = ()
+    seen: HRS | None = None
+    requested: tuple[tuple[int, float], ...] = ()
+    timed_out: frozenset[str] = frozenset()
+    opened: int | None = None
+    repeated: int | None = None
+    skipped: int | None = None
+    withheld: int | None = None
+
+    def interrupted(self) -> Inquiry:
+        """Return what outlasts an interruption. A vote that was shown stays signed."""
+        return Inquiry(seen=self.seen, withheld=self.withheld)
+
+    def reconnected(self, *, has_node: bool) -> Inquiry:
+        """Return what outlasts the loss of the node, or its return."""
+        # A repeated request can arrive before the report that its node has connected.
+        repeated = self.repeated if has_node else None
+        return replace(self.interrupted(), opened=self.opened, repeated=repeated)
+
+    def with_votes(self, name: str, shown: VoteObservation) -> Inquiry:
+        inquiry = replace(self, positions=with_node(self.positions, name, shown.position))
+        if shown.voted is not None and (self.seen is None or shown.voted > self.seen):
+            # A sentry that shows a new vote has evidently recovered, and may show more.
+            return replace(inquiry, seen=shown.voted, timed_out=frozenset())
+        return inquiry

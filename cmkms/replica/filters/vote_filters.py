@@ -1,0 +1,239 @@
+"""Apply the filters to an interrupted guard's votes, until one of them passes and the guard is verified.
+
+The filters look for another signer or a lost vote where the proof rule cannot rule one out. They also choose between
+holding and refusing a vote that lacks proof, and name the reason for the status and the log. They cannot reach the
+guard: it tells them what happens, and asks them only for objections.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Mapping, Sequence
+from typing import Final, Protocol
+
+from msgspec.structs import replace
+
+from cmkms.core.guard.host import Objection
+from cmkms.core.guard.observation import ByNode, ChainObservation, VoteObservation, with_node
+from cmkms.core.guard.peer_recovery import intact_reports
+from cmkms.core.guard.record_format import GuardRecord
+from cmkms.core.guard.roster import Roster, Watermark
+from cmkms.core.guard.status import ObservedGuard
+from cmkms.core.guard.trust import Trust, trust_at_start
+from cmkms.core.guard.trust_transitions import (
+    CaughtUp,
+    Confirmed,
+    Event,
+    Interruption,
+    Observed,
+    TipSeen,
+    Vouched,
+    WatermarkLowered,
+)
+from cmkms.core.votes.hrs import HRS, MAX_HEIGHT
+from cmkms.replica.filters.inquiry import Inquiry
+from cmkms.replica.filters.rules import AWAITING_SENTRY, LAST_RESORT, PATIENCE_SECONDS, judge
+from cmkms.replica.filters.verdict import Outcome, TrustState, Verdict
+from cmkms.replica.filters.vote_case import Case, LocalKnowledge, has_new_block
+from cmkms.replica.filters.watermark_reset import WatermarkReset
+
+_MAX_REQUESTED: Final = 64
+"""How many heights keep their own waiting time. Each node waits at only one."""
+
+
+class FilterHost(Protocol):
+    """The interface through which the filters read their replica's state and report their verdicts."""
+
+    @property
+    def peer_guards(self) -> Mapping[str, ObservedGuard]: ...
+
+    @property
+    def roster(self) -> Roster | None: ...
+
+    @property
+    def node_names(self) -> Sequence[str]: ...
+
+    @property
+    def identifying(self) -> Sequence[str]:
+        """The endpoints that respond, and may yet prove to be the validator's own node or to need the key."""
+
+    @property
+    def reset(self) -> WatermarkReset | None:
+        """The most recent watermark reset, or None if the home has no record of one."""
+
+    def ask_nodes(self, height: int, /) -> None:
+        """Query the nodes immediately for this key's signatures at `height`."""
+
+    def status_changed(self) -> None: ...
+
+    def decided(self, verdict: Verdict, /) -> None:
+        """Report that an unverified guard has accepted or skipped a height."""
+
+
+class VoteFilters:
+    """The `Filters` of one running guard. `clock` is the guard's monotonic clock."""
+
+    def __init__(self, host: FilterHost, clock: Callable[[], float]) -> None:
+        self._host = host
+        self._clock = clock
+        self._trust = trust_at_start(clock())
+        """A copy of the guard's trust, as of its last event."""
+        self._nodes: ByNode[ChainObservation] = ()
+        self._inquiry = Inquiry()
+        self.verdict: Verdict | None = None
+        """The verdict on the last vote that needed one, or None if there is none."""
+        self.is_verified = False
+        """Whether a vote has passed since the last interruption. Later votes are not filtered."""
+
+    # ----------------------------------------------------------------------------------------------------------- events
+
+    def follow(self, event: Event, trust: Trust, /) -> None:
+        had_node = self._trust.has_node
+        self._trust = trust
+        if trust.has_node != had_node:
+            self._restart(self._inquiry.reconnected(has_node=trust.has_node))
+        elif isinstance(event, Vouched | WatermarkLowered):
+            self._restart(Inquiry())  # Any vote that was shown may be from the chain before a reset.
+            self.verdict = None
+        elif isinstance(event, Interruption):
+            self._restart(self._inquiry.interrupted())
+        elif not self.is_verified:
+            self._note_evidence(event)
+
+        match event:
+            case Observed(node=name, observation=ChainObservation() as node):
+                self._nodes = with_node(self._nodes, name, node)
+            case WatermarkLowered():
+                self._nodes = ()
+
+    def _restart(self, inquiry: Inquiry) -> None:
+        self.is_verified = False
+        self._inquiry = inquiry
+        # Remember that the chain needed the key, so that a vote is held rather than refused if the sentries are down.
+        self._nodes = tuple(
+            (name, ChainObservation(node.chain_id, 0, is_own=node.is_own, needs_key=node.needs_key))
+            for name, node in self._nodes
+        )
+        if self.height_of(Outcome.SKIP) is None:
+            self.verdict = None  # A refusal stays in the status, because the chain may be halted by it.
+
+    def _note_evidence(self, event: Event) -> None:
+        inquiry = self._inquiry
+        match event:
+            case Observed(node=name, observation=VoteObservation() as shown):
+                self._inquiry = inquiry.with_votes(name, shown)
+            case TipSeen(observation=node) if self._trust.has_node and not node.is_lagging:
+                if has_new_block(self._trust, node.dated + 1):
+                    self._inquiry = replace(inquiry, withheld=None)
+            case CaughtUp():
+                self._inquiry = replace(inquiry, withheld=None)
+            case Confirmed(height=height):
+                self._inquiry = replace(inquiry, opened=height, skipped=None, withheld=None)
+                self.verdict = None
+
+    def note_repeat(self, height: int) -> None:
+        """Note that the node has requested the key's last vote again, so the chain has not advanced beyond `height`."""
+        if not self.is_verified:
+            self._inquiry = replace(self._inquiry, repeated=height)
+
+    # ------------------------------------------------------------------------------------------------------------ votes
+
+    def prepare(self, record: GuardRecord, asked: HRS, /) -> None:
+        if self.is_verified:
+            return
+        if asked.height == record.hrs.height:
+            self.note_repeat(asked.height)
+        if record.custody.is_ours and asked > record.hrs:
+            self._host.ask_nodes(asked.height)
+
+    def objection(self, record: GuardRecord, asked: HRS, /) -> Objection | None:
+        if self.is_verified:
+            return None
+        case = self.case(record, asked)
+        verdict = judge(case)
+        rule = verdict.rule
+        before, self.verdict = self.verdict, verdict
+        self.is_verified = rule.outcome is Outcome.VERIFY
+        self._inquiry = Inquiry() if self.is_verified else _after_objection(case, verdict)
+        if rule.outcome is Outcome.WAIT:
+            return Objection(rule.name, is_final=False)
+        if before is None or (before.rule, before.hrs.height) != (rule, asked.height):
+            self._host.decided(verdict)
+        self._host.status_changed()
+        return None if self.is_verified else Objection(rule.name, is_final=True)
+
+    # ---------------------------------------------------------------------------------------------------------- queries
+
+    @property
+    def skipped(self) -> int | None:
+        return self._inquiry.skipped
+
+    @property
+    def withheld(self) -> int | None:
+        return self._inquiry.withheld
+
+    @property
+    def shown_vote(self) -> HRS | None:
+        """The latest vote by this key that a node has shown to the unverified guard."""
+        return self._inquiry.seen
+
+    @property
+    def state(self) -> TrustState:
+        if self._trust.had_other_signer:
+            return TrustState.UNPROVEN
+        if self._trust.may_have_lost_votes:
+            return TrustState.MAYBE_RESTORED
+        return TrustState.VERIFIED if self.is_verified else TrustState.INTACT
+
+    @property
+    def awaits_block(self) -> bool:
+        """Whether the nodes should be watched for a new block, so that the proof is there before a vote needs it."""
+        return not self.is_verified and self._trust.has_node and self._trust.watch.new_block is None
+
+    def height_of(self, outcome: Outcome) -> int | None:
+        """Return the height of the last verdict, or None if it had a different outcome."""
+        verdict = self.verdict
+        return verdict.hrs.height if verdict is not None and verdict.rule.outcome is outcome else None
+
+    def case(self, record: GuardRecord, asked: HRS) -> Case:
+        """Return the facts on which an unverified guard would decide a vote at `asked` now."""
+        roster = self._host.roster
+        known = LocalKnowledge(
+            watermark=record.hrs,
+            endpoints=tuple(self._host.node_names),
+            identifying=frozenset(self._host.identifying),
+            nodes=self._nodes,
+            reached=None if roster is None else self._reached_by_peers(roster),
+            reset=self._host.reset,
+            is_freshly_reset=roster is not None and roster.lowered and roster.begins == Watermark(record.hrs),
+        )
+        return Case(self._trust, self._inquiry, known, asked, self._clock())
+
+    def _reached_by_peers(self, roster: Roster) -> HRS | None:
+        """Return the highest HRS that enough intact peers report for one of them to be honest."""
+        watermarks = sorted(report.hrs for report in intact_reports(roster, self._host.peer_guards))
+        return watermarks[-roster.believes] if len(watermarks) >= roster.believes else None
+
+
+def _after_objection(case: Case, verdict: Verdict) -> Inquiry:
+    """Return the inquiry after a vote was held or refused."""
+    before = case.inquiry
+    height = case.asked.height
+    requested = before.requested
+    if height not in dict(requested):
+        requested = (*requested, (height, case.now))
+    has_expired = case.waited >= PATIENCE_SECONDS and not case.is_committed
+    timed_out = case.silent if has_expired else before.timed_out & case.silent
+    inquiry = replace(before, requested=requested[-_MAX_REQUESTED:], timed_out=timed_out)
+    if verdict.rule is LAST_RESORT:
+        return replace(inquiry, skipped=height, withheld=None)
+
+    is_brief_wait = verdict.rule is AWAITING_SENTRY and len(requested) == 1
+    if is_brief_wait or not case.needs_proof:
+        return inquiry
+    if before.seen is not None and case.has_unknown_vote:
+        # Never invite an operator to confirm a height at which the key is known to have cast a lost vote.
+        first_unsigned = max(height, before.seen.height + 1)
+        return replace(inquiry, withheld=min(first_unsigned, MAX_HEIGHT))
+    if case.is_committed and has_new_block(case.trust, MAX_HEIGHT):
+        return inquiry  # The node is merely behind, and will reach a height for which the guard has proof.
+    return replace(inquiry, withheld=height)

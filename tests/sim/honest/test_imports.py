@@ -1,0 +1,156 @@
+"""A state file that is imported on one replica makes every guard need proof.
+
+The cluster has signed up to height 3. The file ends at 5, but the other signer may have voted at 6, and the sentry is
+silent.
+"""
+
+import pytest
+from msgspec.structs import replace
+
+from cmkms.core.guard.custody import NEVER_TRANSFERRED, Custody
+from cmkms.core.guard.disk_operations import Disk
+from cmkms.replica.home.guard_recovery import import_state
+from tests.sim.cluster.operators import change, copy_state, home_alone, renew_guard, write_state
+from tests.sim.cluster.shorthands import restart, stop_node
+from tests.sim.honest.shorthands import do, signing
+from tests.support.votes import prevote
+
+
+def idle(folder, *deployment):
+    life = signing(folder, *deployment)
+    life.chain.trouble = "silent"
+    stop_node(life.cluster)
+    return life
+
+
+def hand_over(life, height=5, name="node-0"):
+    """Put the file into a running replica's home, and wait as `cmkms cluster activate --from` does."""
+    host = life.cluster.hosts[name]
+    copy_state(host, height)
+    life.cluster.run(5, until=lambda: not host.files.state_file.exists())
+    return not host.files.state_file.exists()
+
+
+def import_while_stopped(life, write=copy_state):
+    """Run `cmkms state import`, which leaves no state file in the home."""
+    host = life.cluster.hosts["node-0"]
+    if host.process is not None:
+        life.cluster.kill(host.name)
+    write(host, 5)
+    with home_alone(host) as files:
+        import_state(replace(files, members=host.names), Disk(), files.state_file)
+    host.files.state_file.unlink()
+    life.cluster.start(host.name)
+
+
+def import_without_a_signature(life):
+    import_while_stopped(life, write_state)
+
+
+def copy_while_stopped(life):
+    life.cluster.kill("node-0")
+    copy_state(life.cluster.hosts["node-0"], 5)
+    life.cluster.start("node-0")
+
+
+def records(life):
+    life.cluster.run(4)
+    return [process.chain.guard.record for process in life.cluster.running]
+
+
+@pytest.mark.parametrize("deployment", [(3, 0), (3, 2), (5, 4)], ids=str)
+@pytest.mark.parametrize("give", [hand_over, import_while_stopped, copy_while_stopped, import_without_a_signature])
+def test_every_guard_becomes_unproven_by_a_single_reclaim(tmp_path, deployment, give):
+    life = idle(tmp_path, *deployment)
+    give(life)
+    assert {(record.is_unproven, record.custody.counter) for record in records(life)} == {(True, 1)}
+    assert not life.ask(prevote(6))
+
+
+@pytest.mark.parametrize("deployment", [(3, 0), (5, 4)], ids=str)
+def test_import_is_complete_only_once_a_majority_is_unproven(tmp_path, deployment):
+    life = idle(tmp_path, *deployment)
+    assert hand_over(life)
+    assert 2 * sum(process.chain.guard.record.is_unproven for process in life.cluster.running) > deployment[0]
+
+
+def test_four_of_five_shares_with_a_member_offline_need_the_file_on_a_second_replica(tmp_path):
+    life = idle(tmp_path, 5, 4)
+    life.cluster.kill("node-4")
+    assert not hand_over(life)
+    assert hand_over(life, name="node-1")
+    assert all(record.is_unproven for record in records(life))
+    assert not life.cluster.hosts["node-0"].files.state_file.exists()
+
+
+@pytest.mark.parametrize(("counter", "adopted"), [(1, 1), (2, 0)])
+def test_single_report_is_followed_only_if_a_concurrent_export_would_win(tmp_path, counter, adopted):
+    life = idle(tmp_path, 3, 3)
+    life.cluster.running[0].chain.guard.adopt_custody(Custody(counter))
+    assert [record.custody.counter for record in records(life)] == [counter, adopted, adopted]
+
+
+def test_guard_that_was_offline_learns_of_it_without_the_importing_replica(tmp_path):
+    life = idle(tmp_path)
+    life.cluster.kill("node-2")
+    assert hand_over(life)
+    life.cluster.kill("node-0")
+    life.cluster.start("node-2")
+    assert all(record.is_unproven for record in records(life))
+
+
+def test_replaced_guard_learns_of_it(tmp_path):
+    life = idle(tmp_path)
+    assert hand_over(life)
+    renew_guard(life.cluster, "node-2")
+    change(life.cluster, "node-0")
+    assert all(record.armed and record.is_unproven for record in records(life))
+
+
+def test_replica_that_missed_a_reclaim_still_reaches_the_others(tmp_path):
+    life = idle(tmp_path)
+    life.cluster.kill("node-0")
+    life.cluster.running[0].chain.export_key()
+    life.cluster.run(3)
+    life.cluster.running[0].chain.reclaim_key()
+    life.cluster.run(3)
+    do(life, "open", height=4)
+    assert life.ask(prevote(4))
+    stop_node(life.cluster)
+    import_while_stopped(life)
+    assert all(record.is_unproven for record in records(life))
+
+
+def test_replica_that_missed_an_export_does_not_undo_it(tmp_path):
+    life = idle(tmp_path)
+    life.cluster.isolate("node-0")
+    life.cluster.run(5)
+    life.cluster.process("node-1").chain.export_key()
+    assert not any(hand_over(life, height=height) for height in (5, 6, 7))
+    life.cluster.heal()
+    life.cluster.run(10)
+    assert all(record.is_exported for record in records(life))
+
+
+def test_second_import_voids_a_confirmation_on_every_guard(tmp_path):
+    life = idle(tmp_path)
+    assert hand_over(life, height=4)
+    do(life, "open", height=6)
+    assert hand_over(life)
+    assert not life.ask(prevote(6))
+
+
+def test_confirmation_ends_the_doubt_even_after_a_restart(tmp_path):
+    life = idle(tmp_path)
+    assert hand_over(life)
+    life.cluster.run(1)
+    restart(life.cluster)
+    do(life, "open", height=6)
+    assert life.ask(prevote(6))
+    assert {record.custody.counter for record in records(life)} == {1}
+
+
+def test_file_that_the_cluster_has_passed_interrupts_nothing(tmp_path):
+    life = idle(tmp_path)
+    assert hand_over(life, height=2)
+    assert {(record.is_unproven, record.custody) for record in records(life)} == {(False, NEVER_TRANSFERRED)}

@@ -1,0 +1,101 @@
+"""The proof rule by itself, and that no filter can get a vote past it."""
+
+from types import SimpleNamespace
+
+import pytest
+
+from cmkms.core.guard.decide import Accepted, Blocked, Refused
+from cmkms.core.guard.trust_transitions import Confirmed, Interrupted, WatermarkLowered
+from cmkms.replica.home.offline_host import NoFilters
+from tests.unit.core.guard.verifier_scene import (
+    INTACT,
+    LAST,
+    MAYBE_RESTORED,
+    NEXT,
+    NO_VOTE,
+    OWN,
+    SILENT,
+    UNPROVEN,
+    Scene,
+    sentry,
+    tip,
+)
+
+NEEDED = [tip(needs_key=True)]
+EITHER_DOUBT = pytest.mark.parametrize("kind", [MAYBE_RESTORED, UNPROVEN])
+EVIDENCE = {
+    "nothing": (lambda scene: scene, set()),
+    "time": (lambda scene: scene.wait(600), set()),
+    "a sentry without the vote": (lambda scene: scene.show(sentry(9)), set()),
+    "one intact peer": (lambda scene: scene.peer("b", LAST), set()),
+    "a majority of intact peers": (lambda scene: scene.peer("b", LAST).peer("c", LAST), {MAYBE_RESTORED}),
+    "a new block": (Scene.block, {MAYBE_RESTORED, UNPROVEN}),
+    "a new block at the requested height": (lambda scene: scene.block(9), set()),
+    "a block before a reconnection": (lambda scene: scene.block().reconnect(), {MAYBE_RESTORED}),
+    "a block before another interruption": (lambda scene: scene.block().then(Interrupted()), set()),
+    "a confirmation": (lambda scene: scene.then(Confirmed(9)), {MAYBE_RESTORED, UNPROVEN}),
+    "a confirmation of the next height": (lambda scene: scene.then(Confirmed(10)), set()),
+    "a confirmation before a reconnection": (lambda scene: scene.then(Confirmed(9)).reconnect(), set()),
+}
+"""What happens before a request at height 9, and the doubts that this ends."""
+
+
+def unfiltered(kind, *nodes):
+    return Scene(kind, *nodes, filters=NoFilters())
+
+
+def test_guard_without_a_doubt_needs_no_proof():
+    assert unfiltered(INTACT, SILENT).reconnect().check() is None
+
+
+@EITHER_DOUBT
+@pytest.mark.parametrize("name", EVIDENCE)
+def test_only_proof_ends_a_doubt(kind, name):
+    happen, ended = EVIDENCE[name]
+    scene = happen(unfiltered(kind, NO_VOTE))
+    is_allowed = scene.check(NEXT) is None
+    assert is_allowed == scene.claim.is_sure == (kind in ended)
+
+
+@EITHER_DOUBT
+@pytest.mark.parametrize(
+    ("nodes", "is_allowed"),
+    [
+        pytest.param((), True, id="no endpoint"),
+        pytest.param((OWN,), True, id="no sentry"),
+        pytest.param((OWN, NEEDED, NEEDED), True, id="the chain needs the key"),
+        pytest.param(([tip(0, needs_key=True)],), True, id="it needs the key for its first block"),
+        pytest.param((OWN, SILENT), False, id="a silent endpoint may be a sentry"),
+        pytest.param((NEEDED, [tip()]), False, id="one sentry does not know"),
+        pytest.param((NEEDED, [tip(needs_key=False)]), False, id="one sentry disagrees"),
+        pytest.param(([tip(6, needs_key=True)],), False, id="the key was needed at an earlier height"),
+        pytest.param(([tip(needs_key=True, is_provisional=True)],), False, id="the voting power is from a cache"),
+        pytest.param(([tip(0, needs_key=True, is_lagging=True)],), False, id="the sentry is syncing"),
+    ],
+)
+def test_exception_applies_only_if_no_endpoint_can_show_a_new_block(kind, nodes, is_allowed):
+    assert (unfiltered(kind, *nodes).check() is None) is is_allowed
+
+
+@pytest.mark.parametrize(
+    ("node", "event", "is_allowed"),
+    [(OWN, Interrupted(), True), (NEEDED, Interrupted(), False), (OWN, WatermarkLowered(), False)],
+)
+def test_exception_outlasts_an_interruption_only_for_the_own_node(node, event, is_allowed):
+    assert (unfiltered(MAYBE_RESTORED, node).then(event).check() is None) is is_allowed
+
+
+@EITHER_DOUBT
+@pytest.mark.parametrize("is_final", [False, True, Accepted(advances=True)])
+def test_faulty_filter_can_neither_admit_a_vote_nor_vouch_for_the_guard(kind, is_final):
+    accepted = Accepted(advances=True)
+    filters = SimpleNamespace(
+        skipped=None,
+        withheld=None,
+        follow=lambda *_: accepted,
+        prepare=lambda *_: accepted,
+        objection=lambda *_: SimpleNamespace(rule=accepted, is_final=is_final),
+    )
+    scene = Scene(kind, NO_VOTE, filters=filters)
+    assert isinstance(scene.check(), Refused | Blocked)
+    assert (scene.tick().claim.is_sure, scene.marker.at) == (False, None)
