@@ -21,6 +21,7 @@ from cmkms.monitoring.chain_status import ChainStatus, GuardEvidence, ProofEvide
 from cmkms.monitoring.health import Code
 from cmkms.monitoring.summaries import group_by_text
 from cmkms.monitoring.times import duration, to_second, unix
+from cmkms.problems.signing import UNSIGNED
 from cmkms.replica.control.requests import OpenHeight
 
 _RETRY_SECONDS: Final = 12.0
@@ -32,7 +33,7 @@ _REASONS: Final[Mapping[ProofReason, str]] = {
     ),
     ProofReason.CHANGED_FILE: "the guard file is not as the last process left it, as after a restore",
     ProofReason.MEMBERSHIP: "the guard took its starting point from others, which may have been restored",
-    ProofReason.HANDED_OVER: "the key was activated, imported or reclaimed, so another signer may have used it",
+    ProofReason.HANDED_OVER: "the key was activated, imported or reclaimed, so it may have signed without the guard",
     ProofReason.UNKNOWN_VOTE: "a block had a vote by this key that the guard had not recorded",
 }
 _IF_GIVEN_UP: Final = (
@@ -46,7 +47,7 @@ def confirm_height(home: str | None, key_id: KeyId, height: int, confirm: str | 
     chain_id = chain_of(key_id)
     before = _status(home, chain_id)
     evidence = (before and before.proof) or ProofEvidence((), {})
-    for line in (*_evidence(evidence), *_question(evidence, height)):
+    for line in (*_evidence(evidence), *condition(evidence, height)):
         typer.echo(printable(line), err=True)
     confirm_by_chain_id(key_id, confirm, f"lift the hold on height {height}", yes=yes)
     if ReplicaClient(home, key_id).call(OpenHeight(height=height)).needs_second_replica:
@@ -63,7 +64,7 @@ def _status(home: str | None, chain_id: ChainId) -> ChainStatus | None:
     return None
 
 
-# -------------------------------------------------------------------------------------------------------- the question
+# ------------------------------------------------------------------------------------------------------- the condition
 
 
 def _evidence(evidence: ProofEvidence) -> Iterator[str]:
@@ -89,22 +90,15 @@ def _when(timestamp: str) -> str:
     return f"{to_second(timestamp)} ({duration(max(0.0, time.time() - seconds))} ago)"
 
 
-def _question(evidence: ProofEvidence, height: int) -> Iterator[str]:
-    """Ask the one thing that the evidence cannot show. Confirming is called safe only if nothing objects."""
-    reasons = {guard.reason for guard in evidence.guards}
-    unsigned = f"this key has signed nothing at height {height} or above. Otherwise, the validator can double-sign."
+def condition(evidence: ProofEvidence, height: int) -> Iterator[str]:
+    """State the condition that the evidence cannot show. Only the operator can know that it holds."""
     if evidence.unknown_vote:
         yield f"WARNING: an endpoint shows a {evidence.unknown_vote} by this key, which no guard has recorded."
-    if evidence.unknown_vote or ProofReason.UNKNOWN_VOTE in reasons:
-        yield "A host was restored, or another signer has had the key."
-        yield f"Confirm only if you are certain that {unsigned}"
-    elif ProofReason.HANDED_OVER in reasons:
-        yield f"Has another signer, or a host that was since restored, voted at height {height} or above?"
-        yield "If not, and every other signer is stopped, confirming is safe. Otherwise, the validator can double-sign."
-    else:
-        yield "Since that vote, was a host restored or moved, or has another signer had the key?"
-        yield "If not, confirming is safe."
-        yield f"If so, confirm only if you are certain that {unsigned}"
+    elif any(guard.reason is ProofReason.UNKNOWN_VOTE for guard in evidence.guards):
+        yield "WARNING: a block had a vote by this key that the guards had not recorded, and there may be later ones."
+    yield f"Confirm only if {UNSIGNED.format(height=height)}. Otherwise, the validator can double-sign."
+    yield "This concerns only votes that the guards have not recorded."
+    yield "Examples are another signer's votes, and those from before a host was restored, moved or rebuilt."
 
 
 # --------------------------------------------------------------------------------------------------------- the outcome

@@ -89,7 +89,7 @@ class Problem(Struct, frozen=True):
             return next(filter(None, (cause.remedy for cause in self.causes)), None)
         parameters = _Parameters(self)
         words = tuple(word.format_map(parameters) for word in self.command.split())
-        return Remedy(words, self.run_on.format_map(parameters), self.first)
+        return Remedy(words, self.run_on.format_map(parameters), self.first.format_map(parameters))
 
     @property
     def run(self) -> str:

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from typing import Final
+
 from cmkms.problems.problem import EVERY_REPLICA, Problem
 
 # ------------------------------------------------------------------------------------------------------- another signer
@@ -206,15 +208,19 @@ class NodeQuiet(Problem, frozen=True):
     minutes: float
 
 
+UNSIGNED: Final = "this key has signed nothing at height {height} or above"
+"""What an operator confirms with `cmkms chain allow-height`. No list of causes can replace it: none is complete."""
+
+
 class HeightSkipped(Problem, frozen=True):
     code = "height-skipped"
     message = (
         "height {height} is being skipped because this key may have signed it, before a restore or through another "
         "signer, and the chain appears to be waiting there"
     )
-    advice = "Only if the key has not signed at that height anywhere, run {run}, then restart the node"
+    advice = f"Only if {UNSIGNED}, run {{run}}, then restart the node"
     command = "cmkms chain allow-height {chain} {height}"
-    first = "make sure that the key has not signed at that height anywhere"
+    first = f"make sure that {UNSIGNED}"
 
     chain: str
     height: int
@@ -228,11 +234,9 @@ class QuorumAwaitsBlock(Problem, frozen=True):
 
 class QuorumAwaitsProof(QuorumAwaitsBlock, frozen=True):
     message = "too few guards can vote, because they may have lost votes, and no endpoint has shown them a new block"
-    advice = (
-        "Only if no host was restored or moved, and no other signer has voted at height {height} or above, run {run}"
-    )
+    advice = f"Only if {UNSIGNED}, run {{run}}"
     command = "cmkms chain allow-height {chain} {height}"
-    first = "make sure that no host was restored or moved, and that no other signer has voted there"
+    first = f"make sure that {UNSIGNED}"
 
     chain: str
     height: int
@@ -258,7 +262,7 @@ class NodeGaveUp(Problem, frozen=True):
 class NodeGaveUpBeforeConfirmation(Problem, frozen=True):
     code = "node-gave-up"
     message = "the node has stopped asking for its vote at height {height}, and a restart voids the confirmation"
-    advice = "Stop the node. Only if the confirmation still holds, repeat it with {run}. Then start the node"
+    advice = f"Stop the node. Only if {UNSIGNED.format(height='{confirmed}')}, run {{run}}. Then start the node"
     command = "cmkms chain allow-height {chain} {confirmed}"
     first = "stop the node"
 

@@ -123,7 +123,7 @@ def _text_fields(report: GuardReport) -> Iterator[tuple[str, object]]:
     if record is not None:
         yield "watermark", _watermark(record)
         # The timestamp is 0 if it was unknown when the guard was created.
-        yield "at", rfc3339(record.accepted_at) if record.accepted_at else ""
+        yield "recorded", rfc3339(record.accepted_at) if record.accepted_at else ""
         yield "members", f"{', '.join(report.members)} (membership version {record.roster_id.number})"
         yield "allowed", record.allowed_height or ""
         yield "key", _HOLDERS[record.custody.holder]
@@ -213,7 +213,7 @@ def replace(
     """Replace a lost, damaged or disabled guard while the replica is stopped.
 
     For a standalone replica, specify the last height that the key signed, since the old guard can no longer be trusted.
-    If the height is too low, the validator can double-sign. Any height above the chain's latest block is safe.
+    If the height is too low, the validator can double-sign. If in doubt, go a few blocks past the chain's latest.
 
     For a testnet that was reset with the same chain ID, --lower --above 0 starts again at height 1. Never use this on a
     chain that has not been reset, because the validator would double-sign.
@@ -385,8 +385,8 @@ def allow_height(
 
     After a reboot, a restore or a move from another signer, cmkms waits for proof that a height is unsigned. If
     the status asks for a confirmation, run this on one replica while all of them are running. It shows the evidence
-    first. Confirm only if no host was restored or moved, and no other signer has voted at HEIGHT or above. The
-    confirmation covers all later heights, and is void once the node disconnects or the replicas restart.
+    first. Confirm only if this key has signed nothing at HEIGHT or above, apart from votes that the guards still have
+    on record. The confirmation is void once the node disconnects or the replicas restart.
 
     cmkms also refuses heights more than ten million above the last signed one, in case a faulty node requests them.
     Only if the chain really is at that height, stop each replica in turn and run this on its host.

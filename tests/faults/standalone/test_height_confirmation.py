@@ -62,13 +62,19 @@ async def test_commands_warn_before_the_first_vote_and_keep_their_exit_codes(rep
     assert "ready" not in status.output
 
 
-async def test_prompt_after_a_reboot_shows_the_evidence_and_calls_confirming_safe(replica, node, halted):
+async def test_prompt_after_a_reboot_shows_the_evidence_and_states_the_condition(replica, node, halted):
     await stop_at_the_halt(replica, node, halted[0])
     await replica.start()
     await replica.wait_for_status(has_heard_sentry)
     asked = await replica.invoke(*CONFIRM)
     assert asked.exit_code == 1
-    for expected in ("as after a reboot", "host booted", "precommit at 8/0, 20", "last block 8", "confirming is safe"):
+    for expected in (
+        "as after a reboot",
+        "host booted",
+        "precommit at 8/0, 20",
+        "last block 8",
+        "at height 9 or above",
+    ):
         assert expected in asked.stderr
 
 

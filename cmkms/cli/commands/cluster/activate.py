@@ -55,6 +55,7 @@ from cmkms.nodes.rpc.client import NodeRpc
 from cmkms.nodes.rpc.endpoint import RpcError
 from cmkms.nodes.rpc.schedule import INACTIVE_SECONDS
 from cmkms.nodes.rpc_observer import RpcObserver
+from cmkms.problems.signing import UNSIGNED
 from cmkms.replica.control.replies import (
     KeyHistory,
 )
@@ -290,8 +291,8 @@ def _starting_point(given: _Options, history: KeyHistory) -> StartingPoint:
         if _sentries_are_there(chain, history):
             return point  # The guards sign this height unless a sentry objects.
         why = (
-            f"{halts}, so signing will start there. If another signer has signed at that height, the validator "
-            "will double-sign"
+            f"{halts}, so signing will start there. Continue only if {UNSIGNED.format(height=asked)}. Otherwise, "
+            "the validator can double-sign"
         )
         others = {warning: text for warning, text in point.warnings.items() if warning is not StartWarning.TOO_LOW}
         return replace(point, warnings={**others, StartWarning.NEEDED: why})
@@ -512,7 +513,7 @@ def _requested_height(history: KeyHistory, point: StartingPoint, confirm: str | 
     """Return a watermark that allows the requested height, once the operator confirms it has not been signed."""
     if not history.is_requesting or history.requested_height <= point.height:
         raise OperatorError(f"--chain-waits: no node is requesting a height above {point.height}; start the node first")
-    what = f"confirm that no other signer has signed at height {history.requested_height}"
+    what = f"confirm that {UNSIGNED.format(height=history.requested_height)}"
     confirm_by_chain_id(history.key_id, confirm, what)
     return starting_at(history.requested_height)
 

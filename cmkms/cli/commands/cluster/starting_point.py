@@ -155,7 +155,7 @@ def _warnings(
     if history.requested_height > height + 1:
         why = (
             f"The node is {history.requested_height - height - 1} heights ahead. If this key has signed any of them, "
-            "starting here could double-sign. --above now is safe"
+            "starting here could double-sign. --above now starts above them"
         )
         warnings.append((StartWarning.TOO_LOW, why))
     reached = min(filter(None, (history.requested_height, history.latest_block)), default=0)
