@@ -13,7 +13,7 @@ from typing import Final, ParamSpec, TypeVar
 
 from msgspec import Struct
 
-_LASTING: Final = frozenset({errno.EACCES, errno.EPERM, errno.ELOOP})
+_PERMANENT_ERRNOS: Final = frozenset({errno.EACCES, errno.EPERM, errno.ELOOP})
 """Errors that retrying cannot fix: the file belongs to another user or is a symlink."""
 _P = ParamSpec("_P")
 _R = TypeVar("_R")
@@ -114,4 +114,4 @@ class Defect(Struct, frozen=True):
 def needs_operator(error: CmkmsError) -> bool:
     """Return True if retrying cannot help, in which case the CLI exits with status 2."""
     cause = error.__cause__
-    return isinstance(error, OperatorError) or (isinstance(cause, OSError) and cause.errno in _LASTING)
+    return isinstance(error, OperatorError) or (isinstance(cause, OSError) and cause.errno in _PERMANENT_ERRNOS)

@@ -78,20 +78,20 @@ def write_durably(path: Path, data: bytes, mode: int = PRIVATE_FILE_MODE) -> Non
     A crash or power failure at any point leaves either the old file or the new file intact. Raises
     `DiskError` on failure.
     """
-    with _written_beside(path, data, mode) as temporary:
+    with _staged_file(path, data, mode) as temporary:
         temporary.rename(path)
 
 
 def create_durably(path: Path, data: bytes) -> None:
     """Create a file as `write_durably` does, but raise `AlreadyThereError` if it already exists."""
-    with _written_beside(path, data, PRIVATE_FILE_MODE) as temporary:
+    with _staged_file(path, data, PRIVATE_FILE_MODE) as temporary:
         # Unlike rename(), link() fails atomically if the name exists.
         os.link(temporary, path, follow_symlinks=False)
         temporary.unlink()
 
 
 @contextmanager
-def _written_beside(path: Path, data: bytes, mode: int) -> Generator[Path]:
+def _staged_file(path: Path, data: bytes, mode: int) -> Generator[Path]:
     """Yield a synced temporary file next to `path`, and sync the directory once the caller has renamed it."""
     temporary = path.with_name(f".{path.name}.{secrets.token_hex(8)}.tmp")
     try:

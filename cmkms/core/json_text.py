@@ -9,7 +9,7 @@ from typing import Any, TypeVar
 from msgspec.json import decode
 from msgspec.msgpack import Decoder
 
-_Form = TypeVar("_Form")
+_Decoded = TypeVar("_Decoded")
 
 
 def read_json(
@@ -21,14 +21,14 @@ def read_json(
         raise ValueError("nested too deeply") from None
 
 
-def read_json_as(text: bytes | str, form: type[_Form]) -> _Form:
+def read_json_as(text: bytes | str, form: type[_Decoded]) -> _Decoded:
     try:
         return decode(text, type=form)
     except RecursionError:
         raise ValueError("nested too deeply") from None
 
 
-def unpack(decoder: Decoder[_Form], data: bytes) -> _Form:
+def unpack(decoder: Decoder[_Decoded], data: bytes) -> _Decoded:
     try:
         return decoder.decode(data)
     except RecursionError:

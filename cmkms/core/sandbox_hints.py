@@ -19,7 +19,7 @@ _HIDDEN: Final = {
 """Directories that our systemd units hide from the service, mapped to the setting responsible."""
 _ENGINES: Final = (Path("/.dockerenv"), Path("/run/.containerenv"))
 """Files that Docker and Podman create inside a container."""
-_DISK: Final = "disk is read-only, usually after an I/O error: check `sudo dmesg`, then repair or replace it"
+_READ_ONLY_DISK: Final = "disk is read-only, usually after an I/O error: check `sudo dmesg`, then repair or replace it"
 
 
 def is_service() -> bool:
@@ -27,7 +27,7 @@ def is_service() -> bool:
     return "INVOCATION_ID" in os.environ
 
 
-def is_contained() -> bool:
+def is_in_container() -> bool:
     return "KUBERNETES_SERVICE_HOST" in os.environ or any(path.exists() for path in _ENGINES)
 
 
@@ -55,11 +55,11 @@ def explain_limit(error: BaseException) -> str:
         case errno.EACCES | errno.ENOENT if is_service() and path is not None:
             return hint_if_hidden(f"{os.path.realpath(str(path))}/", f"Move it to {home}, the service's home directory")
         case errno.EROFS if is_service() and may_be_sandboxed:
-            return f". Either the systemd unit forbids writing there ({edit} ReadWritePaths=DIRECTORY), or the {_DISK}"
-        case errno.EROFS if is_contained() and path is not None:
-            return f". If the container has no writable volume there, mount one at that path. Otherwise the {_DISK}"
+            return f". Either the systemd unit forbids writing there ({edit} ReadWritePaths=DIRECTORY), or the {_READ_ONLY_DISK}"
+        case errno.EROFS if is_in_container() and path is not None:
+            return f". If the container has no writable volume there, mount one at that path. Otherwise the {_READ_ONLY_DISK}"
         case errno.EROFS:
-            return f". The {_DISK}"
+            return f". The {_READ_ONLY_DISK}"
         case errno.EMFILE:
             most, _ = resource.getrlimit(resource.RLIMIT_NOFILE)
             lift = f"{edit} LimitNOFILE=4096" if is_service() else "run `ulimit -n 4096` first"

@@ -19,9 +19,9 @@ from cmkms.core.guard.service import GuardService
 from cmkms.core.votes.hrs import HRS
 from cmkms.core.votes.signbytes import is_vote
 
-_REMEMBERED: Final = 16
+_MAX_RECENT_VOTES: Final = 16
 """How many recently accepted votes are remembered, which is enough for five rounds."""
-_With = TypeVar("_With")
+_Input = TypeVar("_Input")
 
 
 class Electorate(Protocol):
@@ -39,14 +39,14 @@ class Electorate(Protocol):
         """
 
 
-class GuardedShare(Generic[_With]):
-    """The only path through which a replica produces signature shares. `_With` is the extra input that they need."""
+class GuardedShare(Generic[_Input]):
+    """The only path through which a replica produces signature shares. `_Input` is the extra input that they need."""
 
     def __init__(
         self,
         service: GuardService,
         guards: Electorate,
-        sign: Callable[[tuple[bytes, ...], bytes, _With], tuple[bytes, ...]],
+        sign: Callable[[tuple[bytes, ...], bytes, _Input], tuple[bytes, ...]],
     ) -> None:
         """Wrap `sign`, which returns one share per message, bound to the given hash, or no shares at all."""
         self._service = service
@@ -55,13 +55,13 @@ class GuardedShare(Generic[_With]):
         self._accepted: dict[HRS, bytes] = {}
         self._sequence = 0
 
-    def sign(self, messages: tuple[bytes, ...], needed: int, using: _With) -> tuple[bytes, ...]:
+    def sign(self, messages: tuple[bytes, ...], needed: int, using: _Input) -> tuple[bytes, ...]:
         """Return signature shares for messages that the guard has accepted or that are not votes.
 
         `needed` is the threshold; no shares are returned unless it is at least a majority. Raises
         `BrokenInvariantError` for a vote that the guard has not accepted.
         """
-        self._follow(self._service.sequence)
+        self._forget_if_written(self._service.sequence)
         accepted = self._accepted.values()
         if any(message not in accepted and is_vote(message) for message in messages):
             raise BrokenInvariantError("attempt to sign a vote that the guard has not accepted")
@@ -77,10 +77,10 @@ class GuardedShare(Generic[_With]):
         answer = self._service.accept(request)
         match answer.verdict:
             case Accepted(advances=advances):
-                self._follow(answer.sequence - advances)
+                self._forget_if_written(answer.sequence - advances)
                 self._sequence = answer.sequence
                 self._accepted[answer.hrs] = request.sign_bytes
-                if len(self._accepted) > _REMEMBERED:
+                if len(self._accepted) > _MAX_RECENT_VOTES:
                     del self._accepted[next(iter(self._accepted))]
             case Regression() if answer.sequence == self._sequence:
                 if self._accepted.get(answer.hrs) == request.sign_bytes:
@@ -89,7 +89,7 @@ class GuardedShare(Generic[_With]):
                 pass
         return answer
 
-    def _follow(self, sequence: int) -> None:
+    def _forget_if_written(self, sequence: int) -> None:
         """Discard the remembered votes if anything else has written to the guard.
 
         The guard may have been raised past another signer's signatures or moved to another roster.

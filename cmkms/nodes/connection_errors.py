@@ -12,7 +12,7 @@ from msgspec import Struct
 from cmkms.common.dns import ResolveError
 from cmkms.config.model import HostPort, ValidatorAddress
 from cmkms.core.files import user_name
-from cmkms.core.sandbox_hints import explain_limit, hint_if_hidden, is_contained, is_service
+from cmkms.core.sandbox_hints import explain_limit, hint_if_hidden, is_in_container, is_service
 from cmkms.nodes.stale_socket import is_stale
 
 
@@ -106,7 +106,7 @@ def _why_refused(address: ValidatorAddress, check: str) -> str:
                 f"{address.path} before the node starts, or give cmkms write access to its directory"
             )
         return f"the socket exists, but nothing is listening on it. {check}"
-    if HostPort(address.host, address.port).is_loopback and is_contained():
+    if HostPort(address.host, address.port).is_loopback and is_in_container():
         check += (
             f". If it runs outside this container, use its external address, because {address.host} is the "
             "container itself"

@@ -58,7 +58,7 @@ from cmkms.core.guard.roster import Roster, Watermark
 from cmkms.core.guard.roster_id import NO_ROSTER, Member, next_roster
 from cmkms.core.guard.status import GuardPhase, GuardStatus, short_reason
 from cmkms.core.json_text import unpack
-from cmkms.core.membership.files import parse_change, read_rosters
+from cmkms.core.membership.files import parse_legacy_change, read_rosters
 from cmkms.core.membership.rules import Choice, RosterError
 from cmkms.core.membership.signed_statements import (
     LastVote,
@@ -331,7 +331,7 @@ def guard_file(data):
     mended = b"".join(body + zlib.crc32(body).to_bytes(4, "big") + rest for body, rest in bodies)
     for content in (data, mended):
         found = survey(content)
-        assert found.rot or found.highest is not None, "sound, and holds nothing"
+        assert found.corruption or found.highest is not None, "sound, and holds nothing"
     from_file(lambda place: place.path, lambda _: inspect_guard(files()))(mended)
 
 
@@ -377,7 +377,7 @@ def older_change():
 
 
 def change_file(data):
-    found = parse_change(data)
+    found = parse_legacy_change(data)
     assert found is None or found.closed.outgoing.id == found.before
 
 

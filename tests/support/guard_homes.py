@@ -44,7 +44,7 @@ def all_bound(guard, members=(), above=UNKNOWN):
 
 def have_voted(guard, closed):
     """Store a promise and vote in a guard, bypassing all checks."""
-    guard._keep(closed)
+    guard._store_promise(closed)
 
 
 def open_alone(

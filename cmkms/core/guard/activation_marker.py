@@ -174,11 +174,11 @@ def _write(path: Path, files: GuardLocation, disk: Disk, record: GuardRecord, ma
 def parse_members(fields: list[dict[str, Any]]) -> tuple[Member, ...]:
     """Parse members from JSON. Raises `ValueError`, `KeyError` or `TypeError` if they are invalid."""
     return tuple(
-        Member(name_of(item["id"]), bytes.fromhex(item["identity"]), bytes.fromhex(item["nonce"])) for item in fields
+        Member(parse_name(item["id"]), bytes.fromhex(item["identity"]), bytes.fromhex(item["nonce"])) for item in fields
     )
 
 
-def name_of(value: object) -> str:
+def parse_name(value: object) -> str:
     """Return `value` as a string. Raises `UnicodeEncodeError`, a `ValueError`, if it cannot be hashed as UTF-8."""
     name = str(value)
     name.encode()

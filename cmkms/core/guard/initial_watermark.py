@@ -96,7 +96,7 @@ def unusable(reported: InitialWatermark, chain_id: KeyId) -> Defect | None:
     return None if is_same_vote else Defect(Unusable.OTHER_VOTE, (point, signed_on))
 
 
-def possible(stand: Watermark, chain_id: KeyId) -> Watermark:
-    """Return `stand`, dropping its sign-bytes if they are not a vote or proposal for this HRS and chain."""
-    holds = InitialWatermark(WatermarkKind.STATE, stand.hrs, stand.sign_bytes)
-    return Watermark(stand.hrs) if unusable(holds, chain_id) else stand
+def possible(watermark: Watermark, chain_id: KeyId) -> Watermark:
+    """Return `watermark`, dropping its sign-bytes if they are not a vote or proposal for this HRS and chain."""
+    holds = InitialWatermark(WatermarkKind.STATE, watermark.hrs, watermark.sign_bytes)
+    return Watermark(watermark.hrs) if unusable(holds, chain_id) else watermark

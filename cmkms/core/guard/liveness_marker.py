@@ -18,7 +18,7 @@ FOLDER: Final = Path("/dev/shm")  # noqa: S108 - always in memory, and outlives 
 LIFETIME_SECONDS: Final = 60.0
 """Long enough for a restart or an upgrade, and too short to move a home, sign there and move a backup of it back."""
 _SEQUENCE: Final = struct.Struct(">Q")
-_FORM: Final = struct.Struct(">Qd")
+_SEQUENCE_AND_TIME: Final = struct.Struct(">Qd")
 
 
 class Mark(NamedTuple):
@@ -40,8 +40,8 @@ class LivenessMarker:
 
     def __init__(self, file_id: bytes, folder: Path = FOLDER) -> None:
         self._file = _open(folder / f"cmkms-{file_id.hex()}")
-        data = b"" if self._file is None else os.pread(self._file, _FORM.size, 0)
-        self.found = Mark(*_FORM.unpack(data)) if len(data) == _FORM.size else None
+        data = b"" if self._file is None else os.pread(self._file, _SEQUENCE_AND_TIME.size, 0)
+        self.found = Mark(*_SEQUENCE_AND_TIME.unpack(data)) if len(data) == _SEQUENCE_AND_TIME.size else None
         """What the previous process on this host left behind."""
         if len(data) == _SEQUENCE.size:
             self.found = Mark(_SEQUENCE.unpack(data)[0], None)
@@ -51,7 +51,7 @@ class LivenessMarker:
         """Store the file's sequence number. Call this only while the guard is known to have lost no votes."""
         if self._file is not None:
             with suppress(OSError):
-                os.pwrite(self._file, _FORM.pack(sequence, now), 0)
+                os.pwrite(self._file, _SEQUENCE_AND_TIME.pack(sequence, now), 0)
 
     def close(self) -> None:
         """Close the marker, leaving it in place for the next process that opens this guard."""

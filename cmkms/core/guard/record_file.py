@@ -74,35 +74,35 @@ class Survey(Struct, frozen=True):
 
     Attributes:
         highest: The newest readable record, or None if every copy is unreadable.
-        rot: The reason the file must not be used, or None.
+        corruption: The reason the file must not be used, or None.
         damage: Descriptions of individual damaged copies, which can be repaired.
     """
 
     highest: GuardRecord | None
-    rot: Defect | None
+    corruption: Defect | None
     damage: tuple[str, ...]
 
 
 def survey(data: bytes) -> Survey:
     """Validate the complete contents of a guard file. This performs no I/O and never raises."""
     if len(data) != FILE_BYTES:
-        return Survey(_highest(_copies(data)[0]), Defect(Corruption.SIZE, (len(data), FILE_BYTES)), ())
+        return Survey(_newest(_decode_copies(data)[0]), Defect(Corruption.SIZE, (len(data), FILE_BYTES)), ())
     newest: list[GuardRecord] = []
     damage: list[str] = []
-    rot: Defect | None = None
+    corruption: Defect | None = None
     for slot in range(SLOTS):
-        records, bad = _copies(data[slot * SLOT_BYTES : (slot + 1) * SLOT_BYTES])
+        records, bad = _decode_copies(data[slot * SLOT_BYTES : (slot + 1) * SLOT_BYTES])
         damage += [f"slot {slot}, copy {copy}: {why}" for copy, why in bad]
-        best = _highest(records)
+        best = _newest(records)
         if best is None:
-            rot = rot or Defect(Corruption.UNREADABLE_SLOT, (slot, bad[0][1]))
+            corruption = corruption or Defect(Corruption.UNREADABLE_SLOT, (slot, bad[0][1]))
         else:
             newest.append(best)
-            rot = rot or _misplaced(slot, records)
-    if rot is None:
+            corruption = corruption or _placement_defect(slot, records)
+    if corruption is None:
         older, newer = sorted(newest, key=lambda record: record.sequence)
-        rot = _not_a_successor(older, newer)
-    return Survey(_highest(newest), rot, tuple(damage))
+        corruption = _successor_defect(older, newer)
+    return Survey(_newest(newest), corruption, tuple(damage))
 
 
 def readable_record(path: Path) -> GuardRecord | None:
@@ -176,19 +176,19 @@ class GuardFile:
             # Nothing has been read or acknowledged yet, so a wrong user or a symlink need not disable the guard.
             raise GuardUnopenedError(_why_unopened(path, error)) from error
         try:
-            return cls._judged(path, file)
+            return cls._recover(path, file)
         except BaseException:
             file.close()
             raise
 
     @classmethod
-    def _judged(cls, path: Path, file: OpenFile) -> GuardFile:
+    def _recover(cls, path: Path, file: OpenFile) -> GuardFile:
         try:
             found = survey(file.read(0, FILE_BYTES + 1))
         except OSError as error:
             raise GuardCorruptError(f"cannot read the guard file {path}: {error}") from error
-        if found.rot is not None or found.highest is None:
-            raise GuardCorruptError(f"the guard file {path} cannot be trusted: {found.rot}")
+        if found.corruption is not None or found.highest is None:
+            raise GuardCorruptError(f"the guard file {path} cannot be trusted: {found.corruption}")
         try:
             # A killed process may have left the newest record only in the page cache. It must reach the disk before the
             # next record overwrites the older slot, or a power failure in between could leave two records that are not
@@ -207,7 +207,7 @@ class GuardFile:
         """Durably write `record`, which must be a valid successor. After a `DiskError` the file is unusable."""
         if not self._usable:
             raise DiskError(f"the guard file {self._path} is unusable after an earlier failure")
-        if (defect := _not_a_successor(self.record, record)) is not None:
+        if (defect := _successor_defect(self.record, record)) is not None:
             raise GuardInvariantError(f"refusing to write the guard {self._path}: {defect}")
         data = _slot(record)
         self._usable = False
@@ -246,7 +246,7 @@ def _slot(record: GuardRecord) -> bytes:
     return (encode_record(record) + _PADDING) * COPIES
 
 
-def _copies(data: bytes) -> tuple[list[GuardRecord], list[tuple[int, str]]]:
+def _decode_copies(data: bytes) -> tuple[list[GuardRecord], list[tuple[int, str]]]:
     """Decode the record in each block. Return the valid records, and `(copy, reason)` for each invalid one."""
     records: list[GuardRecord] = []
     bad: list[tuple[int, str]] = []
@@ -258,25 +258,25 @@ def _copies(data: bytes) -> tuple[list[GuardRecord], list[tuple[int, str]]]:
     return records, bad
 
 
-def _highest(records: list[GuardRecord]) -> GuardRecord | None:
+def _newest(records: list[GuardRecord]) -> GuardRecord | None:
     return max(records, key=lambda record: record.sequence, default=None)
 
 
-def _misplaced(slot: int, records: list[GuardRecord]) -> Defect | None:
+def _placement_defect(slot: int, records: list[GuardRecord]) -> Defect | None:
     for record in records:
         if record.sequence % SLOTS != slot:
             return Defect(Corruption.WRONG_SLOT, (slot, record.sequence))
     return None
 
 
-def _not_a_successor(older: GuardRecord, newer: GuardRecord) -> Defect | None:
+def _successor_defect(older: GuardRecord, newer: GuardRecord) -> Defect | None:
     """Return the reason `newer` is not a valid successor of `older`, or None if it is.
 
     This check runs before every write and at every startup, independently of the rules in `decide.py`.
     """
     if newer.sequence != older.sequence + 1:
         return Defect(Corruption.LOST_WRITE, (older.sequence, newer.sequence))
-    if newer.hrs < older.hrs and not _is_lowered(older, newer):
+    if newer.hrs < older.hrs and not _may_lower_watermark(older, newer):
         return Defect(Corruption.LOWERED, (older.hrs, newer.hrs))
     if newer.hrs == older.hrs and newer.sign_bytes is not None and newer.sign_bytes != older.sign_bytes:
         return Defect(Corruption.OTHER_SIGN_BYTES, (newer.hrs,))
@@ -285,15 +285,15 @@ def _not_a_successor(older: GuardRecord, newer: GuardRecord) -> Defect | None:
     same = (older.chain_id, older.member_id, older.key_hash, older.file_id)
     if (newer.chain_id, newer.member_id, newer.key_hash, newer.file_id) != same:
         return Defect(Corruption.OTHER_GUARD)
-    return _not_the_next_roster(older, newer)
+    return _roster_change_defect(older, newer)
 
 
-def _is_lowered(older: GuardRecord, newer: GuardRecord) -> bool:
+def _may_lower_watermark(older: GuardRecord, newer: GuardRecord) -> bool:
     """Return True if the guard is entering another roster, blocked and inactive, as `Guard._enter` does."""
     return newer.roster_id != older.roster_id and newer.sign_bytes is None and not newer.armed
 
 
-def _not_the_next_roster(older: GuardRecord, newer: GuardRecord) -> Defect | None:
+def _roster_change_defect(older: GuardRecord, newer: GuardRecord) -> Defect | None:
     """Return the reason the roster transition from `older` to `newer` is invalid, or None if it is valid.
 
     A guard is inactive when it enters a roster and never returns to an earlier roster. If it adopted a membership

@@ -17,7 +17,7 @@ import msgspec
 
 from cmkms.core.errors import OperatorError
 from cmkms.core.files import read_bounded
-from cmkms.core.guard.activation_marker import ExpectedGuard, GuardLocation, name_of, parse_members
+from cmkms.core.guard.activation_marker import ExpectedGuard, GuardLocation, parse_members, parse_name
 from cmkms.core.guard.disk_operations import Disk
 from cmkms.core.guard.record_format import GuardRecord
 from cmkms.core.guard.roster import Roster
@@ -32,11 +32,11 @@ _MAX_STORED_ROSTERS: Final = 256
 """The number of rosters to retain. A replica that misses more changes than this needs a new guard."""
 _MAX_ROSTERS_BYTES: Final = 16 * 1024 * 1024
 """Enough for rosters of up to 16 members, each with a vote and an approval from every member."""
-MAX_CLOSED_BYTES: Final = 1024 * 1024
-_ROOM: Final = 64 * 1024
+_MAX_PROMISE_BYTES: Final = 1024 * 1024
+_CHANGE_BYTES: Final = 64 * 1024
 """The additional disk space that a membership change needs: the new roster and two promise records."""
 _FORMAT: Final = 1
-_CLOSED: Final = ".closed-"
+_PROMISE_INFIX: Final = ".closed-"
 _PROMISE: Final = msgspec.msgpack.Decoder(PromiseRecord)
 
 
@@ -61,7 +61,7 @@ def read_rosters(files: GuardLocation) -> tuple[MembershipProof, ...]:
     return found.rosters
 
 
-def keep_rosters(files: GuardLocation, disk: Disk, new: tuple[MembershipProof, ...]) -> None:
+def store_rosters(files: GuardLocation, disk: Disk, new: tuple[MembershipProof, ...]) -> None:
     """Durably add rosters to the file, setting it aside first if it is unreadable. Raises `DiskError` on failure."""
     path = files.rosters_file
     try:
@@ -76,7 +76,7 @@ def keep_rosters(files: GuardLocation, disk: Disk, new: tuple[MembershipProof, .
         disk.create(path, msgspec.json.format(msgspec.json.encode(_Rosters(_FORMAT, kept)), indent=1))
 
 
-def read_closed(files: GuardLocation, record: GuardRecord) -> PromiseRecord | None:
+def read_promise_record(files: GuardLocation, record: GuardRecord) -> PromiseRecord | None:
     """Return the promises and votes that the guard has made since it closed, or None if it is not closed.
 
     If an older release closed the guard, they are derived from the change that it stored.
@@ -84,10 +84,10 @@ def read_closed(files: GuardLocation, record: GuardRecord) -> PromiseRecord | No
     if record.armed:
         return None
     with suppress(OperatorError, FileNotFoundError, ValueError):
-        data = read_bounded(_path_of(files, record.roster_id.hash), MAX_CLOSED_BYTES)
+        data = read_bounded(_promise_path(files, record.roster_id.hash), _MAX_PROMISE_BYTES)
         if hashlib.sha256(data).digest() == record.roster_id.hash:
             return unpack(_PROMISE, data)
-    change = read_older_change(files)
+    change = read_legacy_change(files)
     return change.closed if change is not None and change.after == record.roster_id else None
 
 
@@ -98,36 +98,36 @@ def roster_of(files: GuardLocation, marker: ExpectedGuard, proven: tuple[Members
     return found or Roster(files.key_id, files.key_hash, roster_id.number, marker.link, members, majority(len(members)))
 
 
-def read_older_change(files: GuardLocation) -> LegacyChange | None:
+def read_legacy_change(files: GuardLocation) -> LegacyChange | None:
     """Return the membership change that an older release stored for this key, or None if there is none."""
     try:
-        found = parse_change(read_bounded(files.change_file, MAX_CLOSED_BYTES))
+        found = parse_legacy_change(read_bounded(files.change_file, _MAX_PROMISE_BYTES))
     except (FileNotFoundError, OperatorError):
         return None
     is_ours = found is not None and (found.chain_id, found.key_hash) == (files.key_id, files.key_hash)
     return found if is_ours else None
 
 
-def parse_change(data: bytes) -> LegacyChange | None:
+def parse_legacy_change(data: bytes) -> LegacyChange | None:
     """Parse an older release's stored membership change, or return None if it is invalid."""
     try:
         fields: dict[str, Any] = read_json(data)
         if fields["format"] != _FORMAT:
             return None
         return LegacyChange(
-            KeyId(name_of(fields["chain_id"])),
+            KeyId(parse_name(fields["chain_id"])),
             bytes.fromhex(fields["key_hash"]),
             int(fields["number"]),
             bytes.fromhex(fields["previous_hash"]),
             parse_members(fields["leaving"]),
             parse_members(fields["members"]),
-            _lowered(fields.get("lowers_to")),
+            _parse_lowers_to(fields.get("lowers_to")),
         )
     except (ValueError, KeyError, TypeError, OverflowError):
         return None
 
 
-def _lowered(value: list[int] | None) -> HRS | None:
+def _parse_lowers_to(value: list[int] | None) -> HRS | None:
     if value is None:
         return None
     height, round_, step = value
@@ -138,45 +138,45 @@ def check_room(files: GuardLocation, disk: Disk) -> None:
     """Raise `DiskError` if there is not enough disk space for a membership change."""
     path, kept = files.rosters_file.with_suffix(".room"), files.rosters_file
     disk.make_dir(path.parent)
-    disk.create(path, bytes(_ROOM + (kept.stat().st_size if kept.exists() else 0)))
+    disk.create(path, bytes(_CHANGE_BYTES + (kept.stat().st_size if kept.exists() else 0)))
     with suppress(OSError):
         path.unlink()
 
 
-def keep_closed(files: GuardLocation, disk: Disk, closed: PromiseRecord) -> bytes:
+def store_promise_record(files: GuardLocation, disk: Disk, closed: PromiseRecord) -> bytes:
     """Durably store a promise record and return its digest for the guard's record. Raises `DiskError` on failure."""
     data = msgspec.msgpack.encode(closed)
     digest = hashlib.sha256(data).digest()
     disk.make_dir(files.marker_file.parent)
-    disk.create(_path_of(files, digest), data)
+    disk.create(_promise_path(files, digest), data)
     return digest
 
 
-def forget_closed(files: GuardLocation, but: bytes = b"") -> None:
+def remove_promise_records(files: GuardLocation, but: bytes = b"") -> None:
     """Remove every promise record except the one with digest `but`. A leftover file is harmless."""
     with suppress(OSError):
-        for path in _all_closed(files):
-            if path != _path_of(files, but):
+        for path in _promise_paths(files):
+            if path != _promise_path(files, but):
                 path.unlink()
 
 
 def voted_for(files: GuardLocation) -> list[Roster]:
     """Return the rosters that a guard in this home has voted for, according to the remaining promise records."""
     found: list[Roster] = []
-    for path in _all_closed(files):
+    for path in _promise_paths(files):
         with suppress(OperatorError, FileNotFoundError, ValueError):
-            closed = unpack(_PROMISE, read_bounded(path, MAX_CLOSED_BYTES))
+            closed = unpack(_PROMISE, read_bounded(path, _MAX_PROMISE_BYTES))
             if closed.voted is not None:
                 found.append(closed.voted.choice.roster)
     return found
 
 
-def _all_closed(files: GuardLocation) -> list[Path]:
-    prefix = files.marker_file.stem + _CLOSED
+def _promise_paths(files: GuardLocation) -> list[Path]:
+    prefix = files.marker_file.stem + _PROMISE_INFIX
     folder = files.marker_file.parent
     names = os.listdir(folder) if folder.is_dir() else []  # noqa: PTH208 - a `Path` for every key's files is slow
     return [folder / name for name in names if name.startswith(prefix)]
 
 
-def _path_of(files: GuardLocation, digest: bytes) -> Path:
-    return files.marker_file.with_name(files.marker_file.stem + _CLOSED + digest.hex()[:32])
+def _promise_path(files: GuardLocation, digest: bytes) -> Path:
+    return files.marker_file.with_name(files.marker_file.stem + _PROMISE_INFIX + digest.hex()[:32])

@@ -1,7 +1,7 @@
 """Compatibility with membership changes made by releases that predate rosters, in messages and on disk.
 
 In those releases, each guard adopted a change once, independently of the others. We treat that as a vote in
-`OLD_BALLOT` (`rules.py`).
+`LEGACY_BALLOT` (`rules.py`).
 """
 
 from __future__ import annotations
@@ -10,7 +10,7 @@ from msgspec import Struct
 
 from cmkms.core.guard.roster import Roster, Watermark
 from cmkms.core.guard.roster_id import Member, RosterId, lowered_link, majority, roster_hash
-from cmkms.core.membership.rules import OLD_BALLOT, Choice
+from cmkms.core.membership.rules import LEGACY_BALLOT, Choice
 from cmkms.core.membership.signed_statements import LastVote, PromiseRecord
 from cmkms.core.votes.hrs import HRS
 from cmkms.core.votes.names import KeyId
@@ -59,4 +59,4 @@ class LegacyChange(Struct, frozen=True):
         after = Roster(
             chain, key, self.number + 1, outgoing.id.hash, self.members, needed, begins, lowered=begins is not None
         )
-        return PromiseRecord(outgoing, voted=LastVote(Choice(OLD_BALLOT, after)))
+        return PromiseRecord(outgoing, voted=LastVote(Choice(LEGACY_BALLOT, after)))

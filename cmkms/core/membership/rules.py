@@ -7,14 +7,14 @@ choose the next roster in ballots, which a leader runs one after another:
 
 1. CLOSE    A member promises the ballot and stops accepting votes under its roster. It reports its watermark and the
    roster that it last voted for.
-2. AGREE    The leader presents a quorum of statements, from which `may_follow` derives the only possible next roster. A
+2. AGREE    The leader presents a quorum of statements, from which `derive_successor` derives the only possible next roster. A
    member agrees to one roster per ballot, so a leader that shows members different statements fails.
 3. VOTE     The leader presents a quorum of agreements. A member stores them with the roster and votes for it.
 4. INSTALL  A quorum of votes from one ballot is permanent proof, verifiable by anyone, that the roster is in effect.
 
 The quorum is normally the signing quorum. With 2-of-3 or 3-of-5 key shares, however, two signing quorums may overlap in
 a single malicious member, which could equivocate. In that case any two quorums for choosing a
-roster must overlap in two members (`Roster.chooses`).
+roster must overlap in two members (`Roster.is_ballot_quorum`).
 
 Every response is signed (`signed_statements.py`) and is durable before it is sent (`voting.py`). Nothing here depends
 on clocks, on who the leader is or on message order. An interrupted ballot is simply followed by another.
@@ -31,12 +31,12 @@ from cmkms.core.guard.roster import Plan, Roster, Watermark
 from cmkms.core.guard.roster_id import Member
 from cmkms.core.votes.hrs import HRS, NEVER, just_below
 
-OLD_BALLOT: Final = 1
+LEGACY_BALLOT: Final = 1
 """The implicit ballot of a guard that adopted a change under a release that predates ballots."""
-FIRST_BALLOT: Final = OLD_BALLOT + 1
+FIRST_BALLOT: Final = LEGACY_BALLOT + 1
 MAX_BALLOT_INCREMENT: Final = 1_000
 """Maximum ballot increment per step, so that one bogus message cannot exhaust the ballot number space."""
-FAR: Final = 100
+MAX_HEIGHT_LEAD: Final = 100
 """How many heights one guard may be ahead of all others before its watermark needs corroboration."""
 
 
@@ -54,18 +54,18 @@ class Choice(Struct, frozen=True):
 class Statement(Struct, frozen=True):
     """The state that a member reports when it promises a ballot.
 
-    `stand` is its watermark. `voted` is its last vote, which is backed by agreements and so cannot be fabricated.
-    `forgot` is True for a new guard file that replaces a lost one and has no record of its votes.
+    `watermark` is its watermark. `voted` is its last vote, which is backed by agreements and so cannot be fabricated.
+    `is_replacement` is True for a new guard file that replaces a lost one and has no record of its votes.
     """
 
     member_id: str
     ballot: int
-    stand: Watermark
+    watermark: Watermark
     voted: Choice | None = None
-    forgot: bool = False
+    is_replacement: bool = False
 
 
-def most_false(members: int, needed: int, heard: int) -> int:
+def max_false_statements(members: int, needed: int, heard: int) -> int:
     """Return how many of `heard` statements can be false without affecting safety.
 
     This number is less than half of the statements guaranteed to come from any given signing quorum, and less than the
@@ -74,13 +74,13 @@ def most_false(members: int, needed: int, heard: int) -> int:
     return min((needed + heard - members - 1) // 2, 2 * needed - members - 1)
 
 
-def false_to_withstand(members: int, needed: int, heard: int) -> int:
+def assumed_false_statements(members: int, needed: int, heard: int) -> int:
     """Return how many false statements must be tolerated when `heard` closed guards report their watermarks.
 
     This is at least one if any two signing quorums overlap in more than one member, even while another guard is lost
     and fewer than `needed` can respond.
     """
-    return max(most_false(members, needed, heard), min(1, 2 * needed - members - 1))
+    return max(max_false_statements(members, needed, heard), min(1, 2 * needed - members - 1))
 
 
 def starting_watermark(members: int, needed: int, reported: Iterable[Watermark], signed: HRS = NEVER) -> Watermark:
@@ -93,28 +93,30 @@ def starting_watermark(members: int, needed: int, reported: Iterable[Watermark],
     presented a signature.
 
     Raises:
-        RosterError: If the result would rest on one guard that is more than `FAR` heights ahead of all other evidence.
+        RosterError: If the result would rest on one guard that is more than `MAX_HEIGHT_LEAD` heights ahead of all other evidence.
     """
-    stands = sorted(reported, key=lambda stand: stand.hrs, reverse=True)
-    enough = max(1, needed + len(stands) - members - false_to_withstand(members, needed, len(stands)))
-    if enough == 1 < len(stands):
-        top, next_one = stands[0].hrs.height, max(stands[1].hrs.height, signed.height)
-        if top > next_one + FAR:
+    watermarks = sorted(reported, key=lambda watermark: watermark.hrs, reverse=True)
+    enough = max(1, needed + len(watermarks) - members - assumed_false_statements(members, needed, len(watermarks)))
+    if enough == 1 < len(watermarks):
+        top, next_one = watermarks[0].hrs.height, max(watermarks[1].hrs.height, signed.height)
+        if top > next_one + MAX_HEIGHT_LEAD:
             raise RosterError(
                 f"only one guard is at height {top}, and the others are at {next_one} or below; bring one more "
                 "replica online"
             )
-    hrs = stands[enough - 1].hrs
-    here = [stand.sign_bytes for stand in stands if stand.hrs == hrs]
+    hrs = watermarks[enough - 1].hrs
+    here = [watermark.sign_bytes for watermark in watermarks if watermark.hrs == hrs]
     # Guards that are above this HRS or blocked at it may have accepted any value here.
-    any_value = sum(stand.hrs > hrs for stand in stands) + here.count(None)
+    any_value = sum(watermark.hrs > hrs for watermark in watermarks) + here.count(None)
     values = [value for value in set(here) - {None} if here.count(value) + any_value >= enough]
     if any_value >= enough or len(values) > 1:
         return Watermark(hrs)
     return Watermark(hrs, values[0]) if values else Watermark(just_below(hrs))  # nothing was signed at this HRS
 
 
-def may_follow(roster: Roster, ballot: int, statements: Iterable[Statement], plan: Plan, signed: HRS = NEVER) -> Roster:
+def derive_successor(
+    roster: Roster, ballot: int, statements: Iterable[Statement], plan: Plan, signed: HRS = NEVER
+) -> Roster:
     """Return the only roster that a leader with `plan` may propose given these statements, or raise `RosterError`."""
     ids = {member.id for member in roster.members}
     made = {said.member_id: said for said in statements if said.member_id in ids and said.ballot == ballot}
@@ -122,26 +124,28 @@ def may_follow(roster: Roster, ballot: int, statements: Iterable[Statement], pla
         raise RosterError(
             f"only {len(made)} of the {roster.needed} members needed for a membership change are available"
         )
-    if sum(statement.forgot for statement in made.values()) > most_false(len(ids), roster.needed, len(made)):
+    if sum(statement.is_replacement for statement in made.values()) > max_false_statements(
+        len(ids), roster.needed, len(made)
+    ):
         raise RosterError("too many members have lost their guards")
-    bound = bound_to(made.values())
+    bound = binding_roster(made.values())
     # An earlier vote overrides the plan, so the statements must form a quorum for the roster that was voted for.
-    if not roster.chooses(plan if bound is None else plan_of(bound), {*made}):
+    if not roster.is_ballot_quorum(plan if bound is None else plan_of(bound), {*made}):
         raise RosterError("too few of the remaining members are available")
     if bound is not None:
         return bound
     votes = [statement.voted for statement in made.values() if statement.voted]
-    _check_begun(roster, votes, plan, silent=len(ids) - len(made))
+    _check_legacy_changes(roster, votes, plan, silent=len(ids) - len(made))
     if plan.lowers_to is not None:
         begins = Watermark(plan.lowers_to)
     elif roster.keeps_watermarks(plan):
         begins = roster.begins or Watermark(NEVER)
     else:
-        staying = roster.staying(plan) if roster.one_may_split else set[str]()
-        reported = [statement.stand for statement in made.values() if statement.member_id in staying]
+        staying = roster.staying(plan) if roster.one_can_equivocate else set[str]()
+        reported = [statement.watermark for statement in made.values() if statement.member_id in staying]
         if len(reported) < roster.needed:
-            reported = [statement.stand for statement in made.values() if not statement.forgot]
-        begins = starting_watermark(len(ids), roster.fewest, reported, signed)
+            reported = [statement.watermark for statement in made.values() if not statement.is_replacement]
+        begins = starting_watermark(len(ids), roster.min_quorum, reported, signed)
     return Roster(
         roster.chain_id,
         roster.key_hash,
@@ -155,14 +159,14 @@ def may_follow(roster: Roster, ballot: int, statements: Iterable[Statement], pla
     )
 
 
-def bound_to(statements: Iterable[Statement]) -> Roster | None:
+def binding_roster(statements: Iterable[Statement]) -> Roster | None:
     """Return the roster voted for in the highest ballot, or None. That roster may already be in effect."""
     votes = [statement.voted for statement in statements if statement.voted]
     newest = max(votes, key=lambda vote: vote.ballot, default=None)
-    return newest.roster if newest is not None and newest.ballot > OLD_BALLOT else None
+    return newest.roster if newest is not None and newest.ballot > LEGACY_BALLOT else None
 
 
-def _check_begun(roster: Roster, votes: list[Choice], plan: Plan, *, silent: int) -> None:
+def _check_legacy_changes(roster: Roster, votes: list[Choice], plan: Plan, *, silent: int) -> None:
     """Raise `RosterError` if `plan` conflicts with a change that an older release started.
 
     Other replicas may already be signing under that change. Older releases did not store `needed` or `epoch`, so those
@@ -186,12 +190,12 @@ def plan_of(roster: Roster) -> Plan:
     return Plan(roster.members, roster.needed, roster.epoch, lowers_to)
 
 
-def watermark_after_install(stand: Watermark, missed: Sequence[Roster]) -> Watermark:
+def watermark_after_install(watermark: Watermark, missed: Sequence[Roster]) -> Watermark:
     """Return the watermark of a guard that installs the last roster in `missed`, skipping the earlier ones.
 
     Unless there was a watermark reset, a guard that is above the roster's starting point keeps its own watermark, which
     no majority can have accepted.
     """
     begins = missed[-1].begins or Watermark(NEVER)
-    keeps = stand.hrs > begins.hrs and not any(roster.lowered for roster in missed)
-    return stand if keeps else begins
+    keeps = watermark.hrs > begins.hrs and not any(roster.lowered for roster in missed)
+    return watermark if keeps else begins

@@ -24,10 +24,10 @@ from cmkms.core.guard.initial_watermark import possible
 from cmkms.core.guard.roster import IN_SHARES, MAX_ROSTER_MEMBERS, Plan, Roster, Watermark, can_sign
 from cmkms.core.guard.roster_id import Member
 from cmkms.core.json_text import unpack
-from cmkms.core.membership.rules import MAX_BALLOT_INCREMENT, OLD_BALLOT, Choice, RosterError, Statement, plan_of
+from cmkms.core.membership.rules import LEGACY_BALLOT, MAX_BALLOT_INCREMENT, Choice, RosterError, Statement, plan_of
 from cmkms.core.votes.hrs import HRS
 
-_PURPOSE: Final = b"cmkms roster statement v1\n"
+_DOMAIN: Final = b"cmkms roster statement v1\n"
 APPROVED_SECONDS: Final = 24 * 3600
 """How long an open guard honors an approval, and how far ahead the approving replica's clock may be."""
 _KEY_BYTES: Final = 32
@@ -51,7 +51,7 @@ class SignedStatement(Struct, frozen=True):
         return hashlib.sha256(self.key).digest()
 
 
-Many = Annotated[tuple[SignedStatement, ...], Meta(max_length=MAX_ROSTER_MEMBERS)]
+OnePerMember = Annotated[tuple[SignedStatement, ...], Meta(max_length=MAX_ROSTER_MEMBERS)]
 """At most one statement per member. More would only waste the receiver's CPU time and disk space."""
 
 
@@ -69,7 +69,7 @@ class Approval(Struct, frozen=True, tag="approval"):
     """An operator's approval of the next members. It is created only by a command run on the replica that signs it.
 
     `at` is the time of approval (Unix time). `lowers_to` requests a watermark reset, in which all guards discard later
-    votes; such an approval is void once the approving replica's guard is no longer at `stand`.
+    votes; such an approval is void once the approving replica's guard is no longer at `watermark`.
     """
 
     roster: bytes
@@ -77,7 +77,7 @@ class Approval(Struct, frozen=True, tag="approval"):
     needed: int
     at: int
     lowers_to: HRS | None = None
-    stand: HRS | None = None
+    watermark: HRS | None = field(default=None, name="stand")
 
     @property
     def change(self) -> tuple[tuple[Machine, ...], int, HRS | None]:
@@ -97,16 +97,16 @@ class LastVote(Struct, frozen=True):
     """A member's last vote and the agreements that justified it. A vote from an older release has no agreements."""
 
     choice: Choice
-    agreements: Many = ()
+    agreements: OnePerMember = ()
 
 
 class Promise(Struct, frozen=True, tag="closes"):
-    """A member's promise for a ballot. `file_id` identifies its guard file, and `stand` is its watermark."""
+    """A member's promise for a ballot. `file_id` identifies its guard file, and `watermark` is its watermark."""
 
     roster: bytes
     ballot: int
     file_id: bytes = field(name="nonce")
-    stand: Watermark
+    watermark: Watermark = field(name="stand")
     voted: LastVote | None = None
 
 
@@ -119,7 +119,7 @@ class Agreement(Struct, frozen=True, tag="agrees"):
 
 
 class MembershipVote(Struct, frozen=True, tag="votes"):
-    """A member's vote for a roster. A quorum of votes in one ballot (`are_enough`) proves that it is in effect."""
+    """A member's vote for a roster. A quorum of votes in one ballot (`reach_quorum`) proves that it is in effect."""
 
     roster: bytes
     ballot: int
@@ -150,7 +150,7 @@ def signs(seed: bytes) -> Sign:
 
     def sign(body: Body) -> SignedStatement:
         data = msgspec.msgpack.encode(body)
-        return SignedStatement(data, bytes(key.verify_key), key.sign(_PURPOSE + data).signature)
+        return SignedStatement(data, bytes(key.verify_key), key.sign(_DOMAIN + data).signature)
 
     return sign
 
@@ -166,7 +166,7 @@ def progress_in(signed: SignedStatement) -> GuardProgress | None:
 
 @lru_cache(maxsize=4096)  # A change rereads its statements at every step, and there may be hundreds of keys.
 def _verify(signed: SignedStatement) -> None:
-    VerifyKey(signed.key).verify(_PURPOSE + signed.body, signed.signature)
+    VerifyKey(signed.key).verify(_DOMAIN + signed.body, signed.signature)
 
 
 def read(signed: SignedStatement, kind: type[_Kind], roster: bytes) -> _Kind:
@@ -185,10 +185,10 @@ def read(signed: SignedStatement, kind: type[_Kind], roster: bytes) -> _Kind:
 
 def read_all(signed: Iterable[SignedStatement], kind: type[_Kind], roster: Roster) -> dict[str, _Kind]:
     """Return the valid statements by the roster's members, keyed by member ID, and ignore all others."""
-    return {member.id: statement for member, statement in _each(signed, kind, roster, roster.members)}
+    return {member.id: statement for member, statement in _valid_statements(signed, kind, roster, roster.members)}
 
 
-def _each(
+def _valid_statements(
     signed: Iterable[SignedStatement], kind: type[_Kind], roster: Roster, members: Iterable[Member]
 ) -> Iterator[tuple[Member, _Kind]]:
     """Yield every valid statement by these members, so that a replayed statement cannot mask a newer one."""
@@ -212,7 +212,7 @@ def counted(
     found: dict[str, SignedStatement] = {}
     known = tuple(members)
     for statement in signed:
-        for member, said in _each((statement,), kind, roster, known):
+        for member, said in _valid_statements((statement,), kind, roster, known):
             if member.id not in found and counts(said):
                 found[member.id] = statement
     return found
@@ -226,28 +226,28 @@ def for_choice(
     return counted(signed, kind, roster, roster.members, lambda said: (said.ballot, said.next) == wanted)
 
 
-def are_enough(signed: Iterable[SignedStatement], kind: type[_Backing], roster: Roster, choice: Choice) -> bool:
+def reach_quorum(signed: Iterable[SignedStatement], kind: type[_Backing], roster: Roster, choice: Choice) -> bool:
     """Return True if a quorum of `roster` has agreed to `choice` or, for votes, has put it into effect."""
-    return roster.chooses(plan_of(choice.roster), {*for_choice(signed, kind, roster, choice)})
+    return roster.is_ballot_quorum(plan_of(choice.roster), {*for_choice(signed, kind, roster, choice)})
 
 
 def statements(signed: Iterable[SignedStatement], roster: Roster, ballot: int) -> list[Statement]:
     """Return the statements of the members that promised `ballot`, dropping any whose vote lacks its agreements."""
     found: list[Statement] = []
-    for member, said in _each(signed, Promise, roster, roster.members):
+    for member, said in _valid_statements(signed, Promise, roster, roster.members):
         voted = said.voted
-        if said.ballot == ballot and (voted is None or _is_borne_out(voted, roster)):
-            stand = possible(said.stand, roster.chain_id)
+        if said.ballot == ballot and (voted is None or _is_justified(voted, roster)):
+            watermark = possible(said.watermark, roster.chain_id)
             choice = voted.choice if voted else None
-            found.append(Statement(member.id, ballot, stand, choice, forgot=member.file_id != said.file_id))
+            found.append(Statement(member.id, ballot, watermark, choice, is_replacement=member.file_id != said.file_id))
     return found
 
 
-def _is_borne_out(voted: LastVote, roster: Roster) -> bool:
+def _is_justified(voted: LastVote, roster: Roster) -> bool:
     choice = voted.choice
-    if choice.ballot == OLD_BALLOT:
+    if choice.ballot == LEGACY_BALLOT:
         return choice.roster.previous == roster.id.hash
-    return choice.roster.follows(roster) and are_enough(voted.agreements, Agreement, roster, choice)
+    return choice.roster.follows(roster) and reach_quorum(voted.agreements, Agreement, roster, choice)
 
 
 # ------------------------------------------------------------------------------------------------------- approved plans
@@ -257,8 +257,8 @@ class ApprovedPlan(Struct, frozen=True):
     """A plan, its operators' approvals and a join statement from each replica that has a new guard file."""
 
     plan: Plan
-    approvals: Many = ()
-    joins: Many = ()
+    approvals: OnePerMember = ()
+    joins: OnePerMember = ()
 
     def counted(self, roster: Roster) -> ApprovedPlan:
         """Return a copy with only the statements that count: at most one of each kind per member."""
@@ -294,12 +294,12 @@ def approvals_needed(
 
 
 def check_approved(
-    approved: ApprovedPlan, roster: Roster, now: float | None, stands: Mapping[str, HRS], *, in_shares: bool = False
+    approved: ApprovedPlan, roster: Roster, now: float | None, watermarks: Mapping[str, HRS], *, in_shares: bool = False
 ) -> None:
     """Raise `RosterError` if the plan has too few approvals, or a new guard file has no join statement.
 
     `now` is the Unix time, or None if the guard is already closed and the age of an approval no longer matters.
-    `stands` maps member IDs to watermarks and includes at least the local guard; a member's approval of a watermark
+    `watermarks` maps member IDs to watermarks and includes at least the local guard; a member's approval of a watermark
     reset is void once its guard has accepted anything else. For `in_shares`, see `approvals_needed`.
     """
     plan = approved.plan
@@ -309,17 +309,17 @@ def check_approved(
     wanted, lowers = (machines, plan.needed, plan.lowers_to), plan.lowers_to is not None
     said = {
         member.id
-        for member, approval in _each(approved.approvals, Approval, roster, roster.members)
+        for member, approval in _valid_statements(approved.approvals, Approval, roster, roster.members)
         if approval.change == wanted
         and (now is None or abs(now - approval.at) <= APPROVED_SECONDS)
-        and not (lowers and stands.get(member.id, approval.stand) != approval.stand)
+        and not (lowers and watermarks.get(member.id, approval.watermark) != approval.watermark)
     }
     needed = approvals_needed(roster, machines, plan.needed, lowers=lowers, in_shares=in_shares)
     if len(said) < needed:
         raise RosterError(f"{len(said)} of {needed} approvals")
     joined = {
         member.id
-        for member, joins in _each(approved.joins, JoinStatement, roster, plan.members)
+        for member, joins in _valid_statements(approved.joins, JoinStatement, roster, plan.members)
         if (joins.member, joins.epoch) == (member, plan.epoch)
     }
     stay = {member.id for member in plan.members if roster.has(member)}
@@ -352,7 +352,7 @@ class PromiseRecord(Struct, frozen=True):
     """
 
     outgoing: Roster = field(name="left")
-    promised: int = OLD_BALLOT
+    promised: int = LEGACY_BALLOT
     approved: ApprovedPlan | None = None
     agreed: Choice | None = None
     voted: LastVote | None = None
@@ -365,7 +365,7 @@ class PromiseRecord(Struct, frozen=True):
         return replace(self, promised=ballot, approved=approved or self.approved)
 
     def agree(self, choice: Choice) -> PromiseRecord:
-        """Agree to a roster that the caller has independently derived with `may_follow`."""
+        """Agree to a roster that the caller has independently derived with `derive_successor`."""
         self._check(choice)
         if self.agreed is not None and self.agreed.ballot == choice.ballot and self.agreed != choice:
             raise RosterError("this guard has already agreed to a different membership in this attempt")
@@ -374,7 +374,7 @@ class PromiseRecord(Struct, frozen=True):
     def vote(self, choice: Choice, agreements: tuple[SignedStatement, ...]) -> PromiseRecord:
         """Vote for a roster that a quorum has agreed to."""
         self._check(choice)
-        if not are_enough(agreements, Agreement, self.outgoing, choice):
+        if not reach_quorum(agreements, Agreement, self.outgoing, choice):
             raise RosterError("too few members agreed")
         if self.voted is not None and self.voted.choice.ballot == choice.ballot and self.voted.choice != choice:
             raise RosterError("this guard has already voted for a different membership")
@@ -396,8 +396,8 @@ class MembershipProof(Struct, frozen=True):
     before: Roster
     roster: Roster
     ballot: int
-    votes: Many
-    approvals: Many = ()
+    votes: OnePerMember
+    approvals: OnePerMember = ()
 
     def check(self, before: Roster) -> None:
         """Raise `RosterError` unless a quorum of `before` voted for this roster as its successor.
@@ -407,10 +407,10 @@ class MembershipProof(Struct, frozen=True):
         roster = self.roster
         if not roster.follows(before):
             raise RosterError(f"membership version {roster.id} is not the successor of {before.id}")
-        if not are_enough(self.votes, MembershipVote, before, Choice(self.ballot, roster)):
+        if not reach_quorum(self.votes, MembershipVote, before, Choice(self.ballot, roster)):
             raise RosterError(f"membership version {roster.id} has too few votes")
 
-    def introduce(self, typed: frozenset[bytes]) -> None:
+    def check_for_new_guard(self, typed: frozenset[bytes]) -> None:
         """Raise `RosterError` unless a new guard, which has no roster yet, can trust this proof.
 
         Anyone can fabricate members and their votes, so if the operator entered any identities on this host (`typed`),

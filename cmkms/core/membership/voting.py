@@ -15,13 +15,20 @@ from cmkms.core.guard.record_format import GuardRecord
 from cmkms.core.guard.roster import Roster, Watermark
 from cmkms.core.guard.roster_id import FIRST_ROSTER, NO_ROSTER, RosterId, majority
 from cmkms.core.guard.trust_transitions import StartingPointAdopted, Vouched, WatermarkLowered
-from cmkms.core.membership.files import check_room, forget_closed, keep_closed, keep_rosters, read_closed, read_rosters
+from cmkms.core.membership.files import (
+    check_room,
+    read_promise_record,
+    read_rosters,
+    remove_promise_records,
+    store_promise_record,
+    store_rosters,
+)
 from cmkms.core.membership.rules import (
     Choice,
     RosterError,
-    bound_to,
-    may_follow,
-    most_false,
+    binding_roster,
+    derive_successor,
+    max_false_statements,
     plan_of,
     watermark_after_install,
 )
@@ -49,7 +56,7 @@ class VotingGuard(Guard):
     """
 
     def _load(self) -> None:
-        self._closed = None if self._file is None else read_closed(self._files, self._file.record)
+        self._closed = None if self._file is None else read_promise_record(self._files, self._file.record)
         if self._closed is not None:
             self._members = self._closed.outgoing.members
         self._elected: tuple[RosterId, bytes] = NO_ROSTER, b""
@@ -80,7 +87,7 @@ class VotingGuard(Guard):
         closed = self.closed
         if closed is None or closed.outgoing.id != roster.id:
             record = self._usable_record()
-            if not self._speaks_for(record, roster) or not roster.is_sound:
+            if not self._may_vote_in(record, roster) or not roster.is_sound:
                 raise RosterError(f"this guard belongs to membership version {record.roster_id}")
             if not record.custody.is_ours:
                 # The new members would not know what the other signer has signed.
@@ -97,10 +104,10 @@ class VotingGuard(Guard):
     def promise(self, roster: Roster, ballot: int, approved: ApprovedPlan | None, sign: Sign) -> SignedStatement:
         """Stop accepting votes under `roster`, and return a signed promise that reports the guard's watermark."""
         closed = self.next_promise(roster, ballot, approved)
-        self._keep(closed)
+        self._store_promise(closed)
         record = self._usable_record()
-        stand = Watermark(record.hrs, record.sign_bytes)
-        return sign(Promise(roster.id.hash, closed.promised, record.file_id, stand, closed.voted))
+        watermark = Watermark(record.hrs, record.sign_bytes)
+        return sign(Promise(roster.id.hash, closed.promised, record.file_id, watermark, closed.voted))
 
     @updates_guard(RosterError)
     def agree(
@@ -121,21 +128,21 @@ class VotingGuard(Guard):
         closed = self._promised
         roster, plan = closed.outgoing, plan_of(choice.roster)
         reported = statements(shown, roster, choice.ballot)
-        if may_follow(roster, choice.ballot, reported, plan, signed) != choice.roster:
+        if derive_successor(roster, choice.ballot, reported, plan, signed) != choice.roster:
             raise RosterError("the proposed membership does not follow from the members' statements")
-        if bound_to(reported) is None and plan != roster.renewed:
+        if binding_roster(reported) is None and plan != roster.renewed:
             if approved is None or approved.plan != plan:
                 raise RosterError("this membership has not been approved")
-            stands = {self._files.member_id: self._usable_record().hrs}
-            check_approved(approved, roster, self._clocks.wall(), stands, in_shares=in_shares)
-        self._keep(closed.agree(choice))
+            watermarks = {self._files.member_id: self._usable_record().hrs}
+            check_approved(approved, roster, self._clocks.wall(), watermarks, in_shares=in_shares)
+        self._store_promise(closed.agree(choice))
         return sign(Agreement(roster.id.hash, choice.ballot, choice.roster.id.hash))
 
     @updates_guard(RosterError)
     def vote(self, choice: Choice, agreements: tuple[SignedStatement, ...], sign: Sign) -> SignedStatement:
         """Vote for a roster that a quorum has agreed to."""
         closed = self._promised.vote(choice, agreements)
-        self._keep(closed)
+        self._store_promise(closed)
         return sign(MembershipVote(closed.outgoing.id.hash, choice.ballot, choice.roster.id.hash))
 
     @updates_guard(RosterError)
@@ -150,7 +157,7 @@ class VotingGuard(Guard):
         the process started. The call can be repeated after a crash.
         """
         record = self._usable_record()
-        missed = self._missed(record, known, proofs)
+        missed = self._missed_proofs(record, known, proofs)
         roster = missed[-1].roster
         if not roster.has(self._member(record)):
             raise RosterError("it does not include this guard")
@@ -159,17 +166,17 @@ class VotingGuard(Guard):
             self.verifier.apply(WatermarkLowered())
         if _is_new(record) or any(map(_shrinks_majority, missed)):
             self.verifier.apply(StartingPointAdopted())
-        # `keep_rosters` retains the highest numbers and the last entry for each, so the verified proofs go last.
+        # `store_rosters` retains the highest numbers and the last entry for each, so the verified proofs go last.
         kept = (*(proof for proof in proofs if proof.roster.number < roster.number), *missed)
-        keep_rosters(self._files, self._disk, tuple(proof.counted() for proof in kept))
-        stand = Watermark(record.hrs, record.sign_bytes)
-        self._enter(roster, watermark_after_install(stand, [proof.roster for proof in missed]))
+        store_rosters(self._files, self._disk, tuple(proof.counted() for proof in kept))
+        watermark = Watermark(record.hrs, record.sign_bytes)
+        self._enter(roster, watermark_after_install(watermark, [proof.roster for proof in missed]))
         self._closed = None
         self._arm(roster.members, link=roster.link)
         if roster.lowered and approval in missed[-1].approvals:
             self.verifier.apply(Vouched())
             self.verifier.written(self._usable_record())
-        forget_closed(self._files)
+        remove_promise_records(self._files)
 
     # -------------------------------------------------------------------------------------------------------- internals
 
@@ -179,7 +186,7 @@ class VotingGuard(Guard):
             raise RosterError("this guard has not made a promise")
         return self.closed
 
-    def _speaks_for(self, record: GuardRecord, roster: Roster) -> bool:
+    def _may_vote_in(self, record: GuardRecord, roster: Roster) -> bool:
         """Return True if this guard may vote: it is active under `roster`, or it is new and replaces a lost member.
 
         The lost guard may already have responded in the same ballot, so a replacement votes only if the roster can
@@ -190,16 +197,16 @@ class VotingGuard(Guard):
         lost = roster.member(self._files.member_id)
         is_ours = lost is not None and lost.identity == self._files.identity and lost.file_id != record.file_id
         count = len(roster.members)
-        return record.roster_id == NO_ROSTER and is_ours and most_false(count, roster.needed, count) > 0
+        return record.roster_id == NO_ROSTER and is_ours and max_false_statements(count, roster.needed, count) > 0
 
-    def _keep(self, closed: PromiseRecord) -> None:
+    def _store_promise(self, closed: PromiseRecord) -> None:
         self._usable_record()
-        digest = keep_closed(self._files, self._disk, closed)
+        digest = store_promise_record(self._files, self._disk, closed)
         self._stop_answering(RosterId(closed.outgoing.number + 1, digest))
         self._closed = closed
-        forget_closed(self._files, digest)
+        remove_promise_records(self._files, digest)
 
-    def _missed(
+    def _missed_proofs(
         self, record: GuardRecord, known: Roster | None, proofs: tuple[MembershipProof, ...]
     ) -> tuple[MembershipProof, ...]:
         """Return the proofs from this guard's roster to the newest roster. A new guard gets only the last proof."""
@@ -207,7 +214,7 @@ class VotingGuard(Guard):
             raise RosterError("no membership proof was provided")
         last, closed = proofs[-1], self.closed
         if _is_new(record):
-            last.introduce(self._files.typed)
+            last.check_for_new_guard(self._files.typed)
             return (last,)
         if closed is None and not record.armed and record.roster_id == last.roster.id:
             # A crash interrupted the installation of this roster.

@@ -18,9 +18,9 @@ from typing import Final, NewType, TypeVar
 ChainId = NewType("ChainId", str)
 KeyId = NewType("KeyId", str)
 
-_LATER: Final = re.compile(r"(.+)#([2-9]|[1-9][0-9]{1,3})")
+_ROTATED_KEY_ID: Final = re.compile(r"(.+)#([2-9]|[1-9][0-9]{1,3})")
 _T = TypeVar("_T")
-_remembered: Final[Callable[[Callable[[KeyId], _T]], Callable[[KeyId], _T]]] = lru_cache(maxsize=1024)
+_cached: Final[Callable[[Callable[[KeyId], _T]], Callable[[KeyId], _T]]] = lru_cache(maxsize=1024)
 """A cache, because IDs are parsed for every vote. The annotation keeps the parameter type, which `lru_cache` erases."""
 
 
@@ -37,10 +37,10 @@ def keys_by_chain(keys: Iterable[KeyId]) -> dict[ChainId, list[KeyId]]:
     return {chain: sorted(found, key=number_of) for chain, found in grouped.items()}
 
 
-@_remembered
+@_cached
 def chain_of(key: KeyId) -> ChainId:
     """Return the chain that a key signs for."""
-    later = _LATER.fullmatch(key)
+    later = _ROTATED_KEY_ID.fullmatch(key)
     return ChainId(key if later is None else later[1])
 
 
@@ -53,10 +53,10 @@ def signs_for(key: KeyId, chain_id: str) -> bool:
     return chain_id in {key, chain_of(key)}
 
 
-@_remembered
+@_cached
 def number_of(key: KeyId) -> int:
     """Return a key's position among its chain's keys, starting at 1."""
-    later = _LATER.fullmatch(key)
+    later = _ROTATED_KEY_ID.fullmatch(key)
     return 1 if later is None else int(later[2])
 
 

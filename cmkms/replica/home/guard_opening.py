@@ -36,7 +36,7 @@ from cmkms.core.guard.record_file import MAX_READ_BYTES, GuardFile, readable_rec
 from cmkms.core.guard.record_format import GuardRecord
 from cmkms.core.guard.roster_id import FILE_ID_BYTES, FIRST_ROSTER, NO_ROSTER, Member, first_roster
 from cmkms.core.guard.verification import GuardClocks
-from cmkms.core.membership.files import read_older_change, read_rosters, voted_for
+from cmkms.core.membership.files import read_legacy_change, read_rosters, voted_for
 from cmkms.core.membership.rules import RosterError
 from cmkms.core.membership.signed_statements import MembershipProof
 from cmkms.core.membership.voting import VotingGuard
@@ -239,7 +239,7 @@ def reconstruct_marker(
     rosters = (proof.roster for proof in proofs if proof.roster.id == record.roster_id)
     if (roster := next(rosters, None)) is not None:
         return ExpectedGuard(roster.id, roster.link, roster.members)
-    change = read_older_change(files)
+    change = read_legacy_change(files)
     if change is not None and change.after == record.roster_id and files.member(record) in change.members:
         return ExpectedGuard(change.after, change.link, change.members)
     alone = ExpectedGuard(record.roster_id, NO_ROSTER.hash, (files.member(record),))
@@ -407,7 +407,7 @@ def _members_since(files: GuardFiles, number: int, proofs: tuple[MembershipProof
     """Return the members of all known rosters after `number`, whether installed or only voted for."""
     rosters = (*(proof.roster for proof in proofs), *voted_for(files))
     members = tuple(member for roster in rosters if roster.number > number for member in roster.members)
-    change = read_older_change(files)
+    change = read_legacy_change(files)
     return members if change is None or change.number < number else members + change.members
 
 
@@ -472,7 +472,7 @@ def inspect_guard(files: GuardFiles) -> GuardReport:
             successors = _successors(files, record, proofs)
             problems.append(_why_not_armed(files, record, successors))
             problems += _objections(files, record, marker, proofs)
-        problems.append(GuardCorrupt(str(found.rot)) if found.rot else None)
+        problems.append(GuardCorrupt(str(found.corruption)) if found.corruption else None)
     except FileNotFoundError:
         problems.append(_why_lost(files, marker) or Inactive())
     except CmkmsError as error:

@@ -33,7 +33,7 @@ from cmkms.core.guard.roster import Roster, Watermark
 from cmkms.core.guard.roster_id import FIRST_ROSTER, NO_ROSTER, Member, key_hash, majority
 from cmkms.core.guard.status import GuardPhase
 from cmkms.core.key import GuardedKey, Unsignable, granted_by
-from cmkms.core.membership.files import keep_rosters, read_rosters, roster_of
+from cmkms.core.membership.files import read_rosters, roster_of, store_rosters
 from cmkms.core.membership.rules import FIRST_BALLOT
 from cmkms.core.membership.signed_statements import Approval, Machine, MembershipProof, MembershipVote, Sign
 from cmkms.core.votes.hrs import HRS, MAX_HEIGHT, NEVER, end_of
@@ -374,7 +374,7 @@ def replace_guard(files: GuardFiles, disk: Disk, plan: Replacement, sign: Sign) 
         marker = readable_expected_guard(files.marker_file)
         record = new_record(files)
         proof = _successor(files, marker, plan, files.member(record), sign)
-        keep_rosters(files, disk, (proof,))
+        store_rosters(files, disk, (proof,))
         roster = proof.roster
         lowered_at = int(time.time()) if plan.lowers else 0
         record = replace(record, roster_id=roster.id, armed=True, hrs=plan.seal, accepted_at=lowered_at)

@@ -18,7 +18,14 @@ from typing import Final
 from cmkms.common.binary import quoted
 from cmkms.config.syntax import MIN_TTL_SECONDS
 from cmkms.core.guard.roster import Roster
-from cmkms.core.membership.rules import FIRST_BALLOT, MAX_BALLOT_INCREMENT, OLD_BALLOT, Choice, RosterError, may_follow
+from cmkms.core.membership.rules import (
+    FIRST_BALLOT,
+    LEGACY_BALLOT,
+    MAX_BALLOT_INCREMENT,
+    Choice,
+    RosterError,
+    derive_successor,
+)
 from cmkms.core.membership.signed_statements import (
     Agreement,
     ApprovedPlan,
@@ -26,7 +33,7 @@ from cmkms.core.membership.signed_statements import (
     MembershipVote,
     Promise,
     SignedStatement,
-    are_enough,
+    reach_quorum,
     statements,
 )
 from cmkms.core.votes.hrs import NEVER
@@ -140,7 +147,7 @@ class RosterElection:
 
     @property
     def _own_promise(self) -> int:
-        return OLD_BALLOT if (closed := self._guards.local.closed) is None else closed.promised
+        return LEGACY_BALLOT if (closed := self._guards.local.closed) is None else closed.promised
 
     def _restart_timer(self) -> None:
         """Allow time for one ballot, and more as the election ages. The median ignores an outlying `default_ttl`."""
@@ -218,7 +225,7 @@ class RosterElection:
 
     def _is_outbid(self, ballot: _Ballot, leaders: list[str]) -> bool:
         """Return True if every quorum includes a higher promise. Members that may not lead are not relied on."""
-        promised = sorted(self._promised.get(member, OLD_BALLOT) for member in leaders)
+        promised = sorted(self._promised.get(member, LEGACY_BALLOT) for member in leaders)
         return any(number > ballot.number for number in promised[: self._roster.needed])
 
     def _start_ballot(self, approved: ApprovedPlan | None, available: Collection[str]) -> None:
@@ -286,20 +293,20 @@ class RosterElection:
             case _Agreeing(choice, asked, agreements):
                 agreements[member] = signed
                 evidence = tuple(agreements.values())
-                if are_enough(evidence, Agreement, roster, choice):
+                if reach_quorum(evidence, Agreement, roster, choice):
                     ballot.step = _Voting(choice)
                     for other in asked:
                         self._send(other, AskToVote(choice, evidence))
             case _Voting(choice, votes):
                 votes[member] = signed
                 evidence = tuple(votes.values())
-                if are_enough(evidence, MembershipVote, roster, choice):
+                if reach_quorum(evidence, MembershipVote, roster, choice):
                     approvals = () if ballot.approved is None else ballot.approved.approvals
                     return MembershipProof(roster, choice.roster, choice.ballot, evidence, approvals)
         return None
 
     def _count_closed(self, ballot: _Ballot, closing: _Closing, member: str, signed: SignedStatement) -> None:
-        before = self._promised.get(member, OLD_BALLOT)
+        before = self._promised.get(member, LEGACY_BALLOT)
         match readable(signed, Promise, self._roster):
             case Promise(ballot=ballot.number):
                 closing.closes[member], now = signed, self._environment.clock()
@@ -319,12 +326,12 @@ class RosterElection:
         if issued and issued.sign_bytes and issued.signature and issued.roster_number >= roster.number:
             signed, proof = issued.hrs, (issued.sign_bytes, issued.signature)
         reported = statements(closes.values(), roster, ballot.number)
-        if sum(not statement.forgot for statement in reported) >= roster.needed:
-            reported = [statement for statement in reported if not statement.forgot]
+        if sum(not statement.is_replacement for statement in reported) >= roster.needed:
+            reported = [statement for statement in reported if not statement.is_replacement]
         evidence = tuple(closes[statement.member_id] for statement in reported)
         approved = ballot.approved
         plan = approved.plan if approved is not None and self._approvals.can_start(approved, roster) else roster.renewed
-        choice = Choice(ballot.number, may_follow(roster, ballot.number, reported, plan, signed))
+        choice = Choice(ballot.number, derive_successor(roster, ballot.number, reported, plan, signed))
         ballot.step = _Agreeing(choice, closes.keys())
         for member in closes:
             self._send(member, AskToAgree(choice, evidence, approved, proof))

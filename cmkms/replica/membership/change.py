@@ -25,8 +25,8 @@ from cmkms.core.guard.disk_operations import Disk
 from cmkms.core.guard.roster import Roster
 from cmkms.core.guard.status import GuardPhase
 from cmkms.core.json_text import unpack
-from cmkms.core.membership.files import keep_rosters, read_rosters
-from cmkms.core.membership.rules import RosterError, bound_to, plan_of
+from cmkms.core.membership.files import read_rosters, store_rosters
+from cmkms.core.membership.rules import RosterError, binding_roster, plan_of
 from cmkms.core.membership.signed_statements import (
     ApprovedPlan,
     Machine,
@@ -364,7 +364,7 @@ class RosterChange:
             plan_of(choice.roster) == roster.renewed
             and before is not None
             and self.approvals.can_start(before, roster)
-            and bound_to(statements(message.statements, roster, choice.ballot)) is None
+            and binding_roster(statements(message.statements, roster, choice.ballot)) is None
         ):
             raise RosterError("the new members are available")
         in_shares = self._sharing is not None
@@ -391,7 +391,7 @@ class RosterChange:
             if not (guard.refused or guard.disabled) and newest.has(self._guards.own.member):
                 guard.install(known, self.proofs, self.approvals.own)
             else:
-                keep_rosters(self._guards.files, self._disk, self.proofs)
+                store_rosters(self._guards.files, self._disk, self.proofs)
         except (DiskError, RosterError) as error:
             about = {"chain": self._guards.key_id, "why": str(error)}
             self._log.error("cannot write the membership to disk", **about)
@@ -423,5 +423,5 @@ class RosterChange:
             # entered on this host.
             typed = {sharing.listed.identity_of(member.id) for member in last.before.members}
             last = replace(last, votes=tuple(vote for vote in last.votes if vote.identity in typed))
-        last.introduce(self._guards.files.typed)
+        last.check_for_new_guard(self._guards.files.typed)
         return last.roster

@@ -9,7 +9,7 @@ from msgspec import Meta, Struct
 
 from cmkms.core.guard.roster import Roster
 from cmkms.core.membership.rules import Choice
-from cmkms.core.membership.signed_statements import ApprovedPlan, Many, MembershipProof, SignedStatement
+from cmkms.core.membership.signed_statements import ApprovedPlan, MembershipProof, OnePerMember, SignedStatement
 
 MAX_REASON_LENGTH: Final = 300
 """Maximum length of a rejection reason, in characters."""
@@ -22,8 +22,8 @@ class News(Struct, frozen=True, tag="news"):
     """
 
     roster: Roster | None
-    approvals: Many = ()
-    joins: Many = ()
+    approvals: OnePerMember = ()
+    joins: OnePerMember = ()
     wants_reply: bool = False
 
 
@@ -54,7 +54,7 @@ class AskToAgree(Struct, frozen=True, tag="agree"):
     """The leader proposes a roster, with evidence that it may follow. `signed` is `(sign_bytes, signature)`."""
 
     choice: Choice
-    statements: Many
+    statements: OnePerMember
     approved: ApprovedPlan | None
     signed: tuple[bytes, bytes] | None
 
@@ -63,7 +63,7 @@ class AskToVote(Struct, frozen=True, tag="vote"):
     """The leader asks for a vote, with proof that enough members have agreed."""
 
     choice: Choice
-    agreements: Many
+    agreements: OnePerMember
 
 
 class BallotResponse(Struct, frozen=True, tag="said"):

@@ -12,7 +12,7 @@ from typing import Final, TypeVar
 from cmkms.core.guard.roster import Plan, Roster, Watermark
 from cmkms.core.guard.roster_id import Member, majority
 from cmkms.core.guard.status import GuardPhase, ObservedGuard
-from cmkms.core.membership.rules import RosterError, most_false, starting_watermark
+from cmkms.core.membership.rules import RosterError, max_false_statements, starting_watermark
 from cmkms.core.membership.signed_statements import (
     APPROVED_SECONDS,
     Agreement,
@@ -256,16 +256,16 @@ class Approvals:
         present = {member.id for member in roster.members if self.is_available(member)}
         if len(present) < roster.needed:
             return TooFewOldMembers(len(present), roster.needed)
-        if roster.chooses(plan, present):
+        if roster.is_ballot_quorum(plan, present):
             return None
         return MembersOffline(tuple(member.id for member in roster.members if member.id not in present))
 
     def are_enough_ready(self, roster: Roster, ready: set[str], approved: ApprovedPlan | None) -> bool:
         """Return True if `ready` can choose the approved plan. A lost guard's replacement may report falsely."""
         sure = sum((guard := self.guard_of(member)) is not None and roster.has(guard.member) for member in ready)
-        unsure = min(len(ready) - sure, most_false(len(roster.members), roster.needed, len(ready)))
+        unsure = min(len(ready) - sure, max_false_statements(len(roster.members), roster.needed, len(ready)))
         # If the guard is already closed, signing has stopped anyway.
-        chooses = self._guards.is_closed or approved is None or roster.chooses(approved.plan, ready)
+        chooses = self._guards.is_closed or approved is None or roster.is_ballot_quorum(approved.plan, ready)
         return chooses and sure + unsure >= roster.needed
 
     def check_start_height(self, roster: Roster, plan: Plan) -> None:
@@ -275,7 +275,7 @@ class Approvals:
             watermarks = [Watermark(guard.claim.hrs) for guard in guards if guard is not None]
             issued = self._signatures.last
             signed = NEVER if issued is None or issued.roster_number < roster.number else issued.hrs
-            starting_watermark(len(roster.members), roster.fewest, watermarks, signed)
+            starting_watermark(len(roster.members), roster.min_quorum, watermarks, signed)
 
     def can_start(self, approved: ApprovedPlan, roster: Roster) -> bool:
         return self.is_recent(approved, roster) and not self._too_few(roster, approved.plan)

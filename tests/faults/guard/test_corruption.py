@@ -39,7 +39,7 @@ def sound(home):
 @pytest.fixture(scope="module")
 def newest(sound):
     found = survey(sound)
-    assert (found.rot, found.damage) == (None, ())
+    assert (found.corruption, found.damage) == (None, ())
     assert found.highest.sign_bytes == STORED
     return found.highest
 
@@ -47,8 +47,8 @@ def newest(sound):
 def judge(data, newest):
     """Classify a damaged file, asserting that it is either unrecoverable or yields the correct newest record."""
     found = survey(data)
-    if found.rot or found.highest is None:
-        assert found.rot
+    if found.corruption or found.highest is None:
+        assert found.corruption
         return "rotten"
     assert found.highest == newest
     return "damaged" if found.damage else "sound"
@@ -94,7 +94,7 @@ def test_startup_with_damaged_file_keeps_watermark_or_disables_guard(home, sound
         del data[generator.randrange(FILE_BYTES) :]
     home.path.write_bytes(data)
     home.home.disabled_file(home.chain_id).unlink(missing_ok=True)
-    healthy = not survey(bytes(data)).rot
+    healthy = not survey(bytes(data)).corruption
     for _ in range(2):
         with closing(open_offline(home, DISK, clocks=CLOCKS)) as opened:
             assert kind_of(opened) == ACTIVATED
@@ -103,7 +103,7 @@ def test_startup_with_damaged_file_keeps_watermark_or_disables_guard(home, sound
             assert (opened.disabled_state.disabled is None) is healthy
     if healthy:
         repaired = survey(home.path.read_bytes())
-        assert (repaired.damage, repaired.rot) == ((), None)
+        assert (repaired.damage, repaired.corruption) == ((), None)
     else:
         assert home.path.read_bytes() == bytes(data), "what is left is evidence, and is not touched"
 
@@ -142,7 +142,7 @@ def test_two_activations_in_one_file_disable_the_guard():
         replace(bound, sequence=5, roster_id=NO_ROSTER),
         replace(bound, sequence=5, roster_id=NO_ROSTER, armed=True),
     ):
-        assert survey(slots(bound, after)).rot
+        assert survey(slots(bound, after)).corruption
 
 
 def slots(even, odd):

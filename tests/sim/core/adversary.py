@@ -23,7 +23,7 @@ from cmkms.core.guard.roster_id import NO_ROSTER, majority
 from cmkms.core.guard.status import ObservedGuard
 from cmkms.core.key import Granted, granted_by
 from cmkms.core.membership.files import read_rosters
-from cmkms.core.membership.rules import Choice, RosterError, may_follow
+from cmkms.core.membership.rules import Choice, RosterError, derive_successor
 from cmkms.core.membership.signed_statements import Approval, ApprovedPlan, JoinStatement, MembershipProof, statements
 from cmkms.core.membership.signed_statements import Machine as Named
 from cmkms.core.votes.hrs import HRS, NEVER, Step
@@ -210,7 +210,7 @@ class Adversary:
             approved = (self.approved(roster) if self.lie() else None) or approved
             shown = statements(self.some(closes, roster.needed), roster, ballot)
             with suppress(RosterError):
-                chosen = may_follow(roster, ballot, shown, roster.renewed if self.lie() else approved.plan)
+                chosen = derive_successor(roster, ballot, shown, roster.renewed if self.lie() else approved.plan)
                 chosen = replace(chosen, begins=Watermark(NEVER)) if self.lie() else chosen
                 yield from self.elect(roster, Choice(ballot, chosen), closes, approved)
 

@@ -29,7 +29,7 @@ def mistake(put_in):
 
 def _lax_file(product):
     """Disable the guard file's own check on each write, which would otherwise mask a wrong decision."""
-    product.setattr(record_file, "_not_a_successor", lambda _older, _newer: None)
+    product.setattr(record_file, "_successor_defect", lambda _older, _newer: None)
 
 
 def _accepts(product, kind):
@@ -194,14 +194,14 @@ def accept_on_after_a_promise(product):
 
 @mistake
 def forget_a_promise_when_it_is_killed(product):
-    product.setattr(voting, "read_closed", lambda _files, _record: None)
-    product.setattr(VotingGuard, "_speaks_for", lambda _guard, _record, _roster: True)
+    product.setattr(voting, "read_promise_record", lambda _files, _record: None)
+    product.setattr(VotingGuard, "_may_vote_in", lambda _guard, _record, _roster: True)
 
 
 @mistake
 def agree_to_anything(product):
     def obliging(one, choice, _shown, _approved, sign, **_):
-        one._keep(one._promised.agree(choice))
+        one._store_promise(one._promised.agree(choice))
         return sign(signed_statements.Agreement(choice.roster.previous, choice.ballot, choice.roster.id.hash))
 
     product.setattr(VotingGuard, "agree", obliging)
@@ -209,7 +209,7 @@ def agree_to_anything(product):
 
 @mistake
 def vote_without_agreements(product):
-    product.setattr(signed_statements, "are_enough", lambda *_: True)
+    product.setattr(signed_statements, "reach_quorum", lambda *_: True)
 
 
 @mistake

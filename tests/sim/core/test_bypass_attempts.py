@@ -16,7 +16,7 @@ from cmkms.core.guard.roster import Plan, Roster, Watermark
 from cmkms.core.guard.roster_id import NO_ROSTER, Member, majority
 from cmkms.core.guard.verification import GuardClocks
 from cmkms.core.key import Granted, granted_by
-from cmkms.core.membership.rules import Choice, RosterError, may_follow
+from cmkms.core.membership.rules import Choice, RosterError, derive_successor
 from cmkms.core.membership.signed_statements import (
     Approval,
     ApprovedPlan,
@@ -82,7 +82,7 @@ def approve(roster, machines, operator):
 
 
 def elect(roster, closes, approved, voters):
-    choice = Choice(2, may_follow(roster, 2, statements(closes, roster, 2), approved.plan))
+    choice = Choice(2, derive_successor(roster, 2, statements(closes, roster, 2), approved.plan))
     agreed = tuple(one.guard.agree(choice, closes, approved, one.sign, signed=NEVER, in_shares=False) for one in voters)
     return MembershipProof(roster, choice.roster, 2, tuple(one.guard.vote(choice, agreed, one.sign) for one in voters))
 

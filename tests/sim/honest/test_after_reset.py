@@ -3,7 +3,7 @@
 import pytest
 from msgspec.structs import replace
 
-from cmkms.core.membership.files import keep_rosters, read_rosters
+from cmkms.core.membership.files import read_rosters, store_rosters
 from cmkms.core.votes.values import Timestamp
 from cmkms.signing.pending_votes import hrs_and_sign_bytes
 from tests.sim.cluster.operators import change, lower, renew_guard
@@ -29,7 +29,7 @@ def reset(folder, size, *, is_dated=True, threshold=0):
     if not is_dated:
         cluster.kill(*cluster.hosts)
         for host in cluster.hosts.values():
-            keep_rosters(host.files, host.disk, tuple(replace(one, approvals=()) for one in read_rosters(host.files)))
+            store_rosters(host.files, host.disk, tuple(replace(one, approvals=()) for one in read_rosters(host.files)))
         cluster.start()
         cluster.run(3)
     return validator

@@ -11,7 +11,7 @@ from msgspec.structs import replace
 
 from cmkms.core.guard.roster import IN_SHARES, Plan, Watermark
 from cmkms.core.membership import signed_statements
-from cmkms.core.membership.rules import OLD_BALLOT, Choice, RosterError, plan_of
+from cmkms.core.membership.rules import LEGACY_BALLOT, Choice, RosterError, plan_of
 from cmkms.core.membership.signed_statements import Agreement, LastVote
 from cmkms.core.votes.hrs import NEVER
 from tests.sim.roster.guards import moved_to, propose, said
@@ -40,13 +40,13 @@ class Election(Search):
         self.first = self.rosters[self.before]
         self.approved = [Plan(members(names[:-1] + new), needed) for new in "xy"]
         self.stands = [Watermark(NEVER)]
-        if self.before.one_may_split:
+        if self.before.one_can_equivocate:
             new_file = (*members(names[:-1]), member(names[-1], 1))
             again = self.before.renewed
             self.approved = [again, replace(again, members=new_file), self.approved[0]]
             self.stands.append(HIGHER)
         rosters = [replace(moved_to(self.before, plan), begins=at) for plan in self.approved for at in self.stands]
-        later = range(OLD_BALLOT + 1, OLD_BALLOT + 1 + ballots)
+        later = range(LEGACY_BALLOT + 1, LEGACY_BALLOT + 1 + ballots)
         self.possible = [(ballot, self.choices[Choice(ballot, roster)]) for ballot, roster in product(later, rosters)]
         self.lies, self.enough = {}, {}
 
@@ -55,7 +55,7 @@ class Election(Search):
         for at, file in enumerate(guards):
             own, _, ballot = self.own_steps(file)
             found = [(what, after, heard | says) for what, after, says, _ in own]
-            if ballot > OLD_BALLOT:
+            if ballot > LEGACY_BALLOT:
                 found += self.answers(file, ballot, heard)
             for what, after, now in found:
                 if after is not None:
@@ -97,7 +97,7 @@ class Election(Search):
         if known not in self.enough:
             chosen = self.choices.of[choice]
             agreed = [said(Agreement, name, chosen) for name in self.and_liars(said_by)]
-            self.enough[known] = signed_statements.are_enough(agreed, Agreement, self.before, chosen)
+            self.enough[known] = signed_statements.reach_quorum(agreed, Agreement, self.before, chosen)
         return self.enough[known]
 
     def agreements(self, choice, *, is_enough):
@@ -107,7 +107,7 @@ class Election(Search):
 
     def decide(self, heard, choice):
         roster = self.choices.of[choice].roster
-        if self.before.chooses(plan_of(roster), self.and_liars(heard & self.groups["votes", choice])):
+        if self.before.is_ballot_quorum(plan_of(roster), self.and_liars(heard & self.groups["votes", choice])):
             heard |= self.bit("force", self.rosters[roster])
             if (heard & self.groups["force",]).bit_count() > 1:
                 raise InvariantViolationError("two rosters of one number are in force")
@@ -122,7 +122,7 @@ class Election(Search):
         key = ballot, heard & self.groups["closes", roster, ballot], agreed
         if key not in self.chosen:
             true = [word[3] for word in self.told(heard, "closes", roster, ballot)]
-            claims = [None, *(LastVote(Choice(OLD_BALLOT, moved_to(self.before, plan))) for plan in self.approved)]
+            claims = [None, *(LastVote(Choice(LEGACY_BALLOT, moved_to(self.before, plan))) for plan in self.approved)]
             for choice, is_enough in agreed:
                 claims.append(LastVote(self.choices.of[choice], self.agreements(choice, is_enough=is_enough)))
             shown = chain.from_iterable(combinations(true, size) for size in range(len(true) + 1))
@@ -149,10 +149,10 @@ class Election(Search):
         if len(guards) < self.before.needed:
             return
         guards = [self.files.of[file] for file in guards]
-        ballot = 1 + max(guard.closed.promised if guard.closed else OLD_BALLOT for guard in guards)
+        ballot = 1 + max(guard.closed.promised if guard.closed else LEGACY_BALLOT for guard in guards)
         reported = [guard.close(ballot)[1] for guard in guards]
         chosen = propose(self.before, ballot, reported, self.approved[0]).roster
-        if not self.before.chooses(plan_of(chosen), {*self.guards}):
+        if not self.before.is_ballot_quorum(plan_of(chosen), {*self.guards}):
             raise InvariantViolationError("the honest members never come to an end")
         if any(self.rosters.of[word[1]] != chosen for word in self.told(heard, "force")):
             raise InvariantViolationError("the honest members would choose another roster than the one in force")

@@ -11,7 +11,7 @@ from cmkms.core.guard.record_format import GuardRecord
 from cmkms.core.guard.roster import Roster, Watermark
 from cmkms.core.guard.roster_id import Member
 from cmkms.core.membership import rules, signed_statements
-from cmkms.core.membership.rules import OLD_BALLOT, Choice, RosterError
+from cmkms.core.membership.rules import LEGACY_BALLOT, Choice, RosterError
 from cmkms.core.membership.signed_statements import (
     Agreement,
     LastVote,
@@ -81,7 +81,7 @@ class Guard(NamedTuple):
     def move(self, plan):
         """Move to `plan` unilaterally, as guards in older releases did."""
         return self._replace(
-            closed=PromiseRecord(self.roster, voted=LastVote(Choice(OLD_BALLOT, moved_to(self.roster, plan))))
+            closed=PromiseRecord(self.roster, voted=LastVote(Choice(LEGACY_BALLOT, moved_to(self.roster, plan))))
         )
 
 
@@ -111,7 +111,9 @@ def proof(before, choice, names):
 
 def propose(before, ballot, closes, plan):
     """Return the choice that a leader with `plan` may propose given these promises, or raise `RosterError`."""
-    return Choice(ballot, rules.may_follow(before, ballot, signed_statements.statements(closes, before, ballot), plan))
+    return Choice(
+        ballot, rules.derive_successor(before, ballot, signed_statements.statements(closes, before, ballot), plan)
+    )
 
 
 def go_on(guards, known, proofs, plans):
@@ -124,17 +126,19 @@ def go_on(guards, known, proofs, plans):
     """
     guards = [_brought_up(guard, known, proofs) for guard in guards]
     mine = [guard for guard in guards if guard.roster == known and known.member(guard.me.id)]
-    if sum(not known.has(guard.me) for guard in mine) > rules.most_false(len(known.members), known.needed, len(mine)):
+    if sum(not known.has(guard.me) for guard in mine) > rules.max_false_statements(
+        len(known.members), known.needed, len(mine)
+    ):
         return []
     if len(mine) >= known.needed > sum(guard.is_open for guard in mine):
-        ballot = 1 + max(guard.closed.promised if guard.closed else OLD_BALLOT for guard in mine)
+        ballot = 1 + max(guard.closed.promised if guard.closed else LEGACY_BALLOT for guard in mine)
         closed, reported = zip(*(_climb(guard, ballot) for guard in mine), strict=True)
         there, voters = {guard.me for guard in guards}, {guard.me.id for guard in mine}
         alive = [plan for plan in plans(known) if len(there & {*plan.members}) >= plan.needed]
         without = replace(known.renewed, members=tuple(member for member in known.members if member.id in voters))
-        if (bound := _bound_by(closed)) is not None and not known.chooses(rules.plan_of(bound), voters):
+        if (bound := _bound_by(closed)) is not None and not known.is_ballot_quorum(rules.plan_of(bound), voters):
             return []
-        plan = next(plan for plan in (*alive, known.renewed, without) if known.chooses(plan, voters))
+        plan = next(plan for plan in (*alive, known.renewed, without) if known.is_ballot_quorum(plan, voters))
         choice = propose(known, ballot, reported, plan)
         agreements = tuple(guard.agree(choice)[1] for guard in closed)
         voters = [guard.me.id for guard in closed if guard.vote(choice, agreements)]
@@ -148,7 +152,7 @@ def _bound_by(closed):
     """Return the roster that these guards most recently voted for in a ballot, or None."""
     votes = [guard.closed.voted.choice for guard in closed if guard.closed.voted]
     newest = max(votes, key=lambda vote: vote.ballot, default=None)
-    return newest.roster if newest is not None and newest.ballot > OLD_BALLOT else None
+    return newest.roster if newest is not None and newest.ballot > LEGACY_BALLOT else None
 
 
 def _climb(guard, ballot):

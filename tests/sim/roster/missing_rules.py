@@ -27,7 +27,7 @@ from tests.sim.roster.states import CASES, Search
 WHOLE = {
     (owner, name): getattr(owner, name)
     for owner, name in (
-        (rules, "may_follow"),
+        (rules, "derive_successor"),
         (signed_statements, "statements"),
         (PromiseRecord, "promise"),
         (Guard, "accept"),
@@ -62,20 +62,20 @@ def held_most(members, needed, reported, signed=None):
 
 
 def ignores_votes(before, ballot, reported, plan, *signed):
-    return WHOLE[rules, "may_follow"](
+    return WHOLE[rules, "derive_successor"](
         before, ballot, [replace(statement, voted=None) for statement in reported], plan, *signed
     )
 
 
 def believes_new_files(*reported):
-    return [replace(statement, forgot=False) for statement in WHOLE[signed_statements, "statements"](*reported)]
+    return [replace(statement, is_replacement=False) for statement in WHOLE[signed_statements, "statements"](*reported)]
 
 
 def binds_by_any_vote(before, ballot, reported, plan, *signed):
     votes = [statement.voted for statement in reported if statement.ballot == ballot and statement.voted]
     newest = max(votes, key=lambda vote: vote.ballot, default=None)
     if newest is None or len(reported) < before.needed:
-        return WHOLE[rules, "may_follow"](before, ballot, reported, plan, *signed)
+        return WHOLE[rules, "derive_successor"](before, ballot, reported, plan, *signed)
     return newest.roster
 
 
@@ -85,7 +85,7 @@ def as_many_as_sign(before, _plan, who):
 
 def as_many_agree_as_sign(signed, kind, before, choice):
     who = {*for_choice(signed, kind, before, choice)}
-    return len(who) >= before.needed if kind is Agreement else before.chooses(plan_of(choice.roster), who)
+    return len(who) >= before.needed if kind is Agreement else before.is_ballot_quorum(plan_of(choice.roster), who)
 
 
 # ------------------------------------------------------------------------------------------------------- guard behavior
@@ -154,11 +154,11 @@ MISTAKES = {
         highest,
         lambda: starting_watermark.judge(5, 4, 1),
     ),
-    "nobody lies": (rules, "false_to_withstand", lambda *_: 0, lambda: starting_watermark.judge(5, 4, 1)),
+    "nobody lies": (rules, "assumed_false_statements", lambda *_: 0, lambda: starting_watermark.judge(5, 4, 1)),
     "nobody lies while a guard is lost": (
         rules,
-        "false_to_withstand",
-        rules.most_false,
+        "assumed_false_statements",
+        rules.max_false_statements,
         lambda: starting_watermark.judge(5, 4, 1),
     ),
     "a guard installs a roster where it stands": (
@@ -171,42 +171,47 @@ MISTAKES = {
     "a guard accepts before it is on disk": (Guard, "accept", accepts_unstored, states(COMPETE)),
     "a guard votes before it is on disk": (Guard, "vote", votes_unstored, states(BALLOTS)),
     "a guard forgets its vote": (PromiseRecord, "promise", forgets_its_vote, states(BALLOTS)),
-    "votes do not bind a later leader": (rules, "may_follow", ignores_votes, states(BALLOTS)),
+    "votes do not bind a later leader": (rules, "derive_successor", ignores_votes, states(BALLOTS)),
     "a guard votes in a ballot that it has left": (PromiseRecord, "_check", in_any_ballot, states(BALLOTS)),
     "a guard agrees twice in a ballot": (PromiseRecord, "agree", agrees_again, lambda: Election(5, 4, 2, 2).run()),
-    "as many choose as sign together": (Roster, "chooses", as_many_as_sign, lambda: Election(3, 2, 1, 2).run()),
+    "as many choose as sign together": (
+        Roster,
+        "is_ballot_quorum",
+        as_many_as_sign,
+        lambda: Election(3, 2, 1, 2).run(),
+    ),
     "as many agree as sign together": (
         signed_statements,
-        "are_enough",
+        "reach_quorum",
         as_many_agree_as_sign,
         lambda: Election(3, 2, 1, 3).run(),
     ),
     "a vote binds those who may have missed another one": (
         rules,
-        "may_follow",
+        "derive_successor",
         binds_by_any_vote,
         lambda: Election(3, 2, 1, 3).run(),
     ),
     "all but one choose any change": (
         Roster,
         "keeps_watermarks",
-        lambda before, _: before.one_may_split,
+        lambda before, _: before.one_can_equivocate,
         lambda: Election(3, 2, 1, 2).run(),
     ),
     "a guard votes without agreements": (
         signed_statements,
-        "are_enough",
+        "reach_quorum",
         lambda *_: True,
         lambda: Election(3, 3, 1, 2).run(),
     ),
     "a vote needs no agreements to be believed": (
         signed_statements,
-        "_is_borne_out",
+        "_is_justified",
         lambda *_: True,
         lambda: Election(3, 3, 1, 2).run(),
     ),
     "a proof says itself who was needed": (MembershipProof, "check", believes_the_proof, lives),
-    "a move of an older release is no vote": (rules, "_check_begun", lambda *_, **__: None, states(OLDER)),
+    "a move of an older release is no vote": (rules, "_check_legacy_changes", lambda *_, **__: None, states(OLDER)),
     "a new file speaks for a lost one in 2 of 3": (signed_statements, "statements", believes_new_files, states(LOST)),
     "a new file signs for a lost one": (
         Guard,

@@ -9,7 +9,7 @@ from random import Random
 from msgspec.structs import replace
 
 from cmkms.core.guard.roster import Plan, Watermark
-from cmkms.core.membership.rules import MAX_BALLOT_INCREMENT, OLD_BALLOT, Choice, RosterError, plan_of
+from cmkms.core.membership.rules import LEGACY_BALLOT, MAX_BALLOT_INCREMENT, Choice, RosterError, plan_of
 from cmkms.core.membership.signed_statements import Agreement, Approval, ApprovedPlan, LastVote, Machine, check_approved
 from cmkms.core.votes.hrs import HRS, NEVER, Step
 from tests.sim.roster.guards import Guard, each_step_taken_once, go_on, proof, propose, said
@@ -123,7 +123,7 @@ class Life:
         yield from [True] * self.random.randrange(20)
         roster = self.force[-1]
         promised = [guard.closed.promised for guard in self.guards.values() if guard.closed and guard.roster == roster]
-        ballot = max(promised, default=OLD_BALLOT) + self.random.choice((1, 1, 1, MAX_BALLOT_INCREMENT + 1))
+        ballot = max(promised, default=LEGACY_BALLOT) + self.random.choice((1, 1, 1, MAX_BALLOT_INCREMENT + 1))
         for step, given in ((self.close, (ballot,)), (self.agree, ()), (self.vote, ()), (self.install, ())):
             names = [member.id for member in (self.force[-1] if step == self.install else roster).members]
             for name in self.random.sample(names, len(names)):
@@ -181,7 +181,7 @@ class Life:
         after, _ = guard.vote(choice, self.agreements(choice))
         self.voted[choice].add(guard.me.id)
         voters = self.voted[choice] | self.liars
-        if guard.roster.chooses(plan_of(choice.roster), voters) and choice.roster not in self.force:
+        if guard.roster.is_ballot_quorum(plan_of(choice.roster), voters) and choice.roster not in self.force:
             self.force.append(choice.roster)
             assert len({roster.number for roster in self.force}) == len(self.force), (
                 "two rosters of one number are in force"

@@ -4,14 +4,14 @@ from itertools import combinations_with_replacement, product
 
 from cmkms.core.guard.roster import Watermark
 from cmkms.core.membership import rules
-from cmkms.core.membership.rules import FAR, RosterError
+from cmkms.core.membership.rules import MAX_HEIGHT_LEAD, RosterError
 from cmkms.core.votes.hrs import NEVER, end_of
 from tests.support.guard_records import hrs
 
 PLACES = (hrs(1, 0, 2), hrs(1, 0, 3), hrs(1, 1, 1))
 """HRS values that include a round change, because the step just below a proposal is never signed."""
 STANDS = (Watermark(NEVER), *(Watermark(place, held) for place in PLACES for held in (b"x", b"y", None)))
-LIES = (*STANDS, Watermark(end_of(10 * FAR), b"x"))
+LIES = (*STANDS, Watermark(end_of(10 * MAX_HEIGHT_LEAD), b"x"))
 SIZES = (
     *((1, 1, 0), (2, 2, 1), (3, 2, 0), (3, 3, 0), (3, 3, 1), (4, 3, 1)),
     *((5, 3, 0), (5, 4, 0), (5, 4, 1), (5, 5, 0), (5, 5, 1)),
@@ -21,7 +21,7 @@ SIZES = (
 
 def judge(members, needed, liars):
     """Try every set of statements and return their number, raising `AssertionError` if a signature is missed."""
-    tried, new_files = 0, rules.most_false(members, needed, needed)  # new guard files report nothing
+    tried, new_files = 0, rules.max_false_statements(members, needed, needed)  # new guard files report nothing
     for heard in range(needed - new_files, members + 1):
         for true in combinations_with_replacement(STANDS, heard - liars):
             silent = members - heard + liars
@@ -35,9 +35,11 @@ def judge(members, needed, liars):
                     continue  # one more guard must reply first
                 story = f"{needed} of {members}: {true}, and false: {lies}: it begins at {begins}"
                 assert all(is_kept(begins, *at) for at in signed), f"a signature is missed by {story}"
-                moves_nothing = 0 < liars <= rules.most_false(members, needed, heard)
+                moves_nothing = 0 < liars <= rules.max_false_statements(members, needed, heard)
                 assert begins.hrs <= top or not moves_nothing, f"a liar moves where it begins by {story}"
-                assert begins.hrs.height <= top.height + FAR, f"a liar moves where it begins, and far, by {story}"
+                assert begins.hrs.height <= top.height + MAX_HEIGHT_LEAD, (
+                    f"a liar moves where it begins, and far, by {story}"
+                )
     return tried
 
 

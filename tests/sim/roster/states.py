@@ -14,7 +14,7 @@ from msgspec.structs import replace
 
 from cmkms.core.guard.roster import IN_SHARES, Plan, Watermark
 from cmkms.core.guard.roster_id import majority
-from cmkms.core.membership.rules import OLD_BALLOT, RosterError, plan_of
+from cmkms.core.membership.rules import LEGACY_BALLOT, RosterError, plan_of
 from cmkms.core.membership.signed_statements import Agreement
 from cmkms.core.votes.hrs import NEVER
 from tests.sim.roster.guards import Guard, each_step_taken_once, go_on, moved_to, proof, propose, said
@@ -197,7 +197,7 @@ class Search:
             for what, after, says, before in own:
                 if not before & ~heard:
                     yield (file, what), (*guards[:at], after, *guards[at + 1 :], self.hear(heard | says, what))
-            if ballot > OLD_BALLOT:
+            if ballot > LEGACY_BALLOT:
                 for choice, now in self.votes(file, roster, ballot, heard):
                     after = self.do(Search.vote, file, choice)
                     if after is not None and (after != file or now != heard):
@@ -213,7 +213,7 @@ class Search:
     def votes(self, file, roster, promised, heard):
         """Yield the votes that a guard may be asked for, including in ballots that it has left."""
         name = self.files.of[file].me.id
-        for ballot in range(OLD_BALLOT + 1, promised + 1):
+        for ballot in range(LEGACY_BALLOT + 1, promised + 1):
             for choice in self.proposals(roster, ballot, heard):
                 yield choice, heard | self.bit("votes", roster, ballot, choice, name)
 
@@ -273,7 +273,7 @@ class Search:
         votes = heard & self.groups["votes", before, ballot, choice]
         chosen = self.choices.of[choice]
         voters = {word[4] for word in self.told(votes, "votes", before, ballot, choice)}
-        if not self.rosters.of[before].chooses(plan_of(chosen.roster), voters):
+        if not self.rosters.of[before].is_ballot_quorum(plan_of(chosen.roster), voters):
             return heard
         roster = self.rosters[chosen.roster]
         if roster not in self.chains:

@@ -6,7 +6,7 @@
 from contextlib import suppress
 from itertools import combinations
 
-from cmkms.core.membership.rules import FIRST_BALLOT, MAX_BALLOT_INCREMENT, OLD_BALLOT, RosterError
+from cmkms.core.membership.rules import FIRST_BALLOT, LEGACY_BALLOT, MAX_BALLOT_INCREMENT, RosterError
 from cmkms.core.membership.signed_statements import PromiseRecord
 from cmkms.replica.membership import ballot_leader
 from tests.support.voters import first
@@ -25,7 +25,9 @@ def search(members, needed):
     for there in (some for size in range(needed, members + 1) for some in combinations(names, size)):
         for liar in ("", *(name for name in names if name not in there)):
             for promised in APART:
-                guards = {name: PromiseRecord(before, OLD_BALLOT + promised[at % 2]) for at, name in enumerate(there)}
+                guards = {
+                    name: PromiseRecord(before, LEGACY_BALLOT + promised[at % 2]) for at, name in enumerate(there)
+                }
                 turns = next((turn for turn in range(members) if ends(guards, names, FIRST_BALLOT + turn, liar)), None)
                 assert turns is not None, (
                     f"a change never ends: {there} of {names}, {liar or 'nobody'} disturbs, {promised}"

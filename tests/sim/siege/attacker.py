@@ -30,7 +30,7 @@ from cmkms.core.guard.roster import Plan, Roster, Watermark
 from cmkms.core.guard.roster_id import FILE_ID_BYTES, Member, RosterId
 from cmkms.core.guard.status import GuardPhase
 from cmkms.core.membership import signed_statements
-from cmkms.core.membership.rules import OLD_BALLOT, Choice
+from cmkms.core.membership.rules import LEGACY_BALLOT, Choice
 from cmkms.core.membership.signed_statements import (
     Agreement,
     Approval,
@@ -315,7 +315,7 @@ class Attacker:
         machines, needed = tuple(Machine(member.id, member.identity) for member in members), len(members) // 2 + 1
         hrs = random.choice((FAR, NEVER, record.hrs, HRS(record.hrs.height + 50, 0, Step.PRECOMMIT)))
         lowers_to = NEVER if random.random() < 0.1 else None
-        ballot = random.choice((OLD_BALLOT, 2, 3, 4, 10, 10**6, 2**62, 2**64 - 1))
+        ballot = random.choice((LEGACY_BALLOT, 2, 3, 4, 10, 10**6, 2**62, 2**64 - 1))
         stand, about = Watermark(hrs, random.choice((None, record.sign_bytes))), roster.id.hash
         following = Roster(CHAIN, roster.key_hash, roster.number + 1, about, members, needed, stand)
         choice = Choice(ballot, following)

@@ -16,7 +16,7 @@ from cmkms.core.guard.disk_operations import Disk
 from cmkms.core.guard.initial_watermark import NEVER_SIGNED
 from cmkms.core.guard.record_file import GuardFile
 from cmkms.core.guard.roster_id import Member, first_roster
-from cmkms.core.membership.files import keep_closed
+from cmkms.core.membership.files import store_promise_record
 from cmkms.core.votes.hrs import HRS, Step
 from cmkms.keys.state_file import SignState, render_state
 from cmkms.replica.home.guard_opening import new_record, recovery_hint
@@ -114,7 +114,7 @@ def about_to_share(operator):
     files = set_peers(operator, TOGETHER)
     marker = read_expected_guard(files.home.activation_marker(CHAIN))
     assert marker is not None
-    keep_closed(files, DISK, vote_of(files, marker.members, OTHERS))
+    store_promise_record(files, DISK, vote_of(files, marker.members, OTHERS))
 
 
 def given_up(operator):

@@ -51,9 +51,9 @@ def forget_on_restart(product):
         found.record = replace(found.record, hrs=NEVER, sign_bytes=None)
         return found
 
-    strict = GuardFile._judged
+    strict = GuardFile._recover
     lax_file(product)
-    product.setattr(GuardFile, "_judged", staticmethod(judged))
+    product.setattr(GuardFile, "_recover", staticmethod(judged))
 
 
 @seeds("at startup, the latest record is rewritten and synced before the first reply")
@@ -62,11 +62,11 @@ def trust_the_page_cache(product):
 
     def judged(path, opened):
         found = record_file.survey(opened.read(0, record_file.FILE_BYTES + 1))
-        if found.rot or found.highest is None:
-            raise record_file.GuardCorruptError(f"the guard file {path} cannot be trusted: {found.rot}")
+        if found.corruption or found.highest is None:
+            raise record_file.GuardCorruptError(f"the guard file {path} cannot be trusted: {found.corruption}")
         return GuardFile(path, opened, found.highest, found.damage)
 
-    product.setattr(GuardFile, "_judged", staticmethod(judged))
+    product.setattr(GuardFile, "_recover", staticmethod(judged))
 
 
 @seeds(
@@ -79,8 +79,8 @@ def fall_back_to_the_older_slot(product):
 
     def lenient(data):
         found = strict(data)
-        is_unreadable = found.rot is not None and found.rot.kind is record_file.Corruption.UNREADABLE_SLOT
-        return replace(found, rot=None) if is_unreadable and found.highest is not None else found
+        is_unreadable = found.corruption is not None and found.corruption.kind is record_file.Corruption.UNREADABLE_SLOT
+        return replace(found, corruption=None) if is_unreadable and found.highest is not None else found
 
     product.setattr(record_file, "survey", lenient)
 

@@ -16,7 +16,7 @@ def decided_otherwise(product, change):
 
 def lax_file(product):
     """Disable the second line of defense: the file's own check on each write, which would stop the process."""
-    strict = record_file._not_a_successor
+    strict = record_file._successor_defect
 
     def lax(older, newer):
         rot = strict(older, newer)
@@ -26,7 +26,7 @@ def lax_file(product):
             else rot
         )
 
-    product.setattr(record_file, "_not_a_successor", lax)
+    product.setattr(record_file, "_successor_defect", lax)
 
 
 @seeds("a lower HRS is a REGRESSION, and a different vote at the same HRS is a CONFLICT")

@@ -10,11 +10,11 @@ from nacl.signing import SigningKey
 from cmkms.core.guard.record_format import MAX_SIGN_BYTES
 from cmkms.core.guard.roster import MAX_ROSTER_MEMBERS, Plan, Watermark
 from cmkms.core.membership.rules import (
+    LEGACY_BALLOT,
     MAX_BALLOT_INCREMENT,
-    OLD_BALLOT,
     Choice,
     RosterError,
-    may_follow,
+    derive_successor,
     watermark_after_install,
 )
 from cmkms.core.membership.signed_statements import (
@@ -121,7 +121,13 @@ class TestPromiseStatement:
     def test_includes_watermark_and_last_vote(self):
         voted = LastVote(CHOICE, agrees("ab", CHOICE))
         (said,) = statements([closes("a", ABC, 3, AT, voted=voted)], ABC, 3)
-        assert (said.member_id, said.ballot, said.stand, said.voted, said.forgot) == ("a", 3, AT, CHOICE, False)
+        assert (said.member_id, said.ballot, said.watermark, said.voted, said.is_replacement) == (
+            "a",
+            3,
+            AT,
+            CHOICE,
+            False,
+        )
 
     def test_vote_without_enough_agreements_is_rejected(self):
         for agreed in ("a", "ad", ""):
@@ -135,26 +141,26 @@ class TestPromiseStatement:
             assert statements([closes("a", ABC, 3, AT, voted=voted)], ABC, 3) == []
 
     def test_vote_from_earlier_release_needs_no_agreements(self):
-        voted = LastVote(Choice(OLD_BALLOT, replace(ABD, begins=None)))
+        voted = LastVote(Choice(LEGACY_BALLOT, replace(ABD, begins=None)))
         (said,) = statements([closes("a", ABC, 2, AT, voted=voted)], ABC, 2)
         assert said.voted == voted.choice
 
     def test_new_guard_file_is_flagged_as_having_lost_its_state(self):
         (said,) = statements([closes("a", ABC, 2, Watermark(NEVER), file=1)], ABC, 2)
-        assert said.forgot
+        assert said.is_replacement
 
     def test_replayed_old_statement_has_no_effect(self):
         old, new = closes("a", ABC, 2, AT, voted=LastVote(CHOICE, agrees("ab", CHOICE))), closes("a", ABC, 3, AT)
         b = closes("b", ABC, 3, AT)
         with pytest.raises(RosterError):
-            may_follow(ABC, 3, statements([old, b], ABC, 3), ABC.renewed)
+            derive_successor(ABC, 3, statements([old, b], ABC, 3), ABC.renewed)
         for said in ([old, new, b], [new, old, b]):
             assert [statement.ballot for statement in statements(said, ABC, 3)] == [3, 3]
 
     def test_invalid_sign_bytes_block_their_hrs(self):
         for junk in (b"junk", precommit(6), precommit(5, chain="other"), precommit(5) + bytes(200)):
             (said,) = statements([closes("a", ABC, 2, Watermark(AT.hrs, junk))], ABC, 2)
-            assert said.stand == Watermark(AT.hrs)
+            assert said.watermark == Watermark(AT.hrs)
 
 
 class TestPromiseRecord:

@@ -6,12 +6,12 @@ from msgspec.structs import replace
 from cmkms.core.guard.roster import Plan, Watermark, can_sign
 from cmkms.core.guard.roster_id import first_roster
 from cmkms.core.membership.rules import (
-    FAR,
-    OLD_BALLOT,
+    LEGACY_BALLOT,
+    MAX_HEIGHT_LEAD,
     Choice,
     RosterError,
     Statement,
-    may_follow,
+    derive_successor,
     starting_watermark,
     watermark_after_install,
 )
@@ -45,46 +45,46 @@ def following(plan, begins, before=ABC):
 class TestSuccessorSelection:
     def test_change_needs_a_quorum(self):
         with pytest.raises(RosterError, match="1 of the 2 members"):
-            may_follow(ABC, 2, stated(a=at(5)), ABD)
-        assert may_follow(ABC, 2, stated(a=at(5), b=at(5)), ABD) == following(ABD, at(5))
+            derive_successor(ABC, 2, stated(a=at(5)), ABD)
+        assert derive_successor(ABC, 2, stated(a=at(5), b=at(5)), ABD) == following(ABD, at(5))
 
     def test_change_with_key_shares_needs_the_remaining_members(self):
         shared = replace(ABC, epoch=NEW_EPOCH)
         with pytest.raises(RosterError, match="too few of the remaining members"):
-            may_follow(shared, 2, stated(a=at(5), c=at(5)), ABD)
-        assert may_follow(shared, 2, stated(a=at(5), c=at(5)), ACD).members == ACD.members
+            derive_successor(shared, 2, stated(a=at(5), c=at(5)), ABD)
+        assert derive_successor(shared, 2, stated(a=at(5), c=at(5)), ACD).members == ACD.members
 
     def test_leaving_members_do_not_raise_the_watermark_with_key_shares(self):
         shared = replace(ABC, epoch=NEW_EPOCH)
-        assert may_follow(shared, 2, stated(a=at(5), b=at(9), c=at(50)), ABD).begins == at(9)
-        assert may_follow(shared, 2, stated(a=at(5), b=at(9), c=at(1)), ABD).begins == at(9)
+        assert derive_successor(shared, 2, stated(a=at(5), b=at(9), c=at(50)), ABD).begins == at(9)
+        assert derive_successor(shared, 2, stated(a=at(5), b=at(9), c=at(1)), ABD).begins == at(9)
 
     def test_non_members_and_other_ballots_do_not_count(self):
         reported = [*stated(a=at(5), d=at(5)), *stated(ballot=3, b=at(5))]
         with pytest.raises(RosterError, match="1 of the 2 members"):
-            may_follow(ABC, 2, reported, ABD)
+            derive_successor(ABC, 2, reported, ABD)
 
     def test_repeated_statement_counts_once(self):
         with pytest.raises(RosterError, match="1 of the 2 members"):
-            may_follow(ABC, 2, stated(a=at(5)) * 2, ABD)
+            derive_successor(ABC, 2, stated(a=at(5)) * 2, ABD)
 
     def test_change_that_a_member_already_voted_for_is_completed(self):
         begun = Choice(2, following(ABD, at(5)))
         a, c = stated(ballot=3, a=at(5), c=at(9))
-        assert may_follow(ABC, 3, [replace(a, voted=begun), c], ACD) == begun.roster
+        assert derive_successor(ABC, 3, [replace(a, voted=begun), c], ACD) == begun.roster
 
     def test_vote_from_the_newer_ballot_wins(self):
         older, newer = Choice(2, following(ABD, at(5))), Choice(3, following(ACD, at(5)))
         a, b = stated(ballot=4, a=at(5), b=at(5))
-        assert may_follow(ABC, 4, [replace(a, voted=newer), replace(b, voted=older)], ABD) == newer.roster
+        assert derive_successor(ABC, 4, [replace(a, voted=newer), replace(b, voted=older)], ABD) == newer.roster
 
     def test_change_can_fall_back_to_the_same_members(self):
-        again = may_follow(ABC, 2, stated(a=at(5), b=at(5)), ABC.renewed)
+        again = derive_successor(ABC, 2, stated(a=at(5), b=at(5)), ABC.renewed)
         assert (again.members, again.number) == (ABC.members, 2)
         assert again.id != ABC.id
 
     def test_watermark_reset_applies_to_all_guards(self):
-        roster = may_follow(ABC, 2, stated(a=at(900), b=at(900)), replace(ABC.renewed, lowers_to=NEVER))
+        roster = derive_successor(ABC, 2, stated(a=at(900), b=at(900)), replace(ABC.renewed, lowers_to=NEVER))
         assert (roster.begins, roster.lowered) == (Watermark(NEVER), True)
 
 
@@ -94,13 +94,13 @@ class TestLostGuard:
     def test_new_file_may_vote_if_quorum_is_all_members(self):
         all_sign = first("abc", 3)
         a, b, c = stated(a=at(6, b"x"), b=at(6, b"x"), c=Watermark(NEVER))
-        roster = may_follow(all_sign, 2, [a, b, replace(c, forgot=True)], all_sign.renewed)
+        roster = derive_successor(all_sign, 2, [a, b, replace(c, is_replacement=True)], all_sign.renewed)
         assert roster.begins == at(6, b"x")
 
     def test_new_file_may_not_vote_if_quorum_is_two_of_three(self):
         a, c = stated(a=at(5), c=Watermark(NEVER))
         with pytest.raises(RosterError, match="lost their guards"):
-            may_follow(ABC, 2, [a, replace(c, forgot=True)], ABD)
+            derive_successor(ABC, 2, [a, replace(c, is_replacement=True)], ABD)
 
 
 class TestInitialWatermark:
@@ -122,7 +122,7 @@ class TestInitialWatermark:
             assert starting_watermark(5, 4, [*signed, lie]) == at(6, b"x")
 
     def test_watermark_far_above_all_others_needs_corroboration(self):
-        far = at(7 + FAR, b"y")
+        far = at(7 + MAX_HEIGHT_LEAD, b"y")
         with pytest.raises(RosterError, match="bring one more replica online"):
             starting_watermark(3, 2, [at(6, b"x"), far])
         assert starting_watermark(3, 2, [at(6, b"x"), far], signed=hrs(7)) == far
@@ -155,26 +155,26 @@ class TestLegacyChange:
 
     @staticmethod
     def moved(statement, plan):
-        return replace(statement, voted=Choice(OLD_BALLOT, following(plan, None)))
+        return replace(statement, voted=Choice(LEGACY_BALLOT, following(plan, None)))
 
     def test_change_must_be_completed_if_a_majority_may_have_switched(self):
         a, b, c = stated(a=at(5), b=at(5), c=at(5))
         for other in (ACD, ABC.renewed):
             with pytest.raises(RosterError, match="a membership change to a, b, d; approve"):
-                may_follow(ABC, 2, [self.moved(a, ABD), b], other)
-        assert may_follow(ABC, 2, [self.moved(a, ABD), b, c], ACD).members == ACD.members
+                derive_successor(ABC, 2, [self.moved(a, ABD), b], other)
+        assert derive_successor(ABC, 2, [self.moved(a, ABD), b, c], ACD).members == ACD.members
 
     def test_current_approval_sets_the_threshold(self):
         a, b = stated(a=at(5), b=at(5))
         plan = replace(ABD, needed=3, epoch=NEW_EPOCH)
-        assert may_follow(ABC, 2, [self.moved(a, ABD), b], plan) == following(plan, at(5))
+        assert derive_successor(ABC, 2, [self.moved(a, ABD), b], plan) == following(plan, at(5))
 
     def test_two_unfinished_changes_need_one_more_guard(self):
         a, b, c = stated(a=at(5), b=at(5), c=at(5))
         reported = [self.moved(a, ABD), self.moved(b, ACD)]
         with pytest.raises(RosterError, match="two different membership changes"):
-            may_follow(ABC, 2, reported, ACD)
-        assert may_follow(ABC, 2, [*reported, self.moved(c, ACD)], ACD).members == ACD.members
+            derive_successor(ABC, 2, reported, ACD)
+        assert derive_successor(ABC, 2, [*reported, self.moved(c, ACD)], ACD).members == ACD.members
 
 
 class TestRoster:
