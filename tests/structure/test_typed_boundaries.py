@@ -37,7 +37,7 @@ EMPTY_VALUES = {
     "cmkms/config/settings.py: flag",
     "cmkms/config/syntax.py: _parse_host",
     "cmkms/config/syntax.py: parse_rpc",
-    "cmkms/core/votes/header.py: _chain_id",
+    "cmkms/core/votes/header.py: _read_chain_id",
     "cmkms/keys/stores/store.py: get",
     "cmkms/monitoring/history.py: maintained_until",
     "cmkms/secrets/server/app.py: _address",

@@ -62,7 +62,9 @@ class HRS(Struct, frozen=True, order=True):
         """A human-readable description, such as "precommit at 31/0"."""
         if self.round == MAX_ROUND:
             return f"everything up to height {self.height}"
-        return f"{_NAMES[self.step]} at {self.height}/{self.round}" if self.height else "nothing"
+        if self.height == 0:
+            return "nothing"
+        return f"{_NAMES[self.step]} at {self.height}/{self.round}"
 
 
 NEVER: Final = HRS(0, 0, Step.NONE)

@@ -18,7 +18,8 @@ from typing import Final, NewType, TypeVar
 ChainId = NewType("ChainId", str)
 KeyId = NewType("KeyId", str)
 
-_ROTATED_KEY_ID: Final = re.compile(r"(.+)#([2-9]|[1-9][0-9]{1,3})")
+_ROTATED_KEY_ID: Final = re.compile(r"(?P<chain>.+)#(?P<number>[2-9]|[1-9][0-9]{1,3})")
+"""A chain ID followed by a key number from 2 to 9,999."""
 _T = TypeVar("_T")
 _cached: Final[Callable[[Callable[[KeyId], _T]], Callable[[KeyId], _T]]] = lru_cache(maxsize=1024)
 """A cache, because IDs are parsed for every vote. The annotation keeps the parameter type, which `lru_cache` erases."""
@@ -40,8 +41,8 @@ def keys_by_chain(keys: Iterable[KeyId]) -> dict[ChainId, list[KeyId]]:
 @_cached
 def chain_of(key: KeyId) -> ChainId:
     """Return the chain that a key signs for."""
-    later = _ROTATED_KEY_ID.fullmatch(key)
-    return ChainId(key if later is None else later[1])
+    rotated = _ROTATED_KEY_ID.fullmatch(key)
+    return ChainId(key if rotated is None else rotated["chain"])
 
 
 def signs_for(key: KeyId, chain_id: str) -> bool:
@@ -56,8 +57,8 @@ def signs_for(key: KeyId, chain_id: str) -> bool:
 @_cached
 def number_of(key: KeyId) -> int:
     """Return a key's position among its chain's keys, starting at 1."""
-    later = _ROTATED_KEY_ID.fullmatch(key)
-    return 1 if later is None else int(later[2])
+    rotated = _ROTATED_KEY_ID.fullmatch(key)
+    return 1 if rotated is None else int(rotated["number"])
 
 
 def key_id_of(chain: ChainId, number: int) -> KeyId:

@@ -31,6 +31,7 @@ from cmkms.core.votes.values import (
 from cmkms.core.votes.wire import (
     ONE_BYTE,
     WireReader,
+    WireType,
     block_id_field,
     chunk_field,
     encode_uvarint,
@@ -58,6 +59,8 @@ _TYPE = 1
 _HEIGHT = 2
 _ROUND = 3
 _POL_ROUND = 4  # proposals only
+_TYPE_TAG = _TYPE << 3 | WireType.VARINT
+_FIXED64 = int(WireType.FIXED64)
 
 
 class CanonicalMessage(Struct, frozen=True):
@@ -147,10 +150,11 @@ def is_vote(data: bytes) -> bool:
     """Return True if the bytes could be a vote or proposal, meaning that the type field follows the length prefix."""
     reader = WireReader(data)
     try:
-        reader.uvarint()
-        return reader.uvarint() == _TYPE << 3
+        reader.uvarint()  # Skip the length prefix.
+        first_tag = reader.uvarint()
     except WireFormatError:
         return False
+    return first_tag == _TYPE_TAG
 
 
 def differ_only_in_timestamp(a: bytes, b: bytes) -> bool:
@@ -158,7 +162,8 @@ def differ_only_in_timestamp(a: bytes, b: bytes) -> bool:
     if a == b:
         return False
     try:
-        first, second = parse_sign_bytes(a), parse_sign_bytes(b)
+        first = parse_sign_bytes(a)
+        second = parse_sign_bytes(b)
     except SignBytesError:
         return False
     return first.with_timestamp(second.timestamp) == second
@@ -168,7 +173,10 @@ def differ_only_in_timestamp(a: bytes, b: bytes) -> bool:
 
 
 def _fixed(number: int, value: int) -> bytes:
-    return ONE_BYTE[number << 3 | 1] + _sfixed64.pack(value) if value else b""
+    """Encode an sfixed64 field, omitting it if it is 0."""
+    if not value:
+        return b""
+    return ONE_BYTE[number << 3 | _FIXED64] + _sfixed64.pack(value)
 
 
 @lru_cache(maxsize=16)
@@ -189,7 +197,9 @@ class _Fields:
         reader = WireReader(data)
         while not reader.at_end:
             tag = reader.uvarint()
-            self._values[tag >> 3] = reader.value(tag & 7)
+            number = tag >> 3
+            wire_type = tag & 0b111
+            self._values[number] = reader.value(wire_type)
 
     def number(self, field: int) -> int:
         """Return an unsigned varint field, or 0 if it is absent."""
@@ -222,6 +232,7 @@ class _Fields:
 
 
 def _parse_leniently(data: bytes) -> CanonicalMessage:
+    """Parse sign-bytes, tolerating unknown fields, any field order and trailing bytes. The caller rejects those."""
     fields = _Fields(WireReader(data).chunk())
     layout = _VOTE
     pol_round = 0
@@ -248,12 +259,15 @@ def _parse_leniently(data: bytes) -> CanonicalMessage:
 
 
 def _read_block_id(data: bytes) -> BlockID:
+    """Parse a block ID: a hash (field 1) and a part set header (2), which holds a total (1) and a hash (2)."""
     fields = _Fields(data)
     parts = _Fields(fields.chunk(2))
     total = parts.number(1)
     if total > _MAX_UINT32:
         raise WireFormatError(f"a block cannot have {total} parts")
-    return BlockID(_read_hash(fields.chunk(1)), PartSetHeader(total, _read_hash(parts.chunk(2))))
+    block_hash = _read_hash(fields.chunk(1))
+    parts_hash = _read_hash(parts.chunk(2))
+    return BlockID(block_hash, PartSetHeader(total, parts_hash))
 
 
 def _read_hash(data: bytes) -> bytes:
@@ -263,6 +277,7 @@ def _read_hash(data: bytes) -> bytes:
 
 
 def _read_timestamp(data: bytes) -> Timestamp:
+    """Parse a timestamp: seconds (field 1) and nanoseconds (2)."""
     fields = _Fields(data)
     nanos = fields.number(2)
     if nanos > MAX_NANOS:

@@ -1,6 +1,9 @@
 """Minimal protobuf primitives for the signing hot path: varints, fields and a message reader.
 
-They operate on complete messages of bounded length. `privval/framing.py` reassembles messages from a stream.
+A field starts with its tag, the varint `field number << 3 | wire type`. A varint holds seven bits per byte, lowest
+first, and sets the top bit of every byte but the last.
+
+These operate on complete messages of bounded length. `privval/framing.py` reassembles messages from a stream.
 """
 
 from __future__ import annotations
@@ -20,7 +23,8 @@ _CONTINUED = 0x80
 ONE_BYTE = tuple(bytes([value]) for value in range(_CONTINUED))
 """The varint encodings of 0 to 127, which include the tags of fields 1 to 15."""
 _ONE_BYTE_FIELDS = 15
-_MORE = tuple(bytes([value | _CONTINUED]) for value in range(_CONTINUED))
+_CONTINUED_BYTE = tuple(bytes([value | _CONTINUED]) for value in range(_CONTINUED))
+"""The encodings of seven bits that are not the last of their varint."""
 
 
 @unique
@@ -42,7 +46,7 @@ def encode_uvarint(value: int) -> bytes:
     # Use lookup tables and avoid function calls, because every signature encodes about a dozen varints.
     data = b""
     while value >= _CONTINUED:
-        data += _MORE[value & 0x7F]
+        data += _CONTINUED_BYTE[value & 0x7F]
         value >>= 7
     return data + ONE_BYTE[value]
 
@@ -51,7 +55,9 @@ def varint_field(number: int, value: int) -> bytes:
     """Encode a varint field, omitting it if it is 0. A negative number is encoded as 64-bit two's complement."""
     if 0 < value < _CONTINUED:
         return ONE_BYTE[number << 3] + ONE_BYTE[value]
-    return ONE_BYTE[number << 3] + encode_uvarint(value & UINT64_MASK) if value else b""
+    if not value:
+        return b""
+    return ONE_BYTE[number << 3] + encode_uvarint(value & UINT64_MASK)
 
 
 def message_field(number: int, body: bytes) -> bytes:
@@ -109,9 +115,10 @@ class WireReader:
         except IndexError:
             raise WireFormatError("the message ends in the middle of a varint") from None
         value |= byte << shift
-        if value > UINT64_MASK or position - self._position >= MAX_UVARINT_BYTES:
+        end = position + 1
+        if value > UINT64_MASK or end - self._position > MAX_UVARINT_BYTES:
             raise WireFormatError("a varint is longer than 64 bits")
-        self._position = position + 1
+        self._position = end
         return value
 
     def take(self, length: int) -> bytes:
