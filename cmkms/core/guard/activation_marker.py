@@ -91,9 +91,11 @@ class ExpectedGuard(Struct, frozen=True):
 
     def is_of(self, files: GuardLocation) -> bool:
         """Return True if the marker is for this chain, key and replica. Only then may its members be consulted."""
-        own = self.member(files.member_id)
-        expected = roster_hash(files.key_id, files.key_hash, self.link, self.members)
-        return own is not None and own.identity == files.identity and expected == self.roster_id.hash
+        expected_hash = roster_hash(files.key_id, files.key_hash, self.link, self.members)
+        if self.roster_id.hash != expected_hash:
+            return False
+        local = self.member(files.member_id)
+        return local is not None and local.identity == files.identity
 
     def member(self, member_id: str) -> Member | None:
         return next((member for member in self.members if member.id == member_id), None)
@@ -108,9 +110,9 @@ def read_expected_guard(path: Path) -> ExpectedGuard | None:
     except OperatorError as error:
         raise ExpectedGuardError(str(error)) from error
     except (ValueError, KeyError, TypeError, OverflowError) as error:
-        why = f"{error} is missing" if isinstance(error, KeyError) else error
+        reason = f"{error} is missing" if isinstance(error, KeyError) else error
         raise ExpectedGuardError(
-            f"cannot read {path} ({why}); restore it from this home's backup. If this replica has always been "
+            f"cannot read {path} ({reason}); restore it from this home's backup. If this replica has always been "
             "standalone, you can remove the file instead and it will be recreated"
         ) from error
 
@@ -123,6 +125,7 @@ def _parse(fields: dict[str, Any]) -> ExpectedGuard:
 
 
 def readable_expected_guard(path: Path) -> ExpectedGuard | None:
+    """Read a marker, or return None if it is missing or unreadable."""
     try:
         return read_expected_guard(path)
     except ExpectedGuardError:
@@ -130,6 +133,7 @@ def readable_expected_guard(path: Path) -> ExpectedGuard | None:
 
 
 def render_expected_guard(marker: ExpectedGuard, chain_id: KeyId) -> bytes:
+    """Encode a marker as JSON. In the file format, a roster is a "generation" and a guard file ID is a "nonce"."""
     fields: dict[str, Any] = {
         "format": _FORMAT,
         "chain_id": chain_id,
@@ -161,13 +165,17 @@ def write_founders(files: GuardLocation, disk: Disk, record: GuardRecord, member
 
 def members_in(path: Path, record: GuardRecord | None) -> tuple[Member, ...]:
     """Return the members listed in a marker, or an empty tuple if it is unreadable or does not match `record`."""
-    found = readable_expected_guard(path)
-    return () if found is None or (record is not None and found.mismatch(record)) else found.members
+    marker = readable_expected_guard(path)
+    if marker is None:
+        return ()
+    if record is not None and marker.mismatch(record):
+        return ()
+    return marker.members
 
 
 def _write(path: Path, files: GuardLocation, disk: Disk, record: GuardRecord, marker: ExpectedGuard) -> None:
-    if why := marker.mismatch(record):
-        raise GuardInvariantError(f"{path} would not match its guard: {why}")
+    if mismatch := marker.mismatch(record):
+        raise GuardInvariantError(f"{path} would not match its guard: {mismatch}")
     disk.create(path, render_expected_guard(marker, files.key_id))
 
 
@@ -179,7 +187,7 @@ def parse_members(fields: list[dict[str, Any]]) -> tuple[Member, ...]:
 
 
 def parse_name(value: object) -> str:
-    """Return `value` as a string. Raises `UnicodeEncodeError`, a `ValueError`, if it cannot be hashed as UTF-8."""
+    """Return a JSON value as a string. Raises `UnicodeEncodeError`, a `ValueError`, if it has no UTF-8 encoding."""
     name = str(value)
-    name.encode()
+    name.encode()  # JSON allows lone surrogates, which would otherwise fail later, when the roster is hashed.
     return name

@@ -34,6 +34,13 @@ class Holder(IntEnum):
     TAKEN = 2
     """Another signer was detected using the key."""
 
+    @classmethod
+    def from_flags(cls, *, is_ours: bool, is_taken: bool) -> Holder:
+        """Decode a holder from the two flags that represent it in a guard's record and in its status."""
+        if is_ours:
+            return cls.OURS
+        return cls.TAKEN if is_taken else cls.EXPORTED
+
 
 class Custody(Struct, frozen=True, order=True):
     """A key's holder after `counter` transfers. A later custody compares greater."""
@@ -51,7 +58,8 @@ class Custody(Struct, frozen=True, order=True):
         Reports of the same holder are left out, so that replicas which record the same transfer agree on its counter.
         """
         superseded = [other for other in _credible(self, reported) if other.holder is not holder]
-        return Custody(min(max([self, *superseded]).counter + 1, MAX_COUNTER), holder)
+        latest = max([self, *superseded])
+        return Custody(min(latest.counter + 1, MAX_COUNTER), holder)
 
 
 NEVER_TRANSFERRED: Final = Custody()
@@ -67,12 +75,21 @@ def next_custody(own: Custody, reported: Sequence[Custody], *, believes: int, is
         is_served: Whether any replica is connected to one of the chain's nodes.
     """
     credible = _credible(own, reported)
+    # A report also confirms every earlier reclaim, so only the latest `believes - 1` are short of confirmations.
     reclaims = sorted((other for other in credible if other.is_ours), reverse=True)
-    stops = [] if is_served and own.is_ours else [other for other in credible if not other.is_ours]
-    return max([own, *stops, *reclaims[believes - 1 :]])
+    confirmed_reclaims = reclaims[believes - 1 :]
+    candidates = [own, *confirmed_reclaims]
+    # A report must not stop a validator that is signing, because it could be a lie.
+    is_signing = is_served and own.is_ours
+    if not is_signing:
+        candidates += [other for other in credible if not other.is_ours]
+    return max(candidates)
 
 
 def _credible(own: Custody, reported: Sequence[Custody]) -> list[Custody]:
-    """Drop a report that is too far ahead. An honest replica has reached the second highest of the counters."""
-    reached = max([own.counter, *sorted(other.counter for other in reported)[:-1]])
-    return [other for other in reported if other.counter <= min(reached + MAX_COUNTER_LEAD, MAX_COUNTER)]
+    """Return the reports whose counters are not implausibly far ahead."""
+    # If at most one peer lies, an honest replica has reached every reported counter but the highest.
+    all_but_highest = sorted(other.counter for other in reported)[:-1]
+    reached = max([own.counter, *all_but_highest])
+    limit = min(reached + MAX_COUNTER_LEAD, MAX_COUNTER)
+    return [other for other in reported if other.counter <= limit]

@@ -127,7 +127,9 @@ def decide(state: GuardRecord, request: AcceptRequest) -> Decision:
     if (refused := refusal(state, request)) is not None:
         return refused
     if request.hrs > state.hrs:
-        return _ADVANCES if state.custody.holder is Holder.OURS else Blocked(end_of(request.hrs.height))
+        if state.custody.holder is not Holder.OURS:
+            return Blocked(end_of(request.hrs.height))
+        return _ADVANCES
     if request.hrs < state.hrs:
         return Regression(state.hrs)
     if state.sign_bytes is None:
@@ -144,8 +146,10 @@ def refusal(state: GuardRecord, request: AcceptRequest) -> Refused | None:
     if not signs_for(state.chain_id, request.chain_id):
         return Refused(RefusedBecause.CHAIN)
     # The key ID `net#2` can belong to the chain `net` or to the chain `net#2`, so a vote for one rules out the other.
-    if number_of(state.chain_id) > 1 and state.sign_bytes and chain_and_hrs_of(state.sign_bytes)[0] != request.chain_id:
-        return Refused(RefusedBecause.CHAIN)
+    if number_of(state.chain_id) > 1 and state.sign_bytes:
+        stored_chain_id, _ = chain_and_hrs_of(state.sign_bytes)
+        if request.chain_id != stored_chain_id:
+            return Refused(RefusedBecause.CHAIN)
     if request.key_hash != state.key_hash:
         return Refused(RefusedBecause.KEY)
     if request.roster_id != state.roster_id:
@@ -156,6 +160,9 @@ def refusal(state: GuardRecord, request: AcceptRequest) -> Refused | None:
     if not state.armed:
         return Refused(RefusedBecause.NOT_READY)
     height = request.hrs.height
-    if height > state.hrs.height + MAX_HEIGHT_JUMP and height > (highest_allowed(state) or height):
+    if height <= state.hrs.height + MAX_HEIGHT_JUMP:
+        return None  # The ceiling is never lower than this, so an ordinary vote need not compute it.
+    ceiling = highest_allowed(state)
+    if ceiling is not None and height > ceiling:
         return Refused(RefusedBecause.CEILING, f"height {height} is too far ahead of {state.hrs.height}")
     return None

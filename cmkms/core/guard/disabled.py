@@ -64,9 +64,11 @@ def read_disabled(path: Path) -> DisabledReason | None:
     except FileNotFoundError:
         return None
     except (CmkmsError, ValueError, KeyError, TypeError, OverflowError) as error:
-        if isinstance(denied := error.__cause__, PermissionError):
+        cause = error.__cause__
+        if isinstance(cause, PermissionError):
+            # The file may not even exist, and running as the wrong user must not disable a healthy guard.
             message = f"user {os.geteuid()} has no permission to check for {path}"
             raise GuardUnopenedError(
                 f"{message}: everything in the home directory must be owned by the user that cmkms runs as"
-            ) from denied
+            ) from cause
         return DisabledReason(f"{path} marks the guard as disabled, but cannot be read ({error})", 0.0)

@@ -106,7 +106,9 @@ def _lock_holder(status: os.stat_result) -> int:
     except OSError:
         return 0
     for line in lines:
-        words = line.split()
-        if len(words) > 5 and words[1] == "FLOCK" and words[5] == inode:  # noqa: PLR2004
-            return max(0, int(words[4]))
+        match line.split():  # For example, "1: FLOCK ADVISORY WRITE 4711 08:01:131090 0 EOF".
+            case [_, "FLOCK", _, _, pid, locked_inode, *_] if locked_inode == inode:
+                return max(0, int(pid))
+            case _:
+                continue
     return 0

@@ -56,7 +56,10 @@ BEFORE_FIRST_BLOCK: Final = InitialWatermark(WatermarkKind.STATE, HRS(0, 0, Step
 
 
 def joined(reported: Iterable[InitialWatermark]) -> InitialWatermark:
-    """Return the join of the given watermarks, which are assumed not to contradict each other."""
+    """Merge initial watermarks into the lowest one that covers them all.
+
+    A contradiction is not reported: a source that knows of a vote simply overrides one that says `NEVER_SIGNED`.
+    """
     known = [watermark for watermark in reported if watermark.kind is not WatermarkKind.UNKNOWN]
     states = [watermark for watermark in known if watermark.kind is WatermarkKind.STATE]
     if not states:
@@ -64,8 +67,10 @@ def joined(reported: Iterable[InitialWatermark]) -> InitialWatermark:
     hrs = max(state.hrs for state in states)
     highest = [state for state in states if state.hrs == hrs]
     variants = {state.sign_bytes for state in highest}
+    # If the sources disagree about the vote, any of them may be right, so block the HRS.
     sign_bytes = variants.pop() if len(variants) == 1 else None
-    return InitialWatermark(WatermarkKind.STATE, hrs, sign_bytes, max(state.accepted_at for state in highest))
+    accepted_at = max(state.accepted_at for state in highest)
+    return InitialWatermark(WatermarkKind.STATE, hrs, sign_bytes, accepted_at)
 
 
 class Unusable(Enum):
@@ -88,15 +93,18 @@ def unusable(reported: InitialWatermark, chain_id: KeyId) -> Defect | None:
     if len(reported.sign_bytes) > MAX_SIGN_BYTES:
         return Defect(Unusable.TOO_LONG, (len(reported.sign_bytes), MAX_SIGN_BYTES))
     try:
-        parse_sign_bytes(reported.sign_bytes)
-        signed_on, point = chain_and_hrs_of(reported.sign_bytes)
+        parse_sign_bytes(reported.sign_bytes)  # Unlike `chain_and_hrs_of`, this rejects a noncanonical encoding.
+        vote_chain_id, vote_hrs = chain_and_hrs_of(reported.sign_bytes)
     except SignBytesError as error:
         return Defect(Unusable.MALFORMED, (str(error),))
-    is_same_vote = point == reported.hrs and signs_for(chain_id, signed_on)
-    return None if is_same_vote else Defect(Unusable.OTHER_VOTE, (point, signed_on))
+    if vote_hrs != reported.hrs or not signs_for(chain_id, vote_chain_id):
+        return Defect(Unusable.OTHER_VOTE, (vote_hrs, vote_chain_id))
+    return None
 
 
 def possible(watermark: Watermark, chain_id: KeyId) -> Watermark:
     """Return `watermark`, dropping its sign-bytes if they are not a vote or proposal for this HRS and chain."""
-    holds = InitialWatermark(WatermarkKind.STATE, watermark.hrs, watermark.sign_bytes)
-    return Watermark(watermark.hrs) if unusable(holds, chain_id) else watermark
+    as_initial = InitialWatermark(WatermarkKind.STATE, watermark.hrs, watermark.sign_bytes)
+    if unusable(as_initial, chain_id):
+        return Watermark(watermark.hrs, sign_bytes=None)
+    return watermark

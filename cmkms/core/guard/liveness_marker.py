@@ -22,17 +22,25 @@ _SEQUENCE_AND_TIME: Final = struct.Struct(">Qd")
 
 
 class Mark(NamedTuple):
-    """At the monotonic time `at`, the guard had lost no votes. Earlier releases stored no time."""
+    """A marker's contents: at the monotonic time `at`, the guard file was at `sequence` and had lost no votes.
+
+    `at` is None in a marker from an earlier release, which stored no time.
+    """
 
     sequence: int
     at: float | None
 
     def matches(self, sequence: int) -> bool:
-        """The file is one ahead if the process was killed between writing the file and writing the marker."""
+        """Return True if the marker describes a guard file with this sequence number."""
+        # The file is one ahead if the process was killed between writing the file and writing the marker.
         return 0 <= sequence - self.sequence <= 1
 
     def vouches(self, sequence: int, now: float) -> bool:
-        return self.matches(sequence) and self.at is not None and 0 <= now - self.at <= LIFETIME_SECONDS
+        """Return True if the marker matches the guard file and is recent enough to show that no votes were lost."""
+        if self.at is None:
+            return False
+        age = now - self.at
+        return self.matches(sequence) and 0 <= age <= LIFETIME_SECONDS
 
 
 class LivenessMarker:
@@ -40,11 +48,9 @@ class LivenessMarker:
 
     def __init__(self, file_id: bytes, folder: Path = FOLDER) -> None:
         self._file = _open(folder / f"cmkms-{file_id.hex()}")
-        data = b"" if self._file is None else os.pread(self._file, _SEQUENCE_AND_TIME.size, 0)
-        self.found = Mark(*_SEQUENCE_AND_TIME.unpack(data)) if len(data) == _SEQUENCE_AND_TIME.size else None
+        self.found = None if self._file is None else _read(self._file)
         """What the previous process on this host left behind."""
-        if len(data) == _SEQUENCE.size:
-            self.found = Mark(_SEQUENCE.unpack(data)[0], None)
+        # The marker stays empty until this process knows that the guard has lost no votes.
         self.clear()
 
     def write(self, sequence: int, now: float) -> None:
@@ -66,6 +72,18 @@ class LivenessMarker:
                 os.ftruncate(self._file, 0)
 
 
+def _read(descriptor: int) -> Mark | None:
+    """Return the marker's contents, or None if it is empty or truncated."""
+    data = os.pread(descriptor, _SEQUENCE_AND_TIME.size, 0)
+    if len(data) == _SEQUENCE_AND_TIME.size:
+        sequence, at = _SEQUENCE_AND_TIME.unpack(data)
+        return Mark(sequence, at)
+    if len(data) == _SEQUENCE.size:
+        (sequence,) = _SEQUENCE.unpack(data)
+        return Mark(sequence, at=None)
+    return None
+
+
 def _open(path: Path) -> int | None:
     """Open and lock the marker. Return None if that fails or another user owns it."""
     try:
@@ -73,6 +91,7 @@ def _open(path: Path) -> int | None:
     except OSError:
         return None
     found = os.fstat(file)
+    # Every user can create files in this directory, so someone else could have planted the marker.
     if stat.S_ISREG(found.st_mode) and found.st_uid == os.geteuid():
         with suppress(OSError):
             fcntl.flock(file, fcntl.LOCK_EX | fcntl.LOCK_NB)

@@ -86,23 +86,27 @@ class Survey(Struct, frozen=True):
 def survey(data: bytes) -> Survey:
     """Validate the complete contents of a guard file. This performs no I/O and never raises."""
     if len(data) != FILE_BYTES:
-        return Survey(_newest(_decode_copies(data)[0]), Defect(Corruption.SIZE, (len(data), FILE_BYTES)), ())
-    newest: list[GuardRecord] = []
+        records, _ = _decode_copies(data)
+        return Survey(_newest(records), Defect(Corruption.SIZE, (len(data), FILE_BYTES)), ())
+    slot_records: list[GuardRecord] = []
     damage: list[str] = []
     corruption: Defect | None = None
+    # Only the first defect is reported, but both slots are read, so that even a corrupt file yields its newest record.
     for slot in range(SLOTS):
-        records, bad = _decode_copies(data[slot * SLOT_BYTES : (slot + 1) * SLOT_BYTES])
-        damage += [f"slot {slot}, copy {copy}: {why}" for copy, why in bad]
-        best = _newest(records)
-        if best is None:
-            corruption = corruption or Defect(Corruption.UNREADABLE_SLOT, (slot, bad[0][1]))
+        start = slot * SLOT_BYTES
+        records, errors = _decode_copies(data[start : start + SLOT_BYTES])
+        damage += [f"slot {slot}, copy {copy}: {reason}" for copy, reason in errors.items()]
+        # The copies differ if a power failure interrupted the write of this slot.
+        record = _newest(records)
+        if record is None:
+            corruption = corruption or Defect(Corruption.UNREADABLE_SLOT, (slot, errors[0]))
         else:
-            newest.append(best)
+            slot_records.append(record)
             corruption = corruption or _placement_defect(slot, records)
     if corruption is None:
-        older, newer = sorted(newest, key=lambda record: record.sequence)
+        older, newer = sorted(slot_records, key=lambda record: record.sequence)
         corruption = _successor_defect(older, newer)
-    return Survey(_newest(newest), corruption, tuple(damage))
+    return Survey(_newest(slot_records), corruption, tuple(damage))
 
 
 def readable_record(path: Path) -> GuardRecord | None:
@@ -148,7 +152,9 @@ class GuardFile:
                 )
             if former.hrs == record.hrs and record.sign_bytes not in {None, former.sign_bytes}:
                 raise LowersWatermarkError(f"the guard holds a different vote at {former.hrs}, which would be lost")
-        slots = {slot.sequence % SLOTS: _slot(slot) for slot in (record, replace(record, sequence=record.sequence + 1))}
+        # A valid file holds two consecutive records, each in the slot that its sequence number selects.
+        repeat = _repeated(record)
+        slots = {record.sequence % SLOTS: _slot(record), repeat.sequence % SLOTS: _slot(repeat)}
         disk.create(path, slots[0] + slots[1])
 
     @classmethod
@@ -183,6 +189,7 @@ class GuardFile:
 
     @classmethod
     def _recover(cls, path: Path, file: OpenFile) -> GuardFile:
+        """Validate a locked file, make its newest record durable and repair any damaged copy."""
         try:
             found = survey(file.read(0, FILE_BYTES + 1))
         except OSError as error:
@@ -197,10 +204,11 @@ class GuardFile:
         except OSError as error:
             raise DiskError(f"cannot write the guard file {path}: {error}") from error
         opened = cls(path, file, found.highest, found.damage)
-        opened.write(replace(found.highest, sequence=found.highest.sequence + 1))
+        # The sync is not enough: after an earlier sync failed, the kernel may treat unwritten pages as clean.
+        opened.write(_repeated(opened.record))
         if found.damage:
             # Rewrite the other slot too, so that every copy is valid before the first response.
-            opened.write(replace(opened.record, sequence=opened.record.sequence + 1))
+            opened.write(_repeated(opened.record))
         return opened
 
     def write(self, record: GuardRecord) -> None:
@@ -210,13 +218,15 @@ class GuardFile:
         if (defect := _successor_defect(self.record, record)) is not None:
             raise GuardInvariantError(f"refusing to write the guard {self._path}: {defect}")
         data = _slot(record)
+        offset = (record.sequence % SLOTS) * SLOT_BYTES
+        # Any exception from here on leaves the file unusable, because we could not tell what reached the disk.
         self._usable = False
         try:
             if not self._file.still_named_by_its_path():
                 raise GuardCorruptError(
                     f"the guard file {self._path} was replaced or removed while the signer was running"
                 )
-            self._file.write(record.sequence % SLOTS * SLOT_BYTES, data)
+            self._file.write(offset, data)
             self._file.sync()
         except OSError as error:
             raise DiskError(f"cannot write the guard file {self._path}: {error}") from error
@@ -242,20 +252,26 @@ def _why_unopened(path: Path, error: OSError) -> str:
     return f"cannot open the guard {path}: {error.strerror or error}"
 
 
+def _repeated(record: GuardRecord) -> GuardRecord:
+    """Return the same record with the next sequence number."""
+    return replace(record, sequence=record.sequence + 1)
+
+
 def _slot(record: GuardRecord) -> bytes:
+    """Encode a whole slot, with each copy of the record in its own block."""
     return (encode_record(record) + _PADDING) * COPIES
 
 
-def _decode_copies(data: bytes) -> tuple[list[GuardRecord], list[tuple[int, str]]]:
-    """Decode the record in each block. Return the valid records, and `(copy, reason)` for each invalid one."""
+def _decode_copies(data: bytes) -> tuple[list[GuardRecord], dict[int, str]]:
+    """Decode the record in each block. Return the valid records, and the error for each invalid copy by its index."""
     records: list[GuardRecord] = []
-    bad: list[tuple[int, str]] = []
+    errors: dict[int, str] = {}
     for copy, start in enumerate(range(0, len(data), BLOCK_BYTES)):
         try:
             records.append(decode_record(data[start : start + RECORD_BYTES]))
         except RecordDamagedError as error:
-            bad.append((copy, str(error)))
-    return records, bad
+            errors[copy] = str(error)
+    return records, errors
 
 
 def _newest(records: list[GuardRecord]) -> GuardRecord | None:
@@ -263,6 +279,7 @@ def _newest(records: list[GuardRecord]) -> GuardRecord | None:
 
 
 def _placement_defect(slot: int, records: list[GuardRecord]) -> Defect | None:
+    """Return a defect if a record that was read from `slot` belongs in the other slot, or None."""
     for record in records:
         if record.sequence % SLOTS != slot:
             return Defect(Corruption.WRONG_SLOT, (slot, record.sequence))
@@ -278,12 +295,14 @@ def _successor_defect(older: GuardRecord, newer: GuardRecord) -> Defect | None:
         return Defect(Corruption.LOST_WRITE, (older.sequence, newer.sequence))
     if newer.hrs < older.hrs and not _may_lower_watermark(older, newer):
         return Defect(Corruption.LOWERED, (older.hrs, newer.hrs))
+    # At the same HRS, a guard may discard its vote, which blocks the HRS, but may never store another.
     if newer.hrs == older.hrs and newer.sign_bytes is not None and newer.sign_bytes != older.sign_bytes:
         return Defect(Corruption.OTHER_SIGN_BYTES, (newer.hrs,))
     if newer.armed and newer.roster_id == NO_ROSTER:
         return Defect(Corruption.NO_MEMBERS)
-    same = (older.chain_id, older.member_id, older.key_hash, older.file_id)
-    if (newer.chain_id, newer.member_id, newer.key_hash, newer.file_id) != same:
+    older_guard = (older.chain_id, older.member_id, older.key_hash, older.file_id)
+    newer_guard = (newer.chain_id, newer.member_id, newer.key_hash, newer.file_id)
+    if newer_guard != older_guard:
         return Defect(Corruption.OTHER_GUARD)
     return _roster_change_defect(older, newer)
 
@@ -296,13 +315,20 @@ def _may_lower_watermark(older: GuardRecord, newer: GuardRecord) -> bool:
 def _roster_change_defect(older: GuardRecord, newer: GuardRecord) -> Defect | None:
     """Return the reason the roster transition from `older` to `newer` is invalid, or None if it is valid.
 
-    A guard is inactive when it enters a roster and never returns to an earlier roster. If it adopted a membership
-    change that failed to reach a majority, it may still join the winning change.
+    A guard is inactive when it enters a roster, and never returns to a lower roster number.
     """
-    before, after = older.roster_id, newer.roster_id
+    before = older.roster_id
+    after = newer.roster_id
     if after == before:
-        return Defect(Corruption.DEACTIVATED) if older.armed and not newer.armed else None
-    sidewards = after.number == before.number > FIRST_ROSTER and not older.armed
-    if newer.armed or not (after.number > before.number or sidewards):
+        if older.armed and not newer.armed:
+            return Defect(Corruption.DEACTIVATED)
+        return None
+    if after.number == before.number:
+        # A closed guard already has the next number, and changes only the hash as it promises, votes and installs. The
+        # first roster is excluded, because a guard binds to only one activation.
+        may_enter = not older.armed and before.number > FIRST_ROSTER
+    else:
+        may_enter = after.number > before.number
+    if newer.armed or not may_enter:
         return Defect(Corruption.WRONG_ROSTER, (before, after))
     return None

@@ -58,15 +58,22 @@ _STORED_NOT_OURS: Final = (1 << 62) + (1 << 61)
 
 # Plain integers, because `IntFlag` would add 10 us to the hot path.
 _ARMED: Final = 1
-_SEALED: Final = 2
+_BLOCKED: Final = 2
 
 
 class GuardRecord(Struct, frozen=True):
     """The durable state of one guard.
 
-    If `sign_bytes` is None, `hrs` is blocked. `sequence` counts the writes to this file. `allowed_height` is a height
-    that the operator has explicitly permitted. `is_unproven` means that another signer may have signed past the
-    watermark, so that the next vote is verified. At most one of the two is set, and neither unless the key is ours.
+    At most one of `allowed_height` and `is_unproven` is set, and neither unless the key is ours, because all three
+    facts share one field on disk.
+
+    Attributes:
+        sequence: The number of writes to this file.
+        armed: Whether the guard is active, meaning that it accepts votes under `roster_id`.
+        hrs: The watermark.
+        sign_bytes: The vote that was accepted at `hrs`, or None if `hrs` is blocked.
+        allowed_height: A height that the operator has permitted even if it is far ahead of the watermark.
+        is_unproven: Whether another signer may have signed past the watermark, so that the next vote needs proof.
     """
 
     chain_id: KeyId
@@ -89,7 +96,7 @@ class GuardRecord(Struct, frozen=True):
         return self.custody.holder is Holder.EXPORTED
 
     def unproven(self) -> GuardRecord:
-        """Return a copy that is unproven. A key that is not ours becomes so when it is reclaimed."""
+        """Return a copy that is unproven. If the key is not ours, the flag stays clear until the key is reclaimed."""
         return replace(self, is_unproven=self.custody.is_ours, allowed_height=None)
 
     def advanced(self, hrs: HRS, sign_bytes: bytes | None, accepted_at: int) -> GuardRecord:
@@ -112,20 +119,24 @@ class GuardRecord(Struct, frozen=True):
         )
 
     def raised(self, hrs: HRS, sign_bytes: bytes | None, accepted_at: int) -> GuardRecord:
-        """Return a record whose watermark covers another signer's signature, or `self` if it is already covered.
-
-        If the sign-bytes differ at the same HRS, the HRS is blocked, because we cannot tell which bytes were signed.
-        """
-        if hrs < self.hrs or (hrs == self.hrs and self.sign_bytes in {None, sign_bytes}):
+        """Return a record whose watermark covers another signer's signature, or `self` if it is already covered."""
+        if hrs < self.hrs:
             return self
-        return replace(self, hrs=hrs, sign_bytes=None if hrs == self.hrs else sign_bytes, accepted_at=accepted_at)
+        if hrs > self.hrs:
+            return replace(self, hrs=hrs, sign_bytes=sign_bytes, accepted_at=accepted_at)
+        if self.sign_bytes is None or self.sign_bytes == sign_bytes:
+            return self
+        # The stored vote may conflict with the one that was signed, so block the HRS.
+        return replace(self, sign_bytes=None, accepted_at=accepted_at)
 
 
 def stored_allowed_height(record: GuardRecord) -> int:
     """Return the on-disk value of the allowed height field (see `MAX_ALLOWED_HEIGHT`)."""
     if record.custody.holder is not Holder.OURS:
         return _STORED_NOT_OURS
-    return _STORED_UNPROVEN if record.is_unproven else record.allowed_height or 0
+    if record.is_unproven:
+        return _STORED_UNPROVEN
+    return record.allowed_height or 0
 
 
 def encode_record(record: GuardRecord) -> bytes:
@@ -134,18 +145,28 @@ def encode_record(record: GuardRecord) -> bytes:
 
 
 def _pack(record: GuardRecord, allowed_height: int) -> bytes:
-    chain_id, member_id, sign_bytes = record.chain_id.encode(), record.member_id.encode(), record.sign_bytes or b""
+    """Encode a record with the given raw value in its allowed height field."""
+    chain_id = record.chain_id.encode()
+    member_id = record.member_id.encode()
+    sign_bytes = record.sign_bytes or b""
+    # `struct` would silently truncate a value that is too long.
     if (chain_id_size := len(chain_id)) > MAX_CHAIN_ID_BYTES:
         raise _too_large("chain ID", chain_id_size, MAX_CHAIN_ID_BYTES)
     if (member_id_size := len(member_id)) > MAX_MEMBER_ID_BYTES:
         raise _too_large("replica ID", member_id_size, MAX_MEMBER_ID_BYTES)
     if (sign_bytes_size := len(sign_bytes)) > MAX_SIGN_BYTES:
         raise _too_large("sign-bytes", sign_bytes_size, MAX_SIGN_BYTES)
-    custody = 2 * record.custody.counter + (record.custody.holder is Holder.TAKEN)
+    custody = 2 * record.custody.counter
+    if record.custody.holder is Holder.TAKEN:
+        custody += 1
+    version = 2 if custody else 1  # Earlier releases can read only version 1.
+    flags = _ARMED if record.armed else 0
+    if record.sign_bytes is None:
+        flags |= _BLOCKED
     body = _LAYOUT.pack(
         _MAGIC,
-        2 if custody else 1,
-        (_ARMED if record.armed else 0) | (_SEALED if record.sign_bytes is None else 0),
+        version,
+        flags,
         chain_id_size,
         chain_id,
         member_id_size,
@@ -175,6 +196,7 @@ def decode_record(data: bytes) -> GuardRecord:
     if zlib.crc32(data[:_BODY_BYTES]) != _CRC.unpack_from(data, _BODY_BYTES)[0]:
         raise RecordDamagedError("checksum mismatch")
     record, allowed_height = _unpack(data)
+    # Re-encode with the raw allowed height, because several raw values mean "unproven" (see `_STORED_UNPROVEN`).
     if _pack(record, allowed_height) != data:
         raise RecordDamagedError("not in canonical form")
     return record
@@ -209,7 +231,7 @@ def _unpack(data: bytes) -> tuple[GuardRecord, int]:
     if version not in _VERSIONS:
         raise RecordDamagedError(f"record version {version}; this release reads up to version {_VERSIONS[-1]}")
     counter, is_taken = divmod(custody, 2)
-    holder = Holder.OURS if allowed_height != _STORED_NOT_OURS else Holder.TAKEN if is_taken else Holder.EXPORTED
+    holder = Holder.from_flags(is_ours=allowed_height != _STORED_NOT_OURS, is_taken=bool(is_taken))
     try:
         record = GuardRecord(
             chain_id=KeyId(chain_id[:chain_length].decode()),
@@ -220,9 +242,9 @@ def _unpack(data: bytes) -> tuple[GuardRecord, int]:
             sequence=sequence,
             armed=bool(flags & _ARMED),
             hrs=HRS(height, round_, Step(step)),
-            sign_bytes=None if flags & _SEALED else sign_bytes[:bytes_length],
+            sign_bytes=None if flags & _BLOCKED else sign_bytes[:bytes_length],
             accepted_at=accepted_at,
-            allowed_height=(allowed_height or None) if allowed_height <= MAX_ALLOWED_HEIGHT else None,
+            allowed_height=allowed_height if 0 < allowed_height <= MAX_ALLOWED_HEIGHT else None,
             custody=Custody(counter, holder),
             is_unproven=allowed_height > MAX_ALLOWED_HEIGHT and holder is Holder.OURS,
         )

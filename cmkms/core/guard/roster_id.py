@@ -88,9 +88,9 @@ def activation_digest(roster_id: RosterId, hrs: HRS, sign_bytes: bytes | None, a
 
     It can be derived from the guard's record, so a bound guard does not need to store it.
     """
-    point = b"%d/%d/%d at %d" % (hrs.height, hrs.round, hrs.step, accepted_at)
-    seal = b"seal" if sign_bytes is None else b"bytes"
-    return _digest(_ACTIVATION_DOMAIN, b"%d" % roster_id.number, roster_id.hash, point, seal, sign_bytes or b"")
+    start = b"%d/%d/%d at %d" % (hrs.height, hrs.round, hrs.step, accepted_at)
+    vote_parts = (b"seal", b"") if sign_bytes is None else (b"bytes", sign_bytes)  # "seal" stands for a blocked HRS.
+    return _digest(_ACTIVATION_DOMAIN, b"%d" % roster_id.number, roster_id.hash, start, *vote_parts)
 
 
 def _digest(*parts: bytes) -> bytes:

@@ -49,25 +49,30 @@ class GuardService:
         self._guard = guard
         self._newest_term = newest_term
         self._term = 0
+        """The highest term of any peek so far."""
 
     def accept(self, request: Accept) -> Answered:
         """Pass a request to the guard. Raises `SignBytesError` if the bytes are not a vote or proposal."""
-        asked = AcceptRequest(request.key_hash, request.roster_id, request.sign_bytes)
+        parsed = AcceptRequest(request.key_hash, request.roster_id, request.sign_bytes)
+        # A peek's term counts only up to the newest known term, so that a made-up one cannot lock out the real leader.
+        required_term = self._term
+        if request.term < required_term:
+            required_term = min(required_term, self._newest_term())
         verdict: Decision | Outranked
-        if request.term < self._term and request.term < (newest := self._newest_term()):
-            verdict = Outranked(min(self._term, newest))
+        if request.term < required_term:
+            verdict = Outranked(required_term)
         elif request.chain_id != self._chain_id:
             verdict = Refused(RefusedBecause.CHAIN)
         elif (refused := self._objection()) is not None:
             verdict = refused
         else:
-            verdict = self._guard.accept(asked)
-        record = self._guard.record
+            verdict = self._guard.accept(parsed)
+        record = self._guard.record  # Read this last, so that the sequence number includes the write for this vote.
         return Answered(
             request.rpc,
             request.chain_id,
             request.roster_id,
-            asked.hrs,
+            parsed.hrs,
             digest_of(request.sign_bytes),
             record.file_id if record is not None else NO_FILE_ID,
             record.sequence if record is not None else 0,

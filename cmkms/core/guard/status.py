@@ -2,6 +2,19 @@
 
 Replicas use these reports to agree on an activation and to verify a guard that may have lost votes. A report never
 counts toward a vote's quorum.
+
+The peer protocol has no fields for verification and custody. An active guard no longer needs its initial watermark, so
+it reports both in `GuardStatus.initial`, in a form that older releases can read:
+
+    The guard                        kind            hrs
+    has lost no votes                STATE           the end of the height from which it has missed nothing
+    is skipping a height             NEVER_SIGNED    the end of that height
+    is waiting for proof             NEVER_SIGNED    round 0 of the height that an operator would have to confirm
+    has a key that is not ours       NEVER_SIGNED    the end of `_NOT_OURS_HEIGHT`
+    is otherwise unverified          UNKNOWN         `NEVER`
+
+Once the key has changed hands, `sign_bytes` holds `_CUSTODY`, and `accepted_at` may hold `_RECLAIMED`.
+`reported_when_armed` and `with_custody` write this encoding, and the properties of `GuardStatus` read it.
 """
 
 from __future__ import annotations
@@ -27,6 +40,7 @@ NO_FILE_ID: Final = bytes(FILE_ID_BYTES)
 _NOT_OURS_HEIGHT: Final = (1 << 61) - 1
 """The skipped height that signals a key that is not ours, for which the peer protocol has no dedicated field."""
 _RECLAIMED: Final = 1
+"""The value of `accepted_at` that announces a reclaim to releases without a custody counter."""
 _CUSTODY: Final = struct.Struct(">Q?")
 """The custody counter, and whether another signer has taken the key."""
 
@@ -41,6 +55,7 @@ class GuardPhase(IntEnum):
     BOUND = 2
     """The guard is bound to an activation or closed for a membership change. It accepts no votes."""
     ARMED = 3
+    """The guard is active: it accepts votes under its roster."""
     DISABLED = 4
 
 
@@ -60,7 +75,7 @@ class GuardStatus(Struct, frozen=True):
 
     Attributes:
         initial: The initial watermark, either as given by an operator or as fixed when the guard was bound. For an
-            active guard, see `reported_when_armed` and `with_custody`.
+            active guard, see the module docstring.
         agrees: The digest of the activation that the guard is bound to or would bind to; later, the hash of the roster
             that it is ready to start. Empty if there is neither.
         reason: Advice for the operator if the guard is refused or disabled, missed a membership change or has an
@@ -107,7 +122,9 @@ class GuardStatus(Struct, frozen=True):
     @property
     def is_ours(self) -> bool:
         """False if the guard has stopped signing because another signer has the key."""
-        return self.initial.hrs.height != _NOT_OURS_HEIGHT or not self.skipped
+        if self.initial.hrs.height != _NOT_OURS_HEIGHT:
+            return True
+        return not self.skipped  # The height has its special meaning only if it is reported as skipped.
 
     @property
     def reports_transfer(self) -> bool:
@@ -121,7 +138,7 @@ class GuardStatus(Struct, frozen=True):
         if self.phase is not GuardPhase.ARMED or data is None or len(data) != _CUSTODY.size:
             return None
         counter, is_taken = _CUSTODY.unpack(data)
-        return Custody(counter, Holder.OURS if self.is_ours else Holder.TAKEN if is_taken else Holder.EXPORTED)
+        return Custody(counter, Holder.from_flags(is_ours=self.is_ours, is_taken=is_taken))
 
     @property
     def announces_reclaim(self) -> bool:
@@ -132,16 +149,22 @@ class GuardStatus(Struct, frozen=True):
         """Return True if the guard rejects everything below `hrs` and everything but `sign_bytes` at `hrs`."""
         if self.hrs != hrs:
             return self.hrs > hrs
-        return self.sealed or (sign_bytes is not None and self.holds == digest_of(sign_bytes))
+        if self.sealed:
+            return True
+        return sign_bytes is not None and self.holds == digest_of(sign_bytes)
 
     def would_reject(self, hrs: HRS, sign_bytes: bytes) -> bool:
         """Return True if the guard would not accept this vote, at least for now."""
         if self.hrs == hrs:
             return self.holds != digest_of(sign_bytes)
-        is_too_far = 0 < self.hrs.height < hrs.height - MAX_HEIGHT_JUMP
-        return self.hrs > hrs or hrs.height <= self.skipped or is_too_far
+        if hrs < self.hrs or hrs.height <= self.skipped:
+            return True
+        if self.hrs.height == 0:
+            return False  # A guard's first vote may be at any height.
+        return hrs.height > self.hrs.height + MAX_HEIGHT_JUMP
 
     def answers_for(self, roster_id: RosterId) -> bool:
+        """Return True if the guard is active under this roster."""
         return self.phase is GuardPhase.ARMED and self.roster_id == roster_id
 
 
@@ -153,12 +176,15 @@ def reported_when_armed(
     Args:
         sure_since: The height from which the guard has missed nothing, or None if it may have lost votes.
         skipped: The last height that an unverified guard skipped, or None.
-        withheld: See `Inquiry`. Older releases read it as a skipped height.
+        withheld: The height that an operator would have to confirm, or None. Older releases read it as skipped.
     """
     if withheld:
         return InitialWatermark(WatermarkKind.NEVER_SIGNED, HRS(withheld, 0, Step.PRECOMMIT))
-    kind = WatermarkKind.STATE if sure_since else WatermarkKind.NEVER_SIGNED if skipped else WatermarkKind.UNKNOWN
-    return InitialWatermark(kind, end_of(sure_since or skipped or 0))
+    if sure_since:
+        return InitialWatermark(WatermarkKind.STATE, end_of(sure_since))
+    if skipped:
+        return InitialWatermark(WatermarkKind.NEVER_SIGNED, end_of(skipped))
+    return UNKNOWN
 
 
 def with_custody(status: InitialWatermark, custody: Custody, *, announces_reclaim: bool) -> InitialWatermark:
@@ -169,11 +195,10 @@ def with_custody(status: InitialWatermark, custody: Custody, *, announces_reclai
     """
     if custody == NEVER_TRANSFERRED:
         return status
-    return replace(
-        status if custody.is_ours else reported_when_armed(skipped=_NOT_OURS_HEIGHT),
-        sign_bytes=_CUSTODY.pack(custody.counter, custody.holder is Holder.TAKEN),
-        accepted_at=_RECLAIMED if announces_reclaim and custody.is_ours else 0,
-    )
+    encoded = _CUSTODY.pack(custody.counter, custody.holder is Holder.TAKEN)
+    if not custody.is_ours:
+        return replace(reported_when_armed(skipped=_NOT_OURS_HEIGHT), sign_bytes=encoded)
+    return replace(status, sign_bytes=encoded, accepted_at=_RECLAIMED if announces_reclaim else 0)
 
 
 class ObservedGuard(Struct, frozen=True):
@@ -190,4 +215,5 @@ class ObservedGuard(Struct, frozen=True):
 
 
 def short_reason(reason: str) -> str:
+    """Truncate `reason` to `MAX_REASON_BYTES` of UTF-8, dropping a character that the cut would split."""
     return reason.encode("utf-8", "replace")[:MAX_REASON_BYTES].decode(errors="ignore")
