@@ -42,8 +42,8 @@ class CredentialError(OperatorError):
 class AlreadyThereError(OperatorError):
     """A key, or another file that must never be overwritten, already exists."""
 
-    def __init__(self, place: object) -> None:
-        message = f"{place} already exists and will not be overwritten"
+    def __init__(self, location: object) -> None:
+        message = f"{location} already exists and will not be overwritten"
         super().__init__(f"{message}; move it out of the way if you want to replace it")
 
 
@@ -113,5 +113,7 @@ class Defect(Struct, frozen=True):
 
 def needs_operator(error: CmkmsError) -> bool:
     """Return True if retrying cannot help, in which case the CLI exits with status 2."""
+    if isinstance(error, OperatorError):
+        return True
     cause = error.__cause__
-    return isinstance(error, OperatorError) or (isinstance(cause, OSError) and cause.errno in _PERMANENT_ERRNOS)
+    return isinstance(cause, OSError) and cause.errno in _PERMANENT_ERRNOS

@@ -57,14 +57,17 @@ def read_bounded(path: Path, max_bytes: int) -> bytes:
 def read_at_most(descriptor: int, path: Path, max_bytes: int) -> bytes:
     """Read to the end of the file, enforcing `max_bytes` in case it has grown since its size was checked."""
     chunks: list[bytes] = []
-    room = max_bytes + 1
+    remaining = max_bytes + 1  # The extra byte tells a file that is too long from one that is exactly at the limit.
     try:
-        while room > 0 and (chunk := os.read(descriptor, min(room, _CHUNK_BYTES))):
+        while remaining > 0:
+            chunk = os.read(descriptor, min(remaining, _CHUNK_BYTES))
+            if not chunk:
+                break
             chunks.append(chunk)
-            room -= len(chunk)
+            remaining -= len(chunk)
     except OSError as error:
         raise DiskError(f"cannot read {path}: {error.strerror}") from error
-    if room <= 0:
+    if remaining <= 0:
         raise OperatorError(
             f"{path} grew past {max_bytes} bytes while it was being read; check whether another process is writing to "
             "it"
@@ -114,7 +117,8 @@ def _write_synced(path: Path, data: bytes, mode: int) -> None:
         os.fchmod(descriptor, mode)  # the umask may have cleared some permission bits
         rest = memoryview(data)
         while rest:
-            rest = rest[os.write(descriptor, rest) :]
+            written = os.write(descriptor, rest)
+            rest = rest[written:]
         os.fsync(descriptor)
     finally:
         os.close(descriptor)
@@ -174,25 +178,30 @@ def user_name(number: int) -> str:
 
 def is_in_home(path: Path) -> bool:
     """Return whether `path` is a home directory or is inside one. A home is recognized by its `priv/`."""
-    return any(os.path.lexists(parent / "priv") for parent in (path, *Path(os.path.realpath(path)).parents))
+    parents = Path(os.path.realpath(path)).parents
+    return any(os.path.lexists(directory / "priv") for directory in (path, *parents))
 
 
 def why_denied(error: OSError, path: Path | None = None) -> str:
     """Return a message suffix for `error`, with the fix if access to `path` (by default, its file) was denied."""
-    if (hint := explain_limit(error)) or not isinstance(error, PermissionError):
+    hint = explain_limit(error)
+    if hint or not isinstance(error, PermissionError):
         return f": {error.strerror}{hint}"
-    return f" by user {user_name(os.geteuid())}: {error.strerror}. " + (
-        "Everything in the home directory must be owned by the user that cmkms runs as: run the command as that user, "
-        "or run `sudo chown -R USER HOME`"
-        if is_in_home(path or Path(str(error.filename)))
-        else "That user needs access to both the file and its directory; use a directory and a file that it owns"
-    )
+    if is_in_home(path or Path(str(error.filename))):
+        remedy = (
+            "Everything in the home directory must be owned by the user that cmkms runs as: run the command as that "
+            "user, or run `sudo chown -R USER HOME`"
+        )
+    else:
+        remedy = "That user needs access to both the file and its directory; use a directory and a file that it owns"
+    return f" by user {user_name(os.geteuid())}: {error.strerror}. {remedy}"
 
 
 def why_unreadable(path: Path, error: OSError) -> str:
     """Return a message that explains why a file cannot be read and how to fix it."""
     if error.errno == errno.ENOENT:
-        return f"{path}: no such file{hint_if_hidden(str(path)) if is_service() else ''}"
+        hint = hint_if_hidden(str(path)) if is_service() else ""
+        return f"{path}: no such file{hint}"
     if error.errno == errno.ELOOP:
         return (
             f"{path} is a symbolic link, but secrets are read only from regular files; replace the link with the "
@@ -202,4 +211,5 @@ def why_unreadable(path: Path, error: OSError) -> str:
 
 
 def too_long(path: Path, found: os.stat_result, max_bytes: int) -> str:
+    """Return the error message for a file that exceeds its size limit."""
     return f"{path} is {found.st_size} bytes long, but the limit is {max_bytes}; check that it is the right file"

@@ -15,6 +15,7 @@ _Decoded = TypeVar("_Decoded")
 def read_json(
     text: bytes | str, object_pairs_hook: Callable[[list[tuple[str, Any]]], dict[str, Any]] | None = None
 ) -> Any:
+    """Parse JSON into built-in types."""
     try:
         return json.loads(text, object_pairs_hook=object_pairs_hook)
     except RecursionError:
@@ -22,6 +23,7 @@ def read_json(
 
 
 def read_json_as(text: bytes | str, form: type[_Decoded]) -> _Decoded:
+    """Parse JSON and validate it as the type `form`."""
     try:
         return decode(text, type=form)
     except RecursionError:
@@ -29,6 +31,7 @@ def read_json_as(text: bytes | str, form: type[_Decoded]) -> _Decoded:
 
 
 def unpack(decoder: Decoder[_Decoded], data: bytes) -> _Decoded:
+    """Decode MessagePack and validate it as the decoder's type."""
     try:
         return decoder.decode(data)
     except RecursionError:

@@ -39,24 +39,30 @@ class Granted(Struct, frozen=True):
 
     def has_quorum(self, key_hash: bytes) -> bool:
         """Return True if the responses prove a quorum for the key with this hash."""
-        roster, digest = self.roster, digest_of(self.sign_bytes)
+        roster = self.roster
         if roster is None or roster.key_hash != key_hash:
             return False
-        accepted = {
+        member_files = _guard_file_ids(roster)
+        if not member_files:
+            return False  # The roster is unsound, so its quorum size could even be zero.
+        digest = digest_of(self.sign_bytes)
+        # Count guard files instead of responses, so that a repeated response counts only once.
+        accepted_by = {
             answer.file_id
             for answer in self.answers
             if isinstance(answer.verdict, Accepted) and answer.roster_id == roster.id and answer.digest == digest
         }
-        file_ids = _guard_file_ids(roster)
-        return bool(file_ids) and len(accepted & file_ids) >= roster.needed
+        return len(accepted_by & member_files) >= roster.needed
 
 
 def granted_by(record: GuardRecord, sign_bytes: bytes, roster: Roster) -> Granted:
     """Return the proof that one guard's record provides. It is a quorum only if the key has no other guard."""
+    # The response describes the record and not the request, so `has_quorum` fails unless the guard holds `sign_bytes`.
     digest = digest_of(record.sign_bytes or b"")
     verdict = Accepted(advances=False) if record.armed else Blocked(record.hrs)
+    request_id = 0
     answer = Answered(
-        0, record.chain_id, record.roster_id, record.hrs, digest, record.file_id, record.sequence, verdict
+        request_id, record.chain_id, record.roster_id, record.hrs, digest, record.file_id, record.sequence, verdict
     )
     return Granted(sign_bytes, roster, (answer,))
 

@@ -33,36 +33,60 @@ def is_in_container() -> bool:
 
 def hint_if_hidden(path: str, remedy: str = "Use another directory, such as one under /run or /etc") -> str:
     """Return a hint to append to an error if systemd sandboxing hides `path` from the service, or an empty string."""
-    folder = next((folder for folder in _HIDDEN if path.startswith(folder)), None)
+    directory = next((hidden for hidden in _HIDDEN if path.startswith(hidden)), None)
+    if directory is None:
+        return ""
     # A service that can see the next directory down is evidently not locked out of this one.
-    if folder is None or (is_service() and os.access(folder + path.removeprefix(folder).partition("/")[0], os.F_OK)):
+    child = path.removeprefix(directory).partition("/")[0]
+    if is_service() and os.access(directory + child, os.F_OK):
         return ""
     return (
         ". If it does exist, the cmkms service cannot see it, because its systemd unit gives it a private "
-        f"{folder.rstrip('/')} ({_HIDDEN[folder]}=). {remedy}"
+        f"{directory.rstrip('/')} ({_HIDDEN[directory]}=). {remedy}"
     )
 
 
 def explain_limit(error: BaseException) -> str:
     """Return a hint that names the sandbox, limit or disk fault behind `error` and its remedy, if any."""
-    home = Path(os.environ.get("STATE_DIRECTORY", "/var/lib/cmkms").partition(":")[0])
-    unit = home.name if home.name in {"cmkms-relay", "kms-server"} else "cmkms"
-    edit = f"run `sudo systemctl edit {unit}` and add this under [Service]:"
-    # A sandbox prevents opening a file, so it cannot explain a failed write to one that is already open.
     path = getattr(error, "filename", None)
-    may_be_sandboxed = path is not None and not Path(os.path.realpath(str(path))).is_relative_to(os.path.realpath(home))
     match getattr(error, "errno", None):
         case errno.EACCES | errno.ENOENT if is_service() and path is not None:
-            return hint_if_hidden(f"{os.path.realpath(str(path))}/", f"Move it to {home}, the service's home directory")
-        case errno.EROFS if is_service() and may_be_sandboxed:
-            return f". Either the systemd unit forbids writing there ({edit} ReadWritePaths=DIRECTORY), or the {_READ_ONLY_DISK}"
-        case errno.EROFS if is_in_container() and path is not None:
-            return f". If the container has no writable volume there, mount one at that path. Otherwise the {_READ_ONLY_DISK}"
+            remedy = f"Move it to {_service_home()}, the service's home directory"
+            return hint_if_hidden(f"{os.path.realpath(str(path))}/", remedy)
         case errno.EROFS:
-            return f". The {_READ_ONLY_DISK}"
+            return _explain_read_only(path)
         case errno.EMFILE:
-            most, _ = resource.getrlimit(resource.RLIMIT_NOFILE)
-            lift = f"{edit} LimitNOFILE=4096" if is_service() else "run `ulimit -n 4096` first"
-            return f". This process is limited to {most} open files and connections; {lift}"
+            limit, _ = resource.getrlimit(resource.RLIMIT_NOFILE)
+            remedy = _unit_override("LimitNOFILE=4096") if is_service() else "run `ulimit -n 4096` first"
+            return f". This process is limited to {limit} open files and connections; {remedy}"
         case _:
             return ""
+
+
+def _explain_read_only(path: object) -> str:
+    """Return the hint for a read-only file system. `path` is None if the file was already open."""
+    if path is None:
+        # A sandbox prevents opening a file, so it cannot explain a failed write to one that is already open.
+        return f". The {_READ_ONLY_DISK}"
+    real_path = Path(os.path.realpath(str(path)))
+    is_in_service_home = real_path.is_relative_to(os.path.realpath(_service_home()))
+    if is_service() and not is_in_service_home:
+        remedy = _unit_override("ReadWritePaths=DIRECTORY")
+        return f". Either the systemd unit forbids writing there ({remedy}), or the {_READ_ONLY_DISK}"
+    if is_in_container():
+        remedy = "If the container has no writable volume there, mount one at that path"
+        return f". {remedy}. Otherwise the {_READ_ONLY_DISK}"
+    return f". The {_READ_ONLY_DISK}"
+
+
+def _service_home() -> Path:
+    """Return the service's home, which is the first of the state directories that systemd lists."""
+    directories = os.environ.get("STATE_DIRECTORY", "/var/lib/cmkms")
+    return Path(directories.partition(":")[0])
+
+
+def _unit_override(setting: str) -> str:
+    """Return instructions for adding `setting` to this service's unit, which has the same name as its home."""
+    home_name = _service_home().name
+    unit = home_name if home_name in {"cmkms-relay", "kms-server"} else "cmkms"
+    return f"run `sudo systemctl edit {unit}` and add this under [Service]: {setting}"

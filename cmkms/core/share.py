@@ -40,7 +40,7 @@ class Electorate(Protocol):
 
 
 class GuardedShare(Generic[_Input]):
-    """The only path through which a replica produces signature shares. `_Input` is the extra input that they need."""
+    """The only path through which a replica produces signature shares. `_Input` is whatever else signing needs."""
 
     def __init__(
         self,
@@ -53,7 +53,9 @@ class GuardedShare(Generic[_Input]):
         self._sign = sign
         self._guards = guards
         self._accepted: dict[HRS, bytes] = {}
+        """The sign-bytes of the votes that the guard accepted most recently, oldest first."""
         self._sequence = 0
+        """The guard's sequence number when `_accepted` was last known to be valid."""
 
     def sign(self, messages: tuple[bytes, ...], needed: int, using: _Input) -> tuple[bytes, ...]:
         """Return signature shares for messages that the guard has accepted or that are not votes.
@@ -66,7 +68,10 @@ class GuardedShare(Generic[_Input]):
         if any(message not in accepted and is_vote(message) for message in messages):
             raise BrokenInvariantError("attempt to sign a vote that the guard has not accepted")
         members = len(self._guards.members)
-        return self._sign(messages, self._guards.elected, using) if 2 * needed > members > 0 else ()
+        is_majority = members > 0 and 2 * needed > members
+        if not is_majority:
+            return ()
+        return self._sign(messages, self._guards.elected, using)
 
     def accept(self, request: Accept) -> Answered:
         """Pass a request to the guard. A recently accepted vote is accepted again even if the guard has moved past it.
@@ -77,12 +82,15 @@ class GuardedShare(Generic[_Input]):
         answer = self._service.accept(request)
         match answer.verdict:
             case Accepted(advances=advances):
-                self._forget_if_written(answer.sequence - advances)
+                # The write for this vote is expected, so only an earlier write invalidates the remembered votes.
+                sequence_before = answer.sequence - 1 if advances else answer.sequence
+                self._forget_if_written(sequence_before)
                 self._sequence = answer.sequence
                 self._accepted[answer.hrs] = request.sign_bytes
                 if len(self._accepted) > _MAX_RECENT_VOTES:
-                    del self._accepted[next(iter(self._accepted))]
-            case Regression() if answer.sequence == self._sequence:
+                    oldest = next(iter(self._accepted))
+                    del self._accepted[oldest]
+            case Regression() if answer.sequence == self._sequence:  # Nothing else has written to the guard.
                 if self._accepted.get(answer.hrs) == request.sign_bytes:
                     return replace(answer, verdict=Accepted(advances=False))
             case _:
