@@ -65,15 +65,18 @@ def store_rosters(files: GuardLocation, disk: Disk, new: tuple[MembershipProof, 
     """Durably add rosters to the file, setting it aside first if it is unreadable. Raises `DiskError` on failure."""
     path = files.rosters_file
     try:
-        before = read_rosters(files)
+        stored = read_rosters(files)
     except OperatorError:
-        before = ()
+        stored = ()
         disk.rename(path, path.with_name(f"{path.name}.damaged"))
-    known = {elected.roster.number: elected for elected in (*before, *new)}
-    kept = tuple(known[number] for number in sorted(known)[-_MAX_STORED_ROSTERS:])
-    if kept != before:
-        disk.make_dir(path.parent)
-        disk.create(path, msgspec.json.format(msgspec.json.encode(_Rosters(_FORMAT, kept)), indent=1))
+    by_number = {proof.roster.number: proof for proof in (*stored, *new)}
+    newest_numbers = sorted(by_number)[-_MAX_STORED_ROSTERS:]
+    retained = tuple(by_number[number] for number in newest_numbers)
+    if retained == stored:
+        return
+    disk.make_dir(path.parent)
+    encoded = msgspec.json.encode(_Rosters(_FORMAT, retained))
+    disk.create(path, msgspec.json.format(encoded, indent=1))
 
 
 def read_promise_record(files: GuardLocation, record: GuardRecord) -> PromiseRecord | None:
@@ -83,29 +86,36 @@ def read_promise_record(files: GuardLocation, record: GuardRecord) -> PromiseRec
     """
     if record.armed:
         return None
+    digest = record.roster_id.hash  # A closed guard stores the promise record's digest in place of a roster hash.
     with suppress(OperatorError, FileNotFoundError, ValueError):
-        data = read_bounded(_promise_path(files, record.roster_id.hash), _MAX_PROMISE_BYTES)
-        if hashlib.sha256(data).digest() == record.roster_id.hash:
+        data = read_bounded(_promise_path(files, digest), _MAX_PROMISE_BYTES)
+        if hashlib.sha256(data).digest() == digest:
             return unpack(_PROMISE, data)
     change = read_legacy_change(files)
-    return change.closed if change is not None and change.after == record.roster_id else None
+    if change is None or change.after != record.roster_id:
+        return None
+    return change.closed
 
 
 def roster_of(files: GuardLocation, marker: ExpectedGuard, proven: tuple[MembershipProof, ...]) -> Roster:
     """Return the roster that a marker names. If the roster has no proof, `needed` defaults to a majority."""
-    members, roster_id = marker.members, marker.roster_id
-    found = next((elected.roster for elected in proven if elected.roster.id == roster_id), None)
-    return found or Roster(files.key_id, files.key_hash, roster_id.number, marker.link, members, majority(len(members)))
+    for proof in proven:
+        if proof.roster.id == marker.roster_id:
+            return proof.roster
+    needed = majority(len(marker.members))
+    return Roster(files.key_id, files.key_hash, marker.roster_id.number, marker.link, marker.members, needed)
 
 
 def read_legacy_change(files: GuardLocation) -> LegacyChange | None:
     """Return the membership change that an older release stored for this key, or None if there is none."""
     try:
-        found = parse_legacy_change(read_bounded(files.change_file, _MAX_PROMISE_BYTES))
+        change = parse_legacy_change(read_bounded(files.change_file, _MAX_PROMISE_BYTES))
     except (FileNotFoundError, OperatorError):
         return None
-    is_ours = found is not None and (found.chain_id, found.key_hash) == (files.key_id, files.key_hash)
-    return found if is_ours else None
+    if change is None:
+        return None
+    is_for_this_key = (change.chain_id, change.key_hash) == (files.key_id, files.key_hash)
+    return change if is_for_this_key else None
 
 
 def parse_legacy_change(data: bytes) -> LegacyChange | None:
@@ -135,12 +145,15 @@ def _parse_lowers_to(value: list[int] | None) -> HRS | None:
 
 
 def check_room(files: GuardLocation, disk: Disk) -> None:
-    """Raise `DiskError` if there is not enough disk space for a membership change."""
-    path, kept = files.rosters_file.with_suffix(".room"), files.rosters_file
-    disk.make_dir(path.parent)
-    disk.create(path, bytes(_CHANGE_BYTES + (kept.stat().st_size if kept.exists() else 0)))
+    """Raise `DiskError` if there is not enough disk space for a membership change, by writing a file of that size."""
+    rosters = files.rosters_file
+    probe = rosters.with_suffix(".room")
+    disk.make_dir(probe.parent)
+    # Replacing the rosters file atomically takes room for a second copy of it.
+    copy_bytes = rosters.stat().st_size if rosters.exists() else 0
+    disk.create(probe, bytes(copy_bytes + _CHANGE_BYTES))
     with suppress(OSError):
-        path.unlink()
+        probe.unlink()
 
 
 def store_promise_record(files: GuardLocation, disk: Disk, closed: PromiseRecord) -> bytes:
@@ -152,11 +165,11 @@ def store_promise_record(files: GuardLocation, disk: Disk, closed: PromiseRecord
     return digest
 
 
-def remove_promise_records(files: GuardLocation, but: bytes = b"") -> None:
-    """Remove every promise record except the one with digest `but`. A leftover file is harmless."""
+def remove_promise_records(files: GuardLocation, keep: bytes = b"") -> None:
+    """Remove every promise record except the one with the digest `keep`. A leftover file is harmless."""
     with suppress(OSError):
         for path in _promise_paths(files):
-            if path != _promise_path(files, but):
+            if path != _promise_path(files, keep):
                 path.unlink()
 
 
@@ -172,10 +185,13 @@ def voted_for(files: GuardLocation) -> list[Roster]:
 
 
 def _promise_paths(files: GuardLocation) -> list[Path]:
+    """Return the paths of all promise records that exist for this key."""
+    directory = files.marker_file.parent
+    if not directory.is_dir():
+        return []
     prefix = files.marker_file.stem + _PROMISE_INFIX
-    folder = files.marker_file.parent
-    names = os.listdir(folder) if folder.is_dir() else []  # noqa: PTH208 - a `Path` for every key's files is slow
-    return [folder / name for name in names if name.startswith(prefix)]
+    names = os.listdir(directory)  # noqa: PTH208 - a `Path` for every key's files is slow
+    return [directory / name for name in names if name.startswith(prefix)]
 
 
 def _promise_path(files: GuardLocation, digest: bytes) -> Path:

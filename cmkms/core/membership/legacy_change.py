@@ -52,11 +52,22 @@ class LegacyChange(Struct, frozen=True):
     @property
     def closed(self) -> PromiseRecord:
         """The equivalent promise record for a guard that adopted this change but never became active."""
-        chain, key = self.chain_id, self.key_hash
-        outgoing = Roster(chain, key, self.number, self.previous, self.leaving, majority(len(self.leaving)))
-        begins = None if self.lowers_to is None else Watermark(self.lowers_to)
-        needed = majority(len(self.members))
-        after = Roster(
-            chain, key, self.number + 1, outgoing.id.hash, self.members, needed, begins, lowered=begins is not None
+        outgoing = Roster(
+            chain_id=self.chain_id,
+            key_hash=self.key_hash,
+            number=self.number,
+            previous=self.previous,
+            members=self.leaving,
+            needed=majority(len(self.leaving)),
         )
-        return PromiseRecord(outgoing, voted=LastVote(Choice(LEGACY_BALLOT, after)))
+        successor = Roster(
+            chain_id=self.chain_id,
+            key_hash=self.key_hash,
+            number=self.number + 1,
+            previous=outgoing.id.hash,
+            members=self.members,
+            needed=majority(len(self.members)),
+            begins=None if self.lowers_to is None else Watermark(self.lowers_to),
+            lowered=self.lowers_to is not None,
+        )
+        return PromiseRecord(outgoing, voted=LastVote(Choice(LEGACY_BALLOT, successor)))

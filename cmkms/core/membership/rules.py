@@ -7,14 +7,14 @@ choose the next roster in ballots, which a leader runs one after another:
 
 1. CLOSE    A member promises the ballot and stops accepting votes under its roster. It reports its watermark and the
    roster that it last voted for.
-2. AGREE    The leader presents a quorum of statements, from which `derive_successor` derives the only possible next roster. A
+2. AGREE    The leader presents a quorum of statements, which allow only one next roster (`derive_successor`). A
    member agrees to one roster per ballot, so a leader that shows members different statements fails.
 3. VOTE     The leader presents a quorum of agreements. A member stores them with the roster and votes for it.
 4. INSTALL  A quorum of votes from one ballot is permanent proof, verifiable by anyone, that the roster is in effect.
 
 The quorum is normally the signing quorum. With 2-of-3 or 3-of-5 key shares, however, two signing quorums may overlap in
-a single malicious member, which could equivocate. In that case any two quorums for choosing a
-roster must overlap in two members (`Roster.is_ballot_quorum`).
+a single malicious member, which could equivocate. In that case any two quorums for choosing a roster must overlap in
+two members (`Roster.is_ballot_quorum`).
 
 Every response is signed (`signed_statements.py`) and is durable before it is sent (`voting.py`). Nothing here depends
 on clocks, on who the leader is or on message order. An interrupted ballot is simply followed by another.
@@ -22,13 +22,14 @@ on clocks, on who the leader is or on message order. An interrupted ballot is si
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Sequence
+from collections import Counter
+from collections.abc import Collection, Iterable, Sequence
 from typing import Final
 
 from msgspec import Struct
 
 from cmkms.core.guard.roster import Plan, Roster, Watermark
-from cmkms.core.guard.roster_id import Member
+from cmkms.core.guard.roster_id import Member, majority
 from cmkms.core.votes.hrs import HRS, NEVER, just_below
 
 LEGACY_BALLOT: Final = 1
@@ -50,12 +51,17 @@ class Choice(Struct, frozen=True):
     ballot: int
     roster: Roster
 
+    def conflicts_with(self, other: Choice) -> bool:
+        """Return True if `other` proposes a different roster in the same ballot."""
+        return self.ballot == other.ballot and self.roster != other.roster
+
 
 class Statement(Struct, frozen=True):
     """The state that a member reports when it promises a ballot.
 
-    `watermark` is its watermark. `voted` is its last vote, which is backed by agreements and so cannot be fabricated.
-    `is_replacement` is True for a new guard file that replaces a lost one and has no record of its votes.
+    Attributes:
+        voted: Its last vote for a roster. Except in `LEGACY_BALLOT`, agreements back the vote, so it cannot be made up.
+        is_replacement: Whether its guard file replaces a lost one, and so knows nothing of what that one had accepted.
     """
 
     member_id: str
@@ -65,127 +71,192 @@ class Statement(Struct, frozen=True):
     is_replacement: bool = False
 
 
-def max_false_statements(members: int, needed: int, heard: int) -> int:
-    """Return how many of `heard` statements can be false without affecting safety.
+def _overlap(members: int, first: int, second: int) -> int:
+    """Return the fewest members that a group of size `first` and a group of size `second` must have in common."""
+    return first + second - members
 
-    This number is less than half of the statements guaranteed to come from any given signing quorum, and less than the
-    overlap of two signing quorums. The result is 0 for 2-of-3 and 3-of-5, and 1 for 4-of-5 if all members respond.
+
+def max_false_statements(members: int, needed: int, responses: int) -> int:
+    """Return how many statements among the `responses` can be false without affecting safety.
+
+    `needed` is the size of a signing quorum. The result is 0 for 2-of-3 and 3-of-5, and 1 for 4-of-5.
     """
-    return min((needed + heard - members - 1) // 2, 2 * needed - members - 1)
+    # Of the responses from the quorum that accepted the last signed vote, the true ones must outnumber the false ones.
+    minority_of_signers = (_overlap(members, needed, responses) - 1) // 2
+    # Any two quorums must still have an honest member in common.
+    spare_overlap = _overlap(members, needed, needed) - 1
+    return min(minority_of_signers, spare_overlap)
 
 
-def assumed_false_statements(members: int, needed: int, heard: int) -> int:
-    """Return how many false statements must be tolerated when `heard` closed guards report their watermarks.
+def assumed_false_statements(members: int, needed: int, responses: int) -> int:
+    """Return how many of the `responses` the starting watermark must assume to be false.
 
     This is at least one if any two signing quorums overlap in more than one member, even while another guard is lost
     and fewer than `needed` can respond.
     """
-    return max(max_false_statements(members, needed, heard), min(1, 2 * needed - members - 1))
+    spare_overlap = _overlap(members, needed, needed) - 1
+    minimum = min(1, spare_overlap)
+    return max(minimum, max_false_statements(members, needed, responses))
 
 
 def starting_watermark(members: int, needed: int, reported: Iterable[Watermark], signed: HRS = NEVER) -> Watermark:
-    """Return the watermark at which the next roster starts.
+    """Return the watermark at which the next roster starts: the highest vote that may have been signed.
 
-    `reported` holds the watermarks from a quorum of closed guards, excluding replacements for lost ones. An HRS and a
-    value must be confirmed by `enough` guards, each of which either holds them or may have accepted them earlier. For
-    example, if three of five guards accept each signature and four report, the silent guard may be among the three that
-    accepted, so two of the four reports must confirm the value. `signed` is the highest HRS for which the leader has
-    presented a signature.
+    A signed vote was accepted by `needed` guards, so some of the reports must confirm it, either by holding it or by
+    having moved past it. For example, if three of five guards accept each vote and four report, the silent guard may be
+    among the three, so a vote with fewer than two confirmations cannot have been signed.
+
+    Args:
+        members: The size of the outgoing roster.
+        needed: The size of its signing quorum.
+        reported: The watermarks from a quorum of closed guards, excluding replacements for lost ones.
+        signed: The highest HRS for which the leader has presented a signature.
 
     Raises:
-        RosterError: If the result would rest on one guard that is more than `MAX_HEIGHT_LEAD` heights ahead of all other evidence.
+        RosterError: If the result would rest on one guard that is too far ahead of all other evidence.
     """
     watermarks = sorted(reported, key=lambda watermark: watermark.hrs, reverse=True)
-    enough = max(1, needed + len(watermarks) - members - assumed_false_statements(members, needed, len(watermarks)))
-    if enough == 1 < len(watermarks):
-        top, next_one = watermarks[0].hrs.height, max(watermarks[1].hrs.height, signed.height)
-        if top > next_one + MAX_HEIGHT_LEAD:
-            raise RosterError(
-                f"only one guard is at height {top}, and the others are at {next_one} or below; bring one more "
-                "replica online"
-            )
-    hrs = watermarks[enough - 1].hrs
-    here = [watermark.sign_bytes for watermark in watermarks if watermark.hrs == hrs]
-    # Guards that are above this HRS or blocked at it may have accepted any value here.
-    any_value = sum(watermark.hrs > hrs for watermark in watermarks) + here.count(None)
-    values = [value for value in set(here) - {None} if here.count(value) + any_value >= enough]
-    if any_value >= enough or len(values) > 1:
-        return Watermark(hrs)
-    return Watermark(hrs, values[0]) if values else Watermark(just_below(hrs))  # nothing was signed at this HRS
+    responses = len(watermarks)
+    honest_signers = _overlap(members, needed, responses) - assumed_false_statements(members, needed, responses)
+    confirmations = max(1, honest_signers)
+    if confirmations == 1 and responses > 1:
+        others_height = max(watermarks[1].hrs.height, signed.height)
+        _check_lead(watermarks[0].hrs.height, others_height)
+    highest_confirmed = watermarks[confirmations - 1].hrs
+    return _watermark_at(highest_confirmed, watermarks, confirmations)
+
+
+def _check_lead(height: int, others_height: int) -> None:
+    """Raise `RosterError` if a single report, which may be false, would make the validator skip many heights."""
+    if height > others_height + MAX_HEIGHT_LEAD:
+        raise RosterError(
+            f"only one guard is at height {height}, and the others are at {others_height} or below; bring one more "
+            "replica online"
+        )
+
+
+def _watermark_at(hrs: HRS, reported: list[Watermark], confirmations: int) -> Watermark:
+    """Return a watermark that rules out a conflict with any vote at `hrs` that has enough confirmations."""
+    above = [watermark for watermark in reported if watermark.hrs > hrs]
+    votes = Counter(watermark.sign_bytes for watermark in reported if watermark.hrs == hrs)
+    blocked = votes.pop(None, 0)
+    # A guard that is above this HRS or blocked at it may have accepted any vote here, so it confirms all of them.
+    wildcards = len(above) + blocked
+    candidates = [sign_bytes for sign_bytes, count in votes.items() if count + wildcards >= confirmations]
+    if wildcards >= confirmations or len(candidates) > 1:
+        return Watermark(hrs)  # We cannot tell which vote was signed, so block the HRS.
+    if candidates:
+        return Watermark(hrs, candidates[0])
+    return Watermark(just_below(hrs))  # Nothing was signed at this HRS, so leave it open.
 
 
 def derive_successor(
     roster: Roster, ballot: int, statements: Iterable[Statement], plan: Plan, signed: HRS = NEVER
 ) -> Roster:
-    """Return the only roster that a leader with `plan` may propose given these statements, or raise `RosterError`."""
-    ids = {member.id for member in roster.members}
-    made = {said.member_id: said for said in statements if said.member_id in ids and said.ballot == ballot}
-    if len(made) < roster.needed:
-        raise RosterError(
-            f"only {len(made)} of the {roster.needed} members needed for a membership change are available"
-        )
-    if sum(statement.is_replacement for statement in made.values()) > max_false_statements(
-        len(ids), roster.needed, len(made)
-    ):
-        raise RosterError("too many members have lost their guards")
-    bound = binding_roster(made.values())
-    # An earlier vote overrides the plan, so the statements must form a quorum for the roster that was voted for.
-    if not roster.is_ballot_quorum(plan if bound is None else plan_of(bound), {*made}):
+    """Return the only successor of `roster` that a leader may propose in `ballot`, given the members' statements.
+
+    As in Paxos, a roster that was voted for in an earlier ballot takes precedence over the leader's `plan`. For
+    `signed`, see `starting_watermark`. Raises `RosterError` if the statements do not justify a proposal.
+    """
+    promises = _quorum_of_promises(roster, ballot, statements)
+    binding = binding_roster(promises.values())
+    # Which members form a quorum depends on the change, so check the one that will actually be proposed.
+    effective_plan = plan if binding is None else plan_of(binding)
+    if not roster.is_ballot_quorum(effective_plan, set(promises)):
         raise RosterError("too few of the remaining members are available")
-    if bound is not None:
-        return bound
-    votes = [statement.voted for statement in made.values() if statement.voted]
-    _check_legacy_changes(roster, votes, plan, silent=len(ids) - len(made))
-    if plan.lowers_to is not None:
-        begins = Watermark(plan.lowers_to)
-    elif roster.keeps_watermarks(plan):
-        begins = roster.begins or Watermark(NEVER)
-    else:
-        staying = roster.staying(plan) if roster.one_can_equivocate else set[str]()
-        reported = [statement.watermark for statement in made.values() if statement.member_id in staying]
-        if len(reported) < roster.needed:
-            reported = [statement.watermark for statement in made.values() if not statement.is_replacement]
-        begins = starting_watermark(len(ids), roster.min_quorum, reported, signed)
+    if binding is not None:
+        return binding
+    _check_legacy_changes(roster, promises.values(), plan)
     return Roster(
-        roster.chain_id,
-        roster.key_hash,
-        roster.number + 1,
-        roster.id.hash,
-        plan.members,
-        plan.needed,
-        begins,
-        plan.epoch,
+        chain_id=roster.chain_id,
+        key_hash=roster.key_hash,
+        number=roster.number + 1,
+        previous=roster.id.hash,
+        members=plan.members,
+        needed=plan.needed,
+        begins=_successor_watermark(roster, promises.values(), plan, signed),
+        epoch=plan.epoch,
         lowered=plan.lowers_to is not None,
     )
 
 
+def _quorum_of_promises(roster: Roster, ballot: int, statements: Iterable[Statement]) -> dict[str, Statement]:
+    """Return each member's statement for `ballot` by member ID. Raises `RosterError` if too few can be relied on."""
+    member_ids = roster.member_ids
+    promises = {
+        statement.member_id: statement
+        for statement in statements
+        if statement.member_id in member_ids and statement.ballot == ballot
+    }
+    if len(promises) < roster.needed:
+        raise RosterError(
+            f"only {len(promises)} of the {roster.needed} members needed for a membership change are available"
+        )
+    # A replacement may contradict the guard that it replaces, so its statement counts as a false one.
+    replacements = [promise for promise in promises.values() if promise.is_replacement]
+    if len(replacements) > max_false_statements(len(member_ids), roster.needed, len(promises)):
+        raise RosterError("too many members have lost their guards")
+    return promises
+
+
+def _successor_watermark(roster: Roster, promises: Collection[Statement], plan: Plan, signed: HRS) -> Watermark:
+    """Return the watermark at which `plan` starts if it succeeds `roster`."""
+    if plan.lowers_to is not None:
+        return Watermark(plan.lowers_to)
+    if roster.keeps_watermarks(plan):
+        # Repeating the old starting point leaves each guard at its own HRS (see `watermark_after_install`).
+        return roster.starting_point
+    reported = [promise.watermark for promise in promises if not promise.is_replacement]
+    if roster.one_can_equivocate:
+        # A member that is being removed may be malicious, so ignore its report if those that stay are a quorum.
+        staying = roster.staying(plan)
+        from_staying = [promise.watermark for promise in promises if promise.member_id in staying]
+        if len(from_staying) >= roster.needed:
+            reported = from_staying
+    return starting_watermark(len(roster.member_ids), roster.min_quorum, reported, signed)
+
+
 def binding_roster(statements: Iterable[Statement]) -> Roster | None:
-    """Return the roster voted for in the highest ballot, or None. That roster may already be in effect."""
-    votes = [statement.voted for statement in statements if statement.voted]
-    newest = max(votes, key=lambda vote: vote.ballot, default=None)
-    return newest.roster if newest is not None and newest.ballot > LEGACY_BALLOT else None
+    """Return the roster that must be proposed again because it may already be in effect, or None.
 
-
-def _check_legacy_changes(roster: Roster, votes: list[Choice], plan: Plan, *, silent: int) -> None:
-    """Raise `RosterError` if `plan` conflicts with a change that an older release started.
-
-    Other replicas may already be signing under that change. Older releases did not store `needed` or `epoch`, so those
-    are not compared.
+    This is the roster that was voted for in the highest ballot.
     """
-    moved = [_bound_by(plan_of(vote.roster)) for vote in votes]
-    begun = {change for change in moved if 2 * (moved.count(change) + silent) > len(roster.members)}
-    if len(begun) > 1:
+    newest = max(_last_votes(statements), key=lambda vote: vote.ballot, default=None)
+    # Members may have voted for different rosters in the legacy ballot. `_check_legacy_changes` handles those votes.
+    if newest is None or newest.ballot <= LEGACY_BALLOT:
+        return None
+    return newest.roster
+
+
+def _last_votes(statements: Iterable[Statement]) -> list[Choice]:
+    return [statement.voted for statement in statements if statement.voted]
+
+
+def _check_legacy_changes(roster: Roster, promises: Collection[Statement], plan: Plan) -> None:
+    """Raise `RosterError` if `plan` conflicts with a change that an older release may have put into effect."""
+    adoptions = Counter(_legacy_fields(plan_of(vote.roster)) for vote in _last_votes(promises))
+    # Such a change took effect once a majority had adopted it, and any silent member may have done so.
+    silent = len(roster.member_ids) - len(promises)
+    quorum = majority(len(roster.members))
+    maybe_in_effect = [change for change, count in adoptions.items() if count + silent >= quorum]
+    if not maybe_in_effect:
+        return
+    if len(maybe_in_effect) > 1:
         raise RosterError("an older release started two different membership changes; bring one more replica online")
-    if begun and begun != {_bound_by(plan)}:
-        names = ", ".join(sorted(member.id for member in next(iter(begun))[0]))
+    change = maybe_in_effect[0]
+    if change != _legacy_fields(plan):
+        members, _lowers_to = change
+        names = ", ".join(sorted(member.id for member in members))
         raise RosterError(f"an older release started a membership change to {names}; approve the same change again")
 
 
-def _bound_by(plan: Plan) -> tuple[frozenset[Member], HRS | None]:
+def _legacy_fields(plan: Plan) -> tuple[frozenset[Member], HRS | None]:
+    """Return the parts of a plan that older releases stored, which exclude `needed` and `epoch`."""
     return frozenset(plan.members), plan.lowers_to
 
 
 def plan_of(roster: Roster) -> Plan:
+    """Return the plan that `roster` carries out."""
     lowers_to = roster.begins.hrs if roster.lowered and roster.begins is not None else None
     return Plan(roster.members, roster.needed, roster.epoch, lowers_to)
 
@@ -193,9 +264,9 @@ def plan_of(roster: Roster) -> Plan:
 def watermark_after_install(watermark: Watermark, missed: Sequence[Roster]) -> Watermark:
     """Return the watermark of a guard that installs the last roster in `missed`, skipping the earlier ones.
 
-    Unless there was a watermark reset, a guard that is above the roster's starting point keeps its own watermark, which
-    no majority can have accepted.
+    Unless there was a watermark reset, a guard that is above the roster's starting point keeps its own watermark.
     """
-    begins = missed[-1].begins or Watermark(NEVER)
-    keeps = watermark.hrs > begins.hrs and not any(roster.lowered for roster in missed)
-    return watermark if keeps else begins
+    start = missed[-1].starting_point
+    if any(roster.lowered for roster in missed):
+        return start
+    return watermark if watermark.hrs > start.hrs else start

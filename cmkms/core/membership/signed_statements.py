@@ -62,6 +62,10 @@ class Machine(Struct, frozen=True):
     identity: bytes
 
 
+def _machines_of(members: Iterable[Member]) -> tuple[Machine, ...]:
+    return tuple(Machine(member.id, member.identity) for member in members)
+
+
 # In the statements below, `roster` is the hash of the roster that the statement refers to.
 
 
@@ -85,6 +89,11 @@ class Approval(Struct, frozen=True, tag="approval"):
         return self.machines, self.needed, self.lowers_to
 
 
+def _change_of(plan: Plan) -> tuple[tuple[Machine, ...], int, HRS | None]:
+    """Return the `Approval.change` that `plan` needs. Operators approve replicas, not guard files or key shares."""
+    return _machines_of(plan.members), plan.needed, plan.lowers_to
+
+
 class JoinStatement(Struct, frozen=True, tag="joins"):
     """A replica's attestation of its own new guard file and key share, which stops others from fabricating a guard."""
 
@@ -101,7 +110,7 @@ class LastVote(Struct, frozen=True):
 
 
 class Promise(Struct, frozen=True, tag="closes"):
-    """A member's promise for a ballot. `file_id` identifies its guard file, and `watermark` is its watermark."""
+    """A member's promise for a ballot. It reports the member's guard file, watermark and last vote for a roster."""
 
     roster: bytes
     ballot: int
@@ -119,7 +128,7 @@ class Agreement(Struct, frozen=True, tag="agrees"):
 
 
 class MembershipVote(Struct, frozen=True, tag="votes"):
-    """A member's vote for a roster. A quorum of votes in one ballot (`reach_quorum`) proves that it is in effect."""
+    """A member's vote for a roster. A quorum of votes in one ballot (`is_quorum_for`) proves that it is in effect."""
 
     roster: bytes
     ballot: int
@@ -166,6 +175,7 @@ def progress_in(signed: SignedStatement) -> GuardProgress | None:
 
 @lru_cache(maxsize=4096)  # A change rereads its statements at every step, and there may be hundreds of keys.
 def _verify(signed: SignedStatement) -> None:
+    """Raise if the signature is invalid. Only successful checks are cached."""
     VerifyKey(signed.key).verify(_DOMAIN + signed.body, signed.signature)
 
 
@@ -192,13 +202,16 @@ def _valid_statements(
     signed: Iterable[SignedStatement], kind: type[_Kind], roster: Roster, members: Iterable[Member]
 ) -> Iterator[tuple[Member, _Kind]]:
     """Yield every valid statement by these members, so that a replayed statement cannot mask a newer one."""
-    known = {member.identity: member for member in members}
+    by_identity = {member.identity: member for member in members}
     for statement in signed:
-        if (member := known.get(statement.identity)) is not None:
-            try:
-                yield member, read(statement, kind, roster.id.hash)
-            except RosterError:
-                continue
+        member = by_identity.get(statement.identity)
+        if member is None:
+            continue
+        try:
+            body = read(statement, kind, roster.id.hash)
+        except RosterError:
+            continue
+        yield member, body
 
 
 def counted(
@@ -209,45 +222,55 @@ def counted(
     counts: Callable[[_Kind], bool],
 ) -> dict[str, SignedStatement]:
     """Return each member's first valid statement that satisfies `counts`, keyed by member ID."""
-    found: dict[str, SignedStatement] = {}
-    known = tuple(members)
+    by_member: dict[str, SignedStatement] = {}
+    members = tuple(members)
     for statement in signed:
-        for member, said in _valid_statements((statement,), kind, roster, known):
-            if member.id not in found and counts(said):
-                found[member.id] = statement
-    return found
+        # Validate one statement at a time, because the result needs the signed form and not just the body.
+        for member, body in _valid_statements([statement], kind, roster, members):
+            if member.id not in by_member and counts(body):
+                by_member[member.id] = statement
+    return by_member
 
 
 def for_choice(
     signed: Iterable[SignedStatement], kind: type[_Backing], roster: Roster, choice: Choice
 ) -> dict[str, SignedStatement]:
     """Return the agreements to `choice` or the votes for it, keyed by member ID."""
-    wanted = choice.ballot, choice.roster.id.hash
-    return counted(signed, kind, roster, roster.members, lambda said: (said.ballot, said.next) == wanted)
+    expected = (choice.ballot, choice.roster.id.hash)
+    return counted(signed, kind, roster, roster.members, lambda body: (body.ballot, body.next) == expected)
 
 
-def reach_quorum(signed: Iterable[SignedStatement], kind: type[_Backing], roster: Roster, choice: Choice) -> bool:
+def is_quorum_for(signed: Iterable[SignedStatement], kind: type[_Backing], roster: Roster, choice: Choice) -> bool:
     """Return True if a quorum of `roster` has agreed to `choice` or, for votes, has put it into effect."""
-    return roster.is_ballot_quorum(plan_of(choice.roster), {*for_choice(signed, kind, roster, choice)})
+    supporters = set(for_choice(signed, kind, roster, choice))
+    return roster.is_ballot_quorum(plan_of(choice.roster), supporters)
 
 
 def statements(signed: Iterable[SignedStatement], roster: Roster, ballot: int) -> list[Statement]:
     """Return the statements of the members that promised `ballot`, dropping any whose vote lacks its agreements."""
-    found: list[Statement] = []
-    for member, said in _valid_statements(signed, Promise, roster, roster.members):
-        voted = said.voted
-        if said.ballot == ballot and (voted is None or _is_justified(voted, roster)):
-            watermark = possible(said.watermark, roster.chain_id)
-            choice = voted.choice if voted else None
-            found.append(Statement(member.id, ballot, watermark, choice, is_replacement=member.file_id != said.file_id))
-    return found
+    reported: list[Statement] = []
+    for member, promise in _valid_statements(signed, Promise, roster, roster.members):
+        if promise.ballot != ballot:
+            continue
+        voted = None
+        if promise.voted is not None:
+            if not _is_justified(promise.voted, roster):
+                continue
+            voted = promise.voted.choice
+        # The next roster may start at this watermark, so drop any sign-bytes that a guard could not have accepted.
+        watermark = possible(promise.watermark, roster.chain_id)
+        is_replacement = promise.file_id != member.file_id
+        reported.append(Statement(member.id, ballot, watermark, voted, is_replacement))
+    return reported
 
 
 def _is_justified(voted: LastVote, roster: Roster) -> bool:
+    """Return True if a reported vote is for a successor of `roster` that a quorum had agreed to."""
     choice = voted.choice
     if choice.ballot == LEGACY_BALLOT:
+        # Older releases collected no agreements, so only the link to `roster` can be checked.
         return choice.roster.previous == roster.id.hash
-    return choice.roster.follows(roster) and reach_quorum(voted.agreements, Agreement, roster, choice)
+    return choice.roster.follows(roster) and is_quorum_for(voted.agreements, Agreement, roster, choice)
 
 
 # ------------------------------------------------------------------------------------------------------- approved plans
@@ -263,21 +286,16 @@ class ApprovedPlan(Struct, frozen=True):
     def counted(self, roster: Roster) -> ApprovedPlan:
         """Return a copy with only the statements that count: at most one of each kind per member."""
         plan = self.plan
-        wanted = tuple(Machine(member.id, member.identity) for member in plan.members), plan.needed, plan.lowers_to
-        approvals = counted(
-            self.approvals,
-            Approval,
-            roster,
-            roster.members,
-            lambda approval: approval.change == wanted,
-        )
-        joins = counted(
-            self.joins,
-            JoinStatement,
-            roster,
-            plan.members,
-            lambda joins: joins.member in plan.members and joins.epoch == plan.epoch,
-        )
+        change = _change_of(plan)
+
+        def approves_plan(approval: Approval) -> bool:
+            return approval.change == change
+
+        def joins_plan(join: JoinStatement) -> bool:
+            return join.member in plan.members and join.epoch == plan.epoch
+
+        approvals = counted(self.approvals, Approval, roster, roster.members, approves_plan)
+        joins = counted(self.joins, JoinStatement, roster, plan.members, joins_plan)
         return ApprovedPlan(plan, tuple(approvals.values()), tuple(joins.values()))
 
 
@@ -289,8 +307,10 @@ def approvals_needed(
     Set `in_shares` if the key was split after this roster was elected, in which case the roster has no epoch.
     """
     if lowers:
-        return len(roster.members)
-    return 1 if _keeps_shares(roster, tuple(machines), needed, in_shares=in_shares) else roster.needed
+        return len(roster.members)  # A watermark reset lets heights be signed again.
+    if _needs_resharing(roster, tuple(machines), needed, in_shares=in_shares):
+        return roster.needed  # Otherwise one compromised host could have the key dealt to replicas that it controls.
+    return 1
 
 
 def check_approved(
@@ -299,46 +319,71 @@ def check_approved(
     """Raise `RosterError` if the plan has too few approvals, or a new guard file has no join statement.
 
     `now` is the Unix time, or None if the guard is already closed and the age of an approval no longer matters.
-    `watermarks` maps member IDs to watermarks and includes at least the local guard; a member's approval of a watermark
+    `watermarks` is keyed by member ID and includes at least the local guard; a member's approval of a watermark
     reset is void once its guard has accepted anything else. For `in_shares`, see `approvals_needed`.
     """
     plan = approved.plan
     if not can_sign(plan.members, plan.needed):
         raise RosterError("the proposed membership is invalid")
-    machines = tuple(Machine(member.id, member.identity) for member in plan.members)
-    wanted, lowers = (machines, plan.needed, plan.lowers_to), plan.lowers_to is not None
-    said = {
-        member.id
-        for member, approval in _valid_statements(approved.approvals, Approval, roster, roster.members)
-        if approval.change == wanted
-        and (now is None or abs(now - approval.at) <= APPROVED_SECONDS)
-        and not (lowers and watermarks.get(member.id, approval.watermark) != approval.watermark)
-    }
-    needed = approvals_needed(roster, machines, plan.needed, lowers=lowers, in_shares=in_shares)
-    if len(said) < needed:
-        raise RosterError(f"{len(said)} of {needed} approvals")
-    joined = {
-        member.id
-        for member, joins in _valid_statements(approved.joins, JoinStatement, roster, plan.members)
-        if (joins.member, joins.epoch) == (member, plan.epoch)
-    }
-    stay = {member.id for member in plan.members if roster.has(member)}
-    if _keeps_shares(roster, machines, plan.needed, in_shares=in_shares):
-        ready = joined | stay if plan.epoch == roster.epoch else joined
-    elif plan.epoch in {b"", IN_SHARES, roster.epoch}:
-        raise RosterError("these members do not have their own key shares yet")
-    else:
-        # A member that was offline or has a different peer list can get its share at the next resharing, provided that
-        # the others can tolerate one failure until then.
-        ready = joined | stay if len(joined) > plan.needed else joined
-    if missing := [member.id for member in plan.members if member.id not in ready]:
+    approvers = _approvers(approved, roster, now, watermarks)
+    is_reset = plan.lowers_to is not None
+    needed = approvals_needed(roster, _machines_of(plan.members), plan.needed, lowers=is_reset, in_shares=in_shares)
+    if len(approvers) < needed:
+        raise RosterError(f"{len(approvers)} of {needed} approvals")
+    ready = _ready_members(approved, roster, in_shares=in_shares)
+    missing = [member.id for member in plan.members if member.id not in ready]
+    if missing:
         raise RosterError(f"{', '.join(missing)}: not ready to sign")
 
 
-def _keeps_shares(roster: Roster, machines: tuple[Machine, ...], needed: int, *, in_shares: bool) -> bool:
-    """Return True if the proposed members can sign with their existing key material (the whole key or shares)."""
-    same = needed == roster.needed and {*machines} == {Machine(member.id, member.identity) for member in roster.members}
-    return same or not (roster.epoch or in_shares)
+def _approvers(approved: ApprovedPlan, roster: Roster, now: float | None, watermarks: Mapping[str, HRS]) -> set[str]:
+    """Return the IDs of the members whose approval of the plan is still valid."""
+    change = _change_of(approved.plan)
+    is_reset = approved.plan.lowers_to is not None
+    approvers: set[str] = set()
+    for member, approval in _valid_statements(approved.approvals, Approval, roster, roster.members):
+        if approval.change != change:
+            continue
+        is_recent = now is None or abs(now - approval.at) <= APPROVED_SECONDS
+        if not is_recent:
+            continue
+        # A guard that has moved since the approval shows that the chain is still running, so a reset is unsafe.
+        current_watermark = watermarks.get(member.id, approval.watermark)
+        if is_reset and current_watermark != approval.watermark:
+            continue
+        approvers.add(member.id)
+    return approvers
+
+
+def _ready_members(approved: ApprovedPlan, roster: Roster, *, in_shares: bool) -> set[str]:
+    """Return the IDs of the plan's members that have sent a join statement or need none.
+
+    Raises `RosterError` if the plan needs new key shares but does not name any.
+    """
+    plan = approved.plan
+    joined = {
+        member.id
+        for member, join in _valid_statements(approved.joins, JoinStatement, roster, plan.members)
+        if (join.member, join.epoch) == (member, plan.epoch)
+    }
+    if _needs_resharing(roster, _machines_of(plan.members), plan.needed, in_shares=in_shares):
+        if plan.epoch in {b"", IN_SHARES, roster.epoch}:
+            raise RosterError("these members do not have their own key shares yet")
+        # A member that was offline or has a different peer list can get its share at the next resharing, provided that
+        # the others can tolerate one failure until then.
+        all_must_join = len(joined) <= plan.needed
+    else:
+        all_must_join = plan.epoch != roster.epoch
+    if all_must_join:
+        return joined
+    return joined | roster.staying(plan)
+
+
+def _needs_resharing(roster: Roster, machines: tuple[Machine, ...], needed: int, *, in_shares: bool) -> bool:
+    """Return True if the key is split into shares, and the change alters their holders or their threshold."""
+    if not roster.epoch and not in_shares:
+        return False
+    return needed != roster.needed or set(machines) != set(_machines_of(roster.members))
 
 
 # -------------------------------------------------------------------------------------------------------- closed guards
@@ -367,22 +412,23 @@ class PromiseRecord(Struct, frozen=True):
     def agree(self, choice: Choice) -> PromiseRecord:
         """Agree to a roster that the caller has independently derived with `derive_successor`."""
         self._check(choice)
-        if self.agreed is not None and self.agreed.ballot == choice.ballot and self.agreed != choice:
+        if self.agreed is not None and self.agreed.conflicts_with(choice):
             raise RosterError("this guard has already agreed to a different membership in this attempt")
         return replace(self, agreed=choice)
 
     def vote(self, choice: Choice, agreements: tuple[SignedStatement, ...]) -> PromiseRecord:
         """Vote for a roster that a quorum has agreed to."""
         self._check(choice)
-        if not reach_quorum(agreements, Agreement, self.outgoing, choice):
+        if not is_quorum_for(agreements, Agreement, self.outgoing, choice):
             raise RosterError("too few members agreed")
-        if self.voted is not None and self.voted.choice.ballot == choice.ballot and self.voted.choice != choice:
+        if self.voted is not None and self.voted.choice.conflicts_with(choice):
             raise RosterError("this guard has already voted for a different membership")
-        return replace(
-            self, voted=LastVote(choice, tuple(for_choice(agreements, Agreement, self.outgoing, choice).values()))
-        )
+        # Later promises report this vote, and count only if they can show its agreements.
+        justification = for_choice(agreements, Agreement, self.outgoing, choice)
+        return replace(self, voted=LastVote(choice, tuple(justification.values())))
 
     def _check(self, choice: Choice) -> None:
+        """Raise `RosterError` unless `choice` proposes a successor of the outgoing roster in the promised ballot."""
         if not choice.roster.follows(self.outgoing) or choice.ballot != self.promised:
             raise RosterError("the membership or attempt is not the one that this guard promised")
 
@@ -407,18 +453,18 @@ class MembershipProof(Struct, frozen=True):
         roster = self.roster
         if not roster.follows(before):
             raise RosterError(f"membership version {roster.id} is not the successor of {before.id}")
-        if not reach_quorum(self.votes, MembershipVote, before, Choice(self.ballot, roster)):
+        if not is_quorum_for(self.votes, MembershipVote, before, Choice(self.ballot, roster)):
             raise RosterError(f"membership version {roster.id} has too few votes")
 
-    def check_for_new_guard(self, typed: frozenset[bytes]) -> None:
+    def check_for_new_guard(self, trusted: frozenset[bytes]) -> None:
         """Raise `RosterError` unless a new guard, which has no roster yet, can trust this proof.
 
-        Anyone can fabricate members and their votes, so if the operator entered any identities on this host (`typed`),
-        at least one voter must be among them.
+        `trusted` holds the identities that the operator entered on this host. Anyone can fabricate members and their
+        votes, so unless the set is empty, at least one voter must be in it.
         """
         if not self.before.is_sound:
             raise RosterError("it was chosen by fewer than a majority")
-        if typed and typed.isdisjoint(vote.identity for vote in self.counted().votes):
+        if trusted and trusted.isdisjoint(vote.identity for vote in self.counted().votes):
             raise RosterError(
                 "none of the members that voted for it is in this replica's peer list; add their entries to the list"
             )
@@ -428,21 +474,23 @@ class MembershipProof(Struct, frozen=True):
         """Return a copy with only the statements that count: at most one vote and one approval per member."""
         before = self.before
         votes = for_choice(self.votes, MembershipVote, before, Choice(self.ballot, self.roster))
-        approvals = counted(self.approvals, Approval, before, before.members, lambda _one: True)
+        approvals = counted(self.approvals, Approval, before, before.members, lambda _approval: True)
         return replace(self, votes=tuple(votes.values()), approvals=tuple(approvals.values()))
 
 
-def follow(known: Roster, chain: Iterable[MembershipProof]) -> tuple[MembershipProof, ...]:
+def follow(known: Roster, proofs: Iterable[MembershipProof]) -> tuple[MembershipProof, ...]:
     """Return the verified proofs that lead from `known` to the newest roster.
 
     Raises `RosterError` if there are none.
     """
-    missed: list[MembershipProof] = []
-    after = {elected.roster.previous: elected for elected in chain}
-    while (elected := after.get(known.id.hash)) is not None:
-        elected.check(known)
-        known = elected.roster
-        missed.append(elected)
-    if not missed:
+    by_predecessor = {proof.roster.previous: proof for proof in proofs}
+    verified: list[MembershipProof] = []
+    current = known
+    while current.id.hash in by_predecessor:
+        proof = by_predecessor[current.id.hash]
+        proof.check(current)
+        verified.append(proof)
+        current = proof.roster
+    if not verified:
         raise RosterError(f"no successor of membership version {known.id} was found")
-    return tuple(missed)
+    return tuple(verified)

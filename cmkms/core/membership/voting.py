@@ -56,10 +56,13 @@ class VotingGuard(Guard):
     """
 
     def _load(self) -> None:
+        """Load the promise record, in case the guard restarted in the middle of a membership change."""
         self._closed = None if self._file is None else read_promise_record(self._files, self._file.record)
         if self._closed is not None:
             self._members = self._closed.outgoing.members
-        self._elected: tuple[RosterId, bytes] = NO_ROSTER, b""
+        # `elected` is needed for every signature share, so it is cached until the roster changes.
+        self._elected_hash = b""
+        self._elected_cached_for = NO_ROSTER
 
     @property
     def closed(self) -> PromiseRecord | None:
@@ -70,13 +73,16 @@ class VotingGuard(Guard):
     def elected(self) -> bytes:
         """The roster hash that every signature share is bound to, or empty if the roster has no proof of election."""
         roster_id = NO_ROSTER if self.record is None else self.record.roster_id
-        if self._elected[0] != roster_id:
-            try:
-                is_proven = any(proof.roster.id == roster_id for proof in read_rosters(self._files))
-            except OperatorError:
-                return b""
-            self._elected = roster_id, roster_id.hash if is_proven else b""
-        return self._elected[1]
+        if self._elected_cached_for == roster_id:
+            return self._elected_hash
+        try:
+            proofs = read_rosters(self._files)
+        except OperatorError:
+            return b""  # This is not cached, because the file may become readable again.
+        is_proven = any(proof.roster.id == roster_id for proof in proofs)
+        self._elected_hash = roster_id.hash if is_proven else b""
+        self._elected_cached_for = roster_id
+        return self._elected_hash
 
     def check_room(self) -> None:
         """Raise `DiskError` if there is not enough disk space for a membership change."""
@@ -85,20 +91,21 @@ class VotingGuard(Guard):
     def next_promise(self, roster: Roster, ballot: int, approved: ApprovedPlan | None) -> PromiseRecord:
         """Return the promise that the guard would make, without storing it. An open guard requires an approved plan."""
         closed = self.closed
-        if closed is None or closed.outgoing.id != roster.id:
-            record = self._usable_record()
-            if not self._may_vote_in(record, roster) or not roster.is_sound:
-                raise RosterError(f"this guard belongs to membership version {record.roster_id}")
-            if not record.custody.is_ours:
-                # The new members would not know what the other signer has signed.
-                raise RosterError(
-                    f"the key was {'exported to' if record.is_exported else 'taken by'} another signer; once that "
-                    "signer is permanently stopped, reclaim the key with `cmkms cluster activate`"
-                )
-            if approved is None:
-                raise RosterError("no membership change has been approved")
-            closed = PromiseRecord(roster)
-        return closed.promise(ballot, approved)
+        if closed is not None and closed.outgoing.id == roster.id:
+            return closed.promise(ballot, approved)
+        record = self._usable_record()
+        if not self._may_vote_in(record, roster) or not roster.is_sound:
+            raise RosterError(f"this guard belongs to membership version {record.roster_id}")
+        if not record.custody.is_ours:
+            # The new members would not know what the other signer has signed.
+            transfer = "exported to" if record.is_exported else "taken by"
+            raise RosterError(
+                f"the key was {transfer} another signer; once that signer is permanently stopped, reclaim the key with "
+                "`cmkms cluster activate`"
+            )
+        if approved is None:
+            raise RosterError("no membership change has been approved")
+        return PromiseRecord(roster).promise(ballot, approved)
 
     @updates_guard(RosterError)
     def promise(self, roster: Roster, ballot: int, approved: ApprovedPlan | None, sign: Sign) -> SignedStatement:
@@ -113,7 +120,7 @@ class VotingGuard(Guard):
     def agree(
         self,
         choice: Choice,
-        shown: Iterable[SignedStatement],
+        promises: Iterable[SignedStatement],
         approved: ApprovedPlan | None,
         sign: Sign,
         *,
@@ -124,19 +131,24 @@ class VotingGuard(Guard):
 
         `signed` is the highest HRS with a known signature. For `in_shares`, see `approvals_needed`.
         """
-        shown = tuple(shown)
+        # Exhaust the iterable before reading any state, because a generator could call back into this guard.
+        promises = tuple(promises)
         closed = self._promised
-        roster, plan = closed.outgoing, plan_of(choice.roster)
-        reported = statements(shown, roster, choice.ballot)
-        if derive_successor(roster, choice.ballot, reported, plan, signed) != choice.roster:
+        outgoing = closed.outgoing
+        plan = plan_of(choice.roster)
+        reported = statements(promises, outgoing, choice.ballot)
+        if derive_successor(outgoing, choice.ballot, reported, plan, signed) != choice.roster:
             raise RosterError("the proposed membership does not follow from the members' statements")
-        if binding_roster(reported) is None and plan != roster.renewed:
+        # Finishing an earlier ballot or canceling the change needs no approval. Otherwise an expired approval would
+        # leave the guards closed.
+        needs_approval = binding_roster(reported) is None and plan != outgoing.renewed
+        if needs_approval:
             if approved is None or approved.plan != plan:
                 raise RosterError("this membership has not been approved")
             watermarks = {self._files.member_id: self._usable_record().hrs}
-            check_approved(approved, roster, self._clocks.wall(), watermarks, in_shares=in_shares)
+            check_approved(approved, outgoing, self._clocks.wall(), watermarks, in_shares=in_shares)
         self._store_promise(closed.agree(choice))
-        return sign(Agreement(roster.id.hash, choice.ballot, choice.roster.id.hash))
+        return sign(Agreement(outgoing.id.hash, choice.ballot, choice.roster.id.hash))
 
     @updates_guard(RosterError)
     def vote(self, choice: Choice, agreements: tuple[SignedStatement, ...], sign: Sign) -> SignedStatement:
@@ -167,12 +179,14 @@ class VotingGuard(Guard):
         if _is_new(record) or any(map(_shrinks_majority, missed)):
             self.verifier.apply(StartingPointAdopted())
         # `store_rosters` retains the highest numbers and the last entry for each, so the verified proofs go last.
-        kept = (*(proof for proof in proofs if proof.roster.number < roster.number), *missed)
-        store_rosters(self._files, self._disk, tuple(proof.counted() for proof in kept))
+        earlier = [proof for proof in proofs if proof.roster.number < roster.number]
+        history = tuple(proof.counted() for proof in (*earlier, *missed))
+        store_rosters(self._files, self._disk, history)
         watermark = Watermark(record.hrs, record.sign_bytes)
         self._enter(roster, watermark_after_install(watermark, [proof.roster for proof in missed]))
         self._closed = None
         self._arm(roster.members, link=roster.link)
+        # An approval from this process shows that the reset is happening now, and is not replayed from a restored disk.
         if roster.lowered and approval in missed[-1].approvals:
             self.verifier.apply(Vouched())
             self.verifier.written(self._usable_record())
@@ -182,60 +196,73 @@ class VotingGuard(Guard):
 
     @property
     def _promised(self) -> PromiseRecord:
+        """The promise record. Raises `RosterError` if the guard is not closed."""
         if self.closed is None:
             raise RosterError("this guard has not made a promise")
         return self.closed
 
     def _may_vote_in(self, record: GuardRecord, roster: Roster) -> bool:
-        """Return True if this guard may vote: it is active under `roster`, or it is new and replaces a lost member.
-
-        The lost guard may already have responded in the same ballot, so a replacement votes only if the roster can
-        tolerate a false statement.
-        """
+        """Return True if this guard may vote: it is active under `roster`, or it is new and replaces a lost member."""
         if record.armed:
             return record.roster_id == roster.id
-        lost = roster.member(self._files.member_id)
-        is_ours = lost is not None and lost.identity == self._files.identity and lost.file_id != record.file_id
-        count = len(roster.members)
-        return record.roster_id == NO_ROSTER and is_ours and max_false_statements(count, roster.needed, count) > 0
+        if record.roster_id != NO_ROSTER:
+            return False
+        listed = roster.member(self._files.member_id)
+        if listed is None:
+            return False
+        is_replacement = listed.identity == self._files.identity and listed.file_id != record.file_id
+        # The lost guard may already have responded in the same ballot, and its replacement could contradict it.
+        size = len(roster.members)
+        tolerates_false_statement = max_false_statements(size, roster.needed, responses=size) > 0
+        return is_replacement and tolerates_false_statement
 
     def _store_promise(self, closed: PromiseRecord) -> None:
-        self._usable_record()
+        """Make `closed` the durable promise record, and stop accepting votes under its outgoing roster."""
+        self._usable_record()  # This raises if the guard is disabled, before anything is written.
         digest = store_promise_record(self._files, self._disk, closed)
+        # This write is the commit point. Until a roster is installed, the guard's roster ID names the promise record.
         self._stop_answering(RosterId(closed.outgoing.number + 1, digest))
         self._closed = closed
-        remove_promise_records(self._files, digest)
+        remove_promise_records(self._files, keep=digest)
 
     def _missed_proofs(
         self, record: GuardRecord, known: Roster | None, proofs: tuple[MembershipProof, ...]
     ) -> tuple[MembershipProof, ...]:
-        """Return the proofs from this guard's roster to the newest roster. A new guard gets only the last proof."""
+        """Verify and return the proofs from this guard's roster to the newest. A new guard gets only the last proof."""
         if not proofs:
             raise RosterError("no membership proof was provided")
-        last, closed = proofs[-1], self.closed
+        last = proofs[-1]
         if _is_new(record):
             last.check_for_new_guard(self._files.typed)
             return (last,)
-        if closed is None and not record.armed and record.roster_id == last.roster.id:
-            # A crash interrupted the installation of this roster.
+        is_half_installed = self.closed is None and not record.armed
+        if is_half_installed and record.roster_id == last.roster.id:
+            # A crash interrupted the installation, after the guard had verified this roster and entered it.
             last.check(last.before)
             return (last,)
-        roster_id = record.roster_id if closed is None else closed.outgoing.id
-        rosters = [
-            *([known] if known else []),
-            *(proof.before for proof in proofs),
-            *([closed.outgoing] if closed else []),
-        ]
-        own = next((one for one in rosters if one.id == roster_id and one.is_sound), None)
-        if own is None:
-            raise RosterError(f"no successor of membership version {roster_id} was found")
-        return follow(own, proofs)
+        return follow(self._current_roster(record, known, proofs), proofs)
+
+    def _current_roster(self, record: GuardRecord, known: Roster | None, proofs: tuple[MembershipProof, ...]) -> Roster:
+        """Find the roster that this guard belongs to, since its record holds only an ID. May raise `RosterError`."""
+        roster_id = record.roster_id
+        candidates = [proof.before for proof in proofs]
+        if known is not None:
+            # Prefer the replica's own copy, because a roster's hash does not always cover its quorum size.
+            candidates.insert(0, known)
+        if self.closed is not None:
+            roster_id = self.closed.outgoing.id
+            candidates.append(self.closed.outgoing)
+        for candidate in candidates:
+            if candidate.id == roster_id and candidate.is_sound:
+                return candidate
+        raise RosterError(f"no successor of membership version {roster_id} was found")
 
 
 def _is_new(record: GuardRecord) -> bool:
-    """Return True if the guard has never been active."""
+    """Return True if the guard has never been active, and has not taken part in a membership change either."""
     return not record.armed and record.roster_id.number <= FIRST_ROSTER
 
 
 def _shrinks_majority(proof: MembershipProof) -> bool:
+    """Return True if a majority gets smaller, so that guards which all missed a vote could form the new one."""
     return majority(len(proof.roster.members)) < majority(len(proof.before.members))

@@ -33,7 +33,7 @@ from cmkms.core.membership.signed_statements import (
     MembershipVote,
     Promise,
     SignedStatement,
-    reach_quorum,
+    is_quorum_for,
     statements,
 )
 from cmkms.core.votes.hrs import NEVER
@@ -293,14 +293,14 @@ class RosterElection:
             case _Agreeing(choice, asked, agreements):
                 agreements[member] = signed
                 evidence = tuple(agreements.values())
-                if reach_quorum(evidence, Agreement, roster, choice):
+                if is_quorum_for(evidence, Agreement, roster, choice):
                     ballot.step = _Voting(choice)
                     for other in asked:
                         self._send(other, AskToVote(choice, evidence))
             case _Voting(choice, votes):
                 votes[member] = signed
                 evidence = tuple(votes.values())
-                if reach_quorum(evidence, MembershipVote, roster, choice):
+                if is_quorum_for(evidence, MembershipVote, roster, choice):
                     approvals = () if ballot.approved is None else ballot.approved.approvals
                     return MembershipProof(roster, choice.roster, choice.ballot, evidence, approvals)
         return None

@@ -209,7 +209,7 @@ def agree_to_anything(product):
 
 @mistake
 def vote_without_agreements(product):
-    product.setattr(signed_statements, "reach_quorum", lambda *_: True)
+    product.setattr(signed_statements, "is_quorum_for", lambda *_: True)
 
 
 @mistake

@@ -97,7 +97,7 @@ class Election(Search):
         if known not in self.enough:
             chosen = self.choices.of[choice]
             agreed = [said(Agreement, name, chosen) for name in self.and_liars(said_by)]
-            self.enough[known] = signed_statements.reach_quorum(agreed, Agreement, self.before, chosen)
+            self.enough[known] = signed_statements.is_quorum_for(agreed, Agreement, self.before, chosen)
         return self.enough[known]
 
     def agreements(self, choice, *, is_enough):

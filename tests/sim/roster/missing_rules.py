@@ -182,7 +182,7 @@ MISTAKES = {
     ),
     "as many agree as sign together": (
         signed_statements,
-        "reach_quorum",
+        "is_quorum_for",
         as_many_agree_as_sign,
         lambda: Election(3, 2, 1, 3).run(),
     ),
@@ -200,7 +200,7 @@ MISTAKES = {
     ),
     "a guard votes without agreements": (
         signed_statements,
-        "reach_quorum",
+        "is_quorum_for",
         lambda *_: True,
         lambda: Election(3, 3, 1, 2).run(),
     ),
