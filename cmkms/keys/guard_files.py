@@ -18,7 +18,7 @@ from cmkms.config.home import Home
 from cmkms.core.errors import CmkmsError, Defect, DiskError
 from cmkms.core.files import read_bounded
 from cmkms.core.guard.disk_operations import Disk
-from cmkms.core.guard.initial_watermark import InitialWatermark, joined
+from cmkms.core.guard.initial_watermark import InitialWatermark, merge_watermarks
 from cmkms.core.guard.record_format import GuardRecord
 from cmkms.core.guard.roster import Roster
 from cmkms.core.guard.roster_id import Member, key_hash
@@ -197,7 +197,9 @@ def last_known_signature(files: GuardFiles, record: GuardRecord) -> InitialWater
     found = [home_state(files)]
     if not record.armed and (kept := load_last_issued(files)) and not is_forgotten(kept, record.roster_id.number):
         found.append(kept)
-    return joined(initial_watermark(state) for state in found if state is not None and knows_more(state, record))
+    return merge_watermarks(
+        initial_watermark(state) for state in found if state is not None and knows_more(state, record)
+    )
 
 
 class ImportedState(Struct, frozen=True):

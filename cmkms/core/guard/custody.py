@@ -6,7 +6,7 @@ follows its peers under these rules:
 1. It adopts only a later custody: one with a higher counter or, at the same counter, one that stops signing.
 2. It does not stop on a report while a node is being served, so a lying replica cannot stop a validator that is
    signing.
-3. It adopts a reclaim only if `Roster.believes` peers report that reclaim or a later one, and is then unproven.
+3. It adopts a reclaim only if `Roster.min_reports` peers report that reclaim or a later one, and is then unproven.
 4. It ignores a counter that a single peer reports far ahead of all others, so a lying replica cannot exhaust them.
 
 This module performs no I/O and reads no clock.
@@ -65,19 +65,19 @@ class Custody(Struct, frozen=True, order=True):
 NEVER_TRANSFERRED: Final = Custody()
 
 
-def next_custody(own: Custody, reported: Sequence[Custody], *, believes: int, is_served: bool) -> Custody:
+def next_custody(own: Custody, reported: Sequence[Custody], *, min_reports: int, is_served: bool) -> Custody:
     """Return the custody that a guard should adopt, which is `own` if nothing changes.
 
     Args:
         own: The custody in the guard's record.
         reported: One custody for each of the other members that is connected.
-        believes: The number of reports that must confirm a reclaim.
+        min_reports: The number of reports that must confirm a reclaim.
         is_served: Whether any replica is connected to one of the chain's nodes.
     """
     credible = _credible(own, reported)
-    # A report also confirms every earlier reclaim, so only the latest `believes - 1` are short of confirmations.
+    # A report also confirms every earlier reclaim, so only the latest `min_reports - 1` are short of confirmations.
     reclaims = sorted((other for other in credible if other.is_ours), reverse=True)
-    confirmed_reclaims = reclaims[believes - 1 :]
+    confirmed_reclaims = reclaims[min_reports - 1 :]
     candidates = [own, *confirmed_reclaims]
     # A report must not stop a validator that is signing, because it could be a lie.
     is_signing = is_served and own.is_ours

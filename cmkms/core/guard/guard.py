@@ -31,12 +31,19 @@ from cmkms.core.guard.decide import (
 )
 from cmkms.core.guard.disabled import DisabledReason, DisabledState
 from cmkms.core.guard.host import GuardHost
-from cmkms.core.guard.initial_watermark import UNKNOWN, InitialWatermark, WatermarkKind, joined, possible, unusable
+from cmkms.core.guard.initial_watermark import (
+    UNKNOWN,
+    InitialWatermark,
+    WatermarkKind,
+    merge_watermarks,
+    sanitized_watermark,
+    watermark_defect,
+)
 from cmkms.core.guard.liveness_marker import LivenessMarker, Mark
 from cmkms.core.guard.messages import digest_of
 from cmkms.core.guard.record_file import GuardCorruptError, GuardFile, LowersWatermarkError, readable_record
 from cmkms.core.guard.record_format import MAX_ALLOWED_HEIGHT, GuardRecord
-from cmkms.core.guard.roster import Roster, Watermark, can_sign
+from cmkms.core.guard.roster import Roster, Watermark, is_valid_membership
 from cmkms.core.guard.roster_id import (
     FIRST_ROSTER,
     NO_ROSTER,
@@ -173,7 +180,7 @@ class Guard:
             raise LowersWatermarkError(f"the guard's watermark is at {record.hrs} and cannot be lowered to {hrs}")
         if not record.custody.is_ours:
             sign_bytes = None
-        signed = possible(Watermark(hrs, sign_bytes), record.chain_id)
+        signed = sanitized_watermark(Watermark(hrs, sign_bytes), record.chain_id)
         raised = record.raised(hrs, signed.sign_bytes, int(self._clocks.wall()))
         if raised is record:
             return False
@@ -330,8 +337,8 @@ class Guard:
         if not are_all_bound and not any(map(_has_been_active, claims)):
             raise GuardInvariantError(f"attempt to activate guard {self.path} before all other members are ready")
         # A later state file may have reached a member's home since the guards were bound.
-        later_states = [claim.beyond for claim in claims if not unusable(claim.beyond, record.chain_id)]
-        self._arm(members, above=joined(later_states))
+        later_states = [claim.beyond for claim in claims if not watermark_defect(claim.beyond, record.chain_id)]
+        self._arm(members, above=merge_watermarks(later_states))
 
     @updates_guard()
     def resume(self, above: InitialWatermark = UNKNOWN) -> None:
@@ -410,7 +417,7 @@ class Guard:
         """Recompute the roster hash and check that the roster includes this guard file. A mismatch is a bug."""
         if record.roster_id.hash != roster_hash(record.chain_id, record.key_hash, link, members):
             raise GuardInvariantError(f"guard {self.path}: membership {record.roster_id} does not match its members")
-        if self._member(record) not in members or not can_sign(members, majority(len(members))):
+        if self._member(record) not in members or not is_valid_membership(members, majority(len(members))):
             raise GuardInvariantError(
                 f"guard {self.path}: membership version {record.roster_id} is invalid or does not include this guard"
             )

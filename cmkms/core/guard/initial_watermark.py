@@ -55,7 +55,7 @@ BEFORE_FIRST_BLOCK: Final = InitialWatermark(WatermarkKind.STATE, HRS(0, 0, Step
 """The start on a chain without blocks, where the key may have voted all the same. It rules out no height."""
 
 
-def joined(reported: Iterable[InitialWatermark]) -> InitialWatermark:
+def merge_watermarks(reported: Iterable[InitialWatermark]) -> InitialWatermark:
     """Merge initial watermarks into the lowest one that covers them all.
 
     A contradiction is not reported: a source that knows of a vote simply overrides one that says `NEVER_SIGNED`.
@@ -82,7 +82,7 @@ class Unusable(Enum):
     OTHER_VOTE = "its sign-bytes are for {} on chain {!r}"
 
 
-def unusable(reported: InitialWatermark, chain_id: KeyId) -> Defect | None:
+def watermark_defect(reported: InitialWatermark, chain_id: KeyId) -> Defect | None:
     """Return the reason a value from another host is not a valid watermark, or None if it is valid."""
     if reported.kind is not WatermarkKind.STATE or reported == BEFORE_FIRST_BLOCK:
         return None
@@ -102,9 +102,9 @@ def unusable(reported: InitialWatermark, chain_id: KeyId) -> Defect | None:
     return None
 
 
-def possible(watermark: Watermark, chain_id: KeyId) -> Watermark:
+def sanitized_watermark(watermark: Watermark, chain_id: KeyId) -> Watermark:
     """Return `watermark`, dropping its sign-bytes if they are not a vote or proposal for this HRS and chain."""
     as_initial = InitialWatermark(WatermarkKind.STATE, watermark.hrs, watermark.sign_bytes)
-    if unusable(as_initial, chain_id):
+    if watermark_defect(as_initial, chain_id):
         return Watermark(watermark.hrs, sign_bytes=None)
     return watermark

@@ -19,7 +19,7 @@ def intact_reports(roster: Roster, peers: Mapping[str, ObservedGuard]) -> list[G
     return [
         peer.claim
         for peer in peers.values()
-        if roster.has(peer.member) and peer.claim.answers_for(roster.id) and peer.claim.is_sure
+        if roster.has(peer.member) and peer.claim.is_active_under(roster.id) and peer.claim.is_sure
     ]
 
 

@@ -14,7 +14,7 @@ it reports both in `GuardStatus.initial`, in a form that older releases can read
     is otherwise unverified          UNKNOWN         `NEVER`
 
 Once the key has changed hands, `sign_bytes` holds `_CUSTODY`, and `accepted_at` may hold `_RECLAIMED`.
-`reported_when_armed` and `with_custody` write this encoding, and the properties of `GuardStatus` read it.
+`encode_verification` and `with_custody` write this encoding, and the properties of `GuardStatus` read it.
 """
 
 from __future__ import annotations
@@ -163,12 +163,12 @@ class GuardStatus(Struct, frozen=True):
             return False  # A guard's first vote may be at any height.
         return hrs.height > self.hrs.height + MAX_HEIGHT_JUMP
 
-    def answers_for(self, roster_id: RosterId) -> bool:
+    def is_active_under(self, roster_id: RosterId) -> bool:
         """Return True if the guard is active under this roster."""
         return self.phase is GuardPhase.ARMED and self.roster_id == roster_id
 
 
-def reported_when_armed(
+def encode_verification(
     *, sure_since: int | None = None, skipped: int | None = None, withheld: int | None = None
 ) -> InitialWatermark:
     """Encode an active guard's verification status as `GuardStatus.initial`, in a form that older releases can read.
@@ -188,7 +188,7 @@ def reported_when_armed(
 
 
 def with_custody(status: InitialWatermark, custody: Custody, *, announces_reclaim: bool) -> InitialWatermark:
-    """Add a guard's custody to the result of `reported_when_armed`.
+    """Add a guard's custody to the result of `encode_verification`.
 
     The counter takes the place of the sign-bytes, which older releases ignore in an active guard's report. They see
     only whether the key is ours and, if `announces_reclaim` is set, that it was reclaimed.
@@ -197,7 +197,7 @@ def with_custody(status: InitialWatermark, custody: Custody, *, announces_reclai
         return status
     encoded = _CUSTODY.pack(custody.counter, custody.holder is Holder.TAKEN)
     if not custody.is_ours:
-        return replace(reported_when_armed(skipped=_NOT_OURS_HEIGHT), sign_bytes=encoded)
+        return replace(encode_verification(skipped=_NOT_OURS_HEIGHT), sign_bytes=encoded)
     return replace(status, sign_bytes=encoded, accepted_at=_RECLAIMED if announces_reclaim else 0)
 
 

@@ -22,7 +22,7 @@ from cmkms.core.guard.proof_rule import may_accept
 from cmkms.core.guard.record_format import GuardRecord
 from cmkms.core.guard.roster import Watermark
 from cmkms.core.guard.roster_id import majority
-from cmkms.core.guard.status import reported_when_armed
+from cmkms.core.guard.status import encode_verification
 from cmkms.core.guard.trust import Trust, trust_at_start
 from cmkms.core.guard.trust_transitions import (
     CaughtUp,
@@ -49,7 +49,7 @@ _REPORT_SECONDS: Final = 3.0
 _RENEW_SECONDS: Final = 1.0
 """How often an idle guard renews its liveness marker."""
 _NO_PROOF: Final = Refused(RefusedBecause.NOT_READY, "waiting for proof that this key has not signed at this height")
-_INTACT: Final = reported_when_armed(sure_since=1)
+_INTACT: Final = encode_verification(sure_since=1)
 """The report of a guard without any doubt. Earlier releases expect a height, but any up to the watermark will do."""
 
 
@@ -210,7 +210,7 @@ class GuardVerifier:
         filters = self._host.filters
         if not self._trust.has_doubt and filters.skipped is None:
             return _INTACT
-        return reported_when_armed(skipped=filters.skipped, withheld=filters.withheld)
+        return encode_verification(skipped=filters.skipped, withheld=filters.withheld)
 
     def start(self, record: GuardRecord, liveness: LivenessMarker, opened_at: int) -> None:
         """Attach the liveness marker that the previous process left. `opened_at` is the file's sequence number then."""

@@ -20,8 +20,8 @@ from msgspec.structs import replace
 from nacl.exceptions import BadSignatureError
 from nacl.signing import SigningKey, VerifyKey
 
-from cmkms.core.guard.initial_watermark import possible
-from cmkms.core.guard.roster import IN_SHARES, MAX_ROSTER_MEMBERS, Plan, Roster, Watermark, can_sign
+from cmkms.core.guard.initial_watermark import sanitized_watermark
+from cmkms.core.guard.roster import IN_SHARES, MAX_ROSTER_MEMBERS, Plan, Roster, Watermark, is_valid_membership
 from cmkms.core.guard.roster_id import Member
 from cmkms.core.json_text import unpack
 from cmkms.core.membership.rules import LEGACY_BALLOT, MAX_BALLOT_INCREMENT, Choice, RosterError, Statement, plan_of
@@ -258,7 +258,7 @@ def statements(signed: Iterable[SignedStatement], roster: Roster, ballot: int) -
                 continue
             voted = promise.voted.choice
         # The next roster may start at this watermark, so drop any sign-bytes that a guard could not have accepted.
-        watermark = possible(promise.watermark, roster.chain_id)
+        watermark = sanitized_watermark(promise.watermark, roster.chain_id)
         is_replacement = promise.file_id != member.file_id
         reported.append(Statement(member.id, ballot, watermark, voted, is_replacement))
     return reported
@@ -323,7 +323,7 @@ def check_approved(
     reset is void once its guard has accepted anything else. For `in_shares`, see `approvals_needed`.
     """
     plan = approved.plan
-    if not can_sign(plan.members, plan.needed):
+    if not is_valid_membership(plan.members, plan.needed):
         raise RosterError("the proposed membership is invalid")
     approvers = _approvers(approved, roster, now, watermarks)
     is_reset = plan.lowers_to is not None

@@ -104,7 +104,7 @@ class CatchUp:
         if roster is None or self._custody.has_unshared_import:
             return False
         members = [guard for guard in self._guards.all.values() if roster.has(guard.member)]
-        knowing = sum(guard.claim.answers_for(roster.id) and self._knows(guard, state) for guard in members)
+        knowing = sum(guard.claim.is_active_under(roster.id) and self._knows(guard, state) for guard in members)
         return knowing >= majority(len(roster.members))
 
     def _knows(self, guard: ObservedGuard, state: SignState) -> bool:

@@ -404,7 +404,9 @@ class Chain:
         """The highest HRS that a quorum of guards has reached, below which nothing can be signed anymore."""
         if self.roster is None:
             return NEVER
-        stand = sorted(guard.claim.hrs for guard in self.guards.all.values() if guard.claim.answers_for(self.roster.id))
+        stand = sorted(
+            guard.claim.hrs for guard in self.guards.all.values() if guard.claim.is_active_under(self.roster.id)
+        )
         needed = self.roster.needed
         return stand[needed - 1] if len(stand) >= needed else max(stand, default=NEVER)
 

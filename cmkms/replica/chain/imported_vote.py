@@ -55,7 +55,7 @@ class ImportedVote:
             return False
         # The peers follow only a counter above their own, which may be ahead of this guard's.
         reported = [peer.custody or NEVER_TRANSFERRED for peer in peers]
-        latest = next_custody(record.custody, reported, believes=1, is_served=False)
+        latest = next_custody(record.custody, reported, min_reports=1, is_served=False)
         guard.adopt_custody(latest.transferred(Holder.OURS))
         self._close()
         return True
@@ -72,12 +72,12 @@ def reports_needed(own: Custody, roster: Roster, peers: Collection[GuardStatus],
     only if the reclaim cannot undo an export, or if its own operator has supplied a state file too.
     """
     if not _is_ours_by_quorum(own, roster, peers):
-        return roster.believes
+        return roster.min_reports
     # If every member has reached our counter, any export from now on gets at least the next one, and wins a tie.
     is_everyone_connected = 1 + len(peers) == len(roster.members)
     leads = {(peer.custody or NEVER_TRANSFERRED).counter - own.counter for peer in peers}
     loses_to_any_export = is_everyone_connected and leads <= {0, 1}
-    return 1 if loses_to_any_export or has_state_file else roster.believes
+    return 1 if loses_to_any_export or has_state_file else roster.min_reports
 
 
 def _is_ours_by_quorum(own: Custody, roster: Roster, peers: Collection[GuardStatus]) -> bool:

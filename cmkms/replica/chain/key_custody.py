@@ -73,7 +73,9 @@ class KeyCustody:
             return False
         known = [self.own, *self._uncounted.interpret(self.own, self._claims)]
         reclaims = [custody for custody in known if custody.is_ours]
-        settled = (next_custody(custody, reclaims, believes=roster.believes, is_served=False) for custody in known)
+        settled = (
+            next_custody(custody, reclaims, min_reports=roster.min_reports, is_served=False) for custody in known
+        )
         return len(roster.members) - sum(not custody.is_ours for custody in settled) >= roster.needed
 
     @property
@@ -84,7 +86,7 @@ class KeyCustody:
             claim.is_ours and (claim.announces_reclaim or (claim.custody or NEVER_TRANSFERRED) >= own)
             for claim in self._claims.values()
         )
-        return roster is not None and self.stopped > 0 and confirmed < roster.believes
+        return roster is not None and self.stopped > 0 and confirmed < roster.min_reports
 
     @property
     def would_export_be_undone(self) -> bool:
@@ -130,8 +132,8 @@ class KeyCustody:
             return  # Most keys never change hands, and this runs every second for each of them.
         claims = _claims_of_members(roster, peers)
         reported = self._uncounted.interpret(before, claims)
-        believes = reports_needed(before, roster, claims.values(), has_state_file=has_state_file)
-        custody = next_custody(before, reported, believes=believes, is_served=is_served)
+        min_reports = reports_needed(before, roster, claims.values(), has_state_file=has_state_file)
+        custody = next_custody(before, reported, min_reports=min_reports, is_served=is_served)
         # Each reclaim costs a block, so a lying peer could otherwise keep a validator from signing for good.
         is_interruption = is_served and before.is_ours
         if custody != before and guard.phase is GuardPhase.ARMED and not (is_interruption and self._has_interrupted):
@@ -196,5 +198,5 @@ def _claims_of_members(roster: Roster, peers: Mapping[str, ObservedGuard]) -> di
     return {
         member: guard.claim
         for member, guard in peers.items()
-        if guard.claim.answers_for(roster_id) and roster.has(guard.member)
+        if guard.claim.is_active_under(roster_id) and roster.has(guard.member)
     }

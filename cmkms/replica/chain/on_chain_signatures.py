@@ -294,7 +294,7 @@ class OnChainSignatures:
             return None
         hrs, sign_bytes, _, seen_under = sighting = settled[-1]
         current = (self._since(sighting, member, guard.claim) for member, guard in guards.peers.items())
-        claims = [claim for claim in (guards.claim, *current) if claim is not None and claim.answers_for(roster.id)]
+        claims = [claim for claim in (guards.claim, *current) if claim is not None and claim.is_active_under(roster.id)]
         sure, needed = [claim for claim in claims if claim.is_sure], majority(len(roster.members))
         # If this many guards have not accepted the vote, the rest cannot form a quorum. With key shares, allow for one
         # that lies.

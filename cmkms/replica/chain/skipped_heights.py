@@ -118,7 +118,7 @@ class SkippedHeights:
 
     def _suffice(self, reports: int) -> bool:
         roster = self._guards.roster
-        return roster is not None and reports >= roster.believes
+        return roster is not None and reports >= roster.min_reports
 
     # ----------------------------------------------------------------------------------------------------------- status
 

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from cmkms.core.errors import OperatorError
-from cmkms.core.guard.initial_watermark import NEVER_SIGNED, WatermarkKind, unusable
+from cmkms.core.guard.initial_watermark import NEVER_SIGNED, WatermarkKind, watermark_defect
 from cmkms.core.guard.status import GuardPhase
 from cmkms.core.votes.hrs import NEVER
 from cmkms.monitoring.health import node_served_elsewhere
@@ -39,7 +39,7 @@ def activate(context: Context, request: Activate) -> KeyHistory:
         raise OperatorError(f"chain {chain.key_id} is already active")
     if initial.kind is not WatermarkKind.STATE and initial != NEVER_SIGNED:
         raise OperatorError("expected a sign state, or a declaration that the key has never signed")
-    if why := unusable(initial, chain.key_id):
+    if why := watermark_defect(initial, chain.key_id):
         raise OperatorError(f"invalid sign state for chain {chain.key_id}: {why}")
     for member, guard in chain.guards.all.items():
         if guard.claim.beyond.hrs > initial.hrs:

@@ -105,7 +105,7 @@ def _progress(chain: Chain) -> Progress:
     roster, roster_change = chain.roster, chain.roster_change
     guards = chain.guards.all
     members = [] if roster is None else [member.id for member in roster.members]
-    ready = {member for member, guard in guards.items() if roster and guard.claim.answers_for(roster.id)}
+    ready = {member for member, guard in guards.items() if roster and guard.claim.is_active_under(roster.id)}
     sharing = chain.sharing
     keeping = [] if sharing is None or sharing.is_whole else sharing.holders_outside(members)
     wanted = roster_change.approvals.wanted

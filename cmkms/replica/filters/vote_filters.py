@@ -211,7 +211,7 @@ class VoteFilters:
     def _reached_by_peers(self, roster: Roster) -> HRS | None:
         """Return the highest HRS that enough intact peers report for one of them to be honest."""
         watermarks = sorted(report.hrs for report in intact_reports(roster, self._host.peer_guards))
-        return watermarks[-roster.believes] if len(watermarks) >= roster.believes else None
+        return watermarks[-roster.min_reports] if len(watermarks) >= roster.min_reports else None
 
 
 def _after_objection(case: Case, verdict: Verdict) -> Inquiry:

@@ -11,7 +11,7 @@ from typing import Final
 from cmkms.cluster.peer_state import OtherReplicas
 from cmkms.core.errors import DiskError, OperatorError
 from cmkms.core.guard.guard import Guard
-from cmkms.core.guard.initial_watermark import NEVER_SIGNED, UNKNOWN, InitialWatermark, joined
+from cmkms.core.guard.initial_watermark import NEVER_SIGNED, UNKNOWN, InitialWatermark, merge_watermarks
 from cmkms.core.guard.roster_id import majority
 from cmkms.core.guard.status import GuardPhase
 from cmkms.core.guard.trust_transitions import StartingPointAdopted
@@ -192,7 +192,7 @@ class Activation:
             return False
         try:
             self._announcement.beyond, self._announcement.refused = (
-                joined((self._announcement.beyond, last_known_signature(self._guards.files, record))),
+                merge_watermarks((self._announcement.beyond, last_known_signature(self._guards.files, record))),
                 None,
             )
             if guard.phase is GuardPhase.UNBOUND and self._announcement.beyond == UNKNOWN:
@@ -244,7 +244,7 @@ class Activation:
                     guard.activate(members, [other.claim for other in self._guards.all.values()])
                     # Keep announcing this, since a guard that activates later may not hear it from the replica that
                     # found it.
-                    self._announcement.beyond = joined((self._announcement.beyond, above))
+                    self._announcement.beyond = merge_watermarks((self._announcement.beyond, above))
                     hrs, replicas = self._guards.own.claim.hrs, ", ".join(self.members)
                     self._log.info("activating this key", chain=self._guards.key_id, after=hrs.words, replicas=replicas)
                     self._on_activated()

@@ -28,7 +28,13 @@ from itertools import combinations
 
 from msgspec import Struct
 
-from cmkms.core.guard.initial_watermark import UNKNOWN, InitialWatermark, WatermarkKind, joined, unusable
+from cmkms.core.guard.initial_watermark import (
+    UNKNOWN,
+    InitialWatermark,
+    WatermarkKind,
+    merge_watermarks,
+    watermark_defect,
+)
 from cmkms.core.guard.roster_id import FIRST_ROSTER, NO_ROSTER, Member, RosterId, activation_digest, first_roster
 from cmkms.core.guard.status import NO_FILE_ID, GuardPhase, GuardStatus, ObservedGuard
 from cmkms.core.votes.names import KeyId
@@ -168,7 +174,7 @@ class _Claims:
         bound = self.at(GuardPhase.BOUND)
         # Once any guard is bound, its watermark wins. Guards that have a later signature bind to that watermark too,
         # and then all of them activate above the signature.
-        initial = joined(claim.initial for claim in (bound or self.at(GuardPhase.UNBOUND)).values())
+        initial = merge_watermarks(claim.initial for claim in (bound or self.at(GuardPhase.UNBOUND)).values())
         if initial == UNKNOWN:
             return Wait(NotActivated(self._key_id))
         digest = activation_digest(self._roster_id, initial.hrs, initial.sign_bytes, initial.accepted_at)
@@ -200,7 +206,9 @@ class _Claims:
         for members in (known, self._members):
             if self._roster_of(members) == roster_id:
                 reported = (guard.claim.beyond for guard in self._present.values())
-                above = joined(watermark for watermark in reported if not unusable(watermark, self._key_id))
+                above = merge_watermarks(
+                    watermark for watermark in reported if not watermark_defect(watermark, self._key_id)
+                )
                 return Arm(roster_id, members, above)
         return Wait(RosterForgotten(roster_id, self._absent())) if self._missing else Blocked(RosterLost(roster_id))
 
@@ -240,7 +248,7 @@ class _Claims:
         """Check for an impossible initial watermark, or a never-signed claim that a signature disproves."""
         claims = {member: guard.claim for member, guard in self._present.items()}
         for member, claim in claims.items():
-            if why := unusable(claim.initial, self._key_id):
+            if why := watermark_defect(claim.initial, self._key_id):
                 return UnusableStart(member, self._key_id, str(why))
         never = [member for member, claim in claims.items() if claim.initial.kind is WatermarkKind.NEVER_SIGNED]
         # A later signature raises the guard on activation.
@@ -277,7 +285,7 @@ class _Claims:
         ]
         if problems and (bound := self.at(GuardPhase.BOUND)):
             problems.append(ReadyToBegin(tuple(bound)))
-        elif problems and joined(guard.claim.initial for guard in self._present.values()) == UNKNOWN:
+        elif problems and merge_watermarks(guard.claim.initial for guard in self._present.values()) == UNKNOWN:
             problems.append(NotActivated(self._key_id))
         return all_of(problems)
 

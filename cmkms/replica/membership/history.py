@@ -12,7 +12,7 @@ from functools import lru_cache
 from msgspec import Struct
 
 from cmkms.core.guard.record_format import GuardRecord
-from cmkms.core.guard.roster import Roster, Watermark, can_sign
+from cmkms.core.guard.roster import Roster, Watermark, is_valid_membership
 from cmkms.core.membership.rules import RosterError, plan_of
 from cmkms.core.membership.signed_statements import Approval, Machine, MembershipProof, read_all
 from cmkms.monitoring.chain_status import RosterStatus
@@ -128,7 +128,7 @@ def _check_first(roster: Roster, identities: Mapping[str, bytes]) -> None:
         )
     if wrong := [member for member, identity in members.items() if identities[member] != identity]:
         raise RosterError(f"{', '.join(wrong)}: the identity key does not match the one you supplied")
-    if not can_sign(roster.members, roster.needed):
+    if not is_valid_membership(roster.members, roster.needed):
         raise RosterError("its quorum is smaller than a majority")
 
 

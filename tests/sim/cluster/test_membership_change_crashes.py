@@ -105,7 +105,7 @@ def _interrupt_removal(cluster, survivors=0):
 def _all_sign(cluster, number):
     rosters = {process.chain.roster for process in cluster.running}
     armed = all(
-        process.chain.roster and process.chain.guards.claim.answers_for(process.chain.roster.id)
+        process.chain.roster and process.chain.guards.claim.is_active_under(process.chain.roster.id)
         for process in cluster.running
     )
     return len(rosters) == 1 and armed and rosters.pop().number > number and bool(cluster.leader)

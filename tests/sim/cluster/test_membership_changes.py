@@ -19,7 +19,7 @@ def five(tmp_path):
 def counts(cluster, name):
     """Return True if all replicas agree on the roster and this replica's guard is active in it."""
     asked = {process.chain.roster.id for process in cluster.running if process.chain.roster is not None}
-    return len(asked) == 1 and cluster.process(name).chain.guards.claim.answers_for(*asked)
+    return len(asked) == 1 and cluster.process(name).chain.guards.claim.is_active_under(*asked)
 
 
 class TestOfflineReplica:

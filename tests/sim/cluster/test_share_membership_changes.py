@@ -68,7 +68,7 @@ class SharingMachines(Machines):
         for name in members:
             chain = self.cluster.process(name).chain
             assert [*chain.sharing.current.holders] == members
-            assert chain.guards.claim.answers_for(chain.roster.id)
+            assert chain.guards.claim.is_active_under(chain.roster.id)
 
 
 @pytest.mark.slow

@@ -255,5 +255,5 @@ def vote_twice_in_a_ballot(product):
 
 @mistake
 def keep_a_vote_of_another_place(product):
-    product.setattr(guard, "possible", lambda stand, _chain: stand)
+    product.setattr(guard, "sanitized_watermark", lambda stand, _chain: stand)
     product.setattr(guard, "chain_and_hrs_of", lambda _sign_bytes: _Anything())

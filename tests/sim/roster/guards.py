@@ -175,7 +175,7 @@ def each_step_taken_once():
     steps = [(Guard, name) for name in ("accept", "close", "agree", "vote", "install")]
     whole = [
         (owner, name, getattr(owner, name))
-        for owner, name in (*steps, (signed_statements, "read"), (signed_statements, "possible"))
+        for owner, name in (*steps, (signed_statements, "read"), (signed_statements, "sanitized_watermark"))
     ]
     for owner, name, step in whole:
         setattr(owner, name, cache(step))

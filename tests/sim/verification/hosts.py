@@ -297,7 +297,7 @@ class Process(OfflineHost):
         if not record.armed:
             return
         if self.peer_guards:
-            custody = next_custody(record.custody, self._custodies, believes=1, is_served=is_served)
+            custody = next_custody(record.custody, self._custodies, min_reports=1, is_served=is_served)
             self.guard.adopt_custody(custody)
             if custody != record.custody:
                 self._interrupt(HANDED_OVER if custody.is_ours else None)

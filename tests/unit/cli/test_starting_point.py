@@ -10,7 +10,7 @@ from msgspec.structs import replace
 from cmkms.cli.commands.cluster.starting_point import MARGIN, NOW, StartWarning, find, missing_request
 from cmkms.core.errors import OperatorError
 from cmkms.core.guard.disk_operations import Disk
-from cmkms.core.guard.initial_watermark import NEVER_SIGNED, UNKNOWN, InitialWatermark, WatermarkKind, unusable
+from cmkms.core.guard.initial_watermark import NEVER_SIGNED, UNKNOWN, InitialWatermark, WatermarkKind, watermark_defect
 from cmkms.core.votes.hrs import HRS, NEVER, Step, end_of
 from cmkms.problems.commands import NodeNotStarted, NodeRequestsNothing
 from cmkms.replica.control.replies import KeyHistory
@@ -150,7 +150,7 @@ def test_never_signed_warns_on_an_established_chain():
 def test_only_the_operators_word_starts_a_guard_without_proof(tmp_path, requested, latest_block, never_signed):
     now = history(requested_height=requested, latest_block=latest_block, has_rpc=True, rpc_responds=True)
     point = find(now, [], None, never_signed=never_signed)
-    assert not unusable(point.initial, GOLDEN_CHAIN)
+    assert not watermark_defect(point.initial, GOLDEN_CHAIN)
     assert never_signed or not point.warnings
     with closing(open_alone(make_guard_files(tmp_path / "home"), Disk(), word=point.initial)) as guard:
         assert guard.record.is_unproven is not never_signed

@@ -26,7 +26,7 @@ class Guards:
 
     def __init__(self, *sure):
         self.events, self.sent = [], []
-        self.others, self.roster = Peers([SimpleNamespace(member="b")]), SimpleNamespace(believes=2)
+        self.others, self.roster = Peers([SimpleNamespace(member="b")]), SimpleNamespace(min_reports=2)
         self.claim = SimpleNamespace(roster_id=1, custody=None)
         self.all = dict(enumerate(SimpleNamespace(claim=SimpleNamespace(is_sure=is_sure)) for is_sure in sure))
         self.local = SimpleNamespace(verifier=SimpleNamespace(apply=self.events.append))

@@ -5,7 +5,7 @@ from itertools import product
 import pytest
 
 from cmkms.core.guard.custody import MAX_COUNTER, MAX_COUNTER_LEAD, NEVER_TRANSFERRED, Custody, Holder, next_custody
-from cmkms.core.guard.status import GuardPhase, GuardStatus, reported_when_armed, with_custody
+from cmkms.core.guard.status import GuardPhase, GuardStatus, encode_verification, with_custody
 
 
 def ours(counter):
@@ -40,31 +40,31 @@ SOME = [Custody(counter, holder) for counter in (0, 1, 2, MAX_COUNTER_LEAD + 2, 
     ],
 )
 def test_guard_adopts_only_a_later_custody(own, reported, expected):
-    assert next_custody(own, reported, believes=1, is_served=False) == expected
+    assert next_custody(own, reported, min_reports=1, is_served=False) == expected
 
 
 def test_no_report_stops_a_guard_while_a_node_is_served():
     for own, first, second in product([custody for custody in SOME if custody.is_ours], SOME, SOME):
-        assert next_custody(own, [first, second], believes=1, is_served=True).is_ours
+        assert next_custody(own, [first, second], min_reports=1, is_served=True).is_ours
 
 
 def test_one_report_changes_no_reclaim_if_two_are_required():
     for own, lie, is_served in product(SOME, SOME, (False, True)):
-        adopted = next_custody(own, [lie, own], believes=2, is_served=is_served)
+        adopted = next_custody(own, [lie, own], min_reports=2, is_served=is_served)
         assert adopted == own or not adopted.is_ours
 
 
 def test_two_reports_confirm_the_earlier_of_their_reclaims():
-    assert next_custody(exported(1), [ours(9), ours(2)], believes=2, is_served=False) == ours(2)
+    assert next_custody(exported(1), [ours(9), ours(2)], min_reports=2, is_served=False) == ours(2)
 
 
 @pytest.mark.parametrize("holder", Holder)
 def test_transfer_takes_effect_whatever_one_peer_has_reported(holder):
     for lie in SOME:
-        own = next_custody(ours(2), [lie, ours(2)], believes=1, is_served=False)
+        own = next_custody(ours(2), [lie, ours(2)], min_reports=1, is_served=False)
         transferred = own.transferred(holder, [lie, own])
         assert transferred.counter < MAX_COUNTER
-        assert next_custody(own, [lie, transferred], believes=1, is_served=False).holder is holder
+        assert next_custody(own, [lie, transferred], min_reports=1, is_served=False).holder is holder
 
 
 def test_replicas_that_record_the_same_transfer_agree_on_its_counter():
@@ -73,7 +73,7 @@ def test_replicas_that_record_the_same_transfer_agree_on_its_counter():
 
 
 def report(custody, **verification):
-    initial = with_custody(reported_when_armed(**verification), custody, announces_reclaim=False)
+    initial = with_custody(encode_verification(**verification), custody, announces_reclaim=False)
     return GuardStatus("chain", bytes(32), GuardPhase.ARMED, initial=initial)
 
 
@@ -86,5 +86,5 @@ def test_report_carries_the_custody(custody):
 
 def test_report_of_key_that_never_changed_hands_has_no_custody():
     claim = report(NEVER_TRANSFERRED, skipped=7)
-    assert claim.initial == reported_when_armed(skipped=7)
+    assert claim.initial == encode_verification(skipped=7)
     assert (claim.custody, claim.is_ours, claim.reports_transfer) == (None, True, False)

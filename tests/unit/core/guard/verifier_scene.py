@@ -5,7 +5,7 @@ from msgspec.structs import replace
 from cmkms.core.guard.liveness_marker import Mark
 from cmkms.core.guard.messages import digest_of
 from cmkms.core.guard.observation import ChainObservation, VoteObservation
-from cmkms.core.guard.status import GuardPhase, GuardStatus, ObservedGuard, reported_when_armed
+from cmkms.core.guard.status import GuardPhase, GuardStatus, ObservedGuard, encode_verification
 from cmkms.core.guard.verification import GuardClocks, GuardVerifier
 from cmkms.core.votes.hrs import Step
 from cmkms.replica.filters.verdict import Outcome, TrustState
@@ -93,7 +93,7 @@ class Scene(OfflineHost):
         return sorted(case.silent) if self.filters.height_of(Outcome.WAIT) else []
 
     def peer(self, name, at, holds=None, *, is_sure=True, **more):
-        initial, digest = reported_when_armed(sure_since=1 if is_sure else None), digest_of(holds) if holds else b""
+        initial, digest = encode_verification(sure_since=1 if is_sure else None), digest_of(holds) if holds else b""
         claim = GuardStatus(CHAIN, KEY_HASH, GuardPhase.ARMED, self.roster.id, member(name).file_id, 1, at, initial)
         self.peer_guards[name] = ObservedGuard(name, member(name).identity, replace(claim, holds=digest, **more))
         return self

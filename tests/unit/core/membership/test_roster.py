@@ -3,7 +3,7 @@
 import pytest
 from msgspec.structs import replace
 
-from cmkms.core.guard.roster import Plan, Watermark, can_sign
+from cmkms.core.guard.roster import Plan, Watermark, is_valid_membership
 from cmkms.core.guard.roster_id import first_roster
 from cmkms.core.membership.rules import (
     LEGACY_BALLOT,
@@ -199,17 +199,17 @@ class TestRoster:
 
     def test_members_must_be_unique_and_quorum_must_be_a_majority(self):
         a, b = members("ab")
-        assert can_sign((a, b, member("c")), 2)
-        assert not can_sign((a, b, replace(member("c"), id="b")), 2)
-        assert not can_sign((a, b, replace(b, id="c")), 2)
-        assert not can_sign((b, a), 2)
-        assert not can_sign(members("abcd"), 2)
-        assert not can_sign((a, b), 3)
+        assert is_valid_membership((a, b, member("c")), 2)
+        assert not is_valid_membership((a, b, replace(member("c"), id="b")), 2)
+        assert not is_valid_membership((a, b, replace(b, id="c")), 2)
+        assert not is_valid_membership((b, a), 2)
+        assert not is_valid_membership(members("abcd"), 2)
+        assert not is_valid_membership((a, b), 3)
 
     def test_member_fields_of_invalid_length_are_rejected(self):
         a, b = members("ab")
         for wrong in ({"file_id": bytes(10**6)}, {"identity": b""}, {"id": "b" * 33}, {"id": ""}):
-            assert not can_sign((a, replace(b, **wrong)), 2)
+            assert not is_valid_membership((a, replace(b, **wrong)), 2)
 
 
 def test_members_own_the_ballots_in_rotation():
