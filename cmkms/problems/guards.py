@@ -253,7 +253,7 @@ class StateUnknownToMost(Problem, frozen=True):
     code = "state-file-unused"
     message = (
         "the state file in its home has not reached a majority of the guards; do not start a node until it has. If "
-        "this persists, copy the file to the other replicas too"
+        "this persists, stop the node and copy the file to the other replicas too"
     )
 
 

@@ -99,7 +99,7 @@ class CatchUp:
         return self._majority_knows(state)
 
     def _majority_knows(self, state: SignState) -> bool:
-        """Return True if a majority of guards would reject what conflicts with `state`, and need proof beyond it."""
+        """Return True if a majority of guards would reject what conflicts with `state`, and follow our custody."""
         roster = self._guards.roster
         if roster is None or self._custody.has_unshared_import:
             return False

@@ -594,6 +594,7 @@ class Chain:
         a relay, they have lost the node too, but have yet to report it.
         """
         self.guard.verifier.apply(NodeLost())
+        self.custody.node_disconnected()
         self._context.announce_lost_node()
 
     def observe(self, node: str, shown: Observation, queried_at: float) -> None:

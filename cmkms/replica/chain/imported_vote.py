@@ -23,16 +23,19 @@ class ImportedVote:
 
     def __init__(self, record: GuardRecord | None) -> None:
         self._vote: Watermark | None = None
+        self._is_from_file = False
         self.is_open = False
         """Whether a peer that lacks the vote would have to be told."""
         self.needs_reclaim = False
         """Whether a peer has lacked the vote. The peer may have copied the vote since, but not the doubt."""
         if record is not None and record.is_unproven:
             # The vote may have been imported while the replica was stopped, or just before a crash.
-            self.note(Watermark(record.hrs, record.sign_bytes))
+            self._vote = Watermark(record.hrs, record.sign_bytes)
+            self.is_open = True
 
     def note(self, vote: Watermark) -> None:
         """Take note of the vote in a state file. Call this before the peers can learn its signature."""
+        self._is_from_file = True
         if vote != self._vote:
             self._vote = vote
             self.is_open = True
@@ -45,7 +48,10 @@ class ImportedVote:
             return
         for peer in peers:
             has_reclaim_coming = (peer.custody or NEVER_TRANSFERRED) < record.custody
-            if not has_reclaim_coming and not peer.knows(self._vote.hrs, self._vote.sign_bytes):
+            lacks_vote = not peer.knows(self._vote.hrs, self._vote.sign_bytes)
+            # A crash can come between passing on the signature and the reclaim. The file is then still in the home.
+            lacks_doubt = self._is_from_file and peer.is_sure and peer.hrs == self._vote.hrs
+            if (lacks_vote or lacks_doubt) and not has_reclaim_coming:
                 self.needs_reclaim = True
 
     def reclaim(self, guard: Guard, roster: Roster, peers: Collection[GuardStatus]) -> bool:

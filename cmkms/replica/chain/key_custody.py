@@ -29,7 +29,7 @@ class KeyCustody:
         self._uncounted = UncountedCustody()
         self._imported = ImportedVote(guards.local.record)
         self._has_state_file = False
-        """Whether the home has had a state file since the last `follow`."""
+        """Whether the home has had a state file at the guard's watermark since the last `follow`."""
         self._has_interrupted = False
         """Whether a peer's reclaim has made the guard unproven since the node connected."""
 
@@ -122,6 +122,10 @@ class KeyCustody:
             self._changed_hands()
         self._announce(claims)
 
+    def node_disconnected(self) -> None:
+        """Follow the next reclaim again, even if the node is back before `follow` can notice its absence."""
+        self._has_interrupted = False
+
     def follow(self, roster: Roster, peers: Mapping[str, ObservedGuard], *, is_served: bool) -> None:
         """Adopt a later custody that the peers report. Raises `DiskError` if the write fails."""
         guard, before = self._guards.local, self.own
@@ -152,7 +156,7 @@ class KeyCustody:
 
     def note_import(self, vote: Watermark) -> None:
         """Take note of the vote in a state file. Call this before the peers can learn its signature."""
-        self._has_state_file = True
+        self._has_state_file = vote.hrs == self._guards.claim.hrs
         self._imported.note(vote)
         self.compare_import()
 

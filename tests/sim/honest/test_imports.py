@@ -9,6 +9,7 @@ from msgspec.structs import replace
 
 from cmkms.core.guard.custody import NEVER_TRANSFERRED, Custody
 from cmkms.core.guard.disk_operations import Disk
+from cmkms.core.votes.hrs import HRS, Step, end_of
 from cmkms.replica.home.guard_recovery import import_state
 from tests.sim.cluster.operators import change, copy_state, home_alone, renew_guard, write_state
 from tests.sim.cluster.shorthands import restart, stop_node
@@ -97,6 +98,34 @@ def test_guard_that_was_offline_learns_of_it_without_the_importing_replica(tmp_p
     life.cluster.kill("node-0")
     life.cluster.start("node-2")
     assert all(record.is_unproven for record in records(life))
+
+
+def test_restart_between_passing_on_the_signature_and_the_reclaim_loses_nothing(tmp_path):
+    life = idle(tmp_path)
+    vote = copy_state(life.cluster.hosts["node-0"], 5)
+    for process in life.cluster.running:
+        process.chain.guard.raise_to(HRS(5, 0, Step.PRECOMMIT), vote, elsewhere=process is life.cluster.running[0])
+    life.cluster.kill("node-0")
+    life.cluster.start("node-0")
+    assert all(record.is_unproven for record in records(life))
+
+
+def test_restart_of_one_unproven_guard_that_is_level_with_the_others_leaves_them_intact(tmp_path):
+    life = idle(tmp_path)
+    for process in life.cluster.running:
+        process.chain.guard.raise_to(end_of(3), None, elsewhere=process is life.cluster.running[0])
+    life.cluster.kill("node-0")
+    life.cluster.start("node-0")
+    assert [record.is_unproven for record in records(life)] == [True, False, False]
+
+
+def test_second_import_is_followed_after_even_the_briefest_disconnection(tmp_path):
+    life = signing(tmp_path)
+    assert hand_over(life, height=4)
+    assert not hand_over(life)  # While the node stays connected, the peers follow only one reclaim.
+    for process in life.cluster.running:
+        process.run(process.chain.node_disconnected)
+    assert {record.custody.counter for record in records(life)} == {2}
 
 
 def test_replaced_guard_learns_of_it(tmp_path):
