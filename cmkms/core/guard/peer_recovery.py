@@ -6,7 +6,7 @@ could all have missed it. The guards know only what cmkms has signed, so they ca
 
 from __future__ import annotations
 
-from collections.abc import Mapping, Sequence
+from collections.abc import Iterable, Sequence
 
 from cmkms.core.guard.decide import AcceptRequest, Refused, RefusedBecause
 from cmkms.core.guard.messages import digest_of
@@ -14,11 +14,11 @@ from cmkms.core.guard.roster import Roster, Watermark
 from cmkms.core.guard.status import GuardStatus, ObservedGuard
 
 
-def intact_reports(roster: Roster, peers: Mapping[str, ObservedGuard]) -> list[GuardStatus]:
+def intact_reports(roster: Roster, peers: Iterable[ObservedGuard]) -> list[GuardStatus]:
     """Return the reports of the other members' guards that have no doubt."""
     return [
         peer.claim
-        for peer in peers.values()
+        for peer in peers
         if roster.has(peer.member) and peer.claim.is_active_under(roster.id) and peer.claim.is_sure
     ]
 

@@ -96,19 +96,22 @@ class GuardVerifier:
     # ------------------------------------------------------------------------------------------------------------ votes
 
     def check_vote(self, record: GuardRecord, asked: AcceptRequest) -> Refused | Blocked | Watermark | None:
-        """Check a vote against the filters and the proof rule, before `decide` compares it with the record.
+        """Return what keeps a request from going on to `decide`, or None if nothing does.
 
-        Returns:
-            None if the vote may go on to `decide`, or the response if it may not. A `Watermark` is one that a majority
-                of guards report: the caller must raise the guard to it, and check the vote again.
+        A `Watermark` is the highest among a majority of intact peers. The caller must raise the guard to it, and check
+        the request again. Any other result is the response to the request.
         """
         if refusal(record, asked) is not None:
-            return None  # `decide` will refuse this vote, so it must not end any doubt.
-        hrs = asked.hrs
+            return None  # `decide` refuses such a request itself, and it must not affect the trust.
         self._notice_request(record)
-        self._host.filters.prepare(record, hrs)
-        if hrs <= record.hrs or not record.custody.is_ours:
-            return None  # `decide` will accept nothing but the vote that is already stored.
+        self._host.filters.prepare(record, asked.hrs)
+        # In every other case, `decide` accepts nothing but the vote that is already stored.
+        is_new_vote = asked.hrs > record.hrs and record.custody.is_ours
+        return self._check_new_vote(record, asked) if is_new_vote else None
+
+    def _check_new_vote(self, record: GuardRecord, asked: AcceptRequest) -> Refused | Blocked | Watermark | None:
+        """Return None only if the filters have no objection and the proof rule allows the vote."""
+        hrs = asked.hrs
         if (recovered := self._recover_from_peers(record, asked)) is not None:
             return recovered
         if (objection := self._host.filters.objection(record, hrs)) is not None:
@@ -138,7 +141,7 @@ class GuardVerifier:
         roster = self._host.roster
         if roster is None:
             return None
-        intact = intact_reports(roster, self._host.peer_guards)
+        intact = intact_reports(roster, self._host.peer_guards.values())
         needed = majority(len(roster.members))
         if len(intact) < needed:
             return None

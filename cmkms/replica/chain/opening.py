@@ -21,7 +21,7 @@ from cmkms.keys.guard_files import GuardFiles, load_last_issued
 from cmkms.keys.state_file import SignState
 from cmkms.monitoring.logs import Log
 from cmkms.replica.filters.verdict import Outcome, Verdict
-from cmkms.replica.filters.vote_filters import VoteFilters
+from cmkms.replica.filters.vote_filters import FilterHost, ReplicaView, VoteFilters
 from cmkms.replica.filters.watermark_reset import WatermarkReset
 from cmkms.replica.home.guard_index import GuardIndex
 from cmkms.replica.home.guard_opening import open_guard, recovery_hint, refused_guard
@@ -35,7 +35,7 @@ from cmkms.signing.last_signature import Signatures
 
 @dataclass(slots=True)
 class ReplicaHost:
-    """The `GuardHost` and `FilterHost` implementation for a running replica."""
+    """The `GuardHost` implementation for a running replica."""
 
     key_id: KeyId
     others: OtherReplicas
@@ -50,7 +50,7 @@ class ReplicaHost:
     filters: VoteFilters = field(init=False)
 
     def __post_init__(self) -> None:
-        self.filters = VoteFilters(self, self.clock)
+        self.filters = filters_for(self, self.clock)
 
     @property
     def peer_guards(self) -> Mapping[str, ObservedGuard]:
@@ -89,6 +89,16 @@ class ReplicaHost:
 
     def disabled(self, reason: str, /, *, disk_failed: bool) -> None:
         self.on_disabled(self.key_id, reason, disk_failed)
+
+
+def filters_for(host: ReplicaHost, clock: Callable[[], float]) -> VoteFilters:
+    """Create a guard's filters. They must not get `host` itself, from which the guard takes its evidence."""
+
+    def view() -> ReplicaView:
+        peers = tuple(host.peer_guards.values())
+        return ReplicaView(host.roster, peers, tuple(host.node_names), frozenset(host.identifying), host.reset)
+
+    return VoteFilters(FilterHost(clock, view, host.ask_nodes, host.status_changed, host.decided))
 
 
 class OpenedGuard(NamedTuple):

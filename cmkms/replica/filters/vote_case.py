@@ -19,7 +19,7 @@ class LocalKnowledge(Struct, frozen=True):
 
     Attributes:
         endpoints: The names of the nodes in `rpc`.
-        identifying: See `FilterHost`.
+        identifying: See `ReplicaView`.
         nodes: Each node's latest blocks. Only `is_own` and `needs_key` outlast an interruption.
         reached: The highest HRS that the other guards have accepted, or None if too few of them can tell.
         reset: The last watermark reset, or None if there is no record of one.

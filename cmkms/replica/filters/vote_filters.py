@@ -7,9 +7,10 @@ guard: it tells them what happens, and asks them only for objections.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Mapping, Sequence
-from typing import Final, Protocol
+from collections.abc import Callable
+from typing import Final
 
+from msgspec import Struct
 from msgspec.structs import replace
 
 from cmkms.core.guard.host import Objection
@@ -40,42 +41,45 @@ _MAX_REQUESTED: Final = 64
 """How many heights keep their own waiting time. Each node waits at only one."""
 
 
-class FilterHost(Protocol):
-    """The interface through which the filters read their replica's state and report their verdicts."""
+class ReplicaView(Struct, frozen=True):
+    """A snapshot of what the filters need to know about their replica.
 
-    @property
-    def peer_guards(self) -> Mapping[str, ObservedGuard]: ...
+    Attributes:
+        endpoints: The names of the nodes in `rpc`.
+        identifying: The endpoints that respond, and may yet prove to be the validator's own node or to need the key.
+        reset: The most recent watermark reset, or None if the home has no record of one.
+    """
 
-    @property
-    def roster(self) -> Roster | None: ...
+    roster: Roster | None
+    peers: tuple[ObservedGuard, ...]
+    endpoints: tuple[str, ...]
+    identifying: frozenset[str]
+    reset: WatermarkReset | None
 
-    @property
-    def node_names(self) -> Sequence[str]: ...
 
-    @property
-    def identifying(self) -> Sequence[str]:
-        """The endpoints that respond, and may yet prove to be the validator's own node or to need the key."""
+class FilterHost(Struct, frozen=True):
+    """All that the filters can do. They get no mutable object, so they cannot change what the proof rule reads.
 
-    @property
-    def reset(self) -> WatermarkReset | None:
-        """The most recent watermark reset, or None if the home has no record of one."""
+    Attributes:
+        clock: The guard's monotonic clock.
+        ask_nodes: Queries the nodes immediately for this key's signatures at a height.
+        status_changed: Sends the guard's status to the other replicas.
+        decided: Reports that an unverified guard has accepted or skipped a height.
+    """
 
-    def ask_nodes(self, height: int, /) -> None:
-        """Query the nodes immediately for this key's signatures at `height`."""
-
-    def status_changed(self) -> None: ...
-
-    def decided(self, verdict: Verdict, /) -> None:
-        """Report that an unverified guard has accepted or skipped a height."""
+    clock: Callable[[], float]
+    view: Callable[[], ReplicaView]
+    ask_nodes: Callable[[int], None]
+    status_changed: Callable[[], None]
+    decided: Callable[[Verdict], None]
 
 
 class VoteFilters:
-    """The `Filters` of one running guard. `clock` is the guard's monotonic clock."""
+    """The `Filters` of one running guard."""
 
-    def __init__(self, host: FilterHost, clock: Callable[[], float]) -> None:
+    def __init__(self, host: FilterHost) -> None:
         self._host = host
-        self._clock = clock
-        self._trust = trust_at_start(clock())
+        self._trust = trust_at_start(host.clock())
         """A copy of the guard's trust, as of its last event."""
         self._nodes: ByNode[ChainObservation] = ()
         self._inquiry = Inquiry()
@@ -196,22 +200,24 @@ class VoteFilters:
 
     def case(self, record: GuardRecord, asked: HRS) -> Case:
         """Return the facts on which an unverified guard would decide a vote at `asked` now."""
-        roster = self._host.roster
+        view = self._host.view()
+        roster = view.roster
         known = LocalKnowledge(
             watermark=record.hrs,
-            endpoints=tuple(self._host.node_names),
-            identifying=frozenset(self._host.identifying),
+            endpoints=view.endpoints,
+            identifying=view.identifying,
             nodes=self._nodes,
-            reached=None if roster is None else self._reached_by_peers(roster),
-            reset=self._host.reset,
+            reached=None if roster is None else _reached_by(view.peers, roster),
+            reset=view.reset,
             is_freshly_reset=roster is not None and roster.lowered and roster.begins == Watermark(record.hrs),
         )
-        return Case(self._trust, self._inquiry, known, asked, self._clock())
+        return Case(self._trust, self._inquiry, known, asked, self._host.clock())
 
-    def _reached_by_peers(self, roster: Roster) -> HRS | None:
-        """Return the highest HRS that enough intact peers report for one of them to be honest."""
-        watermarks = sorted(report.hrs for report in intact_reports(roster, self._host.peer_guards))
-        return watermarks[-roster.min_reports] if len(watermarks) >= roster.min_reports else None
+
+def _reached_by(peers: tuple[ObservedGuard, ...], roster: Roster) -> HRS | None:
+    """Return the highest HRS that enough intact peers report for one of them to be honest."""
+    watermarks = sorted(report.hrs for report in intact_reports(roster, peers))
+    return watermarks[-roster.min_reports] if len(watermarks) >= roster.min_reports else None
 
 
 def _after_objection(case: Case, verdict: Verdict) -> Inquiry:

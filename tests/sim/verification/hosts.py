@@ -29,7 +29,7 @@ from cmkms.core.membership.signed_statements import ApprovedPlan
 from cmkms.core.membership.voting import VotingGuard
 from cmkms.core.votes.hrs import MAX_HEIGHT, NEVER
 from cmkms.replica.chain.imported_vote import ImportedVote
-from cmkms.replica.filters.vote_filters import VoteFilters
+from cmkms.replica.chain.opening import filters_for
 from cmkms.replica.home.offline_host import NoFilters, OfflineHost
 from cmkms.replica.membership.history import last_reset
 from tests.sim.verification import ledger as spec
@@ -40,7 +40,7 @@ from tests.support.voters import member, sign
 DOUBLE_SIGN, UNFOUNDED_TRUST, STALL = "double-sign", "unfounded trust", "stall"
 INTERRUPTED = "interrupted"
 _NOWHERE = Path(__file__).with_name("no-such-home") / "no-such-file"
-_COLLABORATORS = {"_key_id", "_clock", "_clocks", "_host", "_liveness", "_sequence"}
+_COLLABORATORS = {"_key_id", "_clocks", "_host", "_liveness", "_sequence"}
 _CACHES = []
 
 
@@ -176,7 +176,7 @@ class Process(OfflineHost):
         self.clocks = GuardClocks(lambda: self.wall, lambda: self.now)
         self.guard = VotingGuard(self.home, self.home, DisabledState(_NullDisk(), _NOWHERE), self.clocks, self)
         self.guard.load_liveness(lambda *_: self.marker)
-        self._real_filters = VoteFilters(self, self.clocks.monotonic)
+        self._real_filters = filters_for(self, self.clocks.monotonic)
         self.imported = ImportedVote(None)
 
     @property
@@ -266,7 +266,7 @@ class Process(OfflineHost):
         self.ledger = self.ledger.cleared(standing)
         self._interrupt()
         if self.ledger.has_filters:
-            self.filters = VoteFilters(self, self.clocks.monotonic)
+            self.filters = filters_for(self, self.clocks.monotonic)
         self.imported = ImportedVote(self.home.record)
         self.guard.verifier = GuardVerifier(self.home.key_id, self.clocks, self)
         self.guard.load_liveness(lambda *_: self.marker.reopened())

@@ -8,8 +8,8 @@ from cmkms.core.guard.observation import ChainObservation, VoteObservation
 from cmkms.core.guard.status import GuardPhase, GuardStatus, ObservedGuard, encode_verification
 from cmkms.core.guard.verification import GuardClocks, GuardVerifier
 from cmkms.core.votes.hrs import Step
+from cmkms.replica.chain.opening import filters_for
 from cmkms.replica.filters.verdict import Outcome, TrustState
-from cmkms.replica.filters.vote_filters import VoteFilters
 from cmkms.replica.home.offline_host import OfflineHost
 from tests.support.guard_records import CHAIN, KEY_HASH, NOW, hrs, precommit, prevote, record, request
 from tests.support.voters import first, member
@@ -58,7 +58,7 @@ class Scene(OfflineHost):
         self.record = replace(record(mark), is_unproven=kind is UNPROVEN)
         self.marker = Marker(Mark(self.record.sequence, self.now - stopped) if kind is INTACT else None)
         self.identifying = ()
-        self.filters = filters or VoteFilters(self, lambda: self.now)
+        self.filters = filters or filters_for(self, lambda: self.now)
         self.verifier = GuardVerifier(CHAIN, GuardClocks(lambda: self.time + self.skew, lambda: self.now), self)
         self.verifier.start(self.record, self.marker, self.record.sequence)
         if has_node:
