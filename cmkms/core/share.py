@@ -82,20 +82,23 @@ class GuardedShare(Generic[_Input]):
         answer = self._service.accept(request)
         match answer.verdict:
             case Accepted(advances=advances):
-                # The write for this vote is expected, so only an earlier write invalidates the remembered votes.
+                # The sequence number counts the guard's writes. Any write but the one for this vote is unexpected.
                 sequence_before = answer.sequence - 1 if advances else answer.sequence
                 self._forget_if_written(sequence_before)
                 self._sequence = answer.sequence
-                self._accepted[answer.hrs] = request.sign_bytes
-                if len(self._accepted) > _MAX_RECENT_VOTES:
-                    oldest = next(iter(self._accepted))
-                    del self._accepted[oldest]
+                self._remember(answer.hrs, request.sign_bytes)
             case Regression() if answer.sequence == self._sequence:  # Nothing else has written to the guard.
                 if self._accepted.get(answer.hrs) == request.sign_bytes:
                     return replace(answer, verdict=Accepted(advances=False))
             case _:
                 pass
         return answer
+
+    def _remember(self, hrs: HRS, sign_bytes: bytes) -> None:
+        self._accepted[hrs] = sign_bytes
+        if len(self._accepted) > _MAX_RECENT_VOTES:
+            oldest = next(iter(self._accepted))
+            del self._accepted[oldest]
 
     def _forget_if_written(self, sequence: int) -> None:
         """Discard the remembered votes if anything else has written to the guard.

@@ -145,8 +145,10 @@ def refusal(state: GuardRecord, request: AcceptRequest) -> Refused | None:
     """Return the reason the guard declines to evaluate a request, or None if there is none."""
     if not signs_for(state.chain_id, request.chain_id):
         return Refused(RefusedBecause.CHAIN)
-    # The key ID `net#2` can belong to the chain `net` or to the chain `net#2`, so a vote for one rules out the other.
-    if number_of(state.chain_id) > 1 and state.sign_bytes:
+    # The key ID `net#2` names either the second key of the chain `net`, or the first key of a chain called `net#2`.
+    # The stored vote shows which of the two this guard is for.
+    is_ambiguous = number_of(state.chain_id) > 1
+    if is_ambiguous and state.sign_bytes:
         stored_chain_id, _ = chain_and_hrs_of(state.sign_bytes)
         if request.chain_id != stored_chain_id:
             return Refused(RefusedBecause.CHAIN)
@@ -160,8 +162,6 @@ def refusal(state: GuardRecord, request: AcceptRequest) -> Refused | None:
     if not state.armed:
         return Refused(RefusedBecause.NOT_READY)
     height = request.hrs.height
-    if height <= state.hrs.height + MAX_HEIGHT_JUMP:
-        return None  # The ceiling is never lower than this, so an ordinary vote need not compute it.
     ceiling = highest_allowed(state)
     if ceiling is not None and height > ceiling:
         return Refused(RefusedBecause.CEILING, f"height {height} is too far ahead of {state.hrs.height}")

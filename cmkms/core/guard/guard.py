@@ -361,7 +361,13 @@ class Guard:
         link: bytes = NO_ROSTER.hash,
         above: InitialWatermark = UNKNOWN,
     ) -> None:
-        """Write the marker and then make the guard active. `link` is the `Roster.link` of its roster."""
+        """Write the marker and then make the guard active.
+
+        Args:
+            members: The members of the guard's roster.
+            link: That roster's `Roster.link`. The default stands for a key's first roster.
+            above: Another signer's last vote, to which the watermark is raised. The default raises nothing.
+        """
         record = self._usable_record()
         if record.armed:
             return
@@ -369,14 +375,14 @@ class Guard:
         self._check_members(record, link, members)
         record = replace(record, armed=True)
         write_expected_guard(self._files, self._disk, record, link, members)
-        raised = record.raised(above.hrs, above.sign_bytes, above.accepted_at)
+        record = record.raised(above.hrs, above.sign_bytes, above.accepted_at)
         is_activation = link == NO_ROSTER.hash
         # A watermark before a height's first step means that an operator has declared that height unsigned.
-        is_declared_unsigned = raised.hrs.step is Step.NONE
+        is_declared_unsigned = record.hrs.step is Step.NONE
         if is_activation and not is_declared_unsigned:
             # The starting height came from a state file, an operator or the chain, so more may have been signed since.
-            raised = raised.unproven()
-        self._write(replace(raised, sequence=record.sequence + 1))
+            record = record.unproven()
+        self._write(replace(record, sequence=record.sequence + 1))
         self._members = members
         self.joins = False
         self.verifier.apply(Interrupted())
@@ -446,6 +452,7 @@ class Guard:
         """
         record = self.record
         if record is not None and record.armed:
+            # The peer protocol has no fields for trust and custody, so they travel in one that is unused by now.
             initial = with_custody(self.verifier.report(), record.custody, announces_reclaim=announces_reclaim)
         disabled = self.disabled_state.disabled
         reason = disabled.reason if disabled else note

@@ -41,7 +41,7 @@ class GuardService:
     ) -> None:
         """Create the service.
 
-        `newest_term` returns the latest term known to this replica; a peek cannot outrank requests from that term.
+        `newest_term` returns the latest term known to this replica, which limits the term that a peek can claim.
         `objection` returns a refusal to send without consulting the guard, or None.
         """
         self._objection = objection

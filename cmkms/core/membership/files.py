@@ -91,6 +91,7 @@ def read_promise_record(files: GuardLocation, record: GuardRecord) -> PromiseRec
         data = read_bounded(_promise_path(files, digest), _MAX_PROMISE_BYTES)
         if hashlib.sha256(data).digest() == digest:
             return unpack(_PROMISE, data)
+    # There is no usable promise record, which is normal if an older release closed the guard.
     change = read_legacy_change(files)
     if change is None or change.after != record.roster_id:
         return None

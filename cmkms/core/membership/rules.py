@@ -82,7 +82,8 @@ def max_false_statements(members: int, needed: int, responses: int) -> int:
     `needed` is the size of a signing quorum. The result is 0 for 2-of-3 and 3-of-5, and 1 for 4-of-5.
     """
     # Of the responses from the quorum that accepted the last signed vote, the true ones must outnumber the false ones.
-    minority_of_signers = (_overlap(members, needed, responses) - 1) // 2
+    responding_signers = _overlap(members, needed, responses)
+    minority_of_signers = responding_signers - majority(responding_signers)
     # Any two quorums must still have an honest member in common.
     spare_overlap = _overlap(members, needed, needed) - 1
     return min(minority_of_signers, spare_overlap)
@@ -94,9 +95,9 @@ def assumed_false_statements(members: int, needed: int, responses: int) -> int:
     This is at least one if any two signing quorums overlap in more than one member, even while another guard is lost
     and fewer than `needed` can respond.
     """
-    spare_overlap = _overlap(members, needed, needed) - 1
-    minimum = min(1, spare_overlap)
-    return max(minimum, max_false_statements(members, needed, responses))
+    tolerated = max_false_statements(members, needed, responses)
+    withstands_malicious_member = _overlap(members, needed, needed) > 1
+    return max(tolerated, 1 if withstands_malicious_member else 0)
 
 
 def starting_watermark(members: int, needed: int, reported: Iterable[Watermark], signed: HRS = NEVER) -> Watermark:
@@ -192,7 +193,7 @@ def _quorum_of_promises(roster: Roster, ballot: int, statements: Iterable[Statem
         raise RosterError(
             f"only {len(promises)} of the {roster.needed} members needed for a membership change are available"
         )
-    # A replacement may contradict the guard that it replaces, so its statement counts as a false one.
+    # A new guard file may contradict the lost one that it replaces, so its statement counts as a false one.
     replacements = [promise for promise in promises.values() if promise.is_replacement]
     if len(replacements) > max_false_statements(len(member_ids), roster.needed, len(promises)):
         raise RosterError("too many members have lost their guards")
