@@ -75,6 +75,9 @@ class ReplicaListener:
         if self.is_serving:
             self.is_serving = False
             self.dispatcher.hang_up(why)
+            # A handshake that completed from now on would leave a replica connected without a node.
+            for connection in tuple(self._unknown):
+                connection.hang_up(why)
 
     def close(self) -> None:
         """Stop listening and disconnect unauthenticated callers, because the node has disconnected."""
