@@ -20,6 +20,7 @@ _OPERATORS = {
     ast.BitAnd: (ast.BitOr,),
 }
 _OPPOSITES = {"min": "max", "max": "min", "any": "all", "all": "any"}
+_FUNCTION = ast.FunctionDef | ast.AsyncFunctionDef
 _NOT_BEHAVIOR = {"annotation", "returns", "decorator_list"}
 
 
@@ -29,16 +30,24 @@ class Mutant(NamedTuple):
     scope: str
     change: str
     source: str
+    statement: str
+    """The statement of a function's body that contains the edit. Empty if the edit takes effect on import instead."""
 
 
 def mutants(source, scopes=()):
     """Yield the mutants within the named `scopes`, or within the whole module."""
     tree = ast.parse(source)
+    functions = [node for node in ast.walk(tree) if isinstance(node, _FUNCTION)]
+    statements = {}
+    for function in functions:
+        for statement in function.body:
+            statements |= dict.fromkeys(ast.walk(statement), ast.unparse(statement))
     for scope, holder, key in _places(tree, ""):
         node = holder[key]
         for variant in _variants(node) if not scopes or scope in scopes else ():
             holder[key] = variant
-            yield Mutant(scope, f"{_first_line(node)} -> {_first_line(variant)}", ast.unparse(tree))
+            change = f"{_first_line(node)} -> {_first_line(variant)}"
+            yield Mutant(scope, change, ast.unparse(tree), statements.get(node, ""))
             holder[key] = node
 
 
@@ -48,7 +57,7 @@ def _first_line(node):
 
 def _places(node, scope):
     """Yield the scope, the container and the key of every node below this one."""
-    if isinstance(node, ast.FunctionDef | ast.ClassDef):
+    if isinstance(node, _FUNCTION | ast.ClassDef):
         scope = node.name
     elif isinstance(node, ast.AnnAssign) and not scope:
         scope = node.target.id
@@ -79,7 +88,9 @@ def _variants(node):  # noqa: C901 - one branch per operator
             yield _with(node, func=ast.Name(_OPPOSITES[name]))
         case ast.Call(keywords=keywords):
             yield from (_with(node, keywords=rest) for rest in _without_one(keywords))
-        case ast.Expr(value=ast.Call() | ast.Yield()) | ast.AugAssign() | ast.Assign(targets=[ast.Attribute(), *_]):
+        case ast.Expr(value=ast.Call() | ast.Yield() | ast.Await()):
+            yield ast.Pass()
+        case ast.AugAssign() | ast.Assign(targets=[ast.Attribute(), *_]):
             yield ast.Pass()
 
 
