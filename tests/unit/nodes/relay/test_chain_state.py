@@ -10,9 +10,11 @@ from cmkms.nodes.relay.answers import ValidatorKey
 from cmkms.nodes.relay.config import load_relay_config
 from cmkms.nodes.relay.relay import Relay
 from cmkms.nodes.rpc_observer import unpack
+from cmkms.privval.messages import decode_request
 from tests.sim.cluster.hosts import key_of
 from tests.support.timeouts import eventually, within
 from tests.support.votes import KEY
+from tests.unit.nodes.relay.running_relays import Relays
 from tests.unit.nodes.vote_rpc import OURS, rpc
 
 
@@ -57,3 +59,19 @@ async def test_relay_reports_whether_the_chain_needs_the_rotated_key(tmp_path):
         await eventually(lambda: len(reported) == 2)
         looking.cancel()
     assert (reported[0].needs_key, reported[-1].needs_key) == (False, True)
+
+
+async def test_new_block_reaches_a_replica_that_is_already_connected(tmp_path):
+    async def expect_tip(replica, height):
+        while True:
+            shown = unpack(decode_request(await replica.answer_bytes()).chain_state)
+            if shown and shown.newest == height:
+                return
+
+    tip = '"9"'
+    with rpc(newest=9, rewrite=lambda body: body.replace('"9"', tip)) as url:
+        async with Relays(tmp_path, url) as relays, asyncio.timeout(within(1)):
+            await expect_tip(relays.replicas[0], 9)
+            tip = '"10"'
+            await relays.connect(2)  # This makes the relay query its node.
+            await expect_tip(relays.replicas[0], 10)
