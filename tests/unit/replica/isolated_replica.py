@@ -61,7 +61,7 @@ def config_of(home, *chains):
 class IsolatedReplica:
     """node-0, with the keys from `config` or with none."""
 
-    def __init__(self, config=None):
+    def __init__(self, config=None, liveness=LivenessMarker):
         self.clock = clock = ManualClock()
         self.sent = []
         self.log = Log()
@@ -77,7 +77,7 @@ class IsolatedReplica:
             random=random.Random(1),
             disk=Disk(),
             terms=MemoryTermStore(),
-            liveness=LivenessMarker,
+            liveness=liveness,
             keys=SimpleNamespace(stored={}),
             network=self._network,
             rpc=lambda key: PolledNodes(key, (), lambda: clock.now),

@@ -8,6 +8,7 @@ from cmkms.cluster.peers.messages import UnsignedHeight
 from cmkms.core.guard.trust_transitions import Confirmed
 from cmkms.monitoring.health import Participant
 from cmkms.problems.guards import GuardAwaitsProof, Offline
+from cmkms.problems.signing import QuorumAwaitsBlock
 from cmkms.replica.chain.skipped_heights import SkippedHeights
 from tests.support.votes import CHAIN
 
@@ -103,3 +104,9 @@ def test_repeated_request_is_reported_only_if_a_guard_has_a_use_for_it(is_sure):
 def test_confirmation_is_advised_only_if_it_would_restore_the_quorum(problems, height):
     problem = Guards().heights.lost_quorum([Participant("", problem) for problem in problems], 2)
     assert (problem and problem.height) == height
+
+
+def test_no_confirmation_is_advised_while_a_new_block_is_expected():
+    guards = Guards()
+    guards.proof.needs_operator = False
+    assert guards.heights.lost_quorum([Participant("", GuardAwaitsProof(8))], 1) == QuorumAwaitsBlock()

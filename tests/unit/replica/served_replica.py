@@ -1,0 +1,110 @@
+"""A standalone replica with the daemon's node connections, RPC polling and reload, but with no timers.
+
+Its clock stands still and no heartbeat runs unless a test asks for one, so nothing can make up for a missed report.
+"""
+
+import asyncio
+import dataclasses
+from contextlib import ExitStack
+from functools import partial
+
+from msgspec.structs import replace
+
+from cmkms.core.guard.decide import Accepted, AcceptRequest
+from cmkms.core.guard.initial_watermark import NEVER_SIGNED
+from cmkms.core.guard.liveness_marker import LivenessMarker
+from cmkms.core.votes.signbytes import vote_sign_bytes
+from cmkms.keys.identity import Identity
+from cmkms.monitoring.metrics import Metrics
+from cmkms.monitoring.request_log import Journal
+from cmkms.replica.assembly import Assembly
+from cmkms.replica.daemon.chain_nodes import NodeServices
+from cmkms.replica.daemon.chains import ServedChains
+from cmkms.replica.daemon.fault_isolation import ChainErrors, Faults
+from cmkms.replica.daemon.key_loader import Load
+from cmkms.replica.daemon.live_config import LiveConfig
+from cmkms.replica.daemon.load_errors import LoadErrors
+from cmkms.replica.daemon.reload_plan import plan_reload
+from cmkms.replica.daemon.shared_links import SharedLinks
+from cmkms.replica.home.guard_status import guard_status
+from judge.wire import PingRequest
+from tests.support.node_peers import Listener
+from tests.support.votes import CHAIN, prevote
+from tests.unit.replica.homes import activated_home
+from tests.unit.replica.isolated_replica import IsolatedReplica
+
+
+class ServedReplica(IsolatedReplica):
+    """A replica whose guard has accepted a vote at height 1, and which serves `node`."""
+
+    def __init__(self, folder):
+        config = activated_home(folder).config
+        config.home.activation_marker(CHAIN).unlink()
+        config = dataclasses.replace(config, peers=config.peers[:1])
+        super().__init__(config, partial(LivenessMarker, folder=folder))
+        self.replica.begin(CHAIN, NEVER_SIGNED, (config.id,))
+        self.chain = self.replica.chains[CHAIN]
+        self._stack = ExitStack()
+        self._bugs = []
+        self._faults = faults = Faults(self.log, self._bugs.append)
+        self._live = live = LiveConfig(config, lambda: config)
+        identity, log, ports = Identity.from_seed(bytes(32)), self.log, self.ports
+        links = SharedLinks(identity, faults, live.chains_at)
+        services = NodeServices(identity, Journal(log, Metrics([CHAIN])), ports.recent, log, faults, links)
+        assembly = Assembly(self.replica, None)
+        self._served = ServedChains(live, assembly, ports, ports.nodes, LoadErrors(log), services, None)
+
+    async def __aenter__(self):
+        await self._served.start(ChainErrors())
+        self.listener, self.node = await self.add_node()
+        assert self.accepts(1)
+        assert self.is_verified
+        return self
+
+    async def __aexit__(self, *_):
+        await self._served.disconnect()
+        self.chain.close()
+        self._stack.close()
+        await asyncio.sleep(0)
+        assert not self._bugs
+        assert not self._faults.problems
+
+    async def reload(self, **settings):
+        wanted = replace(self.chain.config, **settings)
+        plan = plan_reload(self._served.running((), ()), dataclasses.replace(self._live.current, chains=(wanted,)))
+        loaded = replace(self.chain.loaded, config=wanted)
+        load = Load(loaded, None, lacks_shares=False, began_at_startup=False, never_signed=False)
+        await self._served.apply(plan, {CHAIN: load})
+        await asyncio.sleep(0)  # Another task updates the links.
+
+    async def list_node(self):
+        """Add a node to the configuration, and return its listener, which has yet to accept the replica."""
+        listener = self._stack.enter_context(Listener())
+        await self.reload(validator_addrs=(*self.chain.config.validator_addrs, listener.address))
+        return listener
+
+    async def add_node(self):
+        listener = await self.list_node()
+        return listener, await use_signer(listener)
+
+    def accepts(self, height):
+        """Ask the guard for a prevote, and return True if it accepts at once."""
+        record = self.chain.guard.record
+        request = AcceptRequest(record.key_hash, record.roster_id, vote_sign_bytes(CHAIN, prevote(height).vote))
+        return isinstance(self.chain.guard.accept(request), Accepted)
+
+    @property
+    def verification(self):
+        return guard_status(self.chain.guard).verification
+
+    @property
+    def is_verified(self):
+        return self.verification.trust == "verified"
+
+
+async def use_signer(listener):
+    """Accept the replica's connection and send a first request, as a node does. Return the node's end."""
+    node = await listener.meet()
+    await node.ask(PingRequest())
+    await node.answer()
+    return node
