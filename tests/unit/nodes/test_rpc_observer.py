@@ -177,6 +177,32 @@ def test_sentry_that_is_syncing_isolated_or_down_has_not_responded_and_must_sett
         assert (votes_in(witness.show(100)), witness.problem) == ([VoteObservation((100, -1))], None)
 
 
+@pytest.mark.parametrize(("power", "total", "position"), [(1, 2, (100, -1)), (0, 2, None), (1, 3, None)])
+def test_key_is_the_only_validator_only_if_it_is_known_to_have_all_the_power(power, total, position):
+    edits = Edits({'"20"': '"0"', '"total": "2"': f'"total": "{total}"'})
+    with node(power=power, peers=(0,), rewrite=edits) as witness:
+        assert votes_in(witness.show(100)) == [VoteObservation(position)]
+
+
+@pytest.mark.parametrize(
+    ("proposes", "edits", "expected"),
+    [
+        pytest.param(True, {}, VoteObservation((100, -1), HRS(100, 0, Step.PROPOSE)), id="ours"),
+        pytest.param(True, {'"proposal"': '"other"'}, VoteObservation((100, -1)), id="our turn, but no proposal"),
+        pytest.param(True, {'"proposer"': '"other"'}, VoteObservation(), id="unknown author"),
+        pytest.param(False, {'"proposer"': '"other"'}, VoteObservation((100, -1)), id="no proposal and no proposer"),
+    ],
+)
+def test_sentry_responds_only_if_the_author_of_any_proposal_is_known(proposes, edits, expected):
+    with node(at=(100, 0), proposes=proposes, rewrite=Edits(edits)) as witness:
+        assert votes_in(witness.show(100))[-1] == expected
+
+
+def test_sentry_responds_before_it_has_a_last_commit():
+    with node(rewrite=Edits({'"proposal"': '"last_commit": {"votes": null}, "proposal"'})) as witness:
+        assert votes_in(witness.show(100)) == [VoteObservation((100, -1))]
+
+
 def test_tip_of_a_syncing_node_is_marked_as_lagging():
     with node(rewrite=Edits(SYNCING)) as witness:
         assert unpack(pack(witness.show_own_node())).is_lagging
@@ -297,6 +323,7 @@ def test_relay_reports_the_commits_round_and_an_earlier_releases_date_is_ignored
     fields = msgpack.decode(pack(observed))
     del fields["commit_round"]
     assert (unpack(pack(observed)), unpack(msgpack.encode(fields)).made) == (observed, None)
+    assert unpack(msgpack.encode(fields)).commit_round == 0
 
 
 def test_wrong_chain_reports_only_its_chain_id_and_stopped_node_nothing():
