@@ -3,13 +3,16 @@
 import pytest
 
 from cmkms.core.guard.observation import ChainObservation
+from cmkms.monitoring.unhandled import end_jobs
 from cmkms.nodes.rpc_observer import pack
 from cmkms.privval.framing import delimit
 from cmkms.privval.messages import PingRequest, encode_request
+from cmkms.replica.daemon.shared_links import LinkUser
 from judge.wire import PubKeyRequest
 from tests.support.node_peers import Peer
 from tests.support.timeouts import eventually, within
 from tests.support.votes import CHAIN
+from tests.unit.nodes.link_harness import LinkHarness
 from tests.unit.replica.served_replica import ServedReplica, use_signer
 
 
@@ -71,6 +74,12 @@ async def test_removing_the_last_node_interrupts_the_guard_at_once(served):
     assert await served.node.gone()
 
 
+async def test_removed_node_is_not_dialed_again(served):
+    await served.reload(validator_addrs=())
+    with pytest.raises(TimeoutError):
+        await served.listener.accept(0.05)
+
+
 async def test_removing_one_of_two_nodes_is_no_interruption(served):
     kept, _ = await served.add_node()
     await served.reload(validator_addrs=(kept.address,))
@@ -113,3 +122,43 @@ async def test_wait_for_a_new_block_does_not_start_without_a_node(served):
     await served.reload(validator_addrs=())
     served.chain.step()
     assert not served.chain.guard.verifier.awaits_block
+
+
+class TestSharedLink:
+    """Around a hard fork, a second chain lists the same node."""
+
+    @pytest.fixture(autouse=True)
+    async def fork(self, served):
+        fork = LinkHarness()
+        user = LinkUser("fork-1", fork.context.served[CHAIN], fork, None)
+        fork.link = served.links.join(served.listener.address, user)
+        yield fork
+        if "fork-1" in fork.link.caller.served:
+            await end_jobs(served.links.leave(fork.link, "fork-1"))
+
+    async def test_both_chains_learn_of_a_lost_node(self, served, fork):
+        served.node.close()
+        await served.listener.accept()
+        assert not served.is_verified
+        assert (fork.changes[0].chain_id, fork.changes[0].state) == ("fork-1", "dialling")
+
+    async def test_chain_that_leaves_stops_serving_the_node(self, served):
+        await served.reload(validator_addrs=())
+        assert not served.is_verified
+        assert await served.node.gone()
+        await use_signer(served.listener)
+        assert not served.chain.is_served
+
+    async def test_chain_that_stays_is_not_interrupted(self, served, fork):
+        served.links.leave(fork.link, "fork-1")
+        await served.node.ask(PubKeyRequest(CHAIN))
+        await served.node.answer()
+        assert served.is_verified
+
+
+async def test_node_counts_as_served_again_after_it_has_rejected_a_connection(served):
+    served.node.close()
+    rejected = await served.listener.accept()
+    rejected.close()
+    await use_signer(served.listener)
+    assert served.chain.is_served
