@@ -31,7 +31,7 @@ class Mutant(NamedTuple):
     change: str
     source: str
     statement: str
-    """The statement of a function's body that contains the edit. Empty if the edit takes effect on import instead."""
+    """The innermost statement around the edit, with any body. Empty outside a function's body."""
 
 
 def mutants(source, scopes=()):
@@ -40,8 +40,9 @@ def mutants(source, scopes=()):
     functions = [node for node in ast.walk(tree) if isinstance(node, _FUNCTION)]
     statements = {}
     for function in functions:
-        for statement in function.body:
-            statements |= dict.fromkeys(ast.walk(statement), ast.unparse(statement))
+        for statement in ast.walk(function):  # Inner statements come later, and take precedence.
+            if isinstance(statement, ast.stmt) and statement is not function:
+                statements |= dict.fromkeys(ast.walk(statement), ast.unparse(statement))
     for scope, holder, key in _places(tree, ""):
         node = holder[key]
         for variant in _variants(node) if not scopes or scope in scopes else ():
