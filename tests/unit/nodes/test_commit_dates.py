@@ -48,11 +48,18 @@ def signed(times, height=9, set_hash=""):
         pytest.param([1, 1, 1, 90], [-HOUR, -HOUR, -HOUR, 1], 1, id="most clocks are behind, with little power"),
         pytest.param([1, 1, 1, 90], [0, 1, 2, None], 1, id="an absent validator has no weight"),
         pytest.param([1, 1], [0, HOUR, HOUR], 0, id="a signer is not in the set"),
+        pytest.param([1, 1], [HOUR, HOUR, 0], 0, id="the earliest signer is not in the set"),
         pytest.param(None, [HOUR, 0, HOUR], 0, id="the set is unavailable"),
     ],
 )
 def test_date_is_the_weighted_median_or_else_the_earliest_time(powers, times, expected):
     assert CommitDates(Node(powers)).read(signed(times)) == START + expected
+
+
+def test_signature_without_an_address_has_an_unknown_power():
+    header = signed([HOUR])
+    header.commit.signatures.append(CommitSignature(2, None, rfc3339(START)))
+    assert CommitDates(Node([1])).read(header) == START
 
 
 @given(st.lists(st.tuples(st.integers(1, 100), st.integers(0, HOUR)), min_size=1, max_size=12))

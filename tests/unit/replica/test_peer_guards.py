@@ -31,6 +31,9 @@ class Reports:
     def update(self, height):
         self._lone.handlers.received("node-1", WatermarkUpdate((self._claim(height, GuardPhase.ARMED),)))
 
+    def close_key(self):
+        self._lone.handlers.received("node-1", Status(3, "node-1", IDS, 0, (), ()))
+
     @property
     def heights(self):
         return [guard.claim.hrs.height for guard in self.chain.guards.peers.values()]
@@ -63,3 +66,8 @@ def test_changed_report_is_acted_on_at_the_next_heartbeat(reports):
     assert not reports.chain.tick(is_turn=False)
     reports.status(11)
     assert reports.chain.tick(is_turn=False)
+
+
+def test_guard_of_a_peer_that_has_closed_the_key_no_longer_counts(reports):
+    reports.close_key()
+    assert reports.heights == []

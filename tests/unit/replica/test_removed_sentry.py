@@ -117,6 +117,7 @@ async def test_late_response_from_a_removed_sentry_is_dropped(is_queued):
             nodes.start(RpcListener(deliver, deliver, lambda: True, deliver))
             nodes.ask(100 if is_queued else 50)
             assert is_asked.wait(within(2))  # This blocks the event loop, so nothing is delivered yet.
+            nodes.use([url])  # An earlier reload must not leave a second poller behind.
             nodes.use([])
             may_respond.set()
             await eventually(lambda: {*threading.enumerate()} <= others, within(2))

@@ -4,9 +4,10 @@ import pytest
 from msgspec.structs import replace
 
 from cmkms.core.guard.custody import Custody, Holder
-from cmkms.core.guard.initial_watermark import UNKNOWN
+from cmkms.core.guard.initial_watermark import UNKNOWN, InitialWatermark, WatermarkKind
 from cmkms.core.guard.roster_id import NO_ROSTER
-from cmkms.core.guard.status import ObservedGuard, with_custody
+from cmkms.core.guard.status import GuardPhase, ObservedGuard, with_custody
+from cmkms.core.votes.hrs import end_of
 from tests.unit.replica.served_replica import ServedReplica
 
 
@@ -19,8 +20,8 @@ async def served(tmp_path):
 def follows(served, custody, *, is_served=True, **changes):
     """Report a custody in the name of the roster's only member, and return True if the guard has it afterward."""
     chain = served.chain
-    claim = replace(chain.guards.claim, initial=with_custody(UNKNOWN, custody, announces_reclaim=False), **changes)
-    peer = ObservedGuard(chain.files.member_id, chain.files.identity, claim)
+    claim = replace(chain.guards.claim, initial=with_custody(UNKNOWN, custody, announces_reclaim=False))
+    peer = ObservedGuard(chain.files.member_id, chain.files.identity, replace(claim, **changes))
     chain.custody.follow(chain.roster, {"peer": peer}, is_served=is_served)
     return chain.custody.own == custody
 
@@ -67,8 +68,23 @@ async def test_reclaim_by_a_guard_outside_the_roster_is_ignored(served, changes)
 
 async def test_only_a_change_of_the_holder_is_logged(served):
     served.log.clear()
-    for counter in (1, 3):
+    for counter in (1, 3, 5):
         assert follows(served, Custody(counter, Holder.EXPORTED), is_served=False)
     served.chain.export_key()
     served.chain.reclaim_key()
-    assert served.log == ["the key was exported to another signer; signing has stopped", "the key was reclaimed"]
+    served.chain.export_key()
+    exported = "the key was exported to another signer; signing has stopped"
+    assert served.log == [exported, "the key was reclaimed", exported]
+
+
+async def test_earlier_releases_reclaim_counts_once_it_has_followed_the_export(served):
+    stopped = InitialWatermark(WatermarkKind.NEVER_SIGNED, end_of((1 << 61) - 1))
+    reclaimed = InitialWatermark(WatermarkKind.STATE, end_of(7), accepted_at=1)
+    served.chain.export_key()
+    followed = [follows(served, Custody(2), initial=report) for report in (reclaimed, stopped, reclaimed)]
+    assert followed == [False, False, True]
+
+
+async def test_disabled_guard_ignores_a_reclaim(served):
+    served.chain.guard.disable("the disk has failed")
+    assert not follows(served, Custody(2), phase=GuardPhase.ARMED)

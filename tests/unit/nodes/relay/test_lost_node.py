@@ -99,13 +99,14 @@ async def test_unfinished_connection_is_not_exported(listener, state):
 
 class TestSuccessor:
     @pytest.fixture(autouse=True)
-    async def successor(self, relays, monkeypatch):
-        monkeypatch.setattr("cmkms.nodes.relay.relay.FLUSH_SECONDS", 0)
+    async def successor(self, relays):
         return await relays.start()
 
     async def test_connections_stay_open_while_the_node_does(self, relays):
         await relays.first.hand_over()
         await relays.stop_first()
+        with pytest.raises(TimeoutError):
+            await relays.listener.accept(0.1)
         await request_vote(relays)
         assert "handed over to another relay" in relays.log
 
@@ -139,7 +140,8 @@ class TestSuccessor:
         await expect_closed(*relays.replicas)
         await asyncio.wait_for(handing_over, within(0.5))
 
-    async def test_pending_vote_is_answered_before_the_handover(self, relays):
+    async def test_pending_vote_is_answered_before_the_handover(self, relays, monkeypatch):
+        monkeypatch.setattr("cmkms.nodes.relay.relay.FLUSH_SECONDS", 0)
         await request_vote(relays)
         handing_over = asyncio.create_task(relays.first.hand_over())
         await asyncio.sleep(0.01)
@@ -154,10 +156,10 @@ class TestSuccessor:
         await relays.stop_first()
         await relays.node.ask(PingRequest())
         await relays.node.answer()
-        await eventually(lambda: not successor.monitor.problems(), within(1))
+        await eventually(lambda: successor._listener.is_open, within(1))
         await relays.start()
         await successor.hand_over()
-        await request_vote(relays)
+        assert relays.log.count("handed over to another relay") == 2
 
     async def test_successor_that_inherits_nothing_dials_the_node(self, relays):
         await relays.stop_first()
