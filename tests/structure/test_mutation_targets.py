@@ -16,7 +16,7 @@ PACKAGE = ROOT / "cmkms"
 TARGETS = tomllib.loads((ROOT / "tests/mutants/targets.toml").read_text())["target"]
 DEFINITION = ast.FunctionDef | ast.AsyncFunctionDef | ast.ClassDef
 
-VERIFIER_QUERIES = {"case", "height_of", "report"}
+VERIFIER_QUERIES = {"report"}
 """Every other method of the verifier counts as a mutation, so that a new one is covered from the start."""
 VERIFIER_UPDATES = {name for name, value in vars(GuardVerifier).items() if callable(value)} - VERIFIER_QUERIES
 GUARD_UPDATES = {"adopt_custody", "load_liveness", "mark_exported", "raise_to", "transfer_custody"}
@@ -113,7 +113,7 @@ def test_guard_has_the_methods_that_are_searched_for():
         ("later(key.guard.verifier.check_clocks)", True),
         ("anything().raise_to(hrs, None)", True),
         ("guards.local.tick(is_served=True)", True),
-        ("return guard.verifier.awaits_block", False),
+        ("return guard.verifier.report()", False),
         ("sock.bind(address)", False),
     ],
 )

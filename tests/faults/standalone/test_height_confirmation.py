@@ -2,6 +2,7 @@
 
 import asyncio
 import re
+import time
 from contextlib import suppress
 
 import pytest
@@ -37,6 +38,12 @@ async def stop_at_the_halt(replica, node, url, *, reboots=True):
         (FOLDER / f"cmkms-{file_id}").unlink()
 
 
+async def keep_asking(node):
+    while True:
+        with suppress(NodeSideError):
+            return await signs(node, vote(HEIGHT))
+
+
 def has_heard_sentry(chain):
     return "confirmation-needed" in chain["warnings"] and "last block" in str(chain["proof"]["endpoints"])
 
@@ -48,6 +55,17 @@ async def test_upgrade_during_a_halt_needs_no_operator(replica, node, halted, tm
     await replica.start()
     assert (await replica.chain_status())["guard"]["verification"]["trust"] == "intact"
     assert await signs(node, vote(HEIGHT))
+
+
+async def test_only_validator_needs_no_operator_although_identifying_its_node_is_slow(replica, node):
+    def is_own():
+        time.sleep(0.3)  # Sixteen such replies outlast the wait for a sentry.
+        return True
+
+    with sentry([], has_time=True, is_own=is_own) as url:
+        await stop_at_the_halt(replica, node, url)
+        await replica.start()
+        assert await keep_asking(node)
 
 
 async def test_commands_warn_before_the_first_vote_and_keep_their_exit_codes(replica, node, halted):
@@ -92,13 +110,7 @@ async def test_prompt_after_a_restore_shows_the_lost_vote_and_does_not_call_conf
 async def test_confirmation_reports_the_signature_of_a_node_that_is_still_asking(replica, node, halted):
     await stop_at_the_halt(replica, node, halted[0])
     await replica.start()
-
-    async def keep_asking():
-        while True:
-            with suppress(NodeSideError):
-                return await signs(node, vote(HEIGHT))
-
-    asking = asyncio.create_task(keep_asking())
+    asking = asyncio.create_task(keep_asking(node))
     await replica.wait_for_status(lambda chain: not chain["can_sign"])
     confirmed = await replica.invoke(*CONFIRM, "--confirm", CHAIN)
     assert (await asking, "The prevote at height 9 is signed" in confirmed.stdout) == (True, True)

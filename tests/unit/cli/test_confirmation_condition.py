@@ -18,6 +18,7 @@ def test_prompt_states_the_condition_and_warns_of_any_unknown_vote(reason, shown
     prompt = " ".join(condition(ProofEvidence(guards, {}, shown), 9))
     assert f"Confirm only if {CONDITION}." in prompt
     assert "safe" not in prompt
+    assert "only votes that the guards have not recorded. Examples are" in prompt
     assert shown in prompt
     assert ("WARNING" in prompt) is (bool(shown) or reason is ProofReason.UNKNOWN_VOTE)
 

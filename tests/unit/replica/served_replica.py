@@ -95,7 +95,7 @@ class ServedReplica(IsolatedReplica):
 
     @property
     def verification(self):
-        return guard_status(self.chain.guard).verification
+        return guard_status(self.chain.guard, self.chain.filters).verification
 
     @property
     def is_verified(self):

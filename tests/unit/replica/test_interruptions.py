@@ -105,7 +105,7 @@ async def test_relay_reports_of_a_new_block_reach_the_guard(served):
         report = pack(ChainObservation(CHAIN, newest + 1, newest, served.clock.now))
         await relay.write(delimit(encode_request(PingRequest("node-0", report))))
         await relay.answer()
-        awaits_block.append(served.chain.guard.verifier.awaits_block)
+        awaits_block.append(served.chain.filters.awaits_block)
     assert awaits_block == [True, False]
 
 
@@ -115,13 +115,13 @@ async def test_idle_guard_finds_its_node_again_within_a_second(served):
         served.node = await use_signer(served.listener)
         for _ in range(5):
             served.periodic.heartbeat()
-        assert served.chain.guard.verifier.awaits_block
+        assert served.chain.filters.awaits_block
 
 
 async def test_wait_for_a_new_block_does_not_start_without_a_node(served):
     await served.reload(validator_addrs=())
     served.chain.step()
-    assert not served.chain.guard.verifier.awaits_block
+    assert not served.chain.filters.awaits_block
 
 
 class TestSharedLink:

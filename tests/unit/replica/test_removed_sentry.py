@@ -44,7 +44,7 @@ def show_new_block(served):
     for newest in (7, 8):
         served.clock.advance(0.5)
         show(served, ChainObservation(CHAIN, newest + 1, newest, served.clock.now))
-    assert not served.chain.guard.verifier.awaits_block
+    assert not served.chain.filters.awaits_block
 
 
 async def test_new_block_from_a_removed_sentry_is_no_proof(served):
@@ -58,7 +58,7 @@ async def test_new_block_is_forgotten_when_rpc_is_emptied(served):
     require_proof(served)
     show_new_block(served)
     await served.reload(rpc=())
-    assert served.chain.guard.verifier.awaits_block
+    assert served.chain.filters.awaits_block
 
 
 async def test_new_block_is_no_proof_once_only_the_path_of_the_url_has_changed(served, url):
