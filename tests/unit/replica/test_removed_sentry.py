@@ -89,9 +89,9 @@ async def test_sentry_is_not_mistaken_for_the_own_node_that_it_replaced(served, 
 
 @pytest.mark.parametrize(("path", "is_accepted"), [("", True), ("/other", False)])
 async def test_voting_power_counts_only_while_its_sentry_is_listed(served, url, path, is_accepted):
-    show(served, ChainObservation(CHAIN, 2, 1, needs_key=True))
-    await served.reload(rpc=(url + path,))
     require_proof(served)
+    show(served, ChainObservation(CHAIN, 9, 8, needs_key=True))
+    await served.reload(rpc=(url + path,))
     show(served, VoteObservation((9, 0)))
     assert served.accepts(9) is is_accepted
 

@@ -96,6 +96,12 @@ class TestTransitions:
         scene.record = replace(scene.record, is_unproven=True)
         assert scene.ask_patiently() == "no-proof"
 
+    def test_reset_leaves_a_doubt_even_if_the_only_one_was_another_signer(self):
+        assert verified().then(SignedElsewhere(), WatermarkLowered()).kind is MAYBE_RESTORED
+
+    def test_marker_is_cleared_as_soon_as_a_doubt_arises(self):
+        assert verified().then(StartingPointAdopted()).marker.sequence is None
+
     def test_marker_vouches_only_while_the_guard_has_lost_nothing(self):
         scene = verified()
         assert scene.then(NodeLost()).marker.sequence == scene.record.sequence
@@ -110,7 +116,7 @@ class TestTransitions:
 
     def test_idle_guard_renews_its_marker_every_second_and_when_it_closes(self):
         scene = Scene(INTACT, has_node=False)
-        assert scene.wait(600.75).marker.at == scene.now - 0.75
+        assert scene.wait(601.75).marker.at == scene.now - 0.75
         scene.verifier.close()
         assert scene.marker.at == scene.now
 
@@ -211,6 +217,11 @@ class TestOtherGuards:
         assert scene.peer("c", ASKED, self.ONE).check() == Watermark(ASKED, self.ONE)
         scene.last_issued = self.ONE
         assert scene.tick().raised == Watermark(ASKED, self.ONE)
+
+    def test_guard_adopts_no_bytes_but_those_that_they_hold(self):
+        scene = Scene(MAYBE_RESTORED).peer("b", ASKED, self.OTHER).peer("c", ASKED, self.OTHER)
+        scene.last_issued = self.ONE
+        assert scene.check().because is RefusedBecause.NOT_READY
 
     def test_unknown_vote_is_blocked_only_once_a_later_one_is_requested(self):
         scene = Scene(MAYBE_RESTORED).peer("b", ASKED, self.OTHER).peer("c", LAST)

@@ -1,0 +1,103 @@
+"""When an import requires a reclaim, and when a single report of that reclaim is enough."""
+
+import pytest
+from msgspec.structs import replace
+
+from cmkms.core.guard.custody import Custody, Holder
+from cmkms.core.guard.roster import IN_SHARES, Watermark
+from cmkms.core.guard.status import GuardPhase, GuardStatus, encode_verification, with_custody
+from cmkms.replica.chain.imported_vote import ImportedVote, reports_needed
+from tests.support.guard_records import CHAIN, KEY_HASH, hrs, record
+from tests.support.voters import first
+
+BEFORE, IMPORTED, AFTER = hrs(3, 0, 3), hrs(5, 0, 3), hrs(6, 0, 3)
+OWN = Custody(2)
+PROVEN = replace(record(IMPORTED), custody=OWN, sign_bytes=None)
+UNPROVEN = PROVEN.unproven()
+FOUR_OF_FIVE = replace(first("abcde", 4), epoch=IN_SHARES)
+
+
+class StoredGuard:
+    record = UNPROVEN
+
+    def adopt_custody(self, custody):
+        self.record = replace(self.record, custody=custody)
+
+
+def peer(at=BEFORE, counter=2, holder=Holder.OURS, *, is_sure=True):
+    trust = encode_verification(sure_since=1 if is_sure else None)
+    initial = with_custody(trust, Custody(counter, holder), announces_reclaim=False)
+    return GuardStatus(CHAIN, KEY_HASH, GuardPhase.ARMED, hrs=at, initial=initial)
+
+
+def from_file():
+    imported = ImportedVote(None)
+    imported.note(Watermark(IMPORTED))
+    return imported
+
+
+def needs_reclaim(imported, *peers, own=UNPROVEN):
+    imported.compare(own, peers)
+    return imported.needs_reclaim
+
+
+@pytest.mark.parametrize(
+    ("other", "with_file", "after_restart"),
+    [
+        pytest.param(peer(), True, True, id="behind"),
+        pytest.param(peer(counter=3), True, True, id="behind, after a reclaim that we missed"),
+        pytest.param(peer(counter=0), False, False, id="about to follow a reclaim"),
+        pytest.param(peer(IMPORTED), True, False, id="level, without the doubt"),
+        pytest.param(peer(IMPORTED, is_sure=False), False, False, id="level, with a doubt"),
+        pytest.param(peer(AFTER), False, False, id="ahead"),
+    ],
+)
+def test_reclaim_is_needed_for_a_peer_that_has_not_learned_of_the_import(other, with_file, after_restart):
+    assert needs_reclaim(from_file(), other) is with_file
+    assert needs_reclaim(ImportedVote(UNPROVEN), other) is after_restart
+
+
+def test_guard_that_becomes_unproven_without_an_import_reclaims_nothing():
+    imported = ImportedVote(PROVEN)
+    assert (imported.is_open, needs_reclaim(imported, peer())) == (False, False)
+
+
+def test_need_outlasts_the_peers_catch_up_but_not_the_doubt():
+    imported = ImportedVote(UNPROVEN)
+    assert needs_reclaim(imported, peer())
+    assert needs_reclaim(imported, peer(IMPORTED))
+    assert not needs_reclaim(imported, peer(), own=PROVEN)
+
+
+def test_each_import_causes_one_reclaim_above_every_counter():
+    imported, guard = from_file(), StoredGuard()
+    assert imported.reclaim(guard, FOUR_OF_FIVE, [peer(counter=0), peer(), peer(counter=7)])
+    assert guard.record.custody == Custody(8)
+    imported.note(Watermark(IMPORTED))
+    assert not needs_reclaim(imported, peer())
+    imported.note(Watermark(AFTER))
+    assert needs_reclaim(imported, peer())
+
+
+@pytest.mark.parametrize(
+    ("own", "peers"),
+    [
+        pytest.param(OWN, [peer()] * 2, id="no quorum"),
+        pytest.param(OWN, [*[peer()] * 3, peer(holder=Holder.EXPORTED)], id="a peer has stopped"),
+        pytest.param(Custody(2, Holder.TAKEN), [peer()] * 4, id="this guard has stopped"),
+    ],
+)
+def test_import_never_resumes_a_key_that_may_have_been_exported(own, peers):
+    guard = StoredGuard()
+    guard.adopt_custody(own)
+    assert (from_file().reclaim(guard, FOUR_OF_FIVE, peers), guard.record.custody) == (False, own)
+    assert reports_needed(own, FOUR_OF_FIVE, peers, has_state_file=True) == 2
+
+
+@pytest.mark.parametrize(
+    ("counters", "expected"), [((2, 2, 2, 3), 1), ((2, 2, 3), 2), ((2, 2, 2, 4), 2), ((0, 2, 2, 3), 2)]
+)
+def test_one_report_is_enough_if_any_export_would_win_or_the_home_has_the_file(counters, expected):
+    peers = [peer(counter=counter) for counter in counters]
+    assert reports_needed(OWN, FOUR_OF_FIVE, peers, has_state_file=False) == expected
+    assert reports_needed(OWN, FOUR_OF_FIVE, peers, has_state_file=True) == 1
