@@ -26,6 +26,7 @@ from cmkms.replica.home.guard_recovery import (
     plan_replacement,
     replace_guard,
 )
+from cmkms.replica.home.offline_host import OFFLINE
 from tests.faults.guard.homes import DISK, OTHER, STORED, accept, exported, started, state_file
 from tests.support.guard_homes import roster_in
 from tests.support.guard_records import (
@@ -143,17 +144,16 @@ class TestExport:
 
 
 class TestAllowHeight:
-    def test_raises_ceiling_and_keeps_watermark(self, files):
+    def test_raises_ceiling_and_keeps_watermark(self, files, monkeypatch):
         far = precommit(50_000_000)
         assert accept(files, far) == [Refused(RefusedBecause.CEILING, "height 50000000 is too far ahead of 50")]
         assert allow_height(files, DISK, 50_000_000) == 50_000_000
         # The stored limit would survive a restore, so it does not confirm that any height is unsigned.
-        repeated, skipped, accepted = accept(files, STORED, precommit(49_999_999), far)
-        assert (repeated, skipped.hrs.height, accepted) == (
-            Accepted(advances=False),
-            49_999_999,
-            Accepted(advances=True),
-        )
+        with monkeypatch.context() as patch:
+            patch.setattr(OFFLINE, "node_names", ["sentry"])
+            repeated, held = accept(files, STORED, far)
+        assert (repeated, held.because) == (Accepted(advances=False), RefusedBecause.NOT_READY)
+        assert accept(files, far) == [Accepted(advances=True)]
 
 
 class TestInspect:

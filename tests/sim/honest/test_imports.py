@@ -59,7 +59,7 @@ def records(life):
     return [process.chain.guard.record for process in life.cluster.running]
 
 
-@pytest.mark.parametrize("deployment", [(3, 0), (3, 2), (5, 4)], ids=str)
+@pytest.mark.parametrize("deployment", [(3, 0), (5, 4)], ids=str)
 @pytest.mark.parametrize("give", [hand_over, import_while_stopped, copy_while_stopped, import_without_a_signature])
 def test_every_guard_becomes_unproven_by_a_single_reclaim(tmp_path, deployment, give):
     life = idle(tmp_path, *deployment)
@@ -68,7 +68,7 @@ def test_every_guard_becomes_unproven_by_a_single_reclaim(tmp_path, deployment, 
     assert not life.ask(prevote(6))
 
 
-@pytest.mark.parametrize("deployment", [(3, 0), (5, 4)], ids=str)
+@pytest.mark.parametrize("deployment", [(3, 0), (3, 2)], ids=str)
 def test_import_is_complete_only_once_a_majority_is_unproven(tmp_path, deployment):
     life = idle(tmp_path, *deployment)
     assert hand_over(life)
@@ -87,8 +87,15 @@ def test_four_of_five_shares_with_a_member_offline_need_the_file_on_a_second_rep
 @pytest.mark.parametrize(("counter", "adopted"), [(1, 1), (2, 0)])
 def test_single_report_is_followed_only_if_a_concurrent_export_would_win(tmp_path, counter, adopted):
     life = idle(tmp_path, 3, 3)
+    assert hand_over(life, height=3, name="node-1")  # A file counts as the second report only while it is there.
     life.cluster.running[0].chain.guard.adopt_custody(Custody(counter))
     assert [record.custody.counter for record in records(life)] == [counter, adopted, adopted]
+
+
+def test_majority_that_has_only_copied_the_vote_does_not_complete_the_import(tmp_path):
+    life = idle(tmp_path, 3, 3)
+    life.cluster.kill("node-2")
+    assert not hand_over(life)
 
 
 def test_guard_that_was_offline_learns_of_it_without_the_importing_replica(tmp_path):

@@ -3,12 +3,12 @@
 import pytest
 
 from cmkms.core.guard.custody import Custody, Holder
-from cmkms.core.votes.hrs import HRS, Step
+from cmkms.core.votes.hrs import HRS, Step, chain_and_hrs_of
 from cmkms.core.votes.signbytes import vote_sign_bytes
-from cmkms.keys.state_file import SignState
+from cmkms.keys.state_file import SignState, render_state
 from cmkms.monitoring.on_chain import OnChain
 from cmkms.replica.chain.on_chain_signatures import SETTLED_SECONDS
-from tests.support.votes import CHAIN, KEY, precommit
+from tests.support.votes import BLOCK_B, CHAIN, KEY, precommit, prevote
 from tests.unit.replica.served_replica import ServedReplica
 
 SOURCES = {
@@ -48,12 +48,36 @@ async def test_older_precommit_does_not_lower_an_unproven_guard(served):
     assert served.chain.guard.record.hrs.height == 5
 
 
-async def test_signature_by_the_cluster_raises_the_guard_without_an_interruption(served):
-    hrs, sign_bytes = HRS(5, 0, Step.PRECOMMIT), vote_sign_bytes(CHAIN, precommit(5).vote)
-    issued = SignState(hrs, sign_bytes=sign_bytes, signature=KEY.sign(sign_bytes), roster_number=1)
+def signed(vote, roster_number=1):
+    sign_bytes = vote_sign_bytes(CHAIN, vote.vote)
+    return SignState(chain_and_hrs_of(sign_bytes)[1], sign_bytes, KEY.sign(sign_bytes), roster_number)
+
+
+def learn(served, issued):
     served.chain.signatures.learn(issued)
     served.chain.step()
-    assert (served.chain.guard.record.hrs, served.is_verified) == (hrs, True)
+    return served.chain.guard.record
+
+
+async def test_signature_by_the_cluster_raises_the_guard_without_an_interruption(served):
+    issued = signed(precommit(5))
+    assert (learn(served, issued).hrs, served.is_verified) == (issued.hrs, True)
+
+
+async def test_signature_for_another_block_blocks_the_vote_that_the_guard_holds(served):
+    assert learn(served, signed(prevote(1, block=BLOCK_B))).sign_bytes is None
+
+
+async def test_signature_from_another_roster_does_not_raise_the_guard(served):
+    assert learn(served, signed(precommit(5), roster_number=0)).hrs.height == 1
+
+
+@pytest.mark.parametrize("state", [signed(precommit(2)), SignState(HRS(5, 0, Step.PRECOMMIT))], ids=["old", "unsigned"])
+async def test_state_file_is_passed_on_only_if_it_has_the_signature_at_the_watermark(served, state):
+    served.chain.guard.raise_to(HRS(5, 0, Step.PRECOMMIT), None)
+    served.chain.files.state_file.write_bytes(render_state(state))
+    served.chain.step()
+    assert (served.chain.signatures.last, served.chain.files.state_file.exists()) == (None, False)
 
 
 async def test_precommits_after_an_export_are_no_takeover(served):
