@@ -16,9 +16,9 @@ from tests.sim.cluster.shorthands import are_signed, restart, signed_up_to, stop
 from tests.support.votes import CHAIN, prevote
 
 FIRST, SECOND = "node-0", "node-1"
-CACHES = {"_claim", "_elected"}
+CACHES = {"_claim", "_claim_inputs", "_elected_hash", "_elected_cached_for"}
 """Attributes of the guard that only memoize a value derived from its record."""
-OWNERS = ("cmkms.replica.chain", "cmkms.replica.membership", "cmkms.core")
+OWNERS = ("cmkms.replica.chain", "cmkms.replica.filters", "cmkms.replica.membership", "cmkms.core")
 """The packages whose objects make up a chain's state."""
 
 
