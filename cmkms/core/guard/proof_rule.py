@@ -18,14 +18,18 @@ def may_accept(trust: Trust, height: int, endpoints: Collection[str]) -> bool:
         return True
     if trust.is_confirmed(height):
         return True
-    if trust.watch.covers(height):
-        return True
-    # A reconnection of the node loses no votes, but it lets another signer cast more.
-    if not trust.had_other_signer and trust.earlier_watch.covers(height):
+    if has_new_block(trust, height):
         return True
     # The only exception, `no-new-block`: no endpoint can show a new block until this vote is signed.
     stalled = {name for name, node in trust.nodes if _stalls_without_vote(node, height)}
     return stalled.issuperset(endpoints)
+
+
+def has_new_block(trust: Trust, height: int) -> bool:
+    """Return True if a new block ends the guard's doubts at `height`."""
+    # A reconnection of the node loses no votes, but it lets another signer cast more.
+    is_covered_earlier = not trust.had_other_signer and trust.earlier_watch.covers(height)
+    return trust.watch.covers(height) or is_covered_earlier
 
 
 def _stalls_without_vote(node: ChainObservation, height: int) -> bool:

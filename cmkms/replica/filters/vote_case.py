@@ -7,7 +7,7 @@ from typing import Final
 from msgspec import Struct
 
 from cmkms.core.guard.observation import ByNode, ChainObservation
-from cmkms.core.guard.proof_rule import may_accept
+from cmkms.core.guard.proof_rule import has_new_block, may_accept
 from cmkms.core.guard.trust import Trust
 from cmkms.core.votes.hrs import HRS, NEVER
 from cmkms.replica.filters.inquiry import Inquiry
@@ -33,13 +33,6 @@ class LocalKnowledge(Struct, frozen=True):
     reached: HRS | None
     reset: WatermarkReset | None
     is_freshly_reset: bool
-
-
-def has_new_block(trust: Trust, height: int) -> bool:
-    """Return True if a new block ends the guard's doubts at `height`."""
-    if trust.watch.covers(height):
-        return True
-    return not trust.had_other_signer and trust.earlier_watch.covers(height)
 
 
 class Case:

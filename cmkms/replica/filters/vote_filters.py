@@ -16,6 +16,7 @@ from msgspec.structs import replace
 from cmkms.core.guard.host import Objection
 from cmkms.core.guard.observation import ByNode, ChainObservation, VoteObservation, with_node
 from cmkms.core.guard.peer_recovery import intact_reports
+from cmkms.core.guard.proof_rule import has_new_block
 from cmkms.core.guard.record_format import GuardRecord
 from cmkms.core.guard.roster import Roster, Watermark
 from cmkms.core.guard.status import ObservedGuard
@@ -34,7 +35,7 @@ from cmkms.core.votes.hrs import HRS, MAX_HEIGHT
 from cmkms.replica.filters.inquiry import Inquiry
 from cmkms.replica.filters.rules import AWAITING_SENTRY, LAST_RESORT, PATIENCE_SECONDS, judge
 from cmkms.replica.filters.verdict import Outcome, TrustState, Verdict
-from cmkms.replica.filters.vote_case import Case, LocalKnowledge, has_new_block
+from cmkms.replica.filters.vote_case import Case, LocalKnowledge
 from cmkms.replica.filters.watermark_reset import WatermarkReset
 
 _MAX_REQUESTED: Final = 64
