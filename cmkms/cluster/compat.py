@@ -8,7 +8,7 @@ from __future__ import annotations
 from collections.abc import Iterable, Mapping
 from typing import Protocol
 
-from cmkms.cluster.peers.messages import KeyTable, NodeInfo, Status
+from cmkms.cluster.peers.messages import KeyTable, NodeInfo, ProofReport, Status
 from cmkms.common.reports import NodeSeen
 from cmkms.core.guard.custody import Custody, Holder
 from cmkms.core.guard.status import GuardStatus
@@ -20,6 +20,7 @@ class PeerReports(Protocol):
 
     status: Status | None
     node_info: NodeInfo | None
+    proof_report: ProofReport | None
 
     @property
     def key_tables(self) -> Mapping[ChainId, KeyTable]: ...
@@ -38,6 +39,11 @@ def serves_unknown_nodes(peer: PeerReports) -> bool:
 def exchanges_keys(peer: PeerReports) -> bool:
     """Return True if a peer supports key tables for key rotation, which it announces right after connecting."""
     return bool(peer.key_tables)
+
+
+def may_lack_custody_counter(peer: PeerReports) -> bool:
+    """Return True if a peer has sent its status without the proof report that later releases send ahead of it."""
+    return peer.status is not None and peer.proof_report is None
 
 
 class UncountedCustody:

@@ -7,7 +7,7 @@ The peer protocol has no fields for verification and custody. An active guard no
 it reports both in `GuardStatus.initial`, in a form that older releases can read:
 
     The guard                        kind            hrs
-    has lost no votes                STATE           the end of the height from which it has missed nothing
+    has lost no votes                STATE           the end of height 1 (older releases report a later height)
     is skipping a height             NEVER_SIGNED    the end of that height
     is waiting for proof             NEVER_SIGNED    round 0 of the height that an operator would have to confirm
     has a key that is not ours       NEVER_SIGNED    the end of `_NOT_OURS_HEIGHT`
@@ -169,19 +169,20 @@ class GuardStatus(Struct, frozen=True):
 
 
 def encode_verification(
-    *, sure_since: int | None = None, skipped: int | None = None, withheld: int | None = None
+    *, is_sure: bool = False, skipped: int | None = None, withheld: int | None = None
 ) -> InitialWatermark:
     """Encode an active guard's verification status as `GuardStatus.initial`, in a form that older releases can read.
 
     Args:
-        sure_since: The height from which the guard has missed nothing, or None if it may have lost votes.
+        is_sure: Whether the guard has no doubt.
         skipped: The last height that an unverified guard skipped, or None.
         withheld: The height that an operator would have to confirm, or None. Older releases read it as skipped.
     """
     if withheld:
         return InitialWatermark(WatermarkKind.NEVER_SIGNED, HRS(withheld, 0, Step.PRECOMMIT))
-    if sure_since:
-        return InitialWatermark(WatermarkKind.STATE, end_of(sure_since))
+    if is_sure:
+        # Older releases expect the height from which the guard has missed nothing.
+        return InitialWatermark(WatermarkKind.STATE, end_of(1))
     if skipped:
         return InitialWatermark(WatermarkKind.NEVER_SIGNED, end_of(skipped))
     return UNKNOWN

@@ -49,8 +49,7 @@ _REPORT_SECONDS: Final = 3.0
 _RENEW_SECONDS: Final = 1.0
 """How often an idle guard renews its liveness marker."""
 _NO_PROOF: Final = Refused(RefusedBecause.NOT_READY, "waiting for proof that this key has not signed at this height")
-_INTACT: Final = encode_verification(sure_since=1)
-"""The report of a guard without any doubt. Earlier releases expect a height, but any up to the watermark will do."""
+_INTACT: Final = encode_verification(is_sure=True)
 
 
 class GuardClocks(Struct, frozen=True):

@@ -23,7 +23,6 @@ class ImportedVote:
 
     def __init__(self, record: GuardRecord | None) -> None:
         self._vote: Watermark | None = None
-        self._is_from_file = False
         self.is_open = False
         """Whether a peer that lacks the vote would have to be told."""
         self.needs_reclaim = False
@@ -35,7 +34,6 @@ class ImportedVote:
 
     def note(self, vote: Watermark) -> None:
         """Take note of the vote in a state file. Call this before the peers can learn its signature."""
-        self._is_from_file = True
         if vote != self._vote:
             self._vote = vote
             self.is_open = True
@@ -49,8 +47,8 @@ class ImportedVote:
         for peer in peers:
             has_reclaim_coming = (peer.custody or NEVER_TRANSFERRED) < record.custody
             lacks_vote = not peer.knows(self._vote.hrs, self._vote.sign_bytes)
-            # A crash can come between passing on the signature and the reclaim. The file is then still in the home.
-            lacks_doubt = self._is_from_file and peer.is_sure and peer.hrs == self._vote.hrs
+            # A restart can come between passing on the signature and the reclaim.
+            lacks_doubt = peer.is_sure and peer.hrs == self._vote.hrs
             if (lacks_vote or lacks_doubt) and not has_reclaim_coming:
                 self.needs_reclaim = True
 

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from collections.abc import Mapping
 
-from cmkms.cluster.compat import UncountedCustody
+from cmkms.cluster.compat import UncountedCustody, may_lack_custody_counter
 from cmkms.core.errors import DiskError, OperatorError
 from cmkms.core.guard.custody import NEVER_TRANSFERRED, Custody, Holder, next_custody
 from cmkms.core.guard.roster import Roster, Watermark
@@ -168,15 +168,15 @@ class KeyCustody:
     def share_import(self, roster: Roster) -> bool:
         """Reclaim the key if an import requires it, and return True if so. Raises `DiskError` if the write fails."""
         self.compare_import()
-        return self._imported.needs_reclaim and self._imported.reclaim(
-            self._guards.local, roster, self._claims.values()
-        )
+        if not self._imported.needs_reclaim:
+            return False
+        return self._imported.reclaim(self._guards.local, roster, self._claims.values())
 
     def has_followed(self, guard: ObservedGuard) -> bool:
         """Return True unless a member's guard can be expected to adopt the local guard's custody, and has not yet."""
         peer = self._guards.others.get(guard.member_id)
-        if peer is not None and peer.proof_report is None:
-            return True  # Its release is too old to send that report, and may have no custody counter either.
+        if peer is not None and may_lack_custody_counter(peer):
+            return True
         return (guard.claim.custody or NEVER_TRANSFERRED) >= self.own
 
     # -------------------------------------------------------------------------------------------------------- reporting

@@ -10,11 +10,14 @@ from msgspec.structs import replace
 from cmkms.core.guard.custody import NEVER_TRANSFERRED, Custody
 from cmkms.core.guard.disk_operations import Disk
 from cmkms.core.votes.hrs import HRS, Step, end_of
+from cmkms.core.votes.signbytes import vote_sign_bytes
+from cmkms.keys.state_file import SignState, render_state
 from cmkms.replica.home.guard_recovery import import_state
 from tests.sim.cluster.operators import change, copy_state, home_alone, renew_guard, write_state
+from tests.sim.cluster.rotation import NEXT, RotationCluster
 from tests.sim.cluster.shorthands import restart, stop_node
 from tests.sim.honest.shorthands import do, signing
-from tests.support.votes import prevote
+from tests.support.votes import CHAIN, prevote
 
 
 def idle(folder, *deployment):
@@ -117,13 +120,37 @@ def test_restart_between_passing_on_the_signature_and_the_reclaim_loses_nothing(
     assert all(record.is_unproven for record in records(life))
 
 
-def test_restart_of_one_unproven_guard_that_is_level_with_the_others_leaves_them_intact(tmp_path):
-    life = idle(tmp_path)
-    for process in life.cluster.running:
-        process.chain.guard.raise_to(end_of(3), None, elsewhere=process is life.cluster.running[0])
+def test_restart_while_an_offline_import_waits_for_a_quorum_loses_nothing(tmp_path):
+    life = idle(tmp_path, 5, 4)
+    life.cluster.kill("node-3", "node-4")
+    import_while_stopped(life)
+    assert {(record.hrs.height, record.custody) for record in records(life)} == {(5, NEVER_TRANSFERRED)}
     life.cluster.kill("node-0")
+    life.cluster.start("node-3", "node-4")
+    assert {record.hrs.height for record in records(life)} == {5}
+    life.cluster.start("node-0")
+    assert all(record.is_unproven for record in records(life))
+
+
+def test_restart_of_an_unproven_guard_that_the_others_have_passed_leaves_them_intact(tmp_path):
+    life = signing(tmp_path)
+    life.cluster.running[0].chain.guard.raise_to(end_of(3), None, elsewhere=True)
+    life.cluster.kill("node-0")
+    assert life.block()
     life.cluster.start("node-0")
     assert [record.is_unproven for record in records(life)] == [True, False, False]
+
+
+def test_import_for_a_rotated_key_leaves_the_other_key_intact(tmp_path):
+    site = RotationCluster(tmp_path)
+    site.rotate("node-0")
+    rotated = site.cluster.running[0].replica.chains[NEXT]
+    vote = vote_sign_bytes(CHAIN, prevote(20).vote)
+    state = SignState(HRS(20, 0, Step.PREVOTE), vote, rotated.key.sign(vote))
+    rotated.files.state_file.write_bytes(render_state(state))
+    site.cluster.run(4)
+    for process in site.cluster.running:
+        assert [key for key, chain in process.replica.chains.items() if chain.guard.record.is_unproven] == [NEXT]
 
 
 def test_second_import_is_followed_after_even_the_briefest_disconnection(tmp_path):
@@ -190,3 +217,22 @@ def test_file_that_the_cluster_has_passed_interrupts_nothing(tmp_path):
     life = idle(tmp_path)
     assert hand_over(life, height=2)
     assert {(record.is_unproven, record.custody) for record in records(life)} == {(False, NEVER_TRANSFERRED)}
+
+
+def test_disabled_guard_does_not_count_toward_the_majority_that_knows_the_file(tmp_path):
+    life = idle(tmp_path)
+    life.cluster.kill("node-2")
+    life.cluster.process("node-1").chain.guard.disable("the disk has failed")
+    life.cluster.run(3)
+    assert not hand_over(life, height=2)
+
+
+def test_peer_is_excused_from_the_reclaim_only_once_it_is_known_to_run_an_earlier_release(tmp_path):
+    chain = idle(tmp_path).cluster.running[0].chain
+    chain.guard.adopt_custody(Custody(1))
+    peer, guard = chain.guards.others.get("node-1"), chain.guards.peers["node-1"]
+    assert not chain.custody.has_followed(guard)
+    peer.proof_report = None
+    assert chain.custody.has_followed(guard)
+    peer.status = None  # It has only just connected.
+    assert not chain.custody.has_followed(guard)

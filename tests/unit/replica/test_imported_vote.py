@@ -25,7 +25,7 @@ class StoredGuard:
 
 
 def peer(at=BEFORE, counter=2, holder=Holder.OURS, *, is_sure=True):
-    trust = encode_verification(sure_since=1 if is_sure else None)
+    trust = encode_verification(is_sure=is_sure)
     initial = with_custody(trust, Custody(counter, holder), announces_reclaim=False)
     return GuardStatus(CHAIN, KEY_HASH, GuardPhase.ARMED, hrs=at, initial=initial)
 
@@ -42,19 +42,19 @@ def needs_reclaim(imported, *peers, own=UNPROVEN):
 
 
 @pytest.mark.parametrize(
-    ("other", "with_file", "after_restart"),
+    ("other", "expected"),
     [
-        pytest.param(peer(), True, True, id="behind"),
-        pytest.param(peer(counter=3), True, True, id="behind, after a reclaim that we missed"),
-        pytest.param(peer(counter=0), False, False, id="about to follow a reclaim"),
-        pytest.param(peer(IMPORTED), True, False, id="level, without the doubt"),
-        pytest.param(peer(IMPORTED, is_sure=False), False, False, id="level, with a doubt"),
-        pytest.param(peer(AFTER), False, False, id="ahead"),
+        pytest.param(peer(), True, id="behind"),
+        pytest.param(peer(counter=3), True, id="behind, after a reclaim that we missed"),
+        pytest.param(peer(counter=0), False, id="about to follow a reclaim"),
+        pytest.param(peer(IMPORTED), True, id="level, without the doubt"),
+        pytest.param(peer(IMPORTED, is_sure=False), False, id="level, with a doubt"),
+        pytest.param(peer(AFTER), False, id="ahead"),
     ],
 )
-def test_reclaim_is_needed_for_a_peer_that_has_not_learned_of_the_import(other, with_file, after_restart):
-    assert needs_reclaim(from_file(), other) is with_file
-    assert needs_reclaim(ImportedVote(UNPROVEN), other) is after_restart
+def test_reclaim_is_needed_for_a_peer_that_has_not_learned_of_the_import(other, expected):
+    assert needs_reclaim(from_file(), other) is expected
+    assert needs_reclaim(ImportedVote(UNPROVEN), other) is expected
 
 
 def test_guard_that_becomes_unproven_without_an_import_reclaims_nothing():
@@ -65,7 +65,7 @@ def test_guard_that_becomes_unproven_without_an_import_reclaims_nothing():
 def test_need_outlasts_the_peers_catch_up_but_not_the_doubt():
     imported = ImportedVote(UNPROVEN)
     assert needs_reclaim(imported, peer())
-    assert needs_reclaim(imported, peer(IMPORTED))
+    assert needs_reclaim(imported, peer(IMPORTED, is_sure=False))
     assert not needs_reclaim(imported, peer(), own=PROVEN)
 
 

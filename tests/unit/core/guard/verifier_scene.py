@@ -93,7 +93,7 @@ class Scene(OfflineHost):
         return sorted(case.silent) if self.filters.height_of(Outcome.WAIT) else []
 
     def peer(self, name, at, holds=None, *, is_sure=True, **more):
-        initial, digest = encode_verification(sure_since=1 if is_sure else None), digest_of(holds) if holds else b""
+        initial, digest = encode_verification(is_sure=is_sure), digest_of(holds) if holds else b""
         claim = GuardStatus(CHAIN, KEY_HASH, GuardPhase.ARMED, self.roster.id, member(name).file_id, 1, at, initial)
         self.peer_guards[name] = ObservedGuard(name, member(name).identity, replace(claim, holds=digest, **more))
         return self
