@@ -38,6 +38,17 @@ class TestOfflineReplica:
         five.start("node-4")
         assert five.ask(prevote(201)).signed
 
+    @pytest.mark.parametrize("fault", ["disabled", "lost"])
+    def test_replica_without_a_usable_guard_still_stores_the_roster(self, five, fault):
+        host = five.hosts["node-4"]
+        self.miss(five, 1)
+        if fault == "lost":
+            del host.disk.media[host.files.path]
+        five.start(host.name)
+        if fault == "disabled":
+            host.process.chain.guard.disable("the disk has failed")
+        assert five.run(5, until=host.files.rosters_file.exists)
+
     def miss(self, five, changes):
         """Take node-4 offline while the others change the membership and sign."""
         five.kill("node-4", machine=True)
@@ -81,6 +92,9 @@ class TestRemovedReplica:
         name = five.leader
         change(five, name, *five.others)
         return name
+
+    def test_removed_replica_stores_the_roster(self, five, spare):
+        assert five.hosts[spare].files.rosters_file.exists()
 
     def test_removed_replica_does_not_lead(self, five, spare):
         assert five.leader not in {"", spare}

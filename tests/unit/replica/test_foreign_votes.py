@@ -8,6 +8,7 @@ from cmkms.core.votes.signbytes import vote_sign_bytes
 from cmkms.keys.state_file import SignState, render_state
 from cmkms.monitoring.on_chain import OnChain
 from cmkms.replica.chain.on_chain_signatures import SETTLED_SECONDS
+from cmkms.replica.membership.guard_set import GuardSet
 from tests.support.votes import BLOCK_B, CHAIN, KEY, precommit, prevote
 from tests.unit.replica.served_replica import ServedReplica
 
@@ -45,6 +46,15 @@ async def test_precommit_with_a_false_signature_is_ignored(served, source):
 async def test_older_precommit_does_not_lower_an_unproven_guard(served):
     find_precommit(served, 5)
     find_precommit(served, 4)
+    assert served.chain.guard.record.hrs.height == 5
+
+
+async def test_precommit_found_during_a_membership_change_is_applied_after_it(served, monkeypatch):
+    with monkeypatch.context() as change:
+        change.setattr(GuardSet, "is_closed", True)
+        find_precommit(served, 5)
+        assert served.chain.guard.record.hrs.height == 1
+    served.chain.step()
     assert served.chain.guard.record.hrs.height == 5
 
 

@@ -8,6 +8,7 @@ from types import SimpleNamespace
 import pytest
 
 from cmkms.core.guard.observation import ChainObservation, VoteObservation
+from cmkms.core.guard.trust_transitions import Interrupted
 from cmkms.monitoring.on_chain import OnChain
 from cmkms.replica.daemon.rpc_polling import PolledNodes
 from cmkms.replica.ports import RpcListener
@@ -73,6 +74,21 @@ async def test_new_block_remains_proof_when_a_sentry_is_added(served, url):
     show_new_block(served)
     await served.reload(rpc=(url, f"{url}/other"))
     assert served.accepts(9)
+
+
+async def test_new_block_is_forgotten_even_if_the_filters_claim_that_the_guard_is_verified(served, url):
+    require_proof(served)
+    show_new_block(served)
+    served.chain.filters = SimpleNamespace(is_verified=True)
+    await served.reload(rpc=(f"{url}/other",))
+    assert not served.accepts(9)
+
+
+async def test_interrupted_guard_without_a_doubt_starts_over_when_its_sentry_is_removed(served):
+    served.chain.guard.verifier.apply(Interrupted())
+    show_new_block(served)
+    await served.reload(rpc=())
+    assert served.chain.guard.verifier.trust.watch.new_block is None
 
 
 async def test_verified_guard_stays_verified_when_its_sentry_is_removed(served):
