@@ -95,7 +95,11 @@ def create_durably(path: Path, data: bytes) -> None:
 
 @contextmanager
 def _staged_file(path: Path, data: bytes, mode: int) -> Generator[Path]:
-    """Yield a synced temporary file next to `path`, and sync the directory once the caller has renamed it."""
+    """Yield a synced temporary file next to `path`, and sync the directory once the caller has renamed it.
+
+    If writing or the caller's block fails, the temporary file is removed. `FileExistsError` becomes
+    `AlreadyThereError`, and any other `OSError` becomes `DiskError`.
+    """
     temporary = path.with_name(f".{path.name}.{secrets.token_hex(8)}.tmp")
     try:
         try:
@@ -187,7 +191,8 @@ def why_denied(error: OSError, path: Path | None = None) -> str:
     hint = explain_limit(error)
     if hint or not isinstance(error, PermissionError):
         return f": {error.strerror}{hint}"
-    if is_in_home(path or Path(str(error.filename))):
+    denied_path = path or Path(str(error.filename))
+    if is_in_home(denied_path):
         remedy = (
             "Everything in the home directory must be owned by the user that cmkms runs as: run the command as that "
             "user, or run `sudo chown -R USER HOME`"

@@ -60,9 +60,15 @@ def granted_by(record: GuardRecord, sign_bytes: bytes, roster: Roster) -> Grante
     # The response describes the record and not the request, so `has_quorum` fails unless the guard holds `sign_bytes`.
     digest = digest_of(record.sign_bytes or b"")
     verdict = Accepted(advances=False) if record.armed else Blocked(record.hrs)
-    request_id = 0
     answer = Answered(
-        request_id, record.chain_id, record.roster_id, record.hrs, digest, record.file_id, record.sequence, verdict
+        rpc=0,  # There is no request, so there is no request ID.
+        chain_id=record.chain_id,
+        roster_id=record.roster_id,
+        hrs=record.hrs,
+        digest=digest,
+        file_id=record.file_id,
+        sequence=record.sequence,
+        verdict=verdict,
     )
     return Granted(sign_bytes, roster, (answer,))
 

@@ -32,13 +32,16 @@ def is_in_container() -> bool:
 
 
 def hint_if_hidden(path: str, remedy: str = "Use another directory, such as one under /run or /etc") -> str:
-    """Return a hint to append to an error if systemd sandboxing hides `path` from the service, or an empty string."""
+    """Return a hint to append to an error if `path` is in a directory that our systemd units hide, or an empty string.
+
+    Outside a service, only the path's prefix is checked, so the hint does not mean that anything is actually hidden.
+    """
     directory = next((hidden for hidden in _HIDDEN if path.startswith(hidden)), None)
     if directory is None:
         return ""
-    # A service that can see the next directory down is evidently not locked out of this one.
-    child = path.removeprefix(directory).partition("/")[0]
-    if is_service() and os.access(directory + child, os.F_OK):
+    # For /home/alice/key.json, a service that can see /home/alice evidently has the real /home.
+    first_component = path.removeprefix(directory).partition("/")[0]
+    if is_service() and os.access(directory + first_component, os.F_OK):
         return ""
     return (
         ". If it does exist, the cmkms service cannot see it, because its systemd unit gives it a private "
@@ -52,6 +55,7 @@ def explain_limit(error: BaseException) -> str:
     match getattr(error, "errno", None):
         case errno.EACCES | errno.ENOENT if is_service() and path is not None:
             remedy = f"Move it to {_service_home()}, the service's home directory"
+            # The trailing slash lets a hidden directory itself, such as /root, match its prefix.
             return hint_if_hidden(f"{os.path.realpath(str(path))}/", remedy)
         case errno.EROFS:
             return _explain_read_only(path)

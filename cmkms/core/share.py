@@ -61,13 +61,13 @@ class GuardedShare(Generic[_Input]):
         """Return signature shares for messages that the guard has accepted or that are not votes.
 
         `needed` is the threshold; no shares are returned unless it is at least a majority. Raises
-        `BrokenInvariantError` for a vote that the guard has not accepted.
+        `BrokenInvariantError` for a vote that `accept` has not recorded, or that has since been forgotten.
         """
         self._forget_if_written(self._service.sequence)
         accepted = self._accepted.values()
         if any(message not in accepted and is_vote(message) for message in messages):
             raise BrokenInvariantError("attempt to sign a vote that the guard has not accepted")
-        members = len(self._guards.members)
+        members = len(self._guards.members)  # This is zero if the roster is unknown.
         is_majority = members > 0 and 2 * needed > members
         if not is_majority:
             return ()
@@ -76,8 +76,9 @@ class GuardedShare(Generic[_Input]):
     def accept(self, request: Accept) -> Answered:
         """Pass a request to the guard. A recently accepted vote is accepted again even if the guard has moved past it.
 
-        Otherwise a leader that is short of shares could not finish signing a vote that a majority has accepted. Raises
-        `SignBytesError` if the bytes are not a vote or proposal.
+        Otherwise a leader that is short of shares could not finish signing a vote that a majority has accepted. Each
+        accepted vote is remembered, which allows `sign` to sign it. Raises `SignBytesError` if the bytes are not a vote
+        or proposal.
         """
         answer = self._service.accept(request)
         match answer.verdict:
@@ -101,9 +102,9 @@ class GuardedShare(Generic[_Input]):
             del self._accepted[oldest]
 
     def _forget_if_written(self, sequence: int) -> None:
-        """Discard the remembered votes if anything else has written to the guard.
+        """Discard the remembered votes and adopt `sequence`, unless the guard's sequence number is the expected one.
 
-        The guard may have been raised past another signer's signatures or moved to another roster.
+        An unexpected write may have raised the guard past another signer's signatures or moved it to another roster.
         """
         if sequence != self._sequence:
             self._accepted.clear()

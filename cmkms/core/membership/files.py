@@ -62,7 +62,10 @@ def read_rosters(files: GuardLocation) -> tuple[MembershipProof, ...]:
 
 
 def store_rosters(files: GuardLocation, disk: Disk, new: tuple[MembershipProof, ...]) -> None:
-    """Durably add rosters to the file, setting it aside first if it is unreadable. Raises `DiskError` on failure."""
+    """Durably add rosters to the file, setting it aside first if it is unreadable. Raises `DiskError` on failure.
+
+    A proof replaces any earlier one with the same roster number, and only the newest `_MAX_STORED_ROSTERS` are kept.
+    """
     path = files.rosters_file
     try:
         stored = read_rosters(files)
@@ -103,8 +106,14 @@ def roster_of(files: GuardLocation, marker: ExpectedGuard, proven: tuple[Members
     for proof in proven:
         if proof.roster.id == marker.roster_id:
             return proof.roster
-    needed = majority(len(marker.members))
-    return Roster(files.key_id, files.key_hash, marker.roster_id.number, marker.link, marker.members, needed)
+    return Roster(
+        chain_id=files.key_id,
+        key_hash=files.key_hash,
+        number=marker.roster_id.number,
+        previous=marker.link,  # Without `begins`, a roster uses `previous` as its link, so its ID matches the marker.
+        members=marker.members,
+        needed=majority(len(marker.members)),
+    )
 
 
 def read_legacy_change(files: GuardLocation) -> LegacyChange | None:
@@ -126,13 +135,13 @@ def parse_legacy_change(data: bytes) -> LegacyChange | None:
         if fields["format"] != _FORMAT:
             return None
         return LegacyChange(
-            KeyId(parse_name(fields["chain_id"])),
-            bytes.fromhex(fields["key_hash"]),
-            int(fields["number"]),
-            bytes.fromhex(fields["previous_hash"]),
-            parse_members(fields["leaving"]),
-            parse_members(fields["members"]),
-            _parse_lowers_to(fields.get("lowers_to")),
+            chain_id=KeyId(parse_name(fields["chain_id"])),
+            key_hash=bytes.fromhex(fields["key_hash"]),
+            number=int(fields["number"]),
+            previous=bytes.fromhex(fields["previous_hash"]),
+            leaving=parse_members(fields["leaving"]),
+            members=parse_members(fields["members"]),
+            lowers_to=_parse_lowers_to(fields.get("lowers_to")),
         )
     except (ValueError, KeyError, TypeError, OverflowError):
         return None
@@ -152,7 +161,8 @@ def check_room(files: GuardLocation, disk: Disk) -> None:
     disk.make_dir(probe.parent)
     # Replacing the rosters file atomically takes room for a second copy of it.
     copy_bytes = rosters.stat().st_size if rosters.exists() else 0
-    disk.create(probe, bytes(copy_bytes + _CHANGE_BYTES))
+    zeros = bytes(copy_bytes + _CHANGE_BYTES)
+    disk.create(probe, zeros)
     with suppress(OSError):
         probe.unlink()
 

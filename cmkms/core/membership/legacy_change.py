@@ -70,4 +70,5 @@ class LegacyChange(Struct, frozen=True):
             begins=None if self.lowers_to is None else Watermark(self.lowers_to),
             lowered=self.lowers_to is not None,
         )
-        return PromiseRecord(outgoing, voted=LastVote(Choice(LEGACY_BALLOT, successor)))
+        adopted = Choice(LEGACY_BALLOT, successor)
+        return PromiseRecord(outgoing, voted=LastVote(adopted))

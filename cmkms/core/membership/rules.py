@@ -81,12 +81,13 @@ def max_false_statements(members: int, needed: int, responses: int) -> int:
 
     `needed` is the size of a signing quorum. The result is 0 for 2-of-3 and 3-of-5, and 1 for 4-of-5.
     """
-    # Of the responses from the quorum that accepted the last signed vote, the true ones must outnumber the false ones.
-    responding_signers = _overlap(members, needed, responses)
-    minority_of_signers = responding_signers - majority(responding_signers)
+    # At least this many responses come from guards that accepted the last signed vote. The true ones among them must
+    # outnumber the false ones.
+    accepting_guards = _overlap(members, needed, responses)
+    fewer_than_half = (accepting_guards - 1) // 2
     # Any two quorums must still have an honest member in common.
-    spare_overlap = _overlap(members, needed, needed) - 1
-    return min(minority_of_signers, spare_overlap)
+    common_members = _overlap(members, needed, needed)
+    return min(fewer_than_half, common_members - 1)
 
 
 def assumed_false_statements(members: int, needed: int, responses: int) -> int:
@@ -118,11 +119,14 @@ def starting_watermark(members: int, needed: int, reported: Iterable[Watermark],
     """
     watermarks = sorted(reported, key=lambda watermark: watermark.hrs, reverse=True)
     responses = len(watermarks)
-    honest_signers = _overlap(members, needed, responses) - assumed_false_statements(members, needed, responses)
-    confirmations = max(1, honest_signers)
+    accepting_guards = _overlap(members, needed, responses)
+    false_statements = assumed_false_statements(members, needed, responses)
+    confirmations = max(1, accepting_guards - false_statements)
     if confirmations == 1 and responses > 1:
+        # The highest report alone decides the result, so compare it with the second highest.
         others_height = max(watermarks[1].hrs.height, signed.height)
         _check_lead(watermarks[0].hrs.height, others_height)
+    # The reports are in descending order, so this is the highest HRS that `confirmations` of them have reached.
     highest_confirmed = watermarks[confirmations - 1].hrs
     return _watermark_at(highest_confirmed, watermarks, confirmations)
 
@@ -140,7 +144,7 @@ def _watermark_at(hrs: HRS, reported: list[Watermark], confirmations: int) -> Wa
     """Return a watermark that rules out a conflict with any vote at `hrs` that has enough confirmations."""
     above = [watermark for watermark in reported if watermark.hrs > hrs]
     votes = Counter(watermark.sign_bytes for watermark in reported if watermark.hrs == hrs)
-    blocked = votes.pop(None, 0)
+    blocked = votes.pop(None, 0)  # A blocked watermark has no sign-bytes.
     # A guard that is above this HRS or blocked at it may have accepted any vote here, so it confirms all of them.
     wildcards = len(above) + blocked
     candidates = [sign_bytes for sign_bytes, count in votes.items() if count + wildcards >= confirmations]
@@ -195,7 +199,8 @@ def _quorum_of_promises(roster: Roster, ballot: int, statements: Iterable[Statem
         )
     # A new guard file may contradict the lost one that it replaces, so its statement counts as a false one.
     replacements = [promise for promise in promises.values() if promise.is_replacement]
-    if len(replacements) > max_false_statements(len(member_ids), roster.needed, len(promises)):
+    tolerated = max_false_statements(len(member_ids), roster.needed, responses=len(promises))
+    if len(replacements) > tolerated:
         raise RosterError("too many members have lost their guards")
     return promises
 
@@ -235,6 +240,7 @@ def _last_votes(statements: Iterable[Statement]) -> list[Choice]:
 
 def _check_legacy_changes(roster: Roster, promises: Collection[Statement], plan: Plan) -> None:
     """Raise `RosterError` if `plan` conflicts with a change that an older release may have put into effect."""
+    # The caller found no binding roster, so none of these votes is newer than `LEGACY_BALLOT`.
     adoptions = Counter(_legacy_fields(plan_of(vote.roster)) for vote in _last_votes(promises))
     # Such a change took effect once a majority had adopted it, and any silent member may have done so.
     silent = len(roster.member_ids) - len(promises)

@@ -4,7 +4,8 @@ Each statement names its roster and is signed with its replica's identity key, s
 message has a domain separation prefix and is never 32 raw bytes, because SecretConnection signs such challenges with
 the same key.
 
-Only statements that count, one per member, are stored and forwarded (see `counted`). This module performs no I/O.
+Only statements that count, one per member, are stored and forwarded (see `_first_per_member`). This module performs
+no I/O.
 """
 
 from __future__ import annotations
@@ -29,7 +30,7 @@ from cmkms.core.votes.hrs import HRS
 
 _DOMAIN: Final = b"cmkms roster statement v1\n"
 APPROVED_SECONDS: Final = 24 * 3600
-"""How long an open guard honors an approval, and how far ahead the approving replica's clock may be."""
+"""How long an approval is valid, and how far ahead the approving replica's clock may be."""
 _KEY_BYTES: Final = 32
 _SIGNATURE_BYTES: Final = 64
 
@@ -159,7 +160,8 @@ def signs(seed: bytes) -> Sign:
 
     def sign(body: Body) -> SignedStatement:
         data = msgspec.msgpack.encode(body)
-        return SignedStatement(data, bytes(key.verify_key), key.sign(_DOMAIN + data).signature)
+        signature = key.sign(_DOMAIN + data).signature
+        return SignedStatement(body=data, key=bytes(key.verify_key), signature=signature)
 
     return sign
 
@@ -194,7 +196,7 @@ def read(signed: SignedStatement, kind: type[_Kind], roster: bytes) -> _Kind:
 
 
 def read_all(signed: Iterable[SignedStatement], kind: type[_Kind], roster: Roster) -> dict[str, _Kind]:
-    """Return the valid statements by the roster's members, keyed by member ID, and ignore all others."""
+    """Return the last valid statement by each of the roster's members, keyed by member ID, and ignore all others."""
     return {member.id: statement for member, statement in _valid_statements(signed, kind, roster, roster.members)}
 
 
@@ -214,7 +216,7 @@ def _valid_statements(
         yield member, body
 
 
-def counted(
+def _first_per_member(
     signed: Iterable[SignedStatement],
     kind: type[_Kind],
     roster: Roster,
@@ -237,7 +239,11 @@ def for_choice(
 ) -> dict[str, SignedStatement]:
     """Return the agreements to `choice` or the votes for it, keyed by member ID."""
     expected = (choice.ballot, choice.roster.id.hash)
-    return counted(signed, kind, roster, roster.members, lambda body: (body.ballot, body.next) == expected)
+
+    def backs_choice(body: Agreement | MembershipVote) -> bool:
+        return (body.ballot, body.next) == expected
+
+    return _first_per_member(signed, kind, roster, roster.members, backs_choice)
 
 
 def is_quorum_for(signed: Iterable[SignedStatement], kind: type[_Backing], roster: Roster, choice: Choice) -> bool:
@@ -294,8 +300,8 @@ class ApprovedPlan(Struct, frozen=True):
         def joins_plan(join: JoinStatement) -> bool:
             return join.member in plan.members and join.epoch == plan.epoch
 
-        approvals = counted(self.approvals, Approval, roster, roster.members, approves_plan)
-        joins = counted(self.joins, JoinStatement, roster, plan.members, joins_plan)
+        approvals = _first_per_member(self.approvals, Approval, roster, roster.members, approves_plan)
+        joins = _first_per_member(self.joins, JoinStatement, roster, plan.members, joins_plan)
         return ApprovedPlan(plan, tuple(approvals.values()), tuple(joins.values()))
 
 
@@ -316,9 +322,9 @@ def approvals_needed(
 def check_approved(
     approved: ApprovedPlan, roster: Roster, now: float | None, watermarks: Mapping[str, HRS], *, in_shares: bool = False
 ) -> None:
-    """Raise `RosterError` if the plan has too few approvals, or a new guard file has no join statement.
+    """Raise `RosterError` if the plan is invalid, has too few approvals or lacks a required join statement.
 
-    `now` is the Unix time, or None if the guard is already closed and the age of an approval no longer matters.
+    `now` is the Unix time, or None to accept approvals of any age.
     `watermarks` is keyed by member ID and includes at least the local guard; a member's approval of a watermark
     reset is void once its guard has accepted anything else. For `in_shares`, see `approvals_needed`.
     """
@@ -327,9 +333,9 @@ def check_approved(
         raise RosterError("the proposed membership is invalid")
     approvers = _approvers(approved, roster, now, watermarks)
     is_reset = plan.lowers_to is not None
-    needed = approvals_needed(roster, _machines_of(plan.members), plan.needed, lowers=is_reset, in_shares=in_shares)
-    if len(approvers) < needed:
-        raise RosterError(f"{len(approvers)} of {needed} approvals")
+    required = approvals_needed(roster, _machines_of(plan.members), plan.needed, lowers=is_reset, in_shares=in_shares)
+    if len(approvers) < required:
+        raise RosterError(f"{len(approvers)} of {required} approvals")
     ready = _ready_members(approved, roster, in_shares=in_shares)
     missing = [member.id for member in plan.members if member.id not in ready]
     if missing:
@@ -348,6 +354,7 @@ def _approvers(approved: ApprovedPlan, roster: Roster, now: float | None, waterm
         if not is_recent:
             continue
         # A guard that has moved since the approval shows that the chain is still running, so a reset is unsafe.
+        # A member that is missing from `watermarks` is assumed not to have moved.
         current_watermark = watermarks.get(member.id, approval.watermark)
         if is_reset and current_watermark != approval.watermark:
             continue
@@ -367,23 +374,29 @@ def _ready_members(approved: ApprovedPlan, roster: Roster, *, in_shares: bool) -
         if (join.member, join.epoch) == (member, plan.epoch)
     }
     if _needs_resharing(roster, _machines_of(plan.members), plan.needed, in_shares=in_shares):
-        if plan.epoch in {b"", IN_SHARES, roster.epoch}:
+        # An empty epoch stands for the whole key, and `IN_SHARES` for shares that the roster does not identify.
+        names_new_shares = plan.epoch not in {b"", IN_SHARES, roster.epoch}
+        if not names_new_shares:
             raise RosterError("these members do not have their own key shares yet")
         # A member that was offline or has a different peer list can get its share at the next resharing, provided that
         # the others can tolerate one failure until then.
-        all_must_join = len(joined) <= plan.needed
+        staying_may_be_absent = len(joined) > plan.needed
     else:
-        all_must_join = plan.epoch != roster.epoch
-    if all_must_join:
-        return joined
-    return joined | roster.staying(plan)
+        # A member that keeps both its guard file and its key or share has nothing new to attest.
+        staying_may_be_absent = plan.epoch == roster.epoch
+    if staying_may_be_absent:
+        return joined | roster.staying(plan)
+    return joined
 
 
 def _needs_resharing(roster: Roster, machines: tuple[Machine, ...], needed: int, *, in_shares: bool) -> bool:
     """Return True if the key is split into shares, and the change alters their holders or their threshold."""
-    if not roster.epoch and not in_shares:
+    is_split = bool(roster.epoch) or in_shares
+    if not is_split:
         return False
-    return needed != roster.needed or set(machines) != set(_machines_of(roster.members))
+    changes_threshold = needed != roster.needed
+    changes_holders = set(machines) != set(_machines_of(roster.members))
+    return changes_threshold or changes_holders
 
 
 # -------------------------------------------------------------------------------------------------------- closed guards
@@ -474,14 +487,15 @@ class MembershipProof(Struct, frozen=True):
         """Return a copy with only the statements that count: at most one vote and one approval per member."""
         before = self.before
         votes = for_choice(self.votes, MembershipVote, before, Choice(self.ballot, self.roster))
-        approvals = counted(self.approvals, Approval, before, before.members, lambda _approval: True)
+        # The votes alone prove the roster, so a validly signed approval is kept whichever change it names.
+        approvals = _first_per_member(self.approvals, Approval, before, before.members, counts=lambda _approval: True)
         return replace(self, votes=tuple(votes.values()), approvals=tuple(approvals.values()))
 
 
 def follow(known: Roster, proofs: Iterable[MembershipProof]) -> tuple[MembershipProof, ...]:
     """Return the verified proofs that lead from `known` to the newest roster.
 
-    Raises `RosterError` if there are none.
+    Raises `RosterError` if there are none, or if any proof along the way is invalid.
     """
     by_predecessor = {proof.roster.previous: proof for proof in proofs}
     verified: list[MembershipProof] = []

@@ -71,7 +71,10 @@ class VotingGuard(Guard):
 
     @property
     def elected(self) -> bytes:
-        """The roster hash that every signature share is bound to, or empty if the roster has no proof of election."""
+        """The roster hash that every signature share is bound to, or empty if the roster has no proof of election.
+
+        The first access under each roster reads the stored proofs from disk.
+        """
         roster_id = NO_ROSTER if self.record is None else self.record.roster_id
         if self._elected_cached_for == roster_id:
             return self._elected_hash
@@ -89,7 +92,10 @@ class VotingGuard(Guard):
         check_room(self._files, self._disk)
 
     def next_promise(self, roster: Roster, ballot: int, approved: ApprovedPlan | None) -> PromiseRecord:
-        """Return the promise that the guard would make, without storing it. An open guard requires an approved plan."""
+        """Return the promise that the guard would make, without storing it.
+
+        An open guard requires an approved plan. Its approvals are not verified here: see `check_approved`.
+        """
         closed = self.closed
         if closed is not None and closed.outgoing.id == roster.id:
             return closed.promise(ballot, approved)
@@ -137,25 +143,29 @@ class VotingGuard(Guard):
         outgoing = closed.outgoing
         plan = plan_of(choice.roster)
         reported = statements(promises, outgoing, choice.ballot)
-        if derive_successor(outgoing, choice.ballot, reported, plan, signed) != choice.roster:
+        derived = derive_successor(outgoing, choice.ballot, reported, plan, signed)
+        if derived != choice.roster:
             raise RosterError("the proposed membership does not follow from the members' statements")
         # Finishing an earlier ballot or canceling the change needs no approval. Otherwise an expired approval would
         # leave the guards closed.
-        needs_approval = binding_roster(reported) is None and plan != outgoing.renewed
+        finishes_earlier_ballot = binding_roster(reported) is not None
+        cancels_change = plan == outgoing.renewed
+        needs_approval = not (finishes_earlier_ballot or cancels_change)
         if needs_approval:
             if approved is None or approved.plan != plan:
                 raise RosterError("this membership has not been approved")
             watermarks = {self._files.member_id: self._usable_record().hrs}
             check_approved(approved, outgoing, self._clocks.wall(), watermarks, in_shares=in_shares)
-        self._store_promise(closed.agree(choice))
-        return sign(Agreement(outgoing.id.hash, choice.ballot, choice.roster.id.hash))
+        agreed = closed.agree(choice)
+        self._store_promise(agreed)
+        return sign(Agreement(roster=outgoing.id.hash, ballot=choice.ballot, next=choice.roster.id.hash))
 
     @updates_guard(RosterError)
     def vote(self, choice: Choice, agreements: tuple[SignedStatement, ...], sign: Sign) -> SignedStatement:
         """Vote for a roster that a quorum has agreed to."""
         closed = self._promised.vote(choice, agreements)
         self._store_promise(closed)
-        return sign(MembershipVote(closed.outgoing.id.hash, choice.ballot, choice.roster.id.hash))
+        return sign(MembershipVote(roster=closed.outgoing.id.hash, ballot=choice.ballot, next=choice.roster.id.hash))
 
     @updates_guard(RosterError)
     def install(
@@ -164,6 +174,7 @@ class VotingGuard(Guard):
         """Install the newest of these rosters and start accepting votes under it, above all earlier signatures.
 
         The roster's starting point is too low if it came from restored guards, so installing it never verifies a guard.
+        A watermark reset may move the guard back, and vouches for it (`Vouched`) if the proof includes `approval`.
 
         `known` is the roster that the replica has used so far, and `approval` is one that its operator has given since
         the process started. The call can be repeated after a crash.
@@ -182,14 +193,15 @@ class VotingGuard(Guard):
         earlier = [proof for proof in proofs if proof.roster.number < roster.number]
         history = tuple(proof.counted() for proof in (*earlier, *missed))
         store_rosters(self._files, self._disk, history)
-        watermark = Watermark(record.hrs, record.sign_bytes)
-        self._enter(roster, watermark_after_install(watermark, [proof.roster for proof in missed]))
+        old_watermark = Watermark(record.hrs, record.sign_bytes)
+        new_watermark = watermark_after_install(old_watermark, [proof.roster for proof in missed])
+        self._enter(roster, new_watermark)
         self._closed = None
         self._arm(roster.members, link=roster.link)
         # An approval from this process shows that the reset is happening now, and is not replayed from a restored disk.
         if roster.lowered and approval in missed[-1].approvals:
             self.verifier.apply(Vouched())
-            self.verifier.written(self._usable_record())
+            self.verifier.written(self._usable_record())  # Renew the liveness marker, if no doubt remains.
         remove_promise_records(self._files)
 
     # -------------------------------------------------------------------------------------------------------- internals
@@ -217,7 +229,7 @@ class VotingGuard(Guard):
         return is_replacement and tolerates_false_statement
 
     def _store_promise(self, closed: PromiseRecord) -> None:
-        """Make `closed` the durable promise record, and stop accepting votes under its outgoing roster."""
+        """Durably replace the promise record with `closed`, and stop accepting votes under its outgoing roster."""
         self._usable_record()  # This raises if the guard is disabled, before anything is written.
         digest = store_promise_record(self._files, self._disk, closed)
         # This write is the commit point. Until a roster is installed, the guard's roster ID names the promise record.
@@ -250,7 +262,7 @@ class VotingGuard(Guard):
             # Prefer the replica's own copy, because a roster's hash does not always cover its quorum size.
             candidates.insert(0, known)
         if self.closed is not None:
-            roster_id = self.closed.outgoing.id
+            roster_id = self.closed.outgoing.id  # The ID in a closed guard's record names its promise record instead.
             candidates.append(self.closed.outgoing)
         for candidate in candidates:
             if candidate.id == roster_id and candidate.is_sound:

@@ -51,7 +51,7 @@ def _parse_header(data: bytes) -> tuple[SignedMsgType, int, int, str]:
         length = data[0]
         offset = 1
     else:
-        length = data[0] - _CONTINUES + (data[1] << 7)
+        length = data[0] - _CONTINUES + (data[1] << 7)  # The low seven bits come first.
         offset = 2
     if offset + length != len(data) or data[offset] != _TYPE_TAG:
         raise SignBytesError("invalid vote or proposal sign-bytes: wrong length or first field")
@@ -94,7 +94,7 @@ def _read_chain_id(data: bytes, offset: int, block_id_tag: int, timestamp_tag: i
         raise SignBytesError("invalid vote or proposal sign-bytes: no timestamp")
     offset += 2 + data[offset + 1]
     if offset == len(data):
-        return ""
+        return ""  # An empty chain ID is omitted.
     value_start = offset + 2
     if data[offset] != chain_id_tag or value_start + data[offset + 1] != len(data):
         raise SignBytesError("invalid vote or proposal sign-bytes: unknown field")

@@ -78,7 +78,8 @@ def end_of(height: int) -> HRS:
 
 def just_below(hrs: HRS) -> HRS:
     """Return the previous step in the same round, or `hrs` unchanged if its step is `NONE`."""
-    return HRS(hrs.height, hrs.round, Step(max(hrs.step - 1, Step.NONE)))
+    previous_step = Step(max(hrs.step - 1, Step.NONE))
+    return HRS(hrs.height, hrs.round, previous_step)
 
 
 @lru_cache(maxsize=16)

@@ -80,6 +80,7 @@ class CanonicalMessage(Struct, frozen=True):
 
 def vote_sign_bytes(chain_id: str, vote: Vote) -> bytes:
     """Return the length-prefixed sign-bytes of a vote. Its extension is signed separately."""
+    # The 0 is `pol_round`, which only proposals have.
     return encode_sign_bytes(
         CanonicalMessage(vote.type, vote.height, vote.round, 0, vote.block_id, vote.timestamp, chain_id)
     )
@@ -233,7 +234,8 @@ class _Fields:
 
 def _parse_leniently(data: bytes) -> CanonicalMessage:
     """Parse sign-bytes, tolerating unknown fields, any field order and trailing bytes. The caller rejects those."""
-    fields = _Fields(WireReader(data).chunk())
+    body = WireReader(data).chunk()  # Strip the length prefix.
+    fields = _Fields(body)
     layout = _VOTE
     pol_round = 0
     match fields.number(_TYPE):
@@ -282,4 +284,4 @@ def _read_timestamp(data: bytes) -> Timestamp:
     nanos = fields.number(2)
     if nanos > MAX_NANOS:
         raise WireFormatError(f"a timestamp cannot have {nanos} nanoseconds")
-    return Timestamp(fields.signed(1), nanos)
+    return Timestamp(seconds=fields.signed(1), nanos=nanos)

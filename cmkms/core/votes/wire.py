@@ -53,6 +53,7 @@ def encode_uvarint(value: int) -> bytes:
 
 def varint_field(number: int, value: int) -> bytes:
     """Encode a varint field, omitting it if it is 0. A negative number is encoded as 64-bit two's complement."""
+    # The varint wire type is 0, so the tag is just the shifted field number, which must be at most 15.
     if 0 < value < _CONTINUED:
         return ONE_BYTE[number << 3] + ONE_BYTE[value]
     if not value:
@@ -80,8 +81,8 @@ def chunk_field(number: int, value: bytes) -> bytes:
 def block_id_field(number: int, block: BlockID) -> bytes:
     """Encode a block ID field, always including its part set header, even when empty."""
     parts = block.part_set_header
-    inner = message_field(2, varint_field(1, parts.total) + chunk_field(2, parts.hash))
-    return message_field(number, chunk_field(1, block.hash) + inner)
+    header_field = message_field(2, varint_field(1, parts.total) + chunk_field(2, parts.hash))
+    return message_field(number, chunk_field(1, block.hash) + header_field)
 
 
 @lru_cache(maxsize=16)
