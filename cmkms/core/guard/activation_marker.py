@@ -121,7 +121,8 @@ def _parse(fields: dict[str, Any]) -> ExpectedGuard:
     if fields["format"] != _FORMAT:
         raise ValueError(f"found format {fields['format']!r}, but this release reads format {_FORMAT}")
     roster_id = RosterId(int(fields["generation"]), bytes.fromhex(fields["generation_hash"]))
-    return ExpectedGuard(roster_id, bytes.fromhex(fields["previous_hash"]), parse_members(fields["members"]))
+    link = bytes.fromhex(fields["previous_hash"])
+    return ExpectedGuard(roster_id, link, parse_members(fields["members"]))
 
 
 def readable_expected_guard(path: Path) -> ExpectedGuard | None:
@@ -155,16 +156,21 @@ def write_expected_guard(
     if not record.armed:
         raise GuardInvariantError(f"cannot write a marker for guard {files.path}, which is not active")
     disk.make_dir(files.marker_file.parent)
-    _write(files.marker_file, files, disk, record, ExpectedGuard(record.roster_id, link, members))
+    marker = ExpectedGuard(record.roster_id, link, members)
+    _write(files.marker_file, files, disk, record, marker)
 
 
 def write_founders(files: GuardLocation, disk: Disk, record: GuardRecord, members: tuple[Member, ...]) -> None:
     """Durably write the members that this guard is about to be bound to. Raises `DiskError` on failure."""
-    _write(files.founders_file, files, disk, record, ExpectedGuard(record.roster_id, NO_ROSTER.hash, members))
+    founders = ExpectedGuard(record.roster_id, link=NO_ROSTER.hash, members=members)
+    _write(files.founders_file, files, disk, record, founders)
 
 
 def members_in(path: Path, record: GuardRecord | None) -> tuple[Member, ...]:
-    """Return the members listed in a marker, or an empty tuple if it is unreadable or does not match `record`."""
+    """Return the members listed in a marker, or an empty tuple if it is unreadable or does not match `record`.
+
+    If `record` is None, the members are returned unchecked.
+    """
     marker = readable_expected_guard(path)
     if marker is None:
         return ()

@@ -43,14 +43,15 @@ class Watch(Struct, frozen=True):
         """Return the watch after a node has shown its tip. `now` and `wall` are the monotonic and the Unix time."""
         watch_age = now - self.since
         is_recent = node.made is not None and wall - node.made < watch_age
-        previous = dict(self.tips).get(name, _Tip(node.newest, is_recent))
+        current = _Tip(first=node.newest, is_recent=is_recent)
+        previous = dict(self.tips).get(name, current)
         first = previous.first
         if is_recent and not previous.is_recent:
             # A lower block with a later date means that the node has followed a testnet reset.
             first = min(first, node.newest)
         tips = with_node(self.tips, name, _Tip(first, is_recent))
 
-        # Another node exposes an old block if it had that block from the start. One without recent commits does not
+        # The block is old if any node, including this one, had it from the start. One without recent commits does not
         # count, because it may have been left on the chain from before a reset.
         was_there = any(tip.first >= node.dated for _, tip in tips if tip.is_recent)
         if was_there or not is_recent:

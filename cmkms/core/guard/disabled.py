@@ -71,4 +71,4 @@ def read_disabled(path: Path) -> DisabledReason | None:
             raise GuardUnopenedError(
                 f"{message}: everything in the home directory must be owned by the user that cmkms runs as"
             ) from cause
-        return DisabledReason(f"{path} marks the guard as disabled, but cannot be read ({error})", 0.0)
+        return DisabledReason(f"{path} marks the guard as disabled, but cannot be read ({error})", since=0.0)

@@ -59,6 +59,7 @@ class OpenFile:
     """An open, locked file of fixed size. Its methods raise `OSError` on failure."""
 
     def __init__(self, path: Path, descriptor: int) -> None:
+        """Lock the file. Raises `AlreadyLockedError` if it is in use, or `OSError` if it is not a regular file."""
         self._path = path
         self._descriptor = descriptor
         try:

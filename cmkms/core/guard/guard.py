@@ -86,7 +86,9 @@ class Guard:
         self._file = file
         self._clocks = clocks
         self._host = host
-        self._last_record = None if refused or file is not None else readable_record(files.path)
+        is_disabled_without_file = file is None and not refused
+        self._salvaged_record = readable_record(files.path) if is_disabled_without_file else None
+        """The newest readable record of a guard that was opened as disabled. No vote is decided from it."""
         self._claim: GuardStatus | None = None
         self._claim_inputs: object = None
         """The values from which the cached `_claim` was built."""
@@ -112,7 +114,7 @@ class Guard:
     @property
     def record(self) -> GuardRecord | None:
         """The durable record or, for a disabled guard, the newest readable one. None if there is neither."""
-        return self._file.record if self._file is not None else self._last_record
+        return self._file.record if self._file is not None else self._salvaged_record
 
     @property
     def members(self) -> tuple[Member, ...]:
@@ -133,9 +135,15 @@ class Guard:
         return self.disabled_state.disabled
 
     def accept(self, request: AcceptRequest) -> Decision:
-        """Evaluate one request. If the result is `Accepted`, the sign-bytes are already durable."""
-        if self.disabled_state.disabled is not None or self._file is None:
-            reason = self.disabled.reason if self.disabled and not self.refused else str(self.refused)
+        """Evaluate one request. If the result is `Accepted`, the sign-bytes are already durable.
+
+        A guard that may have lost votes can first raise its watermark to its peers', even if it then rejects the
+        request. A failed write disables the guard and results in `Refused`.
+        """
+        disabled = self.disabled_state.disabled  # Bypasses the property to save a call per signature.
+        if disabled is not None or self._file is None:
+            cause = self.refused or disabled  # Never None: `__init__` requires one of them if there is no file.
+            reason = cause.reason if isinstance(cause, DisabledReason) else str(cause)
             return Refused(RefusedBecause.DISABLED, reason)
         if self._is_stopping:
             return Refused(RefusedBecause.NOT_READY, "the guard is closed because this process is shutting down")
@@ -153,7 +161,7 @@ class Guard:
                 return decision
             after = record.advanced(request.hrs, request.sign_bytes, int(self._clocks.wall()))
             if record.is_unproven:
-                after = replace(after, is_unproven=False)
+                after = replace(after, is_unproven=False)  # This vote has passed the proof rule in `check_vote`.
             self._write(after)
         except DiskError as error:
             return Refused(RefusedBecause.DISABLED, str(error))
@@ -169,7 +177,7 @@ class Guard:
 
         The new watermark blocks `hrs` instead of storing `sign_bytes` if they belong to another HRS, if different bytes
         may have been signed there, or if the key is not ours. Set `elsewhere` if another signer issued the signature
-        and may have issued more.
+        and may have issued more: if the watermark changes, the next vote then needs proof.
 
         Raises:
             LowersWatermarkError: If `hrs` is below the watermark.
@@ -192,7 +200,10 @@ class Guard:
 
     @updates_guard()
     def load_liveness(self, open_marker: Callable[[bytes], LivenessMarker] = LivenessMarker) -> Mark | None:
-        """Load the liveness marker that the previous process left for this guard file, and return its contents."""
+        """Take over this guard file's liveness marker, and return what the previous process left in it.
+
+        A recent marker that matches the file ends the doubt about lost votes.
+        """
         if (record := self.record) is None:
             return None
         marker = open_marker(record.file_id)
@@ -208,8 +219,9 @@ class Guard:
         if record is None or not record.armed:
             return
         try:
-            if (reported := self.verifier.tick(record, is_served=is_served)) is not None:
-                self.raise_to(reported.hrs, reported.sign_bytes)
+            recovered = self.verifier.tick(record, is_served=is_served)
+            if recovered is not None:
+                self.raise_to(recovered.hrs, recovered.sign_bytes)
         except DiskError:
             return  # A failed write disables the guard, which reports the error.
         except (CmkmsError, GuardBugError):
@@ -236,20 +248,23 @@ class Guard:
 
     def _write_custody(self, record: GuardRecord, custody: Custody) -> None:
         """Store a new custody. Every reclaim leaves the record unproven, as a guard can miss the preceding export."""
-        self._write(replace(record, sequence=record.sequence + 1, custody=custody).unproven())
+        transferred = replace(record, sequence=record.sequence + 1, custody=custody)
+        self._write(transferred.unproven())
         self.verifier.apply(Interrupted())
 
     @updates_guard()
     def allow_height(self, height: int) -> int | None:
-        """Permit a height beyond `MAX_HEIGHT_JUMP` on an operator's confirmation, and return the new limit.
+        """Permit a height beyond `MAX_HEIGHT_JUMP` on an operator's confirmation, and return `highest_allowed`.
 
-        The watermark is unchanged. Raises `DiskError` on failure.
+        This does nothing if the key is not ours or the record is unproven, so the result may be below `height`. It
+        never lowers the limit or changes the watermark. Raises `DiskError` on failure.
         """
         record = self._usable_record()
-        # On disk, the other two states take up the field for the allowed height.
+        # On disk, "not ours" and "unproven" are special values of the allowed height, which leaves no room for one.
         if record.custody.is_ours and not record.is_unproven:
-            height = max(height, record.allowed_height or 0)
-            record = replace(record, sequence=record.sequence + 1, allowed_height=min(height, MAX_ALLOWED_HEIGHT))
+            highest_requested = max(height, record.allowed_height or 0)
+            allowed_height = min(highest_requested, MAX_ALLOWED_HEIGHT)
+            record = replace(record, sequence=record.sequence + 1, allowed_height=allowed_height)
             self._write(record)
         return highest_allowed(record)
 
@@ -295,11 +310,11 @@ class Guard:
             sign_bytes=initial.sign_bytes,
             accepted_at=initial.accepted_at,
         )
-        self._check_members(bound, NO_ROSTER.hash, members)
+        self._check_members(bound, link=NO_ROSTER.hash, members=members)
         write_founders(self._files, self._disk, bound, members)
         self._write(bound)
         self._members = members
-        self.verifier.apply(Vouched())
+        self.verifier.apply(Vouched())  # The guard has no votes to lose yet.
 
     def _check_founders(self, record: GuardRecord, members: tuple[Member, ...], predecessor: Guard | None) -> None:
         """Check that any other activation of this key would need one of `members`. A failure is a bug."""
@@ -332,7 +347,8 @@ class Guard:
         members = members or self.members
         activation = _activation_of(record)
         claims = [claim for claim in reported if claim.roster_id == record.roster_id]
-        bound_files = {record.file_id} | {claim.file_id for claim in claims if claim.agrees == activation}
+        bound_files = {claim.file_id for claim in claims if claim.agrees == activation}
+        bound_files.add(record.file_id)
         are_all_bound = all(member.file_id in bound_files for member in members)
         if not are_all_bound and not any(map(_has_been_active, claims)):
             raise GuardInvariantError(f"attempt to activate guard {self.path} before all other members are ready")
@@ -361,7 +377,9 @@ class Guard:
         link: bytes = NO_ROSTER.hash,
         above: InitialWatermark = UNKNOWN,
     ) -> None:
-        """Write the marker and then make the guard active.
+        """Write the activation marker and then make the guard active, unless it already is.
+
+        A key's first activation leaves the record unproven, unless its starting height was declared unsigned.
 
         Args:
             members: The members of the guard's roster.
@@ -412,7 +430,8 @@ class Guard:
             # Only a watermark reset gets here, and both fields concern the heights that it has released.
             entered = replace(entered, is_unproven=False, allowed_height=None)
         is_unchanged = watermark == Watermark(record.hrs, record.sign_bytes)
-        if watermark.sign_bytes is not None and watermark.hrs <= record.hrs and not is_unchanged:
+        stores_other_vote = watermark.sign_bytes is not None and not is_unchanged
+        if stores_other_vote and watermark.hrs <= record.hrs:
             # The file rejects a record with sign-bytes at a lower HRS, or with different ones at the same HRS, so step
             # down to a blocked HRS just below first.
             self._write(replace(entered, hrs=just_below(watermark.hrs), sign_bytes=None))
@@ -423,7 +442,8 @@ class Guard:
         """Recompute the roster hash and check that the roster includes this guard file. A mismatch is a bug."""
         if record.roster_id.hash != roster_hash(record.chain_id, record.key_hash, link, members):
             raise GuardInvariantError(f"guard {self.path}: membership {record.roster_id} does not match its members")
-        if self._member(record) not in members or not is_valid_membership(members, majority(len(members))):
+        is_included = self._member(record) in members
+        if not is_included or not is_valid_membership(members, needed=majority(len(members))):
             raise GuardInvariantError(
                 f"guard {self.path}: membership version {record.roster_id} is invalid or does not include this guard"
             )
@@ -467,22 +487,23 @@ class Guard:
 
     @updates_guard()
     def disable(self, reason: str, *, disk_failed: bool = False) -> None:
-        """Disable the guard permanently and notify the host."""
+        """Disable the guard permanently and notify the host, unless the guard is already disabled or refused."""
         if self.disabled_state.disabled is not None or self.refused:
             return
-        if not self.disabled_state.disable(reason, self._clocks.wall()):
+        is_persisted = self.disabled_state.disable(reason, self._clocks.wall())
+        if not is_persisted:
             reason += " (this could not be recorded on disk either)"
         self._host.disabled(reason, disk_failed=disk_failed)
 
     def close(self) -> None:
-        """Close the file and release its lock."""
+        """Refuse all further votes, close the liveness marker and the file, and release their locks."""
         self._is_stopping = True
         self.verifier.close()
         if self._file is not None:
             self._file.close()
 
     def _write(self, record: GuardRecord) -> None:
-        """Check a record's invariants and make it durable. A `DiskError` disables the guard."""
+        """Check a record's invariants, make it durable and inform the verifier. A `DiskError` disables the guard."""
         file = self._file
         if file is None:
             raise GuardInvariantError(f"guard {self.path} has no file to write to")
@@ -501,7 +522,8 @@ class Guard:
         try:
             file.write(record)
         except DiskError as error:
-            self.disable(str(error), disk_failed=not isinstance(error, GuardCorruptError))
+            is_file_replaced = isinstance(error, GuardCorruptError)  # Or removed. Neither is the disk's fault.
+            self.disable(str(error), disk_failed=not is_file_replaced)
             raise
         if file.record != record:
             raise GuardInvariantError(f"guard {self.path} wrote {record.hrs} but holds {file.record.hrs}")
@@ -509,6 +531,7 @@ class Guard:
         self._host.synced(self._clocks.monotonic() - started)
 
     def _usable_record(self) -> GuardRecord:
+        """Return the durable record. Raises `DiskError` if the guard is disabled or has no file."""
         if self.disabled_state.disabled is not None or self._file is None:
             raise DiskError(f"the guard {self.path} is disabled; see `cmkms guard replace --help`")
         return self._file.record

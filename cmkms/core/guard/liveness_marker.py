@@ -33,7 +33,8 @@ class Mark(NamedTuple):
     def matches(self, sequence: int) -> bool:
         """Return True if the marker describes a guard file with this sequence number."""
         # The file is one ahead if the process was killed between writing the file and writing the marker.
-        return 0 <= sequence - self.sequence <= 1
+        writes_ahead = sequence - self.sequence
+        return 0 <= writes_ahead <= 1
 
     def vouches(self, sequence: int, now: float) -> bool:
         """Return True if the marker matches the guard file and is recent enough to show that no votes were lost."""
@@ -47,6 +48,7 @@ class LivenessMarker:
     """The marker for one guard file, named after its ID. A lock keeps a process with a copied file from using it."""
 
     def __init__(self, file_id: bytes, folder: Path = FOLDER) -> None:
+        """Lock the marker, read it into `found` and clear it. If it cannot be opened, every method does nothing."""
         self._file = _open(folder / f"cmkms-{file_id.hex()}")
         self.found = None if self._file is None else _read(self._file)
         """What the previous process on this host left behind."""

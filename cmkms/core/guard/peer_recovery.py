@@ -34,12 +34,13 @@ def recovered_watermark(
     digests = [report.holds for report in intact if report.hrs == highest]
     digest = digests[0]
     if not digest or len(set(digests)) > 1:
-        return Watermark(highest)  # The guards hold no single vote there, so the HRS is blocked.
+        # A guard has blocked the HRS, which leaves its digest empty, or the guards hold different votes. Block it here.
+        return Watermark(highest, sign_bytes=None)
     if last_issued is not None and digest_of(last_issued) == digest:
         return Watermark(highest, last_issued)
     if asked is not None:
         if asked.hrs > highest:
-            return Watermark(highest)  # The node has moved on, so blocking the HRS costs nothing.
+            return Watermark(highest, sign_bytes=None)  # The node has moved on, so blocking the HRS costs nothing.
         # Adopting the requested vote amounts to accepting it, which is harmless only if a majority already has.
         if digest_of(asked.sign_bytes) == digest and len(digests) >= majority:
             return Watermark(highest, asked.sign_bytes)

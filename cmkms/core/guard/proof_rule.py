@@ -22,7 +22,7 @@ def may_accept(trust: Trust, height: int, endpoints: Collection[str]) -> bool:
         return True
     # The only exception, `no-new-block`: no endpoint can show a new block until this vote is signed.
     stalled = {name for name, node in trust.nodes if _stalls_without_vote(node, height)}
-    return stalled.issuperset(endpoints)
+    return stalled.issuperset(endpoints)  # Also true if `rpc` is empty.
 
 
 def has_new_block(trust: Trust, height: int) -> bool:
@@ -38,6 +38,7 @@ def _stalls_without_vote(node: ChainObservation, height: int) -> bool:
         return True
     if node.is_provisional or node.is_lagging:
         return False
-    # Any block can change the voting power. A chain without blocks may start at any height.
+    # Any block can change the voting power, so the tip must be just below `height`. A chain without blocks has its tip
+    # at 0, and may start at any height.
     is_at_height = node.newest in {height - 1, 0}
     return is_at_height and node.needs_key is True

@@ -87,7 +87,8 @@ def survey(data: bytes) -> Survey:
     """Validate the complete contents of a guard file. This performs no I/O and never raises."""
     if len(data) != FILE_BYTES:
         records, _ = _decode_copies(data)
-        return Survey(_newest(records), Defect(Corruption.SIZE, (len(data), FILE_BYTES)), ())
+        wrong_size = Defect(Corruption.SIZE, (len(data), FILE_BYTES))
+        return Survey(highest=_newest(records), corruption=wrong_size, damage=())
     slot_records: list[GuardRecord] = []
     damage: list[str] = []
     corruption: Defect | None = None
@@ -191,7 +192,8 @@ class GuardFile:
     def _recover(cls, path: Path, file: OpenFile) -> GuardFile:
         """Validate a locked file, make its newest record durable and repair any damaged copy."""
         try:
-            found = survey(file.read(0, FILE_BYTES + 1))
+            data = file.read(0, FILE_BYTES + 1)  # The extra byte reveals an oversized file.
+            found = survey(data)
         except OSError as error:
             raise GuardCorruptError(f"cannot read the guard file {path}: {error}") from error
         if found.corruption is not None or found.highest is None:

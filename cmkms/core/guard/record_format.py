@@ -119,7 +119,10 @@ class GuardRecord(Struct, frozen=True):
         )
 
     def raised(self, hrs: HRS, sign_bytes: bytes | None, accepted_at: int) -> GuardRecord:
-        """Return a record whose watermark covers another signer's signature, or `self` if it is already covered."""
+        """Return a record whose watermark covers another signer's signature, or `self` if it is already covered.
+
+        Unlike `advanced`, this leaves it to the caller to increment the sequence number.
+        """
         if hrs < self.hrs:
             return self
         if hrs > self.hrs:
@@ -193,7 +196,8 @@ def decode_record(data: bytes) -> GuardRecord:
     """Decode a record. Raises `RecordDamagedError` for any bytes that no release could have written."""
     if len(data) != RECORD_BYTES:
         raise RecordDamagedError(f"{len(data)} bytes instead of {RECORD_BYTES}")
-    if zlib.crc32(data[:_BODY_BYTES]) != _CRC.unpack_from(data, _BODY_BYTES)[0]:
+    (stored_checksum,) = _CRC.unpack_from(data, offset=_BODY_BYTES)
+    if zlib.crc32(data[:_BODY_BYTES]) != stored_checksum:
         raise RecordDamagedError("checksum mismatch")
     record, allowed_height = _unpack(data)
     # Re-encode with the raw allowed height, because several raw values mean "unproven" (see `_STORED_UNPROVEN`).

@@ -52,11 +52,14 @@ class GuardService:
         """The highest term of any peek so far."""
 
     def accept(self, request: Accept) -> Answered:
-        """Pass a request to the guard. Raises `SignBytesError` if the bytes are not a vote or proposal."""
+        """Pass a request to the guard, unless it is outranked, is for another key ID or meets an objection.
+
+        Raises `SignBytesError` if the bytes are not a vote or proposal.
+        """
         parsed = AcceptRequest(request.key_hash, request.roster_id, request.sign_bytes)
         # A peek's term counts only up to the newest known term, so that a made-up one cannot lock out the real leader.
         required_term = self._term
-        if request.term < required_term:
+        if request.term < required_term:  # Otherwise the limit cannot matter, so the hot path skips the call.
             required_term = min(required_term, self._newest_term())
         verdict: Decision | Outranked
         if request.term < required_term:
@@ -90,6 +93,6 @@ class GuardService:
         record = self._guard.record
         answer = partial(Peeked, request.rpc, request.term, self._chain_id)
         if record is None:
-            return answer(NO_ROSTER, NO_FILE_ID, 0, usable=False, hrs=NEVER, sign_bytes=None)
+            return answer(NO_ROSTER, NO_FILE_ID, sequence=0, usable=False, hrs=NEVER, sign_bytes=None)
         usable = record.armed and not self._guard.disabled
         return answer(record.roster_id, record.file_id, record.sequence, usable, record.hrs, record.sign_bytes)

@@ -117,6 +117,7 @@ class GuardStatus(Struct, frozen=True):
     @property
     def awaits_proof(self) -> bool:
         """Whether the guard will also skip the heights after `skipped`, until it has proof that they are unsigned."""
+        # Round 0 tells this apart from a skip, which is reported as the end of its height (see the module docstring).
         return bool(self.skipped) and self.initial.hrs.round == 0
 
     @property
@@ -217,4 +218,5 @@ class ObservedGuard(Struct, frozen=True):
 
 def short_reason(reason: str) -> str:
     """Truncate `reason` to `MAX_REASON_BYTES` of UTF-8, dropping a character that the cut would split."""
-    return reason.encode("utf-8", "replace")[:MAX_REASON_BYTES].decode(errors="ignore")
+    encoded = reason.encode("utf-8", errors="replace")
+    return encoded[:MAX_REASON_BYTES].decode(errors="ignore")

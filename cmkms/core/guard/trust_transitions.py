@@ -104,12 +104,14 @@ def advance(trust: Trust, event: Event, now: float) -> Trust:
 
 def _without_evidence(trust: Trust, now: float) -> Trust:
     """Discard everything that a signature issued up to `now` would invalidate."""
+    # The proof rule uses only `is_own` from these responses, and no signature changes that.
+    own_nodes = tuple((name, node) for name, node in trust.nodes if node.is_own)
     return Trust(
         may_have_lost_votes=trust.may_have_lost_votes,
         had_other_signer=trust.had_other_signer,
         has_node=trust.has_node,
-        watch=Watch(now),
-        nodes=tuple((name, node) for name, node in trust.nodes if node.is_own),
+        watch=Watch(since=now),
+        nodes=own_nodes,
     )
 
 
@@ -141,7 +143,7 @@ def _after_node_lost(trust: Trust, now: float) -> Trust:
 def _after_node_found(trust: Trust, now: float) -> Trust:
     if trust.has_node:
         return trust
-    # An operator confirms a height while the node is stopped, and then starts the node.
+    # Keep the confirmation, because an operator gives it while the node is stopped, and then starts the node.
     return replace(
         _without_evidence(trust, now), has_node=True, earlier_watch=trust.earlier_watch, confirmed=trust.confirmed
     )

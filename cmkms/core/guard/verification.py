@@ -69,14 +69,17 @@ class GuardVerifier:
         self._host = host
         self._trust = trust_at_start(now)
         self._liveness: LivenessMarker | None = None
-        self._sequence = 0
-        self._marked_at = now
+        self._record_sequence = 0
+        """The sequence number of the durable record, for which the liveness marker vouches."""
+        self._marker_renewed_at = now
+        """When `_renew_marker` last ran, whether or not it wrote the marker."""
         self._heartbeat_at = now
         self._heartbeat_wall = clocks.wall()
         self._was_served = False
+        """Whether any replica was connected to a node at the last `tick`."""
         self._is_asked = False
         """Whether a vote has been requested since the last `tick`."""
-        self._report_due_at = -math.inf
+        self._node_assumed_until = -math.inf
         """The time until which a request counts as a sign that some replica serves a node."""
 
     @property
@@ -84,7 +87,7 @@ class GuardVerifier:
         return self._trust
 
     def apply(self, event: Event) -> None:
-        """Advance the trust, and inform the filters."""
+        """Advance the trust, clear the liveness marker if a doubt arises, and inform the filters."""
         had_doubt = self._trust.has_doubt
         self._trust = advance(self._trust, event, self._clocks.monotonic())
         is_new_doubt = self._trust.has_doubt and not had_doubt
@@ -99,6 +102,8 @@ class GuardVerifier:
 
         A `Watermark` is the highest among a majority of intact peers. The caller must raise the guard to it, and check
         the request again. Any other result is the response to the request.
+
+        This also updates the trust: it notices interruptions, and a new vote that passes ends every doubt.
         """
         if refusal(record, asked) is not None:
             return None  # `decide` refuses such a request itself, and it must not affect the trust.
@@ -109,7 +114,10 @@ class GuardVerifier:
         return self._check_new_vote(record, asked) if is_new_vote else None
 
     def _check_new_vote(self, record: GuardRecord, asked: AcceptRequest) -> Refused | Blocked | Watermark | None:
-        """Return None only if the filters have no objection and the proof rule allows the vote."""
+        """Return None only if the filters have no objection and the proof rule allows the vote.
+
+        Allowing the vote ends the guard's doubts.
+        """
         hrs = asked.hrs
         if (recovered := self._recover_from_peers(record, asked)) is not None:
             return recovered
@@ -135,6 +143,7 @@ class GuardVerifier:
 
         If it is still behind them, return the result of `recovered_watermark`.
         """
+        # The peers know only what cmkms has signed, so they cannot help once another signer has had the key.
         if not self._trust.may_have_lost_votes or self._trust.had_other_signer:
             return None
         roster = self._host.roster
@@ -153,7 +162,10 @@ class GuardVerifier:
     # ---------------------------------------------------------------------------------------------------- interruptions
 
     def check_clocks(self) -> None:
-        """Notice a pause or a clock step, the only traces of a restore with memory. Call this at every heartbeat."""
+        """Notice a pause or a clock step, the only traces of a restore with memory. Call this at every heartbeat.
+
+        This also renews the liveness marker when it is due.
+        """
         now = self._clocks.monotonic()
         wall = self._clocks.wall()
         pause = now - self._heartbeat_at
@@ -162,26 +174,32 @@ class GuardVerifier:
         self._heartbeat_wall = wall
         if pause > PAUSE_SECONDS or abs(step) > STEP_SECONDS:
             self.apply(Interrupted())
-        if now >= self._marked_at + _RENEW_SECONDS:
+        if now >= self._marker_renewed_at + _RENEW_SECONDS:
             self._renew_marker(now)
 
     def tick(self, record: GuardRecord, *, is_served: bool) -> Watermark | None:
-        """Notice a lost node, and return the watermark that a majority of guards require this one to have, if any."""
+        """Notice a lost or found node, pass `record` to `written`, and try to end the doubt about lost votes.
+
+        Return the watermark to which the caller must raise the guard to catch up with its intact peers, if any.
+        """
         now = self._clocks.monotonic()
         if self._is_asked:
             self._is_asked = False
-            self._report_due_at = now + _REPORT_SECONDS
+            self._node_assumed_until = now + _REPORT_SECONDS
         if is_served:
             self.apply(NodeFound())
-        elif self._was_served or now >= self._report_due_at:
+        elif self._was_served or now >= self._node_assumed_until:
             self.apply(NodeLost())
         self._was_served = is_served
         self.written(record)
-        recovered = self._recover_from_peers(record, None)
+        recovered = self._recover_from_peers(record, asked=None)
         return recovered if isinstance(recovered, Watermark) else None
 
     def _notice_other_signer(self, record: GuardRecord) -> None:
-        """Take this doubt from the record, which keeps it across restarts and overrides every other event."""
+        """Raise the doubt about another signer if the record is unproven, even if an event has ended that doubt.
+
+        The record takes precedence because it keeps the doubt across restarts.
+        """
         if record.is_unproven and not self._trust.had_other_signer:
             self.apply(SignedElsewhere())
 
@@ -215,28 +233,35 @@ class GuardVerifier:
         return encode_verification(skipped=filters.skipped, withheld=filters.withheld)
 
     def start(self, record: GuardRecord, liveness: LivenessMarker, opened_at: int) -> None:
-        """Attach the liveness marker that the previous process left. `opened_at` is the file's sequence number then."""
+        """Attach the liveness marker, and end the doubt about lost votes if the marker vouches for the guard file.
+
+        `opened_at` is the sequence number that the file had when this process opened it.
+        """
         self._liveness = liveness
         if liveness.found is not None and liveness.found.vouches(opened_at, self._clocks.monotonic()):
             self.apply(Vouched())
         self.written(record)
 
     def written(self, record: GuardRecord) -> None:
-        """Take note of the durable record."""
+        """Bring the trust and the liveness marker in line with the durable record, whether or not it has changed.
+
+        An unproven record raises the doubt about another signer. If the guard has no doubt, this writes the marker.
+        """
         self._notice_other_signer(record)
-        self._sequence = record.sequence
+        self._record_sequence = record.sequence
         self._renew_marker(self._clocks.monotonic())
 
     def close(self) -> None:
+        """Renew the liveness marker one last time, unless the guard has a doubt, and close it."""
         self._renew_marker(self._clocks.monotonic())
         if self._liveness is not None:
             self._liveness.close()
 
     def _renew_marker(self, now: float) -> None:
         """Vouch for the record to the next process, unless the guard has a doubt."""
-        self._marked_at = now
+        self._marker_renewed_at = now
         if self._liveness is not None and not self._trust.has_doubt:
-            self._liveness.write(self._sequence, now)
+            self._liveness.write(self._record_sequence, now)
 
 
 def _response_to(objection: Objection, height: int) -> Refused | Blocked:

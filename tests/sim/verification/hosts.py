@@ -40,7 +40,7 @@ from tests.support.voters import member, sign
 DOUBLE_SIGN, UNFOUNDED_TRUST, STALL = "double-sign", "unfounded trust", "stall"
 INTERRUPTED = "interrupted"
 _NOWHERE = Path(__file__).with_name("no-such-home") / "no-such-file"
-_COLLABORATORS = {"_key_id", "_clocks", "_host", "_liveness", "_sequence"}
+_COLLABORATORS = {"_key_id", "_clocks", "_host", "_liveness", "_record_sequence"}
 _CACHES = []
 
 
@@ -192,7 +192,7 @@ class Process(OfflineHost):
         self.filters = self._real_filters if host.ledger.has_filters else NoFilters()
         for part, memory in zip(self._parts, host.memory, strict=False):  # A new host has no memory yet.
             vars(part).update(memory)
-        self.guard.verifier._sequence = 0
+        self.guard.verifier._record_sequence = 0
         self.happened, self.queried = set(), None
 
     def save(self):
