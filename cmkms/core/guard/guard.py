@@ -527,7 +527,7 @@ class Guard:
             raise
         if file.record != record:
             raise GuardInvariantError(f"guard {self.path} wrote {record.hrs} but holds {file.record.hrs}")
-        self.verifier.written(record)
+        self.verifier.sync_with_record(record)
         self._host.synced(self._clocks.monotonic() - started)
 
     def _usable_record(self) -> GuardRecord:

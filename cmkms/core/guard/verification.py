@@ -178,7 +178,7 @@ class GuardVerifier:
             self._renew_marker(now)
 
     def tick(self, record: GuardRecord, *, is_served: bool) -> Watermark | None:
-        """Notice a lost or found node, pass `record` to `written`, and try to end the doubt about lost votes.
+        """Notice a lost or found node, sync with `record`, and try to end the doubt about lost votes.
 
         Return the watermark to which the caller must raise the guard to catch up with its intact peers, if any.
         """
@@ -191,7 +191,7 @@ class GuardVerifier:
         elif self._was_served or now >= self._node_assumed_until:
             self.apply(NodeLost())
         self._was_served = is_served
-        self.written(record)
+        self.sync_with_record(record)
         recovered = self._recover_from_peers(record, asked=None)
         return recovered if isinstance(recovered, Watermark) else None
 
@@ -240,9 +240,9 @@ class GuardVerifier:
         self._liveness = liveness
         if liveness.found is not None and liveness.found.vouches(opened_at, self._clocks.monotonic()):
             self.apply(Vouched())
-        self.written(record)
+        self.sync_with_record(record)
 
-    def written(self, record: GuardRecord) -> None:
+    def sync_with_record(self, record: GuardRecord) -> None:
         """Bring the trust and the liveness marker in line with the durable record, whether or not it has changed.
 
         An unproven record raises the doubt about another signer. If the guard has no doubt, this writes the marker.

@@ -201,7 +201,7 @@ class VotingGuard(Guard):
         # An approval from this process shows that the reset is happening now, and is not replayed from a restored disk.
         if roster.lowered and approval in missed[-1].approvals:
             self.verifier.apply(Vouched())
-            self.verifier.written(self._usable_record())  # Renew the liveness marker, if no doubt remains.
+            self.verifier.sync_with_record(self._usable_record())
         remove_promise_records(self._files)
 
     # -------------------------------------------------------------------------------------------------------- internals

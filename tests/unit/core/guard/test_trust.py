@@ -128,8 +128,8 @@ class TestTransitions:
     def test_guard_that_a_command_opened_needs_no_marker(self):
         verifier = GuardVerifier(CHAIN, CLOCKS, OFFLINE)
         verifier.apply(Vouched())
-        verifier.written(record(LAST))
-        verifier.written(record(LAST).unproven())
+        verifier.sync_with_record(record(LAST))
+        verifier.sync_with_record(record(LAST).unproven())
         verifier.close()
         assert verifier.trust.had_other_signer
 
