@@ -90,7 +90,7 @@ def import_state(files: GuardFiles, disk: Disk, path: Path) -> WatermarkChange:
 
 
 def allow_height(files: GuardFiles, disk: Disk, height: int) -> int | None:
-    """Raise the height ceiling to at least `height`, and return the new ceiling. The watermark is unchanged."""
+    """Raise the height ceiling as `Guard.allow_height` does, and return it. The watermark is unchanged."""
     _check_height(height)
     with _opened(files, disk, "cmkms chain allow-height") as guard:
         return guard.allow_height(height)

@@ -319,6 +319,11 @@ class TestConfirmation:
         scene.roster = replace(scene.roster, lowered=lowered, begins=Watermark(end_of(3)))
         assert scene.reconnect().ask_patiently() == expected
 
+    def test_reset_does_not_outlast_a_reboot_even_without_a_sentry(self):
+        scene = Scene(MAYBE_RESTORED, mark=end_of(3))
+        scene.roster = replace(scene.roster, lowered=True, begins=Watermark(end_of(3)))
+        assert scene.ask() == "skip-one-height"
+
 
 class TestObjections:
     def test_vote_counts_after_the_sentry_has_lost_it(self):

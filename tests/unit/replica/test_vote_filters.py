@@ -1,0 +1,80 @@
+"""When the filters query the nodes, and what they remember from one vote to the next."""
+
+import pytest
+from msgspec.structs import replace
+
+from cmkms.core.guard.custody import Custody, Holder
+from cmkms.core.guard.trust_transitions import Interrupted, WatermarkLowered
+from cmkms.core.votes.hrs import NEVER
+from tests.support.guard_records import hrs
+from tests.unit.core.guard.verifier_scene import (
+    ASKED,
+    INTACT,
+    LAST,
+    MAYBE_RESTORED,
+    NO_VOTE,
+    OWN,
+    SILENT,
+    UNPROVEN,
+    VOTE,
+    Scene,
+    sentry,
+    tip,
+)
+
+
+@pytest.mark.parametrize(
+    ("holder", "asked", "queries"), [(Holder.OURS, ASKED, [8]), (Holder.OURS, LAST, []), (Holder.EXPORTED, ASKED, [])]
+)
+def test_nodes_are_queried_only_about_a_new_vote(holder, asked, queries):
+    scene = Scene(INTACT, SILENT)
+    scene.record = replace(scene.record, custody=Custody(1, holder))
+    scene.check(asked)
+    assert scene.queries == queries
+
+
+def test_guard_starts_unverified():
+    assert not Scene(MAYBE_RESTORED, has_node=False).filters.is_verified
+
+
+def test_verified_guard_neither_waits_for_blocks_nor_collects_votes():
+    scene = Scene(INTACT, sentry(voted=LAST))
+    assert scene.ask() == "no-vote"
+    assert not scene.filters.awaits_block
+    assert scene.show(VOTE).filters.shown_vote is None
+
+
+def test_reset_discards_a_refusal_and_what_the_endpoints_were():
+    scene = Scene(INTACT, VOTE, OWN)
+    assert scene.ask() == "already-voted"
+    assert scene.then(WatermarkLowered()).filters.verdict is None
+    assert scene.show(NO_VOTE).ask() == "awaiting-sentry"
+
+
+def test_interruption_does_not_make_the_first_height_look_committed():
+    scene = Scene(INTACT, [tip(0, is_own=True)], mark=NEVER).then(Interrupted())
+    assert scene.ask(hrs(1, 0, 2)) == "next-height"
+
+
+@pytest.mark.parametrize(
+    ("block", "withheld"),
+    [
+        pytest.param({}, None, id="new"),
+        pytest.param({"made": 1.0}, 8, id="old"),
+        pytest.param({"commit_round": 1}, 8, id="from a later round"),
+    ],
+)
+def test_confirmation_is_requested_until_a_block_proves_the_next_height(block, withheld):
+    scene = Scene(MAYBE_RESTORED, NO_VOTE)
+    scene.check()
+    assert scene.block(**block).filters.withheld == withheld
+
+
+def test_intact_guard_never_requests_a_confirmation():
+    scene = Scene(INTACT, VOTE)
+    assert (scene.ask(), scene.filters.withheld) == ("already-voted", None)
+
+
+def test_first_height_is_skipped_if_any_node_says_that_the_chain_can_launch_anyway():
+    nodes = [[tip(0, is_own=True, needs_key=needs_key)] for needs_key in (True, False)]
+    assert Scene(UNPROVEN, *nodes, mark=NEVER).ask(hrs(1, 0, 2)) == "skip-one-height"
