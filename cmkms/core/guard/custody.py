@@ -75,9 +75,9 @@ def next_custody(own: Custody, reported: Sequence[Custody], *, min_reports: int,
         is_served: Whether any replica is connected to one of the chain's nodes.
     """
     credible = _credible(own, reported)
-    # A report also confirms every earlier reclaim, so only the latest `min_reports - 1` are short of confirmations.
-    reclaims = sorted((other for other in credible if other.is_ours), reverse=True)
-    confirmed_reclaims = reclaims[min_reports - 1 :]
+    # A report also confirms every earlier reclaim, so the one at index i has at least i + 1 confirmations.
+    newest_reclaims_first = sorted((other for other in credible if other.is_ours), reverse=True)
+    confirmed_reclaims = newest_reclaims_first[min_reports - 1 :]
     candidates = [own, *confirmed_reclaims]
     # A report must not stop a validator that is signing, because it could be a lie.
     is_signing = is_served and own.is_ours

@@ -104,7 +104,7 @@ class Guard:
             self._members = members_in(files.founders_file, record)  # A guard has no marker until it is active.
         self.joins = False
         """Whether the guard is waiting for a roster that includes it, instead of taking part in an activation."""
-        self.opened_at: Final = 0 if file is None else file.opened_at
+        self.sequence_at_open: Final = 0 if file is None else file.sequence_at_open
         """The file's sequence number when it was opened."""
         self._load()
 
@@ -193,7 +193,7 @@ class Guard:
         if raised is record:
             return False
         if elsewhere:
-            raised = raised.unproven()
+            raised = raised.unproven_if_ours()
             self.verifier.apply(Interrupted())
         self._write(replace(raised, sequence=record.sequence + 1))
         return True
@@ -207,7 +207,7 @@ class Guard:
         if (record := self.record) is None:
             return None
         marker = open_marker(record.file_id)
-        self.verifier.start(record, marker, self.opened_at)
+        self.verifier.start(record, marker, self.sequence_at_open)
         return marker.found
 
     def tick(self, *, is_served: bool) -> None:
@@ -249,7 +249,7 @@ class Guard:
     def _write_custody(self, record: GuardRecord, custody: Custody) -> None:
         """Store a new custody. Every reclaim leaves the record unproven, as a guard can miss the preceding export."""
         transferred = replace(record, sequence=record.sequence + 1, custody=custody)
-        self._write(transferred.unproven())
+        self._write(transferred.unproven_if_ours())
         self.verifier.apply(Interrupted())
 
     @updates_guard()
@@ -399,7 +399,7 @@ class Guard:
         is_declared_unsigned = record.hrs.step is Step.NONE
         if is_activation and not is_declared_unsigned:
             # The starting height came from a state file, an operator or the chain, so more may have been signed since.
-            record = record.unproven()
+            record = record.unproven_if_ours()
         self._write(replace(record, sequence=record.sequence + 1))
         self._members = members
         self.joins = False
@@ -467,12 +467,12 @@ class Guard:
 
         It is needed several times a second, so it is cached.
 
-        `initial` and `agrees` apply only while the guard is unbound. For `announces_reclaim`, see `with_custody`.
+        `initial` and `agrees` are what an unbound guard proposes. For `announces_reclaim`, see `with_custody`.
         `note` is a message for the operator; a disabled guard reports the reason it was disabled instead.
         """
         record = self.record
         if record is not None and record.armed:
-            # The peer protocol has no fields for trust and custody, so they travel in one that is unused by now.
+            # An active guard needs no initial watermark, so that field carries its trust and custody (see `status.py`).
             initial = with_custody(self.verifier.report(), record.custody, announces_reclaim=announces_reclaim)
         disabled = self.disabled_state.disabled
         reason = disabled.reason if disabled else note
@@ -540,13 +540,14 @@ class Guard:
 def _with_record(claim: GuardStatus, record: GuardRecord, initial: InitialWatermark) -> GuardStatus:
     """Add the record's contents to a report. They override the values from the state file or the operator."""
     agrees = claim.agrees
+    # Go by the record's phase, because a guard that was disabled while bound must still report its activation.
     if _phase_of(record) is GuardPhase.BOUND:
         kind = WatermarkKind.NEVER_SIGNED if record.hrs == NEVER else WatermarkKind.STATE
         initial = InitialWatermark(kind, record.hrs, record.sign_bytes, record.accepted_at)
         if record.roster_id.number == FIRST_ROSTER:
             agrees = _activation_of(record)
     elif claim.phase is GuardPhase.DISABLED:
-        initial = UNKNOWN
+        initial = UNKNOWN  # A disabled guard vouches for nothing.
     return replace(
         claim,
         roster_id=record.roster_id,

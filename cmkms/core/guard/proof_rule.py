@@ -35,10 +35,10 @@ def has_new_block(trust: Trust, height: int) -> bool:
 def _stalls_without_vote(node: ChainObservation, height: int) -> bool:
     """Return True if this is the validator's own node, or shows that the chain needs the key to commit `height`."""
     if node.is_own:
-        return True
+        return True  # It is waiting for our response, so it cannot show a new block first.
     if node.is_provisional or node.is_lagging:
         return False
     # Any block can change the voting power, so the tip must be just below `height`. A chain without blocks has its tip
     # at 0, and may start at any height.
-    is_at_height = node.newest in {height - 1, 0}
-    return is_at_height and node.needs_key is True
+    is_next_height = node.newest in {height - 1, 0}
+    return is_next_height and node.needs_key is True

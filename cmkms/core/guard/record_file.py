@@ -135,7 +135,7 @@ class GuardFile:
         self.record = record
         self._usable = True
         self.damage: Final = damage
-        self.opened_at: Final = record.sequence
+        self.sequence_at_open: Final = record.sequence
         """The sequence number when the file was opened."""
 
     @staticmethod

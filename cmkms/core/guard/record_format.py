@@ -95,7 +95,7 @@ class GuardRecord(Struct, frozen=True):
         """Whether an operator exported the key. `custody.is_ours` also covers a key that another signer has taken."""
         return self.custody.holder is Holder.EXPORTED
 
-    def unproven(self) -> GuardRecord:
+    def unproven_if_ours(self) -> GuardRecord:
         """Return a copy that is unproven. If the key is not ours, the flag stays clear until the key is reclaimed."""
         return replace(self, is_unproven=self.custody.is_ours, allowed_height=None)
 

@@ -155,9 +155,10 @@ class GuardStatus(Struct, frozen=True):
         return sign_bytes is not None and self.holds == digest_of(sign_bytes)
 
     def would_reject(self, hrs: HRS, sign_bytes: bytes) -> bool:
-        """Return True if the guard would not accept this vote, at least for now."""
+        """Predict whether the guard would reject this vote for now, ignoring its phase and any allowed height."""
         if self.hrs == hrs:
-            return self.holds != digest_of(sign_bytes)
+            return self.holds != digest_of(sign_bytes)  # A blocked HRS has an empty digest, which matches no vote.
+        # If the key is not ours, the guard reports every height as skipped.
         if hrs < self.hrs or hrs.height <= self.skipped:
             return True
         if self.hrs.height == 0:

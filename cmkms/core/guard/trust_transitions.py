@@ -157,11 +157,12 @@ def _with_evidence(trust: Trust, event: _Evidence, now: float) -> Trust:
             return replace(trust, may_have_lost_votes=False, had_other_signer=False)
         case Confirmed(height=height):
             return replace(trust, confirmed=height)
-        case Observed(node=name, observation=ChainObservation() as node):
-            return replace(trust, nodes=with_node(trust.nodes, name, node))
-        case TipSeen(node=name, observation=node, wall=wall) if trust.has_node and not node.is_lagging:
-            watch = trust.watch.with_tip(name, node, now=now, wall=wall)
-            earlier_watch = trust.earlier_watch.with_tip(name, node, now=now, wall=wall)
+        case Observed(node=name, observation=ChainObservation() as shown):
+            return replace(trust, nodes=with_node(trust.nodes, name, shown))
+        case TipSeen(node=name, observation=tip, wall=wall) if trust.has_node and not tip.is_lagging:
+            watch = trust.watch.with_tip(name, tip, now=now, wall=wall)
+            earlier_watch = trust.earlier_watch.with_tip(name, tip, now=now, wall=wall)
             return replace(trust, watch=watch, earlier_watch=earlier_watch)
         case _:
-            return trust  # In particular, the votes that a sentry shows or lacks are never proof.
+            # None of these is proof: a sentry's votes, a lagging tip, or a tip seen while the validator's node is away.
+            return trust

@@ -226,19 +226,16 @@ class GuardVerifier:
     # ----------------------------------------------------------------------- vouching to the peers and the next process
 
     def report(self) -> InitialWatermark:
-        """Return what the peers need to know: that the guard has no doubt, or the height that it is skipping."""
+        """Encode for `GuardStatus.initial` whether the guard is intact, skipping, awaiting proof or none of these."""
         filters = self._host.filters
         if not self._trust.has_doubt and filters.skipped is None:
             return _INTACT
         return encode_verification(skipped=filters.skipped, withheld=filters.withheld)
 
-    def start(self, record: GuardRecord, liveness: LivenessMarker, opened_at: int) -> None:
-        """Attach the liveness marker, and end the doubt about lost votes if the marker vouches for the guard file.
-
-        `opened_at` is the sequence number that the file had when this process opened it.
-        """
+    def start(self, record: GuardRecord, liveness: LivenessMarker, sequence_at_open: int) -> None:
+        """Attach the liveness marker, and end the doubt about lost votes if the marker vouches for the guard file."""
         self._liveness = liveness
-        if liveness.found is not None and liveness.found.vouches(opened_at, self._clocks.monotonic()):
+        if liveness.found is not None and liveness.found.vouches(sequence_at_open, self._clocks.monotonic()):
             self.apply(Vouched())
         self.sync_with_record(record)
 

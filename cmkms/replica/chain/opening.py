@@ -167,7 +167,7 @@ def _reason(guard: Guard, mark: Mark | None) -> ProofReason:
         return ProofReason.MEMBERSHIP
     if mark is None:
         return ProofReason.NO_MARKER
-    return ProofReason.EXPIRED_MARKER if mark.matches(guard.opened_at) else ProofReason.CHANGED_FILE
+    return ProofReason.EXPIRED_MARKER if mark.matches(guard.sequence_at_open) else ProofReason.CHANGED_FILE
 
 
 def log_disabled_guard(guard: Guard, files: GuardFiles, reason: str, log: Log) -> None:

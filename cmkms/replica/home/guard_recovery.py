@@ -382,7 +382,7 @@ def replace_guard(files: GuardFiles, disk: Disk, plan: Replacement, sign: Sign) 
             record = replace(record, custody=former.custody)  # Replacing a guard does not reclaim its key.
         if not plan.lowers:
             # The key may have signed past the file or the given height.
-            record = record.unproven()
+            record = record.unproven_if_ours()
         write_expected_guard(files, disk, record, roster.link, roster.members)
         issued, disabled_file = files.home.last_issued_file(files.key_id), files.home.disabled_file(files.key_id)
         if plan.lowers and issued.exists():

@@ -29,9 +29,9 @@ def believe_one_guard(product):
 
 
 def trust_each_start(product):
-    def start(verifier, record, liveness, opened_at, start=verification.GuardVerifier.start):
+    def start(verifier, record, liveness, sequence_at_open, start=verification.GuardVerifier.start):
         verifier.apply(Vouched())
-        start(verifier, record, liveness, opened_at)
+        start(verifier, record, liveness, sequence_at_open)
 
     product.setattr(verification.GuardVerifier, "start", start)
 

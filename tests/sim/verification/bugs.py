@@ -80,9 +80,9 @@ def _outlives_interruption(field):
     return SeededBug(events, "_without_evidence", patched)
 
 
-def _start_trusting(verifier, record, liveness, opened_at, start=GuardVerifier.start):
+def _start_trusting(verifier, record, liveness, sequence_at_open, start=GuardVerifier.start):
     verifier.apply(events.Vouched())
-    start(verifier, record, liveness, opened_at)
+    start(verifier, record, liveness, sequence_at_open)
 
 
 def _adopt_quietly(guard, custody, adopt=Guard.adopt_custody):
@@ -98,7 +98,7 @@ def _arm_proven(guard, *arguments, arm=Guard._arm, **options):
     """A guard whose watermark is below the first height starts without `is_unproven`."""
     with pytest.MonkeyPatch.context() as product:
         if not guard.record.hrs.height:
-            product.setattr(GuardRecord, "unproven", lambda record: record)
+            product.setattr(GuardRecord, "unproven_if_ours", lambda record: record)
         arm(guard, *arguments, **options)
 
 

@@ -137,7 +137,7 @@ class _Home:
     """Serves as both the guard's location and its open file."""
 
     path = marker_file = joins_file = founders_file = rosters_file = change_file = _NOWHERE
-    typed, members, opened_at = frozenset(), (), 0
+    typed, members, sequence_at_open = frozenset(), (), 0
 
     def __init__(self, key_id, key_hash, me):
         self.key_id, self.key_hash, self.member_id, self.identity = key_id, key_hash, me.id, me.identity

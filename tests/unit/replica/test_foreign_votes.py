@@ -90,6 +90,13 @@ async def test_state_file_is_passed_on_only_if_it_has_the_signature_at_the_water
     assert (served.chain.signatures.last, served.chain.files.state_file.exists()) == (None, False)
 
 
+async def test_state_file_is_left_to_the_activation_while_the_key_has_no_roster(served):
+    served.chain.guards.membership.roster = None
+    served.chain.files.state_file.write_bytes(render_state(signed(precommit(5))))
+    served.chain.step()
+    assert (served.chain.guard.record.hrs.height, served.chain.guards.note) == (1, None)
+
+
 async def test_precommits_after_an_export_are_no_takeover(served):
     served.chain.export_key()
     for height in (5, 6, 7):

@@ -13,7 +13,7 @@ from tests.support.voters import first
 BEFORE, IMPORTED, AFTER = hrs(3, 0, 3), hrs(5, 0, 3), hrs(6, 0, 3)
 OWN = Custody(2)
 PROVEN = replace(record(IMPORTED), custody=OWN, sign_bytes=None)
-UNPROVEN = PROVEN.unproven()
+UNPROVEN = PROVEN.unproven_if_ours()
 FOUR_OF_FIVE = replace(first("abcde", 4), epoch=IN_SHARES)
 
 

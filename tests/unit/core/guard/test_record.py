@@ -54,8 +54,8 @@ ENCODED = encode_record(PLAIN)
         replace(PLAIN, allowed_height=1),
         replace(PLAIN, allowed_height=MAX_ALLOWED_HEIGHT),
         *(replace(PLAIN, custody=Custody(counter, holder)) for counter in (0, 1, MAX_COUNTER) for holder in Holder),
-        PLAIN.unproven(),
-        replace(PLAIN, custody=Custody(2)).unproven(),
+        PLAIN.unproven_if_ours(),
+        replace(PLAIN, custody=Custody(2)).unproven_if_ours(),
         replace(PLAIN, custody=Custody(2), allowed_height=MAX_ALLOWED_HEIGHT),
     ],
 )
@@ -101,8 +101,8 @@ def test_version_is_raised_only_when_the_custody_field_is_used(custody, version)
 @pytest.mark.parametrize(
     ("stored", "expected"),
     [
-        (1 << 62, PLAIN.unproven()),
-        ((1 << 62) + 31, PLAIN.unproven()),
+        (1 << 62, PLAIN.unproven_if_ours()),
+        ((1 << 62) + 31, PLAIN.unproven_if_ours()),
         ((1 << 62) + (1 << 61), replace(PLAIN, custody=Custody(0, Holder.EXPORTED))),
     ],
 )

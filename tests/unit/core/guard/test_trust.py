@@ -129,7 +129,7 @@ class TestTransitions:
         verifier = GuardVerifier(CHAIN, CLOCKS, OFFLINE)
         verifier.apply(Vouched())
         verifier.sync_with_record(record(LAST))
-        verifier.sync_with_record(record(LAST).unproven())
+        verifier.sync_with_record(record(LAST).unproven_if_ours())
         verifier.close()
         assert verifier.trust.had_other_signer
 
