@@ -9,6 +9,7 @@ from msgspec.structs import replace
 
 from cmkms.core.guard.custody import NEVER_TRANSFERRED, Custody
 from cmkms.core.guard.disk_operations import Disk
+from cmkms.core.guard.roster import Watermark
 from cmkms.core.votes.hrs import HRS, Step, end_of
 from cmkms.core.votes.signbytes import vote_sign_bytes
 from cmkms.keys.state_file import SignState, render_state
@@ -236,3 +237,13 @@ def test_peer_is_excused_from_the_reclaim_only_once_it_is_known_to_run_an_earlie
     assert chain.custody.has_followed(guard)
     peer.status = None  # It has only just connected.
     assert not chain.custody.has_followed(guard)
+
+
+def test_reclaim_is_due_as_soon_as_the_vote_is_noted_and_dropped_by_an_export(tmp_path):
+    chain = idle(tmp_path).cluster.running[0].chain
+    chain.guard.raise_to(end_of(5), None, elsewhere=True)
+    chain.custody.note_import(Watermark(end_of(5)))
+    assert chain.custody.has_unshared_import
+    chain.export_key()
+    assert not chain.custody.share_import(chain.roster)
+    assert not chain.custody.has_unshared_import

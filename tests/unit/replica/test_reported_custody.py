@@ -77,6 +77,11 @@ async def test_only_a_change_of_the_holder_is_logged(served):
     assert served.log == [exported, "the key was reclaimed", exported]
 
 
+async def test_reclaim_is_logged_even_if_this_guard_missed_the_export(served):
+    served.chain.custody.transfer(Holder.OURS)
+    assert "the key was reclaimed" in served.log
+
+
 async def test_earlier_releases_reclaim_counts_once_it_has_followed_the_export(served):
     stopped = InitialWatermark(WatermarkKind.NEVER_SIGNED, end_of((1 << 61) - 1))
     reclaimed = InitialWatermark(WatermarkKind.STATE, end_of(7), accepted_at=1)

@@ -83,6 +83,13 @@ async def test_node_that_has_sent_no_request_is_not_handed_over_as_connected(rel
     await expect_closed(node)
 
 
+async def test_successor_inherits_nothing_from_a_relay_that_crashes_during_the_handover(relays):
+    waiting = relays.queue()
+    with relays.first._succession.next_successor():
+        await relays.stop_first()
+    assert await waiting.inherit() == []
+
+
 @pytest.mark.parametrize("state", ["closing", "unsent data"])
 async def test_unfinished_connection_is_not_exported(listener, state):
     listener.take_little()
@@ -139,6 +146,13 @@ class TestSuccessor:
         relays.node.close()
         await expect_closed(*relays.replicas)
         await asyncio.wait_for(handing_over, within(0.5))
+
+    async def test_relay_that_is_still_dialing_the_node_can_hand_over(self, relays):
+        relays.listener.close()
+        relays.node.close()
+        await eventually(lambda: relays.first._link.connection is None, within(1))
+        await relays.first.hand_over()
+        assert "handed over to another relay" in relays.log
 
     async def test_pending_vote_is_answered_before_the_handover(self, relays, monkeypatch):
         monkeypatch.setattr("cmkms.nodes.relay.relay.FLUSH_SECONDS", 0)
