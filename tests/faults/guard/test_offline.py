@@ -11,6 +11,7 @@ from cmkms.core.guard.activation_marker import GuardRefusedError
 from cmkms.core.guard.custody import Custody, Holder
 from cmkms.core.guard.decide import Accepted, Blocked, Conflict, Refused, RefusedBecause, Regression
 from cmkms.core.guard.guard import LowersWatermarkError
+from cmkms.core.guard.liveness_marker import LivenessMarker
 from cmkms.core.guard.record_file import FILE_BYTES
 from cmkms.core.membership.signed_statements import signs
 from cmkms.core.votes.hrs import MAX_ROUND, end_of
@@ -193,6 +194,18 @@ class TestReplace:
         self.replaced(files, 60)
         with closing(started(files)) as guard:
             assert guard.record.custody == Custody(1, Holder.EXPORTED)
+
+    def test_custody_of_another_key_is_not_inherited(self, files):
+        mark_exported(files, DISK)
+        other = replace(files, pub_key=bytes(32))
+        assert replace_guard(other, DISK, plan_replacement(other, 60), SIGN).custody.is_ours
+
+    @pytest.mark.parametrize("lowers", [False, True])
+    def test_only_a_watermark_reset_vouches_for_the_new_guard(self, files, lowers):
+        record = replace_guard(files, DISK, plan_replacement(files, 60, lowers=lowers), SIGN)
+        with closing(LivenessMarker(record.file_id)) as marker:
+            assert (marker.found is not None) is lowers
+        assert record.is_unproven is not lowers
 
     def test_new_guard_has_new_roster_and_refuses_the_old_one(self, files):
         before = started(files)

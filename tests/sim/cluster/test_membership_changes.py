@@ -38,17 +38,15 @@ class TestOfflineReplica:
         five.start("node-4")
         assert five.ask(prevote(201)).signed
 
-    @pytest.mark.parametrize("fault", ["lost", "copied"])
+    @pytest.mark.parametrize("fault", ["disabled", "lost"])
     def test_replica_without_a_usable_guard_still_stores_the_roster(self, five, fault):
         host = five.hosts["node-4"]
         self.miss(five, 1)
         if fault == "lost":
             del host.disk.media[host.files.path]
-        else:
-            other = five.hosts["node-2"]
-            five.kill(other.name)
-            host.disk.media[host.files.path] = other.disk.media[other.files.path]
         five.start(host.name)
+        if fault == "disabled":
+            host.process.chain.guard.disable("the disk has failed")
         assert five.run(5, until=host.files.rosters_file.exists)
 
     def miss(self, five, changes):
