@@ -6,6 +6,8 @@ code or on the guards' answers.
 
 from typing import NamedTuple
 
+from msgspec.structs import replace
+
 from tests.sim.verification.chain import SENTRY
 from tests.sim.verification.cluster import COPIED, LOSSES, MEMORY, MISLED, UNANNOUNCED, Signature, World
 from tests.sim.verification.hosts import INTERRUPTED
@@ -37,7 +39,7 @@ class Trial(NamedTuple):
             return False
         may_be_vouched_for = len(self.group) > self.roster.needed or host.ledger.confirmed
         can_wait = SENTRY in self.world.endpoints and not self.world.chain.needs_key
-        if can_wait and not host.ledger.has_lost_nothing_at(hrs.height) and not may_be_vouched_for:
+        if can_wait and self._lacks_proof(host) and not may_be_vouched_for:
             return True  # This guard needs a new block, whatever the sentries show.
         if not host.ledger.has_filters:
             return False
@@ -46,6 +48,15 @@ class Trial(NamedTuple):
         blocks = [shown for name, shown in self._fresh("newest") if name in awaited and shown.chain_id != "other"]
         has_vote = any(vote and vote >= hrs for vote in [host.ledger.shown_vote, *votes])
         return has_vote or any(shows_commit(shown, hrs.height, host.reset) for shown in blocks)
+
+    def _lacks_proof(self, host):
+        """A wait that began before the signature outlasts a reconnection, so these responses can complete it."""
+        ledger = host.ledger
+        tips = ledger.earlier_tips
+        for name, shown in self._fresh("newest"):
+            if tips is not None and shown.chain_id != "other" and not shown.is_lagging:
+                tips = tips.with_tip(name, shown, host.wall - host.monotonic)
+        return not replace(ledger, earlier_tips=tips).has_lost_nothing_at(self.signature.hrs.height)
 
     def has_every_response(self, index):
         """A guard that has voted since its loss needed the responses for that vote instead."""

@@ -114,6 +114,29 @@ def test_move_that_is_rolled_back_within_a_minute_is_a_copied_home():
     assert list(followed("sentry", events).witnesses) == ["other-signer"]
 
 
+@pytest.mark.parametrize(
+    ("interruption", "view", "excuses"),
+    [
+        ("the node reconnects", "without votes", ["memory-restored"]),
+        ("the node reconnects", "current", []),
+        ("the clocks are corrected", "without votes", []),
+    ],
+)
+def test_restored_memory_brings_back_a_wait_that_only_a_reconnection_preserves(interruption, view, excuses):
+    events = [
+        PRECOMMIT,
+        "a block",
+        "reboot a",
+        "the node asks a for 3/0/2 and waits",
+        "the chain advances until a sign",
+        "restore the memory to watermark 2/0/3, membership 1, at 7.0 s",
+        interruption,
+        f"the node asks a for 4/0/2 and waits (sentry {view}",
+    ]
+    search = followed("sentry", events)
+    assert (list(search.witnesses), search.counts["excusable"]) == (excuses, len(excuses))
+
+
 @pytest.mark.parametrize("sizes", [(3, 3), (5, 3), (5, 3, 3), (5, 5), (4, 4)])
 def test_guard_that_missed_several_changes_needs_proof_if_any_of_them_lowered_the_majority(sizes):
     world = initial(Setup(5, (SENTRY,)))
