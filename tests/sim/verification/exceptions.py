@@ -15,12 +15,13 @@ from tests.sim.verification.ledger import HANDED_OVER, SIGNING, reaches, shows_c
 
 
 class Trial(NamedTuple):
-    """A request that a group contradict `signature`. The endpoints give `responses` within 3 s."""
+    """A request that a group contradict `signature`. The endpoints give `responses` after `delay` seconds."""
 
     world: World
     group: tuple
     signature: Signature
     responses: tuple
+    delay: float
 
     @property
     def roster(self):
@@ -43,7 +44,7 @@ class Trial(NamedTuple):
             return True  # This guard needs a new block, whatever the sentries show.
         if not host.ledger.has_filters:
             return False
-        awaited = host.ledger.awaited(hrs, host.monotonic)
+        awaited = host.ledger.awaited(hrs, host.monotonic + self.delay)
         votes = [shown.voted for name, shown in self._fresh("voted") if name in awaited]
         blocks = [shown for name, shown in self._fresh("newest") if name in awaited and shown.chain_id != "other"]
         has_vote = any(vote and vote >= hrs for vote in [host.ledger.shown_vote, *votes])

@@ -38,7 +38,7 @@ def request(world, group, hrs, responses, manner=WAITS):
         signer = world.hosts[group[0]].roster.id
         return after.with_signature(Signature(hrs, signer, world.is_split(group))) if is_signed else after
     signature = next(one for one in world.noting_lag(group, responses).signatures if one.hrs == hrs)
-    trial = Trial(world, group, signature, responses)
+    trial = Trial(world, group, signature, responses, delay=WAIT_SECONDS - _LAST_MOMENT if manner is LATE else 0)
     after, is_signed = _ask(world, group, hrs, responses, manner)
     if not is_signed and not is_exposed(world, group, hrs):
         return after  # The quorum rule alone prevents this one, so counting it would flatter the excused share.

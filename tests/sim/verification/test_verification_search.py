@@ -137,6 +137,14 @@ def test_restored_memory_brings_back_a_wait_that_only_a_reconnection_preserves(i
     assert (list(search.witnesses), search.counts["excusable"]) == (excuses, len(excuses))
 
 
+@pytest.mark.parametrize(("meanwhile", "excuses"), [([], []), (["the hosts pause for 2 s"], ["other-signer"])])
+def test_sentrys_time_to_object_runs_from_the_first_request(meanwhile, excuses):
+    asks = "the node asks a for 2/0/3"
+    events = [f"{asks} without waiting (sentry silent", *meanwhile, f"{asks} and the responses are late"]
+    search = followed("sentry", [*STARTS["interrupted"], *events])
+    assert list(search.witnesses) == excuses
+
+
 @pytest.mark.parametrize("sizes", [(3, 3), (5, 3), (5, 3, 3), (5, 5), (4, 4)])
 def test_guard_that_missed_several_changes_needs_proof_if_any_of_them_lowered_the_majority(sizes):
     world = initial(Setup(5, (SENTRY,)))
