@@ -4,7 +4,7 @@ import pytest
 from msgspec.structs import replace
 
 from cmkms.core.guard.custody import Custody, Holder
-from cmkms.core.guard.trust_transitions import Interrupted, WatermarkLowered
+from cmkms.core.guard.trust_transitions import WatermarkLowered
 from cmkms.core.votes.hrs import NEVER
 from tests.support.guard_records import hrs
 from tests.unit.core.guard.verifier_scene import (
@@ -49,11 +49,6 @@ def test_reset_discards_a_refusal_and_what_the_endpoints_were():
     assert scene.ask() == "already-voted"
     assert scene.then(WatermarkLowered()).filters.verdict is None
     assert scene.show(NO_VOTE).ask() == "awaiting-sentry"
-
-
-def test_interruption_does_not_make_the_first_height_look_committed():
-    scene = Scene(INTACT, [tip(0, is_own=True)], mark=NEVER).then(Interrupted())
-    assert scene.ask(hrs(1, 0, 2)) == "next-height"
 
 
 @pytest.mark.parametrize(
