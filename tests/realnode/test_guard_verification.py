@@ -23,6 +23,7 @@ _AWAY_SECONDS = 15.0
 """Long enough for the chain to produce several blocks."""
 
 
+@pytest.mark.exclusive
 @pytest.mark.parametrize(("rpc", "most"), [("none", 2), ("own", 2), ("sentry", 4), ("silent", 8)])
 def test_few_blocks_are_missed_after_a_restart(make_node, ended, figure, rpc, most):
     """If the only endpoint is unresponsive, a reboot needs an operator, whose command must work on a moving chain.
