@@ -21,6 +21,9 @@ SignResult = Literal["signed", "replayed", "refused", "gone"]
 """A request's outcome. `replayed` means that it was already signed, and `gone` that the node disconnected first."""
 
 
+OTHER_NODE: Final = "other_node"
+"""The reason for refusing a request that another of the validator's nodes has preempted."""
+
 UNUSED_STATE: Final = InitialWatermark(WatermarkKind.UNKNOWN, sign_bytes=b"")
 """How an inactive guard reports a state file at height 0. Its kind is `UNKNOWN`, so no release acts on it."""
 
@@ -37,6 +40,15 @@ class NodeSeen(Struct, frozen=True):
     address: str
     state: NodeState
     seconds: int
+
+
+class ListedNode(Struct, frozen=True):
+    """An address that a replica dials, with the lasting IDs from its last two handshakes. An unknown ID is empty."""
+
+    chain_id: ChainId
+    address: str
+    node_id: str
+    previous_id: str = ""
 
 
 class Maintenance(Struct, frozen=True, order=True):
@@ -83,7 +95,12 @@ class SignEvent(Struct, frozen=True):
     @property
     def label(self) -> str:
         """The reason, or `proposal` for a conflicting proposal, since each of a validator's nodes builds its own."""
-        return "proposal" if self.kind == "proposal" and self.reason == "conflict" else self.reason
+        return "proposal" if self.kind == "proposal" and self.reason in {"conflict", OTHER_NODE} else self.reason
+
+    @property
+    def is_routine_refusal(self) -> bool:
+        """Whether it was refused only because another of the validator's nodes came first."""
+        return self.label in {"proposal", OTHER_NODE}
 
 
 class Stage(StrEnum):

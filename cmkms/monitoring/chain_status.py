@@ -96,6 +96,7 @@ class ConnectionStatus(Struct, frozen=True):
             is on another chain).
         relay: The replica that the node's relay prefers. Empty if there is no relay.
         relay_quorum: The number of replicas that must agree before the relay accepts a new key, or 0 if unknown.
+        reason: While dialing, why the last attempt ended, as in `cmkms_privval_reconnects_total`.
     """
 
     address: str
@@ -106,6 +107,7 @@ class ConnectionStatus(Struct, frozen=True):
     requests: int = 0
     relay: str = ""
     relay_quorum: int = 0
+    reason: str = ""
 
 
 class PubKey(Struct, frozen=True):
@@ -167,6 +169,7 @@ class ValidatorNode(Struct, frozen=True):
     Attributes:
         complaint: Set if it last asked for another chain.
         is_voting: Whether it is connected, and has obtained a signature at the chain's latest height.
+        id: Its relay's ID or its own pinned ID, or empty if no replica has found one.
     """
 
     address: str
@@ -176,6 +179,7 @@ class ValidatorNode(Struct, frozen=True):
     is_relay: bool = False
     complaint: str = ""
     is_voting: bool = False
+    id: str = ""
 
     @property
     def activity(self) -> str:
@@ -261,6 +265,8 @@ class ChainStatus(ChainHealth, frozen=True):
     """The problems that do not keep the cluster from signing, by code."""
     proof: ProofEvidence | None = None
     """None unless a guard may have lost votes or is skipping a height."""
+    lock_notice: str = ""
+    """Why the validator should not keep running several nodes. Empty if it may, or has only one."""
 
     @property
     def operator_task(self) -> str:
@@ -294,12 +300,20 @@ class ChainStatus(ChainHealth, frozen=True):
 
     @property
     def node_advice(self) -> str | None:
-        """Which of several nodes the validator can do without. None if it has only one, or none is voting."""
-        listed = {link.address for link in self.connections}  # A peer may have another address for the same node.
-        voting = [node.address for node in self.nodes if node.is_voting and node.address in listed]
-        if len(voting) > 1:
-            return f"{len(voting)} nodes are voting, so you can remove one"
-        return f"only {voting[0]} is voting, so keep it running" if voting and len(listed) > 1 else None
+        """How many of several nodes can fail. None if the validator has only one, or none is voting."""
+        listed = {link.address for link in self.connections}
+        # Without an ID, a peer's address may be another one for the same node.
+        nodes = [node for node in self.nodes if node.id or node.address in listed]
+        voting = {node.id or node.address: node.address for node in nodes if node.is_voting}
+        if not voting or len({node.id or node.address for node in nodes}) == 1:
+            return None
+        first, *spares = voting.values()
+        if not spares:
+            return f"only {first} is voting, so keep it running"
+        if self.lock_notice:
+            return f"{len(voting)} nodes are voting, but {self.lock_notice}"
+        tolerance = "one node" if len(spares) == 1 else f"{len(spares)} nodes"
+        return f"{len(voting)} nodes are voting, so {tolerance} can fail"
 
     @property
     def foreign_nodes(self) -> tuple[str, ...]:

@@ -31,6 +31,10 @@ _KEY_CHECK: Final = Remedy(("cmkms", "key", "check"), first="restore access to t
 _START: Final = Remedy(("sudo", "systemctl", "start", "cmkms"))
 _IF_CUT_OFF: Final = "check this host's network. If those replicas are in fact stopped, find and stop the other signer"
 _NODE_IS_BACK: Final = "wait a few blocks, because the node is back. If it disconnects again, read its log"
+_IF_HOST_LOST: Final = (
+    "check the node's host and the network. If the host is lost, follow docs/OPERATING.md#replacing-a-lost-node-host"
+)
+_UNREACHABLE: Final = frozenset({"timeout", "unreachable", "unresolved"})
 
 _STALLS: Final = frozenset({DiskSlow.code, ReplicaPaused.code})
 ISOLATING: Final = frozenset({*_STALLS, Code.THIS_MACHINE, ReplicasTooFar.code})
@@ -196,7 +200,10 @@ def _no_node(chain: ChainStatus) -> Concern:
     if chain.foreign_nodes:
         return Concern(Code.OTHER_CHAIN, chain.foreign_nodes)
     reasons = merge_subjects((_without_hints(link.detail), link.address) for link in chain.connections if link.detail)
-    return Concern("no-relay" if any(node.is_relay for node in chain.nodes) else Code.NO_NODE, reasons)
+    code = "no-relay" if any(node.is_relay for node in chain.nodes) else Code.NO_NODE
+    # A host that refuses the connection is up, and starting its node is quicker than replacing it.
+    is_host_lost = bool(reasons) and all(link.reason in _UNREACHABLE for link in chain.connections)
+    return Concern(code, reasons, _IF_HOST_LOST if is_host_lost else "")
 
 
 def _unconfirmed(chain: ChainStatus) -> Concern | None:

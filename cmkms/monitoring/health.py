@@ -15,7 +15,7 @@ from typing import Final, TypeVar
 from msgspec import Struct, field
 from msgspec.structs import replace
 
-from cmkms.common.reports import NodeSeen, SignEvent, Stage, Stall
+from cmkms.common.reports import OTHER_NODE, NodeSeen, SignEvent, Stage, Stall
 from cmkms.core.votes.hrs import HRS, MAX_HEIGHT, MAX_ROUND, NEVER, Step
 from cmkms.monitoring.miss_causes import CAUSE_OF, MissCause, code_of, describe
 from cmkms.monitoring.missed_blocks import Missing
@@ -519,7 +519,7 @@ def _why_height_refused(view: ChainView) -> Problem | None:
         return NodeTooHigh(asked.chain_id, asked.height, passed.height)
     if passed.round == MAX_ROUND and asked.height <= passed.height:
         return StartsLater(passed.height + 1, asked.height)
-    if asked.reason != "regression" or (asked.height, asked.round) >= (passed.height, passed.round):
+    if asked.reason not in {"regression", OTHER_NODE} or (asked.height, asked.round) >= (passed.height, passed.round):
         return None
     if asked.height == passed.height:
         return RoundBehind(asked.height, asked.round, passed.round, passed.round + 1)

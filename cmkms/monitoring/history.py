@@ -312,7 +312,7 @@ class History:
     def request(self, request: CompletedRequest) -> None:
         """Add an entry for a request, on any replica, that was refused, answered late or not answered."""
         event = request.event
-        if event.label == "proposal" or (event.is_signed and request.waited < LATE_SECONDS):
+        if event.is_routine_refusal or (event.is_signed and request.waited < LATE_SECONDS):
             return
         name, what = event.chain_id, f"{event.kind} {event.height}/{event.round} on {event.chain_id}"
         topic = self._topic_of(request.at, REQUESTS)

@@ -35,8 +35,8 @@ from cmkms.monitoring.times import unix
 from cmkms.monitoring.verdict import verdicts
 from cmkms.problems.host import DiskFull, DiskUnwritable
 
-DOUBLE_SIGN_REASONS: Final = ("conflict", "regression", "sealed", "held", "proposal")
-"""Reasons for refusing a conflicting or older vote. "proposal" means that a second node also proposed a block."""
+DOUBLE_SIGN_REASONS: Final = ("conflict", "regression", "sealed", "held", "proposal", "other_node")
+"""Reasons for refusing a conflicting or older vote. The last two are routine for a validator with several nodes."""
 
 _Family = TypeVar("_Family", Counter, Histogram)
 

@@ -48,7 +48,7 @@ class Cause(NamedTuple):
     may_be_shared: bool = False
 
 
-_CONFLICTS: Final = ("conflict", "regression", "split", "held")
+_CONFLICTS: Final = ("conflict", "regression", "split", "held", "other_node")
 CAUSES: Final[Mapping[MissCause, Cause]] = {
     MissCause.NODE_SILENT: Cause("the node never asked for the vote"),
     MissCause.NODE_LATE: Cause("the node asked for the vote too late", may_be_shared=True),
@@ -118,6 +118,8 @@ def attribute(height: int, commit: Commit | None, evidence: Evidence) -> tuple[M
     deadline = commit.time + grace_seconds(commit.block_seconds)
     # Refusing a request that came too late anyway costs nothing.
     refused = [one.event for one in own if one.asked_at < deadline and one.event.reason in _REFUSALS]
+    # Nor does a prevote that went to another node.
+    refused = [event for event in refused if event.kind == "precommit" or not event.is_routine_refusal]
     if signed is None and refused:
         return _REFUSALS[refused[-1].reason], refused[-1].detail
     if delay := _find_delay(commit, signed, evidence):

@@ -12,6 +12,8 @@ from itertools import chain, repeat
 from math import inf
 from typing import Final
 
+from msgspec.structs import replace
+
 from cmkms.common.reports import (
     Delays,
     LinkReport,
@@ -24,6 +26,7 @@ from cmkms.common.reports import (
 )
 from cmkms.core.votes.names import ChainId
 from cmkms.monitoring.missed_blocks import MissedBlocks
+from cmkms.monitoring.node_directory import NodeDirectory
 from cmkms.monitoring.recent_nodes import RecentNodes
 from cmkms.monitoring.recent_requests import RecentRequests
 from cmkms.monitoring.recent_writes import SLOW_SYNC_SECONDS, RecentWrites
@@ -60,6 +63,7 @@ class RecentActivity:
         self.requests: Final = RecentRequests(clock)
         self.writes: Final = RecentWrites(me, clock)
         self.nodes: Final = RecentNodes()
+        self.directory: Final = NodeDirectory()
         self.unsent: Final = UnsentActivity(self.writes, clock)
         self.blocks: Final = {chain_id: MissedBlocks(wall) for chain_id in chains}
         self.pause = Period(-inf, -inf)
@@ -126,7 +130,8 @@ class RecentActivity:
                 )
         for link in timings.links:
             if link.chain_id in self.blocks:
-                self.nodes.add_link(member, link)
+                address = self.directory.address_of(link.chain_id, member, link.address)
+                self.nodes.add_link(member, replace(link, address=address))
 
     def receive_delays(self, member: str, delays: Delays) -> None:
         """Handle a peer's report of its delays, which precedes the report of its requests."""
@@ -154,6 +159,7 @@ class RecentActivity:
     def peer_down(self, member: str) -> None:
         """Handle a peer's disconnection. Any signatures that it issued since its last report are unknown."""
         self.writes.failed_disks.discard(member)
+        self.directory.peer_down(member)
         for chain_id, blocks in self.blocks.items():
             self.nodes.remove_links(chain_id, member)
             if any(request.at == member for request in self.requests.of(chain_id)):
@@ -189,7 +195,9 @@ class RecentActivity:
         """Record a request that ended at `now`."""
         if event.chain_id not in self.blocks:
             return
-        self.nodes.add_height(member, event)
+        if member != self._me:
+            event = replace(event, who=self.directory.address_of(event.chain_id, member, event.who))
+        self.nodes.add_request(member, event, now)
         since = min(now - event.seconds, self.requests.unanswered_since(event.chain_id, now))
         if event.result == "gone" or event.reason == "sealed":
             self.blocks[event.chain_id].requested(event.height)

@@ -29,6 +29,8 @@ class RecentNodes:
         """The height that each of a chain's nodes last requested."""
         self._height_sources = defaultdict[ChainId, dict[str, str]](dict)
         """The replica that reported each of `heights`."""
+        self.signed_at: Final = defaultdict[ChainId, dict[str, float]](dict)
+        """When each of a chain's nodes last obtained a signature, by the monotonic clock."""
         self.reached: Final = defaultdict[ChainId, deque[Period]](lambda: deque(maxlen=_MAX_PERIODS))
         """The periods in which any replica had a live connection to one of a chain's nodes."""
 
@@ -45,12 +47,16 @@ class RecentNodes:
         if len(links) > _MAX_LINKS:
             del links[to_evict(links, itemgetter(0))]
 
-    def add_height(self, member: str, event: SignEvent) -> None:
+    def add_request(self, member: str, event: SignEvent, now: float) -> None:
         heights, sources = self.heights[event.chain_id], self._height_sources[event.chain_id]
         heights[event.who], sources[event.who] = event.height, member
+        signed_at = self.signed_at[event.chain_id]
+        if event.is_signed:
+            signed_at[event.who] = now
         if len(heights) > _MAX_LINKS:
             node = to_evict(sources, sources.get)
             del heights[node], sources[node]
+            signed_at.pop(node, None)
 
     def remove_links(self, chain_id: ChainId, member: str) -> None:
         self.links[chain_id] = {key: link for key, link in self.links[chain_id].items() if key[0] != member}

@@ -71,7 +71,7 @@ class Journal:
                 return
             suppressed = node.requests.take_suppressed()
         write = self._log.warning
-        if event.label == "proposal" or (event.is_signed and event.seconds < LATE_SECONDS):
+        if event.is_routine_refusal or (event.is_signed and event.seconds < LATE_SECONDS):
             write = self._log.info
         elif event.reason in _ALARMS:
             write = self._log.error

@@ -206,6 +206,11 @@ class NodeConnection(asyncio.Protocol):
         return None if self.relay and self._pending is not None else Pulse(silence, self._name, since, bool(self.relay))
 
     @property
+    def node_id(self) -> str | None:
+        """The remote ID if it outlasts a restart, as a relay's or a pinned one does, or else None."""
+        return self.remote_id if self.relay or self.address.node_id else None
+
+    @property
     def _name(self) -> str:
         return str(self.address)
 
@@ -269,11 +274,12 @@ class NodeConnection(asyncio.Protocol):
         if self._trouble is not None:
             return
         self.requests += 1
+        if isinstance(request, PingRequest):  # Do this first, so that the observer of a new connection sees its relay.
+            self.relay, self.relay_quorum = request.relay, request.quorum
         if self.state != "connected":
             self._set_connected()
         match request:
-            case PingRequest(relay=relay, quorum=quorum):
-                self.relay, self.relay_quorum = relay, quorum
+            case PingRequest(relay=relay):
                 if relay and self.requests == 1:
                     self._timing.greeted(time.monotonic())
                 self._write(self._session.reply(encode_ping_response()))

@@ -14,7 +14,7 @@ from functools import partial
 from typing import Final
 
 from cmkms.common.dns import host_named
-from cmkms.common.reports import LinkReport, NodeSeen, NodeState
+from cmkms.common.reports import LinkReport, ListedNode, NodeSeen, NodeState
 from cmkms.common.tcp import connect, connect_unix, dial
 from cmkms.config.model import Scheme, ValidatorAddress
 from cmkms.core.votes.names import ChainId
@@ -144,9 +144,20 @@ class NodeLink:
             state, since = "away", self._rejected_since
         return NodeSeen(chain_id, self._name, state, int(since.age))
 
+    def listed(self, chain_id: ChainId) -> ListedNode:
+        """The node's address and lasting ID, as reported to other replicas."""
+        if self._used is None or self._used.node_id is None:
+            return ListedNode(chain_id, self._name, "")
+        # The latest handshake counts even if it was rejected, because the former ID is then no longer at this address.
+        return ListedNode(chain_id, self._name, self.remote_id, self._last_remote_id)
+
+    @property
+    def _used(self) -> NodeConnection | None:
+        return self.connection if self.connection and self.connection.requests else self._former
+
     def measure(self, chain_id: ChainId) -> LinkReport | None:
         """Describe the latest connection that carried requests, if any has."""
-        used = self.connection if self.connection and self.connection.requests else self._former
+        used = self._used
         if used is None:
             return None
         return LinkReport(chain_id, self._name, used.round_trip, bool(used.relay), used.complaint)
@@ -157,7 +168,8 @@ class NodeLink:
         if connection is None:
             detail = (self._former.complaint if self._former else "") or (self._trouble.detail if self._trouble else "")
             detail = detail or text_of(self._host.delay)
-            return ConnectionStatus(self._name, "dialling", since, detail, requests=self._requests)
+            reason = self._trouble.kind.value if self._trouble else ""
+            return ConnectionStatus(self._name, "dialling", since, detail, requests=self._requests, reason=reason)
         requests = self._requests + connection.requests
         relay = connection.relay, connection.relay_quorum
         return ConnectionStatus(

@@ -26,6 +26,8 @@ ERROR_CODE: Final = 0
 
 Nodes only check for an error.
 """
+OTHER_NODE_CODE: Final = 1
+"""Tells a relay that another of the validator's nodes came first, which is no cause for a warning."""
 
 _MAX_SHOWN_CHAIN_ID: Final = 50
 """`MaxChainIDLen` in CometBFT's `types/genesis.go`. A peer may send a longer chain ID, which we truncate."""
@@ -37,7 +39,8 @@ def encode_answer(request: SignVoteRequest | SignProposalRequest, sign_bytes: by
     """Encode the response to a request with these sign-bytes, without a length prefix."""
     if isinstance(answer, Rejected):
         kind = RequestKind.SIGN_VOTE if isinstance(request, SignVoteRequest) else RequestKind.SIGN_PROPOSAL
-        return encode_error_response(kind, ERROR_CODE, answer.description)
+        code = OTHER_NODE_CODE if answer.because is RejectedBecause.OTHER_NODE else ERROR_CODE
+        return encode_error_response(kind, code, answer.description)
     if isinstance(request, SignProposalRequest):
         return encode_signed_proposal_response(request.proposal, answer.signature)
     vote = request.vote

@@ -109,6 +109,13 @@ class Standstill(Struct, frozen=True):
     is_idle: bool = False
 
 
+class PowerReport(NamedTuple):
+    """Whether the key has a third of the voting power or more at `height`, or None if the endpoint did not tell."""
+
+    height: int
+    is_needed: bool | None
+
+
 class _Power(NamedTuple):
     """The validator's voting power, and the power and size of the whole set."""
 
@@ -204,7 +211,7 @@ class RpcObserver:
             raise RpcError(f"{self._node.name} is on chain {self._node.endpoint.quote(observed.chain_id)}")
         self.backends.classify()
         is_open = observed.newest < observed.height
-        return replace(self._weigh(observed) if is_open else observed, is_own=self.backends.is_own_node)
+        return replace(self._with_power(observed) if is_open else observed, is_own=self.backends.is_own_node)
 
     def _show_sentry(self, blocks: ChainObservation) -> Iterator[VoteObservation]:
         if blocks.is_lagging:
@@ -229,7 +236,7 @@ class RpcObserver:
     def show_own_node(self) -> ChainObservation | None:
         """Observe the latest block of a node known to be the validator's, such as a relay's. Return None on failure."""
         observed = next(self.show_tip(), None)
-        return observed and replace(self._weigh(observed), is_own=True)
+        return observed and replace(self._with_power(observed), is_own=True)
 
     def inspect(self, height: int) -> tuple[ChainObservation | None, Problem | None]:
         """Run the queries of `show`, and return the blocks and the problem, if there are any."""
@@ -267,6 +274,13 @@ class RpcObserver:
             is_own=status.validator_address in self._addresses,
             is_idle=state.step == _NEW_ROUND_STEP and level >= power.validators - 1,
         )
+
+    def query_power(self, height: int) -> PowerReport:
+        """Read the validator set at `height`, or the current one if that is 0. Any thread may call this."""
+        with suppress(RpcError):
+            if signs_for(self._key_id, self._node.status().node_info.network):
+                return PowerReport(height, self._read_power(height).is_needed)
+        return PowerReport(height, None)
 
     def survey(self) -> Iterator[None]:
         """Sample the endpoint to discover its backends, yielding before each request so the caller can pace them."""
@@ -310,7 +324,7 @@ class RpcObserver:
     def _with_exact_date(self, observed: ChainObservation, signed: SignedHeader | None) -> ChainObservation:
         return observed if signed is None else replace(observed, made=self._dates.read(signed))
 
-    def _weigh(self, observed: ChainObservation) -> ChainObservation:
+    def _with_power(self, observed: ChainObservation) -> ChainObservation:
         """Add whether the validator has a third of the voting power or more, which any block can change."""
         if (block := (observed.newest, observed.newest_at)) != self._weighed_at:
             self._power = self._weighed_at = None
@@ -322,8 +336,8 @@ class RpcObserver:
     def _needs_key(self) -> bool | None:
         return None if self._power is None else self._power.is_needed
 
-    def _read_power(self) -> _Power:
-        powers = self._node.all_powers()
+    def _read_power(self, height: int = 0) -> _Power:
+        powers = self._node.all_powers(height)
         own = max(powers.get(address, 0) for address in tuple(self._addresses))
         return _Power(own, sum(powers.values()), len(powers))
 

@@ -172,7 +172,10 @@ class SignerEndpoint(NodeConnection):
     def _submit(self, request: SignVoteRequest | SignProposalRequest) -> None:
         self._check_chain(request.chain_id)
         pending = PendingRequest(
-            request, lambda answer: self._send_answer(pending, answer), self._close_because_cut_off
+            request,
+            lambda answer: self._send_answer(pending, answer),
+            self._close_because_cut_off,
+            node_id=self.node_id,
         )
         self._pending = pending
         self._signing.signer.submit(pending)

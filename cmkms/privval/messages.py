@@ -160,7 +160,7 @@ Request = PubKeyRequest | SignVoteRequest | SignProposalRequest | SignRawBytesRe
 
 
 class Response(Struct, frozen=True):
-    """The parts of a signer's response that a node reads. If `error` is set, the other fields are empty.
+    """The parts of a signer's response that a node reads. With an `error`, only `error_code` is set as well.
 
     `timestamp` is the signed vote's timestamp, which may be earlier than the requested one.
     """
@@ -170,6 +170,7 @@ class Response(Struct, frozen=True):
     signature: bytes = b""
     extension_signature: bytes = b""
     timestamp: Timestamp = GO_ZERO_TIME
+    error_code: int = 0
 
 
 # ------------------------------------------------------------------------------------------------------------- requests
@@ -432,7 +433,8 @@ def decode_response(kind: RequestKind, message: bytes) -> Response:
     try:
         body = _chunks(found)
         if (error := body.get(2)) is not None:
-            return Response(error=privval_pb2.RemoteSignerError.FromString(error).description)
+            refusal = privval_pb2.RemoteSignerError.FromString(error)
+            return Response(error=refusal.description, error_code=refusal.code)
         signed = body.get(1, b"")
         match kind:
             case RequestKind.PUB_KEY:

@@ -331,7 +331,7 @@ class KeyNeeded(Problem, frozen=True):
     message = (
         "the key for {chain} has a third of the voting power or more, so a guard cannot wait for a new block and could "
         "double-sign after a restore or a reclaim if no sentry shows the earlier vote. List two independent sentries "
-        "under rpc in config.toml, and never restore a majority of the replicas"
+        "under rpc in config.toml, run only one validator node, and never restore a majority of the replicas"
     )
 
     chain: str

@@ -95,6 +95,27 @@ class SpareNodeIdle(Problem, frozen=True):
     address: str
 
 
+class LockNotKept(Problem, frozen=True):
+    code = "lock-not-kept"
+    advice = "Run only one node"
+
+
+class PowerTooHigh(LockNotKept, frozen=True):
+    message = "the nodes do not share Tendermint's lock, because the key has a third of the voting power or more"
+
+
+class PowerUnknown(LockNotKept, frozen=True):
+    message = "the nodes do not share Tendermint's lock, because no endpoint in `rpc` shows the key's voting power"
+    advice = "List a working sentry there, or run only one node"
+
+
+class NodeUnidentified(LockNotKept, frozen=True):
+    message = "the nodes do not share Tendermint's lock, because the one at {address} has no relay to identify it"
+    advice = "Give each node its own relay, or run only one node"
+
+    address: str
+
+
 class ProposalsLost(Problem, frozen=True):
     code = "proposals-lost"
     message = "this validator's last {count} turns to propose produced no block, most recently at height {height}"

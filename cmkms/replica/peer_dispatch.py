@@ -26,6 +26,7 @@ from cmkms.cluster.peers.messages import (
     Message,
     NewKey,
     NodeInfo,
+    NodeList,
     NoiseKey,
     ObservedPrecommit,
     PeerList,
@@ -66,17 +67,8 @@ _MEMBERS_ONLY: Final = (
     IncludedPrecommit,
 )
 """Messages that obtain a signature, move a guard or elect a leader. Keys and shares have stricter checks."""
-_Report = (
-    NodeInfo
-    | PeerList
-    | TimingReport
-    | DelayReport
-    | VitalsReport
-    | ProofReport
-    | Report
-    | RelayedStatus
-    | DisableGuard
-)
+_Activity = NodeList | TimingReport | DelayReport | Report | VitalsReport
+_Report = _Activity | NodeInfo | PeerList | ProofReport | RelayedStatus | DisableGuard
 
 
 class PeerDispatcher:
@@ -117,6 +109,7 @@ class PeerDispatcher:
         self._send(member, WatermarkUpdate())
         self._send(member, PeerList(replica.info.members))
         self._send(member, replica.broadcast.proof_report)
+        self._send(member, replica.broadcast.node_list)
         self._send(member, replica.meter.high)
         if slow_write := self._recent.writes.stall_seconds(self._others.me):  # The next write may end this connection.
             self._send(member, VitalsReport(slow_write))
@@ -183,18 +176,25 @@ class PeerDispatcher:
                 other.listed = {line.id: line.identity for line in members}
             case ProofReport():
                 other.proof_report = message
-            case TimingReport(timings=timings):
-                self._recent.receive_timings(other.member, timings)
-            case DelayReport(delays=delays):
-                self._recent.receive_delays(other.member, delays)
-            case Report():
-                self._recent.receive_requests(other.member, message.sync_seconds, message.events)
-            case VitalsReport():
-                self._recent.receive_vitals(other.member, message.slow_write, message.reaches)
+            case _ if isinstance(message, _Activity):
+                self._record_activity(other.member, message)
             case RelayedStatus():
                 self._others.report(other.member, message)
             case DisableGuard() if message.chain_id in self._chains:
                 other.distrusts[message.chain_id] = message.file_id  # A peer is not allowed to disable our guard.
+
+    def _record_activity(self, member: str, message: _Activity) -> None:
+        match message:
+            case NodeList(nodes=nodes):
+                self._recent.directory.receive(member, nodes)
+            case TimingReport(timings=timings):
+                self._recent.receive_timings(member, timings)
+            case DelayReport(delays=delays):
+                self._recent.receive_delays(member, delays)
+            case Report():
+                self._recent.receive_requests(member, message.sync_seconds, message.events)
+            case VitalsReport():
+                self._recent.receive_vitals(member, message.slow_write, message.reaches)
 
     def _apply_node_info(self, other: OtherReplica, info: NodeInfo) -> None:
         for chain_id in other.update_node_info(info):

@@ -29,7 +29,7 @@ from cmkms.monitoring.logs import Log
 from cmkms.monitoring.on_chain import Block, OnChain
 from cmkms.monitoring.recent_activity import RecentActivity
 from cmkms.nodes.rpc.schedule import Poll
-from cmkms.nodes.rpc_observer import Standstill
+from cmkms.nodes.rpc_observer import PowerReport, Standstill
 from cmkms.problems import Problem
 from cmkms.replica.home.key_loading import LoadedKey
 
@@ -157,6 +157,13 @@ class RpcNodes(Protocol):
 
     def watch(self) -> None:
         """Query the endpoints for their tips, so that a new block is noticed before a vote needs it."""
+
+    def query_power(self, height: int, /) -> None:
+        """Query the endpoints for the key's voting power at `height`, or for its current power if `height` is 0."""
+
+    @property
+    def powers(self) -> Sequence[PowerReport]:
+        """Each endpoint's latest result of `query_power`, if it has one."""
 
     def problems(self, *, is_awaited: bool) -> Sequence[Problem]:
         """Return the problems with the endpoints. `is_awaited` is True if a vote is waiting on them."""

@@ -27,6 +27,7 @@ class RejectedBecause(Enum):
     OUTAGE = "outage"
     UNDECODABLE = "undecodable"
     INTERNAL = "internal"
+    OTHER_NODE = "other_node"
 
 
 class Signed(Struct, frozen=True):

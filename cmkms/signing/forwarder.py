@@ -9,7 +9,7 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import Final, NamedTuple
 
-from msgspec.structs import replace
+from msgspec.structs import asdict, replace
 
 from cmkms.core.votes.names import KeyId
 from cmkms.keys.state_file import SignState
@@ -17,7 +17,8 @@ from cmkms.monitoring.events import ForwardResult
 from cmkms.privval.messages import SignVoteRequest, encode_request
 from cmkms.signing.answers import Answer, Rejected, RejectedBecause, Signed, is_answer_to
 from cmkms.signing.last_signature import Signatures
-from cmkms.signing.messages import Forward, Forwarded, NotLeader
+from cmkms.signing.messages import Forward, Forwarded, ForwardFromNode, NotLeader, node_id_of
+from cmkms.signing.node_arbiter import NodeArbiter
 from cmkms.signing.pending_votes import PendingRequest
 from cmkms.signing.route_types import Routing, ViaPeer
 
@@ -36,9 +37,10 @@ _FINAL: Final = frozenset(
         RejectedBecause.TIMESTAMP_DIFFERS,
         RejectedBecause.SPLIT,
         RejectedBecause.CEILING,
+        RejectedBecause.OTHER_NODE,
     }
 )
-"""Rejections that stem from the guards' verdicts. They reach the node only if this replica can corroborate them."""
+"""Rejections that stem from the guards or the lock. They reach the node only if this replica can corroborate them."""
 
 
 class _RelayedRequest(NamedTuple):
@@ -57,6 +59,7 @@ class Forwarder:
         key_id: KeyId,
         routing: Routing,
         signatures: Signatures,
+        arbiter: NodeArbiter,
         first_rpc: int,
         on_result: Callable[[ForwardResult], None],
     ) -> None:
@@ -64,6 +67,7 @@ class Forwarder:
         self._key_id = key_id
         self._routing = routing
         self._signatures = signatures
+        self._arbiter = arbiter
         self._rpc = first_rpc
         self._sent: dict[int, tuple[PendingRequest, str]] = {}
         self._relayed: dict[int, _RelayedRequest] = {}
@@ -76,13 +80,18 @@ class Forwarder:
         self._rpc += 1
         hops, request = 1 if route.member == route.leader else MAX_HOPS, encode_request(pending.request)
         budget_ms = round(SERVED_SECONDS * 1000)
-        if not self._routing.link(
-            route.member, Forward(self._rpc, self._key_id, route.leader, hops, budget_ms, request)
-        ):
+        forward = Forward(self._rpc, self._key_id, route.leader, hops, budget_ms, request)
+        if not self._transmit(route.member, forward, pending.node_id):
             return False
         pending.rpcs.append(self._rpc)
         self._sent[self._rpc] = pending, route.member
         return True
+
+    def _transmit(self, member: str, forward: Forward, node_id: str | None) -> bool:
+        """Send a request, with the ID of its node if there is one and the peer supports that."""
+        if node_id and self._routing.accepts_node_ids(member):
+            forward = ForwardFromNode(**asdict(forward), node_id=node_id)
+        return self._routing.link(member, forward)
 
     def send_detour(self, pending: PendingRequest) -> None:
         """Also send the request through a third replica, because a half-open connection takes a while to detect."""
@@ -137,13 +146,7 @@ class Forwarder:
             case NotLeader():
                 return "not_holder", None
             case Rejected(because=because):
-                # A node treats an error as final, so do not pass on one that stems from problems between replicas or
-                # that a malicious leader could have fabricated.
-                route, others_would_reject = pending.route, self._routing.others_would_reject
-                is_true = (
-                    route and because in _FINAL and others_would_reject(pending.hrs, pending.sign_bytes, route.leader)
-                )
-                return ("refused", answer) if is_true else ("lost", None)
+                return ("refused", answer) if self._is_corroborated(pending, because) else ("lost", None)
             case Signed() as signed:
                 request = pending.request
                 if isinstance(request, SignVoteRequest) and not signed.extension_signature:
@@ -157,6 +160,17 @@ class Forwarder:
                     self._signatures.learn(SignState(pending.hrs, signed.sign_bytes, signed.signature, number))
                 return "signed", signed
 
+    def _is_corroborated(self, pending: PendingRequest, because: RejectedBecause) -> bool:
+        """Return False for a refusal that stems from problems between replicas, or that the leader may have made up.
+
+        A node treats an error as final, so it must not receive either kind.
+        """
+        if pending.route is None or because not in _FINAL:
+            return False
+        if because is RejectedBecause.OTHER_NODE and self._arbiter.could_refuse(pending):
+            return True
+        return self._routing.others_would_reject(pending.hrs, pending.sign_bytes, pending.route.leader)
+
     # ----------------------------------------------------------------------------------------------- for other replicas
 
     @property
@@ -169,7 +183,8 @@ class Forwarder:
         if forward.hops <= 1 or not self._routing.routes.reaches(forward.target):
             return False
         self._rpc += 1
-        if not self._routing.link(forward.target, replace(forward, rpc=self._rpc, hops=1)):
+        last_hop = Forward(self._rpc, forward.chain_id, forward.target, 1, forward.budget_ms, forward.request)
+        if not self._transmit(forward.target, last_hop, node_id_of(forward)):
             return False
         own = [rpc for rpc, relayed in self._relayed.items() if relayed.replica == member]
         if len(own) >= MAX_SERVED:

@@ -25,6 +25,20 @@ class Forward(Struct, frozen=True):
     request: bytes
 
 
+class ForwardFromNode(Forward, frozen=True):
+    """A `Forward` with the ID of the requesting node. Optional, and sent only to peers that have listed their nodes.
+
+    Only this request can be refused with `OTHER_NODE`, a reason that earlier releases cannot decode.
+    """
+
+    node_id: str
+
+
+def node_id_of(forward: Forward) -> str | None:
+    """Return the ID of the requesting node, or None if it is unknown."""
+    return forward.node_id if isinstance(forward, ForwardFromNode) else None
+
+
 class NotLeader(Struct, frozen=True):
     """The response from a replica that is not the leader or cannot reach it."""
 

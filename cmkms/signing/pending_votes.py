@@ -15,6 +15,7 @@ from cmkms.core.guard.messages import Accept, Answered, Peeked, digest_of
 from cmkms.core.key import Granted
 from cmkms.core.votes.hrs import HRS, MAX_ROUND, Step, end_of
 from cmkms.core.votes.signbytes import differ_only_in_timestamp, proposal_sign_bytes, vote_sign_bytes
+from cmkms.core.votes.values import BlockID
 from cmkms.privval.messages import SignVoteRequest
 from cmkms.signing.answers import Answer, Rejected, RejectedBecause
 from cmkms.signing.route_types import ViaPeer
@@ -50,14 +51,16 @@ class PendingRequest:
     """A sign request awaiting its answer, from either a local node or the peer named in `replica`.
 
     `answer` is called at most once. `redirect` tells the node or peer to try another replica. A request is waiting for
-    one of three things: a `vote` that is decided locally, a response along a `route` to the leader (with the request
-    IDs in `rpcs`), or a route to become available. `ticks` counts how long it has waited.
+    one of four things: a `vote` that is decided locally, a response along a `route` to the leader (with the request
+    IDs in `rpcs`), a route to become available, or the arbiter's ruling. `ticks` counts how long it has waited.
     """
 
     request: SignRequest
     answer: Callable[[Answer], None]
     redirect: Callable[[], None] = _no_redirect
     replica: str = ""
+    node_id: str | None = None
+    """The lasting ID of the node or its relay, or None if it has none."""
     hrs: HRS = field(init=False)
     sign_bytes: bytes = field(init=False)
     vote: PendingVote | None = None
@@ -70,6 +73,11 @@ class PendingRequest:
 
     def __post_init__(self) -> None:
         self.hrs, self.sign_bytes = hrs_and_sign_bytes(self.request)
+
+    @property
+    def block_id(self) -> BlockID:
+        request = self.request
+        return request.vote.block_id if isinstance(request, SignVoteRequest) else request.proposal.block_id
 
 
 @dataclass(eq=False, slots=True)

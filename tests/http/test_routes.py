@@ -52,7 +52,7 @@ async def test_status_describes_replica_and_chains(served):
         "pub_key": {"type": "ed25519", "value": ""},
         "guard": guard | empty("reason") | {"verification": None},
         "connections": [
-            node | empty("since", "detail", "remote_id", "relay") | {"relay_quorum": 0},
+            node | empty("since", "detail", "remote_id", "relay", "reason") | {"relay_quorum": 0},
             chain["connections"][1],
         ],
         "last_signed": body["last_sign_state"],
@@ -77,11 +77,13 @@ async def test_status_describes_replica_and_chains(served):
                 "is_relay": False,
                 "complaint": "",
                 "is_voting": False,
+                "id": "",
             }
         ],
         "timeline": {"node-link": 0.012, "disk": 0.001},
         "warnings": {},
         "proof": None,
+        "lock_notice": "",
         "served": None,
         "remedy": None,
         "next": {"height": 0, "round": 0, "step": 0},

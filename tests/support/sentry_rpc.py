@@ -13,7 +13,7 @@ def sentry(voters, validator=KEY.address, *, has_time=False, others=0, is_own=la
     """Serve the RPC of a sentry on a chain that is halted at `HEIGHT`, where `voters` have prevoted.
 
     `validator` is the address in the validator set, or a function that returns it. It has a voting power of 1, and
-    `others` is that of the rest. While `is_own()`, the node is the validator's.
+    `others` is that of the rest, or likewise a function. While `is_own()`, the node is the validator's.
     """
 
     def answer(_method, path, _body):
@@ -23,7 +23,8 @@ def sentry(voters, validator=KEY.address, *, has_time=False, others=0, is_own=la
         sync = {"latest_block_height": str(HEIGHT - 1)} | ({"latest_block_time": HALTED_AT} if has_time else {})
         address = validator() if callable(validator) else validator
         validators = [{"address": address, "voting_power": "1"}]
-        validators += [{"address": "11" * 20, "voting_power": str(others)}] if others else []
+        power = others() if callable(others) else others
+        validators += [{"address": "11" * 20, "voting_power": str(power)}] if power else []
         results = {
             "/status": {"node_info": {"network": CHAIN}, "sync_info": sync}
             | ({"validator_info": {"address": address}} if is_own() else {}),

@@ -57,6 +57,7 @@ class Cluster:
         self._report = OnChain(HEIGHT - 1, HEIGHT - 2, 23, 10_000, 9_500, observed_at=ago(2))
         self._view, self._chain, self._replica, self._peers = {}, {}, {}, {name: {} for name in self.peers}
         self._nodes, self._warnings, self._local, self._silent = {RELAY: "served"}, [], [], ()
+        self._dial_error = ConnectionRefusedError()
         self.included(HEIGHT - 2)
 
     def view(self, **changed):
@@ -87,6 +88,10 @@ class Cluster:
     def node(self, state, address=RELAY):
         self._nodes[address] = state
         return self
+
+    def lose_node_host(self):
+        self._dial_error = TimeoutError()
+        return self.node("away")
 
     def warn(self, problem):
         self._warnings.append(problem)
@@ -192,8 +197,8 @@ class Cluster:
             return ConnectionStatus(address, "connected", "", relay=self._replica.get("leader_id", "kms-1") or "kms-0")
         if state == "waits":
             return ConnectionStatus(address, "waiting", "")
-        refused = from_os_error(ConnectionRefusedError(), parse_validator_addr(address))
-        return ConnectionStatus(address, "dialling", "", refused.detail)
+        problem = from_os_error(self._dial_error, parse_validator_addr(address))
+        return ConnectionStatus(address, "dialling", "", problem.detail, reason=problem.kind.value)
 
     def _chain_status(self):
         served = ValidatorNode("", tuple(self.names), 0.0008, HEIGHT, is_relay=True, is_voting=True)
@@ -258,6 +263,9 @@ STATES = {
         "A maintenance window": lambda c: c.replica(maintenance=ago(-3600)),
         "A key rotation": rotating,
         "A second node": lambda c: c.node("served", SPARE),
+        "A second node that does not share the lock": lambda c: c.node("served", SPARE).chain(
+            lock_notice=str(inclusion.PowerTooHigh())
+        ),
         "The other side of a hard fork": lambda c: c.chain(
             inclusion=Inclusion("standby", "on standby, because its node is running cosmoshub-5"), on_chain=None
         ),
@@ -340,6 +348,7 @@ STATES = {
     },
     "The node is not voting": {
         "A stopped node": lambda c: c.node("away").stall(),
+        "An unreachable node host": lambda c: c.lose_node_host().stall(),
         "A node on another chain": _on_other_chain,
         "A restored node": lambda c: c.refuse("regression", HEIGHT - 900),
         "A node in an earlier round": lambda c: c.refuse("regression", HEIGHT).view(

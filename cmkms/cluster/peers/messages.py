@@ -45,6 +45,7 @@ from cmkms.common.reports import (
     Delays,
     KeyState,
     LinkReport,
+    ListedNode,
     Maintenance,
     NodeSeen,
     NodeState,
@@ -78,7 +79,7 @@ from cmkms.core.votes.names import ChainId, KeyId, chain_of
 from cmkms.privval.framing import MAX_REQUEST_BYTES
 from cmkms.privval.messages import MAX_UNIQUE_ID_BYTES, SignRawBytesRequest
 from cmkms.signing.answers import Answer, Rejected, RejectedBecause, Signed
-from cmkms.signing.messages import Forward, Forwarded, NotLeader
+from cmkms.signing.messages import Forward, Forwarded, ForwardFromNode, NotLeader
 from cmkms.signing.shares.cosigning import Cosign, Cosigned, CosignRawBytes, SignedPrecommit
 from cmkms.signing.shares.frost import Commitment, Signatory
 from cmkms.signing.shares.nonces import DEALT
@@ -107,6 +108,8 @@ DIGEST_BYTES: Final = 32
 """The size of a SHA-256 digest, and also of an Ed25519 scalar or point."""
 MAX_KEY_BYTES: Final = 4096
 """Upper bound on a transferred key. A key file is about 350 bytes."""
+MAX_NODE_ID_BYTES: Final = 128
+"""Upper bound on the ID of a node or relay, which has 40 hex digits, or about 50 characters with Noise."""
 MAX_UNIX_TIME: Final = 10**11
 MAX_SIGNED_TOGETHER: Final = 2
 """Maximum number of messages signed in one request: a precommit and its extension."""
@@ -170,6 +173,8 @@ EVENT: Final = Record(
 NODE: Final = Record(
     NodeSeen, chain_id=CHAIN_ID, address=TEXT, state=numbered(dict(enumerate(get_args(NodeState)))), seconds=U32
 )
+NODE_ID: Final = plain(MAX_NODE_ID_BYTES)
+LISTED_NODE: Final = Record(ListedNode, chain_id=CHAIN_ID, address=TEXT, node_id=NODE_ID, previous_id=NODE_ID)
 
 STAGE: Final = numbered(
     {
@@ -488,6 +493,15 @@ class NodeInfo(OwnMessage, frozen=True):
     maintenance: Annotated[Maintenance, Record(Maintenance, said=U64, until=U64)] = Maintenance()
 
 
+class NodeList(OwnMessage, frozen=True):
+    """The nodes that the sender dials (`monitoring/node_directory.py`). Optional.
+
+    It is sent whenever the list changes, and at the start of a session to show support for `ForwardFromNode`.
+    """
+
+    nodes: Annotated[tuple[ListedNode, ...], Many("H", MAX_NODES, LISTED_NODE)] = ()
+
+
 class RelayedStatus(OwnMessage, frozen=True):
     """The status of a replica that the receiver has no session with.
 
@@ -716,6 +730,7 @@ REJECTED_BECAUSE: Final = numbered(
         9: RejectedBecause.UNDECODABLE,
         10: RejectedBecause.INTERNAL,
         11: RejectedBecause.SPLIT,
+        12: RejectedBecause.OTHER_NODE,
     }
 )
 ANSWER: Final = OneOf[Answer | NotLeader](
@@ -813,6 +828,17 @@ MESSAGES: Final = OneOf[Message](
         167: Record(ProofReport),
         168: Record(SigningTime),  # Earlier releases send 166, which must not be reused.
         169: Record(VitalsReport),
+        170: Record(NodeList),
+        171: Record(
+            ForwardFromNode,
+            rpc=U64,
+            chain_id=CHAIN_ID,
+            target=REPLICA,
+            hops=U8,
+            budget_ms=U32,
+            node_id=NODE_ID,
+            request=Rest(MAX_FORWARDED_BYTES),
+        ),
     },
     optional_from=FIRST_OPTIONAL,
 )

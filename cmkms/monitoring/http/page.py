@@ -119,7 +119,7 @@ def _plot(requests: tuple[CompletedRequest, ...]) -> dict[str, Any]:
         else:
             what = f"{event.kind} {event.height}/{event.round}"
             why = event.detail or event.reason if lost else short_duration(event.seconds)
-            tone = "bad" if lost and event.label != "proposal" else "doubt"
+            tone = "bad" if lost and not event.is_routine_refusal else "doubt"
             odd.append({"x": x + 2, "tone": tone, "text": f"{what}: {why}"})
         x += _BAR_WIDTH
     return {"width": _BAR_WIDTH * _BARS, "path": path, "odd": odd}

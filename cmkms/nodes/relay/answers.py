@@ -17,7 +17,7 @@ from msgspec.structs import replace
 from cmkms.core.errors import PeerError
 from cmkms.core.votes.signbytes import proposal_sign_bytes, vote_sign_bytes
 from cmkms.keys.types import address_of, signed_by, type_of
-from cmkms.nodes.reply import ERROR_CODE, encode_answer
+from cmkms.nodes.reply import ERROR_CODE, OTHER_NODE_CODE, encode_answer
 from cmkms.privval.errors import RequestKind
 from cmkms.privval.messages import (
     PingRequest,
@@ -71,9 +71,10 @@ class FalseAnswerError(PeerError):
 
 
 class ReplicaRefusal(Struct, frozen=True):
-    """An error response from a replica."""
+    """An error response from a replica. It is routine if another of the validator's nodes came first."""
 
     description: str
+    is_routine: bool = False
 
 
 def read_pub_key(message: bytes) -> ValidatorKey | None:
@@ -90,7 +91,7 @@ def read_answer(request: Request, message: bytes, key: ValidatorKey) -> bytes | 
     """
     response = decode_response(KINDS[type(request)], message)
     if response.error is not None:
-        return ReplicaRefusal(response.error)
+        return ReplicaRefusal(response.error, is_routine=response.error_code == OTHER_NODE_CODE)
     match request:
         case PingRequest():
             return b""

@@ -92,10 +92,10 @@ class DispatchObserver(Protocol):
     def answered(self, replica: str, seconds: float) -> None:
         """Record that the node received this replica's response."""
 
-    def refused(self, replica: str, why: str) -> None:
+    def refused(self, replica: str, refusal: ReplicaRefusal) -> None:
         """Record that a replica refused a request."""
 
-    def refusal_sent(self, why: str) -> None:
+    def refusal_sent(self, refusal: ReplicaRefusal) -> None:
         """Record that a refusal was sent to the node."""
 
 
@@ -368,7 +368,7 @@ class Dispatcher:
 
     def _refused(self, call: _Call, connection: ReplicaConnection, refusal: ReplicaRefusal) -> None:
         call.refusals[connection.name] = refusal
-        self._observer.refused(connection.name, refusal.description)
+        self._observer.refused(connection.name, refusal)
         if len(call.refusals) >= self._majority:
             self._refuse(call)
             return
@@ -381,8 +381,9 @@ class Dispatcher:
             # Forget the request, because a retry may succeed.
             self._call = None
             refusal = next(iter(call.refusals.values()), _UNCONFIRMED)
-            self._observer.refusal_sent(refusal.description)
-            self._refresh_chain_state()
+            self._observer.refusal_sent(refusal)
+            if not refusal.is_routine:
+                self._refresh_chain_state()
             self._finish(call, encode_refusal(call.request, refusal))
 
     def _is_open(self, call: _Call) -> bool:

@@ -1,4 +1,4 @@
-"""Recognize a relay's late copy of a request that another replica has already signed.
+"""Recognize a relay's late copy of a request that another replica has already answered.
 
 A relay sends a slow request to every replica, and a copy may arrive after the key has moved on. The guards refuse it,
 but the node never sees that refusal, so it is neither a prevented double-sign nor a sign of a lagging node.
@@ -22,8 +22,7 @@ _vote_of: Final = attrgetter("who", "height", "round", "step", "block_hash")
 
 
 def is_late_copy(refused: SignEvent, recent: Iterable[CompletedRequest], now: float) -> bool:
-    """Return True if the same node has just received a signature for this very vote. `now` is the Unix time."""
-    return any(
-        request.event.is_signed and now - request.when <= _COPY_SECONDS and _vote_of(request.event) == _vote_of(refused)
-        for request in recent
-    )
+    """Return True if the same node has just obtained this very vote, or lost it to another node."""
+    events = (request.event for request in recent if now - request.when <= _COPY_SECONDS)
+    originals = (event for event in events if event.is_signed or event.is_routine_refusal)
+    return _vote_of(refused) in map(_vote_of, originals)

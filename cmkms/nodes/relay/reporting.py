@@ -16,6 +16,7 @@ from cmkms.monitoring.logs import Log
 from cmkms.monitoring.metrics import new_registry
 from cmkms.monitoring.rate_limit import RepeatFilter
 from cmkms.monitoring.timeline import LATE_SECONDS
+from cmkms.nodes.relay.answers import ReplicaRefusal
 
 _BUCKETS: Final = (0.0005, 0.001, 0.0025, 0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 0.5, 1.0, 2.5, 5.0)
 """Latency histogram buckets in seconds, from a signature within one site up to the node's timeout."""
@@ -76,14 +77,18 @@ class RelayMonitor:
         if seconds >= LATE_SECONDS:
             self._log.warning("a replica responded late", replica=replica, seconds=round(seconds, 3))
 
-    def refused(self, replica: str, why: str) -> None:
+    def refused(self, replica: str, refusal: ReplicaRefusal) -> None:
         self._refusals.labels(replica).inc()
+        if refusal.is_routine:
+            return
+        why = refusal.description
         if times := self._repeats["refusals"].should_log((replica, why), time.monotonic()):
             self._log.warning("replica refused a request", replica=replica, reason=inert(why[:_MAX_SHOWN]), times=times)
 
-    def refusal_sent(self, why: str) -> None:
+    def refusal_sent(self, refusal: ReplicaRefusal) -> None:
         self._requests.labels("refused").inc()
-        self._log.warning("no replica signed the node's request", reason=inert(why[:_MAX_SHOWN]))
+        write = self._log.info if refusal.is_routine else self._log.warning
+        write("no replica signed the node's request", reason=inert(refusal.description[:_MAX_SHOWN]))
 
     def connection(self, event: ConnectionEvent) -> None:
         self.node_state = event.state

@@ -10,7 +10,7 @@ that handles one event. The components report their findings to it. Properties n
 from __future__ import annotations
 
 import os
-from collections.abc import Callable, Iterable, Mapping
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from contextlib import suppress
 from functools import partial
 from typing import Final
@@ -20,7 +20,7 @@ from msgspec.structs import replace
 
 from cmkms.cluster.peer_state import OtherReplicas
 from cmkms.cluster.peers.messages import ActivationProgress
-from cmkms.common.reports import NodeSeen
+from cmkms.common.reports import ListedNode, NodeSeen
 from cmkms.config.model import OnOutage
 from cmkms.core.errors import BrokenInvariantError, DiskError, OperatorError
 from cmkms.core.guard.activation_marker import ExpectedGuard
@@ -58,6 +58,7 @@ from cmkms.replica.chain.participation import Availability
 from cmkms.replica.chain.proof_forecast import ProofForecast
 from cmkms.replica.chain.saved_signature import SavedSignature
 from cmkms.replica.chain.skipped_heights import SkippedHeights
+from cmkms.replica.chain.voting_power import RpcVotingPower
 from cmkms.replica.filters.verdict import Outcome
 from cmkms.replica.home.guard_index import GuardIndex
 from cmkms.replica.home.key_loading import LoadedKey
@@ -68,6 +69,7 @@ from cmkms.replica.membership.guard_set import GuardSet, Membership
 from cmkms.replica.membership.history import last_reset
 from cmkms.replica.ports import Ports, ReplicaInfo, RpcListener, RpcNodes, Send
 from cmkms.signing.last_signature import Signatures
+from cmkms.signing.node_arbiter import NodeArbiter
 from cmkms.signing.quorum import MajorityQuorum
 from cmkms.signing.route_types import LocalLeader, NoLeader, Routing, ViaPeer
 from cmkms.signing.shares.resharing import Sharing
@@ -96,6 +98,7 @@ class ChainContext(Struct, frozen=True, kw_only=True):
         first_rpc: The first request ID, chosen at random for each process.
         announce: Broadcasts the status of all local guards.
         announce_lost_node: Broadcasts the state of the nodes.
+        announce_node_list: Broadcasts their addresses and IDs.
         on_roster: Called when a chain gets a new roster.
         on_disabled: Called when a guard is disabled, with the key ID, the reason and whether the disk failed.
         keys_of: Returns the open keys of a chain.
@@ -111,6 +114,7 @@ class ChainContext(Struct, frozen=True, kw_only=True):
     first_rpc: int
     announce: Callable[[], None]
     announce_lost_node: Callable[[], None]
+    announce_node_list: Callable[[], None]
     on_roster: Callable[[], None]
     on_disabled: Callable[[KeyId, str, bool], None]
     keys_of: Callable[[ChainId], Iterable[Chain]]
@@ -218,12 +222,16 @@ class Chain:
         self.service: Final = GuardService(self.key_id, self.guard, lambda: others.leadership.term, self._objection)
         self.transport: Final = GuardTransport(loaded, guards, self.service, sharing, environment, send)
         self.availability: Final = Availability(guards, self.key, sharing, self.transport.unanswered, log)
+        self._directory = directory = ports.recent.directory
+        self.power: Final = RpcVotingPower(rpc, environment.clock)
+        self._arbiter = NodeArbiter(lambda: directory.ids(self.chain_id).values(), self.power, signatures)
         self.signer: Final[Signer] = Signer(
             self.key_id,
             self.transport.key,
             signatures,
             environment.timer,
-            Routing(others, send, self.files.verify, self._others_would_reject),
+            Routing(others, send, self.files.verify, self._others_would_reject, directory.is_reporting),
+            arbiter=self._arbiter,
             clock=environment.clock,
             on_repeat=self.skipped_heights.asked_again,
             on_forwarded=partial(ports.metrics.forwarded, self.chain_id),
@@ -381,7 +389,14 @@ class Chain:
     @property
     def nodes(self) -> dict[str, tuple[NodeSeen, ...]]:
         """Each replica's view of this chain's nodes. Empty if an earlier release does not report them."""
-        return self.guards.others.nodes(self.chain_id, self._context.ports.nodes.seen(self.chain_id))
+        seen = self.guards.others.nodes(self.chain_id, self._context.ports.nodes.seen(self.chain_id))
+        return {
+            member: self._directory.with_our_addresses(self.chain_id, member, views) for member, views in seen.items()
+        }
+
+    @property
+    def has_several_nodes(self) -> bool:
+        return self._directory.count(self.chain_id) > 1
 
     @property
     def serving(self) -> list[str]:
@@ -555,6 +570,8 @@ class Chain:
         self.report()
         self.skipped_heights.recheck(self.reported, peers)
         self.proof.step()
+        if self.has_several_nodes:
+            self.power.refresh()
         self._stepped_at = self.guard.record, self.signatures.last
 
     def report(self) -> None:
@@ -586,6 +603,11 @@ class Chain:
             self.rpc.watch()
 
     # ---------------------------------------------------------------------------------------------- nodes and operators
+
+    def list_nodes(self, nodes: Sequence[ListedNode]) -> None:
+        """Record which nodes this replica dials for the chain, and tell the peers if that has changed."""
+        if self._directory.set_own(self.chain_id, nodes):
+            self._context.announce_node_list()
 
     def node_disconnected(self) -> None:
         """Handle the loss of the last node that this replica was serving, which may now use another signer.
@@ -706,6 +728,7 @@ class Chain:
         for other in context.others:
             quorum.peer_up(other.member)
         if (term := context.others.leadership.led_term) is not None:
+            self._arbiter.lead(term)
             quorum.lead(term)
         self.signer.restart_pending()
 
@@ -713,6 +736,7 @@ class Chain:
         """Query the guards as the leader of `term`, or step down if `term` is None."""
         quorum = self.transport.quorum
         if quorum is not None and term is not None and quorum.term != term:
+            self._arbiter.lead(term)
             quorum.lead(term)
         self.signer.route_changed()
         if quorum is not None and term is None:

@@ -180,6 +180,7 @@ class ChainNodes:
         self._noise, user = noise, LinkUser(self._chain_id, self._keys, self, noise)
         dialable = (address for address in dict.fromkeys(wanted) if noise is not None or address in plain)
         self.links = tuple(self._services.links.join(address, user) for address in dialable)
+        self._list_nodes()
         self._check_serving()
 
     def _leave(self, links: Sequence[NodeLink]) -> list[asyncio.Task[None]]:
@@ -190,7 +191,12 @@ class ChainNodes:
     def connection(self, event: ConnectionEvent) -> None:
         """Implement `ConnectionObserver.connection`."""
         self._services.journal.connection(event)
+        self._list_nodes()
         self._check_serving()
+
+    def _list_nodes(self) -> None:
+        if self.served:
+            self.served[0].list_nodes([link.listed(self._chain_id) for link in self.links])
 
     def _check_serving(self) -> None:
         """Interrupt the guards if this replica has just lost its last node."""

@@ -1,7 +1,7 @@
 """Poll the endpoints in the `rpc` setting from background threads, and pass the results to the event loop.
 
-Each endpoint gets two threads, so that a query for a vote never queues behind a status poll. Nothing ever blocks on
-these threads or joins them.
+Each endpoint gets two threads, so that a query for a vote never queues behind a status poll. A third reads the voting
+power, and starts only if the validator has several nodes. Nothing ever blocks on these threads or joins them.
 """
 
 from __future__ import annotations
@@ -24,7 +24,7 @@ from cmkms.nodes.rpc.client import NodeRpc
 from cmkms.nodes.rpc.endpoint import MAX_PAUSE_SECONDS, RpcError
 from cmkms.nodes.rpc.schedule import IDLE_SECONDS, INACTIVE_SECONDS, Poll
 from cmkms.nodes.rpc.validator import ValidatorReader
-from cmkms.nodes.rpc_observer import RpcObserver, Standstill
+from cmkms.nodes.rpc_observer import PowerReport, RpcObserver, Standstill
 from cmkms.problems import Problem, Verbatim
 from cmkms.problems.network import ClockAheadOfChain
 from cmkms.replica.home.key_loading import LoadedKey
@@ -127,6 +127,14 @@ class PolledNodes:
         for node in self._polled:
             node.watch()
 
+    def query_power(self, height: int, /) -> None:
+        for node in self._polled:
+            node.query_power(height)
+
+    @property
+    def powers(self) -> Sequence[PowerReport]:
+        return [node.power for node in self._polled if node.power is not None]
+
     def problems(self, *, is_awaited: bool) -> Sequence[Problem]:
         return [problem for node in self._polled if (problem := node.problem(is_awaited=is_awaited))]
 
@@ -192,6 +200,9 @@ class _PolledNode:
         self._survey_at = 0.0
         self._is_surveyed = False
         self._poller, self._observer = _Worker(self._poll, self._persistent), _Worker(self._observe, node)
+        self.power: PowerReport | None = None
+        self._power_height = 0
+        self._power_reader = _Worker(self._read_power, node)
         self.poll(Poll.THOROUGH)
         self._observer.start()
 
@@ -229,10 +240,22 @@ class _PolledNode:
             self._height, self._wanted_at = 0, now
             self._observer.wake()
 
+    def query_power(self, height: int) -> None:
+        self._power_height = height
+        self._power_reader.wake()
+
     def end(self) -> None:
         """Stop polling, because the key is being closed or the endpoint has been removed."""
         self._poller.stop()
         self._observer.stop()
+        self._power_reader.stop()
+
+    def _read_power(self) -> None:
+        self._power_reader.wanted.wait()
+        self._power_reader.wanted.clear()
+        if not self._power_reader.is_stopped:
+            self.power = self._witness.query_power(self._power_height)
+            time.sleep(_PAUSE_SECONDS)
 
     def _poll(self) -> None:
         self._poller.wanted.wait()
@@ -302,7 +325,7 @@ class _PolledNode:
 
     def _deliver(self, receive: Callable[..., object], *answer: object) -> None:
         def deliver() -> None:
-            if not self._poller.is_stopped:  # Both workers stop together, on the event loop.
+            if not self._poller.is_stopped:  # The workers stop together, on the event loop.
                 receive(*answer)
 
         self._loop.call_soon_threadsafe(deliver)

@@ -29,6 +29,7 @@ from cmkms.problems.host import (
     RpcOfOtherChain,
     SentriesUnusable,
 )
+from cmkms.problems.inclusion import LockNotKept
 from cmkms.problems.problem import Several, text_of
 from cmkms.replica.doctor import Finding
 from cmkms.replica.home.guard_opening import inspect_guard, recovery_hint
@@ -53,6 +54,8 @@ def diagnose_cluster(status: NodeStatus) -> Iterator[Finding]:
         for member in chain.participants if chain.is_ready or chain.code == Code.TOO_FEW else ():
             if (why := member.trouble or member.node) and not member.is_offline:
                 yield Finding("bad", "signing", f"{member.replica}: {why}")
+        if chain.lock_notice:
+            yield Finding("doubt", "nodes", f"{chain.chain_id}: {chain.lock_notice}", LockNotKept.code)
         for node in chain.connections:
             tone, text = status.describe(node, chain)
             yield Finding(tone, node.address, text)

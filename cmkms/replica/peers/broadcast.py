@@ -9,13 +9,21 @@ from typing import Final
 from msgspec.structs import replace
 
 from cmkms.cluster.peer_state import OtherReplicas
-from cmkms.cluster.peers.messages import ActivationProgress, FailingKey, ProofReport, Status, WatermarkUpdate
+from cmkms.cluster.peers.messages import (
+    MAX_NODES,
+    ActivationProgress,
+    FailingKey,
+    NodeList,
+    ProofReport,
+    Status,
+    WatermarkUpdate,
+)
 from cmkms.core.votes.names import KeyId
 from cmkms.keys.consensus import key_problem
 from cmkms.replica.chain.chain import Chain
 from cmkms.replica.peers.leader_placement import LeaderPlacement
 from cmkms.replica.peers.own_rollback import SignedSequences
-from cmkms.replica.ports import Environment, NodeView, Send
+from cmkms.replica.ports import Ports, Send
 
 _SECONDS_PER_KEY: Final = 0.002
 """The minimum interval between two announcements grows by this much with each additional key.
@@ -33,24 +41,25 @@ class StatusBroadcast:
         others: OtherReplicas,
         sequences: SignedSequences,
         placement: LeaderPlacement,
-        node_view: NodeView,
+        ports: Ports,
         send: Send,
-        environment: Environment,
     ) -> None:
         self._chains = chains
         self._others = others
         self._sequences = sequences
         self._placement = placement
-        self._node_view = node_view
+        self._node_view = ports.nodes
+        self._directory = ports.recent.directory
         self._send = send
-        self._environment = environment
+        self._environment = ports.environment
         self._announcing = self._has_lost_node = False
         self._broadcast_at = -inf
         self._activations: set[ActivationProgress] = set()
         """The progress that the peers have already received."""
         self._last_broadcast: Status | None = None
-        self.proof_report = ProofReport(environment.booted_at, ())
-        """The report that the connected peers have received."""
+        self.proof_report = ProofReport(ports.environment.booted_at, ())
+        self.node_list = NodeList()
+        """The report and the list that the connected peers have received."""
         self.nodes = 0
         """The number of node connections in use at the last count."""
         self.changes = 0
@@ -85,6 +94,17 @@ class StatusBroadcast:
         self._announcing = False
         self._broadcast(self._refreshed_status(), None)
         self._send_proof_report()
+
+    def announce_node_list(self) -> None:
+        """Schedule the list of nodes to be sent, once for all the chains that are changing it now."""
+        self._environment.call_soon(self._send_node_list)
+
+    def _send_node_list(self) -> None:
+        node_list = NodeList(self._directory.own[:MAX_NODES])
+        if node_list != self.node_list:
+            self.node_list = node_list
+            for member in self._others.names:
+                self._send(member, node_list)
 
     def _send_proof_report(self) -> None:
         guards = tuple([guard for chain in self._chains.values() if (guard := chain.proof.reported) is not None])

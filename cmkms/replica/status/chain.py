@@ -28,7 +28,7 @@ from cmkms.replica.home.guard_status import guard_status
 from cmkms.replica.membership.history import roster_status
 from cmkms.replica.ports import Environment
 from cmkms.replica.status.inclusion import Observations, evaluate_inclusion, unchecked
-from cmkms.replica.status.nodes import node_statuses, spare_node_problems
+from cmkms.replica.status.nodes import lock_problem, node_statuses, spare_node_problems, without_lost_races
 from cmkms.replica.status.patterns import is_shared, persistent_refusal, typical_timeline
 from cmkms.replica.status.peers import explain_absence
 from cmkms.replica.status.proof import operator_task, proof_evidence
@@ -58,13 +58,14 @@ class ChainStatuses:
     def evaluate(self, chain: Chain, on_chain: OnChain | None, *, is_slow: bool = False) -> ChainHealth:
         """Evaluate whether the cluster can sign, and whether the nodes are requesting votes that it may sign."""
         recent, name = self._recent, chain.chain_id
-        refused, blocks = persistent_refusal(recent.requests.of(name), self._clock()), recent.blocks[name]
+        seen, blocks = chain.nodes, recent.blocks[name]
+        refused = persistent_refusal(without_lost_races(recent.requests.of(name), seen), self._clock())
         view, missing = chain.situation, blocks.missing(self._clock())
         verdict = evaluate_chain(
             replace(
                 view,
                 participants=tuple(explain_absence(member, recent) for member in view.participants),
-                nodes=chain.nodes,
+                nodes=seen,
                 on_chain=on_chain and on_chain.newest_signed,
                 signed_elsewhere=chain.on_chain.signed_elsewhere,
                 rivals=chain.rivals.names,
@@ -99,8 +100,11 @@ class ChainStatuses:
         is_slow = sum(timeline.values()) >= min(grace_seconds(blocks.block_seconds), LATE_SECONDS)
         health = self.evaluate(chain, on_chain, is_slow=is_slow)
         links, heights = self._recent.nodes.links[chain.chain_id], self._recent.nodes.heights[chain.chain_id]
-        nodes = node_statuses(seen, links, heights, self._recent.requests.voting_nodes(chain.chain_id))
-        problems = [*spare_node_problems(seen, nodes), *self._block_problems(chain, health)]
+        voting = self._recent.requests.voting_nodes(chain.chain_id)
+        nodes = node_statuses(seen, links, heights, voting, self._recent.directory.ids(chain.chain_id))
+        lock_notice = lock_problem(nodes, is_key_needed=chain.power.is_needed) if chain.has_several_nodes else None
+        signed_at = self._recent.nodes.signed_at[chain.chain_id]
+        problems = [*spare_node_problems(seen, nodes, signed_at), *self._block_problems(chain, health)]
         if is_slow:
             problems.append(VotesSlow(short_duration(sum(timeline.values())), describe_stages(timeline)))
         if chain.rpc.are_all_own:
@@ -136,6 +140,7 @@ class ChainStatuses:
             roster=None if chain.roster is None else roster_status(chain.roster, chain.roster_change.proofs[-1:]),
             inclusion=inclusion,
             nodes=nodes,
+            lock_notice=text_of(lock_notice),
             timeline=timeline,
             warnings={code: "; ".join(texts) for code, texts in warnings.items()},
             proof=proof_evidence(chain, self._environment),

@@ -2,25 +2,29 @@
 
 from __future__ import annotations
 
-from collections.abc import Container, Iterator, Mapping, Sequence
+from collections.abc import Container, Iterable, Iterator, Mapping, Sequence
 from typing import Final
 
 from cmkms.common.reports import LinkReport, NodeSeen
 from cmkms.monitoring.chain_status import ValidatorNode
+from cmkms.monitoring.timeline import CompletedRequest
 from cmkms.problems import Problem
-from cmkms.problems.inclusion import SpareNodeDown, SpareNodeIdle
+from cmkms.problems.inclusion import NodeUnidentified, PowerTooHigh, PowerUnknown, SpareNodeDown, SpareNodeIdle
 
 _RESTART_SECONDS: Final = 30
 """How long one of several nodes may be down or idle without a warning, which leaves time to restart it."""
-_IDLE_HEIGHTS: Final = 20
 
 _Seen = Mapping[str, tuple[NodeSeen, ...]]
 
 
 def node_statuses(
-    seen: _Seen, links: Mapping[tuple[str, str], LinkReport], heights: Mapping[str, int], voting: Container[str]
+    seen: _Seen,
+    links: Mapping[tuple[str, str], LinkReport],
+    heights: Mapping[str, int],
+    voting: Container[str],
+    ids: Mapping[str, str],
 ) -> tuple[ValidatorNode, ...]:
-    """Return a status for each address. `seen` is keyed by replica, and `links` by replica and address."""
+    """Return a status for each node. `seen` is keyed by replica, and `links` by replica and address."""
     nodes = []
     for address, views in _by_address(seen).items():
         serving = tuple(sorted(replica for replica, view in views.items() if view.state == "served"))
@@ -35,20 +39,62 @@ def node_statuses(
                 is_relay=any(one.is_relay for one in reports),
                 complaint=max((one.complaint for one in reports), default=""),
                 is_voting=bool(serving) and address in voting,
+                id=ids.get(address, ""),
             )
         )
     return tuple(nodes)
 
 
-def spare_node_problems(seen: _Seen, nodes: Sequence[ValidatorNode]) -> Iterator[Problem]:
-    """Yield a problem for each node that could not take over from the one that is voting."""
-    newest, views = max((node.last_height or 0 for node in nodes if node.served_by), default=0), _by_address(seen)
-    for node in nodes if newest else ():
-        lasting = [view.state for view in views[node.address].values() if view.seconds >= _RESTART_SECONDS]
-        if not node.served_by and "away" in lasting:
+def spare_node_problems(
+    seen: _Seen, nodes: Sequence[ValidatorNode], signed_at: Mapping[str, float]
+) -> Iterator[Problem]:
+    """Yield a problem for each node that could not take over. `signed_at` has the time of each one's last signature."""
+    if not any(node.served_by for node in nodes):
+        return
+    views = _by_address(seen)
+    is_any_voting = any(node.is_voting for node in nodes)
+    for node in nodes:
+        states = {view.state for view in views[node.address].values()}
+        # Without an ID, this may be a standby's own address for the node that another replica serves.
+        may_be_standby = states == {"waits"} and not node.id
+        if node.is_voting or may_be_standby:
+            continue
+        if _seconds_out(node, views[node.address].values(), signed_at) < _RESTART_SECONDS:
+            continue
+        if not node.served_by:
             yield SpareNodeDown(node.address)
-        elif "served" in lasting and (node.last_height or 0) < newest - _IDLE_HEIGHTS:
+        elif is_any_voting:
             yield SpareNodeIdle(node.address)
+
+
+def _seconds_out(node: ValidatorNode, views: Iterable[NodeSeen], signed_at: Mapping[str, float]) -> float:
+    """Return how long a node that is not voting has been out of service, however often it has reconnected."""
+    # Standby connections wait indefinitely, so only those that serve the node count while there are any.
+    seconds_in_state = max(view.seconds for view in views if view.state == "served" or not node.served_by)
+    if node.address not in signed_at:
+        return seconds_in_state
+    # Compare with the other nodes instead of the clock, because no node votes while the chain is halted.
+    seconds_behind = max(signed_at.values()) - signed_at[node.address]
+    return seconds_behind if node.served_by else max(seconds_behind, seconds_in_state)
+
+
+def lock_problem(nodes: Sequence[ValidatorNode], *, is_key_needed: bool | None) -> Problem | None:
+    """Return why the lock is not kept across a validator's several nodes, or None if it is."""
+    if is_key_needed is None:
+        return PowerUnknown()
+    if is_key_needed:
+        return PowerTooHigh()
+    direct = [node.address for node in nodes if node.served_by and not (node.id or node.is_relay)]
+    return NodeUnidentified(direct[0]) if direct else None
+
+
+def without_lost_races(requests: Sequence[CompletedRequest], seen: _Seen) -> Sequence[CompletedRequest]:
+    """Drop the routine refusals, unless no connected node is getting signatures, as when the winner is gone."""
+    served = {view.address for views in seen.values() for view in views if view.state == "served"}
+    latest = {one.event.who: one.event for one in requests if one.event.who in served}
+    if not any(event.is_signed for event in latest.values()):
+        return requests
+    return [one for one in requests if not one.event.is_routine_refusal]
 
 
 def _by_address(seen: _Seen) -> dict[str, dict[str, NodeSeen]]:

@@ -123,7 +123,7 @@ async def test_status_tells_when_a_node_can_go_and_removing_it_takes_effect_at_o
     assert await signs(node, vote(1))
     await list_nodes(replica, node.address, new.address)
     assert await signs(new, vote(1))
-    await shows(replica, lambda text: "2 nodes are voting, so you can remove one" in text)
+    await shows(replica, lambda text: "2 nodes are voting, but" in text)
     await new.stop()
     await shows(replica, lambda text: f"only {node.address} is voting" in text)
     await list_nodes(replica, new.address)

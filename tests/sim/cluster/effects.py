@@ -33,6 +33,7 @@ TABLE = {
     "Accept": ACCEPTS,
     "Cosign": ACCEPTS,
     "Forward": ACCEPTS,
+    "ForwardFromNode": ACCEPTS,
     "SignedSequence": frozenset({"guard disabled"}),  # requires the replica's own signature
     "RaftMessage/ShareView": ACCEPTS,  # requires a consensus key signature
     "ObservedPrecommit": ACCEPTS,  # requires a consensus key signature
@@ -65,7 +66,7 @@ TABLE = {
     **dict.fromkeys(("Answered", "Peek", "Peeked", "Cosigned", "CosignRawBytes", "Forwarded"), NOTHING),
     **dict.fromkeys(("DisableGuard", "GiveUpGuard", "Contacts", "Report", "DelayReport"), NOTHING),
     **dict.fromkeys(("TimingReport", "Echo", "IncludedPrecommit", "PeerList", "SigningTime", "ProofReport"), NOTHING),
-    "VitalsReport": NOTHING,
+    **dict.fromkeys(("VitalsReport", "NodeList"), NOTHING),
     **dict.fromkeys(("NodeInfo", "LatencyWarning", "RelayedStatus", "WatermarkUpdate"), NOTHING),
     "NewKey": NOTHING,  # stored as a separate key, with its own guards
     "NoiseKey": NOTHING,  # stored only if this replica asked for it, because it has a noise:// node and no identity

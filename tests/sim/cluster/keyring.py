@@ -62,7 +62,7 @@ class LedgerRpc:
     names = ()
     reports = standstills = MappingProxyType({})
     are_all_own = False
-    identifying = ()
+    identifying = powers = ()
 
     def __init__(self, process, key):
         self._address, self._ledger = key.key.address, process.host.keyring.ledger
@@ -80,6 +80,9 @@ class LedgerRpc:
         self.skipped.append(height)
 
     def watch(self):
+        pass
+
+    def query_power(self, _height):
         pass
 
     def problems(self, **_):

@@ -12,6 +12,7 @@ from cmkms.cluster.peers.messages import (
     IncludedPrecommit,
     LatencyWarning,
     NodeInfo,
+    NodeList,
     ObservedPrecommit,
     PeerList,
     ProofReport,
@@ -26,6 +27,7 @@ from cmkms.cluster.peers.messages import (
 from cmkms.common.reports import (
     Delays,
     LinkReport,
+    ListedNode,
     NodeSeen,
     ProofReason,
     Reach,
@@ -36,6 +38,7 @@ from cmkms.common.reports import (
     UnverifiedGuard,
 )
 from cmkms.core.votes.hrs import HRS, NEVER, Step
+from cmkms.signing.messages import ForwardFromNode
 from tests.support.votes import CHAIN
 
 FAR = HRS(2**62, 0, Step.PRECOMMIT)
@@ -98,6 +101,8 @@ def samples(liar, others):
         ActivationProgress(CHAIN, others, NEVER),
         Contacts((Contact(others[-1], "127.0.0.1", 9, bytes(32)),)),
         DelayReport(Delays((0.5,), (SpanReport(CHAIN, Stage.FAILED_DISK, "why", 2.0, 0.25),), 0.75)),
+        NodeList((ListedNode(CHAIN, "n", "first"), ListedNode(CHAIN, "m", "second"))),
+        ForwardFromNode(1, CHAIN, others[-1], 2, 5000, b"request", "second"),
         VitalsReport(3.0, (Reach(CHAIN, 2.0, 0.25),)),
         TimingReport(Timings((SpanReport(CHAIN, Stage.DISK, "", 2.0, 0.25),), (LinkReport(CHAIN, "n", 0.5),))),
         IncludedPrecommit(CHAIN, height, b"vote"),

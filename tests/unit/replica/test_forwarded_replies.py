@@ -19,6 +19,7 @@ FINAL = {
     RejectedBecause.SPLIT,
     RejectedBecause.TIMESTAMP_DIFFERS,
     RejectedBecause.CEILING,
+    RejectedBecause.OTHER_NODE,
 }
 """Refusals that the guards decided, which are final and may be passed to a node."""
 

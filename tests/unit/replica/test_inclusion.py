@@ -3,11 +3,10 @@
 import pytest
 from msgspec.structs import replace
 
-from cmkms.common.reports import LinkReport, NodeSeen, SignEvent
+from cmkms.common.reports import SignEvent
 from cmkms.monitoring.missed_blocks import MissedBlocks
 from cmkms.monitoring.on_chain import Block, OnChain, Presence
 from cmkms.replica.status.inclusion import Observations, evaluate_inclusion
-from cmkms.replica.status.nodes import node_statuses, spare_node_problems
 from tests.unit.nodes.vote_rpc import OTHERS, OURS, node
 
 NOW, MAX_AGE = 1e9, 10.0
@@ -102,19 +101,3 @@ def test_chain_without_blocks_waits_at_its_initial_height(height, code):
     with node(newest=0, peers=(100, 100, 100), votes=[(1, 1)]) as observer:
         shown = [observer.explain_standstill(0)]
     assert evaluate(report=OnChain(), standstills=shown, vote=replace(PREVOTE, height=height)).code == code
-
-
-@pytest.mark.parametrize(
-    ("state", "seconds", "height", "problems"),
-    [
-        ("served", 60, 99, []),
-        ("away", 5, 90, []),
-        ("away", 60, 40, ["SpareNodeDown"]),
-        ("served", 60, 40, ["SpareNodeIdle"]),
-    ],
-)
-def test_spare_node_that_only_a_peer_dials_is_reported_if_it_could_not_take_over(state, seconds, height, problems):
-    seen = {"a": (NodeSeen("c-1", "first", "served", 60),), "b": (NodeSeen("c-1", "spare", state, seconds),)}
-    nodes = node_statuses(seen, {("a", "first"): LinkReport("c-1", "first", 0.02)}, {"first": 100, "spare": height}, ())
-    assert nodes[0].activity == "last requested height 100, round trip 20 ms"
-    assert [type(problem).__name__ for problem in spare_node_problems(seen, nodes)] == problems

@@ -5,7 +5,7 @@ from types import SimpleNamespace
 import pytest
 
 from cmkms.cluster.peers.messages import NodeInfo, Status
-from cmkms.common.reports import NodeSeen
+from cmkms.common.reports import ListedNode, NodeSeen
 from cmkms.core.guard.trust_transitions import NodeFound
 from cmkms.keys.identity import Identity
 from cmkms.monitoring.events import ConnectionEvent
@@ -19,6 +19,7 @@ from tests.unit.replica.homes import activated_home
 from tests.unit.replica.isolated_replica import IDS
 
 ADDRESS = "tcp://127.0.0.1:1"
+LISTED = ListedNode(CHAIN, ADDRESS, "")
 
 
 @pytest.fixture
@@ -57,7 +58,7 @@ def test_losing_the_last_node_interrupts_the_guard_whatever_the_peers_report(lon
     nodes = ChainNodes(CHAIN, lone.replica.key_rotation, services)
     nodes.use([lone.replica.chains[CHAIN]])
     for links in served:
-        nodes.links = tuple(SimpleNamespace(is_served=is_served) for is_served in links)
+        nodes.links = tuple(SimpleNamespace(is_served=is_served, listed=lambda _: LISTED) for is_served in links)
         nodes.connection(ConnectionEvent(CHAIN, ADDRESS, "connected" if all(links) else "dialling"))
     lone.clock.advance(0.001)
     assert (has_node(lone), len(lone.of_kind(NodeInfo))) == (not is_lost, is_lost)

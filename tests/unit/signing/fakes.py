@@ -16,6 +16,7 @@ from cmkms.core.votes.hrs import HRS, Step
 from cmkms.core.votes.signbytes import parse_sign_bytes
 from cmkms.signing.answers import Answer
 from cmkms.signing.last_signature import Signatures
+from cmkms.signing.node_arbiter import Need, NodeArbiter
 from cmkms.signing.pending_votes import PendingRequest
 from cmkms.signing.route_types import LocalLeader, Routing
 from cmkms.signing.signer import Signer
@@ -154,9 +155,9 @@ class SubmittedRequest:
         return only
 
 
-def ask(signer, request):
+def ask(signer, request, node_id=None):
     answers = []
-    pending = PendingRequest(request, answers.append)
+    pending = PendingRequest(request, answers.append, node_id=node_id)
     signer.submit(pending)
     return SubmittedRequest(pending, answers)
 
@@ -174,7 +175,16 @@ class LocalRoutes:
         return None
 
 
-ALONE = Routing(LocalRoutes(), lambda *_: False, lambda *_: False, lambda *_: False)
+ALONE = Routing(LocalRoutes(), lambda *_: False, lambda *_: False, lambda *_: False, lambda _: False)
+
+
+class FixedPower:
+    """A `VotingPower` whose result the test sets."""
+
+    is_needed = False
+
+    def request_need(self, _height):
+        return {None: Need.PENDING, True: Need.POSSIBLE, False: Need.RULED_OUT}[self.is_needed]
 
 
 class SignerHarness:
@@ -191,6 +201,7 @@ class SignerHarness:
             self.signatures,
             self.clock.later,
             ALONE,
+            arbiter=NodeArbiter(tuple, FixedPower(), self.signatures),
             clock=lambda: 0.0,
             on_repeat=lambda _: None,
             on_forwarded=lambda _: None,

@@ -10,12 +10,13 @@ from cmkms.problems.signing import CutOff, Electing
 from cmkms.signing.answers import Signed
 from cmkms.signing.last_signature import Signatures
 from cmkms.signing.messages import Forward, Forwarded
+from cmkms.signing.node_arbiter import NodeArbiter
 from cmkms.signing.pending_votes import hrs_and_sign_bytes
 from cmkms.signing.route_types import LocalLeader, NoLeader, Route, Routing, ViaPeer
 from cmkms.signing.signer import Signer
 from cmkms.signing.signing_key import UnsharedKey
 from tests.support.votes import CHAIN, KEY, is_signature
-from tests.unit.signing.fakes import CountingKey, DelayedQuorum, ManualClock, ask
+from tests.unit.signing.fakes import CountingKey, DelayedQuorum, FixedPower, ManualClock, ask
 
 __all__ = ["CUT_OFF", "ELECTION", "FAR", "THIRD", "RoutedSigner", "answer_to", "forward_of", "request_in"]
 
@@ -60,14 +61,19 @@ class RoutedSigner:
         self.asked = []
         self.signatures = Signatures()
         self.barred = True
-        routing = Routing(self.routes, self._link, verify, lambda *_: self.barred)
-        key = UnsharedKey(self.key)
+        self.node_ids = set()
+        self.power = FixedPower()
+        self.arbiter = NodeArbiter(lambda: self.node_ids, self.power, self.signatures)
+        self.upgraded = {"node-1", "node-2"}
+        routing = Routing(self.routes, self._link, verify, lambda *_: self.barred, lambda peer: peer in self.upgraded)
+        self.signing_key = UnsharedKey(self.key)
         self.signer = Signer(
             CHAIN,
-            key,
+            self.signing_key,
             self.signatures,
             self.clock.later,
             routing,
+            arbiter=self.arbiter,
             refuse_after=refuse_after,
             first_rpc=100,
             clock=lambda: 0.0,
@@ -88,8 +94,8 @@ class RoutedSigner:
         self.routes.to = to
         self.signer.route_changed()
 
-    def ask(self, request):
-        asked = ask(self.signer, request)
+    def ask(self, request, node_id=None):
+        asked = ask(self.signer, request, node_id)
         asked.pending.redirect = lambda: self.disconnected.append(request)
         self.asked.append(asked)
         return asked

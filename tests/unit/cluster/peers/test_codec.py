@@ -30,6 +30,7 @@ from cmkms.cluster.peers.messages import (
     LatencyWarning,
     NewKey,
     NodeInfo,
+    NodeList,
     NoiseKey,
     ObservedPrecommit,
     PeerList,
@@ -52,6 +53,7 @@ from cmkms.common.reports import (
     Delays,
     KeyState,
     LinkReport,
+    ListedNode,
     Maintenance,
     NodeSeen,
     ProofReason,
@@ -73,7 +75,7 @@ from cmkms.keys.state_file import SignState
 from cmkms.privval.framing import MAX_REQUEST_BYTES
 from cmkms.privval.messages import SignRawBytesRequest
 from cmkms.signing.answers import Rejected, RejectedBecause, Signed
-from cmkms.signing.messages import Forward, Forwarded, NotLeader
+from cmkms.signing.messages import Forward, Forwarded, ForwardFromNode, NotLeader
 from cmkms.signing.shares.cosigning import Cosign, Cosigned, CosignRawBytes, SignedPrecommit
 from cmkms.signing.shares.frost import Commitment, Signatory
 from tests.support.peer_frames import FRAMES
@@ -98,7 +100,7 @@ VERDICTS = (
 )
 ANSWERS = (
     *(Signed(SIGN_BYTES, b"signature", b"", replayed=False), NotLeader("node-2", 4)),
-    *(Rejected(because, "why not") for because in RejectedBecause),
+    *(Rejected(because, "why not") for because in RejectedBecause if because is not RejectedBecause.OTHER_NODE),
 )
 REPEATS = Accepted(advances=False)
 COMMITMENT = Commitment(b"h" * 32, b"b" * 32)
@@ -170,6 +172,9 @@ MESSAGES = (
     ),
     SigningTime(0.25, 0.5, 0.125, inf),
     VitalsReport(3.0, (Reach(CHAIN, 2.0, 0.25),)),
+    NodeList((ListedNode(CHAIN, "tcp://n:1", "ab" * 20),)),
+    ForwardFromNode(7, CHAIN, "node-0", 2, 5000, b"request", "ab" * 20),
+    Forwarded(7, CHAIN, Rejected(RejectedBecause.OTHER_NODE, "why")),
 )
 
 

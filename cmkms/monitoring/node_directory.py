@@ -1,0 +1,119 @@
+"""Work out how many nodes a validator has, from the addresses that its replicas dial and the IDs that they find there.
+
+An address does not identify a node: each replica may reach the same relay through a tunnel of its own. The replicas
+therefore tell each other which ID has answered at each address. Only a relay or a node with a pinned ID has one that
+counts, because CometBFT generates a new one at every start.
+"""
+
+from __future__ import annotations
+
+from collections import defaultdict
+from collections.abc import Iterable, Mapping, Sequence
+from typing import Final, NamedTuple
+
+from msgspec.structs import replace
+
+from cmkms.common.reports import ListedNode, NodeSeen
+from cmkms.core.votes.names import ChainId
+
+_MAX_LISTED: Final = 16
+"""Upper bound on a peer's nodes for one chain, because a peer can list any number and sign requests search them."""
+
+
+class _ChainNodes(NamedTuple):
+    """The results of `NodeDirectory.address_of` and `NodeDirectory.ids` for one chain."""
+
+    addresses: Mapping[tuple[str, str], str]
+    ids: Mapping[str, str]
+
+
+class NodeDirectory:
+    """Every replica's list of nodes. Each node goes by one address, which is the local replica's if it has one."""
+
+    def __init__(self) -> None:
+        self._own: dict[ChainId, Sequence[ListedNode]] = {}
+        self._peers: dict[str, Mapping[ChainId, Sequence[ListedNode]]] = {}
+        self._reporting: set[str] = set()
+        self._merged: dict[ChainId, _ChainNodes] = {}
+        """A cache, because every sign request consults the directory."""
+
+    @property
+    def own(self) -> tuple[ListedNode, ...]:
+        return tuple(node for nodes in self._own.values() for node in nodes)
+
+    def set_own(self, chain_id: ChainId, nodes: Sequence[ListedNode]) -> bool:
+        """Replace the local list for a chain, and return True if it has changed."""
+        if self._own.get(chain_id) == nodes:
+            return False
+        self._own[chain_id] = nodes
+        self._merged.pop(chain_id, None)
+        return True
+
+    def receive(self, member: str, nodes: Iterable[ListedNode]) -> None:
+        """Replace a peer's lists for all chains."""
+        by_chain = defaultdict[ChainId, list[ListedNode]](list)
+        for node in nodes:
+            by_chain[node.chain_id].append(node)
+        self._peers[member] = by_chain
+        self._reporting.add(member)
+        self._merged.clear()
+
+    def peer_down(self, member: str) -> None:
+        """Stop counting a peer's nodes. Keep its addresses, because a third replica may pass on its status."""
+        self._reporting.discard(member)
+        self._merged.clear()
+
+    def is_reporting(self, member: str) -> bool:
+        """Return True if a peer has sent its list on the current connection, which earlier releases never do."""
+        return member in self._reporting
+
+    def address_of(self, chain_id: ChainId, member: str, address: str) -> str:
+        """Return the address by which we know the node that `member` reaches at `address`."""
+        return self._nodes(chain_id).addresses.get((member, address), address)
+
+    def with_our_addresses(self, chain_id: ChainId, member: str, views: Iterable[NodeSeen]) -> tuple[NodeSeen, ...]:
+        return tuple(replace(view, address=self.address_of(chain_id, member, view.address)) for view in views)
+
+    def count(self, chain_id: ChainId) -> int:
+        """Return the number of nodes. An address without an ID counts only if the local replica dials it."""
+        ids = self.ids(chain_id)
+        unidentified = [node for node in self._own.get(chain_id, ()) if node.address not in ids]
+        return len({*ids.values()}) + len(unidentified)
+
+    def ids(self, chain_id: ChainId) -> Mapping[str, str]:
+        """Return the known IDs by address. A node that is down keeps its ID for as long as a replica dials it."""
+        return self._nodes(chain_id).ids
+
+    def _nodes(self, chain_id: ChainId) -> _ChainNodes:
+        if chain_id not in self._merged:
+            self._merged[chain_id] = self._merge(chain_id)
+        return self._merged[chain_id]
+
+    def _merge(self, chain_id: ChainId) -> _ChainNodes:
+        own = self._own.get(chain_id, ())
+        ids = {node.address: node.node_id for node in own if node.node_id}
+        addresses = {}
+        for member, by_chain in sorted(self._peers.items()):
+            listed = by_chain.get(chain_id, ())[:_MAX_LISTED]
+            sole = own[0] if len(own) == len(listed) == 1 else None
+            for node in listed:
+                address = addresses[member, node.address] = _match(node, ids, sole)
+                # The first ID for an address stands. A relay with a new ID is the same node, not a second one.
+                if node.node_id and member in self._reporting:
+                    ids.setdefault(address, node.node_id)
+        return _ChainNodes(addresses, ids)
+
+
+def _match(node: ListedNode, ids: Mapping[str, str], sole: ListedNode | None) -> str:
+    """Return our address for a peer's node. `sole` is our only node, if the peer also lists only one."""
+    if ids.get(node.address) == node.node_id:
+        return node.address
+    for address, node_id in ids.items():
+        if node_id == node.node_id:
+            return address
+    if sole is None:
+        return node.address
+    # Every replica dials every relay, so a replica without the relay's current ID has merely yet to reach it.
+    known_ids = [node_id for node_id in (ids.get(sole.address), node.node_id) if node_id]
+    shared_ids = {sole.node_id, sole.previous_id} & {node.node_id, node.previous_id}
+    return sole.address if len(known_ids) == 1 or any(shared_ids) else node.address

@@ -1,0 +1,52 @@
+"""Find out whether a chain can advance without a key, which decides whether the lock is kept across its nodes.
+
+Any block can change the voting power, so a refusal needs the validator set of its own height. The endpoints are queried
+for that only when a prevote would break the lock. A periodic query serves the status. With one node, there is neither.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from math import inf
+from typing import Final
+
+from cmkms.replica.ports import RpcNodes
+from cmkms.signing.node_arbiter import Need
+
+_REFRESH_SECONDS: Final = 60.0
+_RETRY_SECONDS: Final = 5.0
+
+
+class RpcVotingPower:
+    """The `VotingPower` of one key, according to the endpoints in `rpc`."""
+
+    def __init__(self, rpc: RpcNodes, clock: Callable[[], float]) -> None:
+        self._rpc = rpc
+        self._clock = clock
+        self._queried_at = -inf
+
+    @property
+    def is_needed(self) -> bool | None:
+        # If the endpoints disagree, assume that the key is needed.
+        return max((one.is_needed for one in self._rpc.powers if one.is_needed is not None), default=None)
+
+    def request_need(self, height: int) -> Need:
+        if self.is_needed:
+            return Need.POSSIBLE
+        results = [one.is_needed for one in self._rpc.powers if one.height == height]
+        if False in results:
+            return Need.RULED_OUT
+        if len(results) == len(self._rpc.names):
+            return Need.POSSIBLE  # Every endpoint has failed, or there is none.
+        self._query(height)
+        return Need.PENDING
+
+    def refresh(self) -> None:
+        """Query the current voting power if that is due."""
+        interval = _RETRY_SECONDS if self.is_needed is None else _REFRESH_SECONDS
+        if self._clock() >= self._queried_at + interval:
+            self._query(0)
+
+    def _query(self, height: int) -> None:
+        self._queried_at = self._clock()
+        self._rpc.query_power(height)

@@ -1,0 +1,199 @@
+"""Arbitrate between the nodes of a validator that runs several, none of which knows what the others have voted for.
+
+The first request for a vote normally wins. The leader makes two exceptions, which only delay or refuse a request:
+
+- **The lock.** Once a block is precommitted, only a node that obtained that precommit may prevote for another block at
+  that height. That node locked before it asked, so it changes its vote only if Tendermint's rules allow it. Any other
+  node's prevote is refused, unless the chain may be unable to advance without the key.
+- **Early nil votes.** A node whose nil vote has displaced another node's vote for a block must wait before its next
+  one. A node with too short a timeout would otherwise win every time.
+
+The arbiter acts only on nodes with different IDs (`monitoring/node_directory.py`), so it never affects a single node.
+It keeps nothing on disk. A new leader knows of no lock, and signs.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Collection, Iterable, Iterator, Sequence
+from enum import Enum, auto
+from typing import Final, Protocol
+
+from msgspec import Struct
+from msgspec.structs import replace
+
+from cmkms.core.votes.hrs import HRS, NEVER, Step
+from cmkms.core.votes.values import BlockID
+from cmkms.signing.answers import Rejected, RejectedBecause
+from cmkms.signing.last_signature import Signatures
+from cmkms.signing.pending_votes import PendingRequest, PendingVote
+
+WAIT_SECONDS: Final = 0.8
+"""The longest wait for another node's vote, or for the voting power. A signature counts as late after a second."""
+
+_LOST_RACE: Final = frozenset({RejectedBecause.CONFLICT, RejectedBecause.REGRESSION, RejectedBecause.TIMESTAMP_DIFFERS})
+_NodeId = str | None
+"""None stands for any node without a known ID."""
+
+BREAKS_LOCK: Final = Rejected(
+    RejectedBecause.OTHER_NODE, "another of the validator's nodes has precommitted a different block at this height"
+)
+
+
+class Ruling(Enum):
+    """What becomes of a request before any guard sees it."""
+
+    PROCEED = auto()
+    WAIT = auto()
+    REFUSE = auto()
+
+
+class Need(Enum):
+    """Whether the chain needs the key's vote at one height."""
+
+    PENDING = auto()
+    """The endpoints have yet to respond."""
+    POSSIBLE = auto()
+    RULED_OUT = auto()
+
+
+class VotingPower(Protocol):
+    """Tells whether the key has a third of the voting power or more, so that refusing a vote would halt the chain."""
+
+    @property
+    def is_needed(self) -> bool | None:
+        """The latest result, or None if the power is unknown."""
+
+    def request_need(self, height: int) -> Need:
+        """Return what is known about this very height, and query the endpoints if that is `PENDING`."""
+
+
+class _Issued(Struct, frozen=True):
+    """A signed vote or proposal, and the nodes that have obtained it."""
+
+    hrs: HRS
+    block_id: BlockID
+    nodes: frozenset[_NodeId]
+
+    @property
+    def is_lock(self) -> bool:
+        return self.hrs.step is Step.PRECOMMIT and not self.block_id.is_nil
+
+    def is_nil_instead_of(self, pending: PendingRequest) -> bool:
+        """Return True if this is a nil vote, whereas the request is for a block at the same height."""
+        return self.block_id.is_nil and not pending.block_id.is_nil and self.hrs.height == pending.hrs.height
+
+
+class NodeArbiter:
+    """Tracks which node has obtained which of one key's signatures. `node_ids` returns the nodes' current IDs."""
+
+    def __init__(self, node_ids: Callable[[], Collection[str]], power: VotingPower, signatures: Signatures) -> None:
+        self._signatures = signatures
+        self._node_ids = node_ids
+        self._power = power
+        self._start_term(None)
+
+    def lead(self, term: int) -> None:
+        """Start over in a new term, because another leader may have signed votes that this replica did not see."""
+        if term != self._term:
+            self._start_term(term)
+
+    def _start_term(self, term: int | None) -> None:
+        self._term: int | None = term
+        self._last: _Issued | None = None
+        self._lock: _Issued | None = None
+        """The latest precommit for a block."""
+        self._early: frozenset[_NodeId] = frozenset()
+        """The nodes whose next nil vote must wait."""
+        self._obtained: dict[_NodeId, HRS] = {}
+        """The HRS of each node's latest signature."""
+
+    def is_one_of_several(self, node_id: str | None) -> bool:
+        ids = {*self._node_ids()}
+        return len(ids) > 1 and node_id in ids
+
+    # --------------------------------------------------------------------------------------------------------- requests
+
+    def rule(self, pending: PendingRequest, waited: float, undecided: Iterable[PendingVote]) -> Ruling:
+        """Rule on a request for a new signature. `undecided` holds the votes that are already with the guards."""
+        if not self.is_one_of_several(pending.node_id):
+            return Ruling.PROCEED
+        if self._signatures.is_past(pending.hrs):
+            return Ruling.PROCEED  # The guards will refuse it.
+        may_wait = waited < WAIT_SECONDS
+        if pending.block_id.is_nil:
+            return Ruling.WAIT if may_wait and pending.node_id in self._early else Ruling.PROCEED
+        if not any(self._breaks(lock, pending) for lock in self._locks(undecided)):
+            return Ruling.PROCEED
+        need = self._power.request_need(pending.hrs.height)
+        if need is Need.RULED_OUT:
+            return Ruling.REFUSE
+        return Ruling.WAIT if may_wait and need is Need.PENDING else Ruling.PROCEED
+
+    def could_refuse(self, pending: PendingRequest) -> bool:
+        """Return True if a leader could rightly refuse this request for a lock, which a follower cannot see."""
+        is_later_prevote = pending.hrs.step is Step.PREVOTE and pending.hrs.round > 0
+        if not is_later_prevote or pending.block_id.is_nil:
+            return False
+        return self.is_one_of_several(pending.node_id) and self._power.is_needed is False
+
+    def _locks(self, undecided: Iterable[PendingVote]) -> Iterator[_Issued]:
+        """Yield the lock, and any precommit that is about to become one, as while a key store is signing it."""
+        if self._lock is not None:
+            yield self._lock
+        for vote in undecided:
+            upcoming = self._issued_to(vote.waiting)
+            if upcoming.is_lock:
+                yield upcoming
+
+    def _breaks(self, lock: _Issued, pending: PendingRequest) -> bool:
+        """Return True if this is a later prevote for another block, from a node that is known not to hold `lock`."""
+        hrs = pending.hrs
+        is_later_prevote = hrs.step is Step.PREVOTE and hrs.height == lock.hrs.height and hrs.round > lock.hrs.round
+        if not is_later_prevote or pending.block_id == lock.block_id:
+            return False
+        # A holder without a current ID may be this very node, behind a relay that has been reinstalled since.
+        others = {*self._node_ids()} - {pending.node_id}
+        return lock.nodes <= others
+
+    # ---------------------------------------------------------------------------------------------------------- answers
+
+    def note_signature(self, requests: Sequence[PendingRequest], *, is_new: bool) -> None:
+        """Record that the requests for one vote have obtained its signature, which is not new if it is a replay."""
+        issued = self._issued_to(requests)
+        # Drop the nodes that are no longer listed, because a peer can keep listing new ones.
+        ids = self._node_ids()
+        self._obtained = {node_id: hrs for node_id, hrs in self._obtained.items() if node_id in ids}
+        self._obtained |= dict.fromkeys(issued.nodes, issued.hrs)
+        if issued.block_id.is_nil:
+            self._early -= issued.nodes  # No node had a better vote.
+        if self._last is not None and self._last.hrs == issued.hrs:
+            issued = replace(issued, nodes=issued.nodes | self._last.nodes)
+        elif not is_new:
+            return  # An earlier leader issued it, to nodes that we do not know.
+        self._last = issued
+        if issued.is_lock:
+            self._lock = issued
+
+    def note_refusal(self, pending: PendingRequest, rejected: Rejected) -> Rejected:
+        """Note whether an early nil vote caused a refusal. Return the refusal, relabeled if another node came first."""
+        if rejected.because not in _LOST_RACE or not self._has_lost_race(pending):
+            return rejected
+        if self._last is not None and self._last.is_nil_instead_of(pending):
+            self._early = self._last.nodes
+        why = f"another of the validator's nodes came first ({rejected.description})"
+        return Rejected(RejectedBecause.OTHER_NODE, why)
+
+    def _has_lost_race(self, pending: PendingRequest) -> bool:
+        """Return False if the node contradicts itself, or is far behind the key and no other node accounts for that."""
+        hrs = pending.hrs
+        if not self.is_one_of_several(pending.node_id) or self._obtained.get(pending.node_id, NEVER) >= hrs:
+            return False
+        # The winner is unknown if an earlier leader served it, or if its vote is still being signed.
+        last = self._signatures.last
+        is_current = last is not None and abs(last.hrs.height - hrs.height) <= 1
+        return is_current or max(self._obtained.values(), default=NEVER) >= hrs
+
+    def _issued_to(self, requests: Sequence[PendingRequest]) -> _Issued:
+        ids = self._node_ids()
+        nodes = frozenset(pending.node_id if pending.node_id in ids else None for pending in requests)
+        return _Issued(requests[0].hrs, requests[0].block_id, nodes)

@@ -1,0 +1,278 @@
+"""How a signer treats several nodes: the lock, early nil votes and lost races."""
+
+import pytest
+
+from cmkms.privval.messages import encode_request
+from cmkms.signing.answers import Signed
+from cmkms.signing.messages import Forward, ForwardFromNode, node_id_of
+from cmkms.signing.node_arbiter import BREAKS_LOCK, WAIT_SECONDS
+from cmkms.signing.route_types import LocalLeader
+from tests.support.votes import BLOCK_A, BLOCK_B, CHAIN, NIL, precommit, prevote, proposal
+from tests.unit.signing.routed_signer import ELECTION, FAR, RoutedSigner, answer_to
+
+AGAINST_LOCK = prevote(10, 1, BLOCK_B)
+TICK = 0.06
+TERM = 1
+
+
+@pytest.fixture
+def leader():
+    signer = RoutedSigner(LocalLeader())
+    signer.node_ids = {"first", "second"}
+    signer.quorum.at_once = True
+    signer.arbiter.lead(TERM)
+    return signer
+
+
+@pytest.fixture
+def locked(leader):
+    assert result(leader.ask(precommit(10, 0, BLOCK_A), "first")) == "signed"
+    return leader
+
+
+@pytest.fixture
+def follower(leader):
+    leader.change_route(FAR)
+    leader.barred = False
+    return leader
+
+
+def result(asked):
+    if not asked.answers:
+        return "waiting"
+    return "signed" if isinstance(asked.answer, Signed) else asked.answer.because.value
+
+
+def forward(request, node_id, target="node-0", hops=1):
+    return ForwardFromNode(7, CHAIN, target, hops, 5000, encode_request(request), node_id)
+
+
+# ------------------------------------------------------------------------------------------------------------- the lock
+
+
+def test_refused_prevote_reaches_no_guard_and_leaves_the_round_to_the_locked_node(locked):
+    assert locked.ask(AGAINST_LOCK, "second").answer == BREAKS_LOCK
+    assert len(locked.quorum.proposed) == 1
+    assert result(locked.ask(AGAINST_LOCK, "first")) == "signed"
+    assert result(locked.ask(AGAINST_LOCK, "second")) == "signed"
+
+
+@pytest.mark.parametrize(
+    "harmless",
+    [
+        prevote(10, 1, BLOCK_A),
+        prevote(10, 1, NIL),
+        precommit(10, 1, BLOCK_B),
+        proposal(10, 1, BLOCK_B),
+        prevote(11, 0, BLOCK_B),
+        prevote(11, 1, BLOCK_B),
+    ],
+    ids=["locked block", "nil", "precommit", "proposal", "next height", "next height, later round"],
+)
+def test_lock_restricts_nothing_but_prevotes_for_another_block(locked, harmless):
+    assert result(locked.ask(harmless, "second")) == "signed"
+
+
+def test_lock_outlasts_a_nil_precommit(locked):
+    assert result(locked.ask(precommit(10, 1, NIL), "second")) == "signed"
+    assert locked.ask(prevote(10, 2, BLOCK_B), "second").answer == BREAKS_LOCK
+
+
+def test_node_that_obtains_the_same_precommit_holds_the_lock_too(locked):
+    locked.ask(precommit(10, 0, BLOCK_A, seconds=1), "second")
+    assert result(locked.ask(AGAINST_LOCK, "second")) == "signed"
+
+
+@pytest.mark.parametrize(("relocked", "other"), [(BLOCK_A, BLOCK_B), (BLOCK_B, BLOCK_A)], ids=["same", "other"])
+def test_later_precommit_moves_the_lock_to_its_node(locked, relocked, other):
+    locked.ask(precommit(10, 1, relocked), "second")
+    assert locked.ask(prevote(10, 2, other), "first").answer == BREAKS_LOCK
+    assert result(locked.ask(prevote(10, 2, other), "second")) == "signed"
+
+
+def test_precommit_locks_while_it_is_still_being_signed(leader):
+    leader.quorum.at_once = False
+    leader.ask(precommit(), "first")
+    assert leader.ask(AGAINST_LOCK, "second").answer == BREAKS_LOCK
+
+
+def test_precommit_locks_if_its_node_reconnects_while_a_key_store_signs_it(leader):
+    in_store, sign = [], leader.signing_key.sign
+    leader.signing_key.sign = lambda *arguments: in_store.append(arguments)
+    leader.signer.withdraw(leader.ask(precommit(), "first").pending)
+    sign(*in_store.pop())
+    assert leader.ask(precommit(), "first").answer.replayed
+    assert leader.ask(AGAINST_LOCK, "second").answer == BREAKS_LOCK
+
+
+def test_refused_precommit_is_no_lock(leader):
+    leader.ask(precommit(block=NIL), "second")
+    assert result(leader.ask(precommit(), "first")) == "other_node"
+    assert result(leader.ask(AGAINST_LOCK, "second")) == "signed"
+
+
+def test_lock_binds_a_node_that_connects_after_the_precommit(leader):
+    leader.node_ids = {"first"}
+    leader.ask(precommit(), "first")
+    leader.node_ids.add("second")
+    assert leader.ask(AGAINST_LOCK, "second").answer == BREAKS_LOCK
+
+
+@pytest.mark.parametrize(("holder", "voter"), [(None, "second"), ("first", None), (None, None), ("first", "unlisted")])
+def test_nodes_that_are_not_known_to_differ_are_not_restricted(leader, holder, voter):
+    leader.ask(precommit(), holder)
+    assert result(leader.ask(AGAINST_LOCK, voter)) == "signed"
+
+
+@pytest.mark.parametrize("node_ids", [{"reinstalled"}, {"reinstalled", "second"}])
+def test_node_whose_relay_has_a_new_id_is_not_restricted(locked, node_ids):
+    locked.node_ids = node_ids
+    assert result(locked.ask(AGAINST_LOCK, "reinstalled")) == "signed"
+
+
+def test_vote_that_the_chain_needs_is_signed_at_once(locked):
+    locked.power.is_needed = True
+    assert result(locked.ask(AGAINST_LOCK, "second")) == "signed"
+
+
+@pytest.mark.parametrize(("is_needed", "expected"), [(False, "other_node"), (True, "signed"), (None, "signed")])
+def test_prevote_waits_briefly_for_the_voting_power(locked, is_needed, expected):
+    locked.power.is_needed = None
+    asked = locked.ask(AGAINST_LOCK, "second")
+    locked.clock.advance(WAIT_SECONDS - TICK)
+    assert result(asked) == "waiting"
+    locked.power.is_needed = is_needed
+    locked.clock.advance(2 * TICK)
+    assert result(asked) == expected
+
+
+def test_lock_outlasts_a_lapse_of_the_lease(locked):
+    locked.change_route(ELECTION)
+    locked.arbiter.lead(TERM)
+    locked.change_route(LocalLeader())
+    assert locked.ask(AGAINST_LOCK, "second").answer == BREAKS_LOCK
+
+
+def test_leader_of_a_later_term_knows_no_lock_even_after_replaying_the_precommit(locked):
+    locked.arbiter.lead(TERM + 2)
+    assert result(locked.ask(precommit(), "first")) == "signed"
+    assert result(locked.ask(AGAINST_LOCK, "second")) == "signed"
+
+
+# ----------------------------------------------------------------------------------------------------------- forwarding
+
+
+def test_forwarded_prevote_is_ruled_on_again_after_waiting(locked):
+    locked.power.is_needed = None
+    locked.signer.serve("node-1", forward(AGAINST_LOCK, "second"))
+    locked.power.is_needed = False
+    locked.clock.advance(TICK)
+    assert [reply.answer for _, reply in locked.replies] == [BREAKS_LOCK]
+
+
+@pytest.mark.parametrize(
+    ("upgraded", "kind", "node_id"), [({"node-1"}, ForwardFromNode, "second"), ((), Forward, None)]
+)
+def test_node_id_is_sent_and_relayed_only_to_upgraded_peers(follower, upgraded, kind, node_id):
+    follower.upgraded = upgraded
+    follower.ask(prevote(), "second")
+    follower.signer.serve("node-2", forward(prevote(), "second", "node-1", hops=2))
+    assert [(type(sent), node_id_of(sent)) for _, sent in follower.forwards] == [(kind, node_id)] * 2
+
+
+def test_follower_leaves_a_second_nodes_replay_to_the_leader(follower):
+    request = precommit(skip=True)
+    follower.ask(request, "first")
+    follower.answer(answer_to(request))
+    follower.ask(request, "second")
+    assert follower.last.node_id == "second"
+
+
+@pytest.mark.parametrize(
+    ("wanted", "node_ids", "is_needed", "expected"),
+    [
+        (AGAINST_LOCK, {"first", "second"}, False, "other_node"),
+        (AGAINST_LOCK, {"second"}, False, "waiting"),
+        (AGAINST_LOCK, {"first", "second"}, True, "waiting"),
+        (AGAINST_LOCK, {"first", "second"}, None, "waiting"),
+        (prevote(10, 0, BLOCK_B), {"first", "second"}, False, "waiting"),
+        (prevote(10, 1, NIL), {"first", "second"}, False, "waiting"),
+        (precommit(10, 1, BLOCK_B), {"first", "second"}, False, "waiting"),
+    ],
+)
+def test_follower_passes_on_only_a_refusal_that_a_lock_could_explain(follower, wanted, node_ids, is_needed, expected):
+    follower.node_ids, follower.power.is_needed = node_ids, is_needed
+    asked = follower.ask(wanted, "second")
+    follower.answer(BREAKS_LOCK)
+    assert result(asked) == expected
+
+
+# ----------------------------------------------------------------------------------------------------------- lost races
+
+
+@pytest.mark.parametrize(
+    ("signed", "late", "reason"),
+    [
+        (prevote(), prevote(block=NIL), "conflict"),
+        (precommit(), prevote(), "regression"),
+        (proposal(), proposal(seconds=1), "held"),
+    ],
+)
+def test_losing_a_race_is_routine_but_a_node_that_contradicts_itself_is_not(leader, signed, late, reason):
+    leader.ask(signed, "first")
+    assert result(leader.ask(late, "second")) == "other_node"
+    assert result(leader.ask(late, "first")) == reason
+
+
+def test_node_that_is_far_behind_the_other_one_loses_routinely(leader):
+    leader.ask(prevote(100), "first")
+    assert result(leader.ask(prevote(10), "second")) == "other_node"
+
+
+@pytest.mark.parametrize(("height", "reason"), [(10, "other_node"), (9, "other_node"), (8, "regression")])
+def test_new_leader_tells_a_lost_race_from_two_nodes_that_are_both_behind(locked, height, reason):
+    locked.arbiter.lead(TERM + 1)
+    assert [result(locked.ask(prevote(height), node)) for node in ("second", "first")] == [reason, reason]
+
+
+# ------------------------------------------------------------------------------------------------------ early nil votes
+
+
+@pytest.fixture
+def displaced(leader):
+    assert result(leader.ask(prevote(block=NIL), "second")) == "signed"
+    assert result(leader.ask(prevote(), "first")) == "other_node"
+    return leader
+
+
+def test_node_that_votes_nil_early_wins_only_once(displaced):
+    for make, height in ((precommit, 10), (prevote, 11), (precommit, 11)):
+        early = displaced.ask(make(height, block=NIL), "second")
+        displaced.clock.advance(WAIT_SECONDS - 2 * TICK)
+        assert result(displaced.ask(make(height), "first")) == "signed"
+        displaced.clock.advance(TICK)
+        assert result(early) == "other_node"
+
+
+def test_nil_vote_waits_only_once_for_a_node_that_is_gone(displaced):
+    asked = displaced.ask(precommit(block=NIL), "second")
+    displaced.clock.advance(WAIT_SECONDS + TICK)
+    assert result(asked) == "signed"
+    assert result(displaced.ask(prevote(10, 1, NIL), "second")) == "signed"
+
+
+def test_nil_vote_is_signed_as_soon_as_the_other_node_agrees(displaced):
+    asked = displaced.ask(precommit(block=NIL), "second")
+    assert result(displaced.ask(precommit(block=NIL), "first")) == "signed"
+    displaced.clock.advance(TICK)
+    assert result(asked) == "signed"
+
+
+def test_vote_for_a_block_never_waits(displaced):
+    assert result(displaced.ask(precommit(), "second")) == "signed"
+
+
+def test_node_at_an_earlier_height_delays_no_nil_vote(leader):
+    leader.ask(prevote(block=NIL), "first")
+    leader.ask(prevote(9), "second")
+    assert result(leader.ask(precommit(block=NIL), "first")) == "signed"
