@@ -85,10 +85,9 @@ class Node:
         self.chain_id = chain_id
         self.transport = transport
         self._keeps_its_key = keeps_its_key
-        self._p2p_port = free_port()
+        self.p2p = f"127.0.0.1:{free_port()}"
         self.key_file = directory / "handed-over" / "priv_validator_key.json"
         self._home = directory / "node"
-        self._executable = binary(program)
         self._host = host
         self._privval_port = free_port()
         # Kept outside `directory` because a Unix socket path is limited to 107 bytes.
@@ -97,10 +96,7 @@ class Node:
         rpc_port = free_port()
         self.rpc = f"http://127.0.0.1:{rpc_port}"
         self._rpc = httpx.Client(base_url=self.rpc, timeout=_RPC_SECONDS)
-        self._child = Child(
-            [str(self._executable), "node", "--home", str(self._home), "--proxy_app=persistent_kvstore"],
-            directory / "node.log",
-        )
+        self.install(program)
         self._initialise(key)
         self._configure(rpc_port, consensus or {})
         if not keeps_its_key:
@@ -125,6 +121,19 @@ class Node:
         """The file that receives the node's output."""
         return self._child.log
 
+    def install(self, program):
+        """Use this program from the next start on. The node must be stopped."""
+        self._executable = binary(program)
+        self._child = Child(
+            [str(self._executable), "node", "--home", str(self._home), "--proxy_app=persistent_kvstore"],
+            self.directory / "node.log",
+        )
+
+    def set_consensus(self, settings):
+        """Change settings in the `[consensus]` section, which take effect at the next start."""
+        for key, value in settings.items():
+            self._set("consensus", key, value)
+
     def admit(self, signer_id):
         """Allow only the signer with this peer ID to connect over noise://."""
         self._set("", "priv_validator_laddr", f"noise://{signer_id}@{self._host}:{self._privval_port}")
@@ -133,10 +142,10 @@ class Node:
         """Return the genesis document."""
         return json.loads(self._genesis_file.read_text())
 
-    def join(self, genesis, peers):
+    def join(self, genesis, peers, address_of=lambda peer: peer.p2p):
         """Set the genesis and persistent peers. Call this before the first start."""
         self._genesis_file.write_text(json.dumps(genesis))
-        dialled = ",".join(f"{peer.node_id()}@127.0.0.1:{peer._p2p_port}" for peer in peers)
+        dialled = ",".join(f"{peer.node_id()}@{address_of(peer)}" for peer in peers)
         self._set("p2p", "persistent_peers", dialled)
 
     def node_id(self, *form):
@@ -157,6 +166,9 @@ class Node:
     def stop(self):
         """Stop the node with SIGTERM."""
         self._child.stop()
+
+    def send_signal(self, number):
+        self._child.send_signal(number)
 
     def close(self):
         """Kill the node and release its resources."""
@@ -272,7 +284,7 @@ class Node:
         own = {
             "": {"priv_validator_laddr": "" if self._keeps_its_key else self.laddr},
             "rpc": {"laddr": f"tcp://127.0.0.1:{rpc_port}"},
-            "p2p": {"laddr": f"tcp://127.0.0.1:{self._p2p_port}"},
+            "p2p": {"laddr": f"tcp://{self.p2p}"},
             "consensus": consensus,
         }
         for settings in (_CONFIG, own):

@@ -7,7 +7,7 @@ to propose, and the chain waits 3 s for it, so an outage of 4 to 8 s costs up to
 from typing import NamedTuple
 
 SINGLE_FAULT = 2
-"""Three seconds' worth of blocks, the most that a fault of one replica may cost with the relay."""
+"""Three seconds' worth of blocks, the most that a fault of one replica or of a second node may cost with the relay."""
 INTERRUPTION = 2
 """What it costs to verify the guards on this chain: the block in progress, and the new one that proves it has ended."""
 
@@ -67,4 +67,12 @@ BUDGETS = {
     # The same outage as `all-killed`, after which the guards must be verified. The test's hosts take no time to boot.
     "all-rebooted": Budget(3 + INTERRUPTION, 3 + INTERRUPTION),
     "node-restart": Budget(1 + INTERRUPTION, 1 + INTERRUPTION),
+    # With two nodes, the other one keeps voting, and the guards are never interrupted.
+    "either-node-restarted": Budget(None, 0),
+    "either-node-upgraded": Budget(None, 0),
+    "either-node-moved": Budget(None, 0),
+    "either-node-lost": Budget(None, 0),
+    "second-node-lags": Budget(None, SINGLE_FAULT),
+    "second-node-isolated": Budget(None, SINGLE_FAULT),
+    "second-node-votes-nil": Budget(None, SINGLE_FAULT),
 }

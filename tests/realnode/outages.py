@@ -27,7 +27,8 @@ from tests.realnode.networks import four_validators
 from tests.realnode.node import Node, Transport
 from tests.realnode.outage_budgets import BUDGETS
 from tests.realnode.routine_work import Validator
-from tests.support.binaries import COMETBFT_0_38, Unavailable, binary
+from tests.realnode.two_nodes import TwoNodes
+from tests.support.binaries import COMETBFT_0_38, COMETBFT_0_40, Unavailable, binary
 from tests.support.network.fault_controls import FaultControls
 from tests.support.network.liveness_cases import CASES, Case, mend, right_dials, slow_disk
 from tests.support.network.namespaces import Host, again_inside, is_inside, own_host, why_not
@@ -92,6 +93,15 @@ FAULTS = {
     if not case.disk_bytes and not case.final
 } | {case.name: case for case in _WITH_THE_RELAY}
 PREVIOUS_RELEASE = "5922f8e7"
+_WITH_TWO_NODES = {
+    "either-node-restarted": TwoNodes.restart_each,
+    "either-node-upgraded": TwoNodes.upgrade_each,
+    "either-node-moved": TwoNodes.move_each,
+    "either-node-lost": TwoNodes.lose_each,
+    "second-node-lags": TwoNodes.second_lags,
+    "second-node-isolated": TwoNodes.second_is_isolated,
+    "second-node-votes-nil": TwoNodes.second_votes_nil_early,
+}
 ROUTINE = {
     "rolling-reboot": Validator.rolling_reboot,
     "all-rebooted": Validator.full_reboot,
@@ -101,8 +111,9 @@ ROUTINE = {
     "node-restart": Validator.node_restart,
     "node-move": Validator.node_move,
     "replica-replaced": Validator.membership_change,
+    **_WITH_TWO_NODES,
 }
-"""Routine work, whose cost comes from verifying the guards. Each therefore has a sentry, in a cluster of its own."""
+"""Routine work and the faults of a node. Their cost depends on a sentry, so each has one, in a cluster of its own."""
 CASE_NAMES = (*FAULTS, *ROUTINE)
 ROWS = [
     (name, how)
@@ -278,7 +289,8 @@ def _work(name, *, relayed):
             return ended.enter_context(closing(_make_node(directory, *arguments, **how)))
 
         program = command_of(PREVIOUS_RELEASE, directory) if name == "upgrade" else NOW
-        validator = Validator(directory, make_node, ended, has_relay=relayed, program=program)
+        setup = TwoNodes if name in _WITH_TWO_NODES else Validator
+        validator = setup(directory, make_node, ended, has_relay=relayed, program=program)
         sentry, begun = validator.sentry, validator.sentry.height()
         time.sleep(random.uniform(0.0, 1.0))
         ROUTINE[name](validator, 0)
@@ -351,9 +363,10 @@ def main(given):
 
 
 def _enter(given):
-    """Build the node, which needs the real network, and start again inside a namespace."""
+    """Build the nodes, which needs the real network, and start again inside a namespace."""
     try:
         binary(COMETBFT_0_38)
+        binary(COMETBFT_0_40)
         lacking = why_not(sys.executable)
     except Unavailable as error:
         lacking = str(error)

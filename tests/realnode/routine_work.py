@@ -66,9 +66,9 @@ class Validator:
             case 2:
                 run_cmkms("cluster", "remove", "node-3", "--yes", "--home", self._home(other))
                 self._discard("node-3")
-        if self._relay:
-            self._relay.admit(self._homes)
-            self.relay_handover(turn)
+        for relay in self._relays:
+            relay.admit(self._homes)
+        self.relay_handover(turn)
         self._wait_for_all(other)
 
     def rolling_restart(self, _turn, *, reboots=False):
@@ -133,9 +133,10 @@ class Validator:
 
     def relay_handover(self, _turn):
         """Hand over to a standby and back, as the installer does."""
-        for _ in range(2):
-            self._relay.hand_over(SECONDS)
-        self._relay.wait_ready(SECONDS)
+        for relay in self._relays:
+            for _ in range(2):
+                relay.hand_over(SECONDS)
+            relay.wait_ready(SECONDS)
 
     def relay_outage(self, _turn):
         self._relay.replace_after(AWAY_SECONDS, SECONDS)
@@ -146,6 +147,9 @@ class Validator:
         self._relay.start()
         self._relay.wait_ready(SECONDS)
 
+    def status(self, *options):
+        return run_cmkms("status", *options, "--home", self._home(next(iter(self._running))))
+
     def logs(self):
         return "\n".join(replica.tail() for replica in self._running.values())
 
@@ -154,7 +158,12 @@ class Validator:
 
     @property
     def _settings(self):
-        return "--chain-id", CHAIN, "--validator-addr", self._validator_addr, "--rpc", self._rpc
+        addresses = [relay.address for relay in self._relays] or [self.node.laddr]
+        return "--chain-id", CHAIN, "--rpc", self._rpc, *(f"--validator-addr={address}" for address in addresses)
+
+    @property
+    def _relays(self):
+        return [self._relay] if self._relay else []
 
     @property
     def _validator_addr(self):
@@ -203,8 +212,7 @@ class Validator:
         wait_until(lambda: all(map(gt, reloads(), before)), SECONDS, "the replicas reload", self.logs)
 
     def _shown_nodes(self):
-        status = json.loads(run_cmkms("status", "--output=json", "--home", self._home(next(iter(self._running)))))
-        return status["chains"][0]["nodes"]
+        return json.loads(self.status("--output=json"))["chains"][0]["nodes"]
 
     def _add(self, name, *, via):
         address = self._addresses[name] = f"127.0.0.1:{free_port()}"

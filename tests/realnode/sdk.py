@@ -58,6 +58,15 @@ class SdkNode:
         assert done.returncode == 0, f"minid {words}: {done.stderr}"
         return done.stdout
 
+    def send(self, via, *words):
+        """Send a transaction from the operator account to the node `via`, and wait until it has succeeded."""
+        flags = "--node", via.rpc, "--output=json"
+        signer = "--from=operator", "--keyring-backend=test", "--chain-id", CHAIN_ID, "--gas=500000", "--yes"
+        sent = json.loads(self.run("tx", *words, *signer, *flags))
+        assert sent["code"] == 0, sent["raw_log"]
+        result = json.loads(self.run("query", "wait-tx", sent["txhash"], *flags))
+        assert result["code"] == 0, result["raw_log"]
+
     def configure(self, table, file="config.toml", **settings):
         for key, value in settings.items():
             set_value(self.home / "config" / file, table, key, value)
@@ -112,7 +121,7 @@ def connect(nodes):
         node.configure("p2p", persistent_peers=",".join(addresses[peer] for peer in nodes if peer is not node))
 
 
-def create_genesis(nodes, validators, *, window):
+def create_genesis(nodes, validators, *, window, has_extensions=False):
     """Give the nodes a common genesis. A validator that misses more than half of `window` blocks is jailed for 15 s.
 
     `validators` maps each validator's node to its relative stake and its extra flags for `gentx`.
@@ -132,6 +141,8 @@ def create_genesis(nodes, validators, *, window):
     first.run("genesis", "collect-gentxs")
     config.write_text(settings)  # `collect-gentxs` overwrites the peer list.
     document = json.loads(genesis.read_text())
+    if has_extensions:
+        document["consensus"]["params"]["abci"]["vote_extensions_enable_height"] = "1"
     # Set this last, because `gentx` rejects a jail duration of less than a minute.
     document["app_state"]["slashing"]["params"] |= {
         "signed_blocks_window": str(window),
@@ -169,13 +180,7 @@ class SdkChain:
         wait_until(lambda: self.height() >= height, BLOCKS_SECONDS, f"height {height}", self.other.logs)
 
     def send(self, *words):
-        """Send a transaction from our operator account, and wait until it is committed successfully."""
-        flags = "--node", self.other.rpc, "--output=json"
-        signer = "--from=operator", "--keyring-backend=test", "--chain-id", CHAIN_ID, "--gas=500000", "--yes"
-        sent = json.loads(self.ours.run("tx", *words, *signer, *flags))
-        assert sent["code"] == 0, sent["raw_log"]
-        result = json.loads(self.ours.run("query", "wait-tx", sent["txhash"], *flags))
-        assert result["code"] == 0, result["raw_log"]
+        self.ours.send(self.other, *words)
 
     def create_validator(self, pub_key):
         file = self.ours.directory / "validator.json"

@@ -16,6 +16,8 @@ README_ROWS = {
     "Upgrade of the replicas and the relay": ["upgrade"],
     "Node move": ["node-move"],
     "Reboot of all hosts, not counting their boot time": ["all-rebooted"],
+    "One of two nodes is restarted, upgraded, moved or lost": [name for name in BUDGETS if "either-node" in name],
+    "One of two nodes lags, is isolated or votes nil early": [name for name in BUDGETS if "second-node" in name],
 }
 """The cases that each row of the README's table summarizes."""
 
@@ -44,5 +46,6 @@ def test_published_outages_are_within_their_budgets():
 @pytest.mark.parametrize("event", README_ROWS)
 def test_readme_states_the_largest_budget_of_each_event(event):
     direct, relayed = zip(*(BUDGETS[name] for name in README_ROWS[event]), strict=True)
-    row = f"| {event} | {max(relayed)} | {'No limit' if None in direct else max(direct)} |"
+    unbudgeted = "Not supported" if "two nodes" in event else "No limit"
+    row = f"| {event} | {max(relayed)} | {unbudgeted if None in direct else max(direct)} |"
     assert row in (repository() / "README.md").read_text()
