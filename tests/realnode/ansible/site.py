@@ -56,7 +56,7 @@ class Run:
     def steps(self):
         """The lines of the steps that connect a new node."""
         task = re.search(r"(?s)Show the steps that connect a new node.*?\n\n", self.output)
-        return Run(self.code, task[0]).commands("")
+        return Run(self.code, task[0]).commands("") if task else []
 
     def commands(self, prefix):
         """Return the printed commands that start with `prefix`."""

@@ -50,3 +50,10 @@ def test_inventory_without_replicas_fails(tmp_path, content):
     done = subprocess.run(command, env=environment, input="", capture_output=True, text=True, check=False)
     assert done.returncode == 2
     assert "no hosts in the cmkms_replicas group" in done.stdout
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("variables", [{}, {"ANSIBLE_DISPLAY_SKIPPED_HOSTS": "true"}], ids=["default", "requested"])
+def test_skipped_tasks_are_shown_only_on_request(tmp_path, variables):
+    output = Site(tmp_path, "missing.tar.gz").refusal(**variables)
+    assert ("Fail if there are no replicas" in output) is bool(variables)
