@@ -33,7 +33,7 @@ def old_node(address=OLD, **changes):
 class Cluster:
     """Replicas that dial some addresses and are connected to the `served` ones, and an inventory of `nodes`."""
 
-    def __init__(self, nodes, dialed, served=(), *, config="", variables=()):
+    def __init__(self, nodes, dialed, served=(), *, config="", variables=(), results=()):
         self.chain = {
             "chain_id": "testnet-1",
             "address": VALIDATOR,
@@ -44,8 +44,13 @@ class Cluster:
         homes = with_homes(hosts(variables)[:3], f"validator_addr = {json.dumps(dialed)}\n{config}")
         self.replicas, self.nodes = SETTINGS["with_settings"](homes), with_relays(nodes, self.chain)
         self.changes = CHANGES["node_changes"](self.replicas, self.nodes, self.chain)
-        self.steps = STEPS["node_steps"](self.changes, "testnet-1", "kms0")
+        self.steps = STEPS["node_steps"](self.changes, "testnet-1", "kms0", dict(results))
+        self.validator_addr = self.changes["edits"].get("kms0", {}).get("validator_addr", dialed)
         self.to_copy = [line.strip() for line in self.steps if line.startswith(" " * 5)]
+
+    def cutover(self, *, has_sentry=True):
+        arguments = (self.changes, VALIDATOR, "testnet-1", "kms0")
+        return "\n".join(STEPS["cutover_steps"](*arguments, results={}, is_new_key=False, has_sentry=has_sentry))
 
     def warnings(self, *other_chains):
         return CHANGES["node_warnings"](self.changes, self.replicas, self.chain, [self.chain, *other_chains])
@@ -66,47 +71,62 @@ POINTING = [
 def test_lost_node_is_replaced_on_the_replicas_before_the_new_one_restarts(lost, new):
     cluster = Cluster([new_node(new, configured=[{"source": "config.toml", "address": ":26659"}])], [lost])
     assert "NOT SIGNING" in cluster.steps[0]
-    assert cluster.to_copy == [f"validator_addr = ['{new}']", *POINTING]
+    assert (cluster.validator_addr, cluster.to_copy) == ([new], POINTING)
+    assert f"replaces {lost}" in cluster.steps[-1]
     assert cluster.changes["postpones_upgrade"]
     assert cluster.warnings() == []
 
 
-def test_planned_move_retires_the_old_node_only_after_the_new_one_votes():
-    cluster = Cluster([old_node(), new_node()], [OLD], [OLD])
-    assert cluster.to_copy == [
-        f"validator_addr = ['{OLD}', '{NEW}']",
-        *POINTING,
-        "sudo systemctl disable --now gaiad.service cmkms-relay",
-        f"validator_addr = ['{NEW}']",
-    ]
-    assert cluster.steps[-1].endswith("Remove old from cmkms_nodes in the inventory.")
+@pytest.mark.parametrize("served", [[OLD], []], ids=["voting", "down"])
+def test_second_node_joins_without_retiring_the_first(served):
+    cluster = Cluster([old_node(), new_node()], [OLD], served)
+    assert (cluster.validator_addr, cluster.to_copy, cluster.warnings()) == ([OLD, NEW], POINTING, [])
+    assert "retire" not in " ".join(cluster.steps)
 
 
-@pytest.mark.parametrize(
-    ("dialed", "served", "quote"),
-    [
-        ([OLD], [OLD], "says `2 nodes are voting` and "),
-        ([OLD, "tcp://10.0.0.22:26659"], [OLD], "says `2 nodes are voting` and "),
-        ([OLD, "tcp://10.0.0.22:26659"], [OLD, "tcp://10.0.0.22:26659"], "says `3 nodes are voting` and "),
-        (["tcp://10.0.0.21:26659"], ["tcp://10.0.0.21:26659"], ""),
-    ],
-    ids=["move", "spare is down", "spare is voting", "same node gains a relay"],
-)
-def test_planned_move_quotes_the_status_to_wait_for(dialed, served, quote):
-    node = new_node(configured=[{"source": "config.toml", "address": ":26659"}])
-    steps = "\n".join(Cluster([node], dialed, served).steps)
-    assert f"repeat this until it {quote}shows the node at 10.0.0.21:9440 voting:" in steps
+def test_replacement_of_one_of_two_nodes_keeps_the_survivor():
+    lost = f"tcp://{'c' * 40}@10.0.0.22:9440"
+    cluster = Cluster([old_node(), new_node()], [lost, OLD], [OLD])
+    assert (cluster.validator_addr, cluster.warnings()) == ([OLD, NEW], [])
 
 
-def test_connected_node_is_kept_until_the_end_even_if_the_inventory_has_dropped_it():
-    edits = [line for line in Cluster([new_node()], [OLD], [OLD]).to_copy if line.startswith("validator_addr")]
-    assert edits == [f"validator_addr = ['{OLD}', '{NEW}']", f"validator_addr = ['{NEW}']"]
+@pytest.mark.parametrize("old", [OLD, "tcp://10.0.0.21:26659"], ids=["another host", "same node gains a relay"])
+def test_served_address_is_kept_even_if_the_inventory_has_dropped_it(old):
+    cluster = Cluster([new_node(configured=[{"source": "config.toml", "address": ":26659"}])], [old], [old])
+    assert cluster.validator_addr == [old, NEW]
+    [warning] = cluster.warnings()
+    assert f"validator_addr = ['{NEW}']" in warning
 
 
-def test_playbook_does_not_choose_between_several_old_nodes():
-    third = f"tcp://{'c' * 40}@10.0.0.22:9440"
-    cluster = Cluster([old_node(), old_node(third, name="third"), new_node()], [OLD, third], [OLD, third])
-    assert cluster.to_copy == [f"validator_addr = ['{OLD}', '{third}', '{NEW}']", *POINTING]
+def test_served_address_is_kept_however_it_is_spelled():
+    spelled = OLD.removeprefix("tcp://").upper()
+    assert Cluster([new_node()], [spelled], [OLD]).validator_addr == [spelled, NEW]
+
+
+def test_relay_that_is_served_under_another_name_is_not_added_again():
+    assert Cluster([old_node()], ["tcp://alias:9440"], ["tcp://alias:9440"]).changes["edits"] == {}
+
+
+def test_relays_with_the_same_identity_are_refused():
+    cluster = Cluster([old_node(), old_node(NEW, name="clone", relay_id="a" * 40)], [OLD], [OLD])
+    assert "old and clone have the same identity" in cluster.nodes[1]["relay_problems"][0]
+
+
+def test_edit_that_failed_is_the_first_step():
+    cluster = Cluster([new_node()], [OLD], results={"kms0": {"changed": True}, "kms1": {"msg": "disk full"}})
+    assert cluster.steps[1].startswith("1. On kms1, the playbook could not edit /var/lib/cmkms/config.toml: disk full.")
+    assert cluster.to_copy == [f"validator_addr = ['{NEW}']", *POINTING]
+
+
+def test_overridden_setting_is_left_to_the_operator():
+    cluster = Cluster([old_node(), new_node()], [OLD], config='validator_addr_override = "CMKMS_VALIDATOR_ADDR"')
+    assert cluster.to_copy == [f"CMKMS_VALIDATOR_ADDR={OLD},{NEW}", *POINTING]
+
+
+@pytest.mark.parametrize(("served", "expected"), [([OLD], True), ([OLD, NEW], True), ([NEW], False)])
+def test_relay_update_waits_only_for_the_nodes_that_were_served(served, expected):
+    before, after = (Cluster([old_node()], [OLD, NEW], addresses).chain for addresses in ([OLD], served))
+    assert CHANGES["is_still_served"](before, {"chains": [after]}) is expected
 
 
 def test_later_run_repeats_only_the_steps_that_remain():
@@ -138,7 +158,7 @@ def test_address_that_is_left_over_gets_a_warning_unless_the_inventory_names_it(
     ],
 )
 def test_steps_fit_the_node(changes, lines):
-    assert Cluster([new_node(**changes)], [OLD]).to_copy[1:] == lines
+    assert Cluster([new_node(**changes)], [OLD]).to_copy == lines
 
 
 @pytest.mark.parametrize(
@@ -168,17 +188,18 @@ def test_other_chain_gets_a_warning_only_if_its_node_shares_the_old_host():
     assert "tcp://10.0.0.20:9441 for beside-1" in warning
 
 
-def test_cutover_of_a_replaced_host_includes_the_edit_of_the_replicas():
-    cluster = Cluster([new_node()], [OLD])
-    arguments = (cluster.changes, cluster.nodes, VALIDATOR, "testnet-1", "kms0")
-    steps = [line.strip() for line in STEPS["cutover_steps"](*arguments, is_new_key=False, has_sentry=False)]
-    assert steps.index(f"validator_addr = ['{NEW}']") < steps.index(POINTING[0])
-    assert steps[-1] == "sudo -u cmkms cmkms cluster activate --from STATE_FILE"
+def test_cutover_without_a_sentry_activates_from_the_state_file():
+    assert Cluster([new_node()], [NEW]).cutover(has_sentry=False).endswith("cluster activate --from STATE_FILE")
 
 
 def test_cutover_prepares_everything_before_it_stops_the_node():
-    cluster = Cluster([new_node()], [OLD])
-    arguments = (cluster.changes, cluster.nodes, VALIDATOR, "testnet-1", "kms0")
-    text = "\n".join(STEPS["cutover_steps"](*arguments, is_new_key=False, has_sentry=True))
-    order = ["back up the key", NEW, POINTING[0], "Stop the node", "remove the key", "Start the node", "Activate"]
+    text = Cluster([new_node()], [NEW]).cutover()
+    order = ["back up the key", POINTING[0], "Stop the node", "remove the key", "Start the node", "Activate"]
+    assert sorted(order, key=text.index) == order
+
+
+def test_cutover_stops_both_nodes_before_it_starts_either():
+    text = Cluster([old_node(), new_node()], [OLD, NEW]).cutover()
+    order = ["On old, point", "On new, point", "Stop the nodes on old and new", "every node's home"]
+    order += ["Start the node on old", "Start the node on new", "Activate"]
     assert sorted(order, key=text.index) == order

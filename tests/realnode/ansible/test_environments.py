@@ -68,8 +68,8 @@ def test_rerun_before_the_cutover_fails_until_the_cluster_is_ready(site, chain):
     config = site["kms-2"].path("/var/lib/cmkms/config.toml")
     saved, [relay] = config.read_text(), site.config("kms-2")["validator_addr"]
     config.write_text(saved.replace(relay, f"tcp://{'0' * 40}@10.0.0.20:9440"))
-    assert f"is not in validator_addr on kms-2. Put {relay} there" in refusal()
-    config.write_text(saved)
+    assert site.play().changed == {"kms-2"}
+    assert config.read_text() == saved
 
     site["other-0"].run("systemctl", "kill", "--signal=STOP", "cometbft")
     site.variables["cmkms_rpc"] = "http://10.0.0.31:26657"

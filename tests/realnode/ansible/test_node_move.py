@@ -1,17 +1,19 @@
-"""Move the validator's node, and replace its lost host, with the playbook and only the steps that it prints."""
+"""Add, move and replace the validator's nodes, with the playbook and only the steps that it prints."""
 
 import re
+import subprocess
 import time
 
 import pytest
 
 from tests.realnode.ansible.chain import HOME, deploy_and_sign
-from tests.realnode.ansible.site import REPLICAS
+from tests.realnode.ansible.site import REPLICAS, Run
 from tests.support.binaries import MINID
 
 pytestmark = [pytest.mark.realnode, pytest.mark.proof, pytest.mark.timeout(900)]
 PROGRAMS = (MINID,)
 
+CONFIG = "/var/lib/cmkms/config.toml"
 KEY_FILE = "/var/lib/cmkms/priv/priv_validator_key.json"
 TCP = "tcp://127.0.0.1:26659"
 
@@ -19,12 +21,14 @@ TCP = "tcp://127.0.0.1:26659"
 def follow_steps(site, run):
     """Do what a run printed, in order and on the hosts that it names."""
     assert f"In {HOME}/config/config.toml:" in " ".join(run.steps)
+    follow_lines(site, run.steps)
+
+
+def follow_lines(site, lines):
     hosts = ()
-    for line in run.steps:
-        if named := re.search(r"\bOn (every replica|[\w-]+(?:, kms-\d)*)", line):
-            hosts = REPLICAS if named[1] == "every replica" else named[1].split(", ")
-        if removed := re.search(r"Remove (\S+) from cmkms_nodes", line):
-            del site.groups["cmkms_nodes"]["hosts"][removed[1]]
+    for line in lines:
+        if named := re.search(r"\b(?:On|Start the node on) ([\w-]+(?:, kms-\d)*)", line):
+            hosts = named[1].split(", ")
         for host in hosts:
             follow_line(site, host, line)
 
@@ -40,8 +44,6 @@ def follow_line(site, host, line):
         site.follow(host, line)
     elif awaited := re.search(r"shows the node at (\S+) voting", line):
         site.wait_for_status(host, rf"{awaited[1]}: served, voting")
-        for quoted in re.findall(r"`(.+?)`", line):
-            site.wait_for_status(host, quoted)
 
 
 def check_settled(site, chain):
@@ -63,11 +65,17 @@ def test_planned_move_misses_no_block_and_restarts_no_replica(site, sdk_chain, s
     sdk_chain.add_node(site.add_node("successor", "10.0.0.21"))
     first, pids = sdk_chain.wait_for_vote(), site.pids()
 
+    # The old node must stay connected, although it leaves the inventory too early.
+    del site.groups["cmkms_nodes"]["hosts"]["validator"]
     added = site.play()
-    assert (added.changed, added.warnings) == ({"successor"}, [])
+    assert added.changed == {*REPLICAS, "successor"}
+    assert len(site.config("kms-0")["validator_addr"]) == 2
     assert site.pids() == pids
     follow_steps(site, added)
-    site["validator"].destroy()
+    site["validator"].run("systemctl", "disable", "--now", "cometbft", "cmkms-relay")
+    [warning] = added.warnings
+    for name in REPLICAS:
+        site.set_validator_addr(name, re.search(r"validator_addr = \[.*?\]", warning)[0])
     check_settled(site, sdk_chain)
 
     last = sdk_chain.height()
@@ -87,7 +95,9 @@ def test_one_run_and_its_steps_restore_signing_after_the_host_is_lost(site, sdk_
     first, started_at = sdk_chain.height(), time.monotonic()
     replaced = site.play()
     seconds = time.monotonic() - started_at
-    assert (replaced.changed, replaced.warnings) == ({"validator"}, [])
+    assert (replaced.changed, replaced.warnings) == ({*REPLICAS, "validator"}, [])
+    assert replaced.commands("validator_addr") == []
+    assert replaced.output.index("priv_validator_laddr") < replaced.output.index("Query the sentries")
     assert site.cmkms("kms-0", "status").startswith("MISSING BLOCKS")
     follow_steps(site, replaced)
     site.wait_for_status("kms-0", "^CAN SIGN")
@@ -127,7 +137,7 @@ def test_recovery_reports_every_problem_at_once_and_needs_no_sentry_or_upgrade(s
     assert replaced.code == 2
     assert "kms-0: cannot use the sentry" in replaced.output
     assert "is postponed until the new node votes" in replaced.warnings[0]
-    assert site.play("--check", check=False).steps == replaced.steps
+    assert site.play("--check", check=False).steps == replaced.steps[:-1]  # The lost address is gone by now.
 
     follow_steps(site, replaced)
     sdk_chain.wait_for_vote()
@@ -163,9 +173,92 @@ def test_new_node_does_not_wait_for_a_replica_that_was_lost_with_the_old_one(sit
     sdk_chain.add_node(site.add_node("validator", "10.0.0.21"))
 
     stopped = site.play(check=False)
-    assert (stopped.code, stopped.changed) == (2, {"kms-2", "validator"})
+    assert (stopped.code, stopped.changed) == (2, {*REPLICAS, "validator"})
     follow_steps(site, stopped)
     sdk_chain.wait_for_vote()
     [init] = stopped.commands("sudo -u cmkms cmkms init")
     site.follow("kms-2", init)
     assert site.config("kms-2")["validator_addr"] == site.config("kms-0")["validator_addr"]
+
+
+def deploy_two_nodes(site, chain):
+    """Deploy with a second node, follow the printed cutover, and return the run."""
+    chain.start()
+    chain.add_node(site.add_node("validator-2", "10.0.0.21"))
+    deployed = site.play()
+    *lines, activate = Run(0, deployed.output.partition("Show the remaining steps")[2]).commands("")
+    [stop] = (number for number, line in enumerate(lines) if "Stop the nodes on validator and validator-2" in line)
+    follow_lines(site, lines[:stop])
+    for name in ("validator", "validator-2"):
+        site[name].run("sh", "-ec", f"systemctl stop cometbft; rm {HOME}/config/priv_validator_key.json")
+    follow_lines(site, lines[stop:])
+    site.follow("kms-0", f"{activate} --yes")
+    for name in ("validator", "validator-2"):
+        site.wait_for_status("kms-0", f"{site[name].address}:9440: served, voting")
+    return deployed
+
+
+def test_two_nodes_from_one_run_miss_no_block_while_one_is_lost_and_replaced(
+    site, sdk_chain, archive, tmp_path, figure
+):
+    subprocess.run(["tar", "-xf", archive, "-C", tmp_path], check=True)
+    [site.playbook] = tmp_path.glob("cmkms-*/configs/ansible/cmkms.yaml")
+    assert "skipping:" not in deploy_two_nodes(site, sdk_chain).output
+    survivor, lost = site.config("kms-0")["validator_addr"]
+    assert survivor.partition("@")[0] != lost.partition("@")[0]
+    first, pids = sdk_chain.wait_for_vote(), site.pids()
+
+    sdk_chain.add_node(site.add_node("validator-2", "10.0.0.22"))
+    assert f"\n-{lost}\n+tcp://ID@10.0.0.22:9440\n" in site.play("--check", "--diff").output
+    assert site.config("kms-0")["validator_addr"] == [survivor, lost]
+    replaced = site.play()
+    assert (replaced.changed, replaced.warnings) == ({*REPLICAS, "validator-2"}, [])
+    follow_steps(site, replaced)
+    assert [site.config(name)["validator_addr"][:-1] for name in REPLICAS] == [[survivor]] * len(REPLICAS)
+    assert site.pids() == pids
+
+    site.lose("validator")
+    last = sdk_chain.wait_for_vote()
+    assert sdk_chain.missed(first, last) == []
+    figure(f"0 of {last - first + 1} blocks missed")
+
+
+def test_upgrade_leaves_the_second_relay_alone_until_the_first_works(site, sdk_chain, newer_archive):
+    deploy_two_nodes(site, sdk_chain)
+    first, second_relay = sdk_chain.wait_for_vote(), site.pid("validator-2", "cmkms-relay")
+    site.variables["cmkms_archive"] = str(newer_archive)
+    fault = site["validator"].path("/etc/systemd/system/cmkms-relay.service.d/fault.conf")
+    fault.write_text("[Service]\nExecStartPre=/bin/false\n")
+    assert "the new relay does not start" in site.play(check=False).output
+    assert site.pid("validator-2", "cmkms-relay") == second_relay
+
+    fault.unlink()
+    upgraded = site.play()
+    assert (upgraded.changed, upgraded.warnings) == ({"validator", "validator-2"}, [])
+    assert sdk_chain.missed(first, sdk_chain.wait_for_vote()) == []
+
+
+def test_second_node_joins_after_a_run_that_could_not_edit_every_replica(site, sdk_chain):
+    deploy_and_sign(site, sdk_chain)
+    [old] = site.config("kms-0")["validator_addr"]
+
+    def override(line):
+        script = 'systemctl set-environment "$0"; systemctl restart cmkms'
+        site["kms-1"].run("sh", "-ec", script, line)
+        site.cmkms("kms-1", "cluster", "wait", "--all")
+
+    override(f"CMKMS_VALIDATOR_ADDR={old}")
+    site["kms-2"].run("mount", "--bind", "-o", "ro", CONFIG, CONFIG)
+    sdk_chain.add_node(site.add_node("validator-2", "10.0.0.21"))
+    partial = site.play()
+    assert partial.changed == {"kms-0", "validator-2"}
+    assert "On kms-2, the playbook could not edit" in partial.output
+
+    override(partial.commands("CMKMS_VALIDATOR_ADDR=")[0])
+    site["kms-2"].run("umount", CONFIG)
+    resumed = site.play()
+    assert (resumed.changed, resumed.warnings) == ({"kms-2"}, [])
+    assert "overrides" not in resumed.output
+    follow_steps(site, resumed)
+    site.lose("validator")
+    sdk_chain.wait_for_vote()

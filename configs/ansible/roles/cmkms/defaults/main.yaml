@@ -1,7 +1,7 @@
 # Paths on the controller are relative to the inventory file.
 #
-# Only cmkms_archive changes an existing installation. If another variable differs from a host's settings, the playbook
-# reports that it was not applied.
+# Of these variables, only cmkms_archive changes an existing installation. If another one differs from a host's settings,
+# the playbook reports that it was not applied.
 
 # The first four variables must be the same on every host.
 

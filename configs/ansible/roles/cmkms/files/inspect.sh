@@ -73,6 +73,7 @@ cat <<END
   "runs": $(holds /opt/cmkms/bin/cmkms version),
   "restarting": [$(for unit in cmkms cmkms-relay; do is_restarting $unit && echo "\"$unit\""; done | paste -sd, -)],
   "replica": "$(running cmkms)",
+  "replica_pid": "$(systemctl show --property MainPID --value cmkms)",
   "home": "$(home_state)",
   "relay": "$(running cmkms-relay)",
   "relay_home": "$(relay_state)",

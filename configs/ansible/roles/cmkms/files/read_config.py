@@ -1,11 +1,14 @@
 """Print a host's saved settings for one chain as JSON. Key store tables hold credentials, so only their names appear.
 
-usage: python read_config.py CHAIN_ID REPLICA_CONFIG RELAY_CONFIG, where a path is empty if the host has no such home
+usage: python read_config.py CHAIN_ID REPLICA_CONFIG RELAY_CONFIG /proc/REPLICA_PID
+
+The path of a config.toml is empty if the host has no such home.
 """
 
 # ruff: noqa: INP001 - the playbook passes this file to the installed release's Python
 
 import json
+import re
 import sys
 import tomllib
 from pathlib import Path
@@ -13,6 +16,8 @@ from typing import Any
 
 _LISTS = ("peer", "validator_addr", "rpc")
 _CHAIN_KEYS = ("validator_addr", "key", "on_outage", "raw_bytes", "rpc")
+_OVERRIDES = {"--validator-addr": "cmdline", "CMKMS_VALIDATOR_ADDR": "environ", "COMETKMS_VALIDATOR_ADDR": "environ"}
+"""What overrides `validator_addr`, in order of precedence, and the file in /proc/PID that shows it."""
 
 
 def _load(path: str) -> dict[str, Any]:
@@ -47,9 +52,32 @@ def replica_settings(config: dict[str, Any], chain_id: str) -> dict[str, Any]:
     return settings | {"omitted": omitted}
 
 
-def main(chain_id: str, replica: str, relay: str) -> dict[str, Any]:
+def _override(process: Path) -> dict[str, Any]:
+    """Return the `validator_addr` that a running replica was given outside config.toml, if any, and its source."""
+    for source, file in _OVERRIDES.items():
+        try:
+            words = (process / file).read_text(errors="replace")
+        except OSError:
+            return {}  # The replica is stopped.
+        values = re.findall(f"(?:^|\0){source}[=\0]([^\0]*)", words)
+        if addresses := _items([value.strip("\"'") for value in values]):
+            return {"validator_addr": addresses, "validator_addr_override": source}
+    return {}
+
+
+def _effective_settings(path: str, chain_id: str, process: str) -> dict[str, Any]:
+    config = _load(path)
+    settings = replica_settings(config, chain_id)
+    # Flags and variables apply only to the chain at the top level.
+    if config.get("chain_id", chain_id) == chain_id:
+        settings |= _override(Path(process))
+    return settings
+
+
+def main(chain_id: str, replica: str, relay: str, process: str) -> dict[str, Any]:
     try:
-        return {"saved": replica_settings(_load(replica), chain_id) if replica else {}, "saved_relay": _load(relay)}
+        saved = _effective_settings(replica, chain_id, process) if replica else {}
+        return {"saved": saved, "saved_relay": _load(relay)}
     except (OSError, ValueError, TypeError, AttributeError) as error:
         return {"config_error": str(error)}
 

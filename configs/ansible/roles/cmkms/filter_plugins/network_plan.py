@@ -59,8 +59,9 @@ def targets(replica: Facts, replicas: Sequence[Facts], nodes: Sequence[Facts], l
             found.append(_target("replica", peer, address, token, is_saved=bool(peer["saved"])))
     for node in nodes:
         if (token := listeners[node["name"]]["tokens"].get("relay")) is not None:
-            is_saved = _is_saved(replica, node)
-            found += [_target("relay", node, address, token, is_saved) for address in _relay_addresses(replica, node)]
+            saved = _saved_addresses(replica, node)
+            addresses = saved or [node["relay_address"]]
+            found += [_target("relay", node, address, token, is_saved=bool(saved)) for address in addresses]
     return found
 
 
@@ -70,30 +71,15 @@ def _target(service: str, host: Facts, address: str, token: str, is_saved: bool)
     return {"name": f"the {service} on {host['name']}", "address": address, "token": token, "setting": setting}
 
 
-def _is_saved(replica: Facts, node: Facts) -> bool:
-    """Return whether the replica takes this relay's address from an existing home rather than from the inventory."""
-    return "validator_addr" in replica["settings"] and node["relay_home"] != "empty"
-
-
-def _relay_addresses(replica: Facts, node: Facts) -> list[str]:
-    if not _is_saved(replica, node):
-        return [node["relay_address"]]
+def _saved_addresses(replica: Facts, node: Facts) -> list[str]:
+    """Return the addresses at which an existing home dials this relay."""
+    if node["relay_home"] == "empty":
+        return []
     known = (node["relay_address"], node["relay_listen"])
     return [
         dialed.endpoint
-        for dialed in map(Address.parse, replica["settings"]["validator_addr"])
+        for dialed in map(Address.parse, replica["settings"].get("validator_addr", ()))
         if (dialed.pinned_id == node["relay_id"] if dialed.pinned_id and node["relay_id"] else dialed.endpoint in known)
-    ]
-
-
-def unused_relays(replicas: Sequence[Facts], nodes: Sequence[Facts]) -> list[str]:
-    """Describe each relay that is missing from some replica's `validator_addr`."""
-    return [
-        f"The relay on {node['name']} is not in validator_addr on {names}. Put "
-        f"tcp://{node['relay_id'] or 'ID'}@{node['relay_address']} there, in /var/lib/cmkms/config.toml, and restart "
-        "cmkms on one host at a time."
-        for node in nodes
-        if (names := ", ".join(one["name"] for one in replicas if one["saved"] and not _relay_addresses(one, node)))
     ]
 
 
@@ -101,4 +87,4 @@ class FilterModule:
     """The entry point through which Ansible loads the filters."""
 
     def filters(self) -> dict[str, Callable[..., object]]:
-        return {"cmkms_ports": ports, "cmkms_targets": targets, "cmkms_unused_relays": unused_relays}
+        return {"cmkms_ports": ports, "cmkms_targets": targets}

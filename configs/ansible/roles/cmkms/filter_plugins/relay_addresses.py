@@ -36,17 +36,32 @@ def with_relays(nodes: Sequence[Facts], chain: Facts) -> list[Facts]:
         relay_address: Where the replicas reach it.
         relay_laddr: The `priv_validator_laddr` with which the node uses it.
         uses_relay: Whether the node's settings have that address.
-        relay_problems: The addresses that it must not use.
+        relay_problems: The addresses, or the identity, that it must not use.
     """
     dialed = [Address.parse(connection["address"]) for connection in chain.get("connections", ())]
     hosts = {node["address"] for node in nodes}
     # A relay's ID that is dialed at an unknown host belongs to a node that has moved.
     moved = [address for address in dialed if address.pinned_id and address.host not in hosts]
     is_active = bool(chain) and chain["guard"]["state"] != "unborn"
-    return [
-        _with_relay(node, [address for address in dialed if address.host == node["address"]] or moved, is_active)
-        for node in nodes
-    ]
+    planned = []
+    for node in nodes:
+        own = [address for address in dialed if address.host == node["address"]]
+        relay = _with_relay(node, own or moved, is_active)
+        relay["relay_problems"].extend(_identity_problems(node, nodes))
+        planned.append(relay)
+    return planned
+
+
+def _identity_problems(node: Facts, nodes: Sequence[Facts]) -> Iterator[str]:
+    """Check for a relay that was copied along with its host's disk."""
+    if not node.get("relay_id"):
+        return
+    names = [other["name"] for other in nodes if other["relay_id"] == node["relay_id"]]
+    if len(names) > 1:
+        yield (
+            f"The relays on {' and '.join(names)} have the same identity, so the replicas cannot tell their nodes "
+            "apart. On the host that has the copy, stop cmkms-relay and delete /var/lib/cmkms-relay."
+        )
 
 
 def _with_relay(node: Facts, dialed: Sequence[Address], is_active: bool) -> Facts:

@@ -272,7 +272,7 @@ def main() -> None:
         "ports": {"type": "dict"},
         "address": {},
         "targets": {"type": "list", "elements": "dict"},
-        "sentries": {"type": "list", "elements": "str"},
+        "sentries": {"type": "list", "elements": "str", "default": []},
         "node_rpc": {},
         "node_heights": {"type": "list", "elements": "int"},
         "chain_id": {},

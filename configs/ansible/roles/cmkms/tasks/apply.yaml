@@ -1,11 +1,6 @@
 - name: Install cmkms
   ansible.builtin.import_tasks: install.yaml
 
-# The remaining replicas may be enough to sign, so a new node must not wait for the lost one.
-- name: Set up the new relays
-  ansible.builtin.include_tasks: relay.yaml
-  when: _cmkms_is_home_missing and _cmkms_chain != {}
-
 - name: Stop if a replica has lost its home
   ansible.builtin.include_tasks: missing_home.yaml
   when: _cmkms_is_home_missing
@@ -14,7 +9,7 @@
   ansible.builtin.include_tasks: create.yaml
   when: _cmkms_is_new_cluster
 
-- name: Start the replicas
+- name: Start the replicas and the relays
   ansible.builtin.include_tasks: start.yaml
   when: _cmkms_is_unfinished
 
@@ -24,8 +19,12 @@
   loop_control:
     loop_var: _cmkms_outdated
 
-- name: Set up the relays
-  ansible.builtin.import_tasks: relay.yaml
+# With `throttle`, Ansible would go on to the second relay after the first had failed.
+- name: Update one relay at a time
+  ansible.builtin.include_tasks: update_relay.yaml
+  loop: "{{ _cmkms_nodes }}"
+  loop_control:
+    loop_var: _cmkms_node
 
 - name: Check the cluster
   ansible.builtin.import_tasks: health.yaml
@@ -33,7 +32,8 @@
 - name: Show the remaining steps
   ansible.builtin.debug:
     msg: >-
-      {{ _cmkms_node_changes | cmkms_cutover_steps(_cmkms_node_facts, _cmkms_key.address, cmkms_chain_id | string, _cmkms_replicas[0],
-         is_new_key=_cmkms_is_new_key, has_sentry='no-sentry' not in _cmkms_sentry_findings | map(attribute='code')) }}
+      {{ _cmkms_node_changes | cmkms_cutover_steps(_cmkms_key.address, cmkms_chain_id | string, _cmkms_replicas[0],
+         results=_cmkms_edit_results, is_new_key=_cmkms_is_new_key,
+         has_sentry='no-sentry' not in _cmkms_sentry_findings | map(attribute='code')) }}
   run_once: true
   when: not _cmkms_has_signed

@@ -41,24 +41,3 @@
 
 - name: Test the network
   ansible.builtin.import_tasks: network.yaml
-
-- name: Compare the inventory with the cluster
-  ansible.builtin.set_fact:
-    _cmkms_warnings: >-
-      {{ (_cmkms_hosts | cmkms_review).warnings + _cmkms_hosts | cmkms_not_applied
-         + (lookup('ansible.builtin.template', 'key_differences.j2') or '').splitlines() | select | list
-         + ((lookup('ansible.builtin.template', 'node_warnings.j2') or '').splitlines() | select | list if _cmkms_has_signed else []) }}
-  run_once: true
-
-- name: Show the warnings before any failure that they may explain
-  ansible.builtin.import_tasks: warnings.yaml
-
-- name: Stop if any check has failed
-  ansible.builtin.import_tasks: report.yaml
-
-# For a cluster that is already signing, this is one of the remaining steps.
-- name: Check that every replica dials every relay
-  ansible.builtin.fail:
-    msg: "{{ _cmkms_unused_relays | join(' ') }}"
-  run_once: true
-  when: not _cmkms_has_signed and _cmkms_unused_relays != []

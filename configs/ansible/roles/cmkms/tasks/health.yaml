@@ -28,9 +28,11 @@
           No problems.
           {% endfor %}
 
-# A failure below, such as a sentry that is down, must not keep the operator from restoring the validator.
-- name: Show the steps for a new node before any failure
-  ansible.builtin.import_tasks: node_steps.yaml
+- name: Repeat the steps for a new node, which have scrolled away
+  ansible.builtin.debug:
+    msg: "{{ _cmkms_node_steps }}"
+  run_once: true
+  when: _cmkms_has_signed and _cmkms_planned_edits is defined
 
 - name: Fail if a replica has a problem
   when: _cmkms_is_replica
@@ -47,6 +49,6 @@
         msg: "{{ inventory_hostname }}: {{ _cmkms_failures | join(' ') }}"
       vars:
         _cmkms_failures: >-
-          {{ _cmkms_probe.sentry_problems
+          {{ _cmkms_sentry_probe.sentry_problems
              or _cmkms_sentry_findings | selectattr('code', 'eq', 'rpc-fails') | map(attribute='text') | list }}
       when: _cmkms_failures != [] and not _cmkms_is_new_key

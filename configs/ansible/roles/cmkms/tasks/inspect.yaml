@@ -24,6 +24,7 @@
       - "{{ cmkms_chain_id }}"
       - "{{ _cmkms_home ~ '/config.toml' if _cmkms_is_replica and _cmkms_found.home == 'complete' else '' }}"
       - "{{ _cmkms_relay_home ~ '/config.toml' if _cmkms_is_node and _cmkms_found.relay_home == 'complete' else '' }}"
+      - /proc/{{ _cmkms_found.replica_pid }}
   vars:
     _cmkms_found: "{{ _cmkms_inspection.stdout | from_json }}"
   register: _cmkms_saved

@@ -19,13 +19,25 @@
     - name: Check the variables and the hosts
       ansible.builtin.import_tasks: host_checks.yaml
 
-    # This is the only change that precedes a check, because the remaining checks need a working program.
+    # The remaining checks need a working program.
     - name: Repair the installations that no longer run
       ansible.builtin.include_tasks: repair.yaml
       when: _cmkms_broken != [] and not ansible_check_mode
 
     - name: Check the services, the key and the network
       ansible.builtin.include_tasks: cluster_checks.yaml
+      when: _cmkms_broken == [] or not ansible_check_mode
+
+    # The remaining replicas may be enough to sign, so a new node does not wait for one that has lost its home.
+    - name: Connect the new nodes to a running cluster
+      ansible.builtin.include_tasks: connect.yaml
+      when:
+        - _cmkms_keys.stdout is defined
+        - _cmkms_all_problems == []
+        - _cmkms_node_changes.joining != []
+
+    - name: Check the sentries and the settings
+      ansible.builtin.include_tasks: review.yaml
       when: _cmkms_broken == [] or not ansible_check_mode
 
     - name: Apply or preview the changes

@@ -1,6 +1,3 @@
-- name: Show the steps for a new node first, because they restore signing
-  ansible.builtin.import_tasks: node_steps.yaml
-
 - name: Show the recovery procedure
   ansible.builtin.debug:
     msg: "{{ lookup('ansible.builtin.template', 'missing_home.j2').splitlines() }}"

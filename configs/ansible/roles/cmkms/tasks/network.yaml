@@ -10,15 +10,9 @@
   register: _cmkms_listener
   no_log: true  # an RPC URL may hold credentials
 
-- name: Connect from every replica to its peers, the relays and the sentries
+- name: Connect from every replica to its peers and the relays
   cmkms_network:
     targets: "{{ _cmkms_replica | cmkms_targets(_cmkms_replica_facts, _cmkms_node_facts, _cmkms_listeners) }}"
-    sentries: "{{ _cmkms_replica.settings.rpc | default([]) }}"
-    node_heights: "{{ _cmkms_listeners.values() | selectattr('height', 'defined') | map(attribute='height') | list }}"
-    chain_id: "{{ cmkms_chain_id | string }}"
-  vars:
-    _cmkms_replica: "{{ _cmkms_replica_facts | selectattr('name', 'eq', inventory_hostname) | first }}"
-    _cmkms_listeners: "{{ dict(ansible_play_hosts | zip(ansible_play_hosts | map('extract', hostvars, '_cmkms_listener'))) }}"
   register: _cmkms_probe
   no_log: true
   when: _cmkms_is_replica
@@ -26,13 +20,10 @@
 - name: Stop listening
   cmkms_network:
     stand_in: "{{ _cmkms_stand_in }}"
+  when: _cmkms_listener.tokens.values() | select | list != []
 
 - name: Check the connections
   ansible.builtin.set_fact:
     _cmkms_obstacles: "{{ _cmkms_obstacles + _cmkms_problems | map('regex_replace', '^', inventory_hostname ~ ': ') | list }}"
   vars:
-    _cmkms_problems: >-
-      {{ _cmkms_listener.problems + _cmkms_probe.problems | default([])
-         + (_cmkms_probe.sentry_problems if _cmkms_is_replica and _cmkms_needs_sentry else []) }}
-    # A sentry that is down must not hold up the recovery of a validator, so health.yaml reports it afterwards.
-    _cmkms_needs_sentry: "{{ _cmkms_upgraded_replicas != [] if _cmkms_has_signed else not _cmkms_is_new_key }}"
+    _cmkms_problems: "{{ _cmkms_listener.problems + _cmkms_probe.problems | default([]) }}"

@@ -2,7 +2,7 @@
   ansible.builtin.set_fact:
     _cmkms_obstacles: >-
       {{ _cmkms_obstacles + _cmkms_relay.relay_problems
-         + (_cmkms_host | cmkms_key_copies(_cmkms_chain) if _cmkms_has_signed and _cmkms_host.relay_home == 'empty' else []) }}
+         + (_cmkms_host | cmkms_key_copies(_cmkms_chain) if _cmkms_has_signed and _cmkms_needs_relay else []) }}
   when: _cmkms_is_node
 
 # These nodes need not be in the inventory, so the playbook cannot tell whether another signer serves them.

@@ -37,16 +37,6 @@
   check_mode: false
   when: _cmkms_running == _cmkms_replicas or _cmkms_is_home_missing
 
-- name: Read the signing threshold
-  ansible.builtin.command: "{{ _cmkms_command }} shares show --home {{ _cmkms_home }} --output json -- {{ cmkms_chain_id | quote }}"
-  delegate_to: "{{ _cmkms_running[0] }}"
-  run_once: true
-  register: _cmkms_shares_shown
-  changed_when: false
-  failed_when: false  # the health check explains a problem with the shares
-  check_mode: false
-  when: not _cmkms_is_unfinished and _cmkms_keys.stdout is defined and _cmkms_is_in_shares
-
 # The relays accept exactly the replicas in the inventory.
 - name: Check that the inventory lists the cluster's members
   ansible.builtin.assert:

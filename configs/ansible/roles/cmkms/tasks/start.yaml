@@ -15,3 +15,13 @@
   ansible.builtin.import_tasks: query.yaml
   vars:
     _cmkms_running: "{{ _cmkms_replicas }}"
+
+- name: Install the relays
+  ansible.builtin.import_tasks: new_relay.yaml
+  when: _cmkms_needs_relay
+
+- name: Stop if the homes predate a relay
+  ansible.builtin.fail:
+    msg: A node was added after an interrupted run had generated the homes. Run the playbook again to connect it.
+  run_once: true
+  when: not _cmkms_is_new_cluster and 'empty' in _cmkms_relay_homes_found

@@ -25,7 +25,9 @@ _cmkms_hosts: "{{ ansible_play_hosts | map('extract', hostvars, '_cmkms_host') |
 _cmkms_replica_facts: "{{ _cmkms_replicas | map('extract', hostvars, '_cmkms_host') | list | cmkms_with_settings }}"
 _cmkms_node_facts: "{{ _cmkms_nodes | map('extract', hostvars, '_cmkms_host') | list | cmkms_with_relays(_cmkms_chain) }}"
 _cmkms_relay: "{{ _cmkms_node_facts | selectattr('name', 'eq', inventory_hostname) | first }}"
-_cmkms_unused_relays: "{{ _cmkms_replica_facts | cmkms_unused_relays(_cmkms_node_facts) }}"
+_cmkms_replica: "{{ _cmkms_replica_facts | selectattr('name', 'eq', inventory_hostname) | first }}"
+_cmkms_first_running: "{{ _cmkms_replica_facts | selectattr('saved') | map(attribute='name') | first | default(_cmkms_replicas[0]) }}"
+_cmkms_needs_relay: "{{ _cmkms_is_node and _cmkms_host.relay_home != 'complete' }}"
 _cmkms_cluster_settings: "{{ hostvars[_cmkms_replicas[0]]._cmkms_host.cluster_settings }}"
 _cmkms_wants_shares: "{{ cmkms_shares | bool or 'shares' in _cmkms_cluster_settings }}"
 _cmkms_homes_found: "{{ _cmkms_replicas | map('extract', hostvars, ['_cmkms_host', 'home']) | list }}"
@@ -50,6 +52,7 @@ _cmkms_prerequisites: "{{ _cmkms_host | cmkms_prerequisites if _cmkms_needs_inst
 _cmkms_identities: >-
   {{ _cmkms_replicas | map('extract', hostvars, '_cmkms_identity') | selectattr('stdout', 'defined')
      | map(attribute='stdout') | map('from_json') | list }}
+_cmkms_replica_options: "{{ _cmkms_identities | map(attribute='line') | map('regex_replace', '^', '--replica=') | list }}"
 _cmkms_is_relay_outdated: >-
   {{ _cmkms_host.relay == '' or (_cmkms_host.relay != _cmkms_version and not _cmkms_postpones_upgrade)
      or _cmkms_host.relay_pins | map('lower') | symmetric_difference(_cmkms_identities | map(attribute='pin')) != [] }}
@@ -67,13 +70,16 @@ _cmkms_is_new_key: >-
   {{ (cmkms_key_file is falsy) if _cmkms_is_unfinished
      else _cmkms_chain.guard.state | default('unborn') != 'unborn' and not _cmkms_has_signed }}
 _cmkms_node_changes: "{{ _cmkms_replica_facts | cmkms_node_changes(_cmkms_node_facts, _cmkms_chain) }}"
-_cmkms_node_steps: >-
-  {{ _cmkms_node_changes | cmkms_node_steps(cmkms_chain_id | string, (_cmkms_replica_facts | selectattr('saved') | first).name)
-     if _cmkms_has_signed else [] }}
 _cmkms_awaits_node: "{{ _cmkms_has_signed and _cmkms_node_changes.awaits_node }}"
 # An upgrade needs a connected node, and could cost a block during a move.
 _cmkms_postpones_upgrade: "{{ _cmkms_has_signed and _cmkms_node_changes.postpones_upgrade }}"
 _cmkms_upgraded_replicas: "{{ _cmkms_outdated_replicas if _cmkms_outdated_replicas and not _cmkms_postpones_upgrade else [] }}"
+
+# Derived from the results of network.yaml and connect.yaml.
+_cmkms_listeners: "{{ dict(ansible_play_hosts | zip(ansible_play_hosts | map('extract', hostvars, '_cmkms_listener'))) }}"
+_cmkms_edit_results: >-
+  {{ dict(_cmkms_replicas | zip(_cmkms_replicas | map('extract', hostvars, '_cmkms_edit'))) if _cmkms_edit is defined else {} }}
+_cmkms_node_steps: "{{ _cmkms_node_changes | cmkms_node_steps(cmkms_chain_id | string, _cmkms_first_running, _cmkms_edit_results) }}"
 
 # Derived from `cmkms doctor`, which health.yaml runs.
 _cmkms_findings: "{{ _cmkms_doctor.stdout | default('[]', true) | from_json | rejectattr('kind', 'eq', 'good') | list }}"
