@@ -17,3 +17,6 @@ all:
     cmkms_nodes:
       hosts:
         validator: {ansible_host: 10.0.0.20, cmkms_node_user: cometbft}
+        # Recommended: a second node keeps the validator signing while the first is down. It costs another host with a full
+        # node. Leave it out if the key has a third of the voting power or more, or if cmkms_rpc lists no sentry.
+        # validator-2: {ansible_host: 10.0.0.21, cmkms_node_user: cometbft}
