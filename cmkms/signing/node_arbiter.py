@@ -159,9 +159,12 @@ class NodeArbiter:
 
     def note_signature(self, requests: Sequence[PendingRequest], *, is_new: bool) -> None:
         """Record that the requests for one vote have obtained its signature, which is not new if it is a replay."""
+        ids = self._node_ids()
+        # Spare a single node the bookkeeping, except for a lock, which binds a second node that connects later.
+        if not ids or (len(ids) == 1 and requests[0].hrs.step is not Step.PRECOMMIT):
+            return
         issued = self._issued_to(requests)
         # Drop the nodes that are no longer listed, because a peer can keep listing new ones.
-        ids = self._node_ids()
         self._obtained = {node_id: hrs for node_id, hrs in self._obtained.items() if node_id in ids}
         self._obtained |= dict.fromkeys(issued.nodes, issued.hrs)
         if issued.block_id.is_nil:
