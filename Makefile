@@ -83,7 +83,7 @@ drills: $(DEV) ## run every pair of operator procedures (hours); DRILLS="replace
 	@$(BIN)/python -m tests.drills $(DRILLS)
 
 .PHONY: outages
-outages: $(DEV) ## count the blocks that faults and routine work cost real nodes, and check the budgets (20 minutes; requires Go)
+outages: $(DEV) ## count the blocks that faults and routine work cost real nodes, and check the budgets (30 minutes; requires Go)
 	@$(BIN)/python -m tests.realnode.outages $(OUTAGES)
 
 .PHONY: sim

@@ -90,6 +90,8 @@ def test_planned_move_misses_no_block_and_restarts_no_replica(site, sdk_chain, s
 def test_one_run_and_its_steps_restore_signing_after_the_host_is_lost(site, sdk_chain, shares, address, figure):
     site.variables["cmkms_shares"] = shares
     deploy_and_sign(site, sdk_chain)
+    site.lose("validator")
+    site.wait_for_status("kms-0", "OPERATING.md#replacing-a-lost-node-host")
     sdk_chain.add_node(site.add_node("validator", address))
 
     first, started_at = sdk_chain.height(), time.monotonic()
