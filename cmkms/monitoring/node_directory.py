@@ -20,7 +20,7 @@ _MAX_LISTED: Final = 16
 """Upper bound on a peer's nodes for one chain, because a peer can list any number and sign requests search them."""
 
 
-class _ChainNodes(NamedTuple):
+class _Merged(NamedTuple):
     """The results of `NodeDirectory.address_of` and `NodeDirectory.ids` for one chain."""
 
     addresses: Mapping[tuple[str, str], str]
@@ -34,7 +34,7 @@ class NodeDirectory:
         self._own: dict[ChainId, Sequence[ListedNode]] = {}
         self._peers: dict[str, Mapping[ChainId, Sequence[ListedNode]]] = {}
         self._reporting: set[str] = set()
-        self._merged: dict[ChainId, _ChainNodes] = {}
+        self._merged: dict[ChainId, _Merged] = {}
         """A cache, because every sign request consults the directory."""
 
     @property
@@ -84,12 +84,12 @@ class NodeDirectory:
         """Return the known IDs by address. A node that is down keeps its ID for as long as a replica dials it."""
         return self._nodes(chain_id).ids
 
-    def _nodes(self, chain_id: ChainId) -> _ChainNodes:
+    def _nodes(self, chain_id: ChainId) -> _Merged:
         if chain_id not in self._merged:
             self._merged[chain_id] = self._merge(chain_id)
         return self._merged[chain_id]
 
-    def _merge(self, chain_id: ChainId) -> _ChainNodes:
+    def _merge(self, chain_id: ChainId) -> _Merged:
         own = self._own.get(chain_id, ())
         ids = {node.address: node.node_id for node in own if node.node_id}
         addresses = {}
@@ -101,7 +101,7 @@ class NodeDirectory:
                 # The first ID for an address stands. A relay with a new ID is the same node, not a second one.
                 if node.node_id and member in self._reporting:
                     ids.setdefault(address, node.node_id)
-        return _ChainNodes(addresses, ids)
+        return _Merged(addresses, ids)
 
 
 def _match(node: ListedNode, ids: Mapping[str, str], sole: ListedNode | None) -> str:

@@ -31,6 +31,11 @@ class RecentRequests:
         self._evicted_until: dict[ChainId, float] = {}
         self._unanswered: dict[ChainId, tuple[float, float]] = {}
         """The times of the first and last unanswered requests since the last signature, by chain."""
+        self._disconnected_at: dict[tuple[ChainId, str], float] = {}
+        """When this replica last lost each node, by chain and address."""
+
+    def node_disconnected(self, chain_id: ChainId, address: str) -> None:
+        self._disconnected_at[chain_id, address] = self._clock()
 
     def add(self, request: CompletedRequest, waiting_since: float) -> None:
         """Record a request whose node has been waiting, including any earlier attempts, since `waiting_since`."""
@@ -85,4 +90,6 @@ class RecentRequests:
         signed = {one.event.who: one for one in self.of(chain_id) if one.event.is_signed}
         height = max((one.event.height for one in signed.values()), default=0)
         since = max((one.when for one in signed.values()), default=0.0) - _VOTING_SECONDS
-        return {node for node, one in signed.items() if one.event.height >= height - 1 or one.when >= since}
+        current = {node for node, one in signed.items() if one.event.height >= height - 1 or one.when >= since}
+        # A restarted node reconnects long before it rejoins consensus, so its earlier votes prove nothing.
+        return {node for node in current if signed[node].when > self._disconnected_at.get((chain_id, node), -inf)}

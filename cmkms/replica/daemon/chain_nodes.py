@@ -100,7 +100,7 @@ class ChainNodes:
         self._noise: Identity | None = None
         self._was_left_out = False
         self._requeued_for = NodeReplacement()
-        self._is_serving = False
+        self._served_links: list[NodeLink] = []
         self.links: tuple[NodeLink, ...] = ()
         self.why_no_noise: Problem | None = None
         """The reason, if any, why the `noise://` nodes are not being dialed."""
@@ -199,9 +199,12 @@ class ChainNodes:
             self.served[0].list_nodes([link.listed(self._chain_id) for link in self.links])
 
     def _check_serving(self) -> None:
-        """Interrupt the guards if this replica has just lost its last node."""
-        was_serving, self._is_serving = self._is_serving, any(link.is_served for link in self.links)
-        if was_serving and not self._is_serving:
+        """Record the nodes that this replica has just lost, and interrupt the guards if none is left."""
+        before, self._served_links = self._served_links, [link for link in self.links if link.is_served]
+        for link in before:
+            if link not in self._served_links:
+                self._services.recent.requests.node_disconnected(self._chain_id, str(link.address))
+        if before and not self._served_links:
             for served in self.served:
                 served.node_disconnected()
 

@@ -193,6 +193,19 @@ async def test_lock_does_not_extend_to_a_second_chain(site):
 
 
 @pytest.mark.slow
+async def test_node_that_has_reconnected_is_no_spare_until_it_votes_again(site):
+    await asyncio.to_thread(site.create)
+    await site.start()
+    await site.shows("so one node can fail")
+    site.relays[1].kill_9()
+    site.relays[1].start()
+    await site.shows(": served, not voting")
+    await site.shows("so keep it running")
+    await signed(site.nodes[1], precommit(HEIGHT))
+    await site.shows("so one node can fail")
+
+
+@pytest.mark.slow
 async def test_lock_outlasts_its_node_until_the_operator_removes_that_node(site):
     await asyncio.to_thread(site.create)
     await site.start()

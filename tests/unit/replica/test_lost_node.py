@@ -5,7 +5,7 @@ from types import SimpleNamespace
 import pytest
 
 from cmkms.cluster.peers.messages import NodeInfo, Status
-from cmkms.common.reports import ListedNode, NodeSeen
+from cmkms.common.reports import ListedNode, NodeSeen, SignEvent
 from cmkms.core.guard.trust_transitions import NodeFound
 from cmkms.keys.identity import Identity
 from cmkms.monitoring.events import ConnectionEvent
@@ -19,7 +19,6 @@ from tests.unit.replica.homes import activated_home
 from tests.unit.replica.isolated_replica import IDS
 
 ADDRESS = "tcp://127.0.0.1:1"
-LISTED = ListedNode(CHAIN, ADDRESS, "")
 
 
 @pytest.fixture
@@ -38,6 +37,26 @@ def report(lone, peer, state):
     lone.handlers.received(peer, NodeInfo(nodes=(NodeSeen(CHAIN, ADDRESS, state, 0),)))
 
 
+def chain_nodes(lone):
+    log, identity = lone.log, Identity.from_seed(bytes(32))
+    faults = Faults(log, pytest.fail)
+    shared = SharedLinks(identity, faults, lambda _address: (CHAIN,))
+    services = NodeServices(identity, Journal(log, Metrics([CHAIN])), lone.ports.recent, log, faults, shared)
+    nodes = ChainNodes(CHAIN, lone.replica.key_rotation, services)
+    nodes.use([lone.replica.chains[CHAIN]])
+    return nodes
+
+
+def connect(nodes, links):
+    """Report that each link is served or not."""
+    nodes.links = tuple(SimpleNamespace(is_served=is_served, address=ADDRESS, listed=listed) for is_served in links)
+    nodes.connection(ConnectionEvent(CHAIN, ADDRESS, "connected" if all(links) else "dialling"))
+
+
+def listed(chain_id):
+    return ListedNode(chain_id, ADDRESS, "")
+
+
 def has_node(lone):
     return lone.replica.chains[CHAIN].guard.verifier.trust.has_node
 
@@ -51,17 +70,21 @@ def has_node(lone):
     ],
 )
 def test_losing_the_last_node_interrupts_the_guard_whatever_the_peers_report(lone, served, is_lost):
-    log, identity = lone.log, Identity.from_seed(bytes(32))
-    faults = Faults(log, pytest.fail)
-    shared = SharedLinks(identity, faults, lambda _address: (CHAIN,))
-    services = NodeServices(identity, Journal(log, Metrics([CHAIN])), lone.ports.recent, log, faults, shared)
-    nodes = ChainNodes(CHAIN, lone.replica.key_rotation, services)
-    nodes.use([lone.replica.chains[CHAIN]])
+    nodes = chain_nodes(lone)
     for links in served:
-        nodes.links = tuple(SimpleNamespace(is_served=is_served, listed=lambda _: LISTED) for is_served in links)
-        nodes.connection(ConnectionEvent(CHAIN, ADDRESS, "connected" if all(links) else "dialling"))
+        connect(nodes, links)
     lone.clock.advance(0.001)
     assert (has_node(lone), len(lone.of_kind(NodeInfo))) == (not is_lost, is_lost)
+
+
+@pytest.mark.parametrize(("stays_connected", "voting"), [(True, {ADDRESS}), (False, set())])
+def test_votes_from_before_a_reconnection_do_not_show_that_a_node_is_voting(lone, stays_connected, voting):
+    nodes, recent = chain_nodes(lone), lone.ports.recent
+    connect(nodes, [True])
+    recent.record_request(SignEvent(CHAIN, "precommit", 10, 0, 3, b"", ADDRESS, "signed"))
+    connect(nodes, [stays_connected])
+    connect(nodes, [True])
+    assert recent.requests.voting_nodes(CHAIN) == voting
 
 
 def test_guard_is_interrupted_when_the_last_peer_loses_its_node(lone):
