@@ -590,7 +590,19 @@ class Declined(OwnMessage, frozen=True):
     reason: Text
 
 
-Message = OwnMessage | Accept | Answered | Peek | Peeked | Forward | Forwarded | Cosign | CosignRawBytes | Cosigned
+Message = (
+    OwnMessage
+    | Accept
+    | Answered
+    | Peek
+    | Peeked
+    | Forward
+    | ForwardFromNode
+    | Forwarded
+    | Cosign
+    | CosignRawBytes
+    | Cosigned
+)
 
 # -------------------------------------------------------------------------------------------- guard and signer messages
 
