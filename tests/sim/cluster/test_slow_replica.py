@@ -1,6 +1,7 @@
 """One slow replica behind the relay costs at most three seconds' worth of blocks, and leadership does not flap."""
 
 import re
+from statistics import mode
 
 import pytest
 
@@ -144,7 +145,12 @@ def test_leadership_returns_to_the_node_only_after_the_hold_down(tmp_path):
     cluster.process(first).chain.key.durations.extend([0.005] * 20)  # As if many probes had been prompt since.
     assert not cluster.run(HOLD_DOWN_SECONDS - 2, until=lambda: cluster.leader == first)
     assert not node.missed(15)
-    assert cluster.leader == node.dispatcher.order[0]
+    # A follower wins a hedged request now and then, so one sample does not show which replica the relay prefers.
+    preferred = []
+    for _ in range(9):
+        assert not node.missed(1)
+        preferred.append(node.dispatcher.order[0])
+    assert cluster.leader == mode(preferred)
 
 
 @pytest.mark.parametrize("size", [3, 5])
