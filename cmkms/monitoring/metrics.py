@@ -23,7 +23,7 @@ from prometheus_client import (
 )
 from prometheus_client.registry import Collector
 
-from cmkms.common.reports import SignEvent, SignKind, SignResult
+from cmkms.common.reports import OTHER_NODE, SignEvent, SignKind, SignResult
 from cmkms.core.votes.names import ChainId
 from cmkms.monitoring.chain_status import ChainStatus
 from cmkms.monitoring.events import ConnectionEvent, ForwardResult, RawBytesEvent
@@ -35,7 +35,7 @@ from cmkms.monitoring.times import unix
 from cmkms.monitoring.verdict import verdicts
 from cmkms.problems.host import DiskFull, DiskUnwritable
 
-DOUBLE_SIGN_REASONS: Final = ("conflict", "regression", "sealed", "held", "proposal", "other_node")
+DOUBLE_SIGN_REASONS: Final = ("conflict", "regression", "sealed", "held", "proposal", OTHER_NODE)
 """Reasons for refusing a conflicting or older vote. The last two are routine for a validator with several nodes."""
 
 _Family = TypeVar("_Family", Counter, Histogram)

@@ -6,7 +6,7 @@ from collections.abc import Mapping
 from enum import StrEnum
 from typing import Final, NamedTuple
 
-from cmkms.common.reports import Stage
+from cmkms.common.reports import OTHER_NODE, Stage
 from cmkms.monitoring.timeline import STALL_SECONDS, CompletedRequest, Evidence, describe_stages
 from cmkms.monitoring.times import short_duration
 
@@ -48,7 +48,7 @@ class Cause(NamedTuple):
     may_be_shared: bool = False
 
 
-_CONFLICTS: Final = ("conflict", "regression", "split", "held", "other_node")
+_CONFLICTS: Final = ("conflict", "regression", "split", "held", OTHER_NODE)
 CAUSES: Final[Mapping[MissCause, Cause]] = {
     MissCause.NODE_SILENT: Cause("the node never asked for the vote"),
     MissCause.NODE_LATE: Cause("the node asked for the vote too late", may_be_shared=True),
