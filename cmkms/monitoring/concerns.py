@@ -23,7 +23,7 @@ from cmkms.problems.guards import KeyTaken, SentriesSilent
 from cmkms.problems.host import DiskSlow, NoiseIdentityMissing, ReplicaPaused, RestartNeeded
 from cmkms.problems.inclusion import ChainHalted, ChainUnseen, MissesShared, ProposalsLost, VotesSlow
 from cmkms.problems.manual import remedy_for
-from cmkms.problems.network import ReplicasTooFar
+from cmkms.problems.network import RelayRejects, ReplicasTooFar
 from cmkms.problems.signing import NotListed, QuorumAwaitsBlock, Removed, TurnedAway
 
 _DOCTOR: Final = Remedy(("cmkms", "doctor"))
@@ -199,6 +199,8 @@ def _with_sentries(chain: ChainStatus, concern: Concern) -> Concern:
 def _no_node(chain: ChainStatus) -> Concern:
     if chain.foreign_nodes:
         return Concern(Code.OTHER_CHAIN, chain.foreign_nodes)
+    if rejection := chain.warnings.get(RelayRejects.code):
+        return Concern(RelayRejects.code, (rejection,))
     reasons = merge_subjects((_without_hints(link.detail), link.address) for link in chain.connections if link.detail)
     code = "no-relay" if any(node.is_relay for node in chain.nodes) else Code.NO_NODE
     # A host that refuses the connection is up, and starting its node is quicker than replacing it.
@@ -224,7 +226,10 @@ def _degrading(status: NodeStatus, chain: ChainStatus) -> Iterator[Concern]:
     is_voting = chain.is_ready and not (chain.missing or chain.operator_task or chain.has_stalled)
     if chain.notice and not chain.jail and (is_voting or (chain.on_chain and chain.on_chain.is_outside)):
         yield Concern(chain.code, ((is_voting and chain.diagnosis) or chain.notice,))
-    if chain.is_ready and (lacking := _replicas(status, chain.participants)):
+    # A relay's rejection, which is among the warnings, explains why this replica reaches no node.
+    explained = status.id if RelayRejects.code in chain.warnings else None
+    members = [member for member in chain.participants if member.trouble or member.replica != explained]
+    if chain.is_ready and (lacking := _replicas(status, members)):
         yield lacking
     if chain.is_ready and chain.key_notice and not any(member.key == chain.key_notice for member in chain.participants):
         yield Concern("key-unavailable", (chain.key_notice,))

@@ -34,6 +34,8 @@ from cmkms.monitoring.status import NodeStatus
 from cmkms.monitoring.times import unix
 from cmkms.monitoring.verdict import verdicts
 from cmkms.problems.host import DiskFull, DiskUnwritable
+from cmkms.problems.network import RelayRejects
+from cmkms.problems.signing import ReachesNoNode
 
 DOUBLE_SIGN_REASONS: Final = ("conflict", "regression", "sealed", "held", "proposal", OTHER_NODE)
 """Reasons for refusing a conflicting or older vote. The last two are routine for a validator with several nodes."""
@@ -270,7 +272,6 @@ def _outcome_gauges(chain: ChainStatus, labels: dict[str, str]) -> Iterator[tupl
     if chain.inclusion is not None:
         yield "cmkms_inclusion", labels | {"state": chain.inclusion.state}, 1
         yield "cmkms_signing_overdue", labels, chain.inclusion.is_overdue
-    yield from (("cmkms_warning", labels | {"code": code}, 1) for code in chain.warnings)
     yield from (("cmkms_vote_stage_seconds", labels | {"stage": one}, spent) for one, spent in chain.timeline.items())
     for node in chain.nodes:
         if any(link.address == node.address for link in chain.connections):
@@ -280,6 +281,14 @@ def _outcome_gauges(chain: ChainStatus, labels: dict[str, str]) -> Iterator[tupl
         yield "cmkms_vote_held", labels | {"cause": chain.held}, 1
     for endpoint in chain.rpc:
         yield "cmkms_rpc_up", labels | {"endpoint": endpoint.name}, endpoint.is_up
+
+
+def _warning_codes(status: NodeStatus, chain: ChainStatus) -> Iterator[str]:
+    yield from chain.warnings
+    # One replica without a node leaves the fault tolerance unchanged, so no other metric would show it.
+    reaches_no_node = any(member.node for member in chain.participants if member.replica == status.id)
+    if reaches_no_node and RelayRejects.code not in chain.warnings:
+        yield ReachesNoNode.code
 
 
 def _gauges(status: NodeStatus) -> Iterator[tuple[str, dict[str, str], float | None]]:
@@ -304,6 +313,7 @@ def _gauges(status: NodeStatus) -> Iterator[tuple[str, dict[str, str], float | N
         yield "cmkms_last_signed_step", labels, last.step if last else 0
         yield "cmkms_heights_missed", labels, chain.heights_missed
         yield from _outcome_gauges(chain, labels)
+        yield from (("cmkms_warning", labels | {"code": code}, 1) for code in _warning_codes(status, chain))
         yield "cmkms_heights_voted_nil", labels, chain.nil_heights
         for name, value in _on_chain_gauges(chain.on_chain) if chain.on_chain else ():
             yield name, labels, value

@@ -32,7 +32,15 @@ from cmkms.privval.errors import HandshakeError, RequestKind, WrongNodeError
 from cmkms.privval.messages import PingRequest, Request, encode_error_response, encode_ping_response
 from cmkms.privval.noise import NoiseConnection, peer_id
 from cmkms.privval.secret_connection import SecretConnection
-from cmkms.privval.session import Event, HandshakeDone, RequestUndecodable, SendBytes, ValidatorSession
+from cmkms.privval.session import (
+    Event,
+    HandshakeDone,
+    NotListedByRelay,
+    RequestUndecodable,
+    SendBytes,
+    ValidatorSession,
+)
+from cmkms.problems.network import RelayRejects
 from cmkms.signing.answers import RejectedBecause
 
 HANDSHAKE_SECONDS: Final = 5.0
@@ -101,6 +109,11 @@ class Connector(Struct, frozen=True):
     """The identity used for `noise://` connections, or None if there are none."""
     fatal: Callable[[BaseException], None]
     """Receives unexpected errors. A relay always exits, whereas a replica exits only if the error affects safety."""
+
+    @property
+    def relay_entry(self) -> str:
+        """The entry in a relay's `replica` setting that admits this identity."""
+        return Identity.from_seed(self.identity_seed).public_key.hex()
 
     def connect(self, address: ValidatorAddress) -> NodeConnection:
         raise NotImplementedError
@@ -253,6 +266,9 @@ class NodeConnection(asyncio.Protocol):
                 self._timing.responded(time.monotonic())
             case HandshakeDone(remote_id=remote_id):
                 self._check_remote_id(remote_id)
+            case NotListedByRelay():
+                rejection = RelayRejects(self._caller.relay_entry)
+                self._end(ConnectionProblem(ConnectionProblemKind.NOT_LISTED, str(rejection)))
             case PingRequest(chain_state=state) if state and state != self._last_chain_state:
                 # Handle this immediately, because the pending vote may be waiting for it.
                 self._last_chain_state = state

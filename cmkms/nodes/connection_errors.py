@@ -30,6 +30,7 @@ class ConnectionProblemKind(Enum):
     RESET = "reset"
     HANDSHAKE_TIMEOUT = "handshake_timeout"
     WRONG_ID = "wrong_id"
+    NOT_LISTED = "not_listed"
     PROTOCOL = "protocol"
     SILENT = "silent"
     NOT_READING = "not_reading"

@@ -22,9 +22,10 @@ from cmkms.monitoring.chain_status import ConnectionStatus
 from cmkms.monitoring.events import ConnectionEvent
 from cmkms.monitoring.times import rfc3339
 from cmkms.nodes.connection import Connector, Moment, NodeConnection
-from cmkms.nodes.connection_errors import ConnectionProblem, from_os_error
+from cmkms.nodes.connection_errors import ConnectionProblem, ConnectionProblemKind, from_os_error
 from cmkms.nodes.stale_socket import remove_if_stale, watch_for_exit
 from cmkms.problems import text_of
+from cmkms.problems.network import RelayRejects
 
 REDIAL_SECONDS: Final = (0.1, 0.4)
 """The range of the random redial delay, so that replicas that lose a node do not all reconnect at once."""
@@ -121,6 +122,13 @@ class NodeLink:
     def remote_id(self) -> str:
         """The ID from the latest handshake, or empty if there has been none."""
         return (self.connection.remote_id if self.connection else "") or self._last_remote_id
+
+    @property
+    def rejection(self) -> RelayRejects | None:
+        """The relay's reason for rejecting this replica, if any. It stands while the next attempt is under way."""
+        if self._trouble is None or self._trouble.kind is not ConnectionProblemKind.NOT_LISTED:
+            return None
+        return None if self.connection and _is_usable(self.connection) else RelayRejects(self.caller.relay_entry)
 
     def is_served_at(self, address: ValidatorAddress) -> bool:
         """Return True if the open connection is the one that dialing `address` would give."""

@@ -98,6 +98,11 @@ class ConnectionContext(Connector, frozen=True):
     """The chains that this replica currently serves at the node's address."""
     listed: Callable[[], Collection[ChainId]]
     """Returns the chains that are configured for that address."""
+    replica_id: str
+
+    @property
+    def relay_entry(self) -> str:
+        return f"{self.replica_id}#{super().relay_entry}"
 
     def connect(self, address: ValidatorAddress) -> NodeConnection:
         return SignerEndpoint(address, self)

@@ -73,6 +73,12 @@ _FROM_RELAY = 1003
 """The public key request field that carries `height`, `unvoted` and `validator`."""
 _RELAY_QUORUM = 1004
 """The ping field that carries `PingRequest.quorum` as two big-endian bytes."""
+NOT_LISTED_MESSAGE = chunk_field(1006, b"not listed")
+"""The only message that a relay sends to a replica that it does not list.
+
+Its field number is even, unlike a request's. An earlier release therefore closes the connection, whereas it would take
+any request, even an unknown one, as evidence that it is serving the node.
+"""
 MAX_CHAIN_STATE_BYTES = 1024
 """Upper bound on the encoded chain state, which is a few numbers and a chain ID."""
 _REPLICA_ID = re.compile(rb"[A-Za-z0-9._-]{1,32}")

@@ -12,7 +12,7 @@ from msgspec import Struct
 from cmkms.core.errors import PeerError
 from cmkms.privval.errors import FramingError, UndecodableRequestError
 from cmkms.privval.framing import MAX_REQUEST_BYTES, MessageReader, delimit
-from cmkms.privval.messages import Request, decode_request
+from cmkms.privval.messages import NOT_LISTED_MESSAGE, Request, decode_request
 from cmkms.privval.noise import NoiseConnection
 from cmkms.privval.secret_connection import SecretConnection, SessionKeys
 
@@ -39,13 +39,17 @@ class RequestUndecodable(Struct, frozen=True):
     reason: str
 
 
+class NotListedByRelay(Struct, frozen=True):
+    """The peer is a relay that does not know our identity, and is closing the connection."""
+
+
 class SessionState(Struct, frozen=True):
     """A session between two messages. `keys` is None if it is not encrypted."""
 
     keys: SessionKeys | None
 
 
-Event = SendBytes | HandshakeDone | Request | RequestUndecodable
+Event = SendBytes | HandshakeDone | NotListedByRelay | Request | RequestUndecodable
 """An event from `receive`. Every request, even an invalid one, must be answered through `reply`."""
 
 
@@ -119,7 +123,9 @@ class ValidatorSession:
         return plaintext
 
 
-def _decode(message: bytes) -> Request | RequestUndecodable:
+def _decode(message: bytes) -> Event:
+    if message == NOT_LISTED_MESSAGE:
+        return NotListedByRelay()
     try:
         return decode_request(message)
     except UndecodableRequestError as error:

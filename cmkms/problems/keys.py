@@ -166,7 +166,7 @@ class RelayListsFormerMembers(Problem, frozen=True):
     message = (
         "the relay at {address} needs {needed} replicas to accept a rotated key because it still lists former members"
     )
-    advice = "List only {members} in its `replica` setting, and restart it"
+    advice = "List only {members} in its `replica` setting"
 
     address: str
     needed: int

@@ -107,3 +107,11 @@ class ReplicasTooFar(Problem, frozen=True):
 
     seconds: float
     limit: float
+
+
+class RelayRejects(Problem, frozen=True):
+    code = "relay-unknown-replica"
+    message = 'the relay rejects this replica, because its `replica` setting does not list "{entry}"'
+    advice = "Add that entry to the relay's config.toml, in place of any other with the same ID"
+
+    entry: str

@@ -45,7 +45,7 @@ class Relay:
             self.noise_id = at_noise[1]
 
     def admit(self, homes):
-        """Replace the list of replicas. It takes effect in the next relay process."""
+        """Replace the list of replicas, which a running relay reloads within seconds."""
         run_cmkms("relay", "--save", "--home", str(self.home), *_replica_options(homes))
 
     @property

@@ -40,7 +40,7 @@ def relay(
         return
     config = load_relay_config(flags, os.environ)
     if not save:
-        raise typer.Exit(run_relay(config))
+        raise typer.Exit(run_relay(config, lambda: load_relay_config(flags, os.environ)))
     identity = relay_identity(config.identity_file)
     if flags.node or flags.listen or is_missing(config.home.config_file):
         for warning in _warnings(config):

@@ -30,6 +30,7 @@ from msgspec.structs import replace
 
 from cmkms.common.timer import Handle, Timer
 from cmkms.core.errors import PeerError
+from cmkms.core.guard.roster_id import majority
 from cmkms.nodes.node_progress import NodeProgress
 from cmkms.nodes.relay.answers import ReplicaRefusal, ValidatorKey, encode_refusal, read_answer, read_pub_key
 from cmkms.nodes.relay.node_key import KeyReports, NodeKey
@@ -149,8 +150,7 @@ class Dispatcher:
         refresh_chain_state: Callable[[], None],
     ) -> None:
         """Create a dispatcher. `replicas` is the number of configured replicas, whether or not they are connected."""
-        self._majority = replicas // 2 + 1
-        self._node_key = NodeKey(key, self._majority)
+        self._node_key = NodeKey(key, majority(replicas))
         self._progress = NodeProgress()
         self._clock = clock
         self._timer = timer
@@ -256,6 +256,10 @@ class Dispatcher:
             self._call.respond = None
 
     # ----------------------------------------------------------------------------------------------------- the replicas
+
+    def resize(self, replicas: int) -> None:
+        """Change the number of configured replicas."""
+        self._node_key.majority = majority(replicas)
 
     def connected(self, connection: ReplicaConnection, owed: int = 0) -> None:
         """Register a replica's new connection, closing any earlier one.
@@ -369,7 +373,7 @@ class Dispatcher:
     def _refused(self, call: _Call, connection: ReplicaConnection, refusal: ReplicaRefusal) -> None:
         call.refusals[connection.name] = refusal
         self._observer.refused(connection.name, refusal)
-        if len(call.refusals) >= self._majority:
+        if len(call.refusals) >= self._node_key.majority:
             self._refuse(call)
             return
         if len(call.refusals) == 1:
@@ -409,7 +413,7 @@ class Dispatcher:
     def _ping(self, connection: ReplicaConnection) -> None:
         if connection in self._connections:
             self._connections[connection].append(_PendingAnswer(None, self._clock()))
-            connection.send(encode_request(PingRequest(self.order[0], self._chain_state, self._majority)))
+            connection.send(encode_request(PingRequest(self.order[0], self._chain_state, self._node_key.majority)))
 
     def _is_stuck(self, connection: ReplicaConnection) -> bool:
         oldest = next(iter(self._connections.get(connection, ())), None)

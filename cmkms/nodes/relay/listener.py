@@ -9,6 +9,7 @@ from __future__ import annotations
 
 import asyncio
 import socket
+import struct
 from collections.abc import Callable, Mapping
 from typing import Final, cast
 
@@ -19,6 +20,7 @@ from cmkms.nodes.relay.dispatch import Dispatcher
 from cmkms.nodes.relay.handover import ConnectionState, OpenConnection, export
 from cmkms.nodes.relay.reporting import RelayMonitor
 from cmkms.privval.framing import MAX_REQUEST_BYTES, MessageReader, delimit
+from cmkms.privval.messages import NOT_LISTED_MESSAGE
 from cmkms.privval.secret_connection import SecretConnection
 from cmkms.privval.session import SessionState
 
@@ -31,6 +33,8 @@ A real replica authenticates in about a millisecond and reconnects within half a
 """
 UNREAD_BYTES: Final = 4 * MAX_REQUEST_BYTES
 """The amount of unread data at which a replica is disconnected. A single vote extension may be 1 MiB."""
+_NO_LINGER: Final = struct.pack("ii", 0, 0)
+"""The default for `SO_LINGER`, with which a socket sends its remaining data and closes with a FIN."""
 
 
 class ReplicaListener:
@@ -46,7 +50,7 @@ class ReplicaListener:
     ) -> None:
         """Create the listener. `replicas` maps each public identity key to a replica name."""
         self.identity_seed: Final = identity_seed
-        self.replicas: Final = replicas
+        self.replicas = replicas
         self.dispatcher: Final = dispatcher
         self.monitor: Final = monitor
         self.fatal: Final = fatal
@@ -86,6 +90,18 @@ class ReplicaListener:
             self._server = None
         for connection in tuple(self._unknown):
             connection.hang_up("the node has disconnected")
+
+    def use_replicas(self, replicas: Mapping[bytes, str]) -> None:
+        """Switch to another list. A replica stays connected if its key is still listed, under whatever name."""
+        connections = {key: self.by_name.pop(name) for key, name in self.replicas.items() if name in self.by_name}
+        self.replicas = replicas
+        for key, connection in connections.items():
+            if key in replicas:
+                connection.name = replicas[key]
+                self.by_name[connection.name] = connection
+            else:
+                connection.hang_up("it was removed from the relay's `replica` setting")
+                self.dispatcher.disconnected(connection)
 
     def accepted(self, connection: ReplicaProtocol) -> None:
         if len(self._unknown) >= MAX_UNKNOWN_CALLERS:
@@ -155,7 +171,7 @@ class ReplicaProtocol(asyncio.Protocol):
     def hang_up(self, why: str) -> None:
         if self._transport is not None and not self._transport.is_closing():
             self._transport.abort()
-            self._listener.monitor.hung_up(self.name or str(self._transport.get_extra_info("peername", ("?",))[0]), why)
+            self._listener.monitor.hung_up(self.name or _host_of(self._transport), why)
 
     # ---------------------------------------------------------------------------------------------- called by the relay
 
@@ -200,8 +216,23 @@ class ReplicaProtocol(asyncio.Protocol):
         if self.name:
             self._listener.authenticated(self, owed)
         else:
-            self.hang_up(f"its fingerprint is not in the relay's `replica` setting: {public_key.hex()}")
+            self._reject(public_key)
+
+    def _reject(self, public_key: bytes) -> None:
+        """Tell an unlisted caller why it is being disconnected."""
+        if self._transport is None or self._transport.is_closing():
+            return
+        # The usual reset would discard the message if it had to be retransmitted, or if a proxy still held it.
+        self._transport.get_extra_info("socket").setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, _NO_LINGER)
+        self.send(NOT_LISTED_MESSAGE)
+        self._transport.close()
+        why = f"its fingerprint is not in the relay's `replica` setting: {public_key.hex()}"
+        self._listener.monitor.hung_up(_host_of(self._transport), why)
 
     def _cancel_timeout(self) -> None:
         if self._timeout is not None:
             self._timeout.cancel()
+
+
+def _host_of(transport: asyncio.Transport) -> str:
+    return str(transport.get_extra_info("peername", ("?",))[0])

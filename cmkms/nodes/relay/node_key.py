@@ -26,12 +26,13 @@ class NodeKey:
     Attributes:
         latest: The key that the node was last known to use, or else the configured one.
         address: The address of that key, or empty until the node is known to have used one.
+        majority: How many replicas make a majority of those that the relay lists.
     """
 
     def __init__(self, configured: ValidatorKey, majority: int) -> None:
         self.latest = configured
         self.address = b""
-        self._majority = majority
+        self.majority = majority
         self._known = {configured.address: configured}
         self._is_current = False
 
@@ -68,7 +69,7 @@ class NodeKey:
         else:
             # Waiting for absent replicas at every height would stop a lagging node from catching up.
             is_evident = key.address == self.address and ((self._is_current and is_voting) or reporters >= {*connected})
-        if is_accepted := is_evident or len(reporters) >= self._majority:
+        if is_accepted := is_evident or len(reporters) >= self.majority:
             self.use(key)
         return is_accepted
 

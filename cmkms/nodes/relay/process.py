@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import signal
+from collections.abc import Callable
 from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING, Final
@@ -24,6 +25,7 @@ from cmkms.monitoring.unhandled import begin_job, end_jobs, log_unraisable, loop
 from cmkms.nodes.relay.config import RelayConfig
 from cmkms.nodes.relay.handover import Succession
 from cmkms.nodes.relay.relay import RETRY_SECONDS, Relay
+from cmkms.nodes.relay.reload import keep_reloading
 from cmkms.nodes.relay.reporting import RelayMonitor
 
 if TYPE_CHECKING:
@@ -41,7 +43,7 @@ def relay_identity(path: Path) -> Identity:
     return create_identity(path)
 
 
-def run_relay(config: RelayConfig) -> int:
+def run_relay(config: RelayConfig, read_config: Callable[[], RelayConfig]) -> int:
     """Run until SIGTERM, SIGINT, SIGHUP or SIGUSR1, and return the exit status: 0 after a signal, or 1 after a bug.
 
     If a second relay has been started with the same settings, it then takes over the connections.
@@ -52,10 +54,10 @@ def run_relay(config: RelayConfig) -> int:
     log_unraisable(log)
     identity = relay_identity(config.identity_file)
     with asyncio.Runner(loop_factory=uvloop.new_event_loop) as runner:
-        return runner.run(_serve(config, identity, log))
+        return runner.run(_serve(config, read_config, identity, log))
 
 
-async def _serve(config: RelayConfig, identity: Identity, log: Log) -> int:
+async def _serve(config: RelayConfig, read_config: Callable[[], RelayConfig], identity: Identity, log: Log) -> int:
     loop, stop, bugs = asyncio.get_running_loop(), asyncio.Event(), list[BaseException]()
 
     def fatal(error: BaseException) -> None:
@@ -69,6 +71,7 @@ async def _serve(config: RelayConfig, identity: Identity, log: Log) -> int:
     relay = Relay(config, identity, Succession(config, identity.node_id), log, fatal)
     relaying = begin_job(relay.run(), fatal)
     http = begin_job(_serve_http(config.http_addr, relay.monitor, log), fatal)
+    reloading = begin_job(keep_reloading(relay, config, read_config, log), fatal)
     log.info("cmkms relay is up", version=__version__, id=identity.node_id)
     notify("READY=1")
     start_watchdog(loop.call_later)
@@ -76,7 +79,7 @@ async def _serve(config: RelayConfig, identity: Identity, log: Log) -> int:
     notify("STOPPING=1")
     if not bugs:
         await relay.hand_over()
-    await end_jobs((relaying, http))
+    await end_jobs((relaying, http, reloading))
     log.info("stopped")
     return 1 if bugs else 0
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 import socket
 import time
-from collections.abc import Callable
+from collections.abc import Callable, Mapping
 from contextlib import suppress
 from functools import partial
 from typing import Final, TypeVar
@@ -90,6 +90,12 @@ class Relay:
             self._listener.disconnect_all("the relay is shutting down")
             self._listener.close()
             self._succession.close()
+
+    def use_replicas(self, replicas: Mapping[bytes, str]) -> None:
+        """Accept exactly these replicas from now on. `replicas` maps each public identity key to a name."""
+        self.monitor.use_replicas(replicas.values())
+        self._dispatcher.resize(len(replicas))
+        self._listener.use_replicas(replicas)
 
     async def _take_over(self) -> None:
         if self._succession.is_waiting:

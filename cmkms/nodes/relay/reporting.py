@@ -30,14 +30,16 @@ class RelayMonitor:
     def __init__(self, log: Log, node: str, replicas: Iterable[str], order: Callable[[], list[str]]) -> None:
         self._log = log
         self._node = node
-        self._replicas = sorted(replicas)
+        self._replicas: list[str] = []
         self._order = order
         self.node_state = "dialling"
         self._detail = ""
         self._first = ""
         self.trouble = ""
         """The reason replicas cannot connect to this host, or empty if there is none."""
-        self._repeats = {name: RepeatFilter() for name in ("node", "callers", "refusals", *self._replicas)}
+        self.config_error: str | None = None
+        """Why `config.toml` could not be reloaded, if it could not."""
+        self._repeats = {name: RepeatFilter() for name in ("node", "callers", "refusals")}
         self._registry = registry = new_registry()
         self._requests = Counter(
             "cmkms_relay_requests", "Requests from the node, by result.", ["result"], registry=registry
@@ -60,7 +62,13 @@ class RelayMonitor:
         self._node_connected = Gauge("cmkms_relay_node_connected", "1 if the node is connected.", registry=registry)
         for result in ("signed", "refused"):
             self._requests.labels(result)
+        self.use_replicas(replicas)
+
+    def use_replicas(self, replicas: Iterable[str]) -> None:
+        self._replicas = sorted(replicas)
+        self._connected.clear()  # A removed replica must not be reported as disconnected.
         for replica in self._replicas:
+            self._repeats.setdefault(replica, RepeatFilter())
             self._answers.labels(replica)
             self._refusals.labels(replica)
 
@@ -127,7 +135,7 @@ class RelayMonitor:
         replicas = [{"id": name, "connected": name in order, "answers": order[:1] == [name]} for name in self._replicas]
         node = {"address": self._node, "state": self.node_state, "detail": self._detail}
         body = {"version": __version__, "can_answer": not self.problems(), "node": node, "replicas": replicas}
-        return json.dumps(body)
+        return json.dumps(body if self.config_error is None else body | {"config_error": self.config_error})
 
     def expose(self) -> bytes:
         """Return the body of `GET /metrics`."""

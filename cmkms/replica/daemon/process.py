@@ -162,7 +162,7 @@ class _Daemon:
         self._history = history = History(config.home.history_file)
         metrics, load_errors = Metrics(config.chain_ids), LoadErrors(log)
         recent = RecentActivity(config.id, config.chain_ids, history.request, boottime)
-        links = SharedLinks(keys.identity, faults, live.chains_at)
+        links = SharedLinks(live.started.id, keys.identity, faults, live.chains_at)
         services = NodeServices(keys.identity, Journal(Log(), metrics), recent, log, faults, links)
         nodes, key_home = NodeConnections(config, history), KeyKeeper(live, load_errors, log, history, faults)
         self._schedule = Schedule()

@@ -55,8 +55,13 @@ class SharedLinks:
     """The links to all of a replica's nodes. `chains_at` returns the chains that list an address, in order."""
 
     def __init__(
-        self, identity: Identity, faults: Faults, chains_at: Callable[[ValidatorAddress], Sequence[ChainId]]
+        self,
+        replica_id: str,
+        identity: Identity,
+        faults: Faults,
+        chains_at: Callable[[ValidatorAddress], Sequence[ChainId]],
     ) -> None:
+        self._replica_id = replica_id
         self._identity = identity
         self._faults = faults
         self._chains_at = chains_at
@@ -96,4 +101,6 @@ class SharedLinks:
         listed = partial(self._chains_at, address)
         first = next(users.by_chain[chain] for chain in (*listed(), *users.by_chain) if chain in users.by_chain)
         report = self._faults.reporter(first.chain_id)
-        return ConnectionContext(first.chain_id, users, self._identity.seed, first.noise, report, users.keys, listed)
+        return ConnectionContext(
+            first.chain_id, users, self._identity.seed, first.noise, report, users.keys, listed, self._replica_id
+        )

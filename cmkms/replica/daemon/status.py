@@ -31,6 +31,7 @@ from cmkms.replica.daemon.on_chain_stats import validator_report
 from cmkms.replica.ports import Ports
 from cmkms.replica.rotation.validator_keys import ValidatorKeys
 from cmkms.replica.status.chain import ChainStatuses, rpc_statuses
+from cmkms.replica.status.nodes import with_relay_rejections
 from cmkms.replica.status.peers import own_stall, peer_statuses
 from cmkms.replica.status.rotation import key_statuses, missing_key, rotation_note
 from cmkms.replica.status.standby import on_standby, running_instead, siblings_of
@@ -174,6 +175,7 @@ class StatusReporter:
             rotation=rotation_note(rotation, keys, self._replica.chains.values()),
             keys=key_statuses(keys),
         )
+        status = with_relay_rejections(status, nodes.links)
         if running := running_instead(
             chain, siblings_of(chain, self._config.current, rotation), self._ports.recent.requests
         ):

@@ -52,7 +52,9 @@ def diagnose_cluster(status: NodeStatus) -> Iterator[Finding]:
             yield Finding(verdict.tone, "signing", f"{chain.chain_id}: {verdict.explanation}", verdict.code)
         yield from (Finding("doubt", "signing", f"{chain.chain_id}: {other}") for other in verdict.others)
         for member in chain.participants if chain.is_ready or chain.code == Code.TOO_FEW else ():
-            if (why := member.trouble or member.node) and not member.is_offline:
+            # The advice for a replica without a node is to run doctor there. Here, its connections follow instead.
+            no_node = member.diagnosis if member.replica == status.id else member.node
+            if (why := member.trouble or no_node) and not member.is_offline:
                 yield Finding("bad", "signing", f"{member.replica}: {why}")
         if chain.lock_notice:
             yield Finding("doubt", "nodes", f"{chain.chain_id}: {chain.lock_notice}", LockNotKept.code)

@@ -5,11 +5,15 @@ from __future__ import annotations
 from collections.abc import Container, Iterable, Iterator, Mapping, Sequence
 from typing import Final
 
+from msgspec.structs import replace
+
 from cmkms.common.reports import LinkReport, NodeSeen
-from cmkms.monitoring.chain_status import ValidatorNode
+from cmkms.monitoring.chain_status import ChainStatus, ValidatorNode
 from cmkms.monitoring.timeline import CompletedRequest
+from cmkms.nodes.reconnect import NodeLink
 from cmkms.problems import Problem
 from cmkms.problems.inclusion import NodeUnidentified, PowerTooHigh, PowerUnknown, SpareNodeDown, SpareNodeIdle
+from cmkms.problems.network import RelayRejects
 
 _RESTART_SECONDS: Final = 30
 """How long one of several nodes may be down or idle without a warning, which leaves time to restart it."""
@@ -86,6 +90,14 @@ def lock_problem(nodes: Sequence[ValidatorNode], *, is_key_needed: bool | None) 
         return PowerTooHigh()
     direct = [node.address for node in nodes if node.served_by and not (node.id or node.is_relay)]
     return NodeUnidentified(direct[0]) if direct else None
+
+
+def with_relay_rejections(status: ChainStatus, links: Iterable[NodeLink]) -> ChainStatus:
+    """Add a warning if any relay rejects this replica."""
+    rejections = [f"{link.address}: {why.diagnosis}" for link in links if (why := link.rejection)]
+    if not rejections:
+        return status
+    return replace(status, warnings={RelayRejects.code: "; ".join(rejections), **status.warnings})
 
 
 def without_lost_races(requests: Sequence[CompletedRequest], seen: _Seen) -> Sequence[CompletedRequest]:

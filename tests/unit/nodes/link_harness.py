@@ -49,7 +49,9 @@ class LinkHarness(SignerHarness):
             self, KEY, self.signer, raw_bytes, self.on_chain_state, lambda: KeyStanding(KEY.address)
         )
         keys = self.keys or ChainKeys(self.log, signing)
-        return ConnectionContext(CHAIN, self, IDENTITY_SEED, None, self.bugs.append, {CHAIN: keys}, lambda: self.listed)
+        return ConnectionContext(
+            CHAIN, self, IDENTITY_SEED, None, self.bugs.append, {CHAIN: keys}, lambda: self.listed, "kms-0"
+        )
 
     @asynccontextmanager
     async def dialling(self, *addresses):

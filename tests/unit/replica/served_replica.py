@@ -49,7 +49,7 @@ class ServedReplica(IsolatedReplica):
         self._faults = faults = Faults(self.log, self._bugs.append)
         self._live = live = LiveConfig(config, lambda: config)
         identity, log, ports = Identity.from_seed(bytes(32)), self.log, self.ports
-        self.links = links = SharedLinks(identity, faults, live.chains_at)
+        self.links = links = SharedLinks(live.started.id, identity, faults, live.chains_at)
         services = NodeServices(identity, Journal(log, Metrics([CHAIN])), ports.recent, log, faults, links)
         assembly = Assembly(self.replica, None)
         self._served = ServedChains(live, assembly, ports, ports.nodes, LoadErrors(log), services, None)

@@ -40,7 +40,7 @@ def report(lone, peer, state):
 def chain_nodes(lone):
     log, identity = lone.log, Identity.from_seed(bytes(32))
     faults = Faults(log, pytest.fail)
-    shared = SharedLinks(identity, faults, lambda _address: (CHAIN,))
+    shared = SharedLinks("a", identity, faults, lambda _address: (CHAIN,))
     services = NodeServices(identity, Journal(log, Metrics([CHAIN])), lone.ports.recent, log, faults, shared)
     nodes = ChainNodes(CHAIN, lone.replica.key_rotation, services)
     nodes.use([lone.replica.chains[CHAIN]])

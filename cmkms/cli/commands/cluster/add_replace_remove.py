@@ -16,10 +16,11 @@ import typer
 from msgspec.structs import replace
 
 from cmkms.cli.commands.cluster.approval import approve
+from cmkms.cli.commands.cluster.relay_step import has_relay, print_relay_step
 from cmkms.cli.home_setup import command_for_home
 from cmkms.cli.open_chains import require_active, require_open
 from cmkms.cli.options import HomeDir, Timeout, Yes, argument, parse_given
-from cmkms.cli.replica_client import ReplicaClient, ask_status
+from cmkms.cli.replica_client import ReplicaClient
 from cmkms.cli.terminal import confirm, printable
 from cmkms.cli.waiting import STEP_SECONDS, Deadline, NotYetError
 from cmkms.config.model import Peer
@@ -70,6 +71,7 @@ def add(
     joining = [peer.id for peer in new.values() if not _is_member(peer, cluster)]
     if joining:
         require_active(home, {*map(chain_of, cluster.members)}, distrusted=joining)
+    is_relayed = has_relay(home)
     confirm("Continue?", yes=yes)
     _save_peers(replica, cluster, new, (), deadline)
     if _was_removed(cluster):
@@ -77,8 +79,10 @@ def add(
     if joining:
         for chain in chains:
             _show_key(chain, joining, deadline)
-    request = PlanChange(members=[f"+{name}" for name in new], identities={one: new[one].identity.hex() for one in new})
-    approve(chains, lambda _: request, deadline)
+    identities = {name: peer.identity.hex() for name, peer in new.items()}
+    approve(chains, lambda _: PlanChange(members=[f"+{name}" for name in new], identities=identities), deadline)
+    if is_relayed:
+        print_relay_step(_fingerprints(cluster) | identities)
 
 
 def _show_key(replica: ReplicaClient, new: Collection[str], deadline: Deadline) -> None:
@@ -137,6 +141,10 @@ def renew_guard(
         deadline.wait_for(partial(_require_new_guard, key, key_id, name), "Run this command again")
     affected = [chain for chain in chains if chain.chain in {*map(chain_of, lost)}]
     approve(affected, lambda key: PlanChange(members=[f"+{name}"]) if key.id in lost else None, deadline)
+    # The relay knows a replica by its identity, which is new only if the whole home was lost.
+    members = deadline.wait_for(partial(keys[0].call, GetMachines())).members.get(next(iter(lost)), {})
+    if members.items() - _fingerprints(cluster).items() and has_relay(home):
+        print_relay_step(members)
 
 
 def _would_rejoin(key: ReplicaClient, name: str) -> bool:
@@ -192,13 +200,13 @@ def remove(
     require_active(home, {*map(chain_of, cluster.members)}, distrusted=removed)
     for chain, members in {chain_of(key): members for key, members in reversed(cluster.members.items())}.items():
         typer.echo(f"{chain:<12} remaining members: {', '.join(name for name in members if name not in removed)}")
-    has_relay = any(link.relay for chain in ask_status(home).chains for link in chain.connections)
+    is_relayed = has_relay(home)
     confirm("Continue?", yes=yes)
     approve(chains, lambda _: PlanChange(members=[f"!{name}" for name in removed]), deadline)
     _save_peers(replica, _with_current_keys(replica.call(GetMachines()), _current_keys(chains)), {}, removed, deadline)
     typer.echo(f"Now stop {', '.join(sorted(removed))} and delete the key from each removed host.")
-    if has_relay:
-        typer.echo("Then delete each removed replica from the relay's `replica` setting and restart the relay.")
+    if is_relayed:
+        print_relay_step({name: pin for name, pin in _fingerprints(cluster).items() if name not in removed})
 
 
 def _parse_line(text: str) -> Peer:
@@ -266,6 +274,10 @@ def _with_current_keys(cluster: MachinesReply, keys: Sequence[ServedKey]) -> Mac
         members={key.id: cluster.members[key.id] for key in keys if key.id in cluster.members},
         guard_problems={key.id: cluster.guard_problems[key.id] for key in keys if key.id in cluster.guard_problems},
     )
+
+
+def _fingerprints(cluster: MachinesReply) -> dict[str, str]:
+    return {name: identity for members in cluster.members.values() for name, identity in members.items()}
 
 
 def _members_are(cluster: MachinesReply) -> str:

@@ -11,6 +11,7 @@ import typer
 from msgspec.structs import replace
 
 from cmkms.cli.commands.cluster.approval import approve
+from cmkms.cli.commands.cluster.relay_step import has_relay, print_relay_step
 from cmkms.cli.commands.cluster.split_key import split_keys
 from cmkms.cli.open_chains import open_chain
 from cmkms.cli.options import ChainAgain, HomeDir, OnlyChain, Timeout, Yes, flag
@@ -75,8 +76,11 @@ def change(
     show_plan(plan)
     if plan_only:
         return
+    is_relayed = has_relay(home)
     confirm("Continue?", yes=yes)
     approve([ReplicaClient(home, in_use.id)], request, deadline, confirmed=plan)
+    if is_relayed and plan.identities:
+        print_relay_step(plan.identities)
 
 
 def reset_watermark(

@@ -1,0 +1,48 @@
+"""Watch the relay's `config.toml`, so that a membership change needs no restart.
+
+Only `replica` is reloaded. An invalid file leaves the previous list in effect.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Callable
+from typing import Final
+
+from msgspec.structs import replace
+
+from cmkms.config.files import file_version
+from cmkms.core.errors import CmkmsError
+from cmkms.monitoring.logs import Log
+from cmkms.nodes.relay.config import RelayConfig
+from cmkms.nodes.relay.relay import Relay
+
+POLL_SECONDS: Final = 1.0
+
+
+async def keep_reloading(relay: Relay, started: RelayConfig, read: Callable[[], RelayConfig], log: Log) -> None:
+    """Apply each change to the list of replicas. `read` loads the configuration, and may raise `CmkmsError`."""
+    replicas = started.replicas
+    applied: object = None
+    while True:
+        await asyncio.sleep(POLL_SECONDS)
+        version = await asyncio.to_thread(file_version, started.home.config_file)
+        # Keep retrying after an error, because repairing the file's permissions does not change its version.
+        if version == applied and relay.monitor.config_error is None:
+            continue
+        try:
+            config = await asyncio.to_thread(read)
+        except CmkmsError as error:
+            if relay.monitor.config_error != str(error):
+                what = "config.toml is invalid; the previous settings remain in effect"
+                log.error(what, reason=str(error))  # noqa: TRY400 - a traceback would not help an operator
+            relay.monitor.config_error = str(error)
+            continue
+        applied = version
+        relay.monitor.config_error = None
+        if config.replicas != replicas:
+            replicas = config.replicas
+            relay.use_replicas(replicas)
+            log.info("reloaded the list of replicas", replicas=", ".join(sorted(replicas.values())))
+        if replace(config, replicas=started.replicas, values=started.values) != started:
+            log.warning("config.toml has changes that require a restart of the relay")
