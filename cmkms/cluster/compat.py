@@ -36,6 +36,11 @@ def serves_unknown_nodes(peer: PeerReports) -> bool:
     return peer.node_info is None and peer.status is not None and peer.status.nodes > 0
 
 
+def has_reported(peer: PeerReports) -> bool:
+    """Return True once a peer has sent its first reports. Any release with proof reports also sends `NodeInfo`."""
+    return peer.status is not None and (peer.node_info is not None or peer.proof_report is None)
+
+
 def exchanges_keys(peer: PeerReports) -> bool:
     """Return True if a peer supports key tables for key rotation, which it announces right after connecting."""
     return bool(peer.key_tables)

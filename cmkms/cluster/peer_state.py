@@ -65,6 +65,8 @@ class OtherReplica(Struct):
     """For each key, the ID of the local guard file that the peer claims to have seen roll back."""
     proof_report: ProofReport | None = None
     """Its latest `ProofReport`, which older releases do not send."""
+    starting_guards: frozenset[KeyId] = frozenset()
+    """The keys in its latest `StartingGuards`."""
     signing_time: SigningTime | None = None
     """Its latest `SigningTime`, which older releases do not send."""
 

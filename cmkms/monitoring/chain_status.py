@@ -267,6 +267,8 @@ class ChainStatus(ChainHealth, frozen=True):
     """None unless a guard may have lost votes or is skipping a height."""
     lock_notice: str = ""
     """Why the validator should not keep running several nodes. Empty if it may, or has only one."""
+    restart_risks: tuple[str, ...] | None = None
+    """Why restarting a replica could stop or delay signing. None if an earlier release reports the status."""
 
     @property
     def operator_task(self) -> str:

@@ -312,7 +312,7 @@ def _is_explained(obstacle: Problem | None, stall: Stage) -> bool:
 def evaluate_chain(view: ChainView) -> ChainHealth:
     """Evaluate a chain, and render the result for the status."""
     health = evaluate(view)
-    spare = _spare(health.participants, view.needed, view.shared, tuple(sorted(view.hears.items())))
+    spare = fault_tolerance(health.participants, view.needed, view.shared, tuple(sorted(view.hears.items())))
     verdict = ChainHealth(
         can_sign=health.obstacle is None,
         waiting_for=text_of(health.obstacle),
@@ -360,7 +360,7 @@ def _rendered(member: Participant) -> ReplicaHealth:
 
 
 @lru_cache(maxsize=32)
-def _spare(
+def fault_tolerance(
     participants: tuple[Participant, ...], needed: int, shared: bool, hears: tuple[tuple[str, frozenset[str]], ...]
 ) -> int:
     """Return how many replicas can fail, in any combination, without stopping signing."""

@@ -15,7 +15,7 @@ from cmkms.config.ids import chain_named
 from cmkms.core.errors import OperatorError
 from cmkms.core.votes.names import ChainId
 from cmkms.monitoring.chain_status import ChainStatus, ConnectionStatus
-from cmkms.monitoring.summaries import group_by_text, name_some
+from cmkms.monitoring.summaries import group_by_text
 from cmkms.problems import Remedy
 
 Tone = Literal["good", "doubt", "bad"]
@@ -209,25 +209,6 @@ class NodeStatus(Struct, frozen=True):
             return "good", "served by another replica"
         why = "not served by any replica; it is using another signer or is unresponsive"
         return "bad" if node.address == chain.elsewhere else "doubt", why
-
-    def missing(self) -> list[str]:
-        """Describe the replicas that are disconnected or not ready for a chain, and any tasks for the operator."""
-        offline = [f"{peer.id}: {peer.absence}" for peer in self.peers if not peer.connected]
-        unarmed: list[str] = []
-        for replica in filter(lambda replica: replica.connected, self.replicas):
-            states: dict[str, str] = {chain.chain_id: "unknown" for chain in self.chains}
-            states |= {guard.chain_id: guard.state for guard in replica.guards}
-            unarmed += [
-                f"{replica.id}: guard for {name_some(chains)}: {describe_guard(state)}"
-                for state, chains in group_by_text((state, chain_id) for chain_id, state in states.items()).items()
-                if state != "armed"
-            ]
-        starting = [chain.chain_id for chain in self.chains if chain.awaits_block]
-        if starting:
-            unarmed.append(
-                f"{self.id}: guard for {name_some(starting)} is waiting for the first block since it started"
-            )
-        return offline + unarmed + [task for tasks in self.guard_tasks().values() for task in tasks]
 
     def has_lost_node(self, chain: ChainStatus) -> bool:
         """Return True if a chain has no node, and has signed before or its node is on another chain."""

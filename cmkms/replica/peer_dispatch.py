@@ -38,6 +38,7 @@ from cmkms.cluster.peers.messages import (
     Shares,
     SignedSequence,
     SigningTime,
+    StartingGuards,
     Status,
     TimingReport,
     UnsignedHeight,
@@ -68,7 +69,7 @@ _MEMBERS_ONLY: Final = (
 )
 """Messages that obtain a signature, move a guard or elect a leader. Keys and shares have stricter checks."""
 _Activity = NodeList | TimingReport | DelayReport | Report | VitalsReport
-_Report = _Activity | NodeInfo | PeerList | ProofReport | RelayedStatus | DisableGuard
+_Report = _Activity | NodeInfo | PeerList | ProofReport | StartingGuards | RelayedStatus | DisableGuard
 
 
 class PeerDispatcher:
@@ -109,6 +110,7 @@ class PeerDispatcher:
         self._send(member, WatermarkUpdate())
         self._send(member, PeerList(replica.info.members))
         self._send(member, replica.broadcast.proof_report)
+        self._send(member, replica.broadcast.starting_guards)
         self._send(member, replica.broadcast.node_list)
         self._send(member, replica.meter.high)
         if slow_write := self._recent.writes.stall_seconds(self._others.me):  # The next write may end this connection.
@@ -176,6 +178,8 @@ class PeerDispatcher:
                 other.listed = {line.id: line.identity for line in members}
             case ProofReport():
                 other.proof_report = message
+            case StartingGuards(key_ids=key_ids):
+                other.starting_guards = frozenset(key_ids)
             case _ if isinstance(message, _Activity):
                 self._record_activity(other.member, message)
             case RelayedStatus():

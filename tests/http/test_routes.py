@@ -84,6 +84,7 @@ async def test_status_describes_replica_and_chains(served):
         "warnings": {},
         "proof": None,
         "lock_notice": "",
+        "restart_risks": None,
         "served": None,
         "remedy": None,
         "next": {"height": 0, "round": 0, "step": 0},

@@ -443,6 +443,12 @@ class ProofReport(OwnMessage, frozen=True):
     guards: Annotated[tuple[UnverifiedGuard, ...], Many("H", MAX_GUARDS, UNVERIFIED)]
 
 
+class StartingGuards(OwnMessage, frozen=True):
+    """The sender's guards that have just been opened and have yet to be verified. Optional, and for health checks."""
+
+    key_ids: Annotated[tuple[KeyId, ...], Many("H", MAX_GUARDS, CHAIN_ID)] = ()
+
+
 class Echo(OwnMessage, frozen=True):
     """A request to measure the round-trip time, or the response to one. Optional."""
 
@@ -851,6 +857,7 @@ MESSAGES: Final = OneOf[Message](
             node_id=NODE_ID,
             request=Rest(MAX_FORWARDED_BYTES),
         ),
+        172: Record(StartingGuards),
     },
     optional_from=FIRST_OPTIONAL,
 )

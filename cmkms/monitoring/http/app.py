@@ -23,6 +23,7 @@ from cmkms.monitoring.history import History
 from cmkms.monitoring.http.page import Page
 from cmkms.monitoring.metrics import Metrics
 from cmkms.monitoring.recent_activity import RecentActivity
+from cmkms.monitoring.restart import restart_obstacles
 from cmkms.monitoring.status import NodeStatus, status_json
 from cmkms.monitoring.verdict import obstacles
 
@@ -54,7 +55,7 @@ def create_app(
         # A readiness probe for load balancers and, with `?all`, for rolling restarts. Never use it to trigger a
         # restart.
         status = status_of(request)
-        reasons = obstacles(status) + (status.missing() if "all" in request.query_params else [])
+        reasons = restart_obstacles(status) if "all" in request.query_params else obstacles(status)
         return PlainTextResponse("\n".join(reasons) or "ok", 503 if reasons else 200)
 
     return serve_pages(

@@ -85,6 +85,9 @@ _CONFIRMING: Final = Refused(
 _REFUSE_AFTER: Final = {OnOutage.HOLD: None, OnOutage.REFUSE: REFUSE_AFTER_SECONDS}
 _CHANGING: Final = "a membership change is in progress"
 
+FIRST_BLOCK_SECONDS: Final = 20.0
+"""How long a rolling restart waits for a restarted guard's first vote, in case the chain is halted."""
+
 
 class ChainContext(Struct, frozen=True, kw_only=True):
     """State and collaborators shared by all of a replica's chains.
@@ -409,6 +412,13 @@ class Chain:
     def is_served(self) -> bool:
         """Whether any replica is connected to one of this chain's nodes."""
         return self._is_served_here or bool(self.guards.others.serving(self.chain_id))
+
+    @property
+    def is_guard_starting(self) -> bool:
+        """Whether the guard was just opened, and would have to wait for a sentry before accepting a vote."""
+        if self.filters.is_verified or not self.config.rpc or self.guard.phase is not GuardPhase.ARMED:
+            return False
+        return self._context.ports.environment.clock() < self.opened_at + FIRST_BLOCK_SECONDS
 
     @property
     def _is_served_here(self) -> bool:

@@ -82,7 +82,20 @@ class Availability:
     @property
     def participants(self) -> tuple[Participant, ...]:
         """The state of each replica, including anything that keeps it from signing."""
-        roster, reported = self._guards.roster, self._unanswered()
+        return self._participants(self._unanswered())
+
+    @property
+    def shown(self) -> tuple[Participant, ...]:
+        """Like `participants`, but for display: it uses relayed reports, and flags the guards that await proof."""
+        return self._for_display(self.participants)
+
+    @property
+    def self_reported(self) -> tuple[Participant, ...]:
+        """Like `shown`, but without the latest refusals, which only the leader knows and only another vote clears."""
+        return self._for_display(self._participants({}))
+
+    def _participants(self, reported: Mapping[str, str]) -> tuple[Participant, ...]:
+        roster = self._guards.roster
         ids = self._others.members if roster is None else [member.id for member in roster.members]
         return tuple(
             Participant(
@@ -95,9 +108,7 @@ class Availability:
             for member_id in ids
         )
 
-    @property
-    def shown(self) -> tuple[Participant, ...]:
-        """Like `participants`, but for display: it uses relayed reports, and flags the guards that await proof."""
+    def _for_display(self, participants: tuple[Participant, ...]) -> tuple[Participant, ...]:
         unproven = {
             member: GuardAwaitsProof(guard.claim.skipped)
             for member, guard in self._guards.all.items()
@@ -105,7 +116,7 @@ class Availability:
         }
         return tuple(
             replace(member, guard=unproven[member.replica]) if member.replica in unproven else self._as_relayed(member)
-            for member in self.participants
+            for member in participants
         )
 
     def log_change_of(self, other: OtherReplica) -> None:

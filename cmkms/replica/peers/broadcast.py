@@ -15,6 +15,7 @@ from cmkms.cluster.peers.messages import (
     FailingKey,
     NodeList,
     ProofReport,
+    StartingGuards,
     Status,
     WatermarkUpdate,
 )
@@ -58,8 +59,9 @@ class StatusBroadcast:
         """The progress that the peers have already received."""
         self._last_broadcast: Status | None = None
         self.proof_report = ProofReport(ports.environment.booted_at, ())
+        self.starting_guards = StartingGuards()
         self.node_list = NodeList()
-        """The report and the list that the connected peers have received."""
+        """The report and the lists that the connected peers have received."""
         self.nodes = 0
         """The number of node connections in use at the last count."""
         self.changes = 0
@@ -92,6 +94,7 @@ class StatusBroadcast:
             self.count_nodes()
             self.send_node_info()
         self._announcing = False
+        self._send_starting_guards()  # First, or the status would make a reopened guard look ready.
         self._broadcast(self._refreshed_status(), None)
         self._send_proof_report()
 
@@ -112,6 +115,13 @@ class StatusBroadcast:
             self.proof_report = ProofReport(self._environment.booted_at, guards)
             for member in self._others.names:
                 self._send(member, self.proof_report)
+
+    def _send_starting_guards(self) -> None:
+        key_ids = tuple(key_id for key_id, chain in self._chains.items() if chain.is_guard_starting)
+        if key_ids != self.starting_guards.key_ids:
+            self.starting_guards = StartingGuards(key_ids)
+            for member in self._others.names:
+                self._send(member, self.starting_guards)
 
     def repeat_activations(self) -> None:
         """Include the progress of every activation in the next broadcast, even if it has not changed."""
@@ -142,6 +152,7 @@ class StatusBroadcast:
         """Broadcast whatever has changed since the last broadcast, unless an announcement is about to do so."""
         if self._announcing:
             return
+        self._send_starting_guards()
         self._send_proof_report()
         before, status = self._last_broadcast, self._current_status()
         if status != before or not self._activations.issuperset(self._current_activations()):

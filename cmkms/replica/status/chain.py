@@ -32,9 +32,8 @@ from cmkms.replica.status.nodes import lock_problem, node_statuses, spare_node_p
 from cmkms.replica.status.patterns import is_shared, persistent_refusal, typical_timeline
 from cmkms.replica.status.peers import explain_absence
 from cmkms.replica.status.proof import operator_task, proof_evidence
+from cmkms.replica.status.restart import restart_risks
 
-_FIRST_BLOCK_SECONDS: Final = 20.0
-"""How long `cmkms cluster wait --all` waits for the first block after startup, in case the chain is halted."""
 _SHOWN_RUNS: Final = 5
 _OVERDUE_BLOCKS, _OVERDUE_SECONDS = 7, 35.0
 """How long signing may pause. This leaves Prometheus time to page within ten blocks or a minute."""
@@ -134,7 +133,8 @@ class ChainStatuses:
             nil_heights=blocks.nil_heights,
             on_chain=on_chain,
             rpc_problems=tuple(map(str, chain.rpc_problems)),
-            awaits_block=self._awaits_block(chain),
+            awaits_block=chain.is_guard_starting and chain.is_served,
+            restart_risks=restart_risks(chain, nodes, is_served=chain.is_served),
             key_notice=text_of(chain.key_notice),
             key_silent_since="" if chain.key_silent_since is None else rfc3339(chain.key_silent_since),
             roster=None if chain.roster is None else roster_status(chain.roster, chain.roster_change.proofs[-1:]),
@@ -181,11 +181,6 @@ class ChainStatuses:
             yield ProposalsLost(len(lost), max(lost))
         if health.missing is None and (shared := blocks.missing(self._clock())):
             yield MissesShared(shared.extent(None))
-
-    def _awaits_block(self, chain: Chain) -> bool:
-        """Return True if the guard was just opened, and would have to wait for a sentry before accepting a vote."""
-        is_new = self._clock() < chain.opened_at + _FIRST_BLOCK_SECONDS and chain.guard.phase is GuardPhase.ARMED
-        return is_new and bool(chain.config.rpc) and not chain.filters.is_verified and chain.is_served
 
 
 def rpc_statuses(chain: Chain) -> tuple[RpcStatus, ...]:

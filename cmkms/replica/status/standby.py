@@ -13,6 +13,7 @@ from cmkms.monitoring.recent_requests import RecentRequests
 from cmkms.problems.inclusion import ForkHasOtherKey
 from cmkms.replica.chain.chain import Chain
 from cmkms.replica.rotation.rotation import KeyRotation
+from cmkms.replica.status.restart import restart_risks
 
 
 def siblings_of(chain: Chain, config: NodeConfig, rotation: KeyRotation) -> list[Chain]:
@@ -59,6 +60,7 @@ def on_standby(status: ChainStatus, chain: Chain, running: Chain) -> ChainStatus
         rpc=(),
         rpc_problems=(),
         awaits_block=False,
+        restart_risks=restart_risks(chain, (), is_served=False),
         inclusion=Inclusion("standby", f"on standby, because its node is running {running.chain_id}"),
         warnings={} if problem is None else {problem.code: str(problem)},
     )

@@ -52,6 +52,7 @@ from cmkms.keys.file import load_key_file
 from cmkms.keys.guard_files import state_at
 from cmkms.keys.state_file import MAX_STATE_FILE_BYTES, parse_state
 from cmkms.keys.types import ED25519, WholeKey, signed_by
+from cmkms.monitoring.restart import restart_obstacles
 from cmkms.monitoring.status import NodeStatus
 from cmkms.monitoring.verdict import obstacles, one_line_each, verdicts
 from cmkms.replica.control.requests import (
@@ -238,7 +239,7 @@ def wait(
     chain: MaybeChain = None,
     seconds: Timeout = 60,
     every: Annotated[
-        bool, flag("--all", "Also wait until every replica is connected and ready, and a node is connected.")
+        bool, flag("--all", "Also wait until any one replica can be restarted, and a node is connected.")
     ] = False,
     skip_inactive: Annotated[
         bool, flag("--skip-inactive", "Do not wait for chains that have not been activated on any replica.")
@@ -259,8 +260,8 @@ def wait(
             if not status.chains:
                 return status
         unserved = ((one, verdict) for one, verdict in verdicts(status) if one.is_ready and status.has_lost_node(one))
-        more = status.missing() + one_line_each(unserved) if every else []
-        if reasons := obstacles(status) + _newer_states(home, status) + more:
+        found = restart_obstacles(status) + one_line_each(unserved) if every else obstacles(status)
+        if reasons := found + _newer_states(home, status):
             raise NotYetError("; ".join(reasons))
         return status
 

@@ -40,6 +40,7 @@ from cmkms.cluster.peers.messages import (
     Report,
     SignedSequence,
     SigningTime,
+    StartingGuards,
     Status,
     TimingReport,
     UnsignedHeight,
@@ -175,6 +176,7 @@ MESSAGES = (
     NodeList((ListedNode(CHAIN, "tcp://n:1", "ab" * 20),)),
     ForwardFromNode(7, CHAIN, "node-0", 2, 5000, b"request", "ab" * 20),
     Forwarded(7, CHAIN, Rejected(RejectedBecause.OTHER_NODE, "why")),
+    StartingGuards((CHAIN,)),
 )
 
 
