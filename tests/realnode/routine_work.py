@@ -68,7 +68,6 @@ class Validator:
                 self._discard("node-3")
         for relay in self._relays:
             relay.admit(self._homes)
-        self.relay_handover(turn)
         self._wait_for_all(other)
 
     def rolling_restart(self, _turn, *, reboots=False):

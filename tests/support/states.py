@@ -252,6 +252,7 @@ _LOST = guards.GuardLost(
     CHAIN, HOME / f"priv/born/{CHAIN}.json", HOME / f"data/{CHAIN}/guard", guards.RenewGuardHint(HOME, "kms-0")
 )
 _LOOPBACK = host.Unreachable("kms-0", network.ListensOnLoopback("kms-0:9430", "kms-0", 9430, "127.0.1.1"))
+_REJECTED = network.RelayRejects(f"kms-0#{'5e' * 32}")
 _SLOW_DISK = host.DiskSlow("kms-0", 3.0)
 _UNPROVEN = guards.GuardAwaitsProof(HEIGHT + 1)
 _CONFLICT = "cmkms already signed a different block there"
@@ -283,6 +284,10 @@ STATES = {
         "A replica without a share": lambda c: c.view(shared=True).part("kms-2", key=guards.NoShare()),
         "A replica without its key store": lambda c: c.part("kms-2", key=Verbatim(STORE_DOWN)),
         "A replica that cannot reach the node": lambda c: c.part("kms-2", node=signing.ReachesNoNode("kms-2")),
+        "A replica that the relay does not list": lambda c: c.part("kms-0", node=signing.ReachesNoNode("kms-0")).chain(
+            warnings={_REJECTED.code: f"{RELAY}: {_REJECTED.diagnosis}"},
+            connections=(ConnectionStatus(RELAY, "dialling", "", str(_REJECTED), reason="not_listed"),),
+        ),
         "A broken link between two replicas": lambda c: c.peer(
             "kms-2", connected=False, reported_by="kms-1", detail="no response", round_trip_seconds=None
         ),

@@ -416,7 +416,7 @@ class Chain:
     @property
     def is_guard_starting(self) -> bool:
         """Whether the guard was just opened, and would have to wait for a sentry before accepting a vote."""
-        if self.filters.is_verified or not self.config.rpc or self.guard.phase is not GuardPhase.ARMED:
+        if self.filters.is_verified or not self.rpc.names or self.guard.phase is not GuardPhase.ARMED:
             return False
         return self._context.ports.environment.clock() < self.opened_at + FIRST_BLOCK_SECONDS
 

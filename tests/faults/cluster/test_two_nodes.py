@@ -206,6 +206,23 @@ async def test_node_that_has_reconnected_is_no_spare_until_it_votes_again(site):
 
 
 @pytest.mark.slow
+async def test_restart_is_unsafe_while_only_one_replica_reaches_a_node_that_votes(site):
+    def answers():
+        return {response.status_code for response in site.get("/readyz?all")}
+
+    await asyncio.to_thread(site.create)
+    await site.start()
+    site.relays[1].kill_9()
+    site.relays[1].start()
+    await site.shows(": served, not voting")
+    await eventually(lambda: answers() == {200}, site.cluster.logs, READY)
+    site.relays[0].admit({"node-0": site.cluster.homes["node-0"]})
+    await eventually(lambda: answers() == {503}, site.cluster.logs)
+    await signed(site.nodes[1], precommit(HEIGHT))
+    await eventually(lambda: answers() == {200}, site.cluster.logs)
+
+
+@pytest.mark.slow
 async def test_lock_outlasts_its_node_until_the_operator_removes_that_node(site):
     await asyncio.to_thread(site.create)
     await site.start()

@@ -51,6 +51,27 @@ def test_all_waits_for_first_block_after_a_guard_restart(operator, served):
     assert "is waiting for the first block since it started" in wait(operator, served, "--all", "--timeout", "0.5").err
 
 
+@pytest.mark.parametrize(
+    ("fields", "code"),
+    [
+        ({"restart_risks": ("a risk",)}, 1),
+        ({"restart_risks": (), "spare": 0}, 0),
+        ({"spare": 0}, 1),
+        ({"spare": 0, "needed": 3}, 0),
+        ({"spare": None}, 0),
+    ],
+    ids=["risk", "no risk", "earlier release, no spare", "earlier release, all needed", "first release"],
+)
+def test_all_waits_until_every_chain_can_spare_a_replica(operator, served, fields, code):
+    second = replace(CHAIN, chain_id="testnet-2", **fields)
+    [guard] = peer("b").guards
+    peers = tuple(peer(name, guards=(guard, replace(guard, chain_id="testnet-2"))) for name in "bc")
+    served.status = replace(STATUS, chains=(CHAIN, second), peers=peers)
+    assert wait(operator, served, "--all", "--timeout", "0").code == code
+    assert wait(operator, served, "testnet-1", "--all").code == 0
+    assert wait(operator, served).code == 0
+
+
 MISSING = [
     (peer("c", connected=False, detail="connection refused"), "c: not connected: connection refused"),
     (peer("c", connected=False), "c: not connected"),

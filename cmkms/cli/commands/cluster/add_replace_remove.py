@@ -79,10 +79,10 @@ def add(
     if joining:
         for chain in chains:
             _show_key(chain, joining, deadline)
-    identities = {name: peer.identity.hex() for name, peer in new.items()}
-    approve(chains, lambda _: PlanChange(members=[f"+{name}" for name in new], identities=identities), deadline)
+    request = PlanChange(members=[f"+{name}" for name in new], identities={one: new[one].identity.hex() for one in new})
+    approve(chains, lambda _: request, deadline)
     if is_relayed:
-        print_relay_step(_fingerprints(cluster) | identities)
+        print_relay_step({name: peer.pin for name, peer in new.items()})
 
 
 def _show_key(replica: ReplicaClient, new: Collection[str], deadline: Deadline) -> None:
@@ -142,9 +142,9 @@ def renew_guard(
     affected = [chain for chain in chains if chain.chain in {*map(chain_of, lost)}]
     approve(affected, lambda key: PlanChange(members=[f"+{name}"]) if key.id in lost else None, deadline)
     # The relay knows a replica by its identity, which is new only if the whole home was lost.
-    members = deadline.wait_for(partial(keys[0].call, GetMachines())).members.get(next(iter(lost)), {})
-    if members.items() - _fingerprints(cluster).items() and has_relay(home):
-        print_relay_step(members)
+    renewed = deadline.wait_for(partial(keys[0].call, GetMachines()))
+    if _identities_of(name, renewed) - _identities_of(name, cluster) and has_relay(home):
+        print_relay_step({name: None})
 
 
 def _would_rejoin(key: ReplicaClient, name: str) -> bool:
@@ -206,7 +206,7 @@ def remove(
     _save_peers(replica, _with_current_keys(replica.call(GetMachines()), _current_keys(chains)), {}, removed, deadline)
     typer.echo(f"Now stop {', '.join(sorted(removed))} and delete the key from each removed host.")
     if is_relayed:
-        print_relay_step({name: pin for name, pin in _fingerprints(cluster).items() if name not in removed})
+        print_relay_step({}, removed)
 
 
 def _parse_line(text: str) -> Peer:
@@ -274,10 +274,6 @@ def _with_current_keys(cluster: MachinesReply, keys: Sequence[ServedKey]) -> Mac
         members={key.id: cluster.members[key.id] for key in keys if key.id in cluster.members},
         guard_problems={key.id: cluster.guard_problems[key.id] for key in keys if key.id in cluster.guard_problems},
     )
-
-
-def _fingerprints(cluster: MachinesReply) -> dict[str, str]:
-    return {name: identity for members in cluster.members.values() for name, identity in members.items()}
 
 
 def _members_are(cluster: MachinesReply) -> str:

@@ -79,8 +79,8 @@ def change(
     is_relayed = has_relay(home)
     confirm("Continue?", yes=yes)
     approve([ReplicaClient(home, in_use.id)], request, deadline, confirmed=plan)
-    if is_relayed and plan.identities:
-        print_relay_step(plan.identities)
+    if is_relayed:
+        print_relay_step(dict.fromkeys(plan.new), plan.dropped)
 
 
 def reset_watermark(

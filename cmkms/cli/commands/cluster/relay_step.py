@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Collection, Mapping
 
 import typer
 
@@ -19,8 +19,13 @@ def has_relay(home: str | None) -> bool:
     return is_pinned or was_seen or any(link.relay for link in links)
 
 
-def print_relay_step(members: Mapping[str, str]) -> None:
-    """Print the relay's `replica` setting. `members` has each member's fingerprint."""
-    entries = ", ".join(f'"{name}#{fingerprint}"' for name, fingerprint in sorted(members.items()))
-    typer.echo("In each relay's config.toml, replace the `replica` setting with this line. The relay reloads it:")
-    typer.echo(f"  replica = [{entries}]")
+def print_relay_step(added: Mapping[str, str | None], removed: Collection[str] = ()) -> None:
+    """Print the edits to the relay's list, if any. `added` has each new replica's fingerprint, where it is known."""
+    if not added and not removed:
+        return
+    typer.echo("Update the `replica` setting in each relay's config.toml. The relay needs no restart.")
+    for name, fingerprint in sorted(added.items()):
+        entry = f'"{name}#{fingerprint}"' if fingerprint else f"the line that `cmkms identity show` prints on {name}"
+        typer.echo(f"  Add {entry}, in place of any other entry for {name}.")
+    for name in sorted(removed):
+        typer.echo(f"  Delete the entry for {name}.")
