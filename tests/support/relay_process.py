@@ -120,9 +120,9 @@ class Relay:
 
 
 @contextmanager
-def behind_relay(cluster, node, admitted):
+def behind_relay(cluster, node, admitted, program=CMKMS):
     """Start a stopped cluster behind a relay that lists the `admitted` members."""
-    relay = Relay(cluster.directory / "relay", node.address)
+    relay = Relay(cluster.directory / "relay", node.address, program=program)
     relay.initialise({member: cluster.homes[member] for member in admitted})
     for home in cluster.homes.values():
         config = home / "config.toml"

@@ -217,6 +217,8 @@ async def test_restart_is_unsafe_while_only_one_replica_reaches_a_node_that_vote
     await site.shows(": served, not voting")
     await eventually(lambda: answers() == {200}, site.cluster.logs, READY)
     site.relays[0].admit({"node-0": site.cluster.homes["node-0"]})
+    await eventually(lambda: all("relay rejects" in one.text for one in site.get("/status")[1:]), site.cluster.logs)
+    await signed(site.nodes[0], precommit(HEIGHT))
     await eventually(lambda: answers() == {503}, site.cluster.logs)
     await signed(site.nodes[1], precommit(HEIGHT))
     await eventually(lambda: answers() == {200}, site.cluster.logs)
