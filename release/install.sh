@@ -220,7 +220,7 @@ if [ "${1:-}" = --upgrade ]; then
     if running kms-server; then has_server=yes; else has_server=; fi
     if [ -z "$has_server" ] || running cmkms; then has_replica=yes; else has_replica=; fi
     [ -z "$has_replica" ] || all_well 10 ||
-        fail "not restarted: all replicas must be healthy first, because signing requires a majority"
+        fail "not restarted: all replicas must be healthy first, so that the others keep signing"
     [ -z "$has_server" ] || servers_well 10 ||
         fail "not restarted: all key servers must have a share first, because serving secrets requires a threshold"
     before=$(readlink "$program") || {

@@ -134,7 +134,7 @@ class ChainStatuses:
             on_chain=on_chain,
             rpc_problems=tuple(map(str, chain.rpc_problems)),
             awaits_block=chain.is_guard_starting and chain.is_served,
-            restart_risks=restart_risks(chain, nodes, is_served=chain.is_served),
+            restart_risks=restart_risks(chain, nodes),
             key_notice=text_of(chain.key_notice),
             key_silent_since="" if chain.key_silent_since is None else rfc3339(chain.key_silent_since),
             roster=None if chain.roster is None else roster_status(chain.roster, chain.roster_change.proofs[-1:]),

@@ -1,6 +1,6 @@
 """Determine what makes it unsafe to restart a replica, even though the cluster can sign.
 
-This is the verdict's fault tolerance, counted more strictly: the verdict overlooks a brief interruption so as not to
+This is the status's fault tolerance, counted more strictly: the status overlooks a brief interruption so as not to
 raise an alert, but a rolling restart would stop the next replica during exactly that interruption. Only facts that the
 replicas report to each other are used, so that all of them give the same answer.
 """
@@ -21,23 +21,26 @@ from cmkms.problems.signing import AtReplica, ReachesNoNode
 from cmkms.replica.chain.chain import Chain
 
 
-def restart_risks(chain: Chain, nodes: Sequence[ValidatorNode], *, is_served: bool) -> tuple[str, ...]:
-    """Return the reasons not to restart a replica now.
-
-    Unless a node is being served, no replica can reach one and no guard can be verified, so neither is required.
-    """
+def restart_risks(chain: Chain, nodes: Sequence[ValidatorNode], *, is_on_standby: bool = False) -> tuple[str, ...]:
+    """Return the reasons not to restart a replica now."""
     members = chain.availability.self_reported
     risks = [*_missing_reports(chain, members)]
-    if is_served:
+    # Until a node runs the chain, no replica can reach one and no guard can be verified, so neither is required.
+    if _has_running_node(chain) and not is_on_standby:
         risks += map(AwaitsFirstBlock, _starting(chain))
         members = tuple(_for_next_vote(chain, members, nodes))
 
-    # A cluster that always needs every member, such as a standalone replica, would wait forever for a spare.
+    # A cluster that always needs every member, such as a standalone replica, would never pass this test.
     needed = chain.availability.needed
     if len(members) > needed and not fault_tolerance(members, needed, chain.sharing is not None, hears=()):
         lacking = (AtReplica(one.replica, why) for one in members if (why := one.trouble or one.node))
         risks.append(NoReplicaToSpare(tuple(lacking)))
     return tuple(map(str, risks))
+
+
+def _has_running_node(chain: Chain) -> bool:
+    """Return True if a node is being served, or is listening and about to accept its next signer."""
+    return chain.is_served or any(node.state == "waits" for seen in chain.nodes.values() for node in seen)
 
 
 def _missing_reports(chain: Chain, members: Sequence[Participant]) -> Iterator[Problem]:

@@ -60,7 +60,7 @@ def on_standby(status: ChainStatus, chain: Chain, running: Chain) -> ChainStatus
         rpc=(),
         rpc_problems=(),
         awaits_block=False,
-        restart_risks=restart_risks(chain, (), is_served=False),
+        restart_risks=restart_risks(chain, (), is_on_standby=True),
         inclusion=Inclusion("standby", f"on standby, because its node is running {running.chain_id}"),
         warnings={} if problem is None else {problem.code: str(problem)},
     )

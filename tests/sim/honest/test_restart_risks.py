@@ -101,6 +101,14 @@ def test_nothing_that_takes_a_node_is_required_before_it_is_started(tmp_path, fi
     assert not risks(life, after=3)
 
 
+def test_node_that_is_between_two_signers_counts_as_running(tmp_path):
+    life = signing(tmp_path)
+    assert not risks(life, after=FIRST_BLOCK_SECONDS)
+    stop_node(life.cluster)  # The replicas stay in its backlog.
+    reboot(life, "node-0")
+    assert risks(life, after=3) == "the guard on node-0 is waiting for the first block since it started"
+
+
 @CLUSTERS
 def test_two_replicas_must_reach_the_node(tmp_path, firewalled, size, threshold):
     life = signing(tmp_path, size, threshold)

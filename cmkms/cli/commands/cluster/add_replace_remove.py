@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import time
 from collections.abc import Collection, Iterable, Mapping, Sequence
+from contextlib import suppress
 from functools import partial
 from shlex import quote
 from typing import Annotated, Final
@@ -82,7 +83,8 @@ def add(
     request = PlanChange(members=[f"+{name}" for name in new], identities={one: new[one].identity.hex() for one in new})
     approve(chains, lambda _: request, deadline)
     if is_relayed:
-        print_relay_step({name: peer.pin for name, peer in new.items()})
+        # If none was joining, an interrupted run has completed the change without printing this step.
+        print_relay_step({name: new[name].pin for name in joining or new})
 
 
 def _show_key(replica: ReplicaClient, new: Collection[str], deadline: Deadline) -> None:
@@ -142,9 +144,10 @@ def renew_guard(
     affected = [chain for chain in chains if chain.chain in {*map(chain_of, lost)}]
     approve(affected, lambda key: PlanChange(members=[f"+{name}"]) if key.id in lost else None, deadline)
     # The relay knows a replica by its identity, which is new only if the whole home was lost.
-    renewed = deadline.wait_for(partial(keys[0].call, GetMachines()))
-    if _identities_of(name, renewed) - _identities_of(name, cluster) and has_relay(home):
-        print_relay_step({name: None})
+    with suppress(UnavailableError):  # The renewal has succeeded, and the status reports a rejection too.
+        renewed = keys[0].call(GetMachines())
+        if _identities_of(name, renewed) - _identities_of(name, cluster) and has_relay(home):
+            print_relay_step({name: None})
 
 
 def _would_rejoin(key: ReplicaClient, name: str) -> bool:

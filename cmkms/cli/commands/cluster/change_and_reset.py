@@ -76,11 +76,11 @@ def change(
     show_plan(plan)
     if plan_only:
         return
-    is_relayed = has_relay(home)
+    is_relayed = has_relay(home, in_use.chain_id)
     confirm("Continue?", yes=yes)
     approve([ReplicaClient(home, in_use.id)], request, deadline, confirmed=plan)
     if is_relayed:
-        print_relay_step(dict.fromkeys(plan.new), plan.dropped)
+        print_relay_step(dict.fromkeys(plan.new), plan.dropped, in_use.chain_id)
 
 
 def reset_watermark(

@@ -239,7 +239,7 @@ def wait(
     chain: MaybeChain = None,
     seconds: Timeout = 60,
     every: Annotated[
-        bool, flag("--all", "Also wait until any one replica can be restarted, and a node is connected.")
+        bool, flag("--all", "Also wait until the next replica may be restarted, and a node is connected.")
     ] = False,
     skip_inactive: Annotated[
         bool, flag("--skip-inactive", "Do not wait for chains that have not been activated on any replica.")

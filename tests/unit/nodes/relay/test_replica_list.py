@@ -77,7 +77,7 @@ async def test_replacement_learns_its_entry_and_takes_the_place_of_the_old_repli
         assert connected(relays) == {"kms-0": True, "kms-1": True, "kms-2": False}
 
 
-async def test_relay_with_another_id_is_not_believed(relays):
+async def test_rejection_from_a_relay_with_another_id_is_ignored(relays):
     async with new_replica(relays, f"{'ab' * 20}@") as (harness, link):
         await harness.trouble(ConnectionProblemKind.WRONG_ID)
         assert link.rejection is None

@@ -13,6 +13,13 @@
   ansible.builtin.include_tasks: start.yaml
   when: _cmkms_is_unfinished
 
+# No replica may restart while it is the only one that a relay accepts.
+- name: Update the relays first, because one rejects a replica
+  ansible.builtin.include_tasks: update_relay.yaml
+  loop: "{{ _cmkms_nodes if _cmkms_updates_relays_first else [] }}"
+  loop_control:
+    loop_var: _cmkms_node
+
 - name: Upgrade one replica at a time
   ansible.builtin.include_tasks: upgrade.yaml
   loop: "{{ _cmkms_upgraded_replicas }}"
@@ -22,7 +29,7 @@
 # With `throttle`, Ansible would go on to the second relay after the first had failed.
 - name: Update one relay at a time
   ansible.builtin.include_tasks: update_relay.yaml
-  loop: "{{ _cmkms_nodes }}"
+  loop: "{{ [] if _cmkms_updates_relays_first else _cmkms_nodes }}"
   loop_control:
     loop_var: _cmkms_node
 

@@ -74,6 +74,10 @@ _cmkms_awaits_node: "{{ _cmkms_has_signed and _cmkms_node_changes.awaits_node }}
 # An upgrade needs a connected node, and could cost a block during a move.
 _cmkms_postpones_upgrade: "{{ _cmkms_has_signed and _cmkms_node_changes.postpones_upgrade }}"
 _cmkms_upgraded_replicas: "{{ _cmkms_outdated_replicas if _cmkms_outdated_replicas and not _cmkms_postpones_upgrade else [] }}"
+_cmkms_relay_lists: "{{ _cmkms_nodes | map('extract', hostvars, ['_cmkms_host', 'relay_pins']) | select | list }}"
+_cmkms_updates_relays_first: >-
+  {{ _cmkms_upgraded_replicas != []
+     and _cmkms_relay_lists | map('map', 'lower') | reject('superset', _cmkms_identities | map(attribute='pin') | list) | list != [] }}
 
 # Derived from the results of network.yaml and connect.yaml.
 _cmkms_listeners: "{{ dict(ansible_play_hosts | zip(ansible_play_hosts | map('extract', hostvars, '_cmkms_listener'))) }}"
