@@ -44,6 +44,8 @@ ENV PATH=/opt/cmkms/bin:/usr/local/bin:/usr/bin:/bin \
     CMKMS_HOME=/var/lib/cmkms \
     PYTHONDONTWRITEBYTECODE=1 \
     PYTHONUNBUFFERED=1
+# Unlike Docker and Podman, containerd leaves no sign that this is a container, where advice for systemd does not apply.
+ENV container=oci
 USER 65532:65532
 WORKDIR /var/lib/cmkms
 VOLUME ["/var/lib/cmkms"]

@@ -30,6 +30,9 @@ sys.dont_write_bytecode = False
 # By default a relay queries its node's RPC on the standard port, where an unrelated program may be listening.
 os.environ.setdefault("CMKMS_NODE_RPC", "none")
 
+# Expect the advice for a host, even if the tests run in a container.
+os.environ.update(container="")
+
 # A shell starts background jobs with SIGINT ignored, and children inherit that. Some tests send it.
 signal.signal(signal.SIGINT, signal.default_int_handler)
 

@@ -38,6 +38,7 @@ from cmkms.keys.file import load_key_file, write_key_file
 from cmkms.keys.identity import Identity, create_identity, load_identity, write_identity
 from cmkms.keys.types import KEY_TYPES, WholeKey
 from cmkms.monitoring.summaries import name_some
+from cmkms.problems.container import adapt_advice
 from cmkms.replica.home.key_lifecycle import stored_key_in_use
 from cmkms.replica.home.stored_members import stored_members
 from cmkms.signing.shares.epoch import Epoch, split_key
@@ -236,7 +237,7 @@ def _explain_unfinished(paths: list[Path]) -> Generator[None]:
 
 def command_for_home(quoted_home: str, command: str) -> str:
     is_service = quoted_home == SERVICE_HOME
-    return f"sudo -u cmkms cmkms {command}" if is_service else f"cmkms {command} --home {quoted_home}"
+    return adapt_advice(f"sudo -u cmkms cmkms {command}") if is_service else f"cmkms {command} --home {quoted_home}"
 
 
 def print_next(plan: HomeSet, before: Sequence[str], begin: Callable[[str], str]) -> None:

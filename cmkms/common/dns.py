@@ -3,6 +3,9 @@
 The system's resolver blocks, cannot be canceled, and takes 5 s for each DNS server that is down. Each name therefore
 has at most one lookup in progress, on a thread that nothing joins, and keeps its last known addresses when a lookup is
 slow or fails. Only a name's first lookup is awaited in full, so a caller with a deadline starts it after `Host.wait`.
+
+An outage says nothing about a name. A response that the name no longer exists does: its addresses may now belong to
+another host, as a stopped container's soon do. They then remain available only to callers that authenticate that host.
 """
 
 from __future__ import annotations
@@ -12,13 +15,16 @@ import logging
 import socket
 import threading
 import time
+from collections.abc import Callable, Container
 from concurrent.futures import Future, wait
-from functools import cache
+from math import inf
 from typing import Final, NamedTuple
 
 from cmkms.common.background import in_background
+from cmkms.common.nss import is_missing
 from cmkms.config.model import HostPort
-from cmkms.problems.network import DnsSlow
+from cmkms.problems import Problem
+from cmkms.problems.network import DnsFails, DnsSlow, NameGone
 
 LOOK_UP_SECONDS: Final = 1.0
 """The minimum interval between background lookups of a name. Failed dials are retried several times a second."""
@@ -26,7 +32,10 @@ PROMPT_SECONDS: Final = 0.1
 """How long a later lookup is awaited. A healthy DNS server responds sooner."""
 SLOW_SECONDS: Final = 1.0
 """How long a first lookup may take before it is reported."""
+IN_USE_SECONDS: Final = 60.0
+"""How long `Host.mark_in_use` lasts."""
 
+_HOSTS: Final[dict[str, Host]] = {}
 _LOG: Final = logging.getLogger("cmkms.dns")
 
 
@@ -51,12 +60,15 @@ class Host:
 
     Attributes:
         known: Its last known IP addresses, in the resolver's order of preference.
+        is_gone: Whether the latest response said that it has no address. An outage does not change this.
     """
 
     def __init__(self, name: str) -> None:
         self.name: Final = name
         self.is_numeric: Final = HostPort(name, 0).is_numeric
         self.known: tuple[str, ...] = (name,) if self.is_numeric else ()
+        self.is_gone = False
+        self._answered_at = self._used_at = -inf
         self._failure = ""
         """Why the last lookup failed, or empty if it did not."""
         self._lookup: _Lookup | None = None
@@ -67,6 +79,21 @@ class Host:
         """The problem that connections are waiting for a slow first lookup, if they are."""
         is_slow = self._is_new and self._lookup is not None and time.monotonic() >= self._lookup.began + SLOW_SECONDS
         return DnsSlow(self.name) if is_slow else None
+
+    @property
+    def problem(self) -> Problem | None:
+        """The problem that a name has stopped resolving. If it never did, its users report a `ResolveError`."""
+        if not (self.known and (failure := self._failure)):
+            return None
+        return NameGone(self.name) if self.is_gone else DnsFails(self.name, failure)
+
+    @property
+    def is_in_use(self) -> bool:
+        return time.monotonic() < self._used_at + IN_USE_SECONDS
+
+    def mark_in_use(self) -> None:
+        """Have `FailedLookups` include this name for a while, even if the settings do not list it."""
+        self._used_at = time.monotonic()
 
     def refresh(self, max_age: float = 0.0) -> Future[None]:
         """Return the latest lookup, first starting another if that one has ended and began over `max_age` s ago."""
@@ -81,15 +108,15 @@ class Host:
         if self._is_new:
             self.refresh().result()
 
-    def resolve(self) -> tuple[str, ...]:
+    def resolve(self, *, even_if_gone: bool = False) -> tuple[str, ...]:
         """Return the current addresses, or the last known ones unless DNS responds promptly. Raises `ResolveError`."""
         if not self.is_numeric:
             wait([self.refresh()], self._patience())
-        return self._addresses()
+        return self._addresses(even_if_gone=even_if_gone)
 
-    async def get(self) -> tuple[str, ...]:
+    async def get(self, *, even_if_gone: bool = False) -> tuple[str, ...]:
         """Return the last known addresses, waiting only if there are none. Raises `ResolveError`."""
-        if not self.known:
+        if not self.usable(even_if_gone=even_if_gone):
             lookup = asyncio.wrap_future(self.refresh())
             try:
                 await asyncio.wait([lookup], timeout=self._patience())
@@ -97,7 +124,23 @@ class Host:
                 lookup.cancel()  # The lookup itself continues, and may outlive this event loop.
         elif not self.is_numeric:
             self.refresh(LOOK_UP_SECONDS)
-        return self._addresses()
+        return self._addresses(even_if_gone=even_if_gone)
+
+    def usable(self, *, even_if_gone: bool = False) -> tuple[str, ...]:
+        """Return the addresses that may be used, without a lookup."""
+        return () if self.is_gone and not even_if_gone else self.known
+
+    async def confirm(self, address: str) -> ResolveError | None:
+        """Wait for a new response, however long DNS is down, and return an error unless it includes `address`."""
+        asked_at, max_age = time.monotonic(), 0.0
+        while address in self.usable():  # Any lookup can refute the address, but only a later one can confirm it.
+            if self._answered_at >= asked_at:
+                return None
+            await asyncio.wrap_future(self.refresh(max_age))
+            if self._failure and not self.is_gone:
+                max_age = LOOK_UP_SECONDS
+                await asyncio.sleep(PROMPT_SECONDS)
+        return ResolveError(self.name, self._failure or f"its address is no longer {address}")
 
     @property
     def _is_new(self) -> bool:
@@ -108,15 +151,16 @@ class Host:
             return None
         return max(0.0, self._lookup.began + PROMPT_SECONDS - time.monotonic())
 
-    def _addresses(self) -> tuple[str, ...]:
+    def _addresses(self, *, even_if_gone: bool) -> tuple[str, ...]:
         failure = self._failure  # Read this first, because a lookup that succeeds clears it last.
-        if not self.known:
-            raise ResolveError(self.name, failure)
-        return self.known
+        if not (addresses := self.usable(even_if_gone=even_if_gone)):
+            raise ResolveError(self.name, failure or self._failure)
+        return addresses
 
     def _look_up(self) -> None:
         if self.is_numeric:
             return
+        began = time.monotonic()
         warning = threading.Timer(SLOW_SECONDS, _LOG.warning, ("%s", DnsSlow(self.name)))
         warning.daemon = True
         if self._is_new:
@@ -126,18 +170,48 @@ class Host:
         except UnicodeError:
             self._failure = "one of its labels is empty or longer than 63 characters"
         except OSError as error:
-            reason = error.strerror or type(error).__name__
-            if self.known and not self._failure:
-                _LOG.warning("using the last known address of %s, because DNS failed: %s", self.name, reason)
-            self._failure = reason
+            was_failing, self._failure = bool(self._failure), error.strerror or type(error).__name__
+            if self.known and is_missing(self.name, error):
+                if not self.is_gone:
+                    _LOG.warning("%s no longer exists in DNS", self.name)
+                self.is_gone, self._answered_at = True, began
+            elif self.known and not was_failing:
+                _LOG.warning("using the last known address of %s, because DNS failed: %s", self.name, self._failure)
         else:
             self.known = tuple(dict.fromkeys(str(entry[4][0]) for entry in found))
+            self.is_gone, self._answered_at = False, began
             self._failure = ""
         finally:
             warning.cancel()
 
 
-@cache
 def host_named(name: str) -> Host:
     """Return the process's `Host` for a name, so that its addresses outlive any one connection, client or reload."""
-    return Host(name)
+    return _HOSTS.get(name) or _HOSTS.setdefault(name, Host(name))
+
+
+class FailedLookups:
+    """Reports the names that have stopped resolving, which their remembered addresses would hide until a restart.
+
+    `names` returns those that the settings currently list. A name that is marked as in use counts too.
+    """
+
+    def __init__(self, names: Callable[[], Container[str]]) -> None:
+        self._names = names
+
+    @property
+    def problems(self) -> list[Problem]:
+        return [problem for host in self._failing() if (problem := host.problem)]
+
+    async def keep_retrying(self) -> None:
+        """Repeat the lookups. An open connection needs none, so a report would otherwise outlast its cause."""
+        while True:
+            await asyncio.sleep(LOOK_UP_SECONDS)
+            for host in self._failing():
+                host.refresh(LOOK_UP_SECONDS)
+
+    def _failing(self) -> list[Host]:
+        if not (failing := [host for host in _HOSTS.copy().values() if host.problem]):
+            return []
+        names = self._names()
+        return [host for host in failing if host.name in names or host.is_in_use]

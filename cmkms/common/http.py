@@ -13,7 +13,7 @@ from collections.abc import Iterable, Iterator
 from contextlib import contextmanager
 from http import HTTPStatus
 from http.client import BadStatusLine
-from typing import Any, Final
+from typing import Any, ClassVar, Final
 
 import urllib3
 from urllib3.connection import HTTPConnection, HTTPSConnection
@@ -51,17 +51,28 @@ def connecting(connection: HTTPConnection) -> Iterator[None]:
 class Connection(HTTPConnection):
     """An HTTP connection that gets its addresses from our resolver. `turn` is as for `tcp.dial`."""
 
+    _authenticates: ClassVar[bool] = False
+
     def __init__(self, host: str, port: int | None = None, *, turn: int | None = None, **options: Any) -> None:
         super().__init__(host, port, **options)
         self._target, self._turn = host_named(host), turn
 
+    @property
+    def is_connected(self) -> bool:
+        """Whether the connection may be reused. It may have been opened just before DNS said that the name is gone."""
+        return super().is_connected and bool(self._target.usable(even_if_gone=self._authenticates))
+
     def connect(self) -> None:
         with connecting(self):
-            self.sock = dial_blocking(self._target, self.port, self.timeout, self._turn)
+            self.sock = dial_blocking(
+                self._target, self.port, self.timeout, self._turn, authenticates=self._authenticates
+            )
 
 
 class TlsConnection(Connection, HTTPSConnection):
     """The same for HTTPS. It requires an `ssl_context`, which checks the certificate against the host's name."""
+
+    _authenticates = True
 
     def connect(self) -> None:
         if self.ssl_context is None or not self.ssl_context.check_hostname:

@@ -44,21 +44,32 @@ class _Closable(Protocol):
 _Connection = TypeVar("_Connection", bound=_Closable)
 
 
-async def dial(host: Host, connect: Callable[[str], Awaitable[_Connection]], turn: int | None = None) -> _Connection:
+async def dial(
+    host: Host,
+    connect: Callable[[str], Awaitable[_Connection]],
+    turn: int | None = None,
+    *,
+    authenticates: bool = False,
+) -> _Connection:
     """Connect to the first address that accepts, starting over if the name resolves to new addresses.
 
-    With consecutive values of `turn`, each address of a family is tried first in turn.
+    With consecutive values of `turn`, each address of a family is tried first in turn. A caller that `authenticates`
+    the other end may also reach the last addresses of a name that no longer exists.
 
     Raises `ConnectionRefusedError` if every address refuses, `ResolveError` if there is none, or another `OSError`.
     """
     if host.is_numeric:
         return await connect(host.name)
     while True:
-        hosts = await host.get() if turn is None else _rotated(await host.get(), turn)
+        hosts = await host.get(even_if_gone=authenticates)
+        if turn is not None:
+            hosts = _rotated(hosts, turn)
         dialling = asyncio.timeout(None)
         try:
             async with dialling:
-                watching = asyncio.create_task(_watch_for_new_addresses(host, hosts, dialling))
+                watching = asyncio.create_task(
+                    _watch_for_new_addresses(host, hosts, dialling, even_if_gone=authenticates)
+                )
                 try:
                     return await (connect(hosts[0]) if len(hosts) == 1 else _dial_first(hosts, connect))
                 finally:
@@ -68,13 +79,15 @@ async def dial(host: Host, connect: Callable[[str], Awaitable[_Connection]], tur
                 raise
 
 
-def dial_blocking(host: Host, port: int, seconds: float | None, turn: int | None = None) -> socket.socket:
+def dial_blocking(
+    host: Host, port: int, seconds: float | None, turn: int | None = None, *, authenticates: bool = False
+) -> socket.socket:
     """Like `dial`, but block, and return a socket whose timeout is `seconds`. That timeout excludes DNS."""
-    host.resolve()
+    host.resolve(even_if_gone=authenticates)
     if host.is_numeric:
         sock = socket.create_connection((host.name, port), seconds)
     else:
-        dialling = dial(host, partial(connect, port=port, seconds=seconds), turn)
+        dialling = dial(host, partial(connect, port=port, seconds=seconds), turn, authenticates=authenticates)
         # This thread may already be running an event loop.
         sock = in_background("dial", partial(asyncio.run, dialling)).result()
         sock.settimeout(seconds)
@@ -92,9 +105,11 @@ def _rotated(hosts: tuple[str, ...], turn: int) -> tuple[str, ...]:
     return tuple(rotated)
 
 
-async def _watch_for_new_addresses(host: Host, hosts: tuple[str, ...], dialling: asyncio.Timeout) -> None:
-    """Abort the dial as soon as the name resolves to different addresses."""
-    while set(hosts) == set(host.known):
+async def _watch_for_new_addresses(
+    host: Host, hosts: tuple[str, ...], dialling: asyncio.Timeout, *, even_if_gone: bool
+) -> None:
+    """Abort the dial as soon as the name resolves to different addresses, or these may no longer be used."""
+    while set(hosts) == set(host.usable(even_if_gone=even_if_gone)):
         if (lookup := host.refresh(LOOK_UP_SECONDS)).done():
             await asyncio.sleep(HEAD_START_SECONDS)
         else:
@@ -207,7 +222,8 @@ async def listen(address: HostPort) -> socket.socket:
     try:
         if address.host in {"", "::"}:
             return _listen_everywhere(address)
-        ip, *_ = await host_named(address.host).get()
+        known = await host_named(address.host).get(even_if_gone=True)
+        ip = next(filter(is_local, known), known[0])
         return _listen(socket.AF_INET6 if ":" in ip else socket.AF_INET, (ip, address.port))
     except ResolveError as error:
         why = f"the name does not resolve in DNS ({error.reason})" + _everywhere(address)
@@ -216,6 +232,16 @@ async def listen(address: HostPort) -> socket.socket:
         if error.errno == errno.EADDRNOTAVAIL:
             why += _everywhere(address)
     raise UnavailableError(f"cannot listen on {address}: {why}")
+
+
+def is_local(ip: str) -> bool:
+    """Return False if no interface on this host has this IP address."""
+    try:
+        with socket.socket(socket.AF_INET6 if ":" in ip else socket.AF_INET) as probe:
+            probe.bind((ip, 0))
+    except OSError as error:
+        return error.errno not in {errno.EADDRNOTAVAIL, errno.EAFNOSUPPORT}
+    return True
 
 
 def loopback_problem(address: HostPort, sock: socket.socket, others: Iterable[Iterable[str]] = ()) -> Problem | None:

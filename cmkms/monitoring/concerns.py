@@ -19,6 +19,7 @@ from cmkms.monitoring.missed_blocks import Missing
 from cmkms.monitoring.status import NodeStatus, ProblemStatus
 from cmkms.monitoring.summaries import merge_subjects
 from cmkms.problems import Problem, Remedy, Verbatim
+from cmkms.problems.container import adapt_advice
 from cmkms.problems.guards import KeyTaken, SentriesSilent
 from cmkms.problems.host import DiskSlow, NoiseIdentityMissing, ReplicaPaused, RestartNeeded
 from cmkms.problems.inclusion import ChainHalted, ChainUnseen, MissesShared, ProposalsLost, VotesSlow
@@ -58,7 +59,7 @@ class Concern(NamedTuple):
 
     @property
     def advice(self) -> str:
-        text = self.instruction or remedy_for(self.code) or remedy_for(Verbatim.code)
+        text = adapt_advice(self.instruction or remedy_for(self.code) or remedy_for(Verbatim.code))
         return f"{text[0].upper()}{text[1:].removesuffix('.')}."
 
 

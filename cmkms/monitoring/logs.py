@@ -21,6 +21,7 @@ from typing import Any, Final
 from cmkms.common.systemd import is_journal, with_priority
 from cmkms.config.shortening import shorten
 from cmkms.monitoring.compat import event_fields
+from cmkms.problems.container import adapt_advice
 
 _STDERR_FD: Final = 2
 
@@ -158,7 +159,7 @@ def _redact(name: str, value: Any) -> Any:
         return "[redacted]"
     match value:
         case str():
-            return shorten(value)
+            return adapt_advice(shorten(value))
         case int() | float() | None:
             return value
         case bytes() | bytearray() | memoryview():

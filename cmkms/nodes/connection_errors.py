@@ -14,6 +14,7 @@ from cmkms.config.model import HostPort, ValidatorAddress
 from cmkms.core.files import user_name
 from cmkms.core.sandbox_hints import explain_limit, hint_if_hidden, is_in_container, is_service
 from cmkms.nodes.stale_socket import is_stale
+from cmkms.problems.container import adapt_advice
 
 
 class ConnectionProblemKind(Enum):
@@ -61,7 +62,7 @@ _NO_ROUTE = frozenset({errno.EHOSTUNREACH, errno.ENETUNREACH, errno.ENETDOWN, er
 def from_os_error(error: OSError, address: ValidatorAddress) -> ConnectionProblem:
     unix = address.scheme == "unix"
     relay = address.scheme == "tcp" and address.node_id is not None
-    check = _WHAT_TO_CHECK["unix" if unix else "relay" if relay else "tcp"]
+    check = adapt_advice(_WHAT_TO_CHECK["unix" if unix else "relay" if relay else "tcp"])
     if isinstance(error, TimeoutError):
         return ConnectionProblem(
             ConnectionProblemKind.TIMEOUT,

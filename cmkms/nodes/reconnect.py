@@ -10,10 +10,11 @@ import asyncio
 import random
 import socket
 from collections.abc import Awaitable, Mapping
+from contextlib import ExitStack
 from functools import partial
 from typing import Final
 
-from cmkms.common.dns import host_named
+from cmkms.common.dns import PROMPT_SECONDS, ResolveError, host_named
 from cmkms.common.reports import LinkReport, ListedNode, NodeSeen, NodeState
 from cmkms.common.tcp import connect, connect_unix, dial
 from cmkms.config.model import Scheme, ValidatorAddress
@@ -56,6 +57,11 @@ def _is_usable(connection: NodeConnection) -> bool:
     """Return True if the connection has carried requests for our chain, or has settled in the node's backlog."""
     is_standby = connection.state == "waiting" and connection.since.age >= _REJECTED_SECONDS
     return not connection.complaint and (connection.requests > 0 or is_standby)
+
+
+def _hang_up_if_refuted(connection: NodeConnection, confirming: asyncio.Future[ResolveError | None]) -> None:
+    if not confirming.cancelled() and confirming.result() is not None:
+        connection.hang_up()
 
 
 class NodeLink:
@@ -221,9 +227,32 @@ class NodeLink:
             remove_if_stale(address.path)
             sock = await connect_unix(address.path)
             _, connection = await loop.create_unix_connection(partial(self.caller.connect, address), sock=sock)
-        else:
-            sock = await dial(self._host, self._connect_tcp)
-            _, connection = await loop.create_connection(partial(self.caller.connect, address), sock=sock)
+            return connection
+        is_pinned = address.node_id is not None
+        sock = await dial(self._host, self._connect_tcp, authenticates=is_pinned)
+        return await (self._open(sock) if is_pinned or self._host.is_numeric else self._open_if_named(sock))
+
+    async def _open(self, sock: socket.socket) -> NodeConnection:
+        create = partial(self.caller.connect, self.address)
+        _, connection = await asyncio.get_running_loop().create_connection(create, sock=sock)
+        return connection
+
+    async def _open_if_named(self, sock: socket.socket) -> NodeConnection:
+        """Serve a node that only its name identifies, unless DNS says that the name has lost the address we dialed.
+
+        An outage must not stop signing, so a slow lookup is not awaited. Its result can still end the connection.
+        """
+        with ExitStack() as on_failure:
+            on_failure.callback(sock.close)
+            confirming = asyncio.create_task(self._host.confirm(sock.getpeername()[0]))
+            on_failure.callback(confirming.cancel)
+            await asyncio.wait([confirming], timeout=PROMPT_SECONDS)
+            if confirming.done() and (error := confirming.result()):
+                raise error
+            connection = await self._open(sock)
+            on_failure.pop_all()
+        confirming.add_done_callback(partial(_hang_up_if_refuted, connection))
+        connection.ended.add_done_callback(lambda _: confirming.cancel())
         return connection
 
     def _connect_tcp(self, host: str) -> Awaitable[socket.socket]:

@@ -30,6 +30,21 @@ class DnsSlow(Problem, frozen=True):
     host: str
 
 
+class DnsFails(Problem, frozen=True):
+    code = "dns"
+    message = "using the last known address of {host}, because DNS failed: {reason}"
+
+    host: str
+    reason: str
+
+
+class NameGone(Problem, frozen=True):
+    code = "dns"
+    message = "{host} no longer exists in DNS, so only authenticated connections may dial its last known address"
+
+    host: str
+
+
 class _RpcFails(Problem, frozen=True):
     code = "rpc-fails"
 

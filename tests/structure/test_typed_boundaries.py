@@ -56,8 +56,8 @@ FOREIGN_TEXT = {
 """Modules that must recognize the messages of a library or an earlier release."""
 FIXED_SYNTAX = {"cmkms/keys/encrypted_file.py"}
 """Modules that match multi-word text that is not a message, such as a file header."""
-DISPLAY = {"cmkms/cli/terminal.py"}
-"""The terminal adds `--home` to the commands in a message, unless the following words name another host."""
+DISPLAY = {"cmkms/cli/terminal.py", "cmkms/problems/container.py"}
+"""Modules that fit the commands in a message to where it is shown, by adding `--home` or rewording them."""
 OPTIONAL_STRATEGIES = {
     "cmkms/cli/commands/secrets/options.py: attest",
     "cmkms/common/binary.py: check",

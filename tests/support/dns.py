@@ -1,18 +1,25 @@
 """A stand-in for the system's resolver, which can answer, fail or hang without sending a query."""
 
+import os
 import socket
 import threading
 from contextlib import contextmanager
 from itertools import count
+from pathlib import Path
 from types import SimpleNamespace
 from unittest.mock import patch
+
+from cmkms.common.dns import host_named
 
 _UNIQUE = count()
 
 
 @contextmanager
 def fake_dns(*addresses):
-    """Resolve a new `name` to `answer`, or fail if that is None. Lookups hang while `is_responding` is clear."""
+    """Resolve a new `name` to `answer`, which is None for an outage and empty if the name does not exist.
+
+    Lookups hang while `is_responding` is clear.
+    """
     dns = SimpleNamespace(name=f"host-{next(_UNIQUE)}.test", answer=addresses, asked=0, is_responding=threading.Event())
     real = socket.getaddrinfo
 
@@ -23,14 +30,28 @@ def fake_dns(*addresses):
         dns.is_responding.wait()
         if dns.answer is None:
             raise socket.gaierror(socket.EAI_AGAIN, "Temporary failure in name resolution")
+        if not dns.answer:
+            raise socket.gaierror(socket.EAI_NONAME, "Name or service not known")
         return [
             (socket.AF_INET6 if ":" in ip else socket.AF_INET, socket.SOCK_STREAM, 6, "", (ip, port))
             for ip in dns.answer
         ]
 
     dns.is_responding.set()
-    with patch("socket.getaddrinfo", getaddrinfo):
+    # A name that is left behind could be looked up again during another test, with the real resolver.
+    with (
+        patch("socket.getaddrinfo", getaddrinfo),
+        patch.dict("cmkms.common.dns._HOSTS"),
+        patch("cmkms.common.nss._CONFIG", Path(os.devnull)),
+    ):
         try:
             yield dns
         finally:
             dns.is_responding.set()
+
+
+def look_up(dns, answer):
+    """Change the answer, and wait until the process has received it."""
+    dns.answer = answer
+    for _ in range(2):  # The first lookup may have begun before the change.
+        host_named(dns.name).refresh().result()

@@ -1,6 +1,7 @@
 """Generate docs/STATUS.md, which shows `cmkms status` in every state."""
 
 import io
+import os
 from contextlib import redirect_stdout
 from pathlib import Path
 from unittest.mock import patch
@@ -41,4 +42,5 @@ def gallery():
 
 
 if __name__ == "__main__":
+    os.environ.update(container="")  # The page shows the advice for a host, wherever it is generated.
     PATH.write_text(gallery())

@@ -10,6 +10,7 @@ import asyncio
 import hashlib
 import ipaddress
 import random
+import socket
 import ssl
 import time
 from collections.abc import Callable, Container, Coroutine, Iterable, Mapping
@@ -40,6 +41,7 @@ from cmkms.cluster.peers.tls import Credentials
 from cmkms.cluster.peers.trust_on_first_use import TrustOnFirstUse
 from cmkms.cluster.peers.turns import Turns
 from cmkms.common.allowance import Allowance
+from cmkms.common.name_follower import NameFollower
 from cmkms.common.tcp import listen, loopback_problem
 from cmkms.config.model import HostPort, Peer
 from cmkms.core.errors import DiskError, OperatorError, PeerError, UnavailableError
@@ -148,6 +150,7 @@ class PeerNetwork:
         self._load_first_use_keys()
         self._accept_context: ssl.SSLContext | None = None
         self._listener: Listener | None = None
+        self._follower = NameFollower(listen, self._accept_on)
         self._listen_error: Problem | None = None
         """The reason this replica is not listening."""
         self._tasks: set[asyncio.Task[None]] = set()
@@ -165,8 +168,7 @@ class PeerNetwork:
         if not self._links and self._trust_on_first_use is None:
             return  # a standalone replica without a consensus key cannot authenticate any caller
         await self._listen()
-        if self._listener is None:
-            self._spawn(self._keep_trying_to_listen())
+        self._spawn(self._keep_listening())
         self._started = True
         for link in self._links.values():
             self._dial_forever(link)
@@ -264,7 +266,7 @@ class PeerNetwork:
         if self._listener is None or self._stopping:  # a status request may outlive the socket
             return self._listen_error
         others = [link.host.known for link in self._links.values()]
-        cause = loopback_problem(self._address, self._listener.sock, others)
+        cause = self._follower.problem or loopback_problem(self._address, self._listener.sock, others)
         return None if cause is None else PeerPortUnusable(cause)
 
     # ------------------------------------------------------------------------------------------- called by the sessions
@@ -604,13 +606,19 @@ class PeerNetwork:
             self._listen_error = PeerPortUnusable(Verbatim(str(error)))
             self.journal.connection(self._me, LinkState.UNREACHABLE, str(self._listen_error))
             return
+        await self._accept_on(sock)
+
+    async def _accept_on(self, sock: socket.socket) -> None:
+        if self._listener is not None:
+            self._listener.close()
         new_session = partial(Session, self, dialled=False)
         self._listener = Listener(sock, self._accepting_context, new_session, self._log_rejected_caller, self.fatal)
 
-    async def _keep_trying_to_listen(self) -> None:
+    async def _keep_listening(self) -> None:
         while self._listener is None:
             await asyncio.sleep(LISTEN_AGAIN_SECONDS)
             await self._listen()
+        await self._follower.run(self._listener.sock)
 
     def _accepting_context(self) -> ssl.SSLContext:
         if self._accept_context is None:

@@ -35,8 +35,8 @@ def set_options(sock: socket.socket) -> None:
 
 
 async def dial(host: Host, port: int) -> socket.socket:
-    """Connect to a replica. Raises the same errors as `tcp.dial`."""
-    return await tcp.dial(host, lambda address: _connect(address, port))
+    """Connect to a replica, which TLS authenticates even on first use. Raises the same errors as `tcp.dial`."""
+    return await tcp.dial(host, lambda address: _connect(address, port), authenticates=True)
 
 
 async def _connect(address: str, port: int) -> socket.socket:

@@ -10,6 +10,7 @@ import os
 import ssl
 from http.client import BadStatusLine
 from typing import Final
+from urllib.parse import urlsplit
 
 import urllib3
 from botocore import exceptions
@@ -18,6 +19,7 @@ from botocore.httpsession import get_cert_path
 from urllib3.exceptions import HTTPError, ReadTimeoutError
 
 from cmkms.common import http
+from cmkms.common.dns import host_named
 from cmkms.keys.stores.store import POOL_SIZE, REQUEST_SECONDS
 
 
@@ -26,12 +28,14 @@ class Transport:
 
     def __init__(self, url: str, ca_bundle: str | None, timeout: float) -> None:
         self._url: Final = url
+        self._host = host_named(urlsplit(url).hostname or "")
         self._ca_bundle = ca_bundle or os.environ.get("REQUESTS_CA_BUNDLE") or get_cert_path(verify=True)
         self._timeout = urllib3.Timeout(connect=REQUEST_SECONDS, read=timeout)
         self._pools = self._new_pools()
 
     def send(self, request: AWSPreparedRequest, **_: object) -> AWSResponse:
         """Handle `before-send`. Raises the errors that botocore would."""
+        self._host.mark_in_use()
         try:
             raw = self._pools.urlopen(
                 request.method,

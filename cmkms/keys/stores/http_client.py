@@ -134,6 +134,7 @@ class StoreClient:
             return status, answer
 
         for host in self._hosts:
+            host.mark_in_use()
             host.refresh(_STANDBY_LOOKUP_SECONDS)
         for host in self._hosts[:1]:
             host.wait()  # A login's deadline must not include DNS.

@@ -28,6 +28,7 @@ from cmkms.monitoring.tables import Row, chain_facts, chain_rows, replica_rows, 
 from cmkms.monitoring.timeline import CompletedRequest
 from cmkms.monitoring.times import duration, rfc3339, short_duration, to_minute, unix
 from cmkms.monitoring.verdict import summary
+from cmkms.problems.container import adapt_advice
 from cmkms.problems.manual import sections
 
 _DASH: Final = "\u2013"
@@ -68,7 +69,7 @@ class Page:
             time=now[11:19],
             verdict=verdict,
             title=f"{verdict.outcome} {verdict.count}".strip(),
-            brief=without_node_ids,
+            brief=lambda text: without_node_ids(adapt_advice(text)),
             lasts="" if (since := unix(verdict.since)) is None else duration(max(0.0, time() - since)),
             maintenance=to_minute(status.maintenance),
             replicas=[self._replica(row, pages.get(row.id, "")) for row in replica_rows(status)],

@@ -60,11 +60,10 @@ class ReplicaListener:
         self.by_name: Final[dict[str, ReplicaProtocol]] = {}
         """Each replica's latest connection, which may have closed."""
 
-    @property
-    def is_open(self) -> bool:
-        return self._server is not None
-
     async def open(self, listening: socket.socket) -> None:
+        """Accept connections on this socket instead of any earlier one, whose connections stay open."""
+        if self._server is not None:
+            self._server.close()
         loop = asyncio.get_running_loop()
         self._server = await loop.create_server(lambda: ReplicaProtocol(self), sock=listening)
 

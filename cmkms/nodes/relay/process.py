@@ -13,6 +13,7 @@ import uvloop
 
 from cmkms import __version__
 from cmkms.common.hardening import harden_process
+from cmkms.common.name_follower import NameFollower
 from cmkms.common.systemd import notify, start_watchdog
 from cmkms.common.tcp import listen
 from cmkms.config.files import is_missing
@@ -94,9 +95,10 @@ async def _serve_http(address: HostPort, monitor: RelayMonitor, log: Log) -> Non
             log.warning(what, reason=f"http_addr {why}", times=times)
 
     server = await asyncio.to_thread(_make_http, address, monitor)
-    await server.start(await retry(partial(listen, address), failed, RETRY_SECONDS))
+    sock = await retry(partial(listen, address), failed, RETRY_SECONDS)
+    await server.start(sock)
     try:
-        await asyncio.Future[None]()
+        await NameFollower(address, server.start).run(sock)
     finally:
         await server.stop()
 

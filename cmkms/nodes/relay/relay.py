@@ -9,7 +9,10 @@ from collections.abc import Callable, Mapping
 from contextlib import suppress
 from functools import partial
 from typing import Final, TypeVar
+from urllib.parse import urlsplit
 
+from cmkms.common.dns import FailedLookups
+from cmkms.common.name_follower import NameFollower
 from cmkms.common.tcp import listen, loopback_problem
 from cmkms.config.model import ValidatorAddress
 from cmkms.core.votes.names import ChainId, KeyId
@@ -30,6 +33,7 @@ from cmkms.nodes.rpc.background import run_detached
 from cmkms.nodes.rpc.client import NodeRpc
 from cmkms.nodes.rpc_observer import RpcObserver, pack
 from cmkms.privval.messages import Request
+from cmkms.problems import Problem
 
 PING_SECONDS: Final = 1.0
 RETRY_SECONDS: Final = 1.0
@@ -58,12 +62,15 @@ class Relay:
     ) -> None:
         loop = asyncio.get_running_loop()
         self._listen_at = config.listen
+        self._follower = NameFollower(config.listen, self._accept_on)
+        names = {config.listen.host, config.http_addr.host, config.node.host, urlsplit(config.node_rpc).hostname or ""}
+        self._lookups = FailedLookups(lambda: names)
         self._log = log
         self._changed = asyncio.Event()
         """Set whenever the node connection changes state."""
         self._chain_state_wanted = asyncio.Event()
         self.monitor: Final = RelayMonitor(
-            log, str(config.node), config.replicas.values(), lambda: self._dispatcher.order
+            log, str(config.node), config.replicas.values(), lambda: self._dispatcher.order, self._name_problems
         )
         self._dispatcher = Dispatcher(
             ValidatorKey.of(config.pub_key),
@@ -86,6 +93,7 @@ class Relay:
             async with asyncio.TaskGroup() as tasks:
                 for job in (self._link.run, self._keep_listening, self._keep_pinging, self._keep_observing_chain):
                     tasks.create_task(job())
+                tasks.create_task(self._lookups.keep_retrying())
         finally:
             self._listener.disconnect_all("the relay is shutting down")
             self._listener.close()
@@ -143,16 +151,27 @@ class Relay:
     async def _keep_listening(self) -> None:
         """Listen for replicas for as long as the node is listening."""
         while True:
-            self._changed.clear()
-            has_node = self.monitor.node_state != "dialling"
-            if self._listener.is_open and not has_node:
+            await self._wait_for_node(is_listening=True)
+            sock = await self._listen()
+            await self._accept_on(sock)
+            async with asyncio.TaskGroup() as tasks:
+                following = tasks.create_task(self._follower.run(sock))
+                await self._wait_for_node(is_listening=False)
+                following.cancel()
                 self._listener.close()
-            elif has_node and not self._listener.is_open:
-                sock = await self._listen()
-                problem = loopback_problem(self._listen_at, sock)
-                self.monitor.trouble = "" if problem is None else f"listen {problem}"
-                await self._listener.open(sock)
+
+    async def _wait_for_node(self, *, is_listening: bool) -> None:
+        while (self.monitor.node_state != "dialling") is not is_listening:
+            self._changed.clear()
             await self._changed.wait()
+
+    async def _accept_on(self, sock: socket.socket) -> None:
+        problem = loopback_problem(self._listen_at, sock)
+        self.monitor.trouble = "" if problem is None else f"listen {problem}"
+        await self._listener.open(sock)
+
+    def _name_problems(self) -> list[Problem]:
+        return [*filter(None, [self._follower.problem]), *self._lookups.problems]
 
     async def _listen(self) -> socket.socket:
         def failed(why: str, times: int) -> None:

@@ -17,6 +17,7 @@ from cmkms.monitoring.metrics import new_registry
 from cmkms.monitoring.rate_limit import RepeatFilter
 from cmkms.monitoring.timeline import LATE_SECONDS
 from cmkms.nodes.relay.answers import ReplicaRefusal
+from cmkms.problems import Problem
 
 _BUCKETS: Final = (0.0005, 0.001, 0.0025, 0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 0.5, 1.0, 2.5, 5.0)
 """Latency histogram buckets in seconds, from a signature within one site up to the node's timeout."""
@@ -27,11 +28,19 @@ _MAX_SHOWN: Final = 300
 class RelayMonitor:
     """Reports the relay's state. `order` returns the connected replicas, starting with the one that is responding."""
 
-    def __init__(self, log: Log, node: str, replicas: Iterable[str], order: Callable[[], list[str]]) -> None:
+    def __init__(
+        self,
+        log: Log,
+        node: str,
+        replicas: Iterable[str],
+        order: Callable[[], list[str]],
+        name_problems: Callable[[], list[Problem]],
+    ) -> None:
         self._log = log
         self._node = node
         self._replicas: list[str] = []
         self._order = order
+        self._name_problems = name_problems
         self.node_state = "dialling"
         self._detail = ""
         self._first = ""
@@ -135,6 +144,8 @@ class RelayMonitor:
         replicas = [{"id": name, "connected": name in order, "answers": order[:1] == [name]} for name in self._replicas]
         node = {"address": self._node, "state": self.node_state, "detail": self._detail}
         body = {"version": __version__, "can_answer": not self.problems(), "node": node, "replicas": replicas}
+        if troubles := self._name_problems():
+            body["troubles"] = [*map(str, troubles)]
         return json.dumps(body if self.config_error is None else body | {"config_error": self.config_error})
 
     def expose(self) -> bytes:

@@ -14,10 +14,12 @@ import time
 from collections.abc import Awaitable, Callable, Mapping
 from functools import partial
 from typing import TYPE_CHECKING, Final, NamedTuple
+from urllib.parse import urlsplit
 
 import uvloop
 
 from cmkms import __version__
+from cmkms.common.dns import FailedLookups
 from cmkms.common.hardening import harden_process
 from cmkms.common.systemd import notify, start_watchdog, suspend_watchdog
 from cmkms.config.home import HomeLock
@@ -184,6 +186,7 @@ class _Daemon:
         self._chains = chains = ServedChains(live, assembly, ports, nodes, load_errors, services, self._missed)
         self._reloader = reloader = Reloader(live, assembly.replica, chains, loader, load_errors, log)
         self._servers = servers = Servers(config, lifecycle, log)
+        self._lookups = lookups = FailedLookups(self._host_names)
         self._reporter = reporter = StatusReporter(
             live,
             assembly,
@@ -193,7 +196,12 @@ class _Daemon:
             errors=load_errors,
             history=history,
             faults=faults,
-            machine_problems=lambda: [*servers.problems, *reloader.problems, *self._history_keeper.problems],
+            machine_problems=lambda: [
+                *servers.problems,
+                *reloader.problems,
+                *self._history_keeper.problems,
+                *lookups.problems,
+            ],
         )
         self._history_keeper = HistoryKeeper(history, assembly.replica, reporter.status, ports)
         commands = Commands(
@@ -230,6 +238,7 @@ class _Daemon:
             COMMANDS: partial(self._servers.serve_control, self._control),
             "recording history": self._history_keeper.run,
             "reloading config.toml": self._reloader.run,
+            "retrying DNS lookups": self._lookups.keep_retrying,
         }
         tasks = [self._faults.start(subject, job) for subject, job in jobs.items()]
         await lifecycle.started.wait()
@@ -284,6 +293,16 @@ class _Daemon:
     def _missed(self, chain_id: ChainId, miss: MissRun) -> None:
         self._ports.metrics.missed_block(chain_id, miss.cause)
         self._history.missed(chain_id, miss)
+
+    def _host_names(self) -> set[str]:
+        started, current = self._live.started, self._live.current
+        return {
+            started.raft_addr.host,
+            started.http_addr.host,
+            *(peer.addr.host for peer in current.peers),
+            *(address.host for key in current.chains for address in key.validator_addrs),
+            *(urlsplit(url).hostname or "" for key in current.chains for url in key.rpc),
+        }
 
     def _can_sign(self) -> bool:
         return all(chain.can_sign for chain in self._replica.chains.values())

@@ -8,6 +8,7 @@ from collections.abc import Callable
 from functools import partial
 from typing import TYPE_CHECKING, Final
 
+from cmkms.common.name_follower import NameFollower
 from cmkms.common.tcp import listen, loopback_problem
 from cmkms.config.model import NodeConfig
 from cmkms.monitoring.logs import Log
@@ -39,11 +40,14 @@ class Servers:
         self.http_state = ""
         """The address of the HTTP server, for the log."""
         self._http_problem: Problem | None = None
+        self._follower: NameFollower | None = None
         self._control_problem: Problem | None = None
 
     @property
     def problems(self) -> list[Problem]:
-        return [problem for problem in (self._http_problem, self._control_problem) if problem]
+        stuck = self._follower.problem if self._follower else None
+        http_problem = NoStatusPage(str(stuck)) if stuck else self._http_problem
+        return [problem for problem in (http_problem, self._control_problem) if problem]
 
     async def serve_http(self, can_sign: Callable[[], bool], create: Callable[[], HttpServer]) -> None:
         """Serve the status page and metrics as soon as the address can be bound.
@@ -54,17 +58,17 @@ class Servers:
         await wait_until(can_sign, SIGNING_FIRST_SECONDS, SIGNING_FIRST_SECONDS / 20)
         try:
             http = await asyncio.to_thread(create)
-            self.http_state = str(await http.start(await self._bind_http()))
+            sock = await self._bind_http()
+            await self._serve_on(http, sock)
         finally:
             self._lifecycle.started.set()
+        self._follower = NameFollower(self._config.http_addr, partial(self._serve_on, http))
         try:
-            await asyncio.Future[None]()
+            await self._follower.run(sock)
         finally:
             await http.stop()
 
     async def _bind_http(self) -> socket.socket:
-        address = self._config.http_addr
-
         def failed(why: str, times: int) -> None:
             self.http_state, self._http_problem = "not served", NoStatusPage(why)
             if times:
@@ -73,11 +77,12 @@ class Servers:
                 )
             self._lifecycle.started.set()
 
-        sock = await retry(partial(listen, address), failed, RETRY_SECONDS)
-        self._http_problem = None
-        if why := loopback_problem(address, sock):
-            self._http_problem = NoStatusPage(str(why))
-        return sock
+        return await retry(partial(listen, self._config.http_addr), failed, RETRY_SECONDS)
+
+    async def _serve_on(self, http: HttpServer, sock: socket.socket) -> None:
+        why = loopback_problem(self._config.http_addr, sock)
+        self._http_problem = None if why is None else NoStatusPage(str(why))
+        self.http_state = str(await http.start(sock))
 
     async def serve_control(self, server: ControlServer) -> None:
         """Serve operator commands on the control socket."""

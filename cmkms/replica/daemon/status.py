@@ -17,6 +17,7 @@ from cmkms.monitoring.health import explained_by
 from cmkms.monitoring.history import History
 from cmkms.monitoring.status import LeaseStatus, NodeStatus, PeerStatus, ProblemStatus
 from cmkms.problems import Problem, problem_of, text_of
+from cmkms.problems.container import adapt_remedy
 from cmkms.problems.host import ChainUnlisted, SettingsNotApplied, Unreachable
 from cmkms.problems.membership import Starting
 from cmkms.problems.signing import NotReady
@@ -80,7 +81,9 @@ class StatusReporter:
             chains=self._chain_statuses(),
             maintenance=self._history.maintained_until,
             troubles=tuple(map(str, problems)),
-            problems=tuple(ProblemStatus(one.code, one.remedy, one.diagnosis, one.instruction) for one in problems),
+            problems=tuple(
+                ProblemStatus(one.code, adapt_remedy(one.remedy), one.diagnosis, one.instruction) for one in problems
+            ),
         )
         if len(config.peers) == 1:
             return standalone

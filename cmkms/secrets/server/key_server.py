@@ -27,6 +27,7 @@ from starlette.types import ASGIApp
 
 from cmkms.common.binary import inert
 from cmkms.common.hardening import harden_process
+from cmkms.common.name_follower import NameFollower
 from cmkms.common.systemd import notify
 from cmkms.common.tcp import listen
 from cmkms.config.files import file_version, is_missing
@@ -379,7 +380,9 @@ class Server:
         for number in (signal.SIGTERM, signal.SIGINT):
             loop.add_signal_handler(number, self._stop.set)
         http = HttpServer(app, _raise_file_limit(), EXCHANGE_SECONDS)
-        address = await http.start(await listen(self._options.address(self.service.operators.get(self.id))))
+        configured = self._options.address(self.service.operators.get(self.id))
+        sock = await listen(configured)
+        address = await http.start(sock)
         self._log.info(
             "kms-server is up", id=self.id, http=str(address), chain=self.chain_id, home=str(self._home.path)
         )
@@ -389,6 +392,7 @@ class Server:
             )
         notify("READY=1")
         loops = (
+            NameFollower(configured, http.start).run(sock),
             self._follow_file(),
             self._tick(),
             self._watch_for_loss(),

@@ -14,7 +14,7 @@ from msgspec import Struct
 
 from cmkms.cli.replica_client import fetch_status
 from cmkms.common.background import in_background
-from cmkms.common.dns import Host, ResolveError, host_named
+from cmkms.common.dns import FailedLookups, Host, ResolveError, host_named
 from cmkms.config.model import HostPort, Scheme, ValidatorAddress
 from cmkms.core.errors import RefusedError, UnavailableError
 from cmkms.keys.stores.aws_client import KmsClient, Region
@@ -26,7 +26,7 @@ from cmkms.nodes.rpc.client import NodeRpc
 from cmkms.replica.doctor.network import diagnose_network
 from tests.support.aws_kms import ACCESS_KEY_ID, REGION, SECRET_ACCESS_KEY, isolate
 from tests.support.certificates import certify
-from tests.support.dns import fake_dns
+from tests.support.dns import fake_dns, look_up
 from tests.support.timeouts import eventually, wait_until, within
 from tests.support.web_server import web
 
@@ -60,6 +60,10 @@ def aws(url, folder):
     table = StoreTable("aws-kms", folder, {"endpoint": url, "plain_http": "true", **login})
     client = KmsClient(Region(table, REGION), "key", within(DEADLINE_SECONDS))
     return lambda: client.call("get_public_key", Named, KeyId="key").KeyId
+
+
+def reported(lookups, dns):
+    return "".join(str(problem) for problem in lookups.problems if problem.host == dns.name)
 
 
 @pytest.fixture
@@ -111,6 +115,55 @@ def test_unresolvable_name_is_blamed_on_dns_until_it_resolves(dns, client):
         assert ask() == "first"
 
 
+def test_removed_name_is_not_dialed_without_tls_until_it_returns(dns, client):
+    with node() as url:
+        ask = client(url)
+        assert ask() == "first"
+        for answer in ([], None):  # An outage does not bring the name back.
+            look_up(dns, answer)
+            with pytest.raises(UnavailableError, match=f"cannot resolve the host name {dns.name}"):
+                ask()
+        look_up(dns, ["127.0.0.1"])
+        assert ask() == "first"
+
+
+@pytest.mark.parametrize(("answer", "text"), [(None, "because DNS failed"), ([], "no longer exists")])
+async def test_failed_lookup_is_reported_while_the_name_is_listed_and_failing(dns, monkeypatch, answer, text):
+    monkeypatch.setattr("cmkms.common.dns.LOOK_UP_SECONDS", 0.01)
+    lookups = FailedLookups(lambda: {dns.name})
+    look_up(dns, ["127.0.0.1"])
+    look_up(dns, answer)
+    assert text in reported(lookups, dns)
+    assert not reported(FailedLookups(set), dns)
+    dns.answer = ["127.0.0.1"]
+    retrying = asyncio.create_task(lookups.keep_retrying())
+    await eventually(lambda: not reported(lookups, dns))
+    retrying.cancel()
+
+
+@pytest.mark.parametrize("client", [vault, aws], indirect=True)
+def test_failed_lookup_of_a_key_store_is_reported(dns, client):
+    with node() as url:
+        client(url)()
+    look_up(dns, None)
+    assert "because DNS failed" in reported(FailedLookups(set), dns)
+
+
+@pytest.mark.parametrize("answer", [[], ["127.0.0.2"]], ids=["removed", "moved"])
+async def test_lookup_that_was_already_in_progress_refutes_an_address(dns, answer):
+    host = Host(dns.name)
+    host.wait()
+    dns.is_responding.clear()
+    host.refresh()
+    await eventually(lambda: dns.asked == 2)
+    confirming = asyncio.create_task(host.confirm("127.0.0.1"))
+    await asyncio.sleep(0)
+    dns.answer = answer
+    dns.is_responding.set()
+    assert isinstance(await confirming, ResolveError)
+    assert dns.asked == 2
+
+
 def test_new_address_is_followed_past_one_that_refuses(dns, client):
     with node() as url, node("second", at=("127.0.0.2", urlsplit(url).port)):
         ask = client(url)
@@ -132,6 +185,8 @@ def test_certificate_is_checked_against_the_name(dns, client, tmp_path, monkeypa
         in_background("client", ask).exception()  # A failure makes a client reload its certificate authorities.
         if is_for_name:
             assert ask() == "first"
+            look_up(dns, [])
+            assert client(url)() == "first", "the certificate identifies the server even without DNS"
         else:
             with pytest.raises(UnavailableError, match="certificate is not trusted"):
                 ask()

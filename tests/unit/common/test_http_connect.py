@@ -25,10 +25,10 @@ def reason(request, monkeypatch):
     """Fail connections to `FAILING_PORT`. A real reset needs the listener to close just as the handshake ends."""
     dial = http.dial_blocking
 
-    def failing(host, port, *options):
+    def failing(host, port, *arguments, **options):
         if port == FAILING_PORT:
             raise OSError(request.param, os.strerror(request.param))
-        return dial(host, port, *options)
+        return dial(host, port, *arguments, **options)
 
     monkeypatch.setattr(http, "dial_blocking", failing)
     return os.strerror(request.param)

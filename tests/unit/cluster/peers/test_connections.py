@@ -14,6 +14,7 @@ from cmkms.cluster.peers.link_status import LinkState
 from cmkms.cluster.peers.messages import Goodbye, RaftMessage
 from cmkms.config.syntax import parse_listen_addr
 from cmkms.core.errors import PeerError
+from tests.support.dns import fake_dns, look_up
 from tests.support.peer_replica import cluster, meshed, running
 from tests.support.tcp_proxy import TcpProxy
 from tests.support.timeouts import eventually, within
@@ -125,3 +126,26 @@ async def test_listening_is_retried_while_port_is_in_use(monkeypatch):
         assert not one.connected()
         another.close()
         await eventually(lambda: one.connected() and two.connected())
+
+
+@pytest.mark.parametrize("pinned", [True, False])
+async def test_peers_connect_at_the_address_of_a_removed_name(pinned):
+    with fake_dns() as dns:
+        look_up(dns, ["127.0.0.1"])
+        look_up(dns, [])
+        one, two = cluster(pinned=pinned, host=dns.name)
+        async with running(one, two):
+            await eventually(lambda: one.connected() and two.connected())
+
+
+async def test_peer_port_follows_its_name_without_ending_a_session(monkeypatch):
+    monkeypatch.setattr("cmkms.common.name_follower.LOOK_UP_SECONDS", 0.005)
+    with fake_dns("127.0.0.2") as dns:
+        one, two, three = cluster(3, host=dns.name)
+        async with running(two, three):
+            await eventually(three.connected)
+            sessions = three.net.sessions
+            look_up(dns, ["127.0.0.3"])
+            async with running(one):
+                await eventually(lambda: len(one.net.sessions) == 2)
+                assert sessions.items() <= three.net.sessions.items()

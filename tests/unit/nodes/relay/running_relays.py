@@ -42,14 +42,14 @@ class _ThreadedSuccession(Succession):
 class Relays:
     """The relays for one node. `node` and `replicas` are the far ends of the first relay's connections."""
 
-    def __init__(self, home, node_rpc="none"):
+    def __init__(self, home, node_rpc="none", host="127.0.0.1"):
         self._stack = ExitStack()
         self.listener = self._stack.enter_context(Listener())
         fingerprints = (key.public_key().public_bytes_raw().hex() for key in REPLICA_KEYS)
         flags = RelayFlags(
             home=str(home),
             node=str(self.listener.address),
-            listen=f"127.0.0.1:{free_port()}",
+            listen=f"{host}:{free_port()}",
             pub_key=base64.b64encode(KEY.pub_key).decode(),
             replica=tuple(f"kms-{number}#{fingerprint}" for number, fingerprint in enumerate(fingerprints)),
             node_rpc=node_rpc,
@@ -86,17 +86,17 @@ class Relays:
     async def stop_first(self):
         await end_jobs(self._jobs[:1])
 
-    async def dial(self, number):
+    async def dial(self, number, ip="127.0.0.1"):
         sock = self._stack.enter_context(socket.socket())
-        await eventually(lambda: not sock.connect_ex(("127.0.0.1", self.config.listen.port)), within(1))
+        await eventually(lambda: not sock.connect_ex((ip, self.config.listen.port)), within(1))
         sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
         sock.settimeout(0)
         replica = Peer(sock, plain=False)
         replica.identify(REPLICA_KEYS[number])
         return replica
 
-    async def connect(self, number):
-        replica = await self.dial(number)
+    async def connect(self, number, ip="127.0.0.1"):
+        replica = await self.dial(number, ip)
         await replica.handshake()
         await eventually(lambda: f"kms-{number}" in self.first._dispatcher.order, within(1))
         return replica

@@ -170,7 +170,7 @@ class TestSuccessor:
         await relays.stop_first()
         await relays.node.ask(PingRequest())
         await relays.node.answer()
-        await eventually(lambda: successor._listener.is_open, within(1))
+        await relays.dial(2)  # This waits until the successor is listening.
         await relays.start()
         await successor.hand_over()
         assert relays.log.count("handed over to another relay") == 2
