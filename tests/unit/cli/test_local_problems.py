@@ -43,15 +43,20 @@ def first_lines(operator, *words):
 
 @pytest.mark.parametrize("wrong", ["taken", "not here"])
 def test_unusable_listen_address_is_reported_with_its_effect(ready, wrong):
+    lines = []
+
+    def has_settled():
+        lines[:] = first_lines(ready)
+        text = "".join(lines)
+        # A busy host can pause the replica while it starts, which is the main problem for a few seconds.
+        return "the status page and metrics are unavailable" in text and "did not run for" not in text
+
     with closing(socket.create_server((AT, 0))) as one, closing(socket.create_server((AT, 0))) as other:
         ports = [f"{AT}:{taken.getsockname()[1]}" for taken in (one, other)]
         raft_addr, http_addr = ports if wrong == "taken" else (f"{NOT_HERE}:9430", f"{NOT_HERE}:8080")
         with started(ready, raft_addr, http_addr):
-            wait_until(
-                lambda: "the status page and metrics are unavailable" in "".join(first_lines(ready)),
-                what="its HTTP address is tried",
-            )
-            first, _, second, *_ = first_lines(ready)
+            wait_until(has_settled, what="its HTTP address is tried")
+    first, _, second, *_ = lines
     assert first.startswith(f"- the other replicas cannot connect to a: raft_addr: cannot listen on {raft_addr}: ")
     assert second.startswith(
         f"Also: the status page and metrics are unavailable: http_addr: cannot listen on {http_addr}: "
