@@ -82,9 +82,8 @@ def mappings(node: object) -> Iterator[dict[str, Any]]:
             yield from mappings(item)
 
 
-@pytest.mark.parametrize("file", yaml.safe_load((CONFIGS / "kubernetes/kustomization.yaml").read_text())["resources"])
-def test_kubernetes_rejects_an_unknown_key_at_every_level_of_a_shipped_manifest(file):
-    for document in yaml.safe_load_all((CONFIGS / "kubernetes" / file).read_text()):
+def test_kubernetes_rejects_an_unknown_key_at_every_level_of_a_shipped_manifest():
+    for document in yaml.safe_load_all((CONFIGS / "kms-kubernetes.yaml").read_text()):
         assert len(parse_manifests(yaml.dump(document))) == 1
         for mapping in [*mappings(document)]:
             mapping["unknown"] = True
@@ -94,11 +93,12 @@ def test_kubernetes_rejects_an_unknown_key_at_every_level_of_a_shipped_manifest(
 
 
 @pytest.mark.parametrize(
-    ("old", "new"), [("OnDelete}", "RollingUpdate}"), ("[Ingress]", "[Egress]"), ("StatefulSet\n", "Deployment\n")]
+    ("old", "new"),
+    [("OnDelete}", "RollingUpdate}"), ("[ReadWriteOnce]", "[ReadWriteMany]"), ("StatefulSet\n", "Deployment\n")],
 )
 def test_kubernetes_rejects_unimplemented_value(old, new):
     with pytest.raises(NotEmulatedError, match=new.strip("[]}\n")):
-        parse_manifests((CONFIGS / "kubernetes/cmkms.yaml").read_text().replace(old, new))
+        parse_manifests((CONFIGS / "kms-kubernetes.yaml").read_text().replace(old, new))
 
 
 @pytest.mark.parametrize(

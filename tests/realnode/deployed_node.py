@@ -36,9 +36,6 @@ class DeployedNode(Node):
         self._rpc.close()
         self._rpc = httpx.Client(base_url=f"http://{address}:26657", timeout=within(2.0), trust_env=False)
 
-    def dial(self, peer: DeployedNode) -> None:
-        self._set("p2p", "persistent_peers", f"{peer.node_id()}@{peer.address}:26656")
-
     def use_remote_signer(self) -> None:
         """Move the key of a stopped node to `key_file`, and make the node wait for a signer from now on."""
         self._keeps_its_key = False

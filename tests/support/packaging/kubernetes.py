@@ -1,8 +1,8 @@
-"""An emulated Kubernetes cluster with one StatefulSet, which fails on anything that it does not implement.
+"""An emulated Kubernetes cluster for the key servers' manifest, which fails on anything that it does not implement.
 
-The real kubectl builds the manifests. Volumes are prepared as the kubelet does it: `SetVolumeOwnership`
-(pkg/volume/volume_linux.go) on every mount, and the symlinks of `AtomicWriter` for a Secret or ConfigMap. A pod gets a
-new address each time that it is created, hosts files stand in for DNS, and nftables enforces the network policies.
+Volumes are prepared as the kubelet does it: `SetVolumeOwnership` (pkg/volume/volume_linux.go) on every mount, and the
+symlinks of `AtomicWriter` for a ConfigMap. A pod gets a new address each time that it is created, and hosts files stand
+in for DNS.
 """
 
 from __future__ import annotations
@@ -10,12 +10,9 @@ from __future__ import annotations
 import json
 import os
 import re
-import shutil
-import socket
 import stat
 import subprocess
 import tempfile
-from base64 import b64decode
 from collections.abc import Iterator, Mapping
 from contextlib import ExitStack, suppress
 from dataclasses import dataclass
@@ -39,7 +36,7 @@ from tests.support.packaging.containers import (
 )
 from tests.support.packaging.dockerfile_steps import Stage
 from tests.support.packaging.recipes import Call
-from tests.support.timeouts import wait_until, within
+from tests.support.timeouts import within
 
 _KUBELET = "10.0.0.1"
 _VOLUME_MODES = (0o755, 0o777)
@@ -49,18 +46,12 @@ _T = TypeVar("_T", bound=api.Manifest)
 
 @dataclass
 class Pod:
-    """A pod's network identity. `is_ready` decides whether an ordinary Service publishes it."""
+    """A pod's network identity."""
 
     metadata: api.Metadata
     address: str
     network: Namespace
-    is_ready: bool
     cleanup: ExitStack
-
-    def reaches(self, other: Pod, port: int) -> bool:
-        with on(self.network.pid), socket.socket() as probe:
-            probe.settimeout(within(0.5))
-            return probe.connect_ex((other.address, port)) == 0
 
 
 class Cluster:
@@ -76,21 +67,19 @@ class Cluster:
         self._containers: dict[str, Container] = {}
         self._init_logs: dict[tuple[str, str], Result] = {}
         self._config_volumes: dict[Path, str] = {}
-        self._deleted_claims: set[Path] = set()
         self._numbers, self._modes = count(10), cycle(_VOLUME_MODES)
 
-    def add_pod(self, metadata: api.Metadata, *, is_ready: bool = False) -> Pod:
-        """Create a pod without containers, in whose network the caller can start processes."""
+    def _add_pod(self, metadata: api.Metadata) -> Pod:
         cleanup = self._cleanup.enter_context(ExitStack())
-        pod = Pod(metadata, f"10.0.0.{next(self._numbers)}", Namespace(cleanup), is_ready, cleanup)
+        pod = Pod(metadata, f"10.0.0.{next(self._numbers)}", Namespace(cleanup), cleanup)
         pod.network.attach(self.network, "pods", f"{pod.address}/24")
         self.pods[metadata.name] = pod
         cleanup.callback(self.pods.pop, metadata.name)
-        self._update_network()
+        self._update_dns()
         return pod
 
     def kubectl(self, call: Call) -> Result:
-        """Run a `kubectl` command, and wait until any pods that it causes to be created have started."""
+        """Run a `kubectl` command, and start any pods that it causes to be created."""
         is_namespaced = call.words[0] == "-n" and call.words[1] == self._stateful_set.metadata.namespace
         match is_namespaced, call.words[2:] if is_namespaced else call.words:
             case True, ["exec", "-it", name, "--", *command]:
@@ -109,20 +98,12 @@ class Cluster:
 
     def _change(self, call: Call, command: tuple[bool, list[str]]) -> None:
         match command:
-            case False, ["apply", "-k", directory]:
-                self._apply(subprocess.check_output(["kubectl", "kustomize", call.directory / directory], text=True))
             case False, ["apply" | "replace", "-f", file]:
                 self._apply(call.typed if file == "-" else (call.directory / file).read_text())
             case True, ["create", "configmap", name, source]:
                 self._apply(_config_map(call, name, source))
             case True, ["delete", "pod", name]:
                 self.pods[name].cleanup.close()
-            case True, ["delete", "pod", "-l", label]:
-                for pod in self._select(dict([label.split("=")]), call.words[1]):
-                    pod.cleanup.close()
-            # Without --wait=false, this would block for as long as the pod uses the claim.
-            case True, ["delete", "pvc", name, "--wait=false"] if (self._directory / name).is_dir():
-                self._deleted_claims.add(self._directory / name)
             case _:
                 raise NotEmulatedError(f"kubectl {call.words}")
 
@@ -131,7 +112,7 @@ class Cluster:
         self._objects |= changed
         for path, name in self._config_volumes.items():
             if config_map := changed.get((api.ConfigMap, name)):
-                _project(path, {name: text.encode() for name, text in config_map.data.items()}, 0o644)
+                _project(path, config_map.data)
 
     def allowed_disruptions(self) -> int:
         """Return how many pods a drain may evict, asserting that the kubelet would not restart any of them."""
@@ -158,14 +139,13 @@ class Cluster:
         return [pod for pod in pods if api.Selector(labels).matches(pod.metadata.labels)]
 
     def _reconcile(self) -> None:
-        self._update_network()
+        self._update_dns()
         owner = self._stateful_set
         first = owner.spec.ordinals.get("start", 0)
         names = [f"{owner.metadata.name}-{n}" for n in range(first, first + owner.spec.replicas)]
-        new = [self._start(name) for name in names if name not in self.pods]
-        if probe := self._main.startup_probe:
-            seconds = within(probe.period_seconds * probe.failure_threshold)
-            wait_until(lambda: all(self._passes(pod, probe) for pod in new), seconds, "the startup probes pass")
+        for name in names:
+            if name not in self.pods:
+                self._start(name)
 
     def _passes(self, pod: Pod, probe: api.Probe) -> bool:
         (port,) = (port.container_port for port in self._main.ports if port.name == probe.http_get.port)
@@ -177,8 +157,8 @@ class Cluster:
     def _start(self, name: str) -> Pod:
         owner = self._stateful_set
         template, claim = owner.spec.template, owner.spec.volume_claim_templates[0].metadata.name
-        pod = self.add_pod(api.Metadata(name, owner.metadata.namespace, template.metadata.labels))
-        volumes = {volume.name: self._ephemeral_volume(volume, pod) for volume in template.spec.volumes}
+        pod = self._add_pod(api.Metadata(name, owner.metadata.namespace, template.metadata.labels))
+        volumes = {volume.name: self._config_volume(volume) for volume in template.spec.volumes}
         volumes[claim] = self._persistent_volume(f"{claim}-{name}")
         for volume in volumes.values():
             _apply_fs_group(volume, template.spec.security_context.fs_group)
@@ -192,33 +172,23 @@ class Cluster:
 
     def _persistent_volume(self, claim: str) -> Path:
         path = self._directory / claim
-        if path in self._deleted_claims:
-            self._deleted_claims.remove(path)
-            shutil.rmtree(path)
         if not path.exists():
             path.mkdir()
             path.chmod(next(self._modes))
         return path
 
-    def _ephemeral_volume(self, volume: api.Volume, pod: Pod) -> Path:
+    def _config_volume(self, volume: api.Volume) -> Path:
         path = Path(tempfile.mkdtemp(dir=self._directory, prefix=f"{volume.name}-"))
         path.chmod(0o1777)
-        if volume.secret:
-            data = self._objects[api.Secret, volume.secret.secret_name].data
-            _project(path, {name: b64decode(text) for name, text in data.items()}, volume.secret.default_mode)
-        elif volume.config_map:
-            self._config_volumes[path] = volume.config_map.name
-            key = api.ConfigMap, volume.config_map.name
-            data = {} if volume.config_map.optional and key not in self._objects else self._objects[key].data
-            _project(path, {name: text.encode() for name, text in data.items()}, 0o644)
-        else:
-            pod.cleanup.callback(_check_size, path, int(volume.empty_dir.size_limit.removesuffix("Mi")))
+        self._config_volumes[path] = volume.config_map.name
+        key = api.ConfigMap, volume.config_map.name
+        _project(path, {} if volume.config_map.optional and key not in self._objects else self._objects[key].data)
         return path
 
     def _container(self, pod: Pod, container: api.ContainerSpec, volumes: Mapping[str, Path]) -> Container:
         template, name = self._stateful_set.spec.template.spec, pod.metadata.name
         identity, memory = template.security_context, container.resources.limits.get("memory")
-        mounts = [Mount(volumes[m.name] / m.sub_path, m.mount_path, m.read_only) for m in container.volume_mounts]
+        mounts = [Mount(volumes[m.name], m.mount_path, m.read_only) for m in container.volume_mounts]
         variables = {variable.name: variable.value_in(name) for variable in container.env}
         args = [re.sub(r"\$\((\w+)\)", lambda found: variables[found[1]], word) for word in container.args]
         spec = Spec(
@@ -239,10 +209,8 @@ class Cluster:
         )
         return Container(spec, self._directory)
 
-    def _update_network(self) -> None:
+    def _update_dns(self) -> None:
         for name, pod in self.pods.items():
-            chain = f"chain input {{ type filter hook input priority 0; {'; '.join(self._firewall(pod))}; }}"
-            pod.network.run(f"nft 'flush ruleset; table ip policies {{ {chain}; }}'")
             write_hosts(self._directory / f"{name}.hosts", dict(self._records(pod.metadata.namespace)))
 
     def _records(self, namespace: str) -> Iterator[tuple[str, str]]:
@@ -250,32 +218,11 @@ class Cluster:
         for service in self._all(api.Service):
             name, spec = service.metadata.name, service.spec
             for pod in self._select(spec.selector, namespace) if service.metadata.namespace == namespace else ():
-                if pod.is_ready or spec.publish_not_ready_addresses:
+                if spec.publish_not_ready_addresses:
                     yield name, pod.address
                     if name == self._stateful_set.spec.service_name:
                         yield f"{pod.metadata.name}.{name}", pod.address
                         yield f"{pod.metadata.name}.{name}.{namespace}", pod.address
-
-    def _firewall(self, pod: Pod) -> Iterator[str]:
-        """Yield a pod's nftables rules. Once any policy selects it, whatever none of them allows is dropped."""
-        policies = [
-            policy
-            for policy in self._all(api.NetworkPolicy)
-            if pod in self._select(policy.spec.pod_selector.match_labels, policy.metadata.namespace)
-        ]
-        yield f"ct state established,related accept; iif lo accept; ip saddr {_KUBELET} accept"
-        for rule in (rule for policy in policies for rule in policy.spec.ingress):
-            for source in self.pods.values():
-                if not rule.sources or any(_admits(peer, source, pod) for peer in rule.sources):
-                    yield from (f"ip saddr {source.address} tcp dport {port['port']} accept" for port in rule.ports)
-        if policies:
-            yield "drop"
-
-
-def _admits(peer: api.PolicyPeer, source: Pod, target: Pod) -> bool:
-    label = "kubernetes.io/metadata.name"
-    namespaces = peer.namespace_selector or api.Selector({label: target.metadata.namespace})
-    return namespaces.matches({label: source.metadata.namespace}) and peer.pod_selector.matches(source.metadata.labels)
 
 
 def _config_map(call: Call, name: str, source: str) -> str:
@@ -284,12 +231,12 @@ def _config_map(call: Call, name: str, source: str) -> str:
     return json.dumps({"apiVersion": "v1", "kind": "ConfigMap", "metadata": metadata, "data": data})
 
 
-def _project(volume: Path, files: Mapping[str, bytes], mode: int) -> None:
+def _project(volume: Path, files: Mapping[str, str]) -> None:
     version = Path(tempfile.mkdtemp(dir=volume, prefix="..2026_12_20_11_00_00."))
     version.chmod(0o755)
     for name, content in files.items():
-        (version / name).write_bytes(content)
-        (version / name).chmod(mode)
+        (version / name).write_text(content)
+        (version / name).chmod(0o644)
     (volume / "..data_tmp").symlink_to(version.name)
     (volume / "..data_tmp").replace(volume / "..data")
     for name in files:
@@ -303,7 +250,3 @@ def _apply_fs_group(volume: Path, group: int) -> None:
         os.chown(path, -1, group, follow_symlinks=False)
         if not path.is_symlink():
             path.chmod(stat.S_IMODE(path.stat().st_mode) | mask | (0o2110 if path.is_dir() else 0))
-
-
-def _check_size(volume: Path, mebibytes: int) -> None:
-    assert sum(path.stat().st_blocks for path in volume.rglob("*")) * 512 <= mebibytes << 20, f"{volume} is full"

@@ -51,11 +51,6 @@ class ConfigMap(_Object):
     data: dict[str, str]
 
 
-class Secret(_Object):
-    type: Literal["Opaque"]
-    data: dict[str, str]
-
-
 class ServicePort(_Strict):
     """A port of a headless Service, which appears only in SRV records, because clients connect to the pod directly."""
 
@@ -84,27 +79,6 @@ class PodDisruptionBudget(_Object):
     spec: BudgetSpec
 
 
-class PolicyPeer(_Strict):
-    pod_selector: Selector = Selector()
-    namespace_selector: Selector | None = None
-
-
-class IngressRule(_Strict):
-    ports: list[dict[Literal["port"], int]]
-    sources: tuple[PolicyPeer, ...] = field(name="from", default=())
-
-
-class PolicySpec(_Strict):
-    pod_selector: Selector
-    policy_types: tuple[Literal["Ingress"]]
-    ingress: list[IngressRule]
-
-
-class NetworkPolicy(_Object):
-    api_version: Literal["networking.k8s.io/v1"]
-    spec: PolicySpec
-
-
 class Variable(_Strict):
     name: str
     value: str = ""
@@ -125,7 +99,6 @@ class ContainerSecurity(_Strict):
 class VolumeMount(_Strict):
     name: str
     mount_path: str
-    sub_path: str = ""
     read_only: bool = False
 
 
@@ -143,7 +116,6 @@ class Probe(_Strict):
     http_get: HttpGet
     period_seconds: int = 10
     timeout_seconds: int = 1
-    failure_threshold: int = 3
 
 
 class Resources(_Strict):
@@ -165,7 +137,6 @@ class ContainerSpec(_Strict):
 
 class MainContainer(ContainerSpec, kw_only=True):
     ports: list[ContainerPort]
-    startup_probe: Probe | None = None
     liveness_probe: Probe
     readiness_probe: Probe
 
@@ -175,21 +146,9 @@ class ConfigMapSource(_Strict):
     optional: bool = False
 
 
-class SecretSource(_Strict):
-    secret_name: str
-    default_mode: int = 0o644
-
-
-class EmptyDir(_Strict):
-    medium: Literal["Memory"]
-    size_limit: Mebibytes
-
-
 class Volume(_Strict):
     name: str
-    config_map: ConfigMapSource | None = None
-    secret: SecretSource | None = None
-    empty_dir: EmptyDir | None = None
+    config_map: ConfigMapSource
 
 
 class PodSecurity(_Strict):
@@ -209,15 +168,6 @@ class SeparateHosts(_Strict):
     label_selector: Selector
 
 
-class PreferredSpread(_Strict):
-    """A scheduling preference, which cannot keep a pod from running."""
-
-    max_skew: int
-    topology_key: str
-    when_unsatisfiable: Literal["ScheduleAnyway"]
-    label_selector: Selector
-
-
 class AntiAffinity(_Strict):
     required_during_scheduling_ignored_during_execution: list[SeparateHosts]
 
@@ -231,7 +181,6 @@ class PodSpec(_Strict):
     containers: tuple[MainContainer]
     volumes: list[Volume]
     termination_grace_period_seconds: int = 30
-    topology_spread_constraints: tuple[PreferredSpread, ...] = ()
 
     def __post_init__(self) -> None:
         if self.automount_service_account_token or self.enable_service_links:
@@ -274,7 +223,7 @@ class StatefulSet(_Object):
     spec: StatefulSetSpec
 
 
-Manifest = Namespace | ConfigMap | Secret | Service | PodDisruptionBudget | NetworkPolicy | StatefulSet
+Manifest = Namespace | ConfigMap | Service | PodDisruptionBudget | StatefulSet
 
 
 def parse_manifests(text: str) -> list[Manifest]:
