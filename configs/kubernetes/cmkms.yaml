@@ -16,11 +16,42 @@ spec:
     - {name: peers, port: 9430}
     - {name: http, port: 8080}
 ---
+# Each replica has a cluster IP for its peers to dial. The names under the headless Service above resolve to the pods' own
+# addresses, which DNS caches commonly serve for 30 s after a pod has been replaced.
+apiVersion: v1
+kind: Service
+metadata: {name: cmkms-0}
+spec:
+  publishNotReadyAddresses: true
+  selector: {statefulset.kubernetes.io/pod-name: cmkms-0}
+  ports:
+    - {name: peers, port: 9430}
+---
+apiVersion: v1
+kind: Service
+metadata: {name: cmkms-1}
+spec:
+  publishNotReadyAddresses: true
+  selector: {statefulset.kubernetes.io/pod-name: cmkms-1}
+  ports:
+    - {name: peers, port: 9430}
+---
+apiVersion: v1
+kind: Service
+metadata: {name: cmkms-2}
+spec:
+  publishNotReadyAddresses: true
+  selector: {statefulset.kubernetes.io/pod-name: cmkms-2}
+  ports:
+    - {name: peers, port: 9430}
+---
 # Draining a Kubernetes node waits until the other replicas are healthy.
 apiVersion: policy/v1
 kind: PodDisruptionBudget
 metadata: {name: cmkms}
 spec:
+  # Never set `unhealthyPodEvictionPolicy: AlwaysAllow`. While one replica is down, the two that sign are unready too, and a
+  # drain would evict them.
   maxUnavailable: 1
   selector: {matchLabels: {app.kubernetes.io/name: cmkms}}
 ---
@@ -53,8 +84,10 @@ spec:
   template:
     metadata:
       labels: {app.kubernetes.io/name: cmkms}
-      # Keep Velero from backing up the volume's files, because an old guard does not know what has been signed since.
-      annotations: {backup.velero.io/backup-volumes-excludes: home}
+      annotations:
+        # Keep Velero from backing up the volume's files, because an old guard does not know what has been signed since.
+        backup.velero.io/backup-volumes-excludes: home
+        kubectl.kubernetes.io/default-container: cmkms
     spec:
       automountServiceAccountToken: false
       enableServiceLinks: false
