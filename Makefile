@@ -98,6 +98,10 @@ realnode: $(DEV) ## test against real CometBFT nodes (requires Go or prebuilt bi
 test-playbook: $(DEV) ## drill the Ansible playbook on servers in namespaces (requires root and Go; 1 to 2 hours)
 	$(PYTEST) -m "" tests/realnode/ansible
 
+.PHONY: test-kubernetes
+test-kubernetes: $(DEV) ## run the Kubernetes recipe on the disposable cluster in CMKMS_TEST_KUBECONFIG (requires Go; 20 minutes)
+	$(PYTEST) -m "" -p tests.support.fail_on_skip tests/realnode/kubernetes
+
 .PHONY: chains
 chains: $(DEV) ## build and test against Cosmos SDK and gno.land nodes (requires Go; downloads 1.5 GB)
 	$(BIN)/python -m tests.support.binaries minid gnoland

@@ -6,12 +6,14 @@ exec </dev/null
 
 PARTS=(quick slow playbook exclusive campaigns)
 PLAYBOOK=tests/realnode/ansible
+# These tests need a cluster, so `make test-kubernetes` runs them instead.
+KUBERNETES=tests/realnode/kubernetes
 
-# Every test belongs to exactly one of the parts that run pytest.
+# Every other test belongs to exactly one of the parts that run pytest.
 part() {
     case $1 in
     quick) pytest -m "not (slow or realnode or proof or exclusive)" --ignore $PLAYBOOK -n 4 --dist loadfile ;;
-    slow) pytest -m "(slow or realnode or proof) and not exclusive" --ignore $PLAYBOOK -n 4 --dist worksteal ;;
+    slow) pytest -m "(slow or realnode or proof) and not exclusive" --ignore $PLAYBOOK --ignore $KUBERNETES -n 4 --dist worksteal ;;
     playbook) pytest -m "not exclusive" $PLAYBOOK ;;
     exclusive) pytest -m exclusive ;;
     campaigns) "$python" -m tests.sim.campaign --seeds 1-20 --seconds 8 && "$python" -m tests.sim.verification ;;
