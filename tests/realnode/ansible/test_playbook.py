@@ -149,10 +149,11 @@ def test_rerun_changes_nothing_and_upgrade_misses_no_vote(site, chain, archive, 
 
 @pytest.mark.proof
 def test_upgrade_first_repairs_a_relay_that_accepts_only_one_replica(site, chain, newer_archive):
-    first = deploy_and_sign(site, chain)
+    deploy_and_sign(site, chain)
     keep_first_entry = "/^replica = /s/, .*/]/"
     site["validator"].run("sed", "-i", keep_first_entry, "/var/lib/cmkms-relay/config.toml")
     wait_until(lambda: "the relay rejects" in site["kms-2"].run("journalctl", "-u", "cmkms"), what="the relay reloads")
+    first = chain.wait_for_vote()  # That edit has interrupted a majority of the guards, which can cost a block.
 
     site.variables["cmkms_archive"] = str(newer_archive)
     site.play()
