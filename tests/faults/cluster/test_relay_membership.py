@@ -3,6 +3,7 @@
 import asyncio
 import json
 import re
+import shutil
 import subprocess
 import tomllib
 
@@ -109,3 +110,22 @@ async def test_removal_names_the_entry_to_delete(operator, relay, words):
     assert "node-2" not in (relay.home / "config.toml").read_text()
     await eventually(lambda: relay.connected() == ["node-0", "node-1"], relay.logs)
     await operator.the_chain_goes_on()
+
+
+async def test_guard_renewal_mentions_the_relay_only_if_the_identity_is_new(operator):
+    machines = operator.machines
+    await asyncio.to_thread(machines.stop, "node-2")
+    shutil.rmtree(machines["node-2"].home / "data")
+    machines.start("node-2")
+    await eventually(lambda: machines["node-2"].sees_all, machines.logs, READY)
+    assert "`replica` setting" not in await operator.run("node-2", "replace", "node-2")
+
+    machines["node-2"].kill()
+    members = ("node-0", "node-1", "new-node-2")
+    await asyncio.to_thread(machines.make, "new-node-2", replica_id="node-2")
+    await asyncio.to_thread(machines.write_peer, members, on=members)
+    await asyncio.to_thread(machines.restart, "node-0", "node-1")
+    machines.start("new-node-2")
+    await eventually(lambda: all(machines[name].sees_all for name in members), machines.logs, READY)
+    output = await operator.run("node-0", "replace", "node-2")
+    assert "Add the line that `cmkms identity show` prints on node-2" in output
