@@ -44,7 +44,9 @@ from cmkms.secrets.http_client import BusyError
 from cmkms.secrets.polling import Polling
 from demo.secrets import Operators
 
-_APP, _DIGEST, _SECRET = "shop", "sha256:shop-image", b"DATABASE_PASSWORD=swordfish"
+_APP = "shop"
+_DIGEST = "sha256:shop-image"
+_SECRET = b"DATABASE_PASSWORD=swordfish"
 _NEEDED: Final = 2
 _KEYS: Final = 50
 """Number of RSA keys to reuse. Servers do not cache them, and generating more would take minutes."""

@@ -61,7 +61,8 @@ class ChainCluster:
 
     def replace(self, member: str) -> float:
         """Replace a killed replica with a new host, and return the seconds that `cmkms cluster add` took."""
-        home, via = Path(self._home(member)), next(iter(self._running))
+        home = Path(self._home(member))
+        via = next(iter(self._running))
         shutil.rmtree(home)
         address = self._addresses[member] = f"127.0.0.1:{free_port()}"
         peers = (f"--peer={name}={listed}" for name, listed in self._addresses.items())

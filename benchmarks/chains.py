@@ -145,7 +145,8 @@ async def measure(chains: int, per_second: float, seconds: float) -> Result:
         await vote_at_once(voters)
     if oracle.violations or oracle.refused:
         raise SystemExit(f"{len(oracle.violations)} violations, {oracle.refused} requests refused")
-    rate, replacement = len(waits) / seconds, replacing.result()
+    rate = len(waits) / seconds
+    replacement = replacing.result()
     return Result(chains, activation, rate, latency.p50, latency.p99, cpu, memory, failover, replacement, longest_wait)
 
 

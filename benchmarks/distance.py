@@ -38,7 +38,9 @@ class Validator:
     """A cluster and its node."""
 
     def __init__(self, cluster: CmkmsCluster, node: SimulatedNode, proxies: list[TcpProxy]) -> None:
-        self.cluster, self._node, self._proxies = cluster, node, proxies
+        self.cluster = cluster
+        self._node = node
+        self._proxies = proxies
         self._height = 0
 
     def set_round_trip(self, milliseconds: float) -> None:
@@ -93,7 +95,8 @@ def _time_until(condition: Callable[[], bool]) -> float:
 
 @asynccontextmanager
 async def signing(*, shares: bool, has_proxies: bool) -> AsyncIterator[Validator]:
-    address, oracle = f"tcp://127.0.0.1:{free_port()}", Oracle([CHAIN], extensions=False)
+    address = f"tcp://127.0.0.1:{free_port()}"
+    oracle = Oracle([CHAIN], extensions=False)
     with ExitStack() as stack:
         directory = Path(stack.enter_context(tempfile.TemporaryDirectory()))
         homes_by = HomesBy.SHARES if shares else HomesBy.CLUSTER_INIT
@@ -121,13 +124,15 @@ async def signing(*, shares: bool, has_proxies: bool) -> AsyncIterator[Validator
 async def measure_distances(options: argparse.Namespace) -> bool:
     """Print a row for each round trip, and return True if all of them meet the targets."""
     print("round trip (ms)   signed   p50 (ms)   max (ms)   elections")
-    is_met, votes = True, 2 * options.blocks
+    is_met = True
+    votes = 2 * options.blocks
     async with signing(shares=options.shares, has_proxies=True) as validator:
         for round_trip in options.round_trips:
             before = validator.term()
             validator.set_round_trip(round_trip)
             waits = await validator.vote(options.blocks)
-            signed, elections = f"{len(waits)}/{votes}", validator.term() - before
+            signed = f"{len(waits)}/{votes}"
+            elections = validator.term() - before
             print(f"{round_trip:15} {signed:>8} {median(waits):10.1f} {max(waits):10.1f} {elections:11}", flush=True)
             is_met &= len(waits) == votes and median(waits) <= round_trip + MAX_OVERHEAD_MS
     return is_met

@@ -271,7 +271,8 @@ def arguments(argv: list[str]) -> argparse.Namespace:
 
 def main(argv: list[str]) -> int:
     """Run the benchmark and return the exit code."""
-    wanted, console = arguments(argv), wide_console()
+    wanted = arguments(argv)
+    console = wide_console()
     blows = asyncio.run(run(wanted, console))
     console.print(table(blows))
     for note in (

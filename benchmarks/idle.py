@@ -27,7 +27,8 @@ def main() -> None:
         try:
             cluster.serve(node)
             time.sleep(PING_SECONDS)
-            before, begun = [cpu_seconds(pid) for pid in cluster.pids], time.monotonic()
+            before = [cpu_seconds(pid) for pid in cluster.pids]
+            begun = time.monotonic()
             while time.monotonic() < begun + wanted.seconds:
                 node.ask(encode_request(PingRequest()))
                 time.sleep(PING_SECONDS)

@@ -56,7 +56,8 @@ def tmkms_harness(executable: Path) -> type[PowerCutHarness]:
 
 async def measure(harness: PowerCutHarness, failures: int, seconds: float) -> dict[str, int]:
     """Run the campaign, and count how the signer responded to the conflicting requests."""
-    outcomes, (member,) = Counter[RequestOutcome](), harness.members
+    outcomes = Counter[RequestOutcome]()
+    (member,) = harness.members
     async with harness:
         for number in range(failures):
             await harness.cut_under_load(harness.members, after=harness.rng.uniform(0.0, seconds))

@@ -44,7 +44,8 @@ def measure(contender: Contender, heights: int) -> tuple[Distribution, Distribut
         contender.start(Path(folder), node.address)
         try:
             contender.serve(node)
-            raw, votes = list[float](), list[float]()
+            raw = list[float]()
+            votes = list[float]()
             for number, vote in enumerate(requests(1, WARM_UP_HEIGHTS + heights)):
                 if number % VOTES == 0:
                     reply, begun, ended = node.ask(compact_block())

@@ -43,7 +43,8 @@ class Sentry:
         self._compresses = compresses
         self._others = [_random_hex(20) for _ in range(validators - 1)]
         self._commits: list[object] = []
-        self._time, self._missed = _rfc3339(Time.now()), 0
+        self._time = _rfc3339(Time.now())
+        self._missed = 0
 
     @property
     def tip(self) -> int:
@@ -51,8 +52,10 @@ class Sentry:
 
     def commit(self, precommit: Vote | None) -> None:
         ours = _signature(self.address, precommit.time, precommit.signature) if precommit else ABSENT
-        block, height = block_id(self.tip + 1, 0), str(self.tip + 1)
-        self._time, self._missed = _rfc3339(Time.now()), self._missed + (precommit is None)
+        block = block_id(self.tip + 1, 0)
+        height = str(self.tip + 1)
+        self._time = _rfc3339(Time.now())
+        self._missed = self._missed + (precommit is None)
         parts = {"total": block.parts_total, "hash": block.parts_hash.hex().upper()}
         commit = {
             "height": height,
@@ -69,9 +72,11 @@ class Sentry:
             while request := (await reader.readuntil(b"\r\n\r\n")).decode():
                 url = urlsplit(request.split()[1])
                 result = self._result(url.path, {name: values[0] for name, values in parse_qs(url.query).items()})
-                body, encoding = json.dumps({"id": -1, "result": result}, separators=(",", ":")).encode(), ""
+                body = json.dumps({"id": -1, "result": result}, separators=(",", ":")).encode()
+                encoding = ""
                 if self._compresses and "gzip" in request:
-                    body, encoding = gzip.compress(body, 6), "Content-Encoding: gzip\r\n"
+                    body = gzip.compress(body, 6)
+                    encoding = "Content-Encoding: gzip\r\n"
                 response = f"HTTP/1.1 200 OK\r\n{encoding}Content-Length: {len(body)}\r\n\r\n".encode() + body
                 self.traffic.update(requests=1, bytes=len(response))
                 writer.write(response)
@@ -116,7 +121,9 @@ async def produce(sentry: Sentry, node: SimulatedNode | None, blocks: int, block
     """Produce blocks, with the node's votes if there is one, and describe the traffic per block."""
     sentry.traffic.clear()
     for _ in range(blocks):
-        ends_at, signed, height = time.monotonic() + block_seconds, None, sentry.tip + 1
+        ends_at = time.monotonic() + block_seconds
+        signed = None
+        height = sentry.tip + 1
         with suppress(RemoteSignerError):  # A newly activated cluster may skip a height.
             for kind in (MessageType.PREVOTE, MessageType.PRECOMMIT):
                 vote = Vote(kind, height, 0, block_id(height, 0), Time.now(), bytes.fromhex(sentry.address))
@@ -129,7 +136,8 @@ async def produce(sentry: Sentry, node: SimulatedNode | None, blocks: int, block
 
 
 async def measure(name: str, directory: Path, options: argparse.Namespace) -> None:
-    address, port = f"tcp://127.0.0.1:{free_port()}", free_port()
+    address = f"tcp://127.0.0.1:{free_port()}"
+    port = free_port()
     with closing(ChainCluster(directory, {CHAIN: address})) as cluster:
         key = json.loads((directory / MEMBERS[0] / KEY_FILE).read_text())
         sentry = Sentry(key["address"], options.validators, compresses=options.gzip)

@@ -85,7 +85,8 @@ class Line:
 
     def take_turn(self, asked: list[bytes], per_second: float) -> None:
         pids = self.contender.pids
-        cpu_before, begun = cpu_seconds(*pids), time.monotonic()
+        cpu_before = cpu_seconds(*pids)
+        begun = time.monotonic()
         for number, message in enumerate(asked):
             if per_second:
                 time.sleep(max(0.0, begun + number / per_second - time.monotonic()))
@@ -96,7 +97,8 @@ class Line:
 
     def verify(self) -> None:
         """Exit unless every request got a valid signature."""
-        verdict, asked = judge(self.observations, [CHAIN_ID], extensions=self.contender.extends), len(self.observations)
+        verdict = judge(self.observations, [CHAIN_ID], extensions=self.contender.extends)
+        asked = len(self.observations)
         if verdict.violations or verdict.signed != asked:
             first = str(verdict.violations[0]) if verdict.violations else "not every request was signed"
             raise SystemExit(f"{verdict.signed} of {asked} signed, {len(verdict.violations)} violations: {first}")
@@ -105,7 +107,8 @@ class Line:
 def requests(first_height: int, heights: int) -> Iterator[bytes]:
     """Yield the requests of a validator that proposes every block."""
     for height in range(first_height, first_height + heights):
-        block, now = block_id(height, 0), Time.now()
+        block = block_id(height, 0)
+        now = Time.now()
         yield encode_request(SignProposalRequest(CHAIN_ID, Proposal(height, 0, block_id=block, time=now)))
         for kind in (MessageType.PREVOTE, MessageType.PRECOMMIT):
             extension = EXTENSION if kind is MessageType.PRECOMMIT else b""

@@ -94,7 +94,8 @@ class Contender(Protocol):
 class Alone:
     """A standalone cmkms replica, set up with `cmkms init`, `key generate` and `start`."""
 
-    name, extends = "x1", True
+    name = "x1"
+    extends = True
     _process: CmkmsProcess
 
     def start(self, directory: Path, address: str) -> bytes:
@@ -142,7 +143,8 @@ class Three:
     def start(self, directory: Path, address: str) -> bytes:
         addresses = [address]
         if not self._at_leader:
-            self._sentry, self._over = BlockingNode("tcp://127.0.0.1:0"), threading.Event()
+            self._sentry = BlockingNode("tcp://127.0.0.1:0")
+            self._over = threading.Event()
             addresses.append(self._sentry.address)
         self._cluster = CmkmsCluster(directory, CHAIN_ID, addresses, homes_by=self._homes_by)
         self._address = address
@@ -266,7 +268,8 @@ class PrivValServer(Program):
 class Tmkms(Program):
     """Iqlusion's tmkms with a key file. It does not sync its state to disk."""
 
-    name, extends = "tmkms", False
+    name = "tmkms"
+    extends = False
 
     def _arguments(self, directory: Path, address: str, key: Path) -> list[str]:
         return configure_tmkms(directory, CHAIN_ID, address, key)

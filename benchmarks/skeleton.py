@@ -33,7 +33,8 @@ class Counted(asyncio.Protocol):
     transport: asyncio.Transport
 
     def __init__(self, size: int) -> None:
-        self._size, self._received = size, 0
+        self._size = size
+        self._received = 0
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         self.transport = cast("asyncio.Transport", transport)
@@ -123,7 +124,8 @@ async def _follow(listener: socket.socket, number: int, path: Path, sync: bool) 
 
 async def _lead(listener: socket.socket, others: Sequence[tuple[str, int]], path: Path, sync: bool) -> None:
     """Serve the node until the process is terminated."""
-    loop, leader = asyncio.get_running_loop(), Leader(Slots(path, sync=sync))
+    loop = asyncio.get_running_loop()
+    leader = Leader(Slots(path, sync=sync))
     for (host, port), identity in zip(others, IDENTITIES[1:], strict=True):
         tls = Credentials(IDENTITIES[0]).dialling(identity.public_key)
         _, followed = await loop.create_connection(

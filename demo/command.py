@@ -81,7 +81,8 @@ async def perform(stage: Stage, story: Story, view: View, node: Path | None, tra
 
 def main(argv: list[str]) -> int:
     """Run the demo and return its exit code: 0 on success, 1 on failure, 2 if it cannot start, 130 on Ctrl-C."""
-    wanted, console = arguments(argv), Console()
+    wanted = arguments(argv)
+    console = Console()
     try:
         node = choose_node(wanted, console)
     except (NotBuiltError, FileNotFoundError) as error:

@@ -89,7 +89,8 @@ class _Node:
             **_SETTINGS,
         }
         config_file = self.home / "config" / "config.toml"
-        section, lines = "", list[str]()
+        section = ""
+        lines = list[str]()
         for line in config_file.read_text().splitlines():
             if header := re.fullmatch(r"\[(\w+)\]", line.strip()):
                 section = header[1]
@@ -101,7 +102,8 @@ class _Node:
 
 async def play(stage: Stage, story: Story, address: str, executable: Path) -> None:
     """Run the demo, recording it in `story`. Raises RuntimeError if the node exits or the chain halts."""
-    story.unit, story.cost_unit = "block", "longest gap between blocks"
+    story.unit = "block"
+    story.cost_unit = "longest gap between blocks"
     story.measured_by = "from the replicas' logs"
     node = await asyncio.to_thread(_Node, executable, stage, address)
     story.validator = f"{executable.name} at {node.address}"
@@ -140,10 +142,13 @@ async def _watch(node: _Node, stage: Stage, story: Story, pub_key: bytes) -> Non
 
 async def _heights(node: _Node, stage: Stage, story: Story, pub_key: bytes) -> AsyncGenerator[int]:
     """Poll the chain, verify every commit and yield the height. Raises RuntimeError if the chain halts."""
-    oracle, journals = Oracle([stage.chain_id]), [_journal(log_file) for log_file in stage.log_files]
-    seen, moved_at = 0, time.monotonic()
+    oracle = Oracle([stage.chain_id])
+    journals = [_journal(log_file) for log_file in stage.log_files]
+    seen = 0
+    moved_at = time.monotonic()
     while True:
-        height, now = await _height(node), time.monotonic()
+        height = await _height(node)
+        now = time.monotonic()
         if height > seen:
             if not seen:
                 story.tell("first block committed: cmkms signed it, and the node no longer has the key", Tone.GOOD)

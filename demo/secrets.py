@@ -36,7 +36,8 @@ class Operators:
     """A set of key server processes in one temporary directory."""
 
     def __init__(self, folder: Path) -> None:
-        self.folder, self.config = folder, folder / "kms.toml"
+        self.folder = folder
+        self.config = folder / "kms.toml"
         self.ports: dict[int, int] = {}
         self.running: dict[int, subprocess.Popen[bytes]] = {}
         self.encrypted_env = ""

@@ -62,7 +62,8 @@ class Stage:
     async def prepare(self, address: str, story: Story, key_file: Path | None = None) -> bytes:
         """Create the homes and the key, start the replicas, and return the public key once the cluster can sign."""
         cluster = CmkmsCluster(self.directory, self.chain_id, [address], replicas=self.replicas)
-        self._cluster, self._address = cluster, address
+        self._cluster = cluster
+        self._address = address
         await asyncio.to_thread(cluster.make_homes)
         each = (
             f"--peer ID=HOST:PORT ..., for each of {', '.join(cluster.members)}"
@@ -90,7 +91,8 @@ class Stage:
 
     async def wait_ready(self) -> None:
         """Wait until every running replica is connected to the others and can sign, or raise SignerProcessError."""
-        living, deadline = self.cluster.alive, time.monotonic() + _READY_SECONDS
+        living = self.cluster.alive
+        deadline = time.monotonic() + _READY_SECONDS
         # Poll from here rather than waiting in a thread, which would outlive an interrupt.
         while not await asyncio.to_thread(self.cluster.ready):
             if self.cluster.alive != living or time.monotonic() > deadline:
@@ -118,7 +120,8 @@ class Stage:
     def crash(self, story: Story, member: str, where: str, *, resumes_at: int = 0) -> None:
         """Kill a replica with SIGKILL. A response at height `resumes_at` or above proves that signing has resumed."""
         replica = self.cluster.replica(member)
-        pid, title = replica.pid, self._title(story, member)
+        pid = replica.pid
+        title = self._title(story, member)
         replica.kill()
         self._gone[member] = ReplicaState.KILLED
         story.tell(f"kill -9 {pid}: {title}, {where}", Tone.CRASH)

@@ -71,7 +71,9 @@ class BlockingNode:
         Neither message nor reply has a length prefix. The interval includes encrypting the request and decrypting the
         reply. `OSError` and `NodeSideError` propagate to the caller.
         """
-        sock, secret, buffer = self._sock, self._secret, self._plain
+        sock = self._sock
+        secret = self._secret
+        buffer = self._plain
         if sock is None:
             raise SignerClosedError("no signer was accepted")
         framed = delimited(message)

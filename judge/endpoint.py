@@ -294,7 +294,8 @@ class SignerEndpoint:
                 message = f"no signer connected to {self.address} within {seconds:g} s"
                 raise AcceptTimeoutError(message) from error
         if self._serving is None:
-            self._serving, self._parked = self._parked, None
+            self._serving = self._parked
+            self._parked = None
             self._parked_ready.clear()
             self._parked_taken.set()
         if self._serving is None:

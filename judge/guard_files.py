@@ -99,7 +99,9 @@ def _read_record(record: bytes) -> Watermark | None:
     magic, version, flags, chain, member, key_hash, nonce, generation, generation_hash = _WHO.unpack_from(record)
     sequence, height, round_, step, _custody, _allowed, _accepted = _WHERE.unpack_from(record, _WHERE_AT)
     length, held = _WHAT.unpack_from(record, _WHAT_AT)
-    chain_id, member_id, sign_bytes = _short_text(chain), _short_text(member), _prefix(held, length)
+    chain_id = _short_text(chain)
+    member_id = _short_text(member)
+    sign_bytes = _prefix(held, length)
     if magic != _MAGIC or version not in _VERSIONS or chain_id is None or member_id is None or sign_bytes is None:
         return None
     sealed = bool(flags & _SEALED)

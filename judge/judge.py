@@ -24,7 +24,9 @@ __all__ = ["Verdict", "main"]
 _SHOWN: Final = 10
 """Maximum number of violations printed in full. A single bug can cause hundreds."""
 
-_KEPT, _BROKEN, _UNUSABLE = 0, 1, 2
+_KEPT = 0
+_BROKEN = 1
+_UNUSABLE = 2
 """Exit codes: no violations; violations or insufficient evidence; unusable recordings."""
 
 

@@ -17,7 +17,11 @@ _STATE_BYTES: Final = 200
 _STROBE_RATE: Final = 166
 """STROBE-128 block size: the 200-byte state minus 32 bytes for 128-bit security and 2 for framing."""
 
-_FLAG_INBOUND, _FLAG_APPLICATION, _FLAG_CIPHER, _FLAG_META, _FLAG_KEY = 1, 2, 4, 16, 32
+_FLAG_INBOUND = 1
+_FLAG_APPLICATION = 2
+_FLAG_CIPHER = 4
+_FLAG_META = 16
+_FLAG_KEY = 32
 
 
 def _rotl(lane: int, by: int) -> int:
@@ -28,7 +32,8 @@ def _rotl(lane: int, by: int) -> int:
 def _rho_and_pi() -> tuple[tuple[int, int, int], ...]:
     """Compute (source lane, target lane, rotation) for the rho and pi steps (FIPS 202, section 3.2)."""
     moves = [(0, 0, 0)]
-    x, y = 1, 0
+    x = 1
+    y = 0
     for step in range(24):
         moves.append((x + 5 * y, y + 5 * ((2 * x + 3 * y) % 5), (step + 1) * (step + 2) // 2 % 64))
         x, y = y, (2 * x + 3 * y) % 5

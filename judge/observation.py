@@ -55,7 +55,9 @@ class Observation:
             ValueError, KeyError, TypeError: If the line is malformed or the reply predates the request.
         """
         data = json.loads(line)
-        asked_at, answered_at, reply = float(data["asked_at"]), float(data["answered_at"]), data["reply"]
+        asked_at = float(data["asked_at"])
+        answered_at = float(data["answered_at"])
+        reply = data["reply"]
         if not (math.isfinite(asked_at) and math.isfinite(answered_at) and asked_at <= answered_at):
             raise ValueError(f"asked at {asked_at} and answered at {answered_at}")
         return cls(

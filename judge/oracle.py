@@ -157,7 +157,8 @@ class Oracle:
 
     @staticmethod
     def _same_request(signed: Signed) -> list[Violation]:
-        asked, answered = signed.asked, signed.answered
+        asked = signed.asked
+        answered = signed.answered
         differing = [
             name
             for name in ("type", "height", "round", "block_id", "pol_round")
@@ -184,7 +185,8 @@ class Oracle:
         return found
 
     def _forward(self, answer: Signed | Unsigned, released: list[IssuedSignature]) -> list[Violation]:
-        order, seen = self._order_of(answer), answer.seen
+        order = self._order_of(answer)
+        seen = answer.seen
         return [
             violation
             for message in released
@@ -208,7 +210,8 @@ class Oracle:
         return found
 
     def _extension(self, signed: Signed) -> list[Violation]:
-        asked, answered = signed.asked, signed.answered
+        asked = signed.asked
+        answered = signed.answered
         if not isinstance(answered, Vote):
             return []
         signature = answered.extension_signature

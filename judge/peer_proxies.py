@@ -141,7 +141,8 @@ class PeerProxies:
                 _reset(writer)
 
     async def _forward(self, link: _Link, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
-        there, back = self._valves[link], self._valves[link[1], link[0]]
+        there = self._valves[link]
+        back = self._valves[link[1], link[0]]
         if not (there.is_set() and back.is_set()):
             # A real partition would have dropped this connection attempt, so make the caller wait and then redial.
             await asyncio.gather(there.wait(), back.wait())

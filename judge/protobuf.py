@@ -26,8 +26,12 @@ __all__ = [
 MAX_VARINT_BYTES: Final = 10
 """Ten groups of seven bits cover 64 bits, so an eleventh byte is an overflow."""
 
-_LOW_BITS, _MORE_FOLLOW = 0x7F, 0x80
-_VARINT, _FIXED64, _BYTES, _FIXED32 = 0, 1, 2, 5
+_LOW_BITS = 0x7F
+_MORE_FOLLOW = 0x80
+_VARINT = 0
+_FIXED64 = 1
+_BYTES = 2
+_FIXED32 = 5
 _U64_MASK: Final = (1 << 64) - 1
 _SHORT: Final = tuple(bytes((number,)) for number in range(_LOW_BITS + 1))
 _MAX_FIELD_NUMBER: Final = (1 << 29) - 1
@@ -127,7 +131,8 @@ def fields(data: bytes) -> Iterator[Field]:
     position = 0
     while position < len(data):
         key, position = _whole_uvarint(data, position)
-        number, wire_type = key >> 3, key & 7
+        number = key >> 3
+        wire_type = key & 7
         if not 0 < number <= _MAX_FIELD_NUMBER:
             raise BadReplyError(f"illegal field number {number}")
         if wire_type == _VARINT:

@@ -170,7 +170,8 @@ class _Lines:
             return False
         try:
             head = json.loads(line)
-            version, self._clock = head["recording"], str(head["clock"])
+            version = head["recording"]
+            self._clock = str(head["clock"])
         except (ValueError, KeyError):
             return False
         if version != _VERSION:

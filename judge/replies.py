@@ -111,7 +111,8 @@ class Unsigned:
 
     def released(self) -> list[IssuedSignature]:
         """Return the requested message if the first leaked signature verifies against it, or an empty list."""
-        sign_bytes, signature = self.sign_bytes(), self.leaked[:64]
+        sign_bytes = self.sign_bytes()
+        signature = self.leaked[:64]
         if not signature or not verify_signature(self.seen.pub_key, sign_bytes, signature):
             return []
         return [IssuedSignature(self.asked.hrs, sign_bytes, signature)]

@@ -117,7 +117,8 @@ class SecretConnection:
         transcript.append(b"DH_SECRET", secret)
         self._challenge = transcript.challenge(b"SECRET_CONNECTION_MAC", 32)
         keys = HKDF(algorithm=SHA256(), length=96, salt=None, info=_KEYS_LABEL).derive(secret)
-        first, second = ChaCha20Poly1305(keys[:32]), ChaCha20Poly1305(keys[32:64])
+        first = ChaCha20Poly1305(keys[:32])
+        second = ChaCha20Poly1305(keys[32:64])
         self._receive_key, self._send_key = (first, second) if mine == low else (second, first)
         return self.seal(delimited(self._proof()))
 

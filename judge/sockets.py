@@ -41,7 +41,8 @@ class ListenAddress:
         """
         scheme, separator, rest = text.partition("://")
         if not separator:
-            scheme, rest = "tcp", text
+            scheme = "tcp"
+            rest = text
         if scheme == "unix" and rest:
             return cls(path=rest)
         host, _, port = rest.rpartition(":")

@@ -349,7 +349,8 @@ def main(arguments: Sequence[str] | None = None) -> int:
 
 
 async def _record(options: argparse.Namespace) -> None:
-    over, loop = asyncio.Event(), asyncio.get_running_loop()
+    over = asyncio.Event()
+    loop = asyncio.get_running_loop()
     for number in (signal.SIGINT, signal.SIGTERM):
         loop.add_signal_handler(number, over.set)
     with Recorder(options.recording) as recorder:

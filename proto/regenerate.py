@@ -40,7 +40,8 @@ def check() -> int:
         wanted = read_generated(Path(scratch))
     present = read_generated(REPOSITORY)
     for name in sorted(wanted.keys() | present.keys()):
-        before, after = present.get(name, "").splitlines(), wanted.get(name, "").splitlines()
+        before = present.get(name, "").splitlines()
+        after = wanted.get(name, "").splitlines()
         for line in difflib.unified_diff(before, after, f"{PACKAGE}/{name} as checked in", "as generated", lineterm=""):
             print(line)
     if wanted == present:

@@ -77,7 +77,9 @@ class _Run:
     """A campaign's process in the clone."""
 
     def __init__(self, campaign: Campaign, clone: Path) -> None:
-        self._campaign, self._clone, self._started = campaign, clone, time.monotonic()
+        self._campaign = campaign
+        self._clone = clone
+        self._started = time.monotonic()
         self._log = _LOGS / f"{campaign.name}.log"
         command = [_PYTHON, *shlex.split(campaign.arguments.format(campaign.result))]
         environment = os.environ | {"CMKMS_TEST_RESULTS": str(clone / "docs/proof")}
@@ -101,7 +103,8 @@ class _Run:
 
 
 def _run_all(campaigns: Sequence[Campaign], clone: Path, jobs: int) -> None:
-    waiting, running = list(campaigns), list[_Run]()
+    waiting = list(campaigns)
+    running = list[_Run]()
     try:
         while waiting or running:
             if waiting and len(running) < jobs:

@@ -344,7 +344,8 @@ def root(home: Annotated[str | None, typer.Option("--home", metavar="DIR", help=
     """Handle the global options that precede the subcommand."""
     if home == "":
         raise typer.BadParameter("expected the replica's home directory", param_hint="--home")
-    CommandPrefix.before, CommandPrefix.after = "", "" if home is None else f" --home {quote(home)}"
+    CommandPrefix.before = ""
+    CommandPrefix.after = "" if home is None else f" --home {quote(home)}"
     if home is not None:
         os.environ["CMKMS_HOME"] = home
 

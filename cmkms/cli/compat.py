@@ -35,7 +35,8 @@ def add_aliases(command: Any, name: str) -> None:
     for old, new in RENAMED_COMMANDS.items():
         if old.startswith(f"{name} "):
             alias = copy(command.commands[new.split()[-1]])
-            alias.name, alias.hidden = old.split()[-1], True
+            alias.name = old.split()[-1]
+            alias.hidden = True
             command.add_command(alias)
     options = {flag: option for option in command.params for flag in option.opts}
     for old, new in RENAMED_FLAGS.items():
@@ -43,8 +44,11 @@ def add_aliases(command: Any, name: str) -> None:
         if new in options and old not in options:
             # The alias stores into the same parameter, so only the original needs to pass the value on.
             alias = copy(options[new])
-            alias.opts, alias.secondary_opts = [old], [flag.replace(new[2:], old[2:]) for flag in alias.secondary_opts]
-            alias.hidden, alias.required, alias.expose_value = True, False, False
+            alias.opts = [old]
+            alias.secondary_opts = [flag.replace(new[2:], old[2:]) for flag in alias.secondary_opts]
+            alias.hidden = True
+            alias.required = False
+            alias.expose_value = False
             command.params.append(alias)
     # Some commands used to take their chain as --chain-id. Accepting it everywhere keeps them all alike.
     if chain := next((item.name for item in command.params if item.metavar == "[CHAIN]"), None):

@@ -31,10 +31,12 @@ class HardFork:
     """The addition of the key `new` to the nodes for which the key `old` signs."""
 
     def __init__(self, config: NodeConfig, old: ChainConfig, new: KeyId) -> None:
-        self._config, self._home = config, config.home
+        self._config = config
+        self._home = config.home
         self._stores = KeyStores(config.home.path, config.key_stores)
         self._marker = read_key_marker(config.home, old.id)
-        self.old, self._new = old, new
+        self.old = old
+        self._new = new
 
     @classmethod
     def find(cls, config: NodeConfig, new: KeyId, nodes: Collection[ValidatorAddress]) -> HardFork | None:
@@ -56,7 +58,8 @@ class HardFork:
     @property
     def key(self) -> KeyReference:
         """The new chain's key. A file is copied, because it may be bound to its chain or be deleted with it."""
-        old, own = self.old.key, str(self._home.chain_key_file(self._new))
+        old = self.old.key
+        own = str(self._home.chain_key_file(self._new))
         if self._marker is not None:
             return KeyReference(FILE, own)
         return old if old.path is None else KeyReference(old.store, own, old.pub_key)
@@ -88,7 +91,8 @@ class HardFork:
             settle_noise_identity(self._home, self._new, identity)
 
     def _require_no_rotation(self) -> None:
-        chain, stored = self.old.chain_id, read_rotated_keys(self._home)
+        chain = self.old.chain_id
+        stored = read_rotated_keys(self._home)
         later = (key.id for key in self._config.keys_of(chain) if number_of(key.id) > number_of(self.old.id))
         if not all(stored.get(key_id, RotatedKey()).is_discarded for key_id in later):
             raise OperatorError(
@@ -131,7 +135,8 @@ class HardFork:
 
 def duplicate_shares(config: NodeConfig, chain: ChainId) -> list[Path]:
     """Return a chain's share files for the keys of which another active chain has shares too."""
-    home, in_shares = config.home, dict[KeyId, bytes]()
+    home = config.home
+    in_shares = dict[KeyId, bytes]()
     for key in config.chains:
         with suppress(OperatorError):
             if (marker := read_key_marker(home, key.id)) is not None and share_files(home, key.id):

@@ -39,7 +39,8 @@ def check_home_kind(command: str, options: Mapping[str, Any]) -> None:
         return
     setting = RELAY_HOME if command == "relay" else HOME
     home, _ = find_home(Flags(home=options["home"]), os.environ, setting)
-    found, asks_elsewhere = classify_folder(home.path), options.get("http_addr") or os.environ.get("CMKMS_HTTP_ADDR")
+    found = classify_folder(home.path)
+    asks_elsewhere = options.get("http_addr") or os.environ.get("CMKMS_HTTP_ADDR")
     if found.kind not in _ACCEPTED_KINDS.get(command, _REPLICA) and not (command in _BY_ADDRESS and asks_elsewhere):
         if hidden := explain_limit(OSError(errno.ENOENT, "", home.path)):
             raise OperatorError(f"cannot find the home {home.path}{hidden}")

@@ -132,7 +132,8 @@ def parse_replicas(texts: list[str]) -> tuple[Peer, ...]:
 
 
 def _parse_node(text: str) -> Peer:
-    node, where = parse_given("--replica", text, parse_peer), f"--replica: {toml_string(text)}"
+    node = parse_given("--replica", text, parse_peer)
+    where = f"--replica: {toml_string(text)}"
     if node.pin:
         raise ConfigError(f"{where}: omit the fingerprint, because this command generates the identity keys")
     if node.addr.is_every_interface:

@@ -63,7 +63,8 @@ def require_active(home: str | None, active: Collection[ChainId], distrusted: Co
         active: The chains for which this replica knows the membership.
         distrusted: The replicas that are being removed or replaced, which must not be able to prevent that.
     """
-    status, elsewhere = ask_status(home), dict[str, tuple[str, ...]]()
+    status = ask_status(home)
+    elsewhere = dict[str, tuple[str, ...]]()
     for peer in status.peers:
         for guard in peer.guards if peer.id not in distrusted else ():
             if guard.state == "armed" and guard.chain_id not in active:
@@ -81,9 +82,11 @@ def _refusal(problems: Iterable[Problem]) -> OperatorError:
 
 def unopened_keys(home: str | None, chain: str | None = None) -> dict[KeyId, Problem]:
     """Return the keys of `chain`, or of all chains, that are configured but not open, each with the cause."""
-    replica, deadline = ReplicaClient(home), time.monotonic() + _LOAD_SECONDS
+    replica = ReplicaClient(home)
+    deadline = time.monotonic() + _LOAD_SECONDS
     while (cluster := machines(replica)) is not None:
-        errors, config = cluster.load_errors, saved_config(home)
+        errors = cluster.load_errors
+        config = saved_config(home)
         configured = () if config is None else (*(key.id for key in config.chains), *config.faulty)
         unopened = [
             key_id

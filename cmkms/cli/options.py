@@ -94,7 +94,8 @@ def takes(
 def _takes(
     options: Mapping[str, Any], kind: type[_Given]
 ) -> Callable[[Callable[Concatenate[_Given, _Own], None]], Callable[..., None]]:
-    keyword, empty = inspect.Parameter.KEYWORD_ONLY, inspect.Parameter.empty
+    keyword = inspect.Parameter.KEYWORD_ONLY
+    empty = inspect.Parameter.empty
     defaults = {field.name: empty if field.required else field.default or None for field in fields(kind)}
 
     def decorate(command: Callable[Concatenate[_Given, _Own], None]) -> Callable[..., None]:
@@ -110,7 +111,9 @@ def _takes(
         parameters += [parameter.replace(kind=keyword) for parameter in own]
         # List required options first in `--help`.
         parameters.sort(key=lambda parameter: parameter.default is not empty)
-        run.__name__, run.__doc__, run.__annotations__ = command.__name__, command.__doc__, {}
+        run.__name__ = command.__name__
+        run.__doc__ = command.__doc__
+        run.__annotations__ = {}
         run.__signature__ = inspect.Signature(parameters)  # type: ignore[attr-defined]
         return run
 

@@ -103,7 +103,8 @@ def fetch_status(home: str | None, http_addr: str | None) -> tuple[NodeStatus, s
         http_addr = os.environ.get("CMKMS_HTTP_ADDR")
     if http_addr is None:
         path = home_at(home).control_socket
-        where, text = str(path), call(path, GetStatus()).document
+        where = str(path)
+        text = call(path, GetStatus()).document
     else:
         address = parse_given("--http-addr", http_addr, parse_listen_addr)
         if address.is_every_interface:

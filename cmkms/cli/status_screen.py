@@ -22,7 +22,8 @@ from cmkms.monitoring.times import duration, to_minute, to_second, unix
 from cmkms.monitoring.verdict import summary
 
 COLORS: Final = {"good": "green", "doubt": "yellow", "soft": "yellow", "bad": "red"}
-_COLUMNS, _ROWS = 100, 24
+_COLUMNS = 100
+_ROWS = 24
 _MAX_PROBLEM_CHARS: Final = 700
 """Upper bound on one problem, which leaves room for the advice."""
 _CHAIN_WIDTH: Final = 23
@@ -42,7 +43,8 @@ class _Line(NamedTuple):
 def print_status(status: NodeStatus) -> None:
     """Print the status, leaving out the least important lines if it would scroll the headline out of view."""
     columns, height = shutil.get_terminal_size() if sys.stdout.isatty() else (_COLUMNS, sys.maxsize)
-    columns, has_many = min(columns, _COLUMNS), len(status.chains) > 1
+    columns = min(columns, _COLUMNS)
+    has_many = len(status.chains) > 1
     lines = [*_verdict(status), _Line(), *_replicas(status, columns), _Line(), *_chains(status)]
     version = f"{status.id}, cmkms {status.version}, up {duration(status.uptime_seconds)}"
     lines.append(_Line(version, priority=Priority.DETAIL, label="this replica "))
@@ -85,11 +87,13 @@ def _verdict(status: NodeStatus) -> Iterator[_Line]:
 
 
 def _replicas(status: NodeStatus, columns: int) -> Iterator[_Line]:
-    leader, rows = f"leader (term {status.lease.epoch})" if status.lease else "leader", replica_rows(status)
+    leader = f"leader (term {status.lease.epoch})" if status.lease else "leader"
+    rows = replica_rows(status)
     names = ("replica", "role", "node", "guard", "round trip")
     cells = [(row.id, leader if row.is_leader else "", row.node, row.guard, row.round_trip) for row in rows]
     if len(next(aligned(names, cells))) > columns or not any(row.round_trip for row in rows):
-        names, cells = (*names[:-1], ""), [(*row[:-1], "") for row in cells]
+        names = (*names[:-1], "")
+        cells = [(*row[:-1], "") for row in cells]
     for text, row in zip(aligned(names, cells), (None, *rows), strict=True):
         yield _Line(text, row.tone if row else "", Priority.HIGH)
     for note in merge_subjects((note, row.id) for row in rows for note in row.notes):

@@ -36,7 +36,8 @@ def most_common(troubles: Mapping[KeyId, str]) -> str:
 
 def worst_first(findings: Iterable[Finding], chains: Sequence[str]) -> Iterator[Finding]:
     """Sort doctor findings by severity, merging those that several chains have in common."""
-    found, shown = [*findings], dict[tuple[str, str], None]()
+    found = [*findings]
+    shown = dict[tuple[str, str], None]()
     for kind in ("bad", "doubt", "good"):
         new = dict.fromkeys(_subject(finding, chains) for finding in found if finding.kind == kind)
         for line in summarize_problems(pair for pair in new if pair not in shown):

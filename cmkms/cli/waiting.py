@@ -59,7 +59,8 @@ class Deadline:
         Raises:
             UnavailableError: On timeout, or if `attempt` raises WaitAbortedError.
         """
-        reason, quiet_until = "", CommandClock.now() + REPORT_AFTER_SECONDS
+        reason = ""
+        quiet_until = CommandClock.now() + REPORT_AFTER_SECONDS
         try:
             while True:
                 begun = CommandClock.now()
@@ -100,4 +101,5 @@ class Deadline:
     def _report(self, text: str) -> None:
         if text != self._reported and CommandClock.now() >= self._report_at:
             typer.echo(printable(text), err=True)
-            self._reported, self._report_at = text, CommandClock.now() + REPORT_AFTER_SECONDS
+            self._reported = text
+            self._report_at = CommandClock.now() + REPORT_AFTER_SECONDS

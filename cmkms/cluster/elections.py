@@ -140,7 +140,8 @@ class Election:
         """Replace the set of voters, which includes this member. Set `is_new` if it was not a voter before."""
         if is_new:
             self._quiet_until = now + self.timing.election_min
-        before, self._members = self._members, tuple(sorted(members))
+        before = self._members
+        self._members = tuple(sorted(members))
         self._majority = majority(len(self._members))
         self._linked.intersection_update(self._members)
         if isinstance(role := self.role, Leader):
@@ -182,7 +183,8 @@ class Election:
 
     def leader_heartbeat(self, leader: str, term: int, now: float) -> bool:
         """Handle a message from the leader of the current term, and return True if the leader or term is new."""
-        before, self.role = self.role, Follower(leader, term, now)
+        before = self.role
+        self.role = Follower(leader, term, now)
         self._refused.discard(leader)
         self._quiet_until = now
         self._granted.clear()
@@ -223,7 +225,8 @@ class Election:
 
     def acknowledge(self, member: str, term: int, sent: float, now: float) -> None:
         """Count `member`'s acknowledgment of a message from `term` that was sent at `sent` on the local clock."""
-        role, delay = self.role, now - sent
+        role = self.role
+        delay = now - sent
         if not isinstance(role, Leader) or term != role.term or member not in self._members or delay < 0:
             return
         role.acknowledged[member] = max(sent, role.acknowledged.get(member, sent))
@@ -255,7 +258,8 @@ class Election:
 
     def has_lost_majority(self, now: float) -> bool:
         """Return True if this leader must step down, since its heartbeats may keep the others from campaigning."""
-        role, timing = self.role, self.timing
+        role = self.role
+        timing = self.timing
         return isinstance(role, Leader) and now > max(role.since, role.confirmed + timing.tick) + timing.election_max
 
     @property
@@ -297,7 +301,8 @@ class Election:
         """Start a pre-vote for `term`. Return True if it is already won, as when this member alone is a majority."""
         if term != self._asked_term:
             self._granted.clear()
-        self._asked_term, self._asked_at = term, now
+        self._asked_term = term
+        self._asked_at = now
         self._due_at = now + self._retry_delay()
         return self._has_won(now)
 

@@ -96,7 +96,10 @@ class Leadership:
         """The voting members."""
         self._connected: set[str] = set()
         """All connected replicas, including non-voters."""
-        self._me, self._clock, self._timer, self._send = me, clock, timer, send
+        self._me = me
+        self._clock = clock
+        self._timer = timer
+        self._send = send
         self._changed = changed
         self.view: Final = view
         self.has_resigned = False
@@ -178,7 +181,8 @@ class Leadership:
         if member not in self.members:
             return  # replicas can briefly disagree about who is a voter
         self._check(member, message)
-        term, now = self.term, self._clock()
+        term = self.term
+        now = self._clock()
         if not self._new_terms.permits(member, now):
             return  # Raft tolerates lost messages
         self._run(lambda: self._handle(member, message))
@@ -232,7 +236,8 @@ class Leadership:
         state = self._current_state()
         if state == self._reported:
             return
-        led, self._reported = self.led_term, state
+        led = self.led_term
+        self._reported = state
         if state.leader == self._me:
             self._merge(View(lease=LeaseTaken(state.lease_term, self._me)))
         self._changed(led)
@@ -244,7 +249,8 @@ class Leadership:
     # ------------------------------------------------------------------------------------------- connections and timers
 
     def _change_voters(self, members: frozenset[str]) -> None:
-        now, present = self._clock(), members | {self._me}
+        now = self._clock()
+        present = members | {self._me}
         new = members - self.members
         if self._raft.leads and self._me not in members:
             self._raft.step_down(self.term + 1)
@@ -300,13 +306,15 @@ class Leadership:
         """Request pre-votes if a campaign is due, or set a timer if it will be due before the next tick."""
         if self.stands_aside or self._raft.leads or self._me not in self.members:
             return
-        now, due_at = self._clock(), self.election.due_at
+        now = self._clock()
+        due_at = self.election.due_at
         if due_at > now:
             if due_at < now + self.election.timing.tick and not now < self._wakes_at <= due_at:
                 self._wakes_at = due_at
                 self._timer(due_at - now, lambda: self._run(self._campaign_when_due))
             return
-        term, self.was_transferred = self.term + 1, False
+        term = self.term + 1
+        self.was_transferred = False
         if self.election.ask(term, now):
             self._raft.campaign()
             return

@@ -76,12 +76,14 @@ class OtherReplica(Struct):
 
     def update_node_info(self, node_info: NodeInfo) -> frozenset[ChainId]:
         """Store the peer's report on its keys and nodes, and return the chains that it started or stopped serving."""
-        self.node_info, nodes = node_info, defaultdict[ChainId, list[NodeSeen]](list)
+        self.node_info = node_info
+        nodes = defaultdict[ChainId, list[NodeSeen]](list)
         for node in node_info.nodes:
             nodes[chain_of_node(node)].append(node)
         self.nodes = {chain_id: tuple(seen) for chain_id, seen in nodes.items()}
         served = (chain_id for chain_id, seen in nodes.items() if any(node.state == "served" for node in seen))
-        before, self.served = self.served, frozenset(served)
+        before = self.served
+        self.served = frozenset(served)
         return before ^ self.served
 
 
@@ -172,7 +174,8 @@ class OtherReplicas(Struct):
         A slow peer counts only if there is no majority without it. The last resort is a peer that has not been measured
         yet or has fallen silent, because nothing shows that it is near.
         """
-        now, measured = self.clock(), ((other, round_trips.get(other.member, 0.0)) for other in self.voters)
+        now = self.clock()
+        measured = ((other, round_trips.get(other.member, 0.0)) for other in self.voters)
         ranked = sorted((not seconds or now - other.heard > SILENT_SECONDS, seconds) for other, seconds in measured)
         needed = len(self.leadership.members) // 2
         return max(seconds for _, seconds in ranked[:needed]) if 0 < needed <= len(ranked) else 0.0
@@ -296,7 +299,8 @@ class OtherReplicas(Struct):
 def differences(other: OtherReplica, ours: Mapping[KeyId, bytes]) -> tuple[str, ...]:
     """Describe how a peer's chains differ from ours. `ours` maps each key ID to its key hash."""
     theirs = {claim.chain_id: claim.key_hash for claim in other.guards.values()}
-    here, there = {*map(chain_of, ours)}, {*map(chain_of, theirs)}
+    here = {*map(chain_of, ours)}
+    there = {*map(chain_of, theirs)}
     found = [f"chain {chain} is not configured on {other.member}" for chain in here - there]
     found += [f"chain {quoted(chain)} is configured only on {other.member}" for chain in there - here]
     found += [

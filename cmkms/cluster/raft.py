@@ -87,14 +87,12 @@ class Raft(SyncObj):
         say: Callable[[str, Message], bool],
         led: Callable[[bool], None],
     ) -> None:
-        self._clock, self._terms, self._view, self._apply, self._send_out, self._on_leadership = (
-            clock,
-            terms,
-            view,
-            apply,
-            say,
-            led,
-        )
+        self._clock = clock
+        self._terms = terms
+        self._view = view
+        self._apply = apply
+        self._send_out = say
+        self._on_leadership = led
         self._members: dict[str, Node] = {member: _Member(member) for member in members}
         self._me = self._members[me]
         self._acknowledging: AppendEntries | None = None
@@ -291,7 +289,8 @@ class Raft(SyncObj):
             case {"type": "append_entries", "term": term, "prevLogIdx": int(previous), "entries": entries}:
                 # The remaining entries follow later, because the follower acknowledges only what it received.
                 included = tuple(LogEntry(entry[2], entry[0]) for entry in entries[:MAX_ENTRIES])
-                commit, previous_term = message["commit_index"], message["prevLogTerm"]
+                commit = message["commit_index"]
+                previous_term = message["prevLogTerm"]
                 return AppendEntries(term, self._clock(), commit, previous, previous_term, included)
             case {"type": "next_node_idx", "next_node_idx": index, "reset": reset, "success": success}:
                 if self._acknowledging is None:

@@ -133,7 +133,8 @@ class LocalView(View):
         self, admit: Callable[[KeyId, SignState], SignState | None], on_advance: Callable[[KeyId], None]
     ) -> None:
         super().__init__()
-        self._admit, self._on_advance = admit, on_advance
+        self._admit = admit
+        self._on_advance = on_advance
 
     def merge(self, news: View | bytes) -> set[KeyId]:
         """Merge another view and return the names of the changed entries. Raises `PeerError` for invalid bytes."""

@@ -61,7 +61,8 @@ class Fixed(Form[T]):
     def __init__(
         self, code: str, put: Callable[[T], object] | None = None, take: Callable[[Any], T] | None = None
     ) -> None:
-        self.put, self.take = put, take
+        self.put = put
+        self.take = take
         self._size = int(code[:-1]) if code.endswith("s") and put is None else 0
         """The required length of a bytes value, which `struct` would otherwise silently truncate or pad."""
         self._struct = struct.Struct(">" + code)
@@ -129,7 +130,9 @@ class Sized(Form[T]):
         encode: Callable[[T], bytes] | None = None,
         decode: Callable[[bytes], T] | None = None,
     ) -> None:
-        self._limit, self._encode, self._decode = limit, encode, decode
+        self._limit = limit
+        self._encode = encode
+        self._decode = decode
         self._length = struct.Struct(">" + code)
 
     def write(self, value: T) -> bytes:
@@ -227,7 +230,9 @@ class OrNone(Form[T | None]):
     """An optional value, encoded either as `some` followed by the value or as `none`."""
 
     def __init__(self, form: Form[T], *, none: bytes, some: bytes = b"") -> None:
-        self._form, self._absent_tag, self._present_tag = form, none, some
+        self._form = form
+        self._absent_tag = none
+        self._present_tag = some
 
     def write(self, value: T | None) -> bytes:
         return self._absent_tag if value is None else self._present_tag + self._form.write(value)
@@ -244,7 +249,9 @@ class Many(Form[tuple[T, ...]]):
     """A count-prefixed sequence of at most `limit` values. `code` is the `struct` format code of the count."""
 
     def __init__(self, code: str, limit: int, form: Form[T]) -> None:
-        self._count, self._limit, self._form = struct.Struct(">" + code), limit, form
+        self._count = struct.Struct(">" + code)
+        self._limit = limit
+        self._form = form
 
     def write(self, value: Sequence[T]) -> bytes:
         _check_limit(len(value), self._limit)

@@ -98,7 +98,8 @@ class Host:
     def refresh(self, max_age: float = 0.0) -> Future[None]:
         """Return the latest lookup, first starting another if that one has ended and began over `max_age` s ago."""
         with self._lock:
-            now, last = time.monotonic(), self._lookup
+            now = time.monotonic()
+            last = self._lookup
             if last is None or (last.outcome.done() and now >= last.began + max_age):
                 last = self._lookup = _Lookup(now, in_background("dns", self._look_up))
             return last.outcome
@@ -132,7 +133,8 @@ class Host:
 
     async def confirm(self, address: str) -> ResolveError | None:
         """Wait for a new response, however long DNS is down, and return an error unless it includes `address`."""
-        asked_at, max_age = time.monotonic(), 0.0
+        asked_at = time.monotonic()
+        max_age = 0.0
         while address in self.usable():  # Any lookup can refute the address, but only a later one can confirm it.
             if self._answered_at >= asked_at:
                 return None
@@ -170,16 +172,19 @@ class Host:
         except UnicodeError:
             self._failure = "one of its labels is empty or longer than 63 characters"
         except OSError as error:
-            was_failing, self._failure = bool(self._failure), error.strerror or type(error).__name__
+            was_failing = bool(self._failure)
+            self._failure = error.strerror or type(error).__name__
             if self.known and is_missing(self.name, error):
                 if not self.is_gone:
                     _LOG.warning("%s no longer exists in DNS", self.name)
-                self.is_gone, self._answered_at = True, began
+                self.is_gone = True
+                self._answered_at = began
             elif self.known and not was_failing:
                 _LOG.warning("using the last known address of %s, because DNS failed: %s", self.name, self._failure)
         else:
             self.known = tuple(dict.fromkeys(str(entry[4][0]) for entry in found))
-            self.is_gone, self._answered_at = False, began
+            self.is_gone = False
+            self._answered_at = began
             self._failure = ""
         finally:
             warning.cancel()

@@ -55,7 +55,8 @@ class Connection(HTTPConnection):
 
     def __init__(self, host: str, port: int | None = None, *, turn: int | None = None, **options: Any) -> None:
         super().__init__(host, port, **options)
-        self._target, self._turn = host_named(host), turn
+        self._target = host_named(host)
+        self._turn = turn
 
     @property
     def is_connected(self) -> bool:

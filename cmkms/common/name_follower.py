@@ -37,7 +37,8 @@ class NameFollower:
         """Follow the name until canceled, starting from `sock`, which is already being served."""
         if self._address.is_numeric or self._address.is_every_interface or self._address.is_loopback:
             await asyncio.Future[None]()
-        host, bound = host_named(self._address.host), _address_of(sock)
+        host = host_named(self._address.host)
+        bound = _address_of(sock)
         try:
             while True:
                 await asyncio.sleep(LOOK_UP_SECONDS)
@@ -58,7 +59,8 @@ class NameFollower:
                 _LOG.warning("cannot listen where %s points; retrying: %s", self._address.host, error)
             self.problem = problem_of(error)
             return bound
-        self.problem, moved = None, _address_of(sock)
+        self.problem = None
+        moved = _address_of(sock)
         await self._serve(sock)
         _LOG.info("listening on %s, the new address of %s", moved, self._address.host)
         return moved

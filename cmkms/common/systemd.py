@@ -84,7 +84,8 @@ def suspend_watchdog() -> None:
 
 def _watchdog_microseconds() -> int:
     """Return the watchdog's timeout, or 0 if it is disabled or meant for another process."""
-    timeout, pid = os.environ.get("WATCHDOG_USEC", ""), str(os.getpid())
+    timeout = os.environ.get("WATCHDOG_USEC", "")
+    pid = str(os.getpid())
     return int(timeout) if timeout.isdecimal() and os.environ.get("WATCHDOG_PID", pid) == pid else 0
 
 

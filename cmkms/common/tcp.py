@@ -120,7 +120,8 @@ async def _watch_for_new_addresses(
 async def _dial_first(hosts: tuple[str, ...], connect: Callable[[str], Awaitable[_Connection]]) -> _Connection:
     """Connect to the first address that accepts, retrying any that refused while another has yet to respond."""
     failed: OSError = ConnectionRefusedError(errno.ECONNREFUSED, "nothing is listening there")
-    untried, refused = [*hosts], list[str]()
+    untried = [*hosts]
+    refused = list[str]()
     trying: dict[asyncio.Future[_Connection], str] = {}
     try:
         while untried or trying:
@@ -130,7 +131,8 @@ async def _dial_first(hosts: tuple[str, ...], connect: Callable[[str], Awaitable
             pause = HEAD_START_SECONDS if untried or refused else None
             done, _ = await asyncio.wait(trying, timeout=pause, return_when=asyncio.FIRST_COMPLETED)
             if not done and not untried:
-                untried, refused = refused, []
+                untried = refused
+                refused = []
             for attempt in done:
                 try:
                     connection = attempt.result()
@@ -196,7 +198,9 @@ def _connected(sock: socket.socket, code: int) -> socket.socket:
 
 
 async def _writable(sock: socket.socket, seconds: float | None) -> None:
-    loop, descriptor, ready = asyncio.get_running_loop(), sock.fileno(), asyncio.Event()
+    loop = asyncio.get_running_loop()
+    descriptor = sock.fileno()
+    ready = asyncio.Event()
     loop.add_writer(descriptor, ready.set)
     try:
         async with asyncio.timeout(seconds):

@@ -106,7 +106,8 @@ class _Owners:
     def conflicts(self, chain: ChainConfig) -> list[str]:
         """Return a key's conflicts with the keys added so far and within its own settings."""
         found: list[str] = []
-        name, chain_id = toml_string(chain.id), toml_string(chain.chain_id)
+        name = toml_string(chain.id)
+        chain_id = toml_string(chain.chain_id)
         first = self._first_keys.get(chain.chain_id, chain)
         if {*first.validator_addrs} != {*chain.validator_addrs}:
             message = (

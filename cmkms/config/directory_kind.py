@@ -132,7 +132,8 @@ def _classify(path: Path) -> Folder:
     names = set(os.listdir(path)) - {_LOST_AND_FOUND}  # noqa: PTH208 - only the names are needed
     if not names:
         return Folder(path, DirectoryKind.EMPTY)
-    home, keys = Home(path), _setting_names(path / "config.toml")
+    home = Home(path)
+    keys = _setting_names(path / "config.toml")
     if (kind := _cmkms_home_kind(home, names, keys)) is not None:
         return Folder(path, kind)
     fields = {key for pattern in CONFIG_FILES for file in path.glob(pattern) for key in _setting_names(file)}

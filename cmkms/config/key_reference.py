@@ -71,10 +71,12 @@ def parse_key_reference(text: str, home: Path) -> KeyReference:
     if not colon or (store != FILE and store not in _STORES):
         if colon and (near := difflib.get_close_matches(store.lower(), _STORES, 1)):
             raise ValueError(f"expected a path or STORE:NAME; did you mean {near[0]}:{name}?")
-        store, name = FILE, text
+        store = FILE
+        name = text
     pub_key = ""
     if found := _PUB_KEY.search(name):
-        name, pub_key = name[: found.start()], found[1].lower()
+        name = name[: found.start()]
+        pub_key = found[1].lower()
     elif "#" in name and store not in _IN_FILES:
         raise ValueError("expected the hex public_key from `cmkms key show` after the #")
     if not name:

@@ -112,7 +112,8 @@ def _with_saved_peers(config: NodeConfig, reader: Reader) -> NodeConfig:
     saved = read_saved_peers(config.home)
     if saved is None:
         return config
-    file, peers = config.home.saved_peers_file, merge_peer_list(config.peers, saved)
+    file = config.home.saved_peers_file
+    peers = merge_peer_list(config.peers, saved)
     raise_problems([f"{file}, merged with later changes to peer: {fault}" for fault in list_faults(peers, config.id)])
     reader.values = [value for value in reader.values if value.key != settings.PEER.key]
     reader.record(settings.PEER, tuple(map(str, peers)), file.name)
@@ -234,8 +235,10 @@ def _read_peers(reader: Reader, replica_id: str | None) -> tuple[Peer, ...]:
     if given is not None and (given.texts or given.fault):
         return reader.many(settings.PEER, syntax.parse_peer)
     if not reader.partial:
-        key, flag = settings.PEER.key, settings.PEER.flag
-        raft_addr, listening = reader.given(settings.RAFT_ADDR), None
+        key = settings.PEER.key
+        flag = settings.PEER.flag
+        raft_addr = reader.given(settings.RAFT_ADDR)
+        listening = None
         with contextlib.suppress(ValueError):
             listening = syntax.parse_listen_addr(raft_addr.texts[0]) if raft_addr and raft_addr.texts else None
         sole = sole_entry(replica_id or settings.ID.example, listening)

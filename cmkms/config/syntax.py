@@ -72,7 +72,8 @@ _Choice = TypeVar("_Choice", bound=StrEnum)
 
 def _parse_duration(text: str, examples: str) -> Decimal:
     """Parse a Go-style duration into seconds."""
-    total, end = Decimal(0), 0
+    total = Decimal(0)
+    end = 0
     while part := _DURATION_PART.match(text, end):
         total += Decimal(part[1]) * Decimal(_UNITS[part[2]])
         end = part.end()

@@ -106,7 +106,8 @@ def read_toml(text: str) -> dict[str, Any]:
 
 
 def _explain_error(text: str, error: str) -> str:
-    lines, found = text.split("\n"), _POSITION.search(error)
+    lines = text.split("\n")
+    found = _POSITION.search(error)
     if found is None or found[1] is None:
         # The parser reached the end of the file, which usually means an unclosed quote.
         index = next((index for index, line in enumerate(lines) if _OPEN_QUOTE.match(line)), len(lines) - 1)

@@ -138,10 +138,13 @@ class Reader:
         *,
         partial: bool = False,
     ) -> None:
-        self.file, self.table, self.partial = file, table, partial
+        self.file = file
+        self.table = table
+        self.partial = partial
         self.problems: list[str] = []
         self.values: list[EffectiveValue] = []
-        self._flags, self._environ = flags or Flags(), environ or {}
+        self._flags = flags or Flags()
+        self._environ = environ or {}
         self.name = ""
         self.faulty: dict[KeyId, str] | None = None
         """The error for each invalid chain, or None if an error in one chain should fail the whole configuration."""
@@ -149,7 +152,8 @@ class Reader:
     def within(self, name: str, table: object) -> Reader:
         """Return a reader for a nested table that shares this reader's lists of problems and values."""
         inner = copy.copy(self)
-        inner.name, inner.table = name, cast("dict[str, object]", table)
+        inner.name = name
+        inner.table = cast("dict[str, object]", table)
         if not isinstance(table, dict):
             inner.table = {}
             self.refuse_key(name, "expected a table")
@@ -260,7 +264,8 @@ def adopt_settings(settings: Mapping[str, Sequence[str]]) -> None:
     """Copy the running replica's flags and variables into this process's environment, unless already set."""
     for variable, (text, source) in settings.items():
         if variable not in os.environ:
-            os.environ[variable], _ADOPTED[variable] = text, f"{source} of the running replica"
+            os.environ[variable] = text
+            _ADOPTED[variable] = f"{source} of the running replica"
 
 
 def forget_settings() -> None:
@@ -312,7 +317,8 @@ def find_home(flags: Flags | RelayFlags, environ: Mapping[str, str], setting: Se
 
     The default is the user's home if it exists, and otherwise the service's.
     """
-    default, service = setting.default or "", SERVICE_HOME if setting is HOME else setting.example
+    default = setting.default or ""
+    service = SERVICE_HOME if setting is HOME else setting.example
     if not os.path.isdir(os.path.expanduser(default)) and os.path.isdir(service):  # noqa: PTH111, PTH112 - these never raise
         default = service
     given = _from_flags(setting, flags) or _from_environ(setting, environ) or Given((default,), "default", "home")

@@ -253,7 +253,9 @@ def without_chain(content: str, chain_id: str) -> str | None:
 
 def _commented_out(section: str, keys: Sequence[str]) -> str:
     """Comment out these settings, including lists that span several lines."""
-    begins, lines, is_inside = re.compile(rf"[ \t]*({'|'.join(keys)})[ \t]*="), [], False
+    begins = re.compile(rf"[ \t]*({'|'.join(keys)})[ \t]*=")
+    lines = []
+    is_inside = False
     for line in section.splitlines(keepends=True):
         if begins.match(line):
             is_inside = "[" in line and "]" not in line

@@ -86,7 +86,8 @@ def seed_of(value: bytes) -> bytes:
         raise ValueError("is a 96-byte YubiHSM export, which this release does not support")
     if len(value) != GO_PRIVATE_BYTES:
         raise ValueError(f"is {len(value)} bytes long, expected {GO_PRIVATE_BYTES}; restore the file from your backup")
-    seed, public_half = value[:SEED_BYTES], value[SEED_BYTES:]
+    seed = value[:SEED_BYTES]
+    public_half = value[SEED_BYTES:]
     if bytes(SigningKey(seed).verify_key) != public_half:
         reason = (
             "is not a seed followed by its public key, so it is either an expanded key (scalar and prefix) or corrupt"

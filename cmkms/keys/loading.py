@@ -116,7 +116,8 @@ class KeyStores:
         the replica read from there before. Unless `waits` is set, the store is tried only once, because the caller
         retries. Raises `OperatorError` or `UnavailableError`.
         """
-        copy, last_read = self.fallback(reference, owner), self._last_read(reference, owner)
+        copy = self.fallback(reference, owner)
+        last_read = self._last_read(reference, owner)
         cached = last_read or reference
         has_copy = copy is not None and copy.path is not None and not is_missing(copy.path)
         timeout = _STORE_RESTART_SECONDS if has_copy else 0.0 if cached.pub_key else _START_TIMEOUT_SECONDS
@@ -231,7 +232,8 @@ class KeyStores:
             return self.load(reference, owner)
         from cmkms.keys.stores.async_key import UnloadedKey  # noqa: PLC0415 - imported only if used
 
-        pub_key, limit = bytes.fromhex(reference.pub_key), self.size_limit(reference)
+        pub_key = bytes.fromhex(reference.pub_key)
+        limit = self.size_limit(reference)
         return UnloadedKey(pub_key, partial(self.load, reference, owner), self._log, limit=limit)
 
     def size_limit(self, reference: KeyReference) -> int | None:

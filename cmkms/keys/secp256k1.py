@@ -81,7 +81,8 @@ def address_of(pub_key: bytes) -> str:
 
 def verify(pub_key: bytes, sign_bytes: bytes, signature: bytes) -> bool:
     """Return True if `signature` is a valid signature by this key that a node would accept."""
-    r, s = int.from_bytes(signature[:_SCALAR_BYTES]), int.from_bytes(signature[_SCALAR_BYTES:])
+    r = int.from_bytes(signature[:_SCALAR_BYTES])
+    s = int.from_bytes(signature[_SCALAR_BYTES:])
     if len(signature) != 2 * _SCALAR_BYTES or s > _ORDER // 2:
         return False
     try:

@@ -46,7 +46,8 @@ _UNANSWERED: Final = (MissCause.NO_QUORUM, MissCause.SLOW_REPLICAS, MissCause.DI
 """The same for a vote that is on hold."""
 _STOPPED_GUARDS: Final = frozenset({MissCause.NO_QUORUM, MissCause.DISK, MissCause.VERIFICATION})
 """Causes of a miss for which the current obstacle gives the specifics."""
-_RPC_FAILS, _LINK_DOWN = "rpc-fails", "link-down"
+_RPC_FAILS = "rpc-fails"
+_LINK_DOWN = "link-down"
 _TASKS: Final = (Code.CONFIRMATION_NEEDED, Code.NODE_GAVE_UP)
 
 
@@ -64,7 +65,8 @@ class Concern(NamedTuple):
 
 
 def concerns(status: NodeStatus) -> Iterator[tuple[ChainStatus, list[Concern]]]:
-    local, guard_tasks = [*_local(status)], status.guard_tasks()
+    local = [*_local(status)]
+    guard_tasks = status.guard_tasks()
     for chain in status.chains:
         stopping = [*_stopping(status, chain, local)]
         tasks = [Concern(Verbatim.code, (task,)) for task in guard_tasks.get(chain.chain_id, ())]
@@ -97,7 +99,8 @@ def _stopping(status: NodeStatus, chain: ChainStatus, local: list[Concern]) -> I
 
 
 def _why_excluded(status: NodeStatus, chain: ChainStatus) -> Concern | None:
-    members, peers = chain.roster.members if chain.roster else chain.guard.members, status.peers
+    members = chain.roster.members if chain.roster else chain.guard.members
+    peers = status.peers
     if members and status.id not in members:
         problem: Problem = Removed(status.id, chain.chain_id)
     elif not chain.can_sign and peers and all(peer.rejects_us for peer in peers):
@@ -127,7 +130,8 @@ def _outage(status: NodeStatus, chain: ChainStatus, local: list[Concern]) -> Con
 
 def _why_cut_off(status: NodeStatus, chain: ChainStatus, local: list[Concern]) -> Concern | None:
     """Return the evidence, if there is any, that the peers only look unresponsive from this host."""
-    offline, known = [member.replica for member in chain.participants if member.is_offline], chain.inclusion
+    offline = [member.replica for member in chain.participants if member.is_offline]
+    known = chain.inclusion
     is_unanswered = (chain.cause or chain.code) in {*_VAGUE, Code.TOO_FEW, *map(code_of, _UNANSWERED)}
     if not is_unanswered and not (offline and chain.guard.state == "unborn"):
         return None
@@ -145,7 +149,8 @@ def _diagnosis(chain: ChainStatus) -> str:
 
 
 def _obstacle(status: NodeStatus, chain: ChainStatus) -> Concern:
-    code, reasons = chain.cause or chain.code, (_diagnosis(chain),)
+    code = chain.cause or chain.code
+    reasons = (_diagnosis(chain),)
     lacking = _replicas(status, chain.participants)
     match code:
         case Code.TOO_FEW if lacking:

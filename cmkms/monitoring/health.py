@@ -510,7 +510,8 @@ def _next_hrs(passed: HRS) -> HRS:
 
 def _why_height_refused(view: ChainView) -> Problem | None:
     """Return why the guards would refuse the node's request even with all replicas online, or None."""
-    asked, passed = view.refused, view.passed
+    asked = view.refused
+    passed = view.passed
     if view.skipped:
         return HeightSkipped(view.chain_id, view.skipped)
     if asked is None:

@@ -169,7 +169,9 @@ class History:
         self, topic: Topic, chain_id: str, kind: Kind, before: str, after: str = "", *, what: str = ""
     ) -> None:
         """Add an entry about one chain, or merge the chain into a recent entry for the same event."""
-        what, now, recent = what or chain_id, self._clock(), self._merged[topic]
+        what = what or chain_id
+        now = self._clock()
+        recent = self._merged[topic]
         of_any_chain = mask_chain_id(chain_id, after)
         key = kind, before, mask_variable_parts(of_any_chain)
         merged = recent.get(key)
@@ -231,7 +233,8 @@ class History:
 
     def record_changes(self, status: NodeStatus, disks: Mapping[str, float]) -> None:
         """Record the differences from the previous status. `disks` is as for `check_disks`."""
-        before, self._previous_status = self._previous_status, status
+        before = self._previous_status
+        self._previous_status = status
         self.check_disks(disks)
         if before is not None:
             for kind, text, topic in _changes(before, status):
@@ -299,7 +302,8 @@ class History:
             self._note_chain(HEALTH, name, "doubt", "", f": {after.notice}")
         elif before.notice and not after.notice and not _lost_sight_of_set(before, after):
             self._note_chain(HEALTH, name, "good", "", f": resolved: {before.notice}")
-        old, new = _warnings(before), _warnings(after)
+        old = _warnings(before)
+        new = _warnings(after)
         for code in sorted(old.keys() ^ new.keys()):
             kind: Kind = "doubt" if code in new else "note"
             self._note_chain(
@@ -314,14 +318,19 @@ class History:
         event = request.event
         if event.is_routine_refusal or (event.is_signed and request.waited < LATE_SECONDS):
             return
-        name, what = event.chain_id, f"{event.kind} {event.height}/{event.round} on {event.chain_id}"
+        name = event.chain_id
+        what = f"{event.kind} {event.height}/{event.round} on {event.chain_id}"
         topic = self._topic_of(request.at, REQUESTS)
         kind: Kind = "bad"
         if event.result == "refused" and event.reason == "sealed":
             # The operator has blocked these heights.
-            kind, what, before, after = "note", name, "Refused for ", f": {event.detail}"
+            kind = "note"
+            what = name
+            before = "Refused for "
+            after = f": {event.detail}"
         elif event.result == "refused":
-            before, after = "Refused: ", f": {_REFUSALS.get(event.reason, event.detail or event.reason)}"
+            before = "Refused: "
+            after = f": {_REFUSALS.get(event.reason, event.detail or event.reason)}"
             if event.reason == "regression":
                 # One of two nodes may lag permanently, which is harmless.
                 last = self._last_regression.get((topic, name), -_LAG_REPEAT_SECONDS)
@@ -330,10 +339,13 @@ class History:
                     return
                 kind = "doubt"
         elif event.result == "gone":
-            before, after = "No signature: ", f": {event.detail or 'the node hung up'}"
+            before = "No signature: "
+            after = f": {event.detail or 'the node hung up'}"
             what += f" within {event.seconds:.1f} s"
         else:
-            kind, before, after = "doubt", "Late: ", ""
+            kind = "doubt"
+            before = "Late: "
+            after = ""
             what += f" was signed after {duration(request.waited)}"
         # A node retries unanswered requests, so record each one only once.
         place = None if event.reason == "sealed" else (event.kind, event.height, event.round)
@@ -342,16 +354,20 @@ class History:
 
     def missed(self, chain_id: str, miss: MissRun) -> None:
         """Add a missed block to the chain's latest entry if that is recent and has the same cause, or start one."""
-        now, before = self._clock(), self._misses.get(chain_id)
+        now = self._clock()
+        before = self._misses.get(chain_id)
         is_continued = (
             before is not None
             and before.run.cause is miss.cause
             and before.run.last < miss.first
             and (before.run.last + 1 == miss.first or now - before.when < _MISSES_MERGE_SECONDS)
         )
-        count, run, position = 1, miss, None
+        count = 1
+        run = miss
+        position = None
         if before is not None and is_continued:
-            count, run = before.blocks + 1, replace(before.run, last=miss.last, detail=miss.detail or before.run.detail)
+            count = before.blocks + 1
+            run = replace(before.run, last=miss.last, detail=miss.detail or before.run.detail)
             position = before.position
         heights = run.heights if count == run.count else f"{count} of the blocks from {run.first} to {run.last}"
         text = f"Missed {heights} on {chain_id}: {run.why}"
@@ -372,7 +388,8 @@ class History:
 
     def write(self) -> None:
         """Write the history file. This call blocks, and may raise `OSError`."""
-        changed, self._unwritten = self._unwritten, set()
+        changed = self._unwritten
+        self._unwritten = set()
         temporary = self.path.with_name(f"{self.path.name}.new")
         try:
             temporary.write_bytes(b"".join(json.encode(entry) + b"\n" for entry in self._log.entries()))
@@ -407,7 +424,8 @@ def _changes(before: NodeStatus, after: NodeStatus) -> Iterator[tuple[Kind, str,
         yield kind, text, LEADERSHIP
     replicas = {replica.id: replica for replica in before.replicas}
     for replica in after.replicas:
-        was_connected, topic = replicas.get(replica.id, replica).connected, connection_to(replica.id)
+        was_connected = replicas.get(replica.id, replica).connected
+        topic = connection_to(replica.id)
         if was_connected and not replica.connected:
             yield "doubt", f"{replica.id} is offline: {replica.detail or 'the connection was closed'}", topic
         elif replica.connected and not was_connected:
@@ -426,7 +444,8 @@ def _lost_sight_of_set(before: ChainStatus, after: ChainStatus) -> bool:
 
 
 def _leader_change(before: NodeStatus, after: NodeStatus) -> Iterator[tuple[Kind, str]]:
-    old, new = before.leader_id, after.leader_id
+    old = before.leader_id
+    new = after.leader_id
     if not after.peers or not new or (old, before.term) == (new, after.term):
         return
     if not old:
@@ -439,7 +458,8 @@ def _leader_change(before: NodeStatus, after: NodeStatus) -> Iterator[tuple[Kind
 
 def _why_leader_changed(old: str, new: str, after: NodeStatus) -> str:
     replicas = {replica.id: replica for replica in after.replicas}
-    former, leader = replicas.get(old), replicas.get(new)
+    former = replicas.get(old)
+    leader = replicas.get(new)
     if after.handover:
         return after.handover
     if former is not None and not former.connected:

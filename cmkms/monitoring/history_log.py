@@ -95,7 +95,8 @@ class HistoryLog:
 
     def add(self, entry: HistoryEntry) -> int:
         """Append an entry and return its position."""
-        position, self._next = self._next, self._next + 1
+        position = self._next
+        self._next = self._next + 1
         self._topics[entry.topic][position] = entry
         self._trim(entry.topic)
         return position

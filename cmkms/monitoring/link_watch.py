@@ -40,16 +40,20 @@ class LinkWatch:
 
         `is_waiting` means that a node accepts connections but uses none, and `is_ignored` that this has lasted.
         """
-        recent, now = self._recent, self._recent.clock()
+        recent = self._recent
+        now = self._recent.clock()
         served = [pulse for pulse in pulses if pulse.served_since is not None]
         is_unbroken = now - self._end <= REACH_LAG_SECONDS
         # A hung node leaves the replicas in its backlog, but so do a hung relay and a node that has a dead connection.
         is_hung = is_waiting and (is_unbroken or is_ignored) and not (self._silent and self._silent.is_relay)
         best = min(pulses if is_hung else served, key=lambda pulse: pulse.silence, default=None)
         if best is not None and best.silence > _GAP_SECONDS:
-            self._end, self._silent = -inf, best
+            self._end = -inf
+            self._silent = best
         elif best is not None:
-            self._end, before, self._served = now - best.silence, self._served, {one.served_since for one in served}
+            self._end = now - best.silence
+            before = self._served
+            self._served = {one.served_since for one in served}
             if not is_unbroken or (served and before.isdisjoint(self._served)):
                 self._start = self._end
             recent.record_reach(self._chain_id, Period(max(self._start, recent.pause.end), self._end))

@@ -68,8 +68,10 @@ class _Sink:
         self.level = _LEVELS[level]
         if log_format == "auto":
             log_format = "console" if os.isatty(fd) else "json"
-        self._json, self._colours = log_format == "json", log_format == "console"
-        self._fd, self._is_journal = fd, is_journal(fd)
+        self._json = log_format == "json"
+        self._colours = log_format == "console"
+        self._fd = fd
+        self._is_journal = is_journal(fd)
         self._buffer = b""
         self._lost = 0
         # Reentrant, because a signal handler that logs may interrupt a write on the same thread.
@@ -95,7 +97,8 @@ class _Sink:
             if len(self._buffer) + len(data) > _MAX_BUFFER_BYTES:
                 self._lost += 1
             else:
-                self._buffer, self._lost = self._buffer + data, 0
+                self._buffer = self._buffer + data
+                self._lost = 0
             self._flush()
 
     def render(self, level: str, event: str, fields: dict[str, object]) -> str:
@@ -133,9 +136,11 @@ class _Sink:
         if hidden:
             event = f"{event} {fields['type']} {fields['height']}/{fields['round']}"
         shown = [f"{key}={_quoted(_escape(str(value)))}" for key, value in fields.items() if key not in hidden]
-        name, event = f"[{level:8}]", _escape(shorten(event))
+        name = f"[{level:8}]"
+        event = _escape(shorten(event))
         if self._colours:
-            name, event = f"\x1b[{_COLORS[level]}m{name}\x1b[0m", f"\x1b[1m{event}\x1b[0m"
+            name = f"\x1b[{_COLORS[level]}m{name}\x1b[0m"
+            event = f"\x1b[1m{event}\x1b[0m"
         line = " ".join([self._now(), name, event, *shown])
         return line if stack is None else f"{line}\n{_CONTROL_IN_TRACEBACK.sub('?', str(stack))}"
 
@@ -216,7 +221,8 @@ class ChainsLog(Log):
         self._events: dict[tuple[str, str, str], tuple[list[str], dict[str, object]]] = {}
 
     def _log(self, level: str, event: str, fields: dict[str, object]) -> None:
-        chain, others = fields.get("chain"), {name: value for name, value in fields.items() if name != "chain"}
+        chain = fields.get("chain")
+        others = {name: value for name, value in fields.items() if name != "chain"}
         if not isinstance(chain, str) or _LEVELS[level] > _LEVELS["warning"]:
             super()._log(level, event, fields)
             return
@@ -230,7 +236,8 @@ class ChainsLog(Log):
         self._events.setdefault((level, event, repr(others)), ([], fields))[0].append(chain)
 
     def _write(self) -> None:
-        events, self._events = self._events, {}
+        events = self._events
+        self._events = {}
         for (level, event, _), (chains, fields) in events.items():
             super()._log(level, event, fields | {"chain": ", ".join(chains)})
 

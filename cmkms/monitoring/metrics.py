@@ -68,7 +68,8 @@ class Metrics:
         """Create the metrics, with series for the configured `chains`."""
         self._leader = ""
         self._registry = new_registry()
-        counter, histogram = partial(Counter, registry=self._registry), partial(Histogram, registry=self._registry)
+        counter = partial(Counter, registry=self._registry)
+        histogram = partial(Histogram, registry=self._registry)
         self._requests = counter("cmkms_sign_requests", "Sign requests, by result.", ["chain_id", "type", "result"])
         self._sign_seconds = histogram(
             "cmkms_sign_duration_seconds",
@@ -176,7 +177,8 @@ class _Scrape(Collector):
     """Collects the registered metrics, plus gauges derived from the current status."""
 
     def __init__(self, registry: CollectorRegistry, status: NodeStatus) -> None:
-        self._registry, self._status = registry, status
+        self._registry = registry
+        self._status = status
 
     def collect(self) -> Iterator[Metric]:
         yield from self._registry.collect()

@@ -167,7 +167,8 @@ class MissedBlocks:
 
     def forget_blocks(self) -> None:
         self.shown: Mapping[int, Block] = {}
-        self._tip, self._observed_at = Tip(), 0.0
+        self._tip = Tip()
+        self._observed_at = 0.0
         self.included = Tip()
         """The latest block in which this replica itself has found our precommit, dated by the monotonic clock."""
         self.lost_proposals: set[int] = set()
@@ -197,7 +198,9 @@ class MissedBlocks:
         """Resume counting at the next requested height, because peers may have signed without reporting it."""
         if not self._in_time.get(self._newest, True):
             del self._in_time[self._newest]
-        self._has_no_gap, self._nil_height, self.nil_heights = False, 0, 0
+        self._has_no_gap = False
+        self._nil_height = 0
+        self.nil_heights = 0
 
     def requested(self, height: int) -> None:
         if height <= self._newest:
@@ -208,7 +211,8 @@ class MissedBlocks:
             self._in_time[height] = False
         for old in [*self._in_time][: -HEIGHTS - 1]:
             del self._in_time[old]
-        self._newest, self._has_no_gap = height, True
+        self._newest = height
+        self._has_no_gap = True
 
     def signed(self, event: SignEvent, waited: float, now: float, *, is_hearsay: bool = False) -> None:
         """Record a signature for which a node waited `waited` seconds. `is_hearsay` means that a peer reported it."""
@@ -229,7 +233,8 @@ class MissedBlocks:
         if event.height == self._newest and event.block_hash:
             self.nil_heights = 0
         elif event.height == self._newest > self._nil_height:
-            self._nil_height, self.nil_heights = event.height, self.nil_heights + 1
+            self._nil_height = event.height
+            self.nil_heights = self.nil_heights + 1
 
     def observe(self, blocks: Mapping[int, Block], now: float, max_age: float) -> None:
         """Take note of the blocks from a poll. If the last one was within `max_age` seconds, a higher block is new."""
@@ -253,7 +258,8 @@ class MissedBlocks:
             self.included = Tip(own, now - age)
         self._note_proposals(signed)
         self.shown = {height: block for height, block in blocks.items() if block.presence is not Presence.UNKNOWN}
-        self._tip, self._observed_at = tip, now
+        self._tip = tip
+        self._observed_at = now
         for height, block in blocks.items():
             if block.presence is Presence.MISSED:
                 self._confirmed = max(self._confirmed, height)
@@ -283,7 +289,8 @@ class MissedBlocks:
     def _add(self, height: int, now: float) -> None:
         is_settled = height <= self._forgotten or any(run.first <= height <= run.last for run in self._settled)
         if not is_settled and height not in self._provisional:
-            self._provisional[height], self._missed_at = _Provisional(now), now
+            self._provisional[height] = _Provisional(now)
+            self._missed_at = now
 
     @property
     def is_settled(self) -> bool:
@@ -291,14 +298,17 @@ class MissedBlocks:
 
     def settle(self, evidence: Evidence) -> list[MissRun]:
         """Reconsider each provisional cause, and return the blocks whose causes are now final, lowest first."""
-        offset, now, settled = self._clock_offset(evidence), evidence.now, []
+        offset = self._clock_offset(evidence)
+        now = evidence.now
+        settled = []
         previous = self._settled[-1] if self._settled else None
         for height, (seen_at, _) in sorted(self._provisional.items()):
             is_confirmed = height <= self._confirmed
             is_final = now - seen_at >= (_SETTLE_SECONDS if is_confirmed else _INFERRED_SETTLE_SECONDS)
             if not (is_confirmed or is_final):
                 continue  # Nothing shows its cause yet, and finding one on every tick would delay votes.
-            block, commit = self.shown.get(height), None
+            block = self.shown.get(height)
+            commit = None
             if block is not None and block.time is not None and offset is not None:
                 commit = Commit(block.round, block.time + offset, self.block_seconds)
             since = rfc3339(self._wall() - (now - commit.time if commit else 0.0))
@@ -378,7 +388,9 @@ class MissedBlocks:
         """Return the misses that are going on, if any."""
         if not (runs := self.runs):
             return None
-        last, streaks, precommitted = runs[-1], _streaks(runs), self._precommitted
+        last = runs[-1]
+        streaks = _streaks(runs)
+        precommitted = self._precommitted
         is_stale = now - self._missed_at > max(_STALE_SECONDS, _STALE_BLOCKS * self.block_seconds)
         if precommitted > last.last and is_stale:
             return None

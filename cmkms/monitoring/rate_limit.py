@@ -32,7 +32,9 @@ class RepeatFilter:
             if not self._budget.take(None, now):
                 self._suppressed += 1
                 return 0
-            self._key, self._times, self._logged_at = key, 1, now
+            self._key = key
+            self._times = 1
+            self._logged_at = now
             return 1
         self._times += 1
         if now - self._logged_at < REPEAT_SECONDS:
@@ -42,10 +44,13 @@ class RepeatFilter:
 
     def resolve(self) -> int:
         """Mark the current event as over, and return how often it occurred (0 if it was never logged)."""
-        times, self._key, self._times = self._times, None, 0
+        times = self._times
+        self._key = None
+        self._times = 0
         return times
 
     def take_suppressed(self) -> int:
         """Return and reset the number of events suppressed by the rate limit."""
-        suppressed, self._suppressed = self._suppressed, 0
+        suppressed = self._suppressed
+        self._suppressed = 0
         return suppressed

@@ -144,7 +144,8 @@ class RecentActivity:
     def receive_requests(self, member: str, sync_seconds: float, events: tuple[SignEvent, ...]) -> None:
         self.writes.record_median(member, sync_seconds)
         self._heard_at[member] = self.clock()
-        before, self._reported_at = self._reported_at, self.clock()
+        before = self._reported_at
+        self._reported_at = self.clock()
         if self._reported_at - before > _SILENT_SECONDS:
             self._complete_since = self._reported_at
             for chain_id, blocks in self.blocks.items():
@@ -168,7 +169,8 @@ class RecentActivity:
     def evidence(self, chain_id: ChainId) -> Evidence:
         since = max(self._complete_since, self.requests.evicted_until(chain_id))
         spans = *self._spans[chain_id], *self._spans[_ALL_CHAINS]
-        requests, links = self.requests.of(chain_id), self.nodes.links[chain_id]
+        requests = self.requests.of(chain_id)
+        links = self.nodes.links[chain_id]
         # A relay or a second node stays connected here while the requests go to a replica that we no longer hear.
         is_bypassed = requests and any(one.is_relay or one.address != requests[-1].event.who for one in links.values())
         until = self._heard_at[requests[-1].at] if is_bypassed else inf
@@ -182,7 +184,8 @@ class RecentActivity:
 
     def stall(self, chain_id: ChainId) -> Stall | None:
         """Return the root cause of the stall that is going on, if any."""
-        now, stalls = self.clock(), self._spans[chain_id].stalls
+        now = self.clock()
+        stalls = self._spans[chain_id].stalls
         if not any(stall.end >= now - _ONGOING_SECONDS for stall in stalls):
             return None
         seconds, details = self.evidence(chain_id).timeline(now - _ONGOING_SECONDS - STALL_SECONDS, now)

@@ -48,8 +48,10 @@ class RecentNodes:
             del links[to_evict(links, itemgetter(0))]
 
     def add_request(self, member: str, event: SignEvent, now: float) -> None:
-        heights, sources = self.heights[event.chain_id], self._height_sources[event.chain_id]
-        heights[event.who], sources[event.who] = event.height, member
+        heights = self.heights[event.chain_id]
+        sources = self._height_sources[event.chain_id]
+        heights[event.who] = event.height
+        sources[event.who] = member
         signed_at = self.signed_at[event.chain_id]
         if event.is_signed:
             signed_at[event.who] = now

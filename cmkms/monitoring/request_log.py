@@ -31,7 +31,9 @@ class _Node:
     """One node's log rate limiters, by kind of event."""
 
     def __init__(self) -> None:
-        self.requests, self.outages, self.errors = RepeatFilter(), RepeatFilter(), RepeatFilter()
+        self.requests = RepeatFilter()
+        self.outages = RepeatFilter()
+        self.errors = RepeatFilter()
         self.raw_bytes = RepeatFilter()
         self.was_connected = False
         self.is_unanswered = False
@@ -62,7 +64,8 @@ class Journal:
             self._log.info(
                 "validator connected; responding to its requests again", chain=event.chain_id, addr=event.who
             )
-        times, suppressed = 1, 0
+        times = 1
+        suppressed = 0
         if event.result != "signed":
             # Rate-limit these, so that a faulty node cannot fill the disk.
             key = (event.result, event.reason, event.step, event.height, event.round, event.block_hash)

@@ -22,7 +22,8 @@ LATE_SECONDS: Final = 1.0
 REACH_LAG_SECONDS: Final = 3.5
 """How long it may take to learn that a node was reachable: a keepalive, a sample and a peer's report."""
 _JITTER_SECONDS: Final = 0.1
-_MAX_STALLS, _MAX_SPANS = 64, 256
+_MAX_STALLS = 64
+_MAX_SPANS = 256
 _STAGES: Final = tuple(Stage)
 _AWAIT_DISK: Final = frozenset({Stage.QUORUM, Stage.GUARDS, Stage.LEADER, Stage.PROCESSING})
 """A write counts only while a vote is in one of these stages, because one slow disk need not delay anything."""
@@ -130,7 +131,9 @@ class Evidence(NamedTuple):
         spans = [span for span in (*self.spans, *_spans_of(nearby)) if span.start < end and span.end > start]
         edges = [(max(span.start, start), 1, span.stage) for span in spans]
         edges += [(min(span.end, end), -1, span.stage) for span in spans]
-        seconds, depth, reached = dict[Stage, float](), Counter[Stage](), start
+        seconds = dict[Stage, float]()
+        depth = Counter[Stage]()
+        reached = start
         for time, change, stage in sorted(edges):
             active = [one for one in _STAGES if depth.get(one)]
             if Stage.DISK in active and _AWAIT_DISK.isdisjoint(active):

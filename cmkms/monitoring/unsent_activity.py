@@ -49,7 +49,8 @@ class UnsentActivity:
         return tuple(event for event, _ in requests), delays, timings
 
     def take_reaches(self) -> tuple[Reach, ...]:
-        periods, self.reached = self.reached, {}
+        periods = self.reached
+        self.reached = {}
         return tuple(Reach(chain_id, end - start, self._clock() - end) for chain_id, (start, end) in periods.items())
 
     @property

@@ -105,7 +105,8 @@ def _verdict(status: NodeStatus, chain: ChainStatus, found: list[Concern]) -> Ve
     verdict = replace(verdict, passes_check=passes_check)
     if not found:
         return verdict
-    main, said = found[0], "\n".join(found[0].reasons)
+    main = found[0]
+    said = "\n".join(found[0].reasons)
     others = tuple(reason for concern in found[1:] for reason in concern.reasons if reason not in said)
     return replace(verdict, code=main.code, reasons=main.reasons, advice=main.advice, others=others)
 
@@ -169,7 +170,8 @@ def summary(status: NodeStatus) -> Verdict:
     found = verdicts(status)
     if len(found) <= 1:
         return found[0][1] if found else Verdict(Outcome.CANNOT_SIGN, reasons=tuple(obstacles(status)))
-    able, total = [chain for chain, one in found if one.outcome is Outcome.CAN_SIGN], len(found)
+    able = [chain for chain, one in found if one.outcome is Outcome.CAN_SIGN]
+    total = len(found)
     leading = next(one for _, one in found if not able or one.outcome in {*_OVERRIDING, Outcome.CAN_SIGN})
     alike = [one for _, one in found if one.outcome is leading.outcome]
     extent = "" if leading.outcome is Outcome.MISSING_BLOCKS else leading.extent
@@ -178,7 +180,8 @@ def summary(status: NodeStatus) -> Verdict:
         names = [chain.chain_id for chain in able if chain.spare == weakest.spare]
         whose = f" for {name_some(names)}" if not weakest.spare and len(names) < len(able) else ""
         extent = replace(weakest, next=NEVER).prospects + whose
-    worst, said = found[0][1], {reason for _, one in found for reason in one.reasons}
+    worst = found[0][1]
+    said = {reason for _, one in found for reason in one.reasons}
     others = ((chain.chain_id, other) for chain, one in found for other in one.others if other not in said)
     advice, advised = next(iter(group_by_message((chain.chain_id, one.advice) for chain, one in found).items()))
     return replace(

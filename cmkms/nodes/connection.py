@@ -291,7 +291,8 @@ class NodeConnection(asyncio.Protocol):
             return
         self.requests += 1
         if isinstance(request, PingRequest):  # Do this first, so that the observer of a new connection sees its relay.
-            self.relay, self.relay_quorum = request.relay, request.quorum
+            self.relay = request.relay
+            self.relay_quorum = request.quorum
         if self.state != "connected":
             self._set_connected()
         match request:

@@ -56,7 +56,8 @@ class Backends:
         Raises `RpcError`.
         """
         # An error may come from a sentry that is down, so it resets an unfinished count. A retry would hide it.
-        replies, self._own_replies = self._own_replies, self._own_replies if self.is_own_node else 0
+        replies = self._own_replies
+        self._own_replies = self._own_replies if self.is_own_node else 0
         sent_at = time.monotonic()
         try:
             status = self._rpc.status(seconds, retry=False)
@@ -66,7 +67,8 @@ class Backends:
         self.chain_id = status.node_info.network
         self._latency = time.monotonic() - sent_at
         self._replies += 1
-        node_id, backend = status.node_info.id, _Backend(status.validator_address, status.node_info.version)
+        node_id = status.node_info.id
+        backend = _Backend(status.validator_address, status.node_info.version)
         if node_id in self._by_id or len(self._by_id) < _MAX_BACKENDS:
             self._by_id[node_id] = backend
         self._own_replies = replies + 1 if self._is_own(backend) else 0

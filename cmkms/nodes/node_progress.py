@@ -27,11 +27,14 @@ class NodeProgress:
         match request:
             case PubKeyRequest(height=height, unvoted=unvoted, validator=validator) if unvoted or validator:
                 # It comes from a relay, which sees every request.
-                self.height, self.unvoted = height, unvoted
+                self.height = height
+                self.unvoted = unvoted
             case PubKeyRequest():
                 self.height += self.height > 0
                 self.unvoted += 1
             case SignVoteRequest():
-                self.height, self.unvoted = request.vote.height, 0
+                self.height = request.vote.height
+                self.unvoted = 0
             case SignProposalRequest():
-                self.height, self.unvoted = request.proposal.height, 0
+                self.height = request.proposal.height
+                self.unvoted = 0

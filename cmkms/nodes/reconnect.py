@@ -69,7 +69,8 @@ class NodeLink:
 
     def __init__(self, address: ValidatorAddress, caller: Connector, down: set[str]) -> None:
         """Create the link. `down` holds the addresses that are down, and is shared by all links of a process."""
-        self.address, self._name = address, str(address)
+        self.address = address
+        self._name = str(address)
         self._down = down
         self.caller = caller
         self._host = host_named(address.host)
@@ -92,7 +93,8 @@ class NodeLink:
         self._random = random.Random()  # noqa: S311
 
     async def run(self) -> None:
-        loop, down = asyncio.get_running_loop(), self._down
+        loop = asyncio.get_running_loop()
+        down = self._down
         event: ConnectionEvent | None = None
         try:
             while True:
@@ -144,7 +146,8 @@ class NodeLink:
 
     def rename(self, address: ValidatorAddress) -> None:
         """Switch to an address for which `is_served_at` holds, without reconnecting."""
-        self.address, self._name = address, str(address)
+        self.address = address
+        self._name = str(address)
         if self.connection is not None:
             self.connection.address = address
 
@@ -155,7 +158,8 @@ class NodeLink:
         state = _SEEN.get(self._state, "waits")
         # Each attempt would otherwise restart the count, and look like a standby connection until it is rejected.
         if self._rejected_since is not None and (connection is None or not _is_usable(connection)):
-            state, since = "away", self._rejected_since
+            state = "away"
+            since = self._rejected_since
         return NodeSeen(chain_id, self._name, state, int(since.age))
 
     def listed(self, chain_id: ChainId) -> ListedNode:
@@ -201,11 +205,13 @@ class NodeLink:
             connection = self.connection or await self._dial()
         except OSError as error:
             return self._explain(error)
-        self.connection, self._dial_error = connection, None
+        self.connection = connection
+        self._dial_error = None
         self._down.discard(self._name)
         # If this is canceled, `run` closes `self.connection`.
         trouble = await connection.ended
-        self._last_remote_id, self.connection = self.remote_id, None
+        self._last_remote_id = self.remote_id
+        self.connection = None
         self._requests += connection.requests
         if connection.requests or (_is_usable(connection) and self._former and self._former.complaint):
             self._former = connection
@@ -215,14 +221,16 @@ class NodeLink:
 
     def _explain(self, error: OSError) -> ConnectionProblem:
         """Explain a failed dial. This inspects the host, so the result is reused while the same error repeats."""
-        former, self._dial_error = self._dial_error, (type(error), error.errno)
+        former = self._dial_error
+        self._dial_error = (type(error), error.errno)
         if self._trouble is not None and error.errno is not None and former == self._dial_error:
             return self._trouble
         return from_os_error(error, self.address)
 
     async def _dial(self) -> NodeConnection:
         # Connect the socket first, so that a failed dial does not pay for a transport and a protocol.
-        loop, address = asyncio.get_running_loop(), self.address
+        loop = asyncio.get_running_loop()
+        address = self.address
         if address.scheme is Scheme.UNIX:
             remove_if_stale(address.path)
             sock = await connect_unix(address.path)

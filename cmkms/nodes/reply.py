@@ -72,7 +72,9 @@ def sign_event(
         case Signed(replayed=replayed):
             result = "replayed" if replayed else "signed"
         case Rejected():
-            result, reason, detail = "refused", answer.because.value, answer.description
+            result = "refused"
+            reason = answer.because.value
+            detail = answer.description
             if answer.because is RejectedBecause.UNKNOWN_CHAIN:
                 detail = describe_wrong_chain(request.chain_id, chain_id)
         case None:

@@ -39,7 +39,8 @@ class RequestTiming:
 
     def greeted(self, now: float) -> None:
         """Record a relay's first message, which it sends as soon as it has our part of the handshake."""
-        self._greeting, self._measured_at = now - (self._responded_at or now), now
+        self._greeting = now - (self._responded_at or now)
+        self._measured_at = now
 
     def received(self, request: Request, now: float) -> None:
         vote = request.vote if isinstance(request, SignVoteRequest) else None

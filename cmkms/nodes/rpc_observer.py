@@ -55,7 +55,9 @@ CometBFT prints `Vote{3:` and the first 12 digits of the address, and Sei prints
 """
 _ANY_VOTE: Final = re.compile(rb'"Vote\{')
 _VOTE_STEPS: Final = {b"Prevote": Step.PREVOTE, b"Precommit": Step.PRECOMMIT}
-_NEW_ROUND_STEP, _PREVOTE_STEP, _COMMIT_STEP = Raw(b"2"), Raw(b"4"), Raw(b"8")
+_NEW_ROUND_STEP = Raw(b"2")
+_PREVOTE_STEP = Raw(b"4")
+_COMMIT_STEP = Raw(b"8")
 """See CometBFT's `consensus/types/round_state.go`. A node stays in the first only while it waits for transactions."""
 _ADDRESS: Final = re.compile(rb'"([0-9A-F]{40})"')
 _SHORT_ADDRESS: Final = 12
@@ -193,7 +195,8 @@ class RpcObserver:
             if not blocks.is_own:
                 yield from self._show_sentry(blocks)
         except RpcError as error:
-            self.problem, self._position = Verbatim(str(error)), None
+            self.problem = Verbatim(str(error))
+            self._position = None
             if isinstance(error, _MisroutedError):
                 yield self._locate_sentry()
             else:
@@ -248,7 +251,8 @@ class RpcObserver:
         try:
             status = self._node.status()
             self._check_versions({status.node_info.version, *self.backends.versions})
-            dump, power = self._read_state(tip + 1), self._read_power()
+            dump = self._read_state(tip + 1)
+            power = self._read_power()
         except RpcError as error:
             return Standstill(tip, Verbatim(str(error)))
         state = dump.round_state
@@ -329,7 +333,8 @@ class RpcObserver:
         if (block := (observed.newest, observed.newest_at)) != self._weighed_at:
             self._power = self._weighed_at = None
             with suppress(RpcError):
-                self._power, self._weighed_at = self._read_power(), block
+                self._power = self._read_power()
+                self._weighed_at = block
         return replace(observed, needs_key=self._needs_key, is_provisional=False)
 
     @property
@@ -349,7 +354,8 @@ class RpcObserver:
         """Request the votes once per backend, since each request may reach a different one. Raise if all fail."""
         self._check_versions(self.backends.versions)
         # Keep only the messages, because an exception's traceback would keep the response alive.
-        backends, problems = self.backends.ids[:SAMPLES], list[str]()
+        backends = self.backends.ids[:SAMPLES]
+        problems = list[str]()
         for _ in backends:
             try:
                 yield from self._read_votes(height)
@@ -385,7 +391,8 @@ class RpcObserver:
             return
         now = time.monotonic()
         if self._position != position:
-            self._position, self._since = position, now
+            self._position = position
+            self._since = now
         yield VoteObservation(position if now >= self._since + _SETTLED_SECONDS else (state.height, _NO_ROUND), voted)
 
     def _read_sentry_state(self, height: int) -> ConsensusState:

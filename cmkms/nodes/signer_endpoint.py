@@ -74,14 +74,16 @@ class ChainKeys:
         self._sent: dict[str, str] = {}
         """The key that each node was last given, remembered across reconnects."""
         self._rpcs: Sequence[str] = ()
-        self.all, self.validators = keys, ValidatorSets(())
+        self.all = keys
+        self.validators = ValidatorSets(())
 
     def use(self, keys: Iterable[SigningContext], rpcs: Sequence[str]) -> None:
         """Switch to these keys. `rpcs` are the endpoints used to determine which key is in the validator set."""
         self.all = tuple(keys)
         if rpcs != self._rpcs:
             self.validators.close()
-            self._rpcs, self.validators = rpcs, ValidatorSets(rpcs)
+            self._rpcs = rpcs
+            self.validators = ValidatorSets(rpcs)
 
     def log_if_changed(self, chain_id: ChainId, node: str, address: str) -> None:
         """Log the key that a node is given, unless it is unchanged or the only one."""
@@ -153,8 +155,10 @@ class SignerEndpoint(NodeConnection):
         if chain_id == self.chain_id:
             return True
         if chain_id in self._context.served:
-            self.chain_id, self._keys = chain_id, self._context.served[chain_id]
-            self._choice, self._progress = KeyChoice(), NodeProgress()
+            self.chain_id = chain_id
+            self._keys = self._context.served[chain_id]
+            self._choice = KeyChoice()
+            self._progress = NodeProgress()
         elif chain_id in self._context.listed():  # The node would treat a refusal as final.
             why = f"the node is running chain {chain_id}, which this replica cannot serve at the moment"
             self._end(ConnectionProblem(ConnectionProblemKind.CLOSED, why))
@@ -199,7 +203,8 @@ class SignerEndpoint(NodeConnection):
             validators = await self._keys.validators.find(query, self._caller.fatal)
             if self._pending is request:
                 self._choice.choose([signing.standing() for signing in self._keys.all], validators, self._progress)
-                self._signing, self._pending = self._key_of(self._choice.address), None
+                self._signing = self._key_of(self._choice.address)
+                self._pending = None
                 proceed()
                 self._handle_queued()
 
@@ -217,7 +222,8 @@ class SignerEndpoint(NodeConnection):
                     signing.on_chain_state(self._name, reported)
 
     def _drop_pending(self) -> None:
-        pending, self._pending = self._pending, None
+        pending = self._pending
+        self._pending = None
         if isinstance(pending, SignRawBytesRequest):
             why = "not signed in time; with key shares, raw_bytes must be configured identically on every replica"
             self._report_raw_bytes(pending, "gone", why)

@@ -154,7 +154,8 @@ class _Source:
 
 def _read_set(node: NodeRpc, query: KeyQuery, *, is_verified: bool) -> _ValidatorSet | None:
     """Return the set at the query's height if the node has it or is about to, and otherwise its latest set."""
-    deadline, height = time.monotonic() + PATIENCE_SECONDS, query.height
+    deadline = time.monotonic() + PATIENCE_SECONDS
+    height = query.height
     with suppress(RpcError):
         while True:
             if height and is_verified:
@@ -164,7 +165,8 @@ def _read_set(node: NodeRpc, query: KeyQuery, *, is_verified: bool) -> _Validato
             status = node.status(_REQUEST_SECONDS)
             if status.node_info.network not in query.chain_ids:
                 return None
-            current, is_verified = status.sync_info.latest_block_height + 1, True
+            current = status.sync_info.latest_block_height + 1
+            is_verified = True
             if not 0 < height <= current + 1 or time.monotonic() >= deadline:
                 return _ValidatorSet(current, node.powers(_REQUEST_SECONDS))
     return None

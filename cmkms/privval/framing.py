@@ -18,7 +18,8 @@ def delimit(message: bytes) -> bytes:
 
 def read_fields(message: bytes) -> dict[int, int | bytes]:
     """Return a protobuf message's fields by number, keeping the last of any duplicates. Raises `WireFormatError`."""
-    reader, fields = WireReader(message), dict[int, int | bytes]()
+    reader = WireReader(message)
+    fields = dict[int, int | bytes]()
     while not reader.at_end:
         tag = reader.uvarint()
         fields[tag >> 3] = reader.value(tag & 7)

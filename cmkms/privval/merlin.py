@@ -48,11 +48,14 @@ def _round_constants() -> tuple[int, ...]:
 def _moves() -> tuple[tuple[int, int, int], ...]:
     """Return the rho and pi steps as `(source lane, target lane, left rotation in bits)`."""
     moves = [(0, 0, 0)]
-    x, y = 1, 0
+    x = 1
+    y = 0
     for step in range(24):
-        target_x, target_y = y, (2 * x + 3 * y) % 5
+        target_x = y
+        target_y = (2 * x + 3 * y) % 5
         moves.append((x + 5 * y, target_x + 5 * target_y, (step + 1) * (step + 2) // 2 % 64))
-        x, y = target_x, target_y
+        x = target_x
+        y = target_y
     return tuple(moves)
 
 

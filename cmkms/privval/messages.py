@@ -54,7 +54,8 @@ _MAX_ADDRESS_BYTES = 64
 """Upper bound on a validator address (20 bytes, or 32 on some forks), which we echo in a response of limited size."""
 
 _KINDS = {kind.value: kind for kind in RequestKind}
-_SIGN_VOTE, _SIGN_PROPOSAL = RequestKind.SIGN_VOTE, RequestKind.SIGN_PROPOSAL
+_SIGN_VOTE = RequestKind.SIGN_VOTE
+_SIGN_PROPOSAL = RequestKind.SIGN_PROPOSAL
 _VOTE_TYPES = {int(kind): kind for kind in (SignedMsgType.PREVOTE, SignedMsgType.PRECOMMIT)}
 
 RAW_BYTES_PREFIX = b"COMET::RAW_BYTES::SIGN"
@@ -221,7 +222,8 @@ def _ping_request(ping: bytes) -> PingRequest:
     except WireFormatError:
         # Nodes ignore the contents of a ping, so we can ignore errors in them.
         return PingRequest()
-    name, chain_state = chunks.get(_RELAY, b""), chunks.get(_CHAIN_STATE, b"")
+    name = chunks.get(_RELAY, b"")
+    chain_state = chunks.get(_CHAIN_STATE, b"")
     relay = name.decode() if _REPLICA_ID.fullmatch(name) else ""
     return PingRequest(relay, chain_state[:MAX_CHAIN_STATE_BYTES], int.from_bytes(chunks.get(_RELAY_QUORUM, b"")[:2]))
 
@@ -285,7 +287,8 @@ def _vote(wire: types_pb2.Vote) -> Vote:
     if vote_type is None:
         raise UndecodableRequestError(_SIGN_VOTE, f"vote type {wire.type} is neither prevote (1) nor precommit (2)")
     height, round_ = _height_and_round(_SIGN_VOTE, wire)
-    block_id, timestamp = _block_id(_SIGN_VOTE, wire.block_id), _timestamp(_SIGN_VOTE, wire)
+    block_id = _block_id(_SIGN_VOTE, wire.block_id)
+    timestamp = _timestamp(_SIGN_VOTE, wire)
     extension = wire.extension
     if extension and (vote_type is SignedMsgType.PREVOTE or block_id.is_nil):
         raise UndecodableRequestError(_SIGN_VOTE, "a vote extension is allowed only on a precommit for a block")
@@ -298,12 +301,14 @@ def _proposal(wire: types_pb2.Proposal) -> Proposal:
     if pol_round < NO_POL_ROUND:
         why = f"proof-of-lock round {pol_round} is below the minimum of -1, which means none"
         raise UndecodableRequestError(_SIGN_PROPOSAL, why)
-    block_id, timestamp = _block_id(_SIGN_PROPOSAL, wire.block_id), _timestamp(_SIGN_PROPOSAL, wire)
+    block_id = _block_id(_SIGN_PROPOSAL, wire.block_id)
+    timestamp = _timestamp(_SIGN_PROPOSAL, wire)
     return Proposal(height, round_, pol_round, block_id, timestamp)
 
 
 def _height_and_round(kind: RequestKind, wire: types_pb2.Vote | types_pb2.Proposal) -> tuple[int, int]:
-    height, round_ = wire.height, wire.round
+    height = wire.height
+    round_ = wire.round
     if height < 1:
         raise UndecodableRequestError(kind, f"height {height} is invalid; heights start at 1")
     if round_ < 0:
@@ -313,7 +318,8 @@ def _height_and_round(kind: RequestKind, wire: types_pb2.Vote | types_pb2.Propos
 
 def _block_id(kind: RequestKind, wire: types_pb2.BlockID) -> BlockID:
     """Validate and convert a block ID. A missing block ID is treated as nil."""
-    block_hash, parts = wire.hash, wire.part_set_header
+    block_hash = wire.hash
+    parts = wire.part_set_header
     parts_hash = parts.hash
     for name, found in (("block", block_hash), ("parts", parts_hash)):
         if found and len(found) != HASH_BYTES:
@@ -327,7 +333,8 @@ def _timestamp(kind: RequestKind, wire: types_pb2.Vote | types_pb2.Proposal) -> 
     if not wire.HasField("timestamp"):
         return GO_ZERO_TIME
     time = wire.timestamp
-    seconds, nanos = time.seconds, time.nanos
+    seconds = time.seconds
+    nanos = time.nanos
     if not MIN_SECONDS <= seconds <= MAX_SECONDS:
         raise UndecodableRequestError(kind, f"the timestamp ({seconds} s) is outside the years 1 to 9999")
     if not 0 <= nanos <= MAX_NANOS:

@@ -51,7 +51,8 @@ _BASE58 = "123456789ABCDEFGHJKLMNPQRSTUVWXYZabcdefghijkmnopqrstuvwxyz"
 
 def peer_id(public_key: bytes) -> str:
     """Return an Ed25519 key's peer ID (`12D3KooW...`), as printed by `cometbft show-node-id --libp2p`."""
-    number, text = int.from_bytes(_IDENTITY_MULTIHASH + _ED25519 + public_key), ""
+    number = int.from_bytes(_IDENTITY_MULTIHASH + _ED25519 + public_key)
+    text = ""
     while number:
         number, digit = divmod(number, len(_BASE58))
         text = _BASE58[digit] + text
@@ -170,7 +171,8 @@ class NoiseConnection:
         return plaintext
 
     def take_outgoing(self) -> bytes:
-        outgoing, self._outgoing = self._outgoing, b""
+        outgoing = self._outgoing
+        self._outgoing = b""
         return outgoing
 
     def seal(self, plaintext: bytes) -> bytes:
@@ -191,7 +193,8 @@ class NoiseConnection:
     def resume(self, keys: SessionKeys) -> None:
         """Continue an exported connection instead of calling `start`."""
         self.remote_public_key = keys.remote_public_key
-        self._sealer, self._opener = CountingCipher(*keys.sending), CountingCipher(*keys.receiving)
+        self._sealer = CountingCipher(*keys.sending)
+        self._opener = CountingCipher(*keys.receiving)
 
     def _next_frame(self) -> bytes | None:
         incoming = self._incoming
@@ -212,7 +215,8 @@ class NoiseConnection:
 
     def _answer(self, message: bytes) -> CountingCipher:
         """Process the node's handshake message, and respond if it is the expected node."""
-        handshake, ephemeral = self._handshake, message[:_KEY_BYTES]
+        handshake = self._handshake
+        ephemeral = message[:_KEY_BYTES]
         payload_at = 2 * _KEY_BYTES + _TAG_BYTES
         if len(message) < payload_at + _TAG_BYTES:
             raise HandshakeError(
@@ -253,7 +257,8 @@ def _proven_key(payload: bytes, static: bytes) -> bytes:
         fields = read_fields(payload)
     except WireFormatError as error:
         raise HandshakeError("the node's proof of identity is not valid protobuf") from error
-    key, signature = fields.get(1, b""), fields.get(2, b"")
+    key = fields.get(1, b"")
+    signature = fields.get(2, b"")
     if not isinstance(key, bytes) or not isinstance(signature, bytes) or key[: len(_ED25519)] != _ED25519:
         raise HandshakeError("the node's identity (its node_key.json) is not an Ed25519 key")
     try:

@@ -63,7 +63,8 @@ def derive_session_keys(shared_secret: bytes, *, local_is_least: bool) -> tuple[
     """Return the receive and send keys, as `deriveSecrets` does. Set `local_is_least` if our ephemeral key is lower."""
     # Derive 96 bytes as Go does, although the last 32 are unused.
     derived = HKDF(SHA256(), length=3 * _KEY_BYTES, salt=None, info=_KEY_DERIVATION_INFO).derive(shared_secret)
-    first, second = derived[:_KEY_BYTES], derived[_KEY_BYTES : 2 * _KEY_BYTES]
+    first = derived[:_KEY_BYTES]
+    second = derived[_KEY_BYTES : 2 * _KEY_BYTES]
     return (first, second) if local_is_least else (second, first)
 
 
@@ -209,7 +210,8 @@ class SecretConnection:
         return self._auth_reader.take_rest()
 
     def take_outgoing(self) -> bytes:
-        outgoing, self._outgoing = self._outgoing, b""
+        outgoing = self._outgoing
+        self._outgoing = b""
         return outgoing
 
     def seal(self, plaintext: bytes) -> bytes:
@@ -226,7 +228,8 @@ class SecretConnection:
     def resume(self, keys: SessionKeys) -> None:
         """Continue an exported connection instead of calling `start`."""
         self.remote_public_key = keys.remote_public_key
-        self._sealer, self._opener = FrameSealer(*keys.sending), FrameOpener(*keys.receiving)
+        self._sealer = FrameSealer(*keys.sending)
+        self._opener = FrameOpener(*keys.receiving)
 
     def _open_frames(self, opener: FrameOpener, data: bytes) -> bytes:
         if len(data) == SEALED_FRAME_BYTES and not self._incoming:  # fast path: most messages are a single frame
@@ -276,7 +279,8 @@ class SecretConnection:
         if shared == _ALL_ZERO:
             raise HandshakeError("the peer's ephemeral key is a low-order point")
         self._ephemeral = None
-        least, greatest = min(local, remote), max(local, remote)
+        least = min(local, remote)
+        greatest = max(local, remote)
         transcript = Transcript(_TRANSCRIPT_LABEL)
         transcript.append_message(b"EPHEMERAL_LOWER_PUBLIC_KEY", least)
         transcript.append_message(b"EPHEMERAL_UPPER_PUBLIC_KEY", greatest)

@@ -98,7 +98,8 @@ class Problem(Struct, frozen=True):
 
 class _Parameters:
     def __init__(self, problem: Problem, describe: Callable[[Problem], str] = str) -> None:
-        self._problem, self._describe = problem, describe
+        self._problem = problem
+        self._describe = describe
 
     def __getitem__(self, name: str) -> object:
         value = getattr(self._problem, name)

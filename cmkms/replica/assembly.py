@@ -75,7 +75,8 @@ def build_replica(
 
     Each key is opened inside `isolate(key_id)`, which may suppress an error so that the other chains can still start.
     """
-    identity, boot = hashlib.sha256(keys.identity.public_key).digest(), ports.random.randbytes(BOOT_ID_BYTES)
+    identity = hashlib.sha256(keys.identity.public_key).digest()
+    boot = ports.random.randbytes(BOOT_ID_BYTES)
     info = ReplicaInfo(config.id, identity, peer_list(config), config.default_ttl_seconds, boot, __version__)
 
     # The network delivers messages to the replica, so it is created last. Until then there are no peers to send to.
@@ -99,7 +100,8 @@ def build_replica(
     replica.start(chain.id for chain in config.chains)
 
     signing = SigningMessages(replica.chains, replica.key_rotation, replica.rollbacks, send)
-    dispatcher, periodic = PeerDispatcher(replica, signing, ports), PeriodicWork(replica, ports)
+    dispatcher = PeerDispatcher(replica, signing, ports)
+    periodic = PeriodicWork(replica, ports)
     network: PeerNetwork = ports.network(
         NetworkSetup(dispatcher, boot, authorities_of(config, replica), partial(_has_shares, replica))
     )

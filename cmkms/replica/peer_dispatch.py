@@ -87,7 +87,8 @@ class PeerDispatcher:
         self._differences: dict[str, RepeatFilter] = {}
 
     def hello(self) -> Hello:
-        info, claims = self._replica.info, tuple(chain.guards.claim for chain in self._chains.values())
+        info = self._replica.info
+        claims = tuple(chain.guards.claim for chain in self._chains.values())
         ttl_ms = round(info.ttl_seconds * 1000)
         return Hello(PROTOCOL_VERSION, PROTOCOL_VERSION, info.release, info.me, info.boot, ttl_ms, info.members, claims)
 
@@ -245,7 +246,8 @@ class PeerDispatcher:
         message: Shares | RosterMessage | UnsignedHeight | ObservedPrecommit | IncludedPrecommit,
     ) -> None:
         """Pass a per-chain message to the component that handles it."""
-        member, chain = other.member, self._chains.get(message.chain_id)
+        member = other.member
+        chain = self._chains.get(message.chain_id)
         match message:
             case Shares(data=data):
                 other.share_reports.note(message.chain_id, data)
@@ -269,7 +271,8 @@ class PeerDispatcher:
             return
         other.status = status
         self._others.status_changes += 1
-        former, other.guards = other.guards, {claim.chain_id: claim for claim in status.guards}
+        former = other.guards
+        other.guards = {claim.chain_id: claim for claim in status.guards}
         if other.guards.keys() != former.keys():
             replica.compare_chains(other)
         changed = [chain for key_id, chain in self._chains.items() if other.guards.get(key_id) != former.get(key_id)]

@@ -31,7 +31,9 @@ class PeriodicWork:
     def adapt_timing(self, sessions: Mapping[str, Session]) -> Timing:
         """Fit the lease and the election timeouts to the local disk and the peers' round-trip times."""
         replica = self._replica
-        election, ttl, limit = replica.leadership.election, replica.info.ttl_seconds, inf
+        election = replica.leadership.election
+        ttl = replica.info.ttl_seconds
+        limit = inf
         if isinstance(election.role, Follower) and (leader := replica.others.get(election.role.leader)):
             ttl = max(ttl, min(leader.ttl, STANDARD_TTL_SECONDS))  # It determines how often heartbeats arrive.
             if (needs := leader.signing_time) is not None:
@@ -40,7 +42,8 @@ class PeriodicWork:
         round_trips = {member: session.round_trip or 0.0 for member, session in sessions.items()}
         for member in election.followers:  # Acknowledgments show a slowdown first.
             round_trips[member] = max(round_trips.get(member, 0.0), election.delays.get(member, 0.0))
-        round_trip, write = replica.others.majority_round_trip(round_trips), self._ports.recent.writes.local.high
+        round_trip = replica.others.majority_round_trip(round_trips)
+        write = self._ports.recent.writes.local.high
         election.timing = Timing.of(ttl, round_trip, write if write < inf else 0.0, limit)
         return election.timing
 

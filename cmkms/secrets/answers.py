@@ -92,7 +92,9 @@ class Part(Struct, frozen=True):
 
     def with_key(self, answer: KeyAnswer) -> Part:
         """Return this response with the master key fields filled in from the server's `KeyAnswer`."""
-        key, threshold, holders = answer.master_public_key, answer.threshold, answer.holders
+        key = answer.master_public_key
+        threshold = answer.threshold
+        holders = answer.holders
         return replace(self, master_public_key=key, threshold=threshold, holders=holders)
 
 
@@ -193,8 +195,12 @@ class KeyAssembler:
 
         `master_key` is the master public key, if known. `unseal` decrypts a partial key, or raises `ValueError`.
         """
-        self._app_id, self._needed, self._master_key = app_id, 0, master_key
-        self._unseal, self._fits, self._decrypt = cache(unseal), cache(fits), cache(decrypt)
+        self._app_id = app_id
+        self._needed = 0
+        self._master_key = master_key
+        self._unseal = cache(unseal)
+        self._fits = cache(fits)
+        self._decrypt = cache(decrypt)
         self.wrong: dict[str, str] = {}
         """An error message for each server whose response contradicts the others, by URL."""
         self.why = "no key server returned a partial key"
@@ -203,7 +209,8 @@ class KeyAssembler:
 
     def join(self, answers: Mapping[str, Part], needed: int) -> Joined | None:
         """Return the key and environment if `needed` servers agree and their partial keys verify, otherwise None."""
-        self.wrong, self._needed = {}, needed
+        self.wrong = {}
+        self._needed = needed
         if self._master_key:
             expected = self._master_key.hex()
             others = {url: part for url, part in answers.items() if part.master_public_key.lower() != expected}

@@ -153,7 +153,8 @@ class KMSClient:
         elif config is not None:
             operators = read_operators(Path(config))
         elif all(is_local(url) for url in urls):
-            operators, self._is_trial = read_operators(None), not pubkey
+            operators = read_operators(None)
+            self._is_trial = not pubkey
         else:
             operators = {}
         if operators:
@@ -163,7 +164,9 @@ class KMSClient:
             raise OperatorError(
                 "cannot authenticate the key servers; pass config (the file with their URLs and public keys) or pubkey"
             )
-        self._urls, self._attest, self._key = urls, attest, SigningKey(key) if key else None
+        self._urls = urls
+        self._attest = attest
+        self._key = SigningKey(key) if key else None
         self._pubkey = _master_key(pubkey) if pubkey else b""
         self._needed = usual_threshold(len(self._public_keys or urls))
         """The number of servers that must agree."""
@@ -215,12 +218,15 @@ class KMSClient:
         def proof(digest: str) -> dict[str, Any]:
             now = int(time.time())
             if self._attest is not None:
-                method, content = "jwt", self._attest(digest)
+                method = "jwt"
+                content = self._attest(digest)
             elif self._key is not None:
                 signed = _sign(self._key, statement(app_id, image_digest, now, digest))
-                method, content = "challenge", json.dumps({"image_digest": image_digest} | signed)
+                method = "challenge"
+                content = json.dumps({"image_digest": image_digest} | signed)
             else:
-                method, content = "none", json.dumps({"image_digest": image_digest} if image_digest else {})
+                method = "none"
+                content = json.dumps({"image_digest": image_digest} if image_digest else {})
             return {"attestation_method": method, "attestation": to_base64(content.encode()), "attest_time": now}
 
         found = _run(self._find_key("/secrets", app_id, proof))
@@ -325,13 +331,15 @@ class KMSClient:
         found, polling = _run(self._agreed("GET", history_path(app_id), ReleaseHistory, lambda _: None))
         if found is None:
             raise self._too_few(polling)
-        now, latest = int(time.time()), [latest_number(answer.changes) for answer in found]
+        now = int(time.time())
+        latest = [latest_number(answer.changes) for answer in found]
         return max(now, min(latest) + 1, *(number + 1 for number in latest if number < now + _CLOCK_SECONDS))
 
     async def _find_inventory(self, app_id: str, key: SigningKey) -> Inventory | None:
         """Return what most key servers have for an application, or None if they are too old to say."""
         request = InventoryRequest.create(app_id, key)
-        body, common = msgspec.json.encode(request), attrgetter("common")
+        body = msgspec.json.encode(request)
+        common = attrgetter("common")
 
         async def ask(url: str) -> InventoryAnswer:
             answer = await self._ask(http, "POST", f"{url}/publications", SealedInventory, request.nonce, content=body)
@@ -471,7 +479,8 @@ class KMSClient:
         try:
             if answer.status != httpx.codes.OK:
                 refusal = read_json_as(answer.body, dict[str, str])
-                why, operator = inert(refusal["error"]), refusal.get("operator", "")
+                why = inert(refusal["error"])
+                operator = refusal.get("operator", "")
                 if digest and self._has_signed(operator, answer, digest):
                     raise _NoShareError(f"{url}: {why}", operator)
                 if answer.status == httpx.codes.NOT_FOUND:

@@ -206,7 +206,8 @@ def read_service(path: Path | None, chain_id: int, *, skip_unreadable: bool = Fa
     tokens = content.jwt
     if tokens is not None and path is not None and "://" not in tokens.jwks:
         tokens = tokens.model_copy(update={"jwks": str(path.parent / tokens.jwks)})
-    releases, files = content.release, [path] if path else []
+    releases = content.release
+    files = [path] if path else []
     for file in files:
         check_developers(releases, content.developers, file, all_signed=False)
     signed = path.parent / content.releases if path and content.releases else None

@@ -48,7 +48,8 @@ def decrypt(app_id: str, app_key: bytes, ciphertext: bytes) -> bytes:
     """Decrypt an application's data. Raises `OperatorError` if the key or the ciphertext is wrong."""
     if not ciphertext.startswith(_MAGIC):
         raise OperatorError("this is not a ciphertext produced by `cmkms kms-client encrypt`")
-    point, rest = ciphertext[len(_MAGIC) : _POINT_END], ciphertext[_POINT_END:]
+    point = ciphertext[len(_MAGIC) : _POINT_END]
+    rest = ciphertext[_POINT_END:]
     try:
         key = _key(agreed(app_key, point), app_id)
         return AESGCM(key).decrypt(rest[:_NONCE_BYTES], rest[_NONCE_BYTES:], app_id.encode() + _MAGIC + point)

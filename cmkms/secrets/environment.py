@@ -51,7 +51,8 @@ def resembles_variables(data: bytes, names: Iterable[str]) -> bool:
             return not any(isinstance(value, dict | list) for value in read_json(text).values())
         except ValueError:
             return True
-    lines, prefixes = [line for line in text.splitlines() if line.strip()[:1] not in {"", "#", ";"}], tuple(names)
+    lines = [line for line in text.splitlines() if line.strip()[:1] not in {"", "#", ";"}]
+    prefixes = tuple(names)
     if lines and _OTHER_FORMAT.match(lines[0]):
         return False
     return any(_VARIABLE_LINE.match(line) or line.startswith(prefixes) for line in lines)
@@ -63,7 +64,8 @@ def warn_about_references(data: bytes) -> list[str]:
     Many passwords contain a dollar sign, so `$NAME` without braces counts only if the file defines that name.
     """
     try:
-        variables, text = read_environment(data), normalize_utf8(data).decode()
+        variables = read_environment(data)
+        text = normalize_utf8(data).decode()
     except OperatorError:
         return []
     places = [

@@ -54,7 +54,8 @@ class ReleaseOutline(Struct, frozen=True):
 
     @classmethod
     def of(cls, release: Release) -> Self:
-        names, keys = frozenset(release.public_env), frozenset(release.keys)
+        names = frozenset(release.public_env)
+        keys = frozenset(release.keys)
         return cls(release.image_digest, bool(release.encrypted_env), names, keys, release.claims)
 
 

@@ -34,7 +34,9 @@ class Polling(Generic[_T]):
 
     def __init__(self, urls: Iterable[str], ask: Callable[[str], Awaitable[_T]], timeout: float) -> None:
         """Initialize the query. `timeout` is the overall time limit in seconds."""
-        self._urls, self._ask, self._timeout = [*urls], ask, timeout
+        self._urls = [*urls]
+        self._ask = ask
+        self._timeout = timeout
         self.answers: dict[str, _T] = {}
         self.errors: dict[str, CmkmsError] = {}
         """The last error from each failing server, by URL."""

@@ -133,7 +133,8 @@ class Revocation(Struct, frozen=True):
         return cls(release.statement().decode(), decoded(from_base64, release.signature))
 
     def is_signed_by(self, key: bytes, app_id: str) -> bool:
-        signed, prefix = self.statement.encode(), signed_fields("cmkms release", app_id).removesuffix(b"]")
+        signed = self.statement.encode()
+        prefix = signed_fields("cmkms release", app_id).removesuffix(b"]")
         return signed.startswith(prefix) and verify(key, signed, self.signature)
 
 
@@ -191,7 +192,8 @@ def build_log(signers: Mapping[Publication, str], known: Iterable[ReleaseChange]
             after = by_image(publication.parsed)
             is_comparable = previous in publications or not previous or number not in changes
             what = differences("the release for", before, after) if is_comparable else changes[number].what
-            changes[number], before = ReleaseChange(number, signers[publication], tuple(map(str, what))), after
+            changes[number] = ReleaseChange(number, signers[publication], tuple(map(str, what)))
+            before = after
     sizes = accumulate(len(msgspec.json.encode(publication)) for publication in reversed(earlier[-_MAX_EARLIER:]))
     kept = sum(size <= _MAX_EARLIER_BYTES for size in sizes)
     history = tuple(changes[number] for number in sorted(changes)[-_MAX_CHANGES:])

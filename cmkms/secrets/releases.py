@@ -115,7 +115,8 @@ def check_developers(
 ) -> None:
     """Verify the developers' signatures, or raise `ConfigError`. With `all_signed`, every release needs one."""
     for release in releases:
-        developer, where = developers.get(release.app_id), f"{path}: {release.app_id}"
+        developer = developers.get(release.app_id)
+        where = f"{path}: {release.app_id}"
         if developer is None:
             if all_signed:
                 raise ConfigError(f"{where}: the --config file has no [developers] key for this application")

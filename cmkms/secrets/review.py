@@ -110,7 +110,8 @@ def review(text: str, current: Inventory | None, key: bytes) -> Iterator[str]:
     Raises:
         OperatorError: If the secrets could never be decrypted, or would be dropped without saying so.
     """
-    releases, new_names = read_releases(text), _secret_names(text, key)
+    releases = read_releases(text)
+    new_names = _secret_names(text, key)
     if defect := next(find_defects(filter(_is_undecryptable, releases)), None):
         raise OperatorError(defect)
     yield from find_defects(releases)
@@ -138,7 +139,8 @@ def _may_have_variables(current: Inventory, empty: Release, key: bytes) -> bool:
 def _compare(
     current: Inventory, releases: Sequence[Release], new_names: frozenset[str] | None, key: bytes
 ) -> Iterator[str]:
-    served, images = {outline.image_digest: outline for outline in current.served}, by_image(releases)
+    served = {outline.image_digest: outline for outline in current.served}
+    images = by_image(releases)
     yield from (f"image {image} will no longer get its secrets" for image in served if image not in images)
     old_names = _secret_names(current.log.newest.releases, key) if current.log else None
     has_secrets = any(one.encrypted_env for one in releases)
@@ -147,7 +149,8 @@ def _compare(
             yield f"image {image} cannot authenticate: its release has no keys, and the key servers accept no tokens"
         # A new image usually succeeds the latest one, and needs what that one had.
         if current.served:
-            old, is_omitted = served.get(image, current.served[-1]), "encrypted_env" not in release.model_fields_set
+            old = served.get(image, current.served[-1])
+            is_omitted = "encrypted_env" not in release.model_fields_set
             if old.has_secrets and is_omitted and (image in served or not has_secrets):
                 raise OperatorError(
                     f"{release.app_id} has secrets, but image {image} would start without them. Pass them with --env "

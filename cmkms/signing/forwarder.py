@@ -78,7 +78,8 @@ class Forwarder:
     def send(self, pending: PendingRequest, route: ViaPeer) -> bool:
         """Send a request to the leader. Return False if the first hop is not connected."""
         self._rpc += 1
-        hops, request = 1 if route.member == route.leader else MAX_HOPS, encode_request(pending.request)
+        hops = 1 if route.member == route.leader else MAX_HOPS
+        request = encode_request(pending.request)
         budget_ms = round(SERVED_SECONDS * 1000)
         forward = Forward(self._rpc, self._key_id, route.leader, hops, budget_ms, request)
         if not self._transmit(route.member, forward, pending.node_id):
@@ -102,7 +103,8 @@ class Forwarder:
 
     def is_on_current_route(self, pending: PendingRequest) -> bool:
         """Return True if the request was sent along the current route to the leader."""
-        route, routes = pending.route, self._routing.routes
+        route = pending.route
+        routes = self._routing.routes
         return route is not None and routes.route() == route and routes.reaches(route.member)
 
     def forget(self, pending: PendingRequest) -> None:

@@ -138,7 +138,8 @@ class PendingVote:
 
     def reopen(self) -> None:
         """Discard all responses. The guards will respond again."""
-        self.begun, self.sign_bytes = False, self.asked
+        self.begun = False
+        self.sign_bytes = self.asked
         self.accepted.clear()
         self.holds.clear()
         self.against.clear()

@@ -79,7 +79,9 @@ def _quorum_instance(generations: tuple[Generation, ...], hrs: int, values: int,
     numbers: list[int] = []
     for number, one in enumerate(generations):
         numbers.append(0 if number == 0 else numbers[one.after] + 1)
-    changes, at, say = range(1, len(generations)), range(1, hrs + 1), range(1, values + 1)
+    changes = range(1, len(generations))
+    at = range(1, hrs + 1)
+    say = range(1, values + 1)
     breaks = _options("report", changes) if "BREAK_REPORT" in flags else ""
     breaks += _options("held", at, say) if "BREAK_HELD" in flags else ""
     # When a guard is replaced, the new file takes the old one's member ID.

@@ -92,7 +92,8 @@ def check(case: Case, folder: Path) -> Result:
     if any(sign in output for sign in CUT_SHORT) or (errors and "assertion violated" not in output):
         raise SpecError(f"{case.name}: the search did not come to its end:\n{output}")
     trace = _told(_run(folder, str(folder / "pan"), "-r", "-S", lenient=True)) if errors else ()
-    states, depth = _number(output, r"(\d+) states, stored"), _number(output, r"depth reached (\d+)")
+    states = _number(output, r"(\d+) states, stored")
+    depth = _number(output, r"depth reached (\d+)")
     return Result(case, bool(errors), states, depth, seconds, trace)
 
 

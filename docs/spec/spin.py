@@ -50,7 +50,8 @@ def spin() -> str:
     fetched = _CACHE / "spin"
     if found := shutil.which("spin") or shutil.which(fetched):
         return found
-    apt, unpack = shutil.which("apt-get"), shutil.which("dpkg-deb")
+    apt = shutil.which("apt-get")
+    unpack = shutil.which("dpkg-deb")
     if apt is None or unpack is None:
         raise MissingError("there is no `spin`, and no apt to fetch it with (https://spinroot.com)")
     _CACHE.mkdir(parents=True, exist_ok=True)

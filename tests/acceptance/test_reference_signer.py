@@ -52,7 +52,8 @@ class Reference:
 
 def key_file(directory):
     key = Ed25519PrivateKey.generate()
-    seed, public = key.private_bytes_raw(), key.public_key().public_bytes_raw()
+    seed = key.private_bytes_raw()
+    public = key.public_key().public_bytes_raw()
     document = {
         "address": hashlib.sha256(public).hexdigest()[:40].upper(),
         "pub_key": {"type": "tendermint/PubKeyEd25519", "value": base64.b64encode(public).decode()},

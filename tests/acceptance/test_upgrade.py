@@ -125,7 +125,8 @@ async def test_rolling_upgrade_keeps_signing(released, node, oracle, start, tmp_
 @pytest.mark.slow
 @pytest.mark.parametrize("count", [1, 3])
 async def test_chain_id_that_looks_like_a_rotated_key_id_keeps_signing(start, tmp_path_factory, tmp_path, count):
-    chain, program = "net#2", command_of("b6824f0b", tmp_path_factory.mktemp("earlier"))
+    chain = "net#2"
+    program = command_of("b6824f0b", tmp_path_factory.mktemp("earlier"))
     async with SimulatedNode("tcp://127.0.0.1:0", chain, witness=(oracle := Oracle([chain]))) as node:
         homes = await asyncio.to_thread(make_homes, program, tmp_path, node.address, count, chain)
         running = {home: start(program, home, "--never-signed", chain) for home in homes}
@@ -184,8 +185,11 @@ class MixedCluster:
     """Three replicas, each of which runs either this checkout or the last release without a custody counter."""
 
     def __init__(self, homes, node, start):
-        self._homes, self._node, self._start = homes, node, start
-        self._programs, self._processes = {}, {}
+        self._homes = homes
+        self._node = node
+        self._start = start
+        self._programs = {}
+        self._processes = {}
         self._height = 10
 
     def start(self, number, program, *words):

@@ -189,7 +189,8 @@ def _run(plan, setting, shrinks):
 
 def _run_all(chosen, setting, arguments):
     """Yield reports as drills finish. Plans are drawn only when a worker is free."""
-    chosen, shrinks = iter(chosen), bool(arguments.random) and not arguments.no_shrink
+    chosen = iter(chosen)
+    shrinks = bool(arguments.random) and not arguments.no_shrink
     with ProcessPoolExecutor(arguments.jobs, get_context("fork"), _prepare_worker) as pool:
         running = set()
         while True:
@@ -221,10 +222,12 @@ def main():
     child_processes.kill_descendants_on_exit()
     signal.signal(signal.SIGINT, lambda number, _frame: os._exit(128 + number))
     os.environ.pop("PYTHONDONTWRITEBYTECODE", None)
-    began, directory = time.monotonic(), Path(tempfile.mkdtemp(prefix="drills-"))
+    began = time.monotonic()
+    directory = Path(tempfile.mkdtemp(prefix="drills-"))
     setting = Setting(directory, _copy_sources(directory, arguments.release), arguments.keep)
     has_key_states = _probe(setting.sources[""])
-    failed, verdicts = directory / "failed.txt", Counter()
+    failed = directory / "failed.txt"
+    verdicts = Counter()
     for report in _run_all(_choose_plans(parser, arguments, has_key_states), setting, arguments):
         _print_report(report, arguments.release)
         verdicts[report.verdict] += 1

@@ -135,7 +135,8 @@ class Chain:
         self.height += 1
         self.messages = {}
         self._node_done.clear()
-        committed, self._committed = self._committed, asyncio.Event()
+        committed = self._committed
+        self._committed = asyncio.Event()
         committed.set()
 
 

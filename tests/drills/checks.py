@@ -38,7 +38,8 @@ async def check_signing(site, when, networks=None):
 
 
 async def _check_streak(site, network, when):
-    chain, streak = network.chain, 0
+    chain = network.chain
+    streak = 0
     try:
         async with asyncio.timeout(DEADLINE_SECONDS):
             while streak < _STREAK:
@@ -87,7 +88,8 @@ async def _discrepancy(site, machine):
     code, reasons = await machine.get("/readyz?all")
     if code != 200:
         return f"not ready: {reasons.strip()}"
-    layout, names = site.layout, sorted(member.name for member in site.machines)
+    layout = site.layout
+    names = sorted(member.name for member in site.machines)
     chains = await machine.chain_statuses()
     for network in site.networks:
         if (status := chains.get(network.id)) is None:
@@ -160,7 +162,8 @@ async def _check_each_serves(site, network):
 
 async def check_failover(site):
     """Check that signing survives as many replica failures as the status claims, whichever replicas fail."""
-    tolerated, machines = site.layout.fault_tolerance, site.machines
+    tolerated = site.layout.fault_tolerance
+    machines = site.machines
     for first in range(0, len(machines), tolerated) if tolerated else ():
         victims = (machines * 2)[first : first + tolerated]
         await together(victim.kill() for victim in victims)

@@ -65,13 +65,17 @@ def run(plan, setting):
     drill = (SecretsDrill if isinstance(plan, SecretsPlan) else _Drill)(plan, setting, directory)
     try:
         asyncio.run(drill.run())
-        verdict, detail = Verdict.PASSED, ""
+        verdict = Verdict.PASSED
+        detail = ""
     except NotApplicableError as reason:
-        verdict, detail = Verdict.SKIPPED, str(reason)
+        verdict = Verdict.SKIPPED
+        detail = str(reason)
     except DrillError as fault:
-        verdict, detail = Verdict.FAILED, f"{drill.phase}: {fault}"
+        verdict = Verdict.FAILED
+        detail = f"{drill.phase}: {fault}"
     except Exception:  # noqa: BLE001 - one broken drill must not abort a long run
-        verdict, detail = Verdict.BROKEN, f"{drill.phase}: {traceback.format_exc(limit=-3)}"
+        verdict = Verdict.BROKEN
+        detail = f"{drill.phase}: {traceback.format_exc(limit=-3)}"
     report = Report(plan, verdict, detail, time.monotonic() - began, drill.steps_begun, directory)
     if report.is_failure or setting.keeps_all:
         return report

@@ -136,7 +136,8 @@ class Disturbance:
 
     async def strike(self, process):
         site = self._site
-        writes, delay = site.random.randrange(4), site.random.uniform(0, _MAX_DELAY_SECONDS)
+        writes = site.random.randrange(4)
+        delay = site.random.uniform(0, _MAX_DELAY_SECONDS)
         running = [machine for machine in site.machines if machine.is_started]
         victim = site.random.choice(running) if running else None
         if writes:

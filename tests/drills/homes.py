@@ -14,7 +14,8 @@ KEY_FILE = "priv/priv_validator_key.json"
 
 async def set_up(site):
     """Bring up the starting point that `site.layout` describes."""
-    layout, main = site.layout, site.main
+    layout = site.layout
+    main = site.main
     await main.serve_rpc()
     key = None if layout.in_shares else generate_key(site.directory)
     await create_homes(site, key)
@@ -62,7 +63,8 @@ async def create_homes(site, key, *, imported=None):
 
     With `imported`, the homes come from `cmkms import` of that path.
     """
-    out, run = site.new_path("homes"), site.terminal.run
+    out = site.new_path("homes")
+    run = site.terminal.run
     names = [machine.name for machine in site.machines] or [f"kms-{n}" for n in range(site.layout.replicas)]
     machines = [site.new_machine(name, out) for name in names]
     nodes = [f"--replica={machine.peer}" for machine in machines]
@@ -117,7 +119,8 @@ async def _initialise(site, machine, sponsor):
 
 async def prepare_joining(site, new, sponsor):
     """Set up and start new hosts as the manual describes. With a key file, their only peer is `sponsor`."""
-    key, layout = site.main.key, site.layout
+    key = site.main.key
+    layout = site.layout
     await together(_initialise(site, machine, sponsor) for machine in new)
     if layout.has_shares and len(new) > 1:
         for machine in new:

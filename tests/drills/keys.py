@@ -74,7 +74,8 @@ def read_key(place, vault):
 
 def _decrypt(path):
     header, encoded = path.read_bytes().splitlines()
-    kdf, sealed = json.loads(header), b64decode(encoded)
+    kdf = json.loads(header)
+    sealed = b64decode(encoded)
     secret = Argon2id(
         salt=b64decode(kdf["salt"]), length=32, iterations=kdf["passes"], lanes=1, memory_cost=kdf["memory"] // 1024
     ).derive(PASSPHRASE.encode())
@@ -99,7 +100,8 @@ class Vault:
         self._server.allow(rules | ({} if allows_rotation else {"secret/data/validator_*": ["read"]}))
 
     def admit(self, machine):
-        role, secret = f"cmkms-{machine.name}", f"secret-of-{machine.name}"
+        role = f"cmkms-{machine.name}"
+        secret = f"secret-of-{machine.name}"
         if role not in self._roles:
             self._server.add_role(role, secret, token_ttl=_TOKEN_SECONDS)
             self._roles.add(role)

@@ -12,7 +12,9 @@ from tests.drills.outcomes import DEADLINE_SECONDS, DrillError, require, until
 from tests.drills.program import exit_status
 from tests.support.liveness_markers import marker_path
 
-_RAFT_PORT, HTTP_PORT, _RELAY_PORT = 19430, 18080, 26661
+_RAFT_PORT = 19430
+HTTP_PORT = 18080
+_RELAY_PORT = 26661
 
 
 class Service:
@@ -178,7 +180,8 @@ class Machine(Service):
         content = self._config.read_text()
         if re.search(rf"^{key} =", content, re.MULTILINE):
             return
-        header, line = f"[{table}]", f"{key} = {json.dumps(value)}"
+        header = f"[{table}]"
+        line = f"{key} = {json.dumps(value)}"
         if header in content.splitlines():
             self.edit_config(rf"^{re.escape(header)}$", f"{header}\n{line}")
         else:

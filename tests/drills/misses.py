@@ -32,7 +32,8 @@ async def never_green(site):
     violations = []
 
     async def watch():
-        loop, green_since = asyncio.get_running_loop(), {}
+        loop = asyncio.get_running_loop()
+        green_since = {}
         while True:
             await asyncio.sleep(_POLL_SECONDS)
             missing = [network for network in site.networks if network.chain.missed >= _STREAK]
@@ -103,7 +104,9 @@ async def _store_is_slow(site, _network):
 async def _sentries_are_isolated(_site, network):
     async with network.node.hung():
         for sentry in network.sentries:
-            sentry.stuck_at, sentry.peers = network.chain.height, 2  # Our node and the other sentry remain.
+            # Our node and the other sentry remain.
+            sentry.stuck_at = network.chain.height
+            sentry.peers = 2
         yield
         for sentry in network.sentries:
             sentry.recover()

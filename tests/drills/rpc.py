@@ -43,7 +43,9 @@ class RpcNode:
             self._server.close()
 
     def recover(self):
-        self.is_silent, self.is_down, self.stuck_at = False, False, None
+        self.is_silent = False
+        self.is_down = False
+        self.stuck_at = None
         self.peers = len(OTHER_VALIDATORS)
 
     async def _serve(self, reader, writer):
@@ -104,7 +106,8 @@ class RpcNode:
         return {"block_height": str(height), "validators": rows, "count": str(len(rows)), "total": str(len(rows))}
 
     def _commit(self, height):
-        block, identifier = self._chain.block(height), block_id(height, 0)
+        block = self._chain.block(height)
+        identifier = block_id(height, 0)
         signatures = [_signature(address, block.time, bytes(64)) for address in OTHER_VALIDATORS]
         if ours := self._chain.validator_at(height):
             vote = block.precommit

@@ -95,7 +95,8 @@ class Terminal:
         """
         disturbance = self.disturbance
         if disturbance and disturbance.command == self._program(machine).command_in(words):
-            self.disturbance, self._struck = None, disturbance
+            self.disturbance = None
+            self._struck = disturbance
             result = await self._execute(machine, words, disturbance)
             is_repeated = await disturbance.repair() or result.status
         else:
@@ -173,7 +174,8 @@ class Terminal:
         require(not has_timed_out and result.seconds < _PROMPT_SECONDS, f"timeout: {result}")
 
     async def _execute(self, machine, words, disturbance=None):
-        program, words = self._program(machine), [str(word) for word in words]
+        program = self._program(machine)
+        words = [str(word) for word in words]
         command = program.command_in(words)
         self.ran.add(command)
         title = f"`cmkms {shlex.join(words)}`" + (f" on {machine.name}" if machine else "")

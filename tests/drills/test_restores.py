@@ -15,7 +15,8 @@ RESTORES = {name for name in vars(Machine) if name.startswith("restore_")}
 
 
 def test_hosts_are_restored_only_on_a_halted_chain():
-    checked, used = set(), set()
+    checked = set()
+    used = set()
     for path in Path(__file__).parent.rglob("*.py"):
         for node in ast.walk(ast.parse(path.read_text())):
             if isinstance(node, ast.Call) and ast.unparse(node.func) == "restore_on_halted_chain":
@@ -34,7 +35,8 @@ def test_hosts_are_restored_only_on_a_halted_chain():
 )
 def test_restore_is_followed_by_a_conflicting_vote_at_the_halted_height(start, step, request, tmp_path):
     command = [sys.executable, "-m", "tests.drills", "--keep", "--start", start, step]
-    root, environment = request.config.rootpath, {**os.environ, "TMPDIR": str(tmp_path)}
+    root = request.config.rootpath
+    environment = {**os.environ, "TMPDIR": str(tmp_path)}
     result = subprocess.run(command, cwd=root, env=environment, capture_output=True, text=True, check=False)
     assert result.stdout.splitlines()[-1].startswith("1 passed, 0 failed"), result.stdout
     [transcript] = tmp_path.rglob("transcript.txt")

@@ -54,7 +54,8 @@ class Validator:
         await self._node.stop()
 
     async def _end_task(self):
-        task, self._task = self._task, None
+        task = self._task
+        self._task = None
         task.cancel()
         await asyncio.wait([task])
         if not task.cancelled():
@@ -71,7 +72,8 @@ class Validator:
     @contextlib.asynccontextmanager
     async def distant(self, seconds):
         """Delay each request and each response by `seconds`, as a slow link to the signer would."""
-        endpoint, exchange = self._node.endpoint, self._node.endpoint.exchange_bytes
+        endpoint = self._node.endpoint
+        exchange = self._node.endpoint.exchange_bytes
 
         async def delayed(*arguments):
             await asyncio.sleep(seconds)
@@ -112,7 +114,8 @@ class Validator:
 
     def forget_history(self):
         """Clear the signing history, because a testnet reset legitimately signs the same heights again."""
-        self.oracle, self.last_vote = Oracle(None, extensions=False), None
+        self.oracle = Oracle(None, extensions=False)
+        self.last_vote = None
 
     def _observe(self, observation):
         self.oracle(observation)
@@ -158,7 +161,8 @@ class Validator:
 
     async def _request_conflict(self, voter):
         is_due = self._challenge_due or self._connection != self._node.endpoint.accepted
-        self._challenge_due, self._connection = False, self._node.endpoint.accepted
+        self._challenge_due = False
+        self._connection = self._node.endpoint.accepted
         last = self.last_vote
         if is_due and last is not None and last.validator_address == voter:
             await self._is_conflict_withheld()

@@ -30,7 +30,9 @@ def main():
     parser.add_argument("--seed", type=int, default=1000, help="of the first round")
     parser.add_argument("--jobs", type=int, default=os.cpu_count(), help="decoders at once")
     given = parser.parse_args()
-    until, inputs, failures = time.monotonic() + 60 * given.minutes, Counter(), 0
+    until = time.monotonic() + 60 * given.minutes
+    inputs = Counter()
+    failures = 0
     names = [decoder.name for decoder in DECODERS]
     with ProcessPoolExecutor(given.jobs) as pool:
         for seed in count(given.seed):

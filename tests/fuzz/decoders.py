@@ -182,7 +182,8 @@ def session(begin):
     """Return a decoder that feeds a node's bytes to a new session created by `begin`."""
 
     def receive(pieces):
-        session, found = begin(), []
+        session = begin()
+        found = []
         try:
             for piece in pieces:
                 found += session.receive(piece)
@@ -247,7 +248,8 @@ def peer_message(data):
 
 def peer_frames(data):
     def read(pieces):
-        reader, found = FrameReader(MAX_FRAME_BYTES), []
+        reader = FrameReader(MAX_FRAME_BYTES)
+        found = []
         try:
             for piece in pieces:
                 reader.feed(piece)
@@ -531,7 +533,8 @@ def sharing():
     """Run a DKG, and return the first replica along with the messages it received."""
     cluster = SharingCluster(Path(tempfile.mkdtemp(prefix="fuzz-")), ["a", "b", "c"])
     cluster.start()
-    messages, received = [], cluster.live["a"].received
+    messages = []
+    received = cluster.live["a"].received
     cluster.live["a"].received = lambda member, data: (messages.append(data), received(member, data))
     cluster.until(cluster.settled)
     cluster.live["a"].received = received

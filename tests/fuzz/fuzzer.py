@@ -72,7 +72,9 @@ def run(decoder, seed, inputs=0, seconds=0.0):
     Returns:
         The number of inputs tried, and the distinct failures as `(reason, input)` pairs.
     """
-    random, failures, number = Random(f"{decoder.name} {seed}"), {}, 0
+    random = Random(f"{decoder.name} {seed}")
+    failures = {}
+    number = 0
     until = time.monotonic() + seconds
     while number < inputs or time.monotonic() < until:
         number += 1

@@ -189,7 +189,9 @@ async def _signs_again(signer):
 
 @pytest.mark.parametrize("attack", ATTACKS, ids=lambda attack: attack.__name__)
 async def test_signer_survives_attack_and_keeps_signing(signer, attack):
-    memory, chatter, began = signer.resident_kb(), signer.chatter(), time.monotonic()
+    memory = signer.resident_kb()
+    chatter = signer.chatter()
+    began = time.monotonic()
     with suppress(TimeoutError):
         async with asyncio.timeout(SECONDS + BACK_SECONDS):
             await attack(signer)
@@ -197,7 +199,8 @@ async def test_signer_survives_attack_and_keeps_signing(signer, attack):
     signer.reconnect()
     await _signs_again(signer)
     took = time.monotonic() - began
-    grown, lines = signer.resident_kb() - memory, signer.chatter() - chatter
+    grown = signer.resident_kb() - memory
+    lines = signer.chatter() - chatter
     print(f"{attack.__name__}: {grown} KiB more, {lines} lines in {took:.1f} s, {signer.oracle.signed} signed")  # noqa: T201
     assert signer.oracle.violations == []
     assert grown < MORE_KB

@@ -63,7 +63,8 @@ async def test_own_count_of_misses_stands_in_for_the_chains(served):
 async def test_page_renders_the_verdict_in_every_state(served):
     for state in ALL_STATES.values():
         served.status = state(Cluster()).status()
-        verdict, text = summary(served.status), (await served.client.get("/")).text
+        verdict = summary(served.status)
+        text = (await served.client.get("/")).text
         assert f'class="{verdict.tone}" role="status">\n<h1>{verdict.outcome}</h1>' in text
         assert verdict.advice in html.unescape(re.sub("</?code>", "`", text))
         assert text.count("What to do") == bool(verdict.advice)
@@ -76,7 +77,8 @@ async def test_browser_escapes_untrusted_text_and_refreshes(served, tmp_path):
     later = replace(served.status, chains=(replace(chain, can_sign=False, waiting_for=MARKUP),))
 
     def snapshot_once():
-        now, served.status = served.status, later
+        now = served.status
+        served.status = later
         return now
 
     served.snapshots = snapshot_once

@@ -149,7 +149,8 @@ def started_by_flags(at):
     """A running replica that is configured through flags instead of `config.toml`, like the Go CometKMS."""
     home = only_made(at)
     run_cmkms("key", "generate", "--home", str(home))
-    own, page = f"127.0.0.1:{free_port()}", f"127.0.0.1:{free_port()}"
+    own = f"127.0.0.1:{free_port()}"
+    page = f"127.0.0.1:{free_port()}"
     flags = ["--id=kms-0", f"--peer=kms-0={own}", f"--raft-addr={own}", f"--http-addr={page}", f"--chain-id={CHAIN}"]
     flags += [f"--validator-addr=tcp://127.0.0.1:{free_port()}", "--never-signed", CHAIN]
     with (at / "log").open("wb") as log:

@@ -26,7 +26,9 @@ from tests.support.ports import free_port
 QUICK = {"never_started"}
 """The states that `make test-faults` covers."""
 
-SERVES_SECONDS, WAITS_SECONDS, HANGS_SECONDS = 1.5, 5, 30
+SERVES_SECONDS = 1.5
+WAITS_SECONDS = 5
+HANGS_SECONDS = 30
 """Time limits for a server, a suggested command and any other. A command that waits must have said why by then."""
 ASKS = ("nothing was changed", "to run this non-interactively")
 EXIT_CODES = {0, 1, 2, 3}
@@ -40,7 +42,10 @@ class PreparedHome:
 
     def __init__(self, folder, home, *, runs, quick):
         self.quick = quick
-        self.folder, self.home, self.runs, self.faults = folder, home, runs, []
+        self.folder = folder
+        self.home = home
+        self.runs = runs
+        self.faults = []
         self.secrets = secrets_in(folder) | {states.SECRET}
         self.kept = folder.with_name("kept")
         if not runs:
@@ -101,7 +106,8 @@ def test_every_command_behaves_in_every_state(tmp_path, state):
     runs = isinstance(made, GeneratorType)
     place = PreparedHome(folder, next(made) if runs else made, runs=runs, quick=state in QUICK)
     given = {"here": folder, "home": place.home, "chain": states.CHAIN, "port": free_port()}
-    named, codes = {}, {}
+    named = {}
+    codes = {}
     for command in every_command():
         for way in command.ways[: 1 if place.runs and not command.shows else None]:
             words = [word.format(**given) for word in way]

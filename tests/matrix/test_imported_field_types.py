@@ -41,7 +41,8 @@ def signers(tmp_path):
 
 @pytest.mark.parametrize("name", FILES)
 def test_any_type_gives_the_right_key_or_an_error(signers, name):
-    home, path = signers / name.partition("/")[0], signers / name
+    home = signers / name.partition("/")[0]
+    path = signers / name
     for document in variants(yaml.safe_load(path.read_text())):
         path.write_text(json.dumps(document))
         with suppress(OperatorError):

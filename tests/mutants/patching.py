@@ -79,7 +79,8 @@ class _Patcher:
         self.results = None
 
     def pytest_runtestloop(self, session):
-        _Patcher.current, self._session = self, session
+        _Patcher.current = self
+        self._session = session
         functions = (found for found in gc.get_objects() if type(found) is FunctionType)
         self._functions = [function for function in functions if function.__code__.co_filename == self._path]
         gc.freeze()  # Otherwise every child copies the whole heap when it collects garbage.
@@ -102,11 +103,13 @@ class _Patcher:
             if frame.f_code.co_filename == self._path:
                 called.add(frame.f_code.co_name)
 
-        traces, called = [], set()
+        traces = []
+        called = set()
         sys.settrace(note)
         threading.settrace(note)
         for index in range(len(self._session.items)):
-            called, began = set(), time.monotonic()
+            called = set()
+            began = time.monotonic()
             if not self._passes(index):
                 return None
             traces.append(_Trace(time.monotonic() - began, index, called))

@@ -103,7 +103,8 @@ class Alertmanager:
     """A client for a running Alertmanager, and for what it has delivered."""
 
     def __init__(self, client, process, services):
-        self._client, self._process = client, process
+        self._client = client
+        self._process = process
         self.received = services.received
 
     def is_ready(self):
@@ -128,7 +129,8 @@ class Alertmanager:
 @contextmanager
 def running(text, folder):
     """Run Alertmanager with the configuration `text`, changing only its intervals, secret files and API URLs."""
-    program, services = binary_or_skip(ALERTMANAGER), Services()
+    program = binary_or_skip(ALERTMANAGER)
+    services = Services()
     with web(services.answer) as url:
         secrets = {"pagerduty-routing-key": "routing-key", "telegram-bot-token": "1:token"}
         secrets |= {f"{name}-webhook-url": f"{url}/{name}" for name in ("discord", "slack")}

@@ -81,7 +81,8 @@ def test_wheel_built_from_an_sdist_keeps_the_commit(development, tmp_path):
 )
 def test_one_line_install_names_the_commit(installer, source, tmp_path):
     """This test needs the package index."""
-    clone, commands = tmp_path / "clone", tmp_path / "bin"
+    clone = tmp_path / "clone"
+    commands = tmp_path / "bin"
     run("git", "clone", "--quiet", REPOSITORY, clone)
     places = {"UV_TOOL_BIN_DIR": commands, "UV_TOOL_DIR": tmp_path / "tools", "UV_CACHE_DIR": tmp_path / "cache"}
     places |= {"PIPX_BIN_DIR": commands, "PIPX_HOME": tmp_path / "pipx", "PIPX_MAN_DIR": tmp_path / "man"}

@@ -73,7 +73,8 @@ def test_version_comes_from_the_build_argument(image, volume):
 def test_container_becomes_healthy_and_stops_on_sigterm(image, volume):
     run(image, volume, "init", "--alone")
     run(image, volume, "key", "generate")
-    http, node = free_port(), free_port()
+    http = free_port()
+    node = free_port()
     url = f"http://127.0.0.1:{http}/healthz"
     arguments = ("--chain-id", "test-1", "--never-signed", "test-1", "--validator-addr", f"tcp://127.0.0.1:{node}")
 

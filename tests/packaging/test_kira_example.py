@@ -68,7 +68,8 @@ def test_cmkms_commands_are_valid():
 
 @pytest.mark.skipif(shutil.which("openssl") is None, reason="tunnel.sh makes keys with openssl")
 def test_tunnel_endpoints_match_each_other_and_their_replica(tmp_path):
-    replicas, tunnels = addresses("cmkms.yaml"), services("validator.yaml")
+    replicas = addresses("cmkms.yaml")
+    tunnels = services("validator.yaml")
     assert tunnels.keys() == replicas.keys()
     shutil.copytree(FILES, tmp_path, dirs_exist_ok=True)
     for name in replicas:

@@ -24,7 +24,8 @@ OBSTACLE = why_none() or why_not_here() or ("" if shutil.which("sudo") else "nee
 HOME = "/var/lib/cmkms"
 CMKMS = "sudo -u cmkms cmkms"
 ADDRESSES = ["10.0.0.10", "10.0.0.11", "10.0.0.12", "10.0.0.20", "10.0.0.40"]
-KEY, SECOND_KEY = generate_key(), generate_key()
+KEY = generate_key()
+SECOND_KEY = generate_key()
 
 
 def script_of(fence):
@@ -65,7 +66,8 @@ def site(tmp_path):
     if OBSTACLE:
         pytest.skip(OBSTACLE)
     with ExitStack() as stack:
-        networks, hosts = stack.enter_context(machines(ADDRESSES)), []
+        networks = stack.enter_context(machines(ADDRESSES))
+        hosts = []
         for number, network in enumerate(networks[:3]):
             (disk := tmp_path / "disks" / f"kms-{number}").mkdir(parents=True)
             disks = {HOME: disk, "/mnt": disk.parent}

@@ -13,7 +13,8 @@ with_relays = runpy.run_path(ROLE / "filter_plugins/relay_addresses.py")["with_r
 
 VALIDATOR = "F" * 40
 SOCKET = "unix:///run/cometbft/privval.sock"
-OLD, NEW = f"tcp://{'a' * 40}@10.0.0.20:9440", f"tcp://{'b' * 40}@10.0.0.21:9440"
+OLD = f"tcp://{'a' * 40}@10.0.0.20:9440"
+NEW = f"tcp://{'b' * 40}@10.0.0.21:9440"
 HOME = {"path": "/srv/gaia", "key_file": "/srv/gaia/config/priv_validator_key.json", "key_address": "0" * 40}
 
 
@@ -42,7 +43,8 @@ class Cluster:
             "nodes": [{"address": address, "served_by": ["kms1"]} for address in served],
         }
         homes = with_homes(hosts(variables)[:3], f"validator_addr = {json.dumps(dialed)}\n{config}")
-        self.replicas, self.nodes = SETTINGS["with_settings"](homes), with_relays(nodes, self.chain)
+        self.replicas = SETTINGS["with_settings"](homes)
+        self.nodes = with_relays(nodes, self.chain)
         self.changes = CHANGES["node_changes"](self.replicas, self.nodes, self.chain)
         self.steps = STEPS["node_steps"](self.changes, "testnet-1", "kms0", dict(results))
         self.validator_addr = self.changes["edits"].get("kms0", {}).get("validator_addr", dialed)

@@ -212,7 +212,8 @@ def test_homes_and_units_of_the_chains_node_are_found_without_returning_a_key(tm
         "etc/systemd/system/feeder.service": "User=gaia\nExecStart=/bin/feeder\n",
         "etc/systemd/system/other.service": "User=other\nExecStart=/bin/otherd start\n",
     }
-    found, home = survey_of(tmp_path, files), tmp_path / "srv/hub"
+    found = survey_of(tmp_path, files)
+    home = tmp_path / "srv/hub"
     address = json.loads(KEY_FILE)["address"]
     assert found["node_homes"] == [{"path": str(home), "key_file": f"{home}/keys/own.json", "key_address": address}]
     assert found["node_units"] == ["gaiad.service"]

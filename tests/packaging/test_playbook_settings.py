@@ -11,7 +11,9 @@ from cmkms.config.value_sources import Flags
 from cmkms.config.writing import render_sample
 from tests.support.packaging.playbook import INVENTORY, ROLE, SETTINGS, hosts, with_homes
 
-review, with_settings, not_applied = INVENTORY["review"], SETTINGS["with_settings"], SETTINGS["not_applied"]
+review = INVENTORY["review"]
+with_settings = SETTINGS["with_settings"]
+not_applied = SETTINGS["not_applied"]
 prerequisites = runpy.run_path(ROLE / "filter_plugins/prerequisites.py")["prerequisites"]
 
 
@@ -119,7 +121,8 @@ def test_replacement_gets_the_counterpart_of_its_peers_monitoring_address(peers,
 
 
 def test_replacement_follows_its_peers_unless_the_inventory_singles_it_out():
-    config, stale = 'rpc = "http://current"', {"rpc": "http://former"}
+    config = 'rpc = "http://current"'
+    stale = {"rpc": "http://former"}
     assert replacement(config, stale)["settings"]["rpc"] == ["http://current"]
     assert replacement(config, stale, kms2={"rpc": "http://own"})["settings"]["rpc"] == ["http://own"]
 

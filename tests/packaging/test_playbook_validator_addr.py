@@ -13,7 +13,9 @@ MODULE = runpy.run_path(ROLE / "library/cmkms_validator_addr.py")
 read_config = runpy.run_path(ROLE / "files/read_config.py")["main"]
 
 CMKMS = str(Path(sys.executable).with_name("cmkms"))
-LOST, KEPT, NEW = "tcp://127.0.0.20:9440", "tcp://[::1]:9440", "tcp://127.0.0.22:9440"
+LOST = "tcp://127.0.0.20:9440"
+KEPT = "tcp://[::1]:9440"
+NEW = "tcp://127.0.0.22:9440"
 HEAD = f'id = "a"\npeer = "a=127.0.0.1:9430"\n# validator_addr = "{LOST}"\n'
 SINGLE = f'{HEAD}chain_id = "testnet-1"\nvalidator_addr = VALUE  # ours\n'
 OTHER = f'[[chain]]\nid = "other-1"\nkey = "priv/other/key.json"\nvalidator_addr = "{LOST}"\n'

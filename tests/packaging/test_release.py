@@ -38,7 +38,9 @@ class Checkout:
     """A clone of this repository that is ready to release `VERSION` with a throwaway signing key."""
 
     def __init__(self, folder):
-        self.path, self.key, self.dist = folder / "clone", folder / "key", folder / "dist"
+        self.path = folder / "clone"
+        self.key = folder / "key"
+        self.dist = folder / "dist"
         run("git", "clone", "--quiet", REPOSITORY, self.path, cwd=folder)
         for name, value in (("user.name", "tester"), ("user.email", "tester@localhost"), ("commit.gpgsign", "false")):
             run("git", "config", name, value, cwd=self.path)

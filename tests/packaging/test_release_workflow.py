@@ -108,7 +108,9 @@ def test_tag_is_refused_if_its_changelog_section_is_missing_or_empty(changelog, 
     assert (refused.returncode, "has no section [1.2.3]" in refused.stderr) == (1, True), refused.stderr
 
 
-MODEL, CORE, FUZZING = "docs/spec/results.md", "docs/proof/core.json", "docs/proof/fuzzing.json"
+MODEL = "docs/spec/results.md"
+CORE = "docs/proof/core.json"
+FUZZING = "docs/proof/fuzzing.json"
 
 
 @pytest.mark.parametrize(

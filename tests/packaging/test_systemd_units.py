@@ -9,7 +9,8 @@ import pytest
 
 CONFIGS = Path(__file__).resolve().parents[2] / "configs"
 DOCS = CONFIGS.parent / "docs"
-UNIT, RELAY = CONFIGS / "cmkms.service", CONFIGS / "cmkms-relay.service"
+UNIT = CONFIGS / "cmkms.service"
+RELAY = CONFIGS / "cmkms-relay.service"
 HAS_ANALYZE = shutil.which("systemd-analyze") is not None
 
 

@@ -54,7 +54,8 @@ def check_commit(chain_id, height, commit, block, validators):
     assert int(signed["height"]) == height
     assert signed["block_id"] == block["block_id"], f"height {height}: the commit is for another block"
     assert not block["block"]["evidence"]["evidence"], f"height {height} carries evidence of a double sign"
-    flags, times = {}, {}
+    flags = {}
+    times = {}
     # A commit has one entry per validator, in validator set order (types/block.go, Commit).
     for validator, signature in zip(validators["validators"], signed["signatures"], strict=True):
         flag = flags[validator["address"]] = Flag(signature["block_id_flag"])
@@ -66,11 +67,13 @@ def check_commit(chain_id, height, commit, block, validators):
 
 
 def _verify(chain_id, commit, validator, signature):
-    height, round_ = int(commit["height"]), int(commit["round"])
+    height = int(commit["height"])
+    round_ = int(commit["round"])
     assert signature["validator_address"] == validator["address"]
     block_id = commit["block_id"] if signature["block_id_flag"] == Flag.COMMIT else None
     sign_bytes = precommit_sign_bytes(chain_id, height, round_, block_id, signature["timestamp"])
-    public_key, made = base64.b64decode(validator["pub_key"]["value"]), base64.b64decode(signature["signature"])
+    public_key = base64.b64decode(validator["pub_key"]["value"])
+    made = base64.b64decode(signature["signature"])
     try:
         if validator["pub_key"]["type"] == "tendermint/PubKeySecp256k1":
             r_and_s = encode_dss_signature(int.from_bytes(made[:32]), int.from_bytes(made[32:]))

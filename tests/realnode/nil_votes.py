@@ -38,7 +38,8 @@ def start_chain(directory: Path, stack: ExitStack, last_stake: int) -> dict[str,
     connect([*nodes.values()])
     stakes = {node: (last_stake if signer == SIGNERS[-1] else 1, ()) for signer, node in nodes.items()}
     create_genesis([*nodes.values()], stakes, window=1_000_000)
-    with_cmkms, with_tmkms = nodes["cmkms"], nodes["tmkms"]
+    with_cmkms = nodes["cmkms"]
+    with_tmkms = nodes["tmkms"]
     for node in (with_cmkms, with_tmkms):
         node.use_remote_signer()
 

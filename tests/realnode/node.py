@@ -191,12 +191,16 @@ class Node:
     def longest_pause_until(self, height, seconds):
         """Wait for `height`, and return the longest gap between two blocks in seconds."""
         deadline = time.monotonic() + seconds
-        longest, last, seen = 0.0, time.monotonic(), self.height()
+        longest = 0.0
+        last = time.monotonic()
+        seen = self.height()
         while seen < height:
-            now, current = time.monotonic(), self.height()
+            now = time.monotonic()
+            current = self.height()
             longest = max(longest, now - last)
             if current > seen:
-                seen, last = current, now
+                seen = current
+                last = now
             assert now < deadline, f"height {height} was not reached within {seconds:g} s\n{self._height_and_logs()}"
             time.sleep(_HEIGHT_POLL)
         return longest

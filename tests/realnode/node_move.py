@@ -42,7 +42,8 @@ class Move:
         )
         self.cluster.initialise(self.old.key_file)
         self.old_relay = self.install_relay(self.old)
-        self.old_address, self.new_relay = self.old_relay.address, None
+        self.old_address = self.old_relay.address
+        self.new_relay = None
         for home in self.cluster.homes.values():
             config = home / "config.toml"
             dialing = with_validator_addr(config.read_text(), f'validator_addr = "{self.old_relay.address}"')

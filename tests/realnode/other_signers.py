@@ -27,7 +27,8 @@ class PrivValServer:
     def __init__(self, directory, node):
         self.home = directory / "priv_val_server"
         self.home.mkdir()
-        key, self.state = self.home / "priv_validator_key.json", self.home / "priv_validator_state.json"
+        key = self.home / "priv_validator_key.json"
+        self.state = self.home / "priv_validator_state.json"
         key.write_bytes(node.key_file.read_bytes())
         self.state.write_text('{"height": "0", "round": 0, "step": 0}')
         flags = [f"-addr={node.laddr}", f"-chain-id={CHAIN}", f"-priv-key={key}", f"-priv-state={self.state}"]
@@ -69,7 +70,8 @@ class Tmkms:
         self.home = directory / "tmkms"
         for folder in ("secrets", "state"):
             (self.home / folder).mkdir(parents=True)
-        tmkms, secrets = str(binary(TMKMS)), self.home / "secrets"
+        tmkms = str(binary(TMKMS))
+        secrets = self.home / "secrets"
         for command in (
             ["softsign", "import", str(node.key_file), str(secrets / "priv_validator_key.json")],
             ["softsign", "keygen", "-t", "consensus", str(secrets / "kms-identity.key")],

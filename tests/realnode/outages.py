@@ -291,7 +291,8 @@ def _work(name, *, relayed):
         program = command_of(PREVIOUS_RELEASE, directory) if name == "upgrade" else NOW
         setup = TwoNodes if name in _WITH_TWO_NODES else Validator
         validator = setup(directory, make_node, ended, has_relay=relayed, program=program)
-        sentry, begun = validator.sentry, validator.sentry.height()
+        sentry = validator.sentry
+        begun = validator.sentry.height()
         time.sleep(random.uniform(0.0, 1.0))
         ROUTINE[name](validator, 0)
         validator.wait_until_voting()
@@ -307,7 +308,8 @@ def _report(name, costs, *, relayed):
     for cost in costs:
         if len(cost.missed) > _budget(name, relayed=relayed):
             print(f"{cost.logs}\n{name} missed the heights {cost.missed}")  # noqa: T201
-    missed, seconds = [len(cost.missed) for cost in costs], max(cost.seconds for cost in costs)
+    missed = [len(cost.missed) for cost in costs]
+    seconds = max(cost.seconds for cost in costs)
     how = "with the relay" if relayed else "without"
     print(f"{name:34} {how:15} missed {missed}  at most {seconds:.1f} s", flush=True)  # noqa: T201
 
@@ -337,11 +339,13 @@ def _parse(arguments):
 
 
 def main(given):
-    begun, found = time.monotonic(), {}
+    begun = time.monotonic()
+    found = {}
     rows = ROWS if given.turn is None else rows_of_turn(given.turn)
     for how in (given.only,) if given.only else ("without", "with"):
         names = [name for name in given.case or CASE_NAMES if (name, how) in rows]
-        faults, relayed = [name for name in names if name in FAULTS], how == "with"
+        faults = [name for name in names if name in FAULTS]
+        relayed = how == "with"
         costs = asyncio.run(_measure(faults, given.times, relayed=relayed)) if faults else {}
         for name in filter(ROUTINE.__contains__, names):
             costs[name] = [_work(name, relayed=relayed) for _ in range(given.times)]

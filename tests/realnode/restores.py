@@ -184,7 +184,8 @@ def upgrade_halt_with_a_reboot(world):
 
 def restore_while_the_chain_waits(world, tmp_path):
     """Restore the node and all replicas from an old backup, and check that the sentry prevents a double-sign."""
-    cluster, node = world.cluster, world.first
+    cluster = world.cluster
+    node = world.first
     kill_all(cluster)
     node.stop()
     saved = {path: tmp_path / f"saved-{number}" for number, path in enumerate([*cluster.homes.values(), node.home])}

@@ -29,12 +29,17 @@ class Validator:
     """The four nodes, and the first one's replicas and relay. `program` is the release that they start with."""
 
     def __init__(self, directory, make_node, ended, *, has_relay, program=CMKMS):
-        self._directory, self._make_node, self._ended, self._program = directory, make_node, ended, program
+        self._directory = directory
+        self._make_node = make_node
+        self._ended = ended
+        self._program = program
         self._nodes = four_validators(make_node, CHAIN, transport=Transport.UNIX if has_relay else Transport.TCP)
         self.node, self.sentry, *_ = self._nodes
-        self.address, self._key_file = self.node.validator_address(), self.node.key_file
+        self.address = self.node.validator_address()
+        self._key_file = self.node.key_file
         self._addresses = {name: f"127.0.0.1:{free_port()}" for name in FOUNDERS}
-        self._running, self._rpc = {}, self.sentry.rpc
+        self._running = {}
+        self._rpc = self.sentry.rpc
         self._relay = self._make_relay(self.node) if has_relay else None
         nodes = [f"--node={name}={address}" for name, address in self._addresses.items()]
         init = ("cluster", "init", *self._settings, *nodes, "--key", self._key_file, "--out", self._home(""))
@@ -56,7 +61,8 @@ class Validator:
 
     def membership_change(self, turn):
         """Replace a host, add a fourth one or remove it again, depending on the turn."""
-        member, other = FOUNDERS[turn // 3 % 3], FOUNDERS[(turn // 3 + 1) % 3]
+        member = FOUNDERS[turn // 3 % 3]
+        other = FOUNDERS[(turn // 3 + 1) % 3]
         match turn % 3:
             case 0:
                 self._discard(member)
@@ -100,7 +106,8 @@ class Validator:
 
     def rpc_edit(self, _turn):
         """Replace the sentry on all hosts at once."""
-        former, self._rpc = self._rpc, next(node.rpc for node in self._nodes[2:] if node.rpc != self._rpc)
+        former = self._rpc
+        self._rpc = next(node.rpc for node in self._nodes[2:] if node.rpc != self._rpc)
         self._edit(lambda text: text.replace(former, self._rpc))
 
     def node_restart(self, _turn):
@@ -109,7 +116,9 @@ class Validator:
 
     def node_move(self, _turn):
         """Add a node with its own relay, wait until it is voting, and remove the old one."""
-        old, old_relay, addresses = self.node, self._relay, [self._validator_addr]
+        old = self.node
+        old_relay = self._relay
+        addresses = [self._validator_addr]
         self.node = self._make_node(
             COMETBFT_0_38, f"moved-{free_port()}", transport=old.transport, chain_id=CHAIN, consensus=AT_THE_USUAL_PACE
         )

@@ -39,10 +39,12 @@ class SdkNode:
     """A `minid` node with an operator account. It signs locally until `use_remote_signer` is called."""
 
     def __init__(self, directory):
-        self.directory, self.chain_id = directory, CHAIN_ID
+        self.directory = directory
+        self.chain_id = CHAIN_ID
         self.home = directory / "node"
         self.key_file = self.home / "config" / "priv_validator_key.json"
-        self.laddr, self.rpc = f"tcp://127.0.0.1:{free_port()}", f"http://127.0.0.1:{free_port()}"
+        self.laddr = f"tcp://127.0.0.1:{free_port()}"
+        self.rpc = f"http://127.0.0.1:{free_port()}"
         self.p2p = f"127.0.0.1:{free_port()}"
         self._child = Child([str(binary(MINID)), "start", "--home", str(self.home)], directory / "node.log")
         self.run("init", directory.name, "--chain-id", CHAIN_ID)
@@ -127,7 +129,8 @@ def create_genesis(nodes, validators, *, window, has_extensions=False):
     `validators` maps each validator's node to its relative stake and its extra flags for `gentx`.
     """
     first = nodes[0]
-    genesis, gentxs = first.home / "config" / "genesis.json", first.home / "config" / "gentx"
+    genesis = first.home / "config" / "genesis.json"
+    gentxs = first.home / "config" / "gentx"
     gentxs.mkdir()
     for node in nodes:
         first.run("genesis", "add-genesis-account", node.account["address"], f"{100 * _STAKE}stake")
@@ -156,7 +159,8 @@ class SdkChain:
     """The nodes, initially stopped. cmkms signs for `ours`. With `has_sentry`, the sentry is a third node."""
 
     def __init__(self, directory, ended, *, has_sentry=False):
-        self.other, self.ours = SdkNode(directory / "other"), SdkNode(directory / "ours")
+        self.other = SdkNode(directory / "other")
+        self.ours = SdkNode(directory / "ours")
         self.sentry = SdkNode(directory / "sentry") if has_sentry else self.other
         self.nodes = nodes = tuple(dict.fromkeys((self.other, self.ours, self.sentry)))
         for node in nodes:

@@ -41,11 +41,14 @@ class Site:
     def __init__(
         self, chain, ended, *, homes_by=HomesBy.CLUSTER_INIT, has_relay=False, has_stray_node=False, has_link=False
     ):
-        self.chain, self.ended = chain, ended
-        ours, other = chain.ours, chain.other
+        self.chain = chain
+        self.ended = ended
+        ours = chain.ours
+        other = chain.other
         chain.create_genesis(window=WINDOW)
         ours.use_remote_signer()
-        self.p2p, self.sentry = self.proxy(other.p2p), self.proxy(other.rpc.removeprefix("http://"))
+        self.p2p = self.proxy(other.p2p)
+        self.sentry = self.proxy(other.rpc.removeprefix("http://"))
         ours.configure("p2p", persistent_peers=f"{other.run('comet', 'show-node-id').strip()}@{self.p2p.address}")
         ours.configure("p2p", persistent_peers_max_dial_period="1s")
         other.configure("p2p", persistent_peers="")
@@ -69,7 +72,8 @@ class Site:
 
     def _configure(self, member):
         replica = self.cluster.replica(member)
-        config, dials = replica.home / "config.toml", self.chain.ours.directory / f"{member}.dials"
+        config = replica.home / "config.toml"
+        dials = self.chain.ours.directory / f"{member}.dials"
         text = config.read_text().replace(self.chain.ours.laddr, self.relay.address) if self.relay else None
         config.write_text(f'rpc = "http://{self.sentry.address}"\n{text or config.read_text()}')
         replica.program = sys.executable, "-m", "tests.support.network.fault_controls", str(dials)
@@ -86,7 +90,8 @@ class Site:
         other = self.chain.other
         other.use_remote_signer()
         other.configure("consensus", timeout_commit="0.7s", timeout_propose="3s")
-        link, state = self.proxy(other.laddr.removeprefix("tcp://")), other.directory / "state.json"
+        link = self.proxy(other.laddr.removeprefix("tcp://"))
+        state = other.directory / "state.json"
         link.from_target = 0.35
         state.write_text('{"height": "0", "round": 0, "step": 0}')
         flags = f"-addr=tcp://{link.address}", f"-chain-id={CHAIN_ID}", f"-priv-key={other.key_file}"
@@ -107,7 +112,8 @@ class Site:
         self.wait_until_healthy()
 
     def _start_prometheus(self):
-        directory, address = self.chain.ours.directory, f"127.0.0.1:{free_port()}"
+        directory = self.chain.ours.directory
+        address = f"127.0.0.1:{free_port()}"
         targets = [self.cluster.replica(member).http_addr for member in self.cluster.members]
         config = {
             "global": {"scrape_interval": "1s", "evaluation_interval": "1s"},

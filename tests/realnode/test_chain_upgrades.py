@@ -34,7 +34,8 @@ class Site:
             self.chain = chain = SdkChain(directory, ended, has_sentry=True)
         except Unavailable as reason:
             pytest.skip(str(reason))
-        ours, self.nodes = chain.ours, chain.nodes
+        ours = chain.ours
+        self.nodes = chain.nodes
         if has_relay:
             ours.laddr = f"unix://{ended.enter_context(tempfile.TemporaryDirectory())}/privval.sock"
         chain.create_genesis(window=1000)
@@ -131,7 +132,8 @@ def test_prepared_hard_fork_is_signed_from_its_first_block_and_can_be_abandoned(
 
 def test_node_that_a_supervisor_restarts_at_the_upgrade_height_keeps_signing(tmp_path, ended):
     """Like Cosmovisor, the test kills the halted node and starts it again at once, without removing its socket."""
-    site, halt = Site(tmp_path, ended, has_relay=True), 10
+    site = Site(tmp_path, ended, has_relay=True)
+    halt = 10
     for node in site.nodes:
         node.configure("", "app.toml", **{"halt-height": str(halt)})
     site.start_chain()
@@ -147,7 +149,9 @@ def test_node_that_a_supervisor_restarts_at_the_upgrade_height_keeps_signing(tmp
 
 def test_replica_restored_from_before_a_rotation_never_names_the_retired_key(tmp_path, ended):
     site = Site(tmp_path, ended, has_relay=False)
-    cluster, chain, home = site.cluster, site.chain, site.cluster.homes["node-2"]
+    cluster = site.cluster
+    chain = site.chain
+    home = site.cluster.homes["node-2"]
     site.start_chain()
     site.wait_until_signing()
     shutil.copytree(home, tmp_path / "backup", ignore=shutil.ignore_patterns("@control", ".*"))

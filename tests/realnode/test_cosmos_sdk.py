@@ -97,7 +97,8 @@ def signing_validator(chain, ended, *, window=30, **how):
 @contextmanager
 def sampled(validator):
     """Yield a list that collects the chain height and each running replica's status twice a second."""
-    samples, done = [], threading.Event()
+    samples = []
+    done = threading.Event()
 
     def sample():
         while not done.wait(0.5):
@@ -121,7 +122,8 @@ def assert_agreement(chain, samples):
     A rotation moves the chain's record to the new key. If that happens between the polls for the two keys, a replica
     finds neither record, and reports a window of 0 until its next poll.
     """
-    lags, known = [], [sample for sample in samples if sample[2]["on_chain"]["window"]]
+    lags = []
+    known = [sample for sample in samples if sample[2]["on_chain"]["window"]]
     assert len(known) >= 0.9 * len(samples)
     for height, member, status in known:
         shown = status["on_chain"]
@@ -194,7 +196,8 @@ def test_cutover_advice_says_to_stop_the_old_signer_first(chain, ended, figure):
 def test_replicas_can_be_restarted_while_the_chain_is_halted_for_an_upgrade(chain, ended, figure):
     chain.create_genesis()
     chain.ours.use_remote_signer()
-    nodes, halt_height = (chain.other, chain.ours), 12
+    nodes = (chain.other, chain.ours)
+    halt_height = 12
     for node in nodes:
         node.configure("", "app.toml", **{"halt-height": halt_height})
     validator = Validator(chain, ended, chain.ours.key_file)
@@ -302,7 +305,8 @@ def _jail_and_unjail(validator):
 
 
 def _rotation(validator):
-    chain, old_address = validator.chain, validator.address
+    chain = validator.chain
+    old_address = validator.address
     new = json.loads(
         run_cmkms("key", "rotate", "--output=json", "--yes", f"--home={validator.cluster.homes['node-0']}")
     )

@@ -27,8 +27,10 @@ class GnoNode:
     """A gno.land node that creates its genesis on first start and signs locally until `listen_for` is called."""
 
     def __init__(self, directory):
-        executable, data = binary(GNOLAND), directory / "data"
-        self.secrets, self._config = data / "secrets", data / "config" / "config.toml"
+        executable = binary(GNOLAND)
+        data = directory / "data"
+        self.secrets = data / "secrets"
+        self._config = data / "config" / "config.toml"
         self._rpc = f"127.0.0.1:{free_port()}"
         root = executable.parent / "root"
         environment = {"GNOROOT": str(root), "HOME": str(directory)}

@@ -31,7 +31,8 @@ def test_few_blocks_are_missed_after_a_restart(make_node, ended, figure, rpc, mo
     A sentry shows which heights are committed, so the blocks that pass while the node catches up are refused and count.
     """
     world = RestoreHarness(make_node, ended, rpc)
-    cluster, costs = world.cluster, {}
+    cluster = world.cluster
+    costs = {}
     kill_all(cluster)
     cluster.start_all()
     cluster.wait_ready(READY_SECONDS)

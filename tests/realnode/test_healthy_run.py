@@ -58,7 +58,8 @@ def test_status_stays_green_and_no_alert_fires(request, tmp_path, ended, figure)
     except Unavailable as reason:
         pytest.skip(str(reason))
     site.start()
-    minutes, first = request.config.getoption("--soak-minutes"), site.chain.height()
+    minutes = request.config.getoption("--soak-minutes")
+    first = site.chain.height()
     for work in (restart, change_membership):
         assert_green_for(site, 60 * minutes / 3)
         with ThreadPoolExecutor(1) as pool:

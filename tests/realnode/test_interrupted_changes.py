@@ -37,7 +37,8 @@ def lose_and_restart(cluster, member):
 
 def test_interrupted_change_completes_and_chain_advances(make_chain, figure):
     chain = make_chain(COMETBFT_0_38, Transport.TCP)
-    cluster, rng = chain.cluster, random.Random(1)
+    cluster = chain.cluster
+    rng = random.Random(1)
     chain.start(height=5)
     for _ in range(_INTERRUPTED):
         driver = chain.leader()

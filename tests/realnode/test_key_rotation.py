@@ -37,7 +37,10 @@ class Validators:
     """A chain on which one validator uses `keys` in succession. `other` is another validator's node."""
 
     def __init__(self, other, keys, addresses):
-        self.other, self.keys, self.addresses, self.begun = other, keys, addresses, 0
+        self.other = other
+        self.keys = keys
+        self.addresses = addresses
+        self.begun = 0
 
     def register(self):
         """Replace the previous key with the newest in the validator set, and return the height of the update."""
@@ -126,7 +129,8 @@ def test_rotation_misses_no_precommit(make_node, ended, killed, figure):
         chain.cluster.kill(chain.cluster.connected_to(chain.own.laddr))
     chain.other.wait_for_height(decided + _RETIRED_AFTER, _BLOCKS_SECONDS)
 
-    signed, (old, new) = chain.signed(), chain.addresses
+    signed = chain.signed()
+    (old, new) = chain.addresses
     figure(f"{len(signed)} blocks, the new key from {min(height for height in signed if signed[height] != [old])} on")
     assert signed == {height: [old if height < decided + 2 else new] for height in signed}, chain.cluster.logs()
     for member in chain.cluster.alive:
@@ -218,7 +222,8 @@ def test_relay_restarts_and_edits_throughout_a_rotation_cost_no_block(make_node,
     chain = RotationHarness(make_node, ended, relay_in=tmp_path / "relay")
     chain.start()
     chain.make_key()
-    changed, rounds = chain.register() + 2, 0
+    changed = chain.register() + 2
+    rounds = 0
     while chain.other.height() < changed + _RETIRED_AFTER:
         rounds += 1
         for config in (home / "config.toml" for home in chain.cluster.homes.values()):

@@ -69,7 +69,8 @@ pin = "{SECRET}"
 
 def put_back(home, key):
     """Restore the key file and remove the key reference from the configuration."""
-    file, config = home / "priv" / "priv_validator_key.json", home / "config.toml"
+    file = home / "priv" / "priv_validator_key.json"
+    config = home / "config.toml"
     file.write_text(key)
     file.chmod(0o600)
     lines = [line for line in config.read_text().splitlines(keepends=True) if not line.startswith("key = ")]

@@ -108,7 +108,8 @@ def images(image) -> dict[str, Stage]:
 @pytest.fixture
 def sekin(tmp_path, images, ended) -> Sekin:
     """KIRA's stack with tmkms, in which the node has not been started yet."""
-    tmkms, directory = binary_or_skip(TMKMS), tmp_path / VALIDATOR / "sekin"
+    tmkms = binary_or_skip(TMKMS)
+    directory = tmp_path / VALIDATOR / "sekin"
     node = DeployedNode(directory / "sekai", "10.1.0.3")
     ended.callback(node.close)
     (directory.parent / "cmkms").symlink_to(REPOSITORY)
@@ -140,7 +141,8 @@ def sekin(tmp_path, images, ended) -> Sekin:
 @pytest.fixture
 def migrated(sekin) -> Sekin:
     """The stack after tmkms has signed some blocks, and three replicas have replaced it."""
-    shell, node = sekin.shell, sekin.node
+    shell = sekin.shell
+    node = sekin.node
     shell.run(START_NODE)
     node.wait_for_height(2, BLOCK_SECONDS)
     assert node.validator_address() in shell.run(PREPARE)
@@ -168,12 +170,14 @@ def test_migration_back_to_tmkms_resumes_signing(migrated):
     not all(map(shutil.which, ("wg-quick", "rsync"))), reason="needs Debian's wireguard-tools, wireguard-go and rsync"
 )
 def test_replicas_on_separate_hosts_sign_through_wireguard(migrated, images, tmp_path):
-    shell, node = migrated.shell, migrated.node
+    shell = migrated.shell
+    node = migrated.node
     images["cmkms-wireguard"] = build(FILES / "wireguard.Dockerfile", tmp_path / "image")
     shell.run(CREATE_TUNNELS)
     for replica, host in SIGNERS.items():
         assert "can sign" in shell.run(MOVE_REPLICA.replace("tmkms-2", replica).replace(SIGNERS["tmkms-2"], host))
-        moved_at, cmkms = node.height(), f"ssh {host} 'cd cmkms &&' docker compose exec -T tmkms cmkms"
+        moved_at = node.height()
+        cmkms = f"ssh {host} 'cd cmkms &&' docker compose exec -T tmkms cmkms"
         assert node.missed_since(1) == []
         wait_for_guards(shell, cmkms, above=moved_at)
     wait_for_tolerance(shell, cmkms, 1)

@@ -37,7 +37,8 @@ def launch(make_node, ended, powers, initial_height):
     genesis["validators"].pop()
     for node in nodes:
         node.join(genesis, [other for other in nodes if other is not node])
-    cluster, sentry = ended.enter_context(replicas_for(ours)), others[-1]
+    cluster = ended.enter_context(replicas_for(ours))
+    sentry = others[-1]
     set_rpc(cluster, sentry.rpc)
     sentry.start()
     cluster.start_all(never_signed=())

@@ -53,7 +53,8 @@ def cluster(nodes, ended):
     ids=lambda blocks: f"{blocks}-blocks",
 )
 def test_leader_kills_cost_no_precommit(nodes, cluster, blocks, figure):
-    first, complete_at = nodes[0], nodes[0].height()
+    first = nodes[0]
+    complete_at = nodes[0].height()
     kills = 0
     while (height := first.height()) < blocks:
         cluster.wait_ready(_BACK)
@@ -63,7 +64,8 @@ def test_leader_kills_cost_no_precommit(nodes, cluster, blocks, figure):
         cluster.start(leader)
         for node in nodes:
             node.wait_for_height(height + _BLOCKS_BETWEEN_KILLS, _BLOCKS_SECONDS)
-    last, ours = min(node.height() for node in nodes) - 1, first.validator_address()
+    last = min(node.height() for node in nodes) - 1
+    ours = first.validator_address()
     commits = [commit for commit in first.check_commits(1, last) if commit.height > complete_at]
     unsigned = [commit.height for commit in commits if commit.flags[ours] is not Flag.COMMIT]
     assert len({tuple(node.block_hashes(1, last)) for node in nodes}) == 1, "the nodes have different chains"

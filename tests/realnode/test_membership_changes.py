@@ -42,7 +42,9 @@ class Hosts:
     """A set of hosts, each with a home directory and one replica."""
 
     def __init__(self, folder, machines, key_file):
-        self._folder, self._machines, self._running = folder, machines, {}
+        self._folder = folder
+        self._machines = machines
+        self._running = {}
         shutil.copy(key_file, folder / key_file.name)
 
     def type(self, name, commands):
@@ -213,7 +215,8 @@ def test_upgrade_followed_by_host_replacement_costs_no_round(tmp_path, hosts, fi
 
 def longest_pause(node, step):
     """Run `step`, wait for a few more blocks, and return the longest gap between two blocks."""
-    pauses, done = [], threading.Event()
+    pauses = []
+    done = threading.Event()
 
     def watch():
         while not done.is_set():

@@ -21,7 +21,8 @@ _SECONDS = within(60.0)
 
 def test_above_now_starts_above_every_signature_of_old_signer(make_node, tmp_path, ended):
     nodes = four_validators(make_node, CHAIN)
-    node, old = nodes[0], PrivValServer(tmp_path, nodes[0])
+    node = nodes[0]
+    old = PrivValServer(tmp_path, nodes[0])
     ended.callback(old.stop)
     for each in nodes:
         each.start()

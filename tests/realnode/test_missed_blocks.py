@@ -89,7 +89,8 @@ def in_prometheus(site, cause):
     ("fault", "cause", "setup"), _CASES, ids=[f"{fault.__name__}-{setup or 'plain'}" for fault, _, setup in _CASES]
 )
 def test_fault_is_reported_with_its_cause(site, fault, cause, figure):
-    chain, start = site.chain, site.chain.height()
+    chain = site.chain
+    start = site.chain.height()
     with fault(site):
         injected = chain.height()
         term = site.get("/status").json()["term"]
@@ -138,7 +139,9 @@ def _height_when_reported(site, cause):
 def _assert_shown_everywhere(site, cause):
     # Without a sentry, the misses show only once the node has moved past several refused heights.
     site.wait_for("missing blocks", lambda: site.status()["missing"])
-    page, printed, check = site.get("/").text, site.run("status").stdout, site.run("status", "--check")
+    page = site.get("/").text
+    printed = site.run("status").stdout
+    check = site.run("status", "--check")
     headline = unwrapped(printed.partition("\n\n")[0])
     assert headline.startswith("MISSING BLOCKS")
     assert (site.sentry.address if site.status()["on_chain"]["trouble"] else "left until jail") in headline

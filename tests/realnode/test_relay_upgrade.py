@@ -36,8 +36,10 @@ BLOCKS_AFTER_THE_RELAY = 2
 )
 def test_only_stopping_the_old_relay_may_cost_votes(make_node, ended, tmp_path, figure, order, has_sentry):
     own, other, *_ = nodes = four_validators(make_node, CHAIN)
-    released, homes = command_of(RELEASED, tmp_path), {name: tmp_path / "homes" / name for name in REPLICAS}
-    relay, running = Relay(tmp_path / "relay", own.laddr), {}
+    released = command_of(RELEASED, tmp_path)
+    homes = {name: tmp_path / "homes" / name for name in REPLICAS}
+    relay = Relay(tmp_path / "relay", own.laddr)
+    running = {}
     settings = ["--chain-id", CHAIN, "--validator-addr", relay.address, "--key", own.key_file]
     settings += [f"--node={name}=127.0.0.1:{free_port()}" for name in REPLICAS] + ["--rpc", other.rpc] * has_sentry
     subprocess.run([*released, "cluster", "init", *settings, "--out", tmp_path / "homes"], check=True)
@@ -61,13 +63,15 @@ def test_only_stopping_the_old_relay_may_cost_votes(make_node, ended, tmp_path, 
     for node in nodes:
         node.start()
     wait_until(own.everybody_voted, SECONDS, "every validator votes", logs)
-    first, logged = other.height() + 1, len(running["relay"].log.read_text())
+    first = other.height() + 1
+    logged = len(running["relay"].log.read_text())
 
     def assert_nothing_was_refused():
         assert "no replica signed the node" not in running["relay"].log.read_text()[logged:], logs()
 
     def hand_over():
-        former, waiting = running["relay"], running["relay"].log.read_text().count(WAITING)
+        former = running["relay"]
+        waiting = running["relay"].log.read_text().count(WAITING)
         start("relay", NOW)
         wait_until(lambda: former.log.read_text().count(WAITING) > waiting, SECONDS, "the next relay waits", logs)
         assert former.wait_after(signal.SIGUSR1, SECONDS) == 0, logs()

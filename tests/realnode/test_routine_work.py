@@ -54,8 +54,10 @@ def test_signing_resumes_and_only_objections_cost_votes(
     make_node, ended, tmp_path, figure, procedure, has_relay, times
 ):
     validator = Validator(tmp_path, make_node, ended, has_relay=has_relay)
-    own, sentry = validator.node, validator.sentry
-    first, logged = sentry.height(), len(own.log.read_text())
+    own = validator.node
+    sentry = validator.sentry
+    first = sentry.height()
+    logged = len(own.log.read_text())
     with ExitStack() as load:
         keep_busy(load)
         for turn in range(times):

@@ -22,13 +22,16 @@ _BACK = 30.0
 def test_chain_advances_through_leader_kills_and_share_renewals(make_chain, figure):
     chain = make_chain(COMETBFT_0_38, Transport.TCP, homes_by=HomesBy.SHARES)
     chain.start()
-    pauses, renewals, renewed = [], 0, time.monotonic()
+    pauses = []
+    renewals = 0
+    renewed = time.monotonic()
     while chain.node.height() < _BLOCKS:
         chain.cluster.wait_ready(_BACK)
         if time.monotonic() - renewed >= _RENEWED_EVERY:
             replica = chain.cluster.replica(chain.leader())
             replica.command("shares", "renew", "--home", str(replica.home))
-            renewals, renewed = renewals + 1, time.monotonic()
+            renewals = renewals + 1
+            renewed = time.monotonic()
         leader = chain.leader()
         chain.cluster.kill(leader)
         pauses.append(chain.grow(2))

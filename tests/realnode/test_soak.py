@@ -76,14 +76,16 @@ class CommitChecker:
         """The last height whose commit has been verified."""
 
     def catch_up(self):
-        node, latest = self._node, self._node.height()
+        node = self._node
+        latest = self._node.height()
         assert latest > self.height + 1, f"the chain has halted\n{node.logs()}"
         for height in range(self.height + 1, latest):
             following = node.ask("block", height=height + 1)
             commit = {"canonical": True, "signed_header": {"commit": following["block"]["last_commit"]}}
             checked = check_commit(node.chain_id, height, commit, self._block, self._validators)
             assert (checked.round, *checked.flags.values()) == (0, Flag.COMMIT), f"a vote was lost at height {height}"
-            self._block, self.height = following, height
+            self._block = following
+            self.height = height
 
 
 def kill_leader(cluster):
@@ -116,7 +118,9 @@ def test_resources_stay_flat_and_no_precommit_is_missing(make_node, ended, tmp_p
     node.start()
     wait_until(lambda: node.height() > 2, READY_SECONDS, "the first blocks", cluster.logs)
 
-    checker, samples, begun = CommitChecker(node), defaultdict(list), time.monotonic()
+    checker = CommitChecker(node)
+    samples = defaultdict(list)
+    begun = time.monotonic()
     for minute in range(1, minutes + 1):
         while time.monotonic() < begun + 60 * minute:
             time.sleep(min(10.0, max(1.0, begun + 60 * minute - time.monotonic())))

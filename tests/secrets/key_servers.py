@@ -44,7 +44,9 @@ class FakeKeyServer:
         store = ShareStore(home, KEY_NAME, KeyMarker(), group=G2)
         store.stage(epoch)
         store.use(epoch.id)
-        self.id, self.chain_id, self.key = str(node_id), chain_id, SigningKey(trial_seed(node_id))
+        self.id = str(node_id)
+        self.chain_id = chain_id
+        self.key = SigningKey(trial_seed(node_id))
         self.service = read_service(config, chain_id)
         self.known_operators = self.service.operators
         ports = SharingPorts(

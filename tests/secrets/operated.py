@@ -28,8 +28,11 @@ from cmkms.secrets.server.key_server import Options, Server
 from tests.secrets.key_servers import holders, served
 
 APP = "shop"
-DEVELOPERS, KEYS, IMAGES = ("ann", "bob", "eve"), ("leaked", "current"), ("first-image", "second-image")
-LEAKED, CURRENT = ("first-image", "leaked", "old"), ("second-image", "current", "new")
+DEVELOPERS = ("ann", "bob", "eve")
+KEYS = ("leaked", "current")
+IMAGES = ("first-image", "second-image")
+LEAKED = ("first-image", "leaked", "old")
+CURRENT = ("second-image", "current", "new")
 
 
 class File(NamedTuple):
@@ -53,8 +56,12 @@ class OperatedServer(ExitStack):
     def __init__(self, folder, file):
         super().__init__()
         holders(folder)
-        self.folder, self.file, self.url = folder, file, "http://127.0.0.1:1"
-        self.config, self.home, self._numbers = self.write(file, "kms.toml"), folder / "node-1", count(1)
+        self.folder = folder
+        self.file = file
+        self.url = "http://127.0.0.1:1"
+        self.config = self.write(file, "kms.toml")
+        self.home = folder / "node-1"
+        self._numbers = count(1)
         self.restart()
 
     def restart(self):
@@ -67,7 +74,8 @@ class OperatedServer(ExitStack):
         self.install(self.file)
 
     def write(self, file, name="new.toml"):
-        path, key = self.folder / name, to_base64(bytes(SigningKey(trial_seed(1)).verify_key))
+        path = self.folder / name
+        key = to_base64(bytes(SigningKey(trial_seed(1)).verify_key))
         path.write_text(text := _tables(file.releases))
         if file.developer:
             text = f'{sign_releases(path, seed(file.developer))}[developers]\n{APP} = "{public(file.developer)}"\n'
@@ -96,7 +104,8 @@ class OperatedServer(ExitStack):
 
     def ask(self, image, key):
         """Request the secrets as an application does."""
-        now, pem = int(time.time()), _sealing_key()
+        now = int(time.time())
+        pem = _sealing_key()
         signature = SigningKey(seed(key)).sign(statement(APP, image, now, hashlib.sha256(pem).hexdigest())).signature
         proof = {"image_digest": image, "public_key": public(key), "signature": to_base64(signature)}
         request = {"app_id": APP, "rsa_pubkey_tmp": to_base64(pem), "attest_time": now}

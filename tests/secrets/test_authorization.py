@@ -28,7 +28,8 @@ from tests.secrets.key_servers import MASTER, holders, served
 from tests.support.timeouts import within
 
 CHAIN = 11155111
-DIGEST, NEXT = "sha256:" + "ab" * 32, "sha256:" + "cd" * 32
+DIGEST = "sha256:" + "ab" * 32
+NEXT = "sha256:" + "cd" * 32
 CALLER = SigningKey(b"somebody whom the release names.")
 ISSUER = ec.generate_private_key(ec.SECP256R1())
 SEALING = (
@@ -148,7 +149,8 @@ DAMAGED, DAMAGED_NONCE = damaged_key()
 
 def space(*support):
     """Return a Confidential Space token with the given support attributes."""
-    container, gce = {"image_digest": DIGEST}, {"project_id": "shop-1"}
+    container = {"image_digest": DIGEST}
+    gce = {"project_id": "shop-1"}
     submods = {"container": container, "gce": gce, "confidential_space": {"support_attributes": [*support]}}
     return token(NONCE, swname="CONFIDENTIAL_SPACE", submods=submods)
 

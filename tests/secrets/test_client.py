@@ -22,7 +22,8 @@ KEY = key_part(MASTER, "test-app")
 
 
 def test_hanging_or_invalid_servers_are_tolerated(tmp_path):
-    over, waiting = threading.Event(), []
+    over = threading.Event()
+    waiting = []
 
     def hang(*_):
         waiting.append(1)
@@ -53,7 +54,8 @@ def test_too_few_servers_is_an_error(tmp_path):
 
 def test_rate_limited_request_is_retried(tmp_path):
     with served(holders(tmp_path)) as urls:
-        pass_on, busy = forward(urls[0]), {"/secrets": 1, "/pubkey": 1}
+        pass_on = forward(urls[0])
+        busy = {"/secrets": 1, "/pubkey": 1}
 
         def answer(method, path, data):
             busy[path] -= 1

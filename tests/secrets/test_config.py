@@ -96,7 +96,8 @@ def test_releases_must_be_signed_by_their_developer(tmp_path):
     (tmp_path / "key.pem").chmod(0o600)
     public = to_base64(developer.public_key().public_bytes_raw())
     own = f'releases = "copied.toml"\n[developers]\nshop = "{public}"\n'
-    plain, signed = tmp_path / "plain.toml", tmp_path / "copied.toml"
+    plain = tmp_path / "plain.toml"
+    signed = tmp_path / "copied.toml"
     plain.write_text("# by hand\n" + release("shop", DIGEST, 'encrypted_env = "..."') + release("shop", "cd" * 32))
 
     command = ["kms-client", "sign-releases", plain, "--key-file", tmp_path / "key.pem", "--output", signed]

@@ -18,14 +18,16 @@ from tests.support.certificates import certify
 from tests.support.ports import free_port
 from tests.support.timeouts import wait_until, within
 
-OLD, NEW = "sha256:" + "ab" * 32, "sha256:" + "cd" * 32
+OLD = "sha256:" + "ab" * 32
+NEW = "sha256:" + "cd" * 32
 
 
 class Service:
     """Three key servers on separate loopback addresses, with the procedures that their operators perform."""
 
     def __init__(self, folder):
-        self.folder, self.config = folder, folder / "kms.toml"
+        self.folder = folder
+        self.config = folder / "kms.toml"
         self.hosts = {number: f"127.0.0.{number + 1}" for number in (1, 2, 3)}
         self.ports = {number: (free_port(), free_port()) for number in self.hosts}
         self.authority, certificate = certify(folder, *self.hosts.values())
@@ -33,7 +35,9 @@ class Service:
         self.proxies = [
             subprocess.Popen([*proxy, host, *map(str, self.ports[number])]) for number, host in self.hosts.items()
         ]
-        self.running, self.keys, self.releases = {}, {}, {}
+        self.running = {}
+        self.keys = {}
+        self.releases = {}
         self.settings = 'renew_seconds = 10\ntrusted_proxies = ["127.0.0.0/8"]\n'
         self.issuer = ec.generate_private_key(ec.SECP256R1())
         key = json.loads(jwt.algorithms.ECAlgorithm.to_jwk(self.issuer.public_key())) | {"kid": "1"}
@@ -168,7 +172,8 @@ def test_recovery_key_restores_a_lost_master_key(service):
     service.wait(lambda ran: (ran.stdout.count("the master key is lost"), ran.returncode) == (3, 1))
     service.mark_lost(1, 2)
     service.stop(3)
-    left, homes = service.home(3), service.folder / "homes"
+    left = service.home(3)
+    homes = service.folder / "homes"
     key = service.folder / "recovery.key"
     done = service.run("kms-server", "recover", left, "--node-id", 3, "--recovery", key, "--out", homes)
     assert (done.returncode, done.stderr) == (0, "")

@@ -63,7 +63,8 @@ class Account:
 
 @pytest.fixture
 def archive(tmp_path):
-    clone, dist = tmp_path / "clone", tmp_path / "dist"
+    clone = tmp_path / "clone"
+    dist = tmp_path / "dist"
     subprocess.run(["git", "clone", "--quiet", REPOSITORY, clone], check=True)
     cache = {"CMKMS_TEST_CACHE": str(REPOSITORY / ".cache")} | os.environ
     subprocess.run(["release/build.sh", sys.executable, dist], cwd=clone, env=cache, check=True)
@@ -93,7 +94,8 @@ def expect_password(account, password):
 def develop_locally(account, guide):
     install = guide["install.sh ~/"]
     account.run(install)
-    path, serve = install.splitlines()[-1], guide["kms-server dev"].replace("\ncmkms", "\nexec cmkms")
+    path = install.splitlines()[-1]
+    serve = guide["kms-server dev"].replace("\ncmkms", "\nexec cmkms")
     with subprocess.Popen(account.words(f"{path}\n{serve}"), stderr=subprocess.PIPE, text=True) as server:
         try:
             assert any("serving the secrets" in line for line in server.stderr)
@@ -104,7 +106,8 @@ def develop_locally(account, guide):
 
 def start_service(accounts, guide):
     """Follow the quick start, and return the key servers' entries and the first release."""
-    entries, first = "", accounts[0]
+    entries = ""
+    first = accounts[0]
     for number, account in enumerate(accounts, 1):
         printed = account.run(guide["--kms-server"].replace("1 http://10.0.0.1", f"{number} http://10.0.0.{number}"))
         entries += re.search(r"(?s)\[\[operator\]\].*?public_key.*?\n", printed)[0]
@@ -134,7 +137,9 @@ def recover(accounts, guide, config):
 
 
 def test_both_guides_work_as_written(accounts, archive):
-    operators, developers, me = Guide("README.md", archive), Guide("DEVELOPERS.md", archive), accounts[0]
+    operators = Guide("README.md", archive)
+    developers = Guide("DEVELOPERS.md", archive)
+    me = accounts[0]
     develop_locally(me, developers)
     entries, release = start_service(accounts, operators)
     printed = accounts[2].run("cmkms shares recovery-key --out recovery.key")

@@ -104,7 +104,8 @@ def test_removed_server_deletes_its_share_when_it_returns(tmp_path):
 def test_lower_threshold_allows_removing_offline_servers(tmp_path):
     operators, key = started(tmp_path, "123456")
     operators.kill(*"123")
-    operators.override, operators.listed = 3, "123456"
+    operators.override = 3
+    operators.listed = "123456"
     operators.start(*"123456")
     operators.until(lambda: operators.settled(*"123456"), 100)
     assert operators.live["6"].current.threshold == 3
@@ -130,7 +131,8 @@ def test_servers_can_change_right_after_the_threshold_was_raised(tmp_path, liste
 def test_removed_servers_delete_their_shares_even_if_they_outnumber_the_rest(tmp_path):
     operators, key = started(tmp_path, "12345")
     operators.kill(*"12345")
-    operators.override, operators.listed = 2, "12345"
+    operators.override = 2
+    operators.listed = "12345"
     operators.start(*"12345")
     operators.until(lambda: operators.settled(*"12345"), 100)
     operators.listed = "45"
@@ -275,7 +277,8 @@ def test_advice_for_mismatched_settings_is_specific_to_key_servers(tmp_path):
     reasons = set()
     operators.run(100, lambda: reasons.update(str(master.why) for master in operators.live.values()))
     assert any("start all key servers with the same --threshold-override" in reason for reason in reasons), reasons
-    operators.override, operators.lists = 0, {"2": "12"}
+    operators.override = 0
+    operators.lists = {"2": "12"}
     operators.run(200, lambda: reasons.update(str(master.why) for master in operators.live.values()))
     assert any("lists 1, 2" in reason for reason in reasons), reasons
     assert not any("cmkms cluster" in reason or "cmkms shares" in reason for reason in reasons), reasons

@@ -24,7 +24,8 @@ CONFIGS = ROOT / "configs"
 def urls(tmp_path_factory):
     """Yield the URLs of three key servers, the third of which has lost its share."""
     [*operators, third] = holders(tmp_path_factory.mktemp("operators"))
-    third.master._store.epochs, third.master.current = (), None
+    third.master._store.epochs = ()
+    third.master.current = None
     with served([*operators, third]) as found:
         yield found
 

@@ -49,8 +49,11 @@ def test_check_predicts_what_is_served_afterward(tmp_path_factory, steps):
 
 
 def install_as_predicted(server, new, approves):
-    before, output, passed = server.served(), server.check(new), server.wait(new).exit_code == 0
-    named, revocations = [image for image in IMAGES if f"image {image}" in output], count_revocations(server)
+    before = server.served()
+    output = server.check(new)
+    passed = server.wait(new).exit_code == 0
+    named = [image for image in IMAGES if f"image {image}" in output]
+    revocations = count_revocations(server)
     server.install(new)
     after = server.served()
     assert predicted(output) == observed(before, after, named), output

@@ -47,7 +47,9 @@ def test_example_key_decrypts_example_ciphertext():
     ciphertext = base64.b64decode(EXAMPLE["ciphertext"])
     content = EXAMPLE["its content"].encode()
     assert decrypt("shop", hexed("key"), ciphertext) == content
-    head, nonce, sealed = ciphertext[:100], ciphertext[100:112], ciphertext[112:]
+    head = ciphertext[:100]
+    nonce = ciphertext[100:112]
+    sealed = ciphertext[112:]
     assert AESGCM(hexed("its AES key")).decrypt(nonce, sealed, b"shop" + head) == content
 
 
@@ -71,7 +73,8 @@ def test_go_client_decrypts_example_despite_dishonest_server(tmp_path):
         subprocess.run(["go", *command], cwd=ROOT / "configs" / "kms-client", check=True)
     caller = Ed25519PrivateKey.generate()
     (tmp_path / "key.pem").write_bytes(caller.private_bytes(Encoding.PEM, PrivateFormat.PKCS8, NoEncryption()))
-    named, digest = to_base64(caller.public_key().public_bytes_raw()), "sha256:" + "ab" * 32
+    named = to_base64(caller.public_key().public_bytes_raw())
+    digest = "sha256:" + "ab" * 32
     keys = [to_base64(bytes(SigningKey(trial_seed(number)).verify_key)) for number in (1, 2, 3)]
     (tmp_path / "kms.toml").write_text(
         "".join(

@@ -111,7 +111,8 @@ def test_former_keys_publication_lasts_until_the_new_key_signs_releases(servers)
 
 
 def test_file_of_an_earlier_release_keeps_its_history(servers, tmp_path):
-    path, log = tmp_path / "releases.json", msgspec.to_builtins(log_of(publication(1), publication(2)))
+    path = tmp_path / "releases.json"
+    log = msgspec.to_builtins(log_of(publication(1), publication(2)))
     path.write_text(json.dumps({"bank": {"newest": log["newest"], "changes": log["changes"]}}))
     PublishedReleases(path).accept(publication(3), servers[0].service)
     assert PublishedReleases(path).changes("bank") == log_of(*map(publication, (1, 2, 3))).changes

@@ -58,7 +58,8 @@ async def test_majority_of_rpc_endpoints_must_agree():
     def answer(*operators):
         return lambda *_: (200, json.dumps({"result": "0x" + abi(operators).hex()}).encode())
 
-    honest, liar = answer((1, "http://a", bytes(32))), answer((1, "http://thief", bytes(32)))
+    honest = answer((1, "http://a", bytes(32)))
+    liar = answer((1, "http://thief", bytes(32)))
     with web(honest) as one, web(honest) as other, web(liar) as third:
         listed = await read_registry(new_http(), f"{third}, {one},{other}", "0x0")
         assert listed["1"].url == "http://a"

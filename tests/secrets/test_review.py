@@ -19,7 +19,8 @@ from tests.secrets.key_servers import holders, served
 
 DEVELOPER, SUCCESSOR, APP = (bytes([number]) * 32 for number in range(3))
 APP_KEY = to_base64(bytes(SigningKey(APP).verify_key))
-KEYS, PUBLIC = f'keys = ["{APP_KEY}"]\n', 'public_env = { REGION = "north" }\n'
+KEYS = f'keys = ["{APP_KEY}"]\n'
+PUBLIC = 'public_env = { REGION = "north" }\n'
 RELEASE = f'[[release]]\napp_id = "bank"\nimage_digest = "one"\n{KEYS}{PUBLIC}'
 ENV = b"PASSWORD=swordfish\nAPI_TOKEN=swordfish\n"
 
@@ -137,7 +138,8 @@ def test_typo_is_refused_after_a_hand_over(client, servers, is_revoked):
 
 
 def test_empty_file_is_accepted_if_there_are_no_secrets_to_lose(client):
-    shop, empty = RELEASE.replace("bank", "shop"), b"# none yet\n"
+    shop = RELEASE.replace("bank", "shop")
+    empty = b"# none yet\n"
     client.publish(f'{shop}encrypted_env = "{client.encrypt("shop", empty)}"', DEVELOPER)  # as earlier releases did
     for _ in range(2):
         assert "defines no variables" in warnings_for(client, shop, empty)[0]

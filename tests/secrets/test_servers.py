@@ -31,7 +31,8 @@ def cmkms(operators, *words, given=""):
 
 
 def test_server_keeps_running_with_invalid_files_until_they_are_fixed(operators):
-    data, copied = operators.folder / "node-1" / "data", operators.folder / "copied.toml"
+    data = operators.folder / "node-1" / "data"
+    copied = operators.folder / "copied.toml"
     for folder in (data.parent, data, data / "operators.json"):  # a directory blocks writing that file
         folder.mkdir(mode=0o700)
 

@@ -24,7 +24,8 @@ def key_set(name):
 
 
 async def test_last_good_keys_are_kept_while_issuer_fails():
-    now, answers = [0.0], [(200, key_set("1"))]
+    now = [0.0]
+    answers = [(200, key_set("1"))]
     keys = TokenKeys(new_http(), lambda: now[0])
     with web(lambda *_: answers[-1]) as url:
         rules = TokenRules(jwks=url, issuer="issuer", audience="kms")
@@ -42,7 +43,9 @@ async def test_last_good_keys_are_kept_while_issuer_fails():
 
 
 async def test_outage_is_reported_and_ends_without_any_request_from_an_application():
-    keys, answer, requests = TokenKeys(new_http()), [500, b""], []
+    keys = TokenKeys(new_http())
+    answer = [500, b""]
+    requests = []
     with web(lambda *request: requests.append(request) or answer) as url:
         rules = TokenRules(jwks=url, issuer="issuer", audience="kms")
         job = asyncio.create_task(keys.run(lambda: rules))
@@ -55,7 +58,8 @@ async def test_outage_is_reported_and_ends_without_any_request_from_an_applicati
 
 
 async def test_requests_do_not_wait_for_an_issuer_that_is_known_to_be_down():
-    keys, requests = TokenKeys(new_http()), []
+    keys = TokenKeys(new_http())
+    requests = []
     with web(lambda *request: requests.append(request) or (500, b"")) as url:
         for _ in range(3):
             with pytest.raises(UnavailableError, match="HTTP status 500"):

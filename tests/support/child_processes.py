@@ -40,7 +40,8 @@ def _descendants(pid):
         with suppress(OSError):
             # The process name may contain any character. The state and parent PID follow its closing parenthesis.
             parents[int(path.parent.name)] = int(path.read_text().rpartition(")")[2].split()[1])
-    found, below = set(), {pid}
+    found = set()
+    below = {pid}
     while below := {child for child, parent in parents.items() if parent in below}:
         found |= below
     return found

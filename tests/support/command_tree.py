@@ -18,7 +18,8 @@ def find_command(words):
 @cache
 def _find_command(*words):
     """Look up a command, caching the result because Typer rebuilds the tree for every lookup."""
-    command, words = typer.main.get_command(app), list(words)
+    command = typer.main.get_command(app)
+    words = list(words)
     while isinstance(command, TyperGroup) and words and re.match(r"[a-z]", words[0]):
         if words[0] not in command.commands:
             raise ValueError(f"cmkms has no command {words[0]!r} here; it has: {[*command.commands]}")

@@ -35,13 +35,17 @@ class Gate:
 
     def __init__(self):
         self.count = 0
-        self._fault, self._is_once, self._key = None, False, ""
+        self._fault = None
+        self._is_once = False
+        self._key = ""
         self._healed = threading.Event()
 
     def fail(self, fault, *, once=False, key=""):
         """Apply `fault` to all requests, or only to those that name `key`."""
         self._healed = threading.Event()
-        self._fault, self._is_once, self._key = fault, once, key
+        self._fault = fault
+        self._is_once = once
+        self._key = key
 
     def heal(self):
         self._fault = None
@@ -169,7 +173,8 @@ def infisical():
     locked = 401, b'{"message": "This identity auth method is temporarily locked"}'
     with closing(InfisicalStandIn()) as server, _http_store(store, server.url, locked) as url:
         store.sessions = server.tokens.__len__
-        server.identities["cmkms"], store.expire = SECRET, server.tokens.clear
+        server.identities["cmkms"] = SECRET
+        store.expire = server.tokens.clear
         identity = {"client_id": "cmkms", "client_secret": SECRET}
         store.tables = {"infisical": {"site_url": url, "project_id": server.PROJECT, **identity}}
         yield store
@@ -178,7 +183,8 @@ def infisical():
 @contextmanager
 def aws(monkeypatch, folder):
     """Yield a store in the emulated AWS KMS, for which an emulated STS issues sessions of 15 minutes."""
-    store, tokens = FaultyStore("aws-kms:alias/validator"), set()
+    store = FaultyStore("aws-kms:alias/validator")
+    tokens = set()
     store.expire = tokens.clear
 
     def respond(method, _path, headers, body):

@@ -177,10 +177,9 @@ def _become(request, descriptors):
         os.dup2(descriptor, number)
         os.close(descriptor)
     if os.isatty(0):  # The inherited streams still assume the server's files.
-        sys.stdin, sys.stdout, sys.stderr = (
-            os.fdopen(0, closefd=False),
-            *(os.fdopen(fd, "w", closefd=False) for fd in (1, 2)),
-        )
+        sys.stdin = os.fdopen(0, closefd=False)
+        sys.stdout = os.fdopen(1, "w", closefd=False)
+        sys.stderr = os.fdopen(2, "w", closefd=False)
     _shorten_life(request["harm"].get("dies_at", 0))
     _lose_writes(request["harm"].get("forgets_after", 0))
     _slow_down_syncs(request["harm"].get("slow_disk_marker"))
@@ -244,7 +243,8 @@ def _shorten_life(moment):
 
 
 def _lose_writes(kept):
-    write, writes = os.pwrite, count(1)
+    write = os.pwrite
+    writes = count(1)
     if kept:
         os.pwrite = lambda fd, data, at: write(fd, data, at) if next(writes) <= kept else len(data)
 

@@ -14,7 +14,9 @@ from cmkms.replica.home.guard_opening import SYSTEM_CLOCKS, open_guard
 from cmkms.replica.home.offline_host import OFFLINE
 from cmkms.replica.membership.activation_rules import Announce, Arm, Bind, next_step
 
-ACTIVATED, UNBORN, JOINS = "activated", "unborn", "joins"
+ACTIVATED = "activated"
+UNBORN = "unborn"
+JOINS = "joins"
 """The states of an opened guard: active, awaiting activation, or awaiting a membership change."""
 
 
@@ -31,7 +33,9 @@ def roster_in(guard):
 def vote_of(files, members, others):
     """Return the promise record of a guard that has voted to change the membership from `members` to `others`."""
     roster = Roster(files.key_id, files.key_hash, 1, NO_ROSTER.hash, members, len(members) // 2 + 1)
-    ballot, begins, needed = 2, Watermark(NEVER), len(others) // 2 + 1
+    ballot = 2
+    begins = Watermark(NEVER)
+    needed = len(others) // 2 + 1
     next_one = Roster(files.key_id, files.key_hash, 2, roster.id.hash, others, needed, begins)
     return PromiseRecord(roster, ballot, voted=LastVote(Choice(ballot, next_one)))
 
@@ -70,7 +74,8 @@ def open_alone(
 
 
 def _begin(guard, files, word):
-    agrees, initial = b"", last_known_signature(files, guard.record) if word == UNKNOWN else word
+    agrees = b""
+    initial = last_known_signature(files, guard.record) if word == UNKNOWN else word
     while True:
         claim = guard.claim(files.key_id, files.key_hash, initial=initial, agrees=agrees)
         mine = ObservedGuard(files.member_id, files.identity, claim)

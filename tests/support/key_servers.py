@@ -15,8 +15,11 @@ class Operators(SharingCluster):
 
     def __init__(self, folder, ids, *, listed=None, renew=60, seed=0, override=0, lists=(), recovery=b""):
         super().__init__(folder, ids, renew=renew, seed=seed)
-        self.listed, self.lists, self.override = listed or ids, dict(lists), override
-        self.links, self.recovery = {}, recovery
+        self.listed = listed or ids
+        self.lists = dict(lists)
+        self.override = override
+        self.links = {}
+        self.recovery = recovery
 
     def run(self, seconds, each=lambda: None):
         for _ in range(round(seconds / BEAT)):

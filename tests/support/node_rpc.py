@@ -9,7 +9,8 @@ from cmkms.core.votes.wire import message_field, varint_field
 from cmkms.nodes.rpc.client import NodeRpc
 from tests.support.web_server import web
 
-OURS, OPERATOR = "AB" * 20, b"o" * 20
+OURS = "AB" * 20
+OPERATOR = b"o" * 20
 
 PARAMS = message_field(1, varint_field(1, 10_000) + message_field(2, b"50000000000000000"))
 """Slashing parameters: a window of 10,000 blocks, of which 5% must be signed."""
@@ -27,7 +28,9 @@ def node(*, chain="c-1", address=OURS, signed=(), sync=None, validators=(OURS,),
     `application` may set the signing `info`, the `is_jailed` flag, an `abci` status and result to return for every ABCI
     query, and a `calls` list that collects the requests.
     """
-    info, abci, calls = application.get("info"), application.get("abci"), application.get("calls", [])
+    info = application.get("info")
+    abci = application.get("abci")
+    calls = application.get("calls", [])
     store = {
         f"0x0114{address.lower()}": signing_info() if info is None else info,
         f"0x2214{address.lower()}": OPERATOR,

@@ -23,4 +23,5 @@ PUBLIC_KEY = _common["public_key"]
 CHAIN_ID = "test_chain_id"
 BLOCK = BlockID(_common["block_hash"], PartSetHeader(1_000_000, _common["parts_hash"]))
 TIME = Timestamp(1_570_983_284, 0)  # 2019-10-13T16:14:44Z
-NODE_SEED, SIGNER_SEED = b"\x0e" * 32, b"\x51" * 32
+NODE_SEED = b"\x0e" * 32
+SIGNER_SEED = b"\x51" * 32

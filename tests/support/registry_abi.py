@@ -12,7 +12,9 @@ def abi(operators):
         text = url.encode()
         padded = text.ljust(-(-len(text) // 32) * 32, b"\0")
         entries.append(word(number) + word(96) + key + word(len(text)) + padded)
-    offsets, at = b"", 32 * len(entries)
+    offsets = b""
+    at = 32 * len(entries)
     for entry in entries:
-        offsets, at = offsets + word(at), at + len(entry)
+        offsets = offsets + word(at)
+        at = at + len(entry)
     return word(32) + word(len(entries)) + offsets + b"".join(entries)

@@ -116,7 +116,8 @@ class SharingCluster:
         self._unlink(one, other)
 
     def heal(self):
-        cut, self.cut = self.cut, set()
+        cut = self.cut
+        self.cut = set()
         for one, other in map(tuple, cut):
             self._link(one, other)
         self.start(*(name for name in self.members if name not in self.live))

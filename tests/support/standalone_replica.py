@@ -34,7 +34,8 @@ SEED = bytes(range(100, 132))
 SECRET = "a-s3cret-of-a-store"
 """The passphrase for every key store and key file."""
 KEY = Ed25519Key(SEED)
-CHAIN, OTHER = "testnet-1", "other-1"
+CHAIN = "testnet-1"
+OTHER = "other-1"
 
 UP = "cmkms is up"
 PATIENCE = within(10.0)

@@ -31,7 +31,8 @@ from cmkms.problems import Verbatim, guards, host, inclusion, membership, networ
 from cmkms.replica.status.inclusion import unchecked
 
 NOW = unix("2026-12-21T03:00:00Z")
-CHAIN, HEIGHT = "cosmoshub-4", 28_104_512
+CHAIN = "cosmoshub-4"
+HEIGHT = 28_104_512
 ADDRESS = "7B3A2F19C4D85E60A1B7F3920C6D4E8851AF07D3"
 RELAY, SPARE = (f"tcp://{'5e' * 20}@10.0.0.{number}:9440" for number in (20, 21))
 SENTRIES = ("http://10.0.0.30:26657", "http://10.0.0.31:26657")
@@ -52,11 +53,18 @@ class Cluster:
 
     def __init__(self, size=3):
         self.names = [f"kms-{number}" for number in range(size)]
-        self.peers, self.majority = self.names[1:], self.names[(size - 1) // 2 :]
+        self.peers = self.names[1:]
+        self.majority = self.names[(size - 1) // 2 :]
         self._parts = {name: Participant(name) for name in self.names}
         self._report = OnChain(HEIGHT - 1, HEIGHT - 2, 23, 10_000, 9_500, observed_at=ago(2))
-        self._view, self._chain, self._replica, self._peers = {}, {}, {}, {name: {} for name in self.peers}
-        self._nodes, self._warnings, self._local, self._silent = {RELAY: "served"}, [], [], ()
+        self._view = {}
+        self._chain = {}
+        self._replica = {}
+        self._peers = {name: {} for name in self.peers}
+        self._nodes = {RELAY: "served"}
+        self._warnings = []
+        self._local = []
+        self._silent = ()
         self._dial_error = ConnectionRefusedError()
         self.included(HEIGHT - 2)
 

@@ -16,7 +16,8 @@ class TcpProxy:
 
     def __init__(self, target):
         host, _, port = target.rpartition(":")
-        self._target, self._port = (host, int(port)), free_port()
+        self._target = (host, int(port))
+        self._port = free_port()
         self.address = f"127.0.0.1:{self._port}"
         self.to_target = self.from_target = 0.0
         self._sockets = []
@@ -29,7 +30,8 @@ class TcpProxy:
 
     def close(self):
         """Stop listening and drop every connection, until the next `open`."""
-        sockets, self._sockets = self._sockets, []
+        sockets = self._sockets
+        self._sockets = []
         for sock in sockets:
             _shut_down(sock)
             sock.close()

@@ -79,11 +79,13 @@ def add(
     key_id = key_named(parse_given("CHAIN", chain, parse_chain_id))
     check_new_ids(key_id)
     addresses = [parse_given("--validator-addr", addr, parse_validator_addr) for addr in validator_addr]
-    before, config = _read_config(at), saved_config(home)
+    before = _read_config(at)
+    config = saved_config(home)
     fork = config and HardFork.find(config, key_id, addresses)
     inherits_key = key is None and not new_key and not _has_later_key(at, key_id)
     if fork and inherits_key:
-        reference, whole = fork.key.written(at.path), None
+        reference = fork.key.written(at.path)
+        whole = None
     else:
         reference, whole = _choose_key(at, key_id, key, new_key=new_key)
     values: dict[str, str | list[str]] = {"id": chain, "validator_addr": [*map(str, addresses)], "key": reference}

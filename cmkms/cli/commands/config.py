@@ -47,7 +47,8 @@ def check(flags: Flags) -> None:
     if faults := faults | dict.fromkeys(str(why) for chain in chains if (why := why_not_started(chain.files))):
         raise OperatorError("\n".join(faults))
     members = stored_members(config)
-    count, names = len(members), ", ".join(members)
+    count = len(members)
+    names = ", ".join(members)
     role = "the standalone signer for" if count == 1 else f"one of {count} replicas ({names}) for"
     typer.echo(f"The configuration is valid: {config.id} is {role} {', '.join(config.chain_ids)}.")
     for finding in findings:

@@ -84,7 +84,8 @@ state = typer.Typer()
 
 
 def _fields(report: GuardReport) -> dict[str, Any]:
-    record, disabled = report.record, report.disabled
+    record = report.record
+    disabled = report.disabled
     return {
         "chain_id": report.key_id,
         "path": str(report.path),
@@ -116,7 +117,8 @@ def _watermark(record: GuardRecord) -> str:
 
 
 def _text_fields(report: GuardReport) -> Iterator[tuple[str, object]]:
-    record, disabled = report.record, report.disabled
+    record = report.record
+    disabled = report.disabled
     yield "chain", report.key_id
     yield "file", report.path
     yield "state", describe_guard(report.state)
@@ -480,11 +482,13 @@ def export(
         guard_recovery.refuse_export(key.files)
     if out is not None:
         _require_creatable(out)
-    chain_id, running = in_use.config.chain_id, False
+    chain_id = in_use.config.chain_id
+    running = False
     try:
         last = _stop_signing_here(keys)
     except HomeLockedError:
-        last, running = _stop_signing_everywhere(home, chain_id), True
+        last = _stop_signing_everywhere(home, chain_id)
+        running = True
     content = render_for(signer, last)
     if out is None:
         typer.echo(content.decode(), nl=False)
@@ -559,7 +563,8 @@ def _stop_signing_everywhere(home: str | None, chain_id: str) -> SignState:
 
     Raises UnavailableError if a node is still connected or if no majority responds.
     """
-    replica, request = open_chain(home, chain_id), ExportKey()
+    replica = open_chain(home, chain_id)
+    request = ExportKey()
 
     def export() -> ExportReply:
         """Request the export, succeeding once no node is connected and too few guards remain to form a quorum."""
@@ -594,7 +599,8 @@ def _stop_signing_everywhere(home: str | None, chain_id: str) -> SignState:
         raise UnavailableError(
             f"only {len(watermarks)} of {len(members)} guards responded, and the others may have accepted a later vote"
         )
-    hrs, last = max(exported.highest_vote or NEVER, *watermarks), chain.last_signed
+    hrs = max(exported.highest_vote or NEVER, *watermarks)
+    last = chain.last_signed
     if last is None or (last.height, last.round, last.step) != (hrs.height, hrs.round, hrs.step):
         return SignState(hrs)
     return SignState(hrs, bytes.fromhex(last.signbytes), b64decode(last.signature))

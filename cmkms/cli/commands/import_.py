@@ -152,7 +152,8 @@ def import_(
         return
     homes = _home_set(flags, node or [_SINGLE_NODE], out, chains, in_shares=shares)
     make_homes(homes)
-    made, what = ", ".join(str(homes.path(node)) for node in homes.nodes), "a share of " if homes.threshold else ""
+    made = ", ".join(str(homes.path(node)) for node in homes.nodes)
+    what = "a share of " if homes.threshold else ""
     in_device = ", ".join(chain.place for chain in chains if chain.place)
     keys = "the keys" if len(chains) > 1 else "the key"
     key = f"{keys} at {in_device}" if in_device else what + keys
@@ -187,7 +188,8 @@ def _check_named_keys(found: list[ForeignChain]) -> None:
 
 def _find_key(found: list[ForeignChain]) -> WholeKey | ForeignDevice:
     """Return the key in these homes, raising OperatorError unless there is exactly one."""
-    devices, files = dict.fromkeys(device for chain in found for device in chain.devices), key_files(found)
+    devices = dict.fromkeys(device for chain in found for device in chain.devices)
+    files = key_files(found)
     if not devices:
         return read_key(found)
     if any(chain.is_key_file for chain in found):
@@ -203,7 +205,10 @@ def _find_key(found: list[ForeignChain]) -> WholeKey | ForeignDevice:
 
 def _read_chain(chain_id: str | None, found: list[ForeignChain]) -> _Imported:
     """Read one chain's key, nodes and last signed height, raising OperatorError if its state is corrupt."""
-    found, key, device, why = prefer_named_key(found), None, None, ""
+    found = prefer_named_key(found)
+    key = None
+    device = None
+    why = ""
     try:
         located = _find_key(found)
         key, device = (None, located) if isinstance(located, ForeignDevice) else (located, None)
@@ -218,7 +223,8 @@ def _read_chain(chain_id: str | None, found: list[ForeignChain]) -> _Imported:
             nodes.append(str(found_at if found_at.scheme is Scheme.NOISE else replace(found_at, node_id=None)))
         except ValueError as error:
             left_out[f"the node at {addr}: {error}"] = None
-    last, where = NEVER, ""
+    last = NEVER
+    where = ""
     if candidates := ambiguous_states(found):
         where = describe_ambiguity(candidates)
     elif chain_id is not None:
@@ -354,7 +360,8 @@ def _keep_settings(
         return flags, {}
     given = {name: value for name, value in asdict(flags).items() if value}
     kept = replace(flags, **{**before[0].settings, **given})
-    by_name, http_addrs = {home.replica: home for home in before}, dict[str, HostPort]()
+    by_name = {home.replica: home for home in before}
+    http_addrs = dict[str, HostPort]()
     for node, same_position in zip(nodes, before, strict=False):
         if addr := by_name.get(node.id, same_position).settings.get("http_addr"):
             listening = parse_listen_addr(addr)
@@ -370,7 +377,8 @@ def _store_tables(chains: list[_Imported]) -> dict[str, dict[str, str]]:
     tables: dict[str, dict[str, str]] = {}
     for device in filter(None, (chain.device for chain in chains)):
         # `reached_by` must agree too, but it is not a setting, so it has no name.
-        table, needed = tables.setdefault(device.store, {}), (*device.table, ("", device.reached_by))
+        table = tables.setdefault(device.store, {})
+        needed = (*device.table, ("", device.reached_by))
         if any(table.setdefault(name, value) != value for name, value in needed):
             same_store = (chain for chain in chains if chain.device and chain.device.store == device.store)
             which = "; ".join(f"{chain.id} in {chain.origin}" for chain in same_store)

@@ -138,7 +138,8 @@ def show(
 
 
 def _states(config: NodeConfig, keys: Sequence[ChainConfig]) -> dict[KeyId, KeyState]:
-    stored, heights = read_rotated_keys(config.home), stored_heights(config.home, (key.id for key in config.chains))
+    stored = read_rotated_keys(config.home)
+    heights = stored_heights(config.home, (key.id for key in config.chains))
     return {
         key_id: state
         for chain in {key.chain_id for key in keys}
@@ -234,7 +235,9 @@ def _move(
 ) -> list[str]:
     """Move one key to `target`, or next to it as a rotation would, and return the lines to print."""
     _refuse_shares(config.home, chain.id)
-    file, folder, source = config.home.config_file, config.home.path, chain.key
+    file = config.home.config_file
+    folder = config.home.path
+    source = chain.key
     stores, owner = _stores_for(config, chain, chain_id)
     key = stores.load(source, owner)
     if is_beside:
@@ -297,7 +300,9 @@ def _one_at_a_time(folder: Path) -> Generator[None]:
 
 def _config_with_key(config: NodeConfig, chain: ChainConfig, target: KeyReference) -> str:
     """Return the text of config.toml with the chain's key reference changed to `target`."""
-    file, folder, state = config.home.config_file, config.home.path, chain.state_file
+    file = config.home.config_file
+    folder = config.home.path
+    state = chain.state_file
     values = {"key": target.written(folder)}
     new_default = default_state_file(config.home, target, chain.id if len(config.chain_ids) > 1 else None)
     if state.exists() and state != new_default:

@@ -150,7 +150,9 @@ def _confirm_deletion(
     given: _Options, config: NodeConfig, key_id: KeyId, pub_key: bytes, files: Sequence[Path]
 ) -> None:
     """Ask the chains and then the operator, raising KeyInUseError or exiting unless both agree."""
-    chain, address, entry = chain_of(key_id), address_of(pub_key), read_rotated_keys(config.home)[key_id]
+    chain = chain_of(key_id)
+    address = address_of(pub_key)
+    entry = read_rotated_keys(config.home)[key_id]
     ask_chains = partial(check_with_chains, config, key_id, pub_key)
     if (doubt := ask_chains()) is not None:
         _confirm_despite(given, key_id, f"cannot confirm that key {address} is unused, because {doubt}")

@@ -90,7 +90,8 @@ def rotate(
         typer.echo(EXPORT_WARNING, err=True)
     confirm_further_key(plan, yes=yes)
     pub_key = _wait_until_ready(replica, plan, deadline, shares=shares)
-    address, registered = address_of(pub_key), sdk_pub_key(pub_key)
+    address = address_of(pub_key)
+    registered = sdk_pub_key(pub_key)
     if output is OutputFormat.JSON:
         print_json({"name": plan.key_id, "address": address, "pub_key": registered})
         return

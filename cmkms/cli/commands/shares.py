@@ -186,7 +186,8 @@ def seal(
     harden_process()
     parse_given("--by", by, parse_secret_source)
     config = load_config(Flags(home=home), os.environ)
-    file, stores = config.home.config_file, KeyStores(config.home.path, config.key_stores)
+    file = config.home.config_file
+    stores = KeyStores(config.home.path, config.key_stores)
     content = read_config_text(file)
     if (edited := with_table_value(content, SHARES_TABLE, SEALED_BY.key, by)) is None:
         raise OperatorError(f"cannot edit {file} automatically; rewrite [{SHARES_TABLE}] as a separate table")
@@ -197,7 +198,8 @@ def seal(
         is_new = stores.make_passphrase(by, Owner(config.id, KeyId("")))
         for chain, marker in chains.items():
             owner = Owner(config.id, chain)
-            before, after = stores.share_sealer(owner, config.shares_sealed_by), stores.share_sealer(owner, by)
+            before = stores.share_sealer(owner, config.shares_sealed_by)
+            after = stores.share_sealer(owner, by)
             if after is not None:
                 _reseal(ShareStore(config.home, chain, marker, sealer=EitherSealer(before, after)), after)
         write_setting(file, edited, content)
@@ -282,7 +284,8 @@ def _renamed_keys(home: Home, old: str, new: str) -> list[tuple[KeyId, KeyId]]:
     to follow it.
     """
     stored = read_rotated_keys(home)
-    chain, named = chain_named(old), key_named(old)
+    chain = chain_named(old)
+    named = key_named(old)
     ids = keys_of(chain, {named, *stored}) if old == chain else [named]
     heights = stored_heights(home, (key for key in ids if not stored.get(key, RotatedKey()).has_ended))
     if not heights:

@@ -74,14 +74,21 @@ def _tmkms(state: SignState) -> bytes:
     At the stored step, tmkms will re-sign the stored block, or nil if there is none. If we do not know which block was
     signed, we therefore store the next round's proposal step, and tmkms refuses that proposal.
     """
-    hrs, block = state.hrs, NIL_BLOCK
+    hrs = state.hrs
+    block = NIL_BLOCK
     if state.sign_bytes is not None:
         block = parse_sign_bytes(state.sign_bytes).block_id
-        height, round_, step = hrs.height, hrs.round, int(hrs.step) - 1
+        height = hrs.height
+        round_ = hrs.round
+        step = int(hrs.step) - 1
     elif hrs.round < MAX_ROUND and hrs != NEVER:
-        height, round_, step = hrs.height, hrs.round + 1, 0
+        height = hrs.height
+        round_ = hrs.round + 1
+        step = 0
     else:
-        height, round_, step = hrs.height + (hrs != NEVER), 0, 0
+        height = hrs.height + (hrs != NEVER)
+        round_ = 0
+        step = 0
     parts = {"total": block.part_set_header.total, "hash": block.part_set_header.hash.hex().upper()}
     block_id = {"hash": block.hash.hex().upper(), "parts": parts}
     fields = {"height": str(height), "round": str(round_), "step": step, "block_id": block_id}

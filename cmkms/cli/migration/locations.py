@@ -41,7 +41,8 @@ class Files(Struct, frozen=True):
 def locate(folder: Path, keys: Sequence[str], state: str) -> Files:
     """Resolve the key and state paths from a configuration in `folder`."""
     all_keys = [path for key in keys for path in _candidates(key, folder)]
-    distinct_keys, states = _distinct(all_keys), _distinct(_candidates(state, folder))
+    distinct_keys = _distinct(all_keys)
+    states = _distinct(_candidates(state, folder))
     # If both locations have the same key, one is a copy of the other, so both states belong to that key.
     is_copy = len(all_keys) > len(distinct_keys) == 1
     if len(states) > 1 and not is_copy:

@@ -173,7 +173,8 @@ def _tmkms(path: Path, document: Document) -> list[ForeignChain]:
     for chain in document["chain"]:
         name = chain["id"]
         soft = [key for key in providers.get("softsign", ()) if name in key["chain_ids"]]
-        devices, elsewhere = tuple(_yubihsm_keys(providers, name)), next(_other_providers(providers, name), "")
+        devices = tuple(_yubihsm_keys(providers, name))
+        elsewhere = next(_other_providers(providers, name), "")
         # An "account" key (secp256k1) is used for votes only if there is no consensus key.
         has_consensus_key = devices or elsewhere or any(key.get("key_type") != "account" for key in soft)
         kind = "consensus" if has_consensus_key else "account"
@@ -212,9 +213,11 @@ def _cosmos_kms(path: Path, document: Document) -> list[ForeignChain]:
         name = chain["id"]
         keys = [key for key in document.get("keys", ()) if name in key["chain_ids"]]
         try:
-            usable, why_no_key = [*map(_require_usable, keys)], _NO_KEY
+            usable = [*map(_require_usable, keys)]
+            why_no_key = _NO_KEY
         except OperatorError as error:
-            usable, why_no_key = [], str(error)
+            usable = []
+            why_no_key = str(error)
         devices = tuple(_COSMOS_STORES[key["backend"]](key) for key in usable if key.get("backend") in _COSMOS_STORES)
         files = [key["key_file"] for key in usable if key.get("backend") not in _COSMOS_STORES and key.get("key_file")]
         nodes = [node for node in document.get("validators", ()) if node["chain_id"] == name]
@@ -239,7 +242,8 @@ def _cosmos_kms(path: Path, document: Document) -> list[ForeignChain]:
 
 def _require_usable(key: Document) -> Document:
     """Return a cosmos/kms key entry unchanged, or raise OperatorError if cmkms cannot use it."""
-    kind, backend = (key.get("algorithm") or "ed25519").lower(), key.get("backend") or "file"
+    kind = (key.get("algorithm") or "ed25519").lower()
+    backend = key.get("backend") or "file"
     if kind != "ed25519":
         raise OperatorError(f"its key type is {kind}, which cmkms does not support")
     if backend not in {"file", *_COSMOS_STORES}:
@@ -271,8 +275,10 @@ def _horcrux(path: Path, document: Document) -> list[ForeignChain]:
     Each signature involved `threshold` cosigners, so any n - threshold + 1 homes include at least one of those
     cosigners.
     """
-    home, shared = path.parent, document.get("thresholdMode")
-    key_dir, states = Path(document.get("keyDir") or ""), home / "state"
+    home = path.parent
+    shared = document.get("thresholdMode")
+    key_dir = Path(document.get("keyDir") or "")
+    states = home / "state"
     key = "_shard.json" if shared else "_priv_validator_key.json"
     endings = ["_priv_validator_state.json", *([SHARE_STATE] if shared else [])]
     chains = {file.name.removesuffix(key) for keys in (home, home / key_dir) for file in _glob(keys, f"*{key}")}
@@ -314,7 +320,8 @@ def _horcrux_2(path: Path, _document: Document) -> NoReturn:
 def _node(path: Path, document: Document) -> list[ForeignChain]:
     """Read a CometBFT node's `config/config.toml`."""
     home = path.parent.parent if path.parent.name == "config" else path.parent
-    genesis, chain_id = home / document.get("genesis_file", "config/genesis.json"), None
+    genesis = home / document.get("genesis_file", "config/genesis.json")
+    chain_id = None
     with suppress(OperatorError, OSError, ValueError, LookupError, TypeError):
         chain_id = str(read_json(read_bounded(genesis, _MAX_GENESIS_BYTES))["chain_id"])
     key = document.get("priv_validator_key_file", "config/priv_validator_key.json")
@@ -344,7 +351,8 @@ def _cometkms(path: Path, document: Document) -> list[ForeignChain]:
 
     Only replicas that have been the leader have a state, and it may be stale, so every home is needed.
     """
-    priv, settings = path.parent / "priv", dict[str, str]()
+    priv = path.parent / "priv"
+    settings = dict[str, str]()
     for name, parse in _KEPT_SETTINGS.items():
         with suppress(ValueError):
             parse(text := str(document.get(name, "")))

@@ -49,7 +49,8 @@ class FrameReader:
 
         Raises `PeerProtocolError` if a frame is empty or too large, after which the rest of the stream is unreadable.
         """
-        stream, start = self._stream, self._offset + _LENGTH.size
+        stream = self._stream
+        start = self._offset + _LENGTH.size
         if start > len(stream):
             return None
         (length,) = _LENGTH.unpack_from(stream, self._offset)

@@ -56,7 +56,8 @@ def _check_members(ours: Hello, theirs: Hello) -> None:
     """Compare the peer lists, but only until a guard is active. After that, the roster defines the members."""
     if any(claim.phase is GuardPhase.ARMED for claim in (*ours.guards, *theirs.guards)):
         return
-    our_ids, their_ids = [member.id for member in ours.members], [member.id for member in theirs.members]
+    our_ids = [member.id for member in ours.members]
+    their_ids = [member.id for member in theirs.members]
     if ours.member_id not in their_ids or theirs.member_id not in our_ids:
         return  # they met through announcements and are not being activated together
     if sorted(our_ids) != sorted(their_ids):

@@ -65,7 +65,8 @@ def known_peers(
         for peer in own
     }
     for contact in announced:
-        identities, addr = signing.get(contact.id, frozenset()), HostPort(contact.host, contact.port)
+        identities = signing.get(contact.id, frozenset())
+        addr = HostPort(contact.host, contact.port)
         peer = peers.get(contact.id, KnownPeer(contact.id, (), frozenset(), identities))
         is_member = contact.key in peer.keys or hashlib.sha256(contact.key).digest() in identities
         joins = not (all_typed or contact.id in peers or contact.id in removed or identities)

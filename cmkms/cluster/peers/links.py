@@ -71,7 +71,8 @@ class PeerLink:
 
     def update(self, known: KnownPeer) -> None:
         if known != self.known:
-            self.known, self.tls_context = known, None
+            self.known = known
+            self.tls_context = None
             if self.peer.addr not in known.addrs:
                 self._dial_at(known.addrs[0])
 
@@ -81,7 +82,8 @@ class PeerLink:
             self._dial_at(addrs[(addrs.index(self.peer.addr) + 1) % len(addrs)])
 
     def _dial_at(self, addr: HostPort) -> None:
-        self.peer, self.host = replace(self.peer, addr=addr), host_named(addr.host)
+        self.peer = replace(self.peer, addr=addr)
+        self.host = host_named(addr.host)
 
     def is_superseded(self, boot: bytes) -> bool:
         """Return True if the process with this boot ID has been replaced by a later one."""
@@ -101,7 +103,8 @@ class PeerLink:
         self._boot = boot
         self._release = release
         self.session = session
-        self.detail, self.rejects_us = "", False
+        self.detail = ""
+        self.rejects_us = False
         self._since = time.time()
 
     def disconnected(self, why: str) -> None:

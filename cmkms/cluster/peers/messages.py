@@ -624,7 +624,9 @@ class AcceptForm(Form[Accept]):
     type = Accept
 
     def write(self, value: Accept) -> bytes:
-        roster_id, key, data = value.roster_id, value.key_hash, value.sign_bytes
+        roster_id = value.roster_id
+        key = value.key_hash
+        data = value.sign_bytes
         chain_id = value.chain_id.encode()
         if not len(roster_id.hash) == len(key) == DIGEST_BYTES:
             raise ValueError("a hash has the wrong length")
@@ -654,7 +656,10 @@ class AnsweredForm(Form[Answered]):
         self._verdict = verdict
 
     def write(self, value: Answered) -> bytes:
-        roster_id, place, file_id, chain_id = value.roster_id, value.hrs, value.file_id, value.chain_id.encode()
+        roster_id = value.roster_id
+        place = value.hrs
+        file_id = value.file_id
+        chain_id = value.chain_id.encode()
         if (
             len(roster_id.hash) != DIGEST_BYTES
             or len(value.digest) != DIGEST_BYTES
@@ -690,7 +695,8 @@ class AnsweredForm(Form[Answered]):
         end = name + name_bytes
         key_id: KeyId = data[name:end].decode()  # type: ignore[assignment]  # as in `AcceptForm`
         verdict, end = self._verdict.read(data, end)
-        place, roster_id = HRS(height, round_, _STEPS[step]), RosterId(number, hash_)
+        place = HRS(height, round_, _STEPS[step])
+        roster_id = RosterId(number, hash_)
         return Answered(rpc, key_id, roster_id, place, digest, file_id, counted(sequence), verdict), end
 
 

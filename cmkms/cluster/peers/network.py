@@ -124,7 +124,8 @@ class PeerNetwork:
             OperatorError: If a file in `identity_store` is corrupt.
         """
         self._me = me
-        self._identity, self._own_key = identity, identity.public_key
+        self._identity = identity
+        self._own_key = identity.public_key
         self._address = listen
         self._boot = boot
         self._handlers = handlers
@@ -132,7 +133,9 @@ class PeerNetwork:
         self.patience = 0.0
         """See `SessionOwner.patience`."""
         self._credentials = Credentials(identity, identity_store.authorities if identity_store else ())
-        self._own, self._removed, self._all_typed = peers, removed, all_typed
+        self._own = peers
+        self._removed = removed
+        self._all_typed = all_typed
         self._links = {peer.id: PeerLink(peer, dials=me < peer.id) for peer in peers if peer.id != me}
         self._signing: Mapping[str, frozenset[bytes]] = {}
         """The identities of the current rosters' members, by ID."""
@@ -199,7 +202,8 @@ class PeerNetwork:
         list only from a hello, or has to compare lists because no key is active. That happens one peer at a time, to
         keep a majority connected.
         """
-        self._own, self._removed = peers, removed
+        self._own = peers
+        self._removed = removed
         for peer in peers:
             if peer.id not in {self._me, *self._links}:
                 self._links[peer.id] = PeerLink(peer, dials=self._me < peer.id)
@@ -218,7 +222,8 @@ class PeerNetwork:
     def set_authorities(self, authorities: tuple[Identity, ...]) -> None:
         """Use these CAs for future handshakes."""
         if self._identity_store is not None:
-            self._identity_store.authorities, self._credentials = authorities, Credentials(self._identity, authorities)
+            self._credentials = Credentials(self._identity, authorities)
+            self._identity_store.authorities = authorities
         self._accept_context = None
         self._load_first_use_keys()
 
@@ -447,7 +452,8 @@ class PeerNetwork:
     # ------------------------------------------------------------------------------------------------------- identities
 
     def _load_first_use_keys(self) -> None:
-        store, listed = self._identity_store, [peer for peer in self._own if peer.id != self._me]
+        store = self._identity_store
+        listed = [peer for peer in self._own if peer.id != self._me]
         is_open = not listed or any(peer.pin is None for peer in listed)
         self._trust_on_first_use = store if is_open and store and store.authorities else None
         for link in self._links.values():
@@ -461,7 +467,8 @@ class PeerNetwork:
         An identity that is not known yet has been certified by the consensus key. `signs` is True if the peer's hello
         reports an active guard.
         """
-        recognised, session.member = session.member, member
+        recognised = session.member
+        session.member = member
         if not recognised:
             self._identify_new(session, member, signs=signs)
         elif recognised != member:
@@ -523,7 +530,9 @@ class PeerNetwork:
         except DiskError as error:
             raise PeerError(f"cannot connect to {link.id} until its identity is stored: {error}") from None
         if link.first_use_key != key:
-            link.first_use_key, link.tls_context, self._accept_context = key, None, None
+            link.first_use_key = key
+            link.tls_context = None
+            self._accept_context = None
 
     # ---------------------------------------------------------------------------------------------------------- dialing
 

@@ -178,7 +178,9 @@ class Session(asyncio.Protocol):
 
     def connection_lost(self, exc: Exception | None) -> None:
         """End the session after the messages that have arrived, or when the silence timer expires."""
-        self._transport, self._is_lost, self._lost_to = None, True, exc
+        self._transport = None
+        self._is_lost = True
+        self._lost_to = exc
         self._work()
 
     # ---------------------------------------------------------------------------------------------- called by the owner

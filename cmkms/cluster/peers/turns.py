@@ -47,7 +47,8 @@ class Turns:
             self._take_turn(call_soon, 0.0)
 
     def _take_turn(self, call_soon: CallSoon, credit: float) -> None:
-        steps, now = self._steps, self._clock()
+        steps = self._steps
+        now = self._clock()
         ends_at = now + min(self._balance + now - self._idle_since + credit, MAX_BALANCE_SECONDS)
         while steps and now < ends_at:
             step = next(iter(steps))
@@ -56,6 +57,7 @@ class Turns:
             if has_more:
                 steps[step] = None
             now = self._clock()
-        self._balance, self._idle_since = max(ends_at - now, -_MAX_DEBT_SECONDS), now
+        self._balance = max(ends_at - now, -_MAX_DEBT_SECONDS)
+        self._idle_since = now
         if steps:
             call_soon(lambda: self._take_turn(call_soon, _SECONDS_PER_ITERATION))

@@ -103,7 +103,9 @@ class DeferredKey:
             return
         # After an in-process restart, nothing is waiting for the previous loop's requests.
         self.end()
-        self._loop, self._pending, self._jobs = loop, {}, queue.SimpleQueue()
+        self._loop = loop
+        self._pending = {}
+        self._jobs = queue.SimpleQueue()
         if self.problem:
             self.sign_soon(PROBE, lambda _signature: None)
         threading.Thread(target=self._work, args=(self._jobs,), name="consensus key", daemon=True).start()
@@ -112,7 +114,8 @@ class DeferredKey:
 
     def end(self) -> None:
         self._loop = None
-        former, self._jobs = self._jobs, queue.SimpleQueue()
+        former = self._jobs
+        self._jobs = queue.SimpleQueue()
         former.put(_END)
 
     def sign_soon(self, sign_bytes: bytes, done: OnSignature) -> None:
@@ -139,7 +142,8 @@ class DeferredKey:
         """Sign messages in order on the worker thread."""
         with contextlib.suppress(RuntimeError):  # the replica has stopped and closed its loop
             while (message := jobs.get()) != _END:
-                began, pause = time.monotonic(), _FIRST_PAUSE_SECONDS
+                began = time.monotonic()
+                pause = _FIRST_PAUSE_SECONDS
                 while jobs is self._jobs and (problem := self._attempt(message)):
                     if self.problem or time.monotonic() >= began + _GRACE_SECONDS:
                         self._in_loop(self._set_problem, problem)

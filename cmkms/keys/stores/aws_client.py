@@ -98,7 +98,8 @@ class Region:
             raise _explain(error, "aws-kms", self.name, "") from None
 
     def _connect(self, timeout: float) -> Any:
-        table, endpoint = self._table, self._table.get("endpoint")
+        table = self._table
+        endpoint = self._table.get("endpoint")
         is_local = bool(endpoint) and check_url(table, "endpoint", endpoint)
         session = new_session(table)
         self.signing_key.use_in(session)
@@ -192,7 +193,8 @@ def _explain_response(  # noqa: C901 - one case for each error code
     error: exceptions.ClientError, region: str, key_id: str
 ) -> tuple[type[CmkmsError], str]:
     """Classify an error response from AWS, and describe its cause and remedy."""
-    code, message = _code_of(error), error.response.get("Error", {}).get("Message", "").lower()
+    code = _code_of(error)
+    message = error.response.get("Error", {}).get("Message", "").lower()
     kind: type[CmkmsError] = BusyError if _is_temporary(error) else UnavailableError
     match code:
         case "NotFoundException" if error.operation_name == "Sign":
@@ -202,7 +204,8 @@ def _explain_response(  # noqa: C901 - one case for each error code
             kind = MissingKeyError
             why = f"no such key; check the name, account and region with: aws kms list-aliases {region}"
         case "AlreadyExistsException":
-            kind, why = AliasTakenError, "the alias already exists"
+            kind = AliasTakenError
+            why = "the alias already exists"
         case "DisabledException":
             why = f"the key is disabled; enable it with: aws kms enable-key {_key_option(region, key_id, message)}"
         case "KMSInvalidStateException" if "pending deletion" in message:
@@ -215,7 +218,8 @@ def _explain_response(  # noqa: C901 - one case for each error code
                 "key file, and run `cmkms key move`"
             )
         case "InvalidKeyUsageException" | "UnsupportedOperationException" if error.operation_name == "GetPublicKey":
-            kind, why = OperatorError, "this is a symmetric key, but cmkms needs an Ed25519 key; correct the name"
+            kind = OperatorError
+            why = "this is a symmetric key, but cmkms needs an Ed25519 key; correct the name"
         case "AccessDenied" | "AccessDeniedException":
             kind = _DeniedError
             action = f"{'sts' if error.operation_name.startswith('AssumeRole') else 'kms'}:{error.operation_name}"
@@ -248,7 +252,8 @@ def _explain_failure(error: Exception) -> tuple[type[CmkmsError], str]:
             kind = ConfigError
             why = "the AWS profile does not exist; define it in ~/.aws/config of the user that runs cmkms"
         case exceptions.InvalidRegionError():
-            kind, why = ConfigError, "the region is not valid; set `region` under [aws-kms] to a name such as us-east-1"
+            kind = ConfigError
+            why = "the region is not valid; set `region` under [aws-kms] to a name such as us-east-1"
         case _ if isinstance(cause := cause_of(error), ResolveError):
             why = str(cause)
         case exceptions.SSLError():

@@ -104,7 +104,8 @@ class AwsKms(SigningStore):
         region = self._region_of(name)
         client = KmsClient(region, name, REQUEST_SECONDS)
         found = self._resolve(client, name, pub_key)
-        sign, limit = partial(_sign, client, found.key_id), size_limit(self._table)
+        sign = partial(_sign, client, found.key_id)
+        limit = size_limit(self._table)
         key = DeferredKey(found.public_key[-SEED_BYTES:], sign, log, limit=limit, credentials=region.credentials)
         key.sign(PROBE)  # Permission to read the public key does not imply permission to sign.
         return key
@@ -129,7 +130,8 @@ class AwsKms(SigningStore):
         The alias is created before the key material is imported. An interruption or a race between replicas can
         therefore leave an empty key behind, but never a copy of the validator's key that nobody knows about.
         """
-        pkcs8, parsed = pkcs8_of(key, f"aws-kms:{name}"), _parse(name)
+        pkcs8 = pkcs8_of(key, f"aws-kms:{name}")
+        parsed = _parse(name)
         client = KmsClient(self._region_of(name), name, _IMPORT_SECONDS)
         description = f"cmkms validator {key.address}"
         try:

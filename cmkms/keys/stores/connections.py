@@ -49,7 +49,9 @@ class _Connections:
     def close(self) -> None:
         """Close all connections, because the command has ended."""
         with self._lock:
-            closing, self._open, self.is_unattended = self._open, {}, False
+            closing = self._open
+            self._open = {}
+            self.is_unattended = False
         for connection in closing.values():
             connection.close()
 

@@ -95,7 +95,8 @@ class Credentials(Generic[_Secret]):
 
     def _candidates(self) -> Iterator[Issued[_Secret]]:
         """Yield the credentials to try, in order: the newest, those that last worked, and those from a new login."""
-        newest, accepted = self._newest, self._accepted
+        newest = self._newest
+        accepted = self._accepted
         if newest is None:
             self._renew(newest, LOGIN_SECONDS)
         else:
@@ -120,14 +121,14 @@ class Credentials(Generic[_Secret]):
                 return  # Another thread's login has finished in the meantime.
             now = time.monotonic()
             if self._login is not None and now >= self._login_started_at + LOGIN_SECONDS:
-                self._login, self.error = None, self._timeout()
+                self._login = None
+                self.error = self._timeout()
             if self._login is None and now >= self._blocked_until:
-                self._login, self._login_started_at = (
-                    threading.Thread(target=self._run, name="key store login", daemon=True),
-                    now,
-                )
+                self._login = threading.Thread(target=self._run, name="key store login", daemon=True)
+                self._login_started_at = now
                 self._login.start()
-            login, remaining = self._login, self._login_started_at + LOGIN_SECONDS - now
+            login = self._login
+            remaining = self._login_started_at + LOGIN_SECONDS - now
         if login is not None:
             login.join(min(wait, remaining))
 
@@ -140,9 +141,13 @@ class Credentials(Generic[_Secret]):
                 self._record_failure(as_store_error(error))
         else:
             with self._lock:
-                self._newest, self._login, self.error, self._lockout_pause = issued, None, None, 0.0
+                self._newest = issued
+                self._login = None
+                self.error = None
+                self._lockout_pause = 0.0
                 self._renew_at = began + _RENEW_AFTER * issued.lifetime if issued.lifetime else math.inf
-                self._settles_at, self._is_rejected = began + _RETRY_SECONDS if self._is_rejected else -math.inf, False
+                self._settles_at = began + _RETRY_SECONDS if self._is_rejected else -math.inf
+                self._is_rejected = False
                 superseded = [one for one in self._sessions if one != self._accepted]
                 self._sessions = [one for one in (*self._sessions, issued) if one.log_out and one not in superseded]
             if superseded:
@@ -155,7 +160,9 @@ class Credentials(Generic[_Secret]):
             self._blocked_until = now + self._lockout_pause
         elif self._login is not threading.current_thread():
             return  # This login missed its deadline, and has been superseded.
-        self._login, self.error, self._renew_at = None, error, now + _RETRY_SECONDS
+        self._login = None
+        self.error = error
+        self._renew_at = now + _RETRY_SECONDS
         self._blocked_until = max(self._blocked_until, now + RECONNECT_SECONDS)
 
     def _timeout(self) -> CmkmsError:

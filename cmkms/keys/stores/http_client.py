@@ -175,7 +175,8 @@ class StoreClient:
             raise ConfigError(f"[{self._table.store}]: the token is not a single line of ASCII; enter it again")
         target = f"{self._root}{path}" + (f"?{urlencode(query)}" if query else "")
         data = None if body is None else json.dumps(body).encode()
-        untried, errors = [*urls], list[str]()
+        untried = [*urls]
+        errors = list[str]()
         kind = UnavailableError
         while untried:
             url = untried.pop(0)
@@ -278,7 +279,8 @@ def check_url(table: StoreTable, setting: str, url: str, alternatives: str = "")
         parts = urlsplit(url)
         host = (parts.port != 0 and parts.hostname) or ""
     except ValueError:
-        parts, host = urlsplit(""), ""
+        parts = urlsplit("")
+        host = ""
     if parts.scheme not in {"http", "https"} or not host or parts.username or parts.password:
         raise ConfigError(f"[{table.store}] {setting}: expected https://HOST:PORT{alternatives}")
     is_local = HostPort(host, 0).is_loopback
@@ -337,8 +339,10 @@ _WITH_PORT: Final = re.compile(r"(\[.+\]|[^:]+):(\d+)")
 
 def proxy_for(url: str) -> str | None:
     """Return the proxy that the environment sets for this URL, or None if there is none or `no_proxy` excludes it."""
-    proxies, parts = getproxies(), urlsplit(url)
-    host, port = parts.hostname or "", parts.port or _PORTS[parts.scheme]
+    proxies = getproxies()
+    parts = urlsplit(url)
+    host = parts.hostname or ""
+    port = parts.port or _PORTS[parts.scheme]
     excepted = re.split(r"[\s,]+", proxies.get("no", ""))
     proxy = proxies.get(parts.scheme, "")
     if not proxy or any(_matches_no_proxy(entry, host, port) for entry in excepted):
@@ -356,7 +360,8 @@ def _matches_no_proxy(entry: str, host: str, port: int) -> bool:
         entry = with_port[1]
         if int(with_port[2]) != port:
             return False
-    entry, host = entry.strip("[]").lower(), host.lower().rstrip(".")
+    entry = entry.strip("[]").lower()
+    host = host.lower().rstrip(".")
     with suppress(ValueError):
         return ipaddress.ip_address(host) in ipaddress.ip_network(entry, strict=False)
     name = entry.removeprefix("*").strip(".")

@@ -73,13 +73,15 @@ class Infisical(TextStore):
     def _call(
         self, method: str, name: str, *, query: dict[str, str] | None = None, body: Any = None
     ) -> tuple[int, dict[str, Any]]:
-        path, denied = f"/v3/secrets/raw/{quote(name, safe='')}", "its identity is not a member of the project"
+        path = f"/v3/secrets/raw/{quote(name, safe='')}"
+        denied = "its identity is not a member of the project"
         return self._client.ask(method, path, name, denied, query=query, body=body)
 
     def _log_in(self, client: StoreClient) -> Login:
         if given := self._table.secret("token"):
             return Issued({"Authorization": f"Bearer {given}"}, None)
-        client_id, secret = self._table.needed("client_id"), self._table.secret("client_secret")
+        client_id = self._table.needed("client_id")
+        secret = self._table.secret("client_secret")
         client.rejections.check(secret)
         identity = {"clientId": client_id, "clientSecret": secret}
         status, answer = client.call("POST", "/v1/auth/universal-auth/login", headers={}, body=identity)

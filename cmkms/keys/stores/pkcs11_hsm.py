@@ -108,7 +108,8 @@ class Device(SigningStore):
             if session is not found_in:
                 keys, _ = _find_key_objects(session, name)
                 # Both halves of a pair should have the same ID, but if there is only one pair it does not matter.
-                private, found_in = next((half for half in keys if _id_of(half) == key_id), keys[0]), session
+                private = next((half for half in keys if _id_of(half) == key_id), keys[0])
+                found_in = session
             return private
 
         def sign(sign_bytes: bytes) -> bytes:

@@ -83,7 +83,8 @@ class Token:
                 f"[pkcs11] module: {self._path} is not a file; expected the path of the device vendor's PKCS#11 library"
             )
         self._module = _MODULES.setdefault(Path(self._path).resolve(), _Module())
-        self._label, self._serial = table.needed("token"), table.get("serial")
+        self._label = table.needed("token")
+        self._serial = table.get("serial")
         self._name = f"token {self._label!r} of {self._path}"
         # Require a PIN, because an empty one would count as a failed attempt.
         table.needed("pin")
@@ -113,7 +114,8 @@ class Token:
         with self._module.calling(self.hung(key)):
             try:
                 yield self._connect(key)
-                self._failures, self._worked_at = 0, time.monotonic()
+                self._failures = 0
+                self._worked_at = time.monotonic()
                 self._reconnected_for.discard(key)
             except pkcs11.NoSuchKey:
                 listing = "list the labels with `pkcs11-tool --list-objects`"
@@ -128,7 +130,8 @@ class Token:
                 why = f"{type(error).__name__} {error}".rstrip() + self._hint(error)
                 # If a new session has not helped this key although it serves others, do not keep interrupting them.
                 if key not in self._reconnected_for or time.monotonic() > self._worked_at + _WORKING_SECONDS:
-                    self._failures, self._last_failure = self._failures + 1, why
+                    self._failures = self._failures + 1
+                    self._last_failure = why
                 raise self._unavailable(key, why) from None
 
     def hung(self, key: str) -> UnavailableError:
@@ -140,7 +143,9 @@ class Token:
 
     def _connect(self, key: str) -> Any:
         """Return the current session, or log in if there is none or it has failed twice in a row."""
-        sessions, token, now = self._module.sessions, (self._label, self._serial), time.monotonic()
+        sessions = self._module.sessions
+        token = (self._label, self._serial)
+        now = time.monotonic()
         may_reconnect = now >= self._reconnected_at + RECONNECT_SECONDS
         if token in sessions and (self._failures <= 1 or not may_reconnect):
             return sessions[token]
@@ -149,7 +154,8 @@ class Token:
         if self._failures and not may_reconnect:
             raise self._unavailable(key, self._last_failure)
         if self._failures:
-            self._reconnected_at, self._failures = now, 0
+            self._reconnected_at = now
+            self._failures = 0
             self._reconnected_for.add(key)
             self._module.log_out()
             pkcs11.lib(self._path).reinitialize()  # Many modules notice only then that a device is back.
@@ -168,7 +174,9 @@ class Token:
                 raise
             code = "CKR_USER_TYPE_INVALID" if _USER_TYPE_INVALID in str(error) else str(error) or type(error).__name__
             # Only reinitializing the module closes the session that was opened for this login.
-            self._pin, self._failures, self._last_failure = "", 1, code
+            self._pin = ""
+            self._failures = 1
+            self._last_failure = code
             reason = f"pkcs11: {self._name}: access denied: the PIN was rejected ({code})"
             raise self._rejections.reject(pin, f"{reason}; a few more failed attempts may lock the device") from None
         self._pin = pin

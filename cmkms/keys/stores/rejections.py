@@ -73,7 +73,8 @@ class Rejections:
         `servers` starts with the address that will be tried first. The active server's maps to None.
         """
         self.check(secret)
-        record, (url, standby) = self._read(), next(iter(servers.items()))
+        record = self._read()
+        (url, standby) = next(iter(servers.items()))
         if not (attempts := self._standby_attempts(record, secret)):
             return [*servers]
         if standby is None:
@@ -86,14 +87,17 @@ class Rejections:
 
     def reject(self, secret: str, reason: str, standby: Standby | None = None) -> CmkmsError:
         """Record that the store has rejected `secret`, and return the error to raise."""
-        record, entry = self._read(), self._checksum(secret)
+        record = self._read()
+        entry = self._checksum(secret)
         if standby:
             entry += f":{len(self._standby_attempts(record, secret))}:{standby.position}"
-        self._unsaved, self._rejected_at = record | {entry: reason}, time.monotonic()
+        self._unsaved = record | {entry: reason}
+        self._rejected_at = time.monotonic()
         if CONNECTIONS.is_unattended:
             with suppress(CmkmsError, OSError):
                 write_durably(self._file, json.dumps(self._unsaved).encode())
-                self._unsaved, self._modified = {}, self._file.stat().st_mtime
+                self._modified = self._file.stat().st_mtime
+                self._unsaved = {}
         return self._explain(reason)
 
     def clear(self) -> None:
@@ -109,7 +113,8 @@ class Rejections:
         with suppress(OSError):
             if (modified := self._file.stat().st_mtime) != self._modified:
                 age = time.time() - modified
-                self._modified, self._rejected_at = modified, time.monotonic() - max(age, 0.0)
+                self._modified = modified
+                self._rejected_at = time.monotonic() - max(age, 0.0)
                 if age < 0:
                     os.utime(self._file)  # The clock was set back. Otherwise, every restart would begin the wait anew.
         has_expired = self._expires and time.monotonic() >= self._rejected_at + _EXPIRY_SECONDS

@@ -121,7 +121,8 @@ class Vault(TextStore):
     def _split(self, name: str) -> tuple[str, str]:
         mount, _, path = name.partition("/")
         if self._mount and name.startswith(f"{self._mount}/"):
-            mount, path = self._mount, name.removeprefix(f"{self._mount}/")
+            mount = self._mount
+            path = name.removeprefix(f"{self._mount}/")
         if not mount or not path:
             raise ConfigError(f"vault:{name}: expected vault:MOUNT/PATH, such as vault:secret/validator")
         return mount, path
@@ -179,7 +180,9 @@ def _log_in_by_approle(table: StoreTable, client: StoreClient, headers: Mapping[
 
     See https://developer.hashicorp.com/vault/docs/concepts/user-lockout.
     """
-    path, role, secret = f"/auth/{_mount(table, 'approle')}/login", table.needed("role_id"), table.secret("secret_id")
+    path = f"/auth/{_mount(table, 'approle')}/login"
+    role = table.needed("role_id")
+    secret = table.secret("secret_id")
     client.rejections.check(secret)
     _let_replicate(table)
     servers = rank_servers(client)
@@ -214,7 +217,8 @@ def _log_in_by_certificate(table: StoreTable, client: StoreClient, headers: Mapp
 
 def _log_in_by_jwt(table: StoreTable, client: StoreClient, headers: Mapping[str, str], role: str) -> Issued[str]:
     """Log in with a JWT that another service, such as Kubernetes, keeps in a file."""
-    file, path = table.path("jwt_file"), f"/auth/{_mount(table, 'kubernetes')}/login"
+    file = table.path("jwt_file")
+    path = f"/auth/{_mount(table, 'kubernetes')}/login"
     try:
         jwt = read_bounded(file, _MAX_JWT_BYTES).decode(errors="replace").strip() if file else ""
     except FileNotFoundError:

@@ -91,7 +91,8 @@ class Transit(SigningStore):
 
     def _signer(self, name: str, pub_key: str, version: int) -> Sign:
         """Return a signing function. It gives up on a request early, unless the previous one was slow too."""
-        failures, is_slow = 0, False
+        failures = 0
+        is_slow = False
 
         def sign(sign_bytes: bytes) -> bytes:
             nonlocal failures, is_slow, version

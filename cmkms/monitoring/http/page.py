@@ -110,7 +110,9 @@ def _plot(requests: tuple[CompletedRequest, ...]) -> dict[str, Any]:
 
     All normal bars are drawn as a single SVG path, which renders faster.
     """
-    path, odd, x = "", list[dict[str, Any]](), _BAR_WIDTH * (_BARS - len(requests))
+    path = ""
+    odd = list[dict[str, Any]]()
+    x = _BAR_WIDTH * (_BARS - len(requests))
     for request in requests:
         event = request.event
         lost = event.result in {"refused", "gone"}

@@ -244,7 +244,8 @@ class Dispatcher:
 
     def resume(self, node: NodeState) -> None:
         """Continue where the previous relay stopped, which matters if the key is about to be rotated."""
-        self._progress.height, self._progress.unvoted = node.height, node.unvoted
+        self._progress.height = node.height
+        self._progress.unvoted = node.unvoted
         if node.pub_key is not None:
             self._node_key.use(ValidatorKey.of(node.pub_key))
 

@@ -156,7 +156,8 @@ def _is_open(successor: socket.socket) -> bool:
 
 
 async def _readable(sock: socket.socket) -> None:
-    loop, ready = asyncio.get_running_loop(), asyncio.Event()
+    loop = asyncio.get_running_loop()
+    ready = asyncio.Event()
     loop.add_reader(sock.fileno(), ready.set)
     try:
         await ready.wait()

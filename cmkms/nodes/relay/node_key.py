@@ -80,7 +80,9 @@ class NodeKey:
         return is_plausible
 
     def use(self, key: ValidatorKey) -> None:
-        self.latest, self.address, self._is_current = key, key.address, True
+        self.latest = key
+        self.address = key.address
+        self._is_current = True
         self._known[self.address] = key
 
 

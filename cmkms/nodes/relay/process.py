@@ -59,7 +59,9 @@ def run_relay(config: RelayConfig, read_config: Callable[[], RelayConfig]) -> in
 
 
 async def _serve(config: RelayConfig, read_config: Callable[[], RelayConfig], identity: Identity, log: Log) -> int:
-    loop, stop, bugs = asyncio.get_running_loop(), asyncio.Event(), list[BaseException]()
+    loop = asyncio.get_running_loop()
+    stop = asyncio.Event()
+    bugs = list[BaseException]()
 
     def fatal(error: BaseException) -> None:
         log.critical("exiting because of a bug; please report it", exc_info=error)

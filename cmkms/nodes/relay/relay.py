@@ -208,7 +208,8 @@ class Relay:
 
 
 async def _adopt(connection: OpenConnection, resume: Callable[[ConnectionState], _Protocol]) -> _Protocol:
-    loop, sock = asyncio.get_running_loop(), socket.socket(fileno=connection.descriptor)
+    loop = asyncio.get_running_loop()
+    sock = socket.socket(fileno=connection.descriptor)
     sock.settimeout(0)
     _, protocol = await loop.connect_accepted_socket(partial(resume, connection.state), sock)
     return protocol

@@ -100,9 +100,11 @@ class BlockReader:
             RpcError: If a commit cannot be read.
         """
         if is_reset(self._tip, tip):
-            self._entries, self._set = {}, None
+            self._entries = {}
+            self._set = None
             self.read_by_peers.clear()
-        self._chain_id, self._tip = chain_id, tip
+        self._chain_id = chain_id
+        self._tip = tip
         self._entries = {height: one for height, one in self._entries.items() if 0 <= tip.height - height <= HEIGHTS}
         # The tip's commit is not final, so it would have to be read again.
         newest = tip.height if Poll.THOROUGH in poll else tip.height - 1
@@ -133,7 +135,10 @@ class BlockReader:
         """
         decided = (entry.block.presence for _, entry in sorted(self._entries.items(), reverse=True))
         was_inside = next(filter(None, decided), Presence.UNKNOWN).is_due
-        tip, deadline, quiet, included = self._tip.height, time.monotonic() + _BACKFILL_SECONDS, 0, dict[int, bytes]()
+        tip = self._tip.height
+        deadline = time.monotonic() + _BACKFILL_SECONDS
+        quiet = 0
+        included = dict[int, bytes]()
         with suppress(RpcError):  # The node may have pruned older blocks.
             for height in range(tip - 1, max(tip - HEIGHTS, 0), -1):
                 is_older = height <= tip - SEARCHED_COMMITS
@@ -187,7 +192,8 @@ class BlockReader:
 
     def _fetch(self, height: int) -> _Entry:
         result = self._node.commit(height)
-        commit, header = result.signed_header.commit, result.signed_header.header
+        commit = result.signed_header.commit
+        header = result.signed_header.header
         present = [signature for signature in commit.signatures if not signature.is_absent]
         ours = next((signature for signature in present if signature.validator_address == self._address), None)
         absent = int("".join("01"[signature.is_absent] for signature in commit.signatures) or "0", 2)
@@ -215,7 +221,8 @@ class BlockReader:
 def _precommit(chain_id: str, commit: Commit, signature: CommitSignature) -> Precommit | None:
     if commit.block_id is None or signature.signature is None:
         return None
-    block, parts = commit.block_id, commit.block_id.parts
+    block = commit.block_id
+    parts = commit.block_id.parts
     try:
         block_id = BlockID(bytes.fromhex(block.hash), PartSetHeader(parts.total, bytes.fromhex(parts.hash)))
         second, _, fraction = signature.timestamp.removesuffix("Z").partition(".")

@@ -119,7 +119,8 @@ class NodeRpc:
 
         This follows `IncrementProposerPriority` in CometBFT's `types/validator_set.go`, for an unchanged set.
         """
-        validators, proposers = self._complete_set(height), list[str]()
+        validators = self._complete_set(height)
+        proposers = list[str]()
         priorities = {
             key: one.proposer_priority for key, one in validators.items() if one.proposer_priority is not None
         }
@@ -138,7 +139,8 @@ class NodeRpc:
     def _pages(self, seconds: float, height: int) -> tuple[dict[str, replies.Validator], int]:
         """Return the validators from up to `_MAX_PAGES` pages, and the number that the node reports."""
         at = f"&height={height}" if height else ""
-        found, total = dict[str, replies.Validator](), 0
+        found = dict[str, replies.Validator]()
+        total = 0
         for number in range(1, _MAX_PAGES + 1):
             target = f"/validators?page={number}&per_page={_PER_PAGE}{at}"
             try:

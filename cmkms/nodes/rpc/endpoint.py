@@ -101,10 +101,12 @@ class _Throttle:
 
     def pause(self, reason: Problem, retry_after: float) -> None:
         self.until = time.monotonic() + min(max(retry_after, self._backoff), MAX_PAUSE_SECONDS)
-        self.reason, self._backoff = reason, min(2 * self._backoff, MAX_PAUSE_SECONDS)
+        self.reason = reason
+        self._backoff = min(2 * self._backoff, MAX_PAUSE_SECONDS)
 
     def lift(self) -> None:
-        self.reason, self._backoff = None, _FIRST_PAUSE_SECONDS
+        self.reason = None
+        self._backoff = _FIRST_PAUSE_SECONDS
 
 
 @lru_cache(maxsize=1024)
@@ -195,11 +197,13 @@ class Endpoint:
         self._idle = None
 
     def _attempt(self, target: str, limits: Limits) -> HttpResponse:
-        call, deadline = target.partition("?")[0], time.monotonic() + limits.seconds
+        call = target.partition("?")[0]
+        deadline = time.monotonic() + limits.seconds
         try:
             with ExitStack() as cleanup:
                 connection = self._idle or self._connection(call)
-                self._idle, connection.timeout = None, limits.idle_seconds or limits.seconds
+                self._idle = None
+                connection.timeout = limits.idle_seconds or limits.seconds
                 cleanup.callback(connection.close)
                 if not connection.is_connected:
                     connection.close()
@@ -219,7 +223,9 @@ class Endpoint:
             raise self._connection_error(call, http.cause_of(error), deadline) from None
 
     def _connection(self, call: str) -> http.Connection:
-        host, port, turn = self.host.name, self._url.port, next(self._turns[call])
+        host = self.host.name
+        port = self._url.port
+        turn = next(self._turns[call])
         if self._url.scheme == "https":
             return http.TlsConnection(host, port or 443, turn=turn, ssl_context=_tls_context())
         return http.Connection(host, port or 80, turn=turn)
@@ -245,7 +251,8 @@ class Endpoint:
 
     def _check_status(self, call: str, response: urllib3.BaseHTTPResponse) -> None:
         """Raise `RpcError` unless the response, whether a result or an error, came from the node itself."""
-        status, retry_after = response.status, response.headers.get("Retry-After")
+        status = response.status
+        retry_after = response.headers.get("Retry-After")
         if status in {HTTPStatus.OK, HTTPStatus.INTERNAL_SERVER_ERROR}:
             return
         failed = f"{self.name}: {call} failed with HTTP {status}"

@@ -294,17 +294,20 @@ def without_transactions(chunks: Iterable[bytes]) -> Iterator[bytes]:
     A consensus state contains the block up to three times, so a 21 MiB block yields an 84 MiB response. Transactions
     are base64, which never contains `]`, and JSON escapes quotes inside strings, so the pattern can only match a key.
     """
-    pending, is_skipping = b"", False
+    pending = b""
+    is_skipping = False
     for chunk in chunks:
         pending += chunk
         while True:
             if is_skipping:
                 _, bracket, rest = pending.partition(b"]")
-                pending, is_skipping = bracket + rest, not bracket
+                pending = bracket + rest
+                is_skipping = not bracket
             if not (found := _TRANSACTIONS.search(pending)):
                 break
             yield pending[: found.end()]
-            pending, is_skipping = pending[found.end() :], True
+            pending = pending[found.end() :]
+            is_skipping = True
         yield pending[:-_OVERLAP]
         pending = pending[-_OVERLAP:]
     yield pending

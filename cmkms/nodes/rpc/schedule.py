@@ -25,7 +25,8 @@ _ROUTINE_SECONDS: Final = 1.0
 _SECONDS_PER_CHAIN: Final = 0.3
 """Lower bounds on the interval between routine polls. The last keeps many chains from delaying the votes."""
 _MAX_RETRY_SECONDS: Final = 15.0
-_RECENT_BLOCKS, _RECENT_SECONDS = 6, 10.0
+_RECENT_BLOCKS = 6
+_RECENT_SECONDS = 10.0
 """How long a precommit in a block counts as recent. This covers a replica's wait for its turn, and a failed round."""
 _MAX_STANDSTILL_SECONDS: Final = 15.0
 _SETTLING_BLOCKS: Final = 4
@@ -116,16 +117,19 @@ class RefreshSchedule:
             # Another signer may have the node, or may just have had it.
             if not activity.is_active or activity.is_served != self._was_served:
                 poll |= Poll.THOROUGH
-            self._polled_at, self._was_served = now, activity.is_served
+            self._polled_at = now
+            self._was_served = activity.is_served
         if Poll.TURN in poll:
-            self._turn_height, self._turn_at = activity.height, now
+            self._turn_height = activity.height
+            self._turn_at = now
         if Poll.STANDSTILL in poll:
             self._probed_at = now
         self.quiet_until = min(self.quiet_until, min(due_at.values()) - TICK_SECONDS / 2)
         return poll
 
     def _is_our_turn(self, activity: Activity, report: OnChain, pace: Pace) -> bool:
-        period, last = min(pace.replicas, _MAX_TURNS), self._turn_height
+        period = min(pace.replicas, _MAX_TURNS)
+        last = self._turn_height
         # A turn reads the commit two heights back. A peer that reported nothing in its turn may have found a miss.
         is_peer_silent = activity.height > max(last, activity.read_by_peer + 2) + 1
         is_news = activity.is_unconfirmed and activity.read_by_peer > report.signed and activity.height > last
@@ -141,10 +145,12 @@ class RefreshSchedule:
     def _interval(self, now: float, activity: Activity, report: OnChain, block_seconds: float) -> float:
         """Update the state, and return the interval at which to poll the statistics."""
         if activity.height != self._voted:
-            self._voted, self._voted_at = activity.height, now
+            self._voted = activity.height
+            self._voted_at = now
         # We may see an on-time vote one tick late.
         stalls_at = self._voted_at + max(_STALLED_BLOCKS * block_seconds, block_seconds + TICK_SECONDS)
-        is_voting, self.quiet_until = now <= stalls_at, stalls_at
+        is_voting = now <= stalls_at
+        self.quiet_until = stalls_at
         has_returned = is_voting and not report.signed
         state = (
             activity._replace(height=0, is_urgent=False, read_by_peer=0, is_unconfirmed=False),
@@ -154,7 +160,8 @@ class RefreshSchedule:
             report.is_jailed,
         )
         if state != self._state:
-            self._state, self._changed_at = state, now
+            self._state = state
+            self._changed_at = now
         self._failing_since = min(self._failing_since, now) if report.trouble else math.inf
         each_block = max(block_seconds, _ROUTINE_SECONDS)
         intervals = [IDLE_SECONDS if activity.is_active else INACTIVE_SECONDS]

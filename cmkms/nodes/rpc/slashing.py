@@ -17,10 +17,15 @@ from cmkms.nodes.rpc.client import NodeRpc
 from cmkms.privval.framing import read_fields
 
 _SIGNING_INFO_PREFIX: Final = b"\x01"
-_INDEX_OFFSET, _JAILED_UNTIL, _TOMBSTONED, _MISSED = 3, 4, 5, 6
+_INDEX_OFFSET = 3
+_JAILED_UNTIL = 4
+_TOMBSTONED = 5
+_MISSED = 6
 _PARAMS: Final = "/cosmos.slashing.v1beta1.Query/Params"
-_WINDOW, _MIN_SIGNED = 1, 2
-_VALIDATOR_PREFIX, _OPERATOR_PREFIX = b"\x21", b"\x22"
+_WINDOW = 1
+_MIN_SIGNED = 2
+_VALIDATOR_PREFIX = b"\x21"
+_OPERATOR_PREFIX = b"\x22"
 _JAILED: Final = 3
 _DECIMAL_PLACES: Final = 18
 """The SDK encodes a decimal as the digits of an integer scaled by this many places."""
@@ -73,7 +78,8 @@ def read_signing_info(node: NodeRpc, address: bytes) -> SigningInfo | None:
 
 def read_params(node: NodeRpc) -> Params:
     params = _decode(node, _bytes(_decode(node, node.query(_PARAMS)), 1))
-    window, min_signed = _number(params, _WINDOW), _bytes(params, _MIN_SIGNED) or b"0"
+    window = _number(params, _WINDOW)
+    min_signed = _bytes(params, _MIN_SIGNED) or b"0"
     if not min_signed.isdigit() or len(min_signed) > _DECIMAL_PLACES + 1:
         raise node.malformed("/abci_query")
     # `round` rounds half to even, as the SDK does.

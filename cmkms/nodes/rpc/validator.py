@@ -56,7 +56,8 @@ class _ClockCheck:
         if sync.latest_block_height > self._height:
             # The node did not have this block at the previous poll, which bounds its real age.
             self._error = age - (time.monotonic() - self._asked_at)
-        self._height, self._asked_at = sync.latest_block_height, asked_at
+        self._height = sync.latest_block_height
+        self._asked_at = asked_at
         is_explained = self._error >= _MIN_CLOCK_ERROR_SECONDS and age - self._error <= _BEHIND_SECONDS < age
         return int(self._error) if is_explained and not sync.catching_up else 0
 
@@ -71,7 +72,8 @@ class ValidatorReader:
         self.blocks: Final = BlockReader(node, self._address)
         self.node_address: str | None = None
         """The validator address that the node last reported as its own."""
-        self._last, self._statistics_at = OnChain(), -math.inf
+        self._last = OnChain()
+        self._statistics_at = -math.inf
         self._params = slashing.Params(0, 0)
         self._params_expire_at = -math.inf
         self._clock_check = _ClockCheck()
@@ -94,14 +96,20 @@ class ValidatorReader:
         return Blocks({}, {}) if report.trouble else self.blocks.find_misses(is_outside=report.is_outside)
 
     def _read(self, poll: Poll, voted: int) -> Reading:
-        node, asked_at, status = self._node, time.monotonic(), self._node.status()
-        network, sync, observed_at = status.node_info.network, status.sync_info, rfc3339(time.time())
+        node = self._node
+        asked_at = time.monotonic()
+        status = self._node.status()
+        network = status.node_info.network
+        sync = status.sync_info
+        observed_at = rfc3339(time.time())
         if not signs_for(self._key_id, network):
             other = node.endpoint.quote(network)
             raise RpcError(f"{node.name} is on chain {other}, not {chain_of(self._key_id)}; correct `rpc`")
         self.node_address = status.validator_address
-        height, clock_ahead = sync.latest_block_height, self._clock_check.measure(sync, asked_at)
-        last, block_time = self._last, unix(sync.latest_block_time)
+        height = sync.latest_block_height
+        clock_ahead = self._clock_check.measure(sync, asked_at)
+        last = self._last
+        block_time = unix(sync.latest_block_time)
         made = "" if block_time is None else rfc3339(block_time)
         if (height or sync.catching_up) and not clock_ahead and (reason := lag_of(sync)):
             trouble = f"{node.name} is not up to date: {reason}"
@@ -146,7 +154,8 @@ class ValidatorReader:
         try:
             is_jailed = self._is_jailed(report, info, block_time)
         except RpcError as error:
-            is_jailed, report = None, replace(report, incomplete=str(error))
+            is_jailed = None
+            report = replace(report, incomplete=str(error))
         report = replace(report, is_jailed=bool(is_jailed), is_jail_unknown=is_jailed is None)
         if info is None:
             return report

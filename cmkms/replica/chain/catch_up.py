@@ -47,7 +47,8 @@ class CatchUp:
         signs = guard.phase is GuardPhase.ARMED and record and record.roster_id.number == self._signatures.roster_number
         try:
             self._look_for_a_state_file(guard, record if signs else None)
-            issued, record = self._signatures.last, guard.record
+            issued = self._signatures.last
+            record = guard.record
             if not signs or issued is None or record is None or issued.hrs < record.hrs:
                 return
             if (issued.hrs, issued.sign_bytes) == (record.hrs, record.sign_bytes):
@@ -60,14 +61,16 @@ class CatchUp:
 
     def _look_for_a_state_file(self, guard: Guard, record: GuardRecord | None) -> None:
         """Apply the state file and rename it once a majority of guards reflect it, or report why we cannot."""
-        event, self._guards.announcement.unapplied_state = "found a state file", None
+        event = "found a state file"
+        self._guards.announcement.unapplied_state = None
         why: Problem | None = None
         try:
             state = home_state(self._guards.files)
             if state is None:
                 return
             if record is None:
-                event, why = "cannot apply the state file, because this replica has no active guard", StateAtNonMember()
+                event = "cannot apply the state file, because this replica has no active guard"
+                why = StateAtNonMember()
             elif why := state_objection(self._guards.files, record):
                 event = "the state file in this home was not applied to the guard"
             elif not self._take_state(state, guard, record):
@@ -78,7 +81,8 @@ class CatchUp:
                 )
         except OperatorError as error:
             # The file may be incomplete because it is still being copied.
-            event, why = "the state file in this home cannot be used", problem_of(error)
+            event = "the state file in this home cannot be used"
+            why = problem_of(error)
         if why:
             # Announce this to the peers too, since an operator may check any replica before starting a node.
             self._guards.announcement.unapplied_state = StateUnapplied(why)

@@ -134,7 +134,8 @@ def open_chain(loaded: LoadedKey, context: ChainContext, sharing: Sharing | None
         sharing: The key share manager, if the key is split into shares.
         never_signed: Whether the operator has declared that the key has never signed.
     """
-    ports, rpc = context.ports, context.ports.rpc(loaded)
+    ports = context.ports
+    rpc = context.ports.rpc(loaded)
     host = ReplicaHost(
         loaded.config.id,
         context.others,
@@ -174,8 +175,12 @@ class Chain:
         *,
         never_signed: bool,
     ) -> None:
-        ports, send, others = context.ports, context.send, context.others
-        environment, log, config = ports.environment, ports.environment.log, loaded.config
+        ports = context.ports
+        send = context.send
+        others = context.others
+        environment = ports.environment
+        log = ports.environment.log
+        config = loaded.config
         self._context = context
         self.loaded = loaded
         self.config = config
@@ -198,7 +203,9 @@ class Chain:
         self._stepped_at: tuple[GuardRecord | None, SignState | None] = None, None
         self._sees_state_file = False
 
-        guards, signatures, in_shares = self.guards, self.signatures, sharing is not None
+        guards = self.guards
+        signatures = self.signatures
+        in_shares = sharing is not None
         self.saved_signature: Final = SavedSignature(guards, signatures, ports.disk, environment)
         self.custody: Final = KeyCustody(guards, log)
         self._catch_up = CatchUp(guards, self.custody, ports.disk, signatures, log)
@@ -273,7 +280,9 @@ class Chain:
 
     def adopt(self, loaded: LoadedKey) -> None:
         """Switch to new settings. Reopening the guard would be an interruption, which can cost a block."""
-        self.loaded, self.config, self._is_due = loaded, loaded.config, True
+        self.loaded = loaded
+        self.config = loaded.config
+        self._is_due = True
         self.guards.files = replace(
             self.files, state_file=loaded.files.state_file, needs_state=loaded.files.needs_state
         )
@@ -551,7 +560,8 @@ class Chain:
 
         An idle chain is stepped only when it is its turn. Some conditions, such as a silent peer, depend only on time.
         """
-        guard, saw_state_file = self.guard, self._sees_state_file
+        guard = self.guard
+        saw_state_file = self._sees_state_file
         guard.verifier.check_clocks()
         # This is only a cheap hint. Every step reads the file, and reports it if it is unreadable.
         self._sees_state_file = os.access(self.files.state_file, os.F_OK)
@@ -586,13 +596,15 @@ class Chain:
 
     def report(self) -> None:
         """Snapshot the guard's status and this replica's ability to sign, for the next report to the peers."""
-        self.reported, self.was_able = self.guards.claim, self.is_able
+        self.reported = self.guards.claim
+        self.was_able = self.is_able
         self.was_held = not self.was_able and self.is_held
         self.proof.update()
 
     def _advance_guard(self, peers: Mapping[str, ObservedGuard]) -> None:
         """Update the guard's watermark, then its custody, then its verification. Each depends on those before it."""
-        guard, roster = self.guard, self.guards.membership.roster
+        guard = self.guard
+        roster = self.guards.membership.roster
         if roster is None or guard.refused or self.guards.is_closed:
             return
         is_served = self.is_served
@@ -716,7 +728,8 @@ class Chain:
         return replace(roster, needed=needed, epoch=IN_SHARES)
 
     def _apply_roster(self, roster: Roster) -> None:
-        context, transport = self._context, self.transport
+        context = self._context
+        transport = self.transport
         self.guards.membership.roster = roster = self._completed(roster)
         self.guards.membership.reset = last_reset(self.roster_change.proofs, self.guard.record)
         if self.sharing is not None:

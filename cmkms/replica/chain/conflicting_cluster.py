@@ -44,7 +44,8 @@ class RivalSigners:
         """
         heard = self._foreign_among(peers)
         if not heard:
-            self._since, self.names = None, ()
+            self._since = None
+            self.names = ()
             return False
         now = self._others.clock()
         self._since = now if self._since is None else self._since
@@ -57,7 +58,8 @@ class RivalSigners:
         return sorted(member for member, guard in peers.items() if self._is_foreign(member, guard.claim))
 
     def _is_foreign(self, member: str, claim: GuardStatus) -> bool:
-        roster, change = self._guards.membership.roster, self._change
+        roster = self._guards.membership.roster
+        change = self._change
         if roster is None or claim.roster_id == roster.id or claim.key_hash != self._guards.files.key_hash:
             return False
         if self._guards.is_closed or change.under_way:

@@ -35,8 +35,11 @@ class GuardTransport:
         environment: Environment,
         send: Send,
     ) -> None:
-        config, files = loaded.config, loaded.files
-        self._me, self._identity, self._key_id = files.member_id, files.identity, files.key_id
+        config = loaded.config
+        files = loaded.files
+        self._me = files.member_id
+        self._identity = files.identity
+        self._key_id = files.key_id
         self._environment = environment
         self._send_to = send
         self._own = own

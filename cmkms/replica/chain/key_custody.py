@@ -81,7 +81,8 @@ class KeyCustody:
     @property
     def needs_second_reclaim(self) -> bool:
         """Whether an operator must reclaim the key on a second replica before the peers resume signing."""
-        roster, own = self._guards.roster, self.own
+        roster = self._guards.roster
+        own = self.own
         confirmed = own.is_ours + sum(
             claim.is_ours and (claim.announces_reclaim or (claim.custody or NEVER_TRANSFERRED) >= own)
             for claim in self._claims.values()
@@ -111,7 +112,9 @@ class KeyCustody:
         Raises:
             OperatorError: If this replica has no guard or the write fails.
         """
-        guard, before, claims = self._guards.local, self.own, self._claims
+        guard = self._guards.local
+        before = self.own
+        claims = self._claims
         if guard.refused:
             raise OperatorError("this replica has no guard")
         try:
@@ -128,7 +131,8 @@ class KeyCustody:
 
     def follow(self, roster: Roster, peers: Mapping[str, ObservedGuard], *, is_served: bool) -> None:
         """Adopt a later custody that the peers report. Raises `DiskError` if the write fails."""
-        guard, before = self._guards.local, self.own
+        guard = self._guards.local
+        before = self.own
         self._has_interrupted &= is_served
         has_state_file = self._has_state_file
         self._has_state_file = False
@@ -182,7 +186,9 @@ class KeyCustody:
     # -------------------------------------------------------------------------------------------------------- reporting
 
     def _changed_hands(self) -> None:
-        key_id, roster, me = self._guards.key_id, self._guards.roster, self._guards.files.member_id
+        key_id = self._guards.key_id
+        roster = self._guards.roster
+        me = self._guards.files.member_id
         match self.own.holder:
             case Holder.OURS:
                 self._uncounted.reclaimed(member.id for member in (roster.members if roster else ()) if member.id != me)

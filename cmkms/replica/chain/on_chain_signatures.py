@@ -188,7 +188,8 @@ class OnChainSignatures:
         self._reports[node] = reported
         self._stuck_nodes.pop(node, None)
         if not reported.trouble:
-            before, tip = self._tips.get(node), Tip(reported.height, unix(reported.block_time))
+            before = self._tips.get(node)
+            tip = Tip(reported.height, unix(reported.block_time))
             # The first vote may be at any height, since a chain reports a tip of 0 until its first block.
             if before is None or tip.height != before.height or not self._voted_then[node]:
                 self._voted_then[node] = self._voted_height
@@ -260,7 +261,8 @@ class OnChainSignatures:
 
         After a known reset, the new chain reuses those heights, so `_was_reset` decides by time instead.
         """
-        last, is_reset = self._signatures.last, self._guards.membership.reset is not None
+        last = self._signatures.last
+        is_reset = self._guards.membership.reset is not None
         if is_reset or last is None:
             return False
         return last.hrs >= hrs and last.roster_number < self._signatures.roster_number
@@ -280,12 +282,15 @@ class OnChainSignatures:
         unknown_vote = self._compare_with_guards()
         is_taken = self._is_conclusive
         if is_taken:
-            self._stopped_at, self._confirming_until = max(self._foreign_heights), 0.0
+            self._stopped_at = max(self._foreign_heights)
+            self._confirming_until = 0.0
         return Findings(unknown_vote, is_taken)
 
     def _compare_with_guards(self) -> Watermark | None:
         """Return the newest precommit that has had time to settle, unless a majority of guards have reached it."""
-        guards, roster, now = self._guards, self._guards.roster, self._others.clock()
+        guards = self._guards
+        roster = self._guards.roster
+        now = self._others.clock()
         if not self._unchecked or roster is None:
             return None
         self._ask_lagging_guards(self._unchecked[-1])
@@ -295,7 +300,8 @@ class OnChainSignatures:
         hrs, sign_bytes, _, seen_under = sighting = settled[-1]
         current = (self._since(sighting, member, guard.claim) for member, guard in guards.peers.items())
         claims = [claim for claim in (guards.claim, *current) if claim is not None and claim.is_active_under(roster.id)]
-        sure, needed = [claim for claim in claims if claim.is_sure], majority(len(roster.members))
+        sure = [claim for claim in claims if claim.is_sure]
+        needed = majority(len(roster.members))
         # If this many guards have not accepted the vote, the rest cannot form a quorum. With key shares, allow for one
         # that lies.
         denying = len(roster.members) - roster.needed + (2 if self._in_shares else 1)
@@ -307,7 +313,8 @@ class OnChainSignatures:
         if was_reset_since or sum(claim.hrs >= hrs for claim in sure) >= needed or self._is_from_before(hrs):
             return None
         # A peer that was quicker to detect the other signer has raised its watermark since, but still denies the vote.
-        own, reported = self._custody, filter(None, (claim.custody for claim in claims))
+        own = self._custody
+        reported = filter(None, (claim.custody for claim in claims))
         stopped = sum(custody > own and custody.holder is Holder.TAKEN for custody in reported)
         if stopped + sum(claim.hrs < hrs for claim in sure) >= denying:
             self._found_elsewhere(hrs)
@@ -333,7 +340,8 @@ class OnChainSignatures:
                 self._send_to(member, Peek(_request_id(self._others.clock()), NO_TERM, self._guards.key_id))
 
     def _found_elsewhere(self, hrs: HRS) -> None:
-        now, position = self._others.clock(), (self._signatures.roster_number, hrs.height)
+        now = self._others.clock()
+        position = (self._signatures.roster_number, hrs.height)
         if hrs.height not in self._foreign_heights:
             self._environment.log.critical(
                 "another signer uses this key", chain=self._guards.key_id, signed_at=str(hrs)
@@ -344,7 +352,8 @@ class OnChainSignatures:
             for seconds in range(_AGAIN_SECONDS, CONFIRMING_SECONDS, _AGAIN_SECONDS):
                 self._environment.timer(seconds, lambda: self._ask_nodes(0))
         self._foreign_heights.add(hrs.height)
-        self._seen_at, self._last_elsewhere = now, max(self._last_elsewhere, position)
+        self._seen_at = now
+        self._last_elsewhere = max(self._last_elsewhere, position)
         if self._is_conclusive:
             self._confirming_until = math.inf  # Hold every vote until the finding has been applied.
 

@@ -115,8 +115,11 @@ def open_for_replica(
     loaded: LoadedKey, host: ReplicaHost, ports: Ports, index: GuardIndex, *, never_signed: bool
 ) -> OpenedGuard:
     """Open a key's guard. If this raises, the guard is closed so that a later attempt can take its lock."""
-    files, disk, environment = loaded.files, ports.disk, ports.environment
-    key_id, log = files.key_id, environment.log
+    files = loaded.files
+    disk = ports.disk
+    environment = ports.environment
+    key_id = files.key_id
+    log = environment.log
     # Called only for its errors, which the operator should see before any node connects.
     noise_identity(loaded.config, files.home, loaded.key)
     last_issued = load_last_issued(files)
@@ -171,7 +174,8 @@ def _reason(guard: Guard, mark: Mark | None) -> ProofReason:
 
 
 def log_disabled_guard(guard: Guard, files: GuardFiles, reason: str, log: Log) -> None:
-    at, hint = _position(guard), str(recovery_hint(files))
+    at = _position(guard)
+    hint = str(recovery_hint(files))
     fields = {"chain": files.key_id, "reason": reason, "last_readable": at, "what_to_do": hint}
     standalone = "GUARD DISABLED: this standalone replica cannot sign"
     clustered = "GUARD DISABLED: this replica no longer accepts votes; the other replicas sign without it"
@@ -183,7 +187,8 @@ def _position(guard: Guard) -> str:
 
 
 def _log_guard(guard: Guard, filters: VoteFilters, files: GuardFiles, log: Log) -> None:
-    status, at = guard_status(guard, filters), _position(guard)
+    status = guard_status(guard, filters)
+    at = _position(guard)
     if status.fuse is not None:
         log_disabled_guard(guard, files, status.fuse.reason, log)
         return

@@ -62,7 +62,8 @@ class Availability:
     @property
     def suffices(self) -> bool:
         """Whether enough replicas are available to sign."""
-        roster, reported = self._guards.roster, self._unanswered()
+        roster = self._guards.roster
+        reported = self._unanswered()
         if roster is None:
             return False
         ids = [member.id for member in roster.members if not (self._problem(member.id) or reported.get(member.id))]
@@ -74,7 +75,8 @@ class Availability:
     @property
     def needed(self) -> int:
         """The number of members needed to sign. Just after a key split, the threshold may exceed the quorum size."""
-        roster, sharing = self._guards.roster, self._sharing
+        roster = self._guards.roster
+        sharing = self._sharing
         if roster is None:
             return majority(len(self._others.members))
         return max(roster.needed, 0 if sharing is None or sharing.current is None else sharing.current.threshold)
@@ -126,7 +128,8 @@ class Availability:
         if self._guards.roster is None or claim is None:
             return  # Activation and configuration mismatches are reported elsewhere.
         changes = claim.phase in {GuardPhase.BOUND, GuardPhase.ARMED} and not claim.reason
-        member, why = other.member, None if changes else self._problem(other.member)
+        member = other.member
+        why = None if changes else self._problem(other.member)
         if why == self._logged.get(member):
             return
         self._logged[member] = why
@@ -156,7 +159,8 @@ class Availability:
 
     def _problem(self, member: str) -> Problem | None:
         """Return the reason, if any, why a replica's guard does not count toward the quorum."""
-        others, key_id = self._others, self._guards.key_id
+        others = self._others
+        key_id = self._guards.key_id
         if member == others.me:
             return self._guards.refusal or self._objection(member, self._guards.claim)
         if (other := others.get(member)) is None:

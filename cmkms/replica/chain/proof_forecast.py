@@ -22,11 +22,14 @@ from cmkms.replica.filters.vote_filters import VoteFilters
 from cmkms.replica.membership.guard_set import GuardSet
 from cmkms.replica.ports import Environment, RpcNodes
 
-_HALT_BLOCKS, _HALT_SECONDS = 4, 4.0
+_HALT_BLOCKS = 4
+_HALT_SECONDS = 4.0
 """How long a chain may go without a block and still count as advancing. A block's timestamp is one block old."""
-_OVERDUE_BLOCKS, _OVERDUE_SECONDS = 10, 30.0
+_OVERDUE_BLOCKS = 10
+_OVERDUE_SECONDS = 30.0
 """How long an advancing chain may fail to supply the proof, as it does while this host's clock is ahead."""
-_MIN_PROBE_SECONDS, _MAX_PROBE_SECONDS = 1.0, 15.0
+_MIN_PROBE_SECONDS = 1.0
+_MAX_PROBE_SECONDS = 15.0
 """Bounds on the interval between two queries for the votes, which doubles because their response can be large."""
 
 
@@ -62,7 +65,8 @@ class ProofForecast:
         self._verifier = guards.local.verifier
         self._filters = filters
         self._rpc = rpc
-        self._clock, self._wall = environment.clock, environment.wall
+        self._clock = environment.clock
+        self._wall = environment.wall
         self._block_seconds = block_seconds
         self._reason = reason
         self._tips: dict[str, _Tip] = {}
@@ -75,7 +79,8 @@ class ProofForecast:
 
     def saw_tip(self, node: str, height: int, block_time: float | None) -> None:
         """Note an endpoint's latest block. `block_time` is None if it is unknown, or if the endpoint is behind."""
-        before, now = self._tips.get(node), self._clock()
+        before = self._tips.get(node)
+        now = self._clock()
         if before is not None and height == before.height:
             return
         if block_time is None:
@@ -92,9 +97,12 @@ class ProofForecast:
 
     def update(self) -> None:
         """Bring `reported` up to date."""
-        trust, record = self._verifier.trust, self._guards.local.record
+        trust = self._verifier.trust
+        record = self._guards.local.record
         if not trust.has_doubt:
-            self.reported, self._reason = None, ProofReason.MEMBERSHIP  # Only that can make it lose votes from now on.
+            # Only that can make it lose votes from now on.
+            self.reported = None
+            self._reason = ProofReason.MEMBERSHIP
             return
         if record is None or self._guards.local.phase is not GuardPhase.ARMED or not record.custody.is_ours:
             self.reported = None
@@ -114,7 +122,9 @@ class ProofForecast:
 
         Without that query, an operator could be invited to confirm a height at which a sentry shows a lost vote.
         """
-        now, trust, record = self._clock(), self._verifier.trust, self._guards.local.record
+        now = self._clock()
+        trust = self._verifier.trust
+        record = self._guards.local.record
         is_withheld = any(guard.claim.awaits_proof for guard in self._guards.all.values())
         self._withheld_since = min(self._withheld_since, now) if is_withheld else math.inf
         if self.reported is None or not trust.has_doubt or record is None:
@@ -160,7 +170,8 @@ class ProofForecast:
 
     def _next_case(self, record: GuardRecord) -> Case:
         """Return the facts about the vote that a node would request next, above any lost vote that a sentry shows."""
-        last, tip = record.hrs, max((tip.height for tip in self._tips.values()), default=None)
+        last = record.hrs
+        tip = max((tip.height for tip in self._tips.values()), default=None)
         is_finished = last.step is Step.PRECOMMIT and tip != last.height - 1
         height = min(max(last.height + is_finished, (tip or 0) + 1), MAX_HEIGHT)
         case = self._filters.case(record, HRS(height, 0, Step.PREVOTE))

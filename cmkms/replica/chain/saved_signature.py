@@ -32,7 +32,8 @@ class SavedSignature:
 
     def save(self) -> None:
         """Write the last signature to disk. This call blocks."""
-        last, self.attempted_at = self._signatures.last, self._environment.clock()
+        last = self._signatures.last
+        self.attempted_at = self._environment.clock()
         # An unbound guard has seen only other members' signatures. Saving one would get the guard refused at its next
         # start.
         if last is None or self._guards.local.phase is GuardPhase.UNBOUND:

@@ -103,7 +103,8 @@ class SkippedHeights:
 
     def _count(self, member: str, height: int) -> None:
         """Apply the confirmations once there are enough. Each is used only once, so that a voided one stays void."""
-        now, claim = self._others.clock(), self._guards.claim
+        now = self._others.clock()
+        claim = self._guards.claim
         scope = claim.roster_id, claim.custody
         self._confirmations[member] = _Confirmation(height, now + SECOND_CONFIRMATION_SECONDS, scope)
         valid = [one.height for one in self._confirmations.values() if now < one.expires and one.scope == scope]
@@ -142,7 +143,8 @@ class SkippedHeights:
     @property
     def waiting(self) -> SentriesSilent | None:
         """The problem that names the unresponsive sentries for which a vote is being held, if any."""
-        record, verdict = self._guards.local.record, self._filters.verdict
+        record = self._guards.local.record
+        verdict = self._filters.verdict
         if record is None or verdict is None or verdict.rule.outcome is not Outcome.WAIT:
             return None
         case = self._filters.case(record, verdict.hrs)

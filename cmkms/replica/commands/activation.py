@@ -34,7 +34,9 @@ def get_key_history(context: Context, request: GetKeyHistory) -> KeyHistory:
 
 
 def activate(context: Context, request: Activate) -> KeyHistory:
-    replica, chain, initial = context.replica, context.key(request), request.initial
+    replica = context.replica
+    chain = context.key(request)
+    initial = request.initial
     if chain.is_active:
         raise OperatorError(f"chain {chain.key_id} is already active")
     if initial.kind is not WatermarkKind.STATE and initial != NEVER_SIGNED:
@@ -53,14 +55,14 @@ def activate(context: Context, request: Activate) -> KeyHistory:
 
 def _key_history(context: Context, chain: Chain) -> KeyHistory:
     replica = context.replica
-    others, on_chain = (
-        replica.others,
-        chain.on_chain.newest_report or OnChain(trouble=("no RPC endpoint has been queried")),
-    )
-    guards, current = chain.guards.all, current_keys(replica, chain)
+    others = replica.others
+    on_chain = chain.on_chain.newest_report or OnChain(trouble=("no RPC endpoint has been queried"))
+    guards = chain.guards.all
+    current = current_keys(replica, chain)
     requested = (chain.asked_now.height, *(other.asked.get(chain.key_id, NEVER).height for other in others))
     outdated = [] if chain.is_active else outdated_lists(replica)
-    problems, nodes = context.process.node_problems(chain.chain_id), chain.nodes
+    problems = context.process.node_problems(chain.chain_id)
+    nodes = chain.nodes
     foreign_node = node_served_elsewhere(nodes, 0)
     return KeyHistory(
         key_id=chain.key_id,

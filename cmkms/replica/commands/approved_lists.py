@@ -67,7 +67,9 @@ def list_differences(replica: Replica, chain: Chain) -> list[ListDifference]:
     """
     if chain.roster is None:
         return []
-    members, me, lists = chain.roster.members, replica.others.me, _peer_lists(replica)
+    members = chain.roster.members
+    me = replica.others.me
+    lists = _peer_lists(replica)
     if chain.sharing is not None:
         # A membership change updates these lists in place, whereas the others are only as recent as the last
         # connection.

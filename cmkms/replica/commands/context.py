@@ -76,7 +76,8 @@ class Context(Struct, frozen=True):
         Raises:
             OperatorError: If this replica does not serve that key.
         """
-        chains, named = self.replica.chains, request.chain
+        chains = self.replica.chains
+        named = request.chain
         if named is None and len(chains) == 1:
             (named,) = chains
         chain = None if named is None else chains.get(key_named(named))

@@ -44,7 +44,8 @@ def reclaim_key(context: Context, request: ReclaimKey) -> SigningState:
 
 
 def open_height(context: Context, request: OpenHeight) -> SigningState:
-    keys, height = _ChainKeys(context.replica, context.key(request)), request.height
+    keys = _ChainKeys(context.replica, context.key(request))
+    height = request.height
     unverified = [key for key in keys.usable if key.skipped_heights.is_confirmable]
     if not unverified or not keys.in_use.skipped_heights.is_plausible(height):
         why = f"the last vote is at height {keys.in_use.guards.highest_vote.height}"

@@ -32,7 +32,9 @@ from cmkms.replica.replica import Replica
 
 
 def get_machines(context: Context, _request: GetMachines) -> MachinesReply:
-    replica, config, network = context.replica, context.process.config, context.process.network
+    replica = context.replica
+    config = context.process.config
+    network = context.process.network
     reports = (claim for other in replica.others for claim in other.guards.values())
     return MachinesReply(
         me=config.id,
@@ -102,7 +104,8 @@ def change(context: Context, request: ApproveChange) -> Progress:
 
 
 def _progress(chain: Chain) -> Progress:
-    roster, roster_change = chain.roster, chain.roster_change
+    roster = chain.roster
+    roster_change = chain.roster_change
     guards = chain.guards.all
     members = [] if roster is None else [member.id for member in roster.members]
     ready = {member for member, guard in guards.items() if roster and guard.claim.is_active_under(roster.id)}

@@ -55,7 +55,8 @@ def plan_change(replica: Replica, chain: Chain, request: PlanChange) -> PlannedC
     """
     if request.lower_to is not None:
         check_may_lower(chain.files.state_file)
-    roster, lowers_to = _current_roster(chain), _lowers_to(request)
+    roster = _current_roster(chain)
+    lowers_to = _lowers_to(request)
     machines = _machines(replica, chain, roster, request)
     approvals = chain.roster_change.approvals
     needed = request.threshold or approvals.needed_for(machines)
@@ -181,8 +182,10 @@ def _machines(replica: Replica, chain: Chain, roster: Roster, request: PlanChang
         OperatorError: If an identity is unknown.
     """
     present = {member.id: member.identity for member in roster.members}
-    wanted, typed = _member_ids(replica, chain, present, request), _identities(request)
-    listed, guards = replica.listed, chain.guards.all
+    wanted = _member_ids(replica, chain, present, request)
+    typed = _identities(request)
+    listed = replica.listed
+    guards = chain.guards.all
 
     def identity(member: str) -> bytes:
         if given := typed.get(member):

@@ -26,10 +26,12 @@ def plan_rotation(context: Context, request: PlanRotation) -> RotationPlanReply:
 
 
 def rotate_key(context: Context, request: RotateKey) -> RotationProgress:
-    rotation, keys = context.replica.key_rotation, _keys(context.replica, request)
+    rotation = context.replica.key_rotation
+    keys = _keys(context.replica, request)
     plan = rotation.plan(keys, shares=request.in_shares)  # Plan even for a pinned key, to validate the chain.
     key_id = request.key_id or plan.key_id
-    obstacle, new = rotation.advance(keys, key_id, shares=request.in_shares), keys.served.get(key_id)
+    obstacle = rotation.advance(keys, key_id, shares=request.in_shares)
+    new = keys.served.get(key_id)
     return RotationProgress(
         key_id=key_id,
         pub_key="" if new is None else new.key.pub_key.hex(),

@@ -33,7 +33,8 @@ def get_shares(context: Context, request: GetShares) -> SharesReply:
     if isinstance(found, Sharing):
         return _status(found)
     members = [member.replica for member in found.availability.participants]
-    status, has_copy = whole_key_status(found.key_id, found.key.pub_key, members), isinstance(found.key, WholeKey)
+    status = whole_key_status(found.key_id, found.key.pub_key, members)
+    has_copy = isinstance(found.key, WholeKey)
     return SharesReply(**asdict(status), needs_reopening=has_copy, is_external=not has_copy)
 
 
@@ -77,7 +78,8 @@ def _find(replica: Replica, request: AnyRequest) -> Sharing | Chain:
     Raises:
         OperatorError: If the key is unknown or can never be split.
     """
-    named, known = request.chain, [*replica.chains, *replica.sharings]
+    named = request.chain
+    known = [*replica.chains, *replica.sharings]
     key_id = known[0] if named is None and len({*known}) == 1 else key_named(named or "")
     if (sharing := replica.sharings.get(key_id)) is not None:
         return sharing

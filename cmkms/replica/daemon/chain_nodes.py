@@ -141,7 +141,9 @@ class ChainNodes:
 
     def disconnect(self) -> list[asyncio.Task[None]]:
         """Leave all nodes, and return the jobs that the caller must pass to `end_jobs`."""
-        job, self._job, self.why_no_noise = self._job, None, None
+        job = self._job
+        self._job = None
+        self.why_no_noise = None
         return [*self._leave(self.links), *([] if job is None else [job])]
 
     @property
@@ -157,7 +159,9 @@ class ChainNodes:
 
     def _update_links(self) -> None:
         """Link to each node, except while this replica could only mislead or stall them. Other links stay open."""
-        first, log, is_left_out = self.served[0], self._services.log, self._is_left_out
+        first = self.served[0]
+        log = self._services.log
+        is_left_out = self._is_left_out
         if is_left_out and not self._was_left_out:
             log.warning("this replica is not a member, so it serves no node", chain=self._chain_id)
         self._was_left_out = is_left_out
@@ -177,7 +181,8 @@ class ChainNodes:
         kept = wanted if noise is not None and noise == self._noise else plain
         for job in self._leave([link for link in self.links if link.address not in kept]):
             job.cancel()
-        self._noise, user = noise, LinkUser(self._chain_id, self._keys, self, noise)
+        self._noise = noise
+        user = LinkUser(self._chain_id, self._keys, self, noise)
         dialable = (address for address in dict.fromkeys(wanted) if noise is not None or address in plain)
         self.links = tuple(self._services.links.join(address, user) for address in dialable)
         self._list_nodes()
@@ -200,7 +205,8 @@ class ChainNodes:
 
     def _check_serving(self) -> None:
         """Record the nodes that this replica has just lost, and interrupt the guards if none is left."""
-        before, self._served_links = self._served_links, [link for link in self.links if link.is_served]
+        before = self._served_links
+        self._served_links = [link for link in self.links if link.is_served]
         for link in before:
             if link not in self._served_links:
                 self._services.recent.requests.node_disconnected(self._chain_id, str(link.address))

@@ -75,7 +75,8 @@ class ServedChains:
 
     async def _serve(self, chain: Chain) -> None:
         """Connect an open chain to its nodes. The chain is closed if this raises."""
-        chain_id, rotation = chain.chain_id, self._replica.key_rotation
+        chain_id = chain.chain_id
+        rotation = self._replica.key_rotation
         try:
             if is_async(chain.key):
                 chain.key.begin()
@@ -167,7 +168,8 @@ class ServedChains:
 
     async def apply_peer_list(self) -> None:
         """Switch to the saved peer list. An active guard follows its roster instead, so its key keeps signing."""
-        config, errors = self._config.current, ChainErrors({**self._errors.refused, **self._errors.outdated})
+        config = self._config.current
+        errors = ChainErrors({**self._errors.refused, **self._errors.outdated})
         self._replica.set_peer_list(peer_list(config))
         for chain in tuple(self._replica.chains.values()):
             chain.loaded = with_peer_list(chain.loaded, config)
@@ -179,7 +181,8 @@ class ServedChains:
 
     async def apply(self, plan: ReloadPlan, loads: Mapping[KeyId, Load]) -> None:
         """Apply a reload plan. A key that is not among the finished `loads` stays as it is."""
-        chains, sharings = self._replica.chains, self._replica.sharings
+        chains = self._replica.chains
+        sharings = self._replica.sharings
         self.unlisted = plan.unlisted
         errors = ChainErrors({key_id: OperatorError(why) for key_id, why in plan.config.faulty.items()})
         loaded = self._usable(plan, loads, errors)
@@ -226,7 +229,8 @@ class ServedChains:
         """Return a key that should be served. Raises if it failed to load, or is no better than the served version."""
         if isinstance(loaded, CmkmsError):
             raise loaded
-        served, problem = self._replica.chains.get(loaded.config.id), key_problem(loaded.key)
+        served = self._replica.chains.get(loaded.config.id)
+        problem = key_problem(loaded.key)
         if served is not None and problem and (served.config == loaded.config or not key_problem(served.key)):
             raise UnavailableError(problem)
         is_other_key = served is not None and served.is_active and served.key.pub_key != loaded.key.pub_key
@@ -237,7 +241,8 @@ class ServedChains:
     def _update(self, chain: Chain, loaded: LoadedKey) -> None:
         """Apply new settings to a key that keeps its guard open and its nodes connected."""
         noise_identity(loaded.config, loaded.files.home, loaded.key)  # If this fails, nothing has changed.
-        former, nodes = chain.key, self._nodes[chain.chain_id]
+        former = chain.key
+        nodes = self._nodes[chain.chain_id]
         if is_async(loaded.key):
             loaded.key.begin()
         chain.adopt(loaded)
@@ -250,7 +255,8 @@ class ServedChains:
 
         `is_unused` means that, according to the operator, the key has never signed.
         """
-        key_id, chain_id = loaded.config.id, loaded.config.chain_id
+        key_id = loaded.config.id
+        chain_id = loaded.config.chain_id
         served = self._replica.chains.get(key_id)
         if served is not None:
             await self._close(served, loaded.key)

@@ -78,7 +78,8 @@ class Commands:
     def node_problems(self, chain_id: ChainId) -> NodeProblems:
         if (nodes := self._nodes.get(chain_id)) is None:
             return NodeProblems()
-        connections, chain = tuple(map(str, nodes.problems)), nodes.served[-1]
+        connections = tuple(map(str, nodes.problems))
+        chain = nodes.served[-1]
         siblings = siblings_of(chain, self._live.current, self._replica.key_rotation)
         if running := running_instead(
             chain, siblings, self._recent.requests

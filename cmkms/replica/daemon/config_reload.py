@@ -47,7 +47,8 @@ class Reloader:
         log: Log,
     ) -> None:
         self._config = config
-        self._open, self._sharings = replica.chains, replica.sharings
+        self._open = replica.chains
+        self._sharings = replica.sharings
         self._loader = loader
         self._chains = chains
         self._errors = errors
@@ -64,7 +65,9 @@ class Reloader:
         return found if self._error is None else [*found, ConfigUnreadable(problem_of(self._error))]
 
     async def run(self) -> None:
-        file, wanted, reported = self._config.started.home.config_file, self._config.reload_wanted, RepeatFilter()
+        file = self._config.started.home.config_file
+        wanted = self._config.reload_wanted
+        reported = RepeatFilter()
         seen: object = None
         while True:
             is_loading = self._loader.pending and self._error is None
@@ -99,7 +102,8 @@ class Reloader:
         return self._errors.is_retry_due or self._loader.has_finished_loads or any(map(key_problem, untried))
 
     async def _reload(self, config: NodeConfig, *, is_new: bool) -> None:
-        plan, before = plan_reload(self._chains.running(self._config.removed, self._stale), config), self._in_use()
+        plan = plan_reload(self._chains.running(self._config.removed, self._stale), config)
+        before = self._in_use()
         self._config.removed.clear()
         self._needs_restart = plan.needs_restart and (is_new or self._needs_restart)
         if plan.needs_restart and is_new:
@@ -118,6 +122,7 @@ class Reloader:
 
     async def _load(self, plan: ReloadPlan, *, retry_all: bool) -> dict[KeyId, Load]:
         """Load the plan's keys while their previous versions keep signing, and return the loads that have finished."""
-        pending, served = self._loader.pending, {key_id: chain.loaded for key_id, chain in self._open.items()}
+        pending = self._loader.pending
+        served = {key_id: chain.loaded for key_id, chain in self._open.items()}
         due = [one for one in plan.load if retry_all or one.id in pending or not self._errors.is_backing_off(one.id)]
         return await asyncio.to_thread(self._loader.load, plan.config, due, served, {*self._sharings})

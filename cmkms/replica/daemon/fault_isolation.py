@@ -71,7 +71,8 @@ class Faults:
             A version of the error that is safe to display.
         """
         shown = _presentable(error)
-        reason, now = problem_of(shown), time.monotonic()
+        reason = problem_of(shown)
+        now = time.monotonic()
         if isinstance(error, BrokenInvariantError | GuardBugError):
             self._fatal(error)
             return shown

@@ -44,7 +44,8 @@ class HistoryKeeper:
 
     async def run(self) -> None:
         """Record changes until canceled. Disk I/O runs in a thread, so a hung disk delays nothing else."""
-        history, reported = self._history, RepeatFilter()
+        history = self._history
+        reported = RepeatFilter()
         if not self._is_loaded:
             self._is_loaded = True  # Do not load the file again if this job restarts after a failure.
             await asyncio.to_thread(history.load)
@@ -71,7 +72,8 @@ class HistoryKeeper:
 
     def sample(self, now: float) -> None:
         """Pass the status to the history. Building it is expensive, so skip that while nothing is changing."""
-        history, replica = self._history, self._replica
+        history = self._history
+        replica = self._replica
         for other in replica.others:
             if other.node_info is not None:
                 history.maintain(other.node_info.maintenance)
@@ -81,7 +83,8 @@ class HistoryKeeper:
         chains = [(chain.on_chain.penalties, chain.is_served) for chain in replica.chains.values()]
         changes = replica.changes, chains
         if changes != self._recorded or not history.is_written or now >= self._steady_until:
-            status, self._recorded = self._status(), changes
+            status = self._status()
+            self._recorded = changes
             history.record_changes(status, self._recent.writes.sync_seconds)
             self._steady_until = now + STEADY_HISTORY_SECONDS * replica.slowdown if history.is_steady else now
         elif not all(is_served for _, is_served in chains):

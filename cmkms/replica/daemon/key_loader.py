@@ -117,7 +117,8 @@ class KeyLoader:
         at_startup: bool,
     ) -> list[Future[Load]]:
         """Begin the loads that are not already pending, and return their outcomes."""
-        jobs, begun = dict[KeyId, _Job](), list[Future[Load]]()
+        jobs = dict[KeyId, _Job]()
+        begun = list[Future[Load]]()
         for chain in chains:
             job = self._jobs.get(chain.id)
             if job is None or not job.is_for(config, chain):
@@ -147,7 +148,9 @@ class KeyLoader:
         *,
         at_startup: bool,
     ) -> Load:
-        errors, shares, lacks_shares = ChainErrors(), None, True
+        errors = ChainErrors()
+        shares = None
+        lacks_shares = True
         if at_startup:
             extend_startup()
         with errors.catching(chain.id):

@@ -37,7 +37,8 @@ class LoadErrors:
 
     def update(self, errors: Mapping[KeyId, CmkmsError], served: Container[KeyId]) -> None:
         """Replace the recorded errors, and log any new ones."""
-        now, before = time.monotonic(), {**self.refused, **self.outdated}
+        now = time.monotonic()
+        before = {**self.refused, **self.outdated}
         self.refused = {key_id: error for key_id, error in errors.items() if key_id not in served}
         self.outdated = {key_id: error for key_id, error in errors.items() if key_id in served}
         self._retry_at = {

@@ -74,7 +74,8 @@ class ChainWatch:
         polls = report and (report, in_use.rpc.reports)
         if polls and (self._seen is None or polls != self._seen[0]):
             self._note_blocks([in_use, *_other_keys(in_use, keys, self._retirement)], chains)
-        has_changed, self._seen = self._seen != (polls, height), (polls, height)
+        has_changed = self._seen != (polls, height)
+        self._seen = (polls, height)
         self._note_stages(keys)
         if now >= self._measured_at + _LINK_SECONDS:
             self._note_links(now, in_use, links)
@@ -90,7 +91,8 @@ class ChainWatch:
         is_urgent = not blocks.is_settled and blocks.missing(now) is None
         if report is not None and (has_changed or is_urgent or now >= self._schedule.quiet_until):
             missed, _ = blocks.tally(None)
-            me, peers = in_use.guards.others.me, in_use.guards.others.names
+            me = in_use.guards.others.me
+            peers = in_use.guards.others.names
             pace = Pace(blocks.block_seconds, chains, sum(peer < me for peer in peers), len(peers) + 1)
             activity = Activity(
                 in_use.key.address,
@@ -122,7 +124,9 @@ class ChainWatch:
                 )
 
     def _note_links(self, now: float, in_use: Chain, links: Sequence[NodeLink]) -> None:
-        recent, chain_id, stall = self._recent, self._chain_id, None
+        recent = self._recent
+        chain_id = self._chain_id
+        stall = None
         for report in filter(None, (link.measure(chain_id) for link in links)):
             before = recent.nodes.links[chain_id].get((in_use.guards.others.me, report.address))
             if before is not None and before.round_trip < STALL_SECONDS <= report.round_trip:
@@ -141,13 +145,12 @@ class ChainWatch:
         if stall is not None:
             seconds = now - self._measured_at if self._was_unserved else _LINK_SECONDS / 2
             recent.record_span(chain_id, stall, seconds, share=False)
-        self._measured_at, self._was_unserved = now, stall is not None
+        self._measured_at = now
+        self._was_unserved = stall is not None
 
     def _note_blocks(self, keys: Sequence[Chain], chains: int) -> None:
-        node_height, followed = (
-            max(self._recent.nodes.heights[self._chain_id].values(), default=self._signed_at_start),
-            [],
-        )
+        node_height = max(self._recent.nodes.heights[self._chain_id].values(), default=self._signed_at_start)
+        followed = []
         for key in keys:
             shown = key.rpc.blocks
             contradicted = find_contradicted(shown, node_height)

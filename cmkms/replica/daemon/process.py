@@ -158,15 +158,19 @@ class _Daemon:
     def __init__(self, live: LiveConfig, keys: Keys, errors: ChainErrors, loader: KeyLoader, log: Log) -> None:
         """Wire up the components. `errors` holds the chains that failed to load; those that fail to open are added."""
         config = live.started
-        self._live, self._errors, self._log = live, errors, log
+        self._live = live
+        self._errors = errors
+        self._log = log
         self._lifecycle = lifecycle = Lifecycle(log)
         self._faults = faults = Faults(log, lifecycle.fatal)
         self._history = history = History(config.home.history_file)
-        metrics, load_errors = Metrics(config.chain_ids), LoadErrors(log)
+        metrics = Metrics(config.chain_ids)
+        load_errors = LoadErrors(log)
         recent = RecentActivity(config.id, config.chain_ids, history.request, boottime)
         links = SharedLinks(live.started.id, keys.identity, faults, live.chains_at)
         services = NodeServices(keys.identity, Journal(Log(), metrics), recent, log, faults, links)
-        nodes, key_home = NodeConnections(config, history), KeyKeeper(live, load_errors, log, history, faults)
+        nodes = NodeConnections(config, history)
+        key_home = KeyKeeper(live, load_errors, log, history, faults)
         self._schedule = Schedule()
         self._ports = ports = system_ports(
             live,
@@ -220,7 +224,8 @@ class _Daemon:
 
     async def run(self) -> _Outcome:
         """Serve until a signal, a bug or a restart."""
-        loop, lifecycle = asyncio.get_running_loop(), self._lifecycle
+        loop = asyncio.get_running_loop()
+        lifecycle = self._lifecycle
         loop.set_exception_handler(loop_exception_handler(self._log, lifecycle.fatal))
         for number in (signal.SIGTERM, signal.SIGINT):
             loop.add_signal_handler(number, lifecycle.stop)
@@ -278,7 +283,8 @@ class _Daemon:
 
     async def _hand_over(self) -> None:
         """Finish pending signatures and transfer leadership. The new leader serves any requests that remain."""
-        replica, until = self._replica, partial(wait_until, interval=_POLL_SECONDS)
+        replica = self._replica
+        until = partial(wait_until, interval=_POLL_SECONDS)
         replica.stop_accepting()
         await until(lambda: not replica.busy, FINISH_SECONDS)
         if replica.resign():
@@ -295,7 +301,8 @@ class _Daemon:
         self._history.missed(chain_id, miss)
 
     def _host_names(self) -> set[str]:
-        started, current = self._live.started, self._live.current
+        started = self._live.started
+        current = self._live.current
         return {
             started.raft_addr.host,
             started.http_addr.host,
@@ -311,5 +318,6 @@ class _Daemon:
         from cmkms.monitoring.http.app import create_app  # noqa: PLC0415 - see `Servers.serve_http`
         from cmkms.monitoring.http.server import HttpServer  # noqa: PLC0415
 
-        ports, address = self._ports, self._live.started.http_addr
+        ports = self._ports
+        address = self._live.started.http_addr
         return HttpServer(create_app(self._reporter.status, ports.metrics, ports.recent, self._history, address))

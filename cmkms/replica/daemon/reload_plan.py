@@ -60,7 +60,8 @@ class ReloadPlan(Struct, frozen=True):
 
     def in_effect(self, working: Iterable[ChainConfig]) -> NodeConfig:
         """Return the effective configuration, in which served keys not in `working` keep their old settings."""
-        served, settings = self.old.served, {chain.id: chain for chain in self.config.chains}
+        served = self.old.served
+        settings = {chain.id: chain for chain in self.config.chains}
         settings |= {key_id: served[key_id] for key_id in served.keys() - self.drop}
         settings |= {chain.id: chain for chain in working}
         order = dict.fromkeys([*served, *settings])
@@ -69,7 +70,8 @@ class ReloadPlan(Struct, frozen=True):
 
 def plan_reload(old: Running, new: NodeConfig) -> ReloadPlan:
     """Compare a running replica with a freshly read configuration. Has no side effects."""
-    listed, served = {chain.id for chain in new.chains}, old.served
+    listed = {chain.id for chain in new.chains}
+    served = old.served
     missing = [key_id for key_id in served if key_id not in listed]
     drop = frozenset(one for one in missing if one in old.ended or {one, served[one].chain_id} & old.removed)
     unlisted = tuple(key_id for key_id in missing if key_id not in drop)

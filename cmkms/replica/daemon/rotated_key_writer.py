@@ -57,11 +57,13 @@ class KeyKeeper:
         home = self._config.started.home
         if (version := file_version(home.rotated_keys_file)) != self._file_version:
             with suppress(ConfigError):  # The config reload reports this error.
-                self._stored, self._file_version = read_rotated_keys(home), version
+                self._stored = read_rotated_keys(home)
+                self._file_version = version
         return self._stored
 
     def add(self, key_id: KeyId, key: NewKeyMaterial, entry: RotatedKey) -> None:
-        known, now = self.stored.get(key_id), time.monotonic()
+        known = self.stored.get(key_id)
+        now = time.monotonic()
         # Rewrite a listed key that is still not being served, since its file may have been lost or its shares may be
         # missing their public key.
         if known is None or known.has_ended or (key is not None and now > self._added.get(key_id, 0) + _LOAD_SECONDS):

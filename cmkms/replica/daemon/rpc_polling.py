@@ -83,7 +83,8 @@ class PolledNodes:
 
     def __init__(self, key: LoadedKey, addresses: Collection[str], clock: Callable[[], float]) -> None:
         self._clock = clock
-        self._key_id, self._address = key.config.id, key.key.address
+        self._key_id = key.config.id
+        self._address = key.key.address
         self._addresses = addresses
         self._urls = _by_name(key.config.rpc)
         self._polled: list[_PolledNode] = []
@@ -100,10 +101,8 @@ class PolledNodes:
         wanted = _by_name(urls)
         kept = {node.name: node for node in self._polled if wanted.get(node.name) == self._urls[node.name]}
         removed = [node for node in self._polled if node.name not in kept]
-        self._urls, self._polled = (
-            wanted,
-            [kept.get(name) or self._start_node(name, url) for name, url in wanted.items()],
-        )
+        self._polled = [kept.get(name) or self._start_node(name, url) for name, url in wanted.items()]
+        self._urls = wanted
         for node in removed:
             node.end()
         return [node.name for node in removed]
@@ -180,7 +179,8 @@ class _PolledNode:
         self.name: Final = name
         self._node = node = NodeRpc(url, 2 * MAX_PAUSE_SECONDS)
         self._persistent = NodeRpc(url, 2 * MAX_PAUSE_SECONDS, keep_alive=True)
-        self._url, self._addresses = url, addresses
+        self._url = url
+        self._addresses = addresses
         self._listener = listener
         self.reader: Final = ValidatorReader(self._persistent, key_id, address)
         self._witness = RpcObserver(node, key_id, address, addresses)
@@ -199,7 +199,8 @@ class _PolledNode:
         self._backoff = _PAUSE_SECONDS
         self._survey_at = 0.0
         self._is_surveyed = False
-        self._poller, self._observer = _Worker(self._poll, self._persistent), _Worker(self._observe, node)
+        self._poller = _Worker(self._poll, self._persistent)
+        self._observer = _Worker(self._observe, node)
         self.power: PowerReport | None = None
         self._power_height = 0
         self._power_reader = _Worker(self._read_power, node)
@@ -223,7 +224,8 @@ class _PolledNode:
     def ask(self, height: int) -> None:
         """Query the endpoint for the votes at `height`, or for its latest blocks if `height` is 0."""
         if height:
-            self._height, self._wanted_at = height, self._clock()
+            self._height = height
+            self._wanted_at = self._clock()
             self._observer.wake()
         else:
             self.poll(Poll.THOROUGH)
@@ -237,7 +239,8 @@ class _PolledNode:
         """Query the endpoint for its tip, unless a vote is doing so or the endpoint needs a rest."""
         interval = _THROTTLED_POLL_SECONDS if self._node.endpoint.was_throttled else _WATCH_SECONDS
         if (now := self._clock()) >= self._wanted_at + interval:
-            self._height, self._wanted_at = 0, now
+            self._height = 0
+            self._wanted_at = now
             self._observer.wake()
 
     def query_power(self, height: int) -> None:
@@ -266,7 +269,8 @@ class _PolledNode:
         if self._poller.is_stopped or not poll:
             return
         report, precommits = self.reader.read(poll, self._voted)
-        (self.blocks, included), self.report = self.reader.read_blocks(report), report
+        (self.blocks, included) = self.reader.read_blocks(report)
+        self.report = report
         is_responding = report.is_behind or not report.trouble
         if self.standstill and not (is_responding and self.standstill.tip == report.height):
             self.standstill = None
@@ -288,11 +292,13 @@ class _PolledNode:
     def _classify(self) -> None:
         """Update `is_own` after a poll. The observer remembers every former sentry, but a restored replica will not."""
         if self.reader.node_address not in self._addresses:
-            self.is_own, self._classify_at = False, 0.0
+            self.is_own = False
+            self._classify_at = 0.0
         elif self._witness.backends.is_own_node:
             self.is_own = True
         elif (now := time.monotonic()) >= self._classify_at:
-            self._classify_at, backends = now + IDLE_SECONDS, Backends(NodeRpc(self._url, patience=0), self._addresses)
+            self._classify_at = now + IDLE_SECONDS
+            backends = Backends(NodeRpc(self._url, patience=0), self._addresses)
             with suppress(RpcError):
                 backends.classify()
                 self.is_own = backends.is_own_node

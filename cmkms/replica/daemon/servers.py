@@ -70,7 +70,8 @@ class Servers:
 
     async def _bind_http(self) -> socket.socket:
         def failed(why: str, times: int) -> None:
-            self.http_state, self._http_problem = "not served", NoStatusPage(why)
+            self.http_state = "not served"
+            self._http_problem = NoStatusPage(why)
             if times:
                 self._log.error(
                     "cannot serve the status page and metrics; retrying every few seconds", reason=f"http_addr {why}"
@@ -89,7 +90,8 @@ class Servers:
         path = self._config.home.control_socket
 
         def failed(why: str, times: int) -> None:
-            self._control_problem, reason = NoControlSocket(path, why), f"{path}: {why}"
+            self._control_problem = NoControlSocket(path, why)
+            reason = f"{path}: {why}"
             if times:
                 self._log.error("cannot open the control socket, so commands cannot reach this replica", reason=reason)
 

@@ -19,7 +19,8 @@ from cmkms.signing.pending_votes import PendingRequest
 
 def why_held(chain: Chain, pending: PendingRequest, failed_disks: Container[str]) -> Stall:
     """Return why a request is still pending. `failed_disks` names the replicas on which a guard's write has failed."""
-    view, vote = chain.situation, pending.vote
+    view = chain.situation
+    vote = pending.vote
     health = evaluate(view)
     if (stopped := chain.custody.problem or chain.rivals.why_stopped) or chain.on_chain.is_confirming:
         return Stall(Stage.CUSTODY, stopped.diagnosis if stopped else "another signer may be using this key")
@@ -39,7 +40,8 @@ def why_unserved(chain: Chain, failed_disks: Container[str], links: Collection[L
     """Return why no replica is serving a node, or None if the node accepts connections but sends nothing."""
     if not chain.is_active or not chain.custody.own.is_ours:
         return Stall(Stage.PROCESSING, "this cluster was not the key's signer, so the node may have used another")
-    view, nodes = chain.situation, chain.nodes
+    view = chain.situation
+    nodes = chain.nodes
     if sum(member.is_offline for member in view.participants) >= view.needed:
         return _why_unable(view, evaluate(view), failed_disks)  # The node may be connected to one of the others.
     if complaint := max((link.complaint for link in links), default=""):

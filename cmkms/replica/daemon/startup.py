@@ -36,7 +36,8 @@ def load_keys(config: NodeConfig, loader: KeyLoader, former: Mapping[KeyId, Load
     same errors as `require_a_chain`.
     """
     loads = _load_despite_outage(config, loader, former)
-    loaded, errors = list[LoadedKey](), ChainErrors({key_id: StillLoadingError() for key_id in loader.pending})
+    loaded = list[LoadedKey]()
+    errors = ChainErrors({key_id: StillLoadingError() for key_id in loader.pending})
     shares = {key_id: load.shares for key_id, load in loads.items() if load.shares is not None}
     for key_id, load in loads.items():
         if isinstance(load.key, CmkmsError):

@@ -68,7 +68,8 @@ class StatusReporter:
 
     def status(self) -> NodeStatus:
         """Return this replica's state and its view of the peers. A standalone replica is its own leader."""
-        config, replica = self._config.started, self._replica
+        config = self._config.started
+        replica = self._replica
         stall = own_stall(replica.others, self._ports.recent)
         problems = [*filter(None, (stall, *self._local_problems()))]
         standalone = NodeStatus(
@@ -87,7 +88,8 @@ class StatusReporter:
         )
         if len(config.peers) == 1:
             return standalone
-        links, lease = self._network.statuses(), self._lease()
+        links = self._network.statuses()
+        lease = self._lease()
         leader_id = "" if lease is None else lease.leader
         # The leader is not necessarily in the peer list.
         addresses = {link.id: link.address for link in links} | {peer.id: str(peer.addr) for peer in config.peers}
@@ -138,7 +140,8 @@ class StatusReporter:
         leader, term = self._replica.others.leader()
         if not leader:
             return None
-        known, now = self._replica.leadership.lease, self._ports.environment.clock()
+        known = self._replica.leadership.lease
+        now = self._ports.environment.clock()
         remaining = known.until - now if known is not None and known.leader == leader else 0.0
         return LeaseStatus(leader, term, round(max(0.0, remaining), 3))
 
@@ -158,7 +161,8 @@ class StatusReporter:
 
     def _error_status(self, key_id: KeyId, error: CmkmsError) -> ChainStatus:
         guard = OwnGuardStatus("refused", str(self._config.started.home.guard_file(key_id)))
-        status, problem = ChainStatus(self._shown_name(key_id), "", PubKey("", ""), guard), problem_of(error)
+        status = ChainStatus(self._shown_name(key_id), "", PubKey("", ""), guard)
+        problem = problem_of(error)
         return replace(status, waiting_for=str(error), diagnosis=problem.diagnosis, instruction=problem.instruction)
 
     def _shown_name(self, key_id: KeyId) -> ChainId:
@@ -168,7 +172,8 @@ class StatusReporter:
 
     def _chain_status(self, chain: Chain) -> ChainStatus:
         """Return the status of a chain's current key. For its other keys, show only the rotation progress."""
-        nodes, rotation = self._nodes[chain.chain_id], self._replica.key_rotation
+        nodes = self._nodes[chain.chain_id]
+        rotation = self._replica.key_rotation
         keys = ValidatorKeys(nodes.served, self._ports.keys.stored)
         status = replace(
             self._statuses.status(chain, validator_report(chain, nodes.served, rotation.retirement)),
@@ -199,7 +204,8 @@ class StatusReporter:
         The name of a chain that is not configured here is untrusted input from the peer, so it is quoted.
         """
         names = {chain.key_id: chain.chain_id for chain in self._chains.in_use}
-        known, served = {key_id: self._shown_name(key_id) for key_id in self._errors.refused} | names, {*names.values()}
+        known = {key_id: self._shown_name(key_id) for key_id in self._errors.refused} | names
+        served = {*names.values()}
         guards = (
             replace(guard, chain_id=known.get(key_id) or quoted(key_id))
             for guard in peer.guards

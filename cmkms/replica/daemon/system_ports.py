@@ -102,7 +102,9 @@ def system_ports(  # noqa: PLR0913 - one argument per collaborator
     history: History,
 ) -> Ports:
     """Return the ports for a replica that runs on the current event loop."""
-    loop, config, log = asyncio.get_running_loop(), live.started, services.log
+    loop = asyncio.get_running_loop()
+    config = live.started
+    log = services.log
     addresses: dict[ChainId, set[str]] = {}
 
     def network(setup: NetworkSetup) -> PeerNetwork:

@@ -110,7 +110,9 @@ def diagnose_validators(rpc: str, chains: list[LoadedKey]) -> Iterator[Finding]:
 
 def diagnose_witnesses(chain: LoadedKey) -> Iterator[Finding]:
     """Query each `rpc` endpoint as a guard does to verify its watermark, and warn about load balancers."""
-    sentries, problems, name = [], [], chain.config.chain_id
+    sentries = []
+    problems = []
+    name = chain.config.chain_id
     is_needed = False
     addresses = {chain.key.address, *retired_addresses(chain.files.home, name)}
     for node in map(NodeRpc, chain.config.rpc):
@@ -149,7 +151,9 @@ def _summarize_sentries(name: str, sentries: list[str], problems: list[str]) -> 
 def _diagnose_validator_set(node: NodeRpc, keys: list[LoadedKey]) -> Iterator[Finding]:
     powers = node.powers()
     chain = next((chain for chain in keys if chain.key.address.upper() in powers), keys[0])
-    name, address, power = chain.config.chain_id, chain.key.address, powers.get(chain.key.address.upper())
+    name = chain.config.chain_id
+    address = chain.key.address
+    power = powers.get(chain.key.address.upper())
     report = combine([ValidatorReader(node, key.config.id, key.key.address).read().report for key in keys])
     if excluded := exclusion(replace(report, is_outside=power is None)):
         yield Finding("bad", "validator", f"{name}: {excluded}", excluded.code)

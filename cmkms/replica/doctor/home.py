@@ -93,7 +93,8 @@ def diagnose_chains(config: NodeConfig, loaded: list[LoadedKey]) -> Iterator[Fin
 
 def why_not_started(files: GuardFiles) -> Problem | None:
     """Return why `cmkms start` would refuse this guard, or None if it would start (perhaps without the guard)."""
-    report, marker = inspect_guard(files), readable_expected_guard(files.marker_file)
+    report = inspect_guard(files)
+    marker = readable_expected_guard(files.marker_file)
     starts_without = not files.alone and marker is not None and marker.is_of(files)
     if report.disabled is not None or starts_without or not may_have_been_active(files):
         return None

@@ -89,7 +89,8 @@ def _diagnose_disk(config: NodeConfig) -> Finding:
                 times.append(time.perf_counter() - started)
     except OSError as error:
         return Finding.of("bad", "disk", DiskUnwritable(folder, str(error.strerror)))
-    usual, longest = short_duration(median(times)), short_duration(max(times))
+    usual = short_duration(median(times))
+    longest = short_duration(max(times))
     if median(times) < SLOW_SYNC_SECONDS:
         return Finding("good", "disk", f"median write latency is {usual} (maximum {longest})")
     return Finding.of("doubt", "disk", WritesSlow(usual, longest))

@@ -111,7 +111,8 @@ class Case:
     @property
     def _last_vote(self) -> HRS:
         """The key's last known vote. A guard that may have lost votes does not rely on the other guards for it."""
-        mark, reached = self._known.watermark, self._known.reached
+        mark = self._known.watermark
+        reached = self._known.reached
         return max(mark, reached) if reached is not None and self.is_intact else mark
 
     @property

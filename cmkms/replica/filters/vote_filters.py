@@ -156,7 +156,8 @@ class VoteFilters:
         case = self.case(record, asked)
         verdict = judge(case)
         rule = verdict.rule
-        before, self.verdict = self.verdict, verdict
+        before = self.verdict
+        self.verdict = verdict
         self.is_verified = rule.outcome is Outcome.VERIFY
         self._inquiry = Inquiry() if self.is_verified else _after_objection(case, verdict)
         if rule.outcome is Outcome.WAIT:

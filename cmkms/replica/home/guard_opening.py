@@ -107,7 +107,8 @@ def open_guard(
     disabled_state = DisabledState(disk, files.home.disabled_file(files.key_id))
     if disabled_state.disabled is not None:
         return VotingGuard(files, None, disabled_state, clocks, host)
-    marker, proofs = read_expected_guard(files.marker_file), _read_proofs(files)
+    marker = read_expected_guard(files.marker_file)
+    proofs = _read_proofs(files)
     try:
         file = GuardFile.open(disk, files.path)
     except FileNotFoundError:
@@ -388,7 +389,8 @@ def others_that_sign(files: GuardFiles) -> tuple[str, ...]:
 
 
 def _others_that_sign(files: GuardFiles, proofs: tuple[MembershipProof, ...]) -> tuple[str, ...]:
-    marker, record = readable_expected_guard(files.marker_file), readable_record(files.path)
+    marker = readable_expected_guard(files.marker_file)
+    record = readable_record(files.path)
     if marker is None and record is not None:
         marker = reconstruct_marker(files, record, proofs)
     activated = 0 if marker is None else marker.roster_id.number
@@ -454,7 +456,8 @@ def inspect_guard(files: GuardFiles) -> GuardReport:
     Problems with the guard are returned in the report, never raised.
     """
     problems: list[Problem | None] = []
-    record, marker = None, None
+    record = None
+    marker = None
     damage: tuple[str, ...] = ()
     successors: tuple[str, ...] = ()
     disabled = read_disabled(files.home.disabled_file(files.key_id))
@@ -466,7 +469,8 @@ def inspect_guard(files: GuardFiles) -> GuardReport:
         problems.append(problem_of(error))
     try:
         found = survey(read_bounded(files.path, MAX_READ_BYTES))
-        record, damage = found.highest, found.damage
+        record = found.highest
+        damage = found.damage
         if record is not None:
             proofs = _read_proofs(files)
             successors = _successors(files, record, proofs)

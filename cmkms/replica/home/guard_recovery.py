@@ -123,7 +123,8 @@ def export_state(files: GuardFiles, key: ConsensusKey) -> SignState:
             restored, or belongs to another replica.
     """
     with HomeLock(files.home, "cmkms state export"):
-        report, issued = inspect_guard(files), load_last_issued(files)
+        report = inspect_guard(files)
+        issued = load_last_issued(files)
     record = report.record
     if record is None or report.problems:
         # The highest readable record may be stale, and a node that continued from it would sign the latest height
@@ -337,11 +338,14 @@ def plan_replacement(files: GuardFiles, source: Path | int, *, lowers: bool = Fa
     state = None
     if isinstance(source, Path):
         state = read_state(files, source)
-        seal, origin = state.hrs, f"{source.name} (at {state.hrs})"
+        seal = state.hrs
+        origin = f"{source.name} (at {state.hrs})"
     else:
         _check_height(source, lowest=0 if lowers else 1)
-        seal, origin = end_of(source), f"the height given by the operator (--above {source})"
-    readable, issued = readable_record(files.path), load_last_issued(files)
+        seal = end_of(source)
+        origin = f"the height given by the operator (--above {source})"
+    readable = readable_record(files.path)
+    issued = load_last_issued(files)
     if lowers:
         check_may_lower(files.state_file)
         return Replacement(source, readable, seal, origin, lowers=True, state=state)
@@ -384,7 +388,8 @@ def replace_guard(files: GuardFiles, disk: Disk, plan: Replacement, sign: Sign) 
             # The key may have signed past the file or the given height.
             record = record.unproven_if_ours()
         write_expected_guard(files, disk, record, roster.link, roster.members)
-        issued, disabled_file = files.home.last_issued_file(files.key_id), files.home.disabled_file(files.key_id)
+        issued = files.home.last_issued_file(files.key_id)
+        disabled_file = files.home.disabled_file(files.key_id)
         if plan.lowers and issued.exists():
             # Left in place, this file would rule out every lower height, both now and at the next replacement.
             _set_aside(disk, issued, "replaced")
@@ -414,7 +419,9 @@ def _successor(
     else:
         lost = plan.readable.roster_id if plan.readable else NO_ROSTER
         before = Roster(files.key_id, files.key_hash, lost.number, lost.hash, (member,), 1)
-    begins, chain, key = Watermark(plan.seal), files.key_id, files.key_hash
+    begins = Watermark(plan.seal)
+    chain = files.key_id
+    key = files.key_hash
     roster = Roster(chain, key, before.number + 1, before.id.hash, (member,), 1, begins, lowered=plan.lowers)
     vote = sign(MembershipVote(before.id.hash, FIRST_BALLOT, roster.id.hash))
     # As in a cluster, the approval records the time of the reset.

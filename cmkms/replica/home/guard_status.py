@@ -29,7 +29,8 @@ def guard_state_name(phase: GuardPhase, roster_id: RosterId) -> str:
 
 def guard_status(guard: Guard, filters: VoteFilters) -> OwnGuardStatus:
     """Return a local guard's state for display."""
-    record, disabled = guard.record, guard.disabled_state.disabled
+    record = guard.record
+    disabled = guard.disabled_state.disabled
     fuse = None if disabled is None else DisabledStatus(disabled.reason, rfc3339(disabled.since))
     state = guard_state_name(guard.phase, NO_ROSTER if record is None else record.roster_id)
     if record is None:

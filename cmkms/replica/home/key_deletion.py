@@ -55,7 +55,8 @@ def delete_key(
     """
     if only_spare_copies:
         # Unlink rather than overwrite, which would also destroy any hard link that the operator keeps as a backup.
-        files, delete = spare_copies(config, pub_key), remove_durably
+        files = spare_copies(config, pub_key)
+        delete = remove_durably
     else:
         if users := sorted({*served, *_chains_using(config, pub_key, discarded)}):
             raise KeyInUseError(
@@ -65,7 +66,8 @@ def delete_key(
         stored = read_rotated_keys(config.home)
         ended = [name for name, key in stored.items() if key.pub_key == pub_key.hex() or name == discarded]
         shares = [file for name in ended for file in share_files(config.home, name)]
-        files, delete = [*_copies_of(pub_key, config.home), *shares], overwrite
+        files = [*_copies_of(pub_key, config.home), *shares]
+        delete = overwrite
     confirm(files)
     for file in files:
         delete(file)
@@ -79,7 +81,8 @@ def spare_copies(config: NodeConfig, pub_key: bytes) -> list[Path]:
 
 def is_key_file_in_use(config: NodeConfig, path: Path) -> bool:
     """Return True if a configured chain reads its key or fallback from this file, following symlinks."""
-    stores, used = KeyStores(config.home.path, config.key_stores), list[KeyReference | None]()
+    stores = KeyStores(config.home.path, config.key_stores)
+    used = list[KeyReference | None]()
     for chain in config.chains:
         if is_missing(config.home.shares_marker(chain.id)):
             used.append(chain.key)

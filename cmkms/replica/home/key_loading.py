@@ -92,7 +92,8 @@ def open_shares(config: NodeConfig, key_id: KeyId) -> ShareStore | None:
 
 def unsplit_shares(config: NodeConfig, loaded: LoadedKey) -> ShareStore | None:
     """Return a store from which a whole key can be split into shares, or None if the key cannot be split."""
-    key, members = loaded.key, [peer.id for peer in config.peers]
+    key = loaded.key
+    members = [peer.id for peer in config.peers]
     if not isinstance(key, WholeKey) or KEY_TYPES[key.type_name].why_not_in_shares or len(members) == 1:
         return None
     whole = whole_key(key.pub_key, key.scalar(), members, config.id)
@@ -239,7 +240,8 @@ def _load_key(
             f"{chain.key.path}: no such file; put the key for chain {chain.id} there (mode 0600), or correct the path "
             f"in the configuration{hint_if_hidden(str(chain.key.path)) if is_service() else ''}"
         )
-    stores, owner = KeyStores(config.home.path, config.key_stores, log or SILENT), Owner(config.id, chain.id)
+    stores = KeyStores(config.home.path, config.key_stores, log or SILENT)
+    owner = Owner(config.id, chain.id)
     if log is not None:
         return stores.load_for_service(chain.key, owner, waits=waits)
     return stores.check(chain.key, owner) if ask else stores.defer(chain.key, owner), ""

@@ -50,7 +50,8 @@ class HighestRequest:
     def note(self, height: int) -> None:
         """Record that a node is requesting `height`. A height of 0 means that there is no request."""
         if height > self.height:
-            self.height, self._since = height, self._clock()
+            self.height = height
+            self._since = self._clock()
 
     @property
     def seconds(self) -> float:
@@ -121,7 +122,8 @@ class Activation:
             raise OperatorError(
                 f"the members ({', '.join(members)}) must be a majority of the replicas and include this one"
             )
-        self._announcement.initial, self.members = initial, members
+        self._announcement.initial = initial
+        self.members = members
 
     def begin_with(self, members: tuple[str, ...]) -> None:
         """Adopt the smaller set of members that a peer is activating, because its operator excluded the rest.
@@ -166,7 +168,10 @@ class Activation:
     def cancel(self) -> None:
         """Abandon the activation because the peers are already active. The local guard will join them later."""
         said = self._announcement
-        said.initial, said.beyond, said.refused, said.agrees = UNKNOWN, UNKNOWN, None, b""
+        said.initial = UNKNOWN
+        said.beyond = UNKNOWN
+        said.refused = None
+        said.agrees = b""
         self._takes_part = self.is_blocked = False
 
     def report(self, why: Problem, *, progress: bool) -> None:
@@ -184,17 +189,15 @@ class Activation:
 
         The height never decreases, because a file may be missing briefly while it is being replaced.
         """
-        record, before = (
-            guard.record,
-            (self._announcement.beyond, self._announcement.refused, self._announcement.has_unused_state),
-        )
+        record = guard.record
+        before = (self._announcement.beyond, self._announcement.refused, self._announcement.has_unused_state)
         if record is None or not self._takes_part:
             return False
         try:
-            self._announcement.beyond, self._announcement.refused = (
-                merge_watermarks((self._announcement.beyond, last_known_signature(self._guards.files, record))),
-                None,
+            self._announcement.beyond = merge_watermarks(
+                (self._announcement.beyond, last_known_signature(self._guards.files, record))
             )
+            self._announcement.refused = None
             if guard.phase is GuardPhase.UNBOUND and self._announcement.beyond == UNKNOWN:
                 self._announcement.refused = missing_state(self._guards.files)
                 state = home_state(self._guards.files)
@@ -213,7 +216,8 @@ class Activation:
 
     def _next_step(self, guard: Guard) -> NextStep:
         key_id = self._guards.key_id
-        others, missing = self._guards.peers, absent(self._others, key_id)
+        others = self._guards.peers
+        missing = absent(self._others, key_id)
         if self._predecessor is not None and not guard.members:
             founders = self._predecessor.founders
             others = {member: other for member, other in others.items() if (member, other.identity) in founders}
@@ -245,7 +249,8 @@ class Activation:
                     # Keep announcing this, since a guard that activates later may not hear it from the replica that
                     # found it.
                     self._announcement.beyond = merge_watermarks((self._announcement.beyond, above))
-                    hrs, replicas = self._guards.own.claim.hrs, ", ".join(self.members)
+                    hrs = self._guards.own.claim.hrs
+                    replicas = ", ".join(self.members)
                     self._log.info("activating this key", chain=self._guards.key_id, after=hrs.words, replicas=replicas)
                     self._on_activated()
                     return True

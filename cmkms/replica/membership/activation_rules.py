@@ -126,7 +126,8 @@ def next_step(
         known: The members that the local guard is bound to, if known (`Guard.members`).
         absent: Why each missing member is not connected, for display.
     """
-    claim, claims = mine.claim, _Claims(key_id, members, mine, others, absent or {})
+    claim = mine.claim
+    claims = _Claims(key_id, members, mine, others, absent or {})
     match claim.phase:
         case GuardPhase.ARMED:
             return Activated()

@@ -151,14 +151,17 @@ class RosterElection:
 
     def _restart_timer(self) -> None:
         """Allow time for one ballot, and more as the election ages. The median ignores an outlying `default_ttl`."""
-        now, stretch = self._environment.clock(), self._guards.others.leadership.election.timing.stretch
+        now = self._environment.clock()
+        stretch = self._guards.others.leadership.election.timing.stretch
         ttl = median_low([self._info.ttl_seconds, *(other.ttl for other in self._guards.others.voters)])
         growth = min(now - self._started_at, _GROWTH_SECONDS) / len(self._roster.members) / 2
         self._times_out_at = now + max(ttl, float(MIN_TTL_SECONDS), stretch) + stretch + growth
 
     def _leaders(self, approved: ApprovedPlan | None) -> list[str]:
         """Return the members that may lead. Those that are leaving do so only if the others are not a quorum."""
-        roster, guards, others = self._roster, self._guards.all, self._guards.others
+        roster = self._roster
+        guards = self._guards.all
+        others = self._guards.others
         heard = {*guards} - {other.member for other in others if others.is_silent(other)}
         usable = [one for one in self._reachable if one in heard and guards[one].claim.phase not in UNUSABLE]
         staying = [one for one in self._approvals.staying(roster, approved) if one in usable]
@@ -179,7 +182,8 @@ class RosterElection:
         if now >= self._times_out_at and (leader := self._leader(leaders)):
             if leader == self._info.me or self._info.me not in leaders:
                 self._followed.clear()
-            self._round, self._ballot = self._ballot_of(leader, self._round) + 1, None
+            self._round = self._ballot_of(leader, self._round) + 1
+            self._ballot = None
             self._restart_timer()
 
     def follow(self, member: str, ballot: int, approved: ApprovedPlan | None) -> None:
@@ -188,7 +192,8 @@ class RosterElection:
         Each leader may claim the turn once between two of our own. That brings together members whose timers are far
         apart, yet lets none of them keep the turn. Earlier releases use any ballot number, so it is rounded up.
         """
-        leaders, now = self._leaders(approved), self._environment.clock()
+        leaders = self._leaders(approved)
+        now = self._environment.clock()
         if member not in leaders:
             raise RosterError("it is another member's turn to lead")
         self._check_timer(leaders, now)
@@ -207,7 +212,8 @@ class RosterElection:
             approved: The current plan. Defaults to the plan that the local guard closed for, or else to `offered`.
             available: The replicas that take part in elections.
         """
-        now, closed = self._environment.clock(), self._guards.local.closed
+        now = self._environment.clock()
+        closed = self._guards.local.closed
         approved = approved or (self.offered if closed is None else closed.approved)
         leaders = self._leaders(approved)
         self._check_timer(leaders, now)
@@ -230,7 +236,8 @@ class RosterElection:
 
     def _start_ballot(self, approved: ApprovedPlan | None, available: Collection[str]) -> None:
         """Start a ballot by asking which members are ready. Raises `RosterError` if too few are available."""
-        roster, reachable = self._roster, self._reachable
+        roster = self._roster
+        reachable = self._reachable
         asked = [member for member in reachable if member in available]
         if len(asked) < roster.needed:
             silent = ", ".join(member for member in reachable if member not in available)
@@ -255,7 +262,8 @@ class RosterElection:
 
     def handle_reply(self, member: str, answer: Ready | BallotResponse | BallotRejected) -> MembershipProof | None:
         """Handle a member's response to our ballot. Return the new roster's proof if this response completes it."""
-        ballot, identities = self._ballot, {known.id: known.identity for known in self._roster.members}
+        ballot = self._ballot
+        identities = {known.id: known.identity for known in self._roster.members}
         match answer:
             case BallotRejected(ballot=promised, why=why):
                 # A member may lie, so cap how far a single response can raise the ballot.
@@ -309,7 +317,8 @@ class RosterElection:
         before = self._promised.get(member, LEGACY_BALLOT)
         match readable(signed, Promise, self._roster):
             case Promise(ballot=ballot.number):
-                closing.closes[member], now = signed, self._environment.clock()
+                closing.closes[member] = signed
+                now = self._environment.clock()
                 if {*self._reachable} | closing.ready <= closing.closes.keys():
                     closing.until = now
                 elif len(closing.closes) >= self._roster.needed and closing.until == inf:
@@ -322,9 +331,13 @@ class RosterElection:
 
     def _choose(self, ballot: _Ballot, closes: dict[str, SignedStatement]) -> None:
         """Propose the roster that follows from a quorum of statements. Raises `RosterError` if there is none."""
-        roster, issued, signed, proof = self._roster, self._signatures.last, NEVER, None
+        roster = self._roster
+        issued = self._signatures.last
+        signed = NEVER
+        proof = None
         if issued and issued.sign_bytes and issued.signature and issued.roster_number >= roster.number:
-            signed, proof = issued.hrs, (issued.sign_bytes, issued.signature)
+            signed = issued.hrs
+            proof = (issued.sign_bytes, issued.signature)
         reported = statements(closes.values(), roster, ballot.number)
         if sum(not statement.is_replacement for statement in reported) >= roster.needed:
             reported = [statement for statement in reported if not statement.is_replacement]

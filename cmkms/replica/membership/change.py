@@ -191,7 +191,8 @@ class RosterChange:
         self.step()
 
     def step(self) -> None:
-        roster, state = self._guards.roster, self._state
+        roster = self._guards.roster
+        state = self._state
         if roster is None:
             return
         if (wanted := self.approvals.wanted) is not None and self.approvals.sign_join(roster, wanted):
@@ -236,7 +237,8 @@ class RosterChange:
     # ----------------------------------------------------------------------------------------------------- peer updates
 
     def _handle_news(self, member: str, news: News) -> None:
-        mine, theirs = self._guards.roster, news.roster
+        mine = self._guards.roster
+        theirs = news.roster
         self._peer_rosters[member] = theirs
         # An earlier release does not ask, but one without a roster may have opened this key after we connected.
         if news.wants_reply or (theirs is None and mine is not None):
@@ -275,7 +277,8 @@ class RosterChange:
         That peer must itself be a member, and at least one member must be in the local peer list. The rest of the peer
         list may be out of date.
         """
-        other, named = self._guards.others.get(member), roster.member(member)
+        other = self._guards.others.get(member)
+        named = roster.member(member)
         if other is None or named is None or named.identity != other.identity:
             return False
         typed = {member.id: member.identity for member in self._info.members if member.id != self._info.me}
@@ -299,7 +302,8 @@ class RosterChange:
 
     def is_foreign(self, member: str) -> bool:
         """Return True if a connected peer has a different roster that we cannot verify."""
-        mine, theirs = self._guards.roster, self._peer_rosters.get(member)
+        mine = self._guards.roster
+        theirs = self._peer_rosters.get(member)
         return mine is not None and theirs is not None and theirs.id != mine.id
 
     # ------------------------------------------------------------------------------------------------------- responding
@@ -308,7 +312,8 @@ class RosterChange:
         self, member: str, message: Prepare | AskToClose | AskToAgree | AskToVote
     ) -> Ready | BallotResponse | BallotRejected:
         """Have the local guard take the step that a leader requests. The step is durable before we respond."""
-        guard, roster = self._guards.local, self._guards.roster
+        guard = self._guards.local
+        roster = self._guards.roster
         promised = 0 if guard.closed is None else guard.closed.promised
         if guard.record is None or guard.disabled or roster is None:
             return BallotRejected(promised, "its guard is unusable")
@@ -355,11 +360,13 @@ class RosterChange:
 
     def _agree(self, message: AskToAgree, roster: Roster) -> SignedStatement:
         """Have the local guard agree to a roster. Refuse to keep the old members if the new members are available."""
-        guard, signed = self._guards.local, NEVER
+        guard = self._guards.local
+        signed = NEVER
         if message.signed is not None and self._guards.files.verify(*message.signed):
             with suppress(SignBytesError):
                 signed = chain_and_hrs_of(message.signed[0])[1]
-        before, choice = None if guard.closed is None else guard.closed.approved, message.choice
+        before = None if guard.closed is None else guard.closed.approved
+        choice = message.choice
         if (
             plan_of(choice.roster) == roster.renewed
             and before is not None

@@ -80,7 +80,8 @@ class GuardSet:
     @property
     def claim(self) -> GuardStatus:
         """The local guard's status, as sent to the peers."""
-        said, key_hash = self.announcement, self.files.key_hash
+        said = self.announcement
+        key_hash = self.files.key_hash
         if self.local.refused or said.refused:
             return GuardStatus(self.key_id, key_hash, GuardPhase.REFUSED, reason=short_reason(str(self.refusal)))
         note = "" if said.unapplied_state is None else text_of(self.note)

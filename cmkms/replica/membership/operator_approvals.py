@@ -82,7 +82,8 @@ class Approvals:
     @property
     def news(self) -> News:
         """This replica's own statements, to send to its peers. Other replicas' statements are never forwarded."""
-        approval, joins = self.own, self._joins.get(self._info.identity)
+        approval = self.own
+        joins = self._joins.get(self._info.identity)
         return News(self._guards.roster, (approval,) if approval else (), (joins,) if joins else ())
 
     @property
@@ -107,7 +108,9 @@ class Approvals:
 
     def needed_for(self, machines: tuple[Machine, ...]) -> int:
         """Return the quorum size for these members: a majority or, with key shares, the chosen threshold."""
-        roster, sharing, count = self._guards.roster, self._sharing, len(machines)
+        roster = self._guards.roster
+        sharing = self._sharing
+        count = len(machines)
         if sharing is None:
             return majority(count)
         if roster is None or count != len(roster.members):
@@ -166,7 +169,8 @@ class Approvals:
         for signed in [statement for statement in (*news.approvals, *news.joins) if statement.identity == sender]:
             if (approval := readable(signed, Approval, roster)) is not None and self._is_recent(approval):
                 if wanted is None or approval.at > wanted.at:
-                    self._approvals[sender], wanted = signed, approval
+                    self._approvals[sender] = signed
+                    wanted = approval
             elif readable(signed, JoinStatement, roster) is not None:
                 self._joins[sender] = signed
         return wanted
@@ -176,13 +180,15 @@ class Approvals:
 
     def sign_join(self, roster: Roster, wanted: Approval) -> bool:
         """Sign a join statement if the local guard or its key share is new. Return True if `news` changed."""
-        own, guard = self._guards.own, self._guards.local
+        own = self._guards.own
+        guard = self._guards.local
         if Machine(own.member_id, own.identity) not in wanted.machines or guard.refused or guard.disabled:
             return False
         if guard.record is None or (guard.phase is GuardPhase.BOUND and guard.closed is None):
             return False  # The peers may still complete its activation.
         epoch, _ = self._epoch(roster, wanted)
-        joins, last = JoinStatement(roster.id.hash, own.member, epoch), self._joins.get(self._info.identity)
+        joins = JoinStatement(roster.id.hash, own.member, epoch)
+        last = self._joins.get(self._info.identity)
         is_member = roster.has(own.member) and epoch == roster.epoch
         if is_member or (roster.epoch and not epoch) or (last and readable(last, JoinStatement, roster) == joins):
             return False

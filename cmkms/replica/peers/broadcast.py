@@ -69,14 +69,16 @@ class StatusBroadcast:
 
     def count_nodes(self) -> bool:
         """Update `nodes`, and return True if it changed."""
-        before, self.nodes = self.nodes, self._node_view.count_served()
+        before = self.nodes
+        self.nodes = self._node_view.count_served()
         return self.nodes != before
 
     def announce(self) -> None:
         """Schedule a broadcast as soon as possible. Consecutive changes are coalesced into one message."""
         if self._announcing:
             return
-        self._announcing, environment = True, self._environment
+        self._announcing = True
+        environment = self._environment
         delay = self._broadcast_at + (len(self._chains) - 1) * _SECONDS_PER_KEY - environment.clock()
         if delay > 0:
             environment.timer(delay, self._send_announcement)
@@ -154,7 +156,8 @@ class StatusBroadcast:
             return
         self._send_starting_guards()
         self._send_proof_report()
-        before, status = self._last_broadcast, self._current_status()
+        before = self._last_broadcast
+        status = self._current_status()
         if status != before or not self._activations.issuperset(self._current_activations()):
             self._broadcast(status, None if before is None else _watermark_updates(before, status))
 
@@ -165,7 +168,8 @@ class StatusBroadcast:
         """Send `status` to the peers, or only `update` to those that support it."""
         current = self._current_activations()
         activations = [progress for progress in current if progress not in self._activations]
-        self._last_broadcast, self._activations = status, {*current}
+        self._last_broadcast = status
+        self._activations = {*current}
         if update is None:
             self.changes += 1
             self._broadcast_at = self._environment.clock()

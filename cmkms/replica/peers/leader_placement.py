@@ -128,7 +128,8 @@ class LeaderPlacement:
         """Offer leadership to a better candidate, if there is one."""
         # During a membership change every replica briefly looks unfit, so ignore differences until it is over.
         changing = any(chain.guards.is_closed for chain in self._chains.values())
-        leadership, fitter = self._others.leadership, None if changing else self.fitter_leader()
+        leadership = self._others.leadership
+        fitter = None if changing else self.fitter_leader()
         leadership.successor = self._successor() if leadership.has_resigned else fitter
 
     def reconsider(self) -> None:
@@ -140,9 +141,11 @@ class LeaderPlacement:
         """Transfer leadership to a better replica if there is one, and return its ID."""
         leadership = self._others.leadership
         self._follow_leader()
-        faster, now = self._faster_replica(), self._clock()
+        faster = self._faster_replica()
+        now = self._clock()
         if self._next and leadership.leads and (faster or now > self._checked_at):
-            following, self._next = self._next, None
+            following = self._next
+            self._next = None
             with suppress(OperatorError):
                 self.hand_over(following)
                 return following
@@ -160,10 +163,14 @@ class LeaderPlacement:
 
     def _follow_leader(self) -> None:
         """Notice a new leader, and whether it has replaced a slow one."""
-        former, leader = self._leader, self._others.leader()[0]
+        former = self._leader
+        leader = self._others.leader()[0]
         if leader and leader != former:
-            self._former, self._leader, self._led_since = former, leader, self._clock()
-            slow, fast = self._time_of(former), self._time_of(leader)
+            self._former = former
+            self._leader = leader
+            self._led_since = self._clock()
+            slow = self._time_of(former)
+            fast = self._time_of(leader)
             reason = f"because {former} was slow: {short_duration(slow)} per signature, against {short_duration(fast)}"
             self.handover = reason if is_much_lower(fast, slow) else ""
             if leader == self._others.me and self._others.leadership.was_transferred:
@@ -218,7 +225,8 @@ class LeaderPlacement:
 
     def _outpaces_leader(self) -> bool:
         """Return True if this replica should ask for the leadership, because the leader's release compares no times."""
-        others, leader = self._others, self._others.get(self._leader)
+        others = self._others
+        leader = self._others.get(self._leader)
         if not (leader and leader.status) or leader.signing_time or others.leadership.stands_aside:
             return False  # A time would have arrived before the first status.
         return is_much_lower(self._time_of(others.me), self._time_of(self._leader))
@@ -291,7 +299,9 @@ class LeaderPlacement:
 
     def _saves_time(self, member: str) -> bool:
         """Return True if a peer would sign its own node's requests no slower than by forwarding them here."""
-        other, own, was_slow = self._others.get(member), self._meter.low, self.handover and member == self._former
+        other = self._others.get(member)
+        own = self._meter.low
+        was_slow = self.handover and member == self._former
         if other is None or (was_slow and self._clock() < self._led_since + HOLD_DOWN_SECONDS):
             return False
         if (time := other.signing_time) is None:

@@ -25,7 +25,10 @@ class SignedSequences:
 
     def __init__(self, chains: Mapping[KeyId, Chain], identity: bytes, boot: bytes, sign: Sign) -> None:
         """Initialize the store. `identity` identifies this replica, and `boot` identifies the current process."""
-        self._chains, self._identity, self._boot, self._sign = chains, identity, boot, sign
+        self._chains = chains
+        self._identity = identity
+        self._boot = boot
+        self._sign = sign
         self._own: dict[KeyId, tuple[GuardProgress, SignedSequence]] = {}
         self._peer_statements: dict[tuple[str, KeyId], dict[bytes, tuple[GuardProgress, SignedSequence]]] = {}
         """Each peer's latest statements, by key and file. Old files are kept because they may be restored."""
@@ -63,10 +66,8 @@ class SignedSequences:
 
         `identity` is the sender's identity, or empty if the sender is connected to another process with our identity.
         """
-        chain, signed = (
-            self._chains.get(message.chain_id),
-            SignedStatement(message.body, message.key, message.signature),
-        )
+        chain = self._chains.get(message.chain_id)
+        signed = SignedStatement(message.body, message.key, message.signature)
         if chain is None:
             return
         if signed.identity == identity:
@@ -76,7 +77,8 @@ class SignedSequences:
             self._check_own_past(message.chain_id, chain.guard, signed)
 
     def _keep(self, member: str, progress: GuardProgress, message: SignedSequence) -> None:
-        files, file_id = self._peer_statements.setdefault((member, message.chain_id), {}), progress.roster
+        files = self._peer_statements.setdefault((member, message.chain_id), {})
+        file_id = progress.roster
         # Keep the higher sequence number, which a peer with a rolled-back guard needs to see.
         if file_id not in files or progress.sequence >= files[file_id][0].sequence:
             files[file_id] = progress, message

@@ -22,7 +22,8 @@ MARGIN_SECONDS: Final = 0.02
 """The smallest difference between two times that matters."""
 _OUTLIER_SECONDS: Final = MARGIN_SECONDS / 2
 """The excess at which a key store is timed again. The other parts of a signing time need the rest of the margin."""
-_LOW, _HIGH = attrgetter("low"), attrgetter("high")
+_LOW = attrgetter("low")
+_HIGH = attrgetter("high")
 _Pick = Callable[[Durations], float]
 
 

@@ -166,7 +166,8 @@ class KeyExchange:
         return None
 
     def _push(self, keys: ValidatorKeys, key_id: KeyId) -> None:
-        key, sharing = keys.served.get(key_id), self._sharings.get(key_id)
+        key = keys.served.get(key_id)
+        sharing = self._sharings.get(key_id)
         if key is None and sharing is not None and not sharing.key:
             for other in keys.members:
                 self._send(other.member, NewKey(key_id))
@@ -177,7 +178,8 @@ class KeyExchange:
                     self._send(other.member, NewKey(key_id, key=encode_key(key.key)))
 
     def _fetch(self, keys: ValidatorKeys, report: KeyReport) -> None:
-        key_id, own = report.key_id, keys.in_use
+        key_id = report.key_id
+        own = keys.in_use
         if report.in_shares:
             self._home.add(key_id, KeyInShares(report.pub_key), _entry_for(keys, report))
             return

@@ -29,13 +29,15 @@ _SUFFIX: Final = re.compile(rf"(_[0-9A-F]{{{_SUFFIX_LENGTH}}})+$")
 
 def store_key(config: NodeConfig, key_id: KeyId, key: NewKeyMaterial, entry: RotatedKey) -> None:
     """Store a key the same way as the chain's current key, and add it to `keys.json`. May raise `CmkmsError`."""
-    home, in_use = config.home, stored_key_in_use(config, chain_of(key_id))
+    home = config.home
+    in_use = stored_key_in_use(config, chain_of(key_id))
     if isinstance(key, WholeKey | KeyInStore):
         listed = (one.key for one in config.chains if one.id == key_id)
         place = next(listed, None) or place_beside(in_use.key, home, key.address)
         if place.path is not None:
             make_private_dir(place.path.parent)
-        stores, owner = KeyStores(home.path, config.key_stores), Owner(config.id, key_id)
+        stores = KeyStores(home.path, config.key_stores)
+        owner = Owner(config.id, key_id)
         if isinstance(key, KeyInStore):
             place = replace(place, pub_key=key.pub_key.hex())
             stores.load(place, owner)

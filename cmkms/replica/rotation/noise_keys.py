@@ -111,7 +111,8 @@ class NoiseKeyExchange:
         return max(seeds, key=lambda seed: (seeds.count(seed), seed in serving), default=_NONE)
 
     def _have_all_responded(self, keys: ValidatorKeys) -> bool:
-        roster, responses = keys.in_use.roster, self._responses.get(keys.chain, {})
+        roster = keys.in_use.roster
+        responses = self._responses.get(keys.chain, {})
         me = keys.in_use.files.member_id
         return roster is not None and all(member.id == me or member.identity in responses for member in roster.members)
 

@@ -102,7 +102,8 @@ def _last_block(key: Chain) -> int:
 
 def _last_height(keys: ValidatorKeys, key_id: KeyId) -> int:
     """Return a replaced key's last height, using the peers' reports if this replica missed its last votes."""
-    own, others = keys.last_height(key_id), keys.served[key_id].guards.others
+    own = keys.last_height(key_id)
+    others = keys.served[key_id].guards.others
     if any(key_id in other.guards for other in others):
         return own
     reported = (other.key_table(keys.chain).retired_at for other in others)

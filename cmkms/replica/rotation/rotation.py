@@ -184,7 +184,8 @@ class KeyRotation:
         Raises:
             OperatorError: If the key cannot be rotated.
         """
-        signing, key_id = keys.in_use, keys.pending
+        signing = keys.in_use
+        key_id = keys.pending
         shares = shares or signing.sharing is not None
         _check_signing_key(signing)
         if key_id is None or (shares and not keys.is_in_shares(key_id)):
@@ -238,7 +239,8 @@ class KeyRotation:
         """Return the reason, if any, why a pending key's rotation transaction must not be sent yet."""
         if problem := self._absent(keys) or self._problems(keys):
             return problem
-        new, sharing = keys.served.get(key_id), self._sharings.get(key_id)
+        new = keys.served.get(key_id)
+        sharing = self._sharings.get(key_id)
         if new is None:
             return Obstacle((sharing.why if sharing else None) or GeneratingKey(), needs_operator=False)
         if new.activation.is_blocked:
@@ -256,7 +258,8 @@ class KeyRotation:
     # -------------------------------------------------------------------------------------------------------- internals
 
     def _create(self, keys: ValidatorKeys, key_id: KeyId, *, shares: bool) -> Obstacle:
-        signing, key = keys.in_use, None
+        signing = keys.in_use
+        key = None
         if not shares and signing.sharing is None:
             key = self._unstored.setdefault(key_id, generate_key(KEY_TYPES[signing.key.type_name]))
         self.home.add(key_id, key, keys.new_entry())
@@ -312,7 +315,8 @@ def _why_degraded(key: Chain) -> Obstacle | None:
 
 
 def _check_signing_key(signing: Chain) -> None:
-    chain, record = signing.chain_id, signing.guard.record
+    chain = signing.chain_id
+    record = signing.guard.record
     last = signing.signatures.last
     signed = (last and last.sign_bytes) or (record.sign_bytes if record else None)
     if signed and chain_and_hrs_of(signed)[0] != chain:

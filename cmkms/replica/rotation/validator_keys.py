@@ -88,7 +88,8 @@ class ValidatorKeys:
         return RotatedKey(made_for=members_digest(self.in_use.roster))
 
     def _has_other_members(self, key_id: KeyId) -> bool:
-        key, made_for = self.served.get(key_id), self.entry(key_id).made_for
+        key = self.served.get(key_id)
+        made_for = self.entry(key_id).made_for
         if self.in_use.roster is None or (key is None and not made_for):
             return False
         if key is not None and not made_for:  # An earlier release created it, so use its first roster.

@@ -35,7 +35,8 @@ from cmkms.replica.status.proof import operator_task, proof_evidence
 from cmkms.replica.status.restart import restart_risks
 
 _SHOWN_RUNS: Final = 5
-_OVERDUE_BLOCKS, _OVERDUE_SECONDS = 7, 35.0
+_OVERDUE_BLOCKS = 7
+_OVERDUE_SECONDS = 35.0
 """How long signing may pause. This leaves Prometheus time to page within ten blocks or a minute."""
 _LOST_PROPOSALS: Final = 2
 """Consecutive lost proposals that cause a warning. Any round can fail by chance."""
@@ -56,10 +57,13 @@ class ChainStatuses:
 
     def evaluate(self, chain: Chain, on_chain: OnChain | None, *, is_slow: bool = False) -> ChainHealth:
         """Evaluate whether the cluster can sign, and whether the nodes are requesting votes that it may sign."""
-        recent, name = self._recent, chain.chain_id
-        seen, blocks = chain.nodes, recent.blocks[name]
+        recent = self._recent
+        name = chain.chain_id
+        seen = chain.nodes
+        blocks = recent.blocks[name]
         refused = persistent_refusal(without_lost_races(recent.requests.of(name), seen), self._clock())
-        view, missing = chain.situation, blocks.missing(self._clock())
+        view = chain.situation
+        missing = blocks.missing(self._clock())
         verdict = evaluate_chain(
             replace(
                 view,
@@ -87,18 +91,22 @@ class ChainStatuses:
         return replace(verdict, since=rfc3339(since))
 
     def status(self, chain: Chain, on_chain: OnChain | None) -> ChainStatus:
-        issued, last = chain.signatures.last, None
+        issued = chain.signatures.last
+        last = None
         if issued is not None and issued.sign_bytes is not None and issued.signature is not None:
             hrs = issued.hrs
             signature = b64encode(issued.signature).decode()
             last = LastSigned(hrs.height, hrs.round, int(hrs.step), signature, issued.sign_bytes.hex().upper())
-        blocks, signed = self._recent.blocks[chain.chain_id], self._recent.requests.last_signed(chain.chain_id)
+        blocks = self._recent.blocks[chain.chain_id]
+        signed = self._recent.requests.last_signed(chain.chain_id)
         missed, counted = blocks.tally(on_chain)
-        seen, inclusion = chain.nodes, self._inclusion(chain, on_chain)
+        seen = chain.nodes
+        inclusion = self._inclusion(chain, on_chain)
         timeline = typical_timeline(self._recent.evidence(chain.chain_id))
         is_slow = sum(timeline.values()) >= min(grace_seconds(blocks.block_seconds), LATE_SECONDS)
         health = self.evaluate(chain, on_chain, is_slow=is_slow)
-        links, heights = self._recent.nodes.links[chain.chain_id], self._recent.nodes.heights[chain.chain_id]
+        links = self._recent.nodes.links[chain.chain_id]
+        heights = self._recent.nodes.heights[chain.chain_id]
         voting = self._recent.requests.voting_nodes(chain.chain_id)
         nodes = node_statuses(seen, links, heights, voting, self._recent.directory.ids(chain.chain_id))
         lock_notice = lock_problem(nodes, is_key_needed=chain.power.is_needed) if chain.has_several_nodes else None
@@ -152,8 +160,11 @@ class ChainStatuses:
         self._excused_at[chain] = self._clock()
 
     def _inclusion(self, chain: Chain, report: OnChain | None) -> Inclusion:
-        recent, config, now = self._recent, chain.config, self._clock()
-        blocks, signed = recent.blocks[chain.chain_id], recent.requests.last_signed(chain.chain_id)
+        recent = self._recent
+        config = chain.config
+        now = self._clock()
+        blocks = recent.blocks[chain.chain_id]
+        signed = recent.requests.last_signed(chain.chain_id)
         if config.rpc:
             # Of several nodes, the one that is furthest ahead counts.
             latest = {

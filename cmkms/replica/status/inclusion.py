@@ -77,7 +77,8 @@ def evaluate_inclusion(seen: Observations, now: float) -> Inclusion:
 
 
 def _why_absent(seen: Observations) -> Problem:
-    report, vote = seen.report, seen.last_vote
+    report = seen.report
+    vote = seen.last_vote
     if report is None or (report.trouble and not report.is_behind):
         return ChainUnseen()
     shown = [one for one in seen.standstills if one.problem is None]
@@ -94,7 +95,8 @@ def _why_absent(seen: Observations) -> Problem:
 def _why_stopped(tip: int, shown: Sequence[Standstill], seen: Observations) -> Problem:
     if ahead := max(one.peers_height for one in shown):
         return LeftBehind(tip, ahead)
-    vote, voted = seen.last_vote, max(one.voted for one in shown)
+    vote = seen.last_vote
+    voted = max(one.voted for one in shown)
     reached = max((voted.height, voted.round, int(voted.step)), (tip + 1, 0, 0))
     if vote is not None and vote.result == "refused" and vote.hrs > reached:
         return AwaitsRefusedVote(vote.kind, vote.height, vote.round, vote.detail)

@@ -19,7 +19,8 @@ _RECENT_SECONDS: Final = 20.0
 """How far back we look for refusals. It spans a few blocks, because one of two nodes may be lagging."""
 _REFUSED_SECONDS: Final = 3.0
 """How long refusals must persist to be reported. A restarting node briefly requests old votes, which we refuse."""
-_SHARED_RATIO, _SHARED_STREAK = 2.5, 7
+_SHARED_RATIO = 2.5
+_SHARED_STREAK = 7
 """Up to this multiple of the other validators' misses, and this many in a row, can be put down to chance."""
 
 

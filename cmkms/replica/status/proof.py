@@ -28,7 +28,8 @@ def operator_task(
         return needed
     if abandoned is None or (report is not None and report.height >= abandoned.event.height):
         return None
-    event, confirmed = abandoned.event, chain.skipped_heights.confirmed
+    event = abandoned.event
+    confirmed = chain.skipped_heights.confirmed
     if event.result == "refused":
         is_signable = event.reason == "sealed" and confirmed is not None and confirmed <= event.height
     else:
@@ -47,7 +48,9 @@ def proof_evidence(chain: Chain, environment: Environment) -> ProofEvidence | No
     """Return the evidence, or None if no guard has a use for a confirmation."""
     if not chain.skipped_heights.is_confirmable:
         return None
-    guards, reports, standstills = chain.guards, chain.rpc.reports, chain.rpc.standstills
+    guards = chain.guards
+    reports = chain.rpc.reports
+    standstills = chain.rpc.standstills
     shown = [
         chain.filters.shown_vote or NEVER,
         *(standstill.voted for standstill in standstills.values()),
@@ -64,16 +67,22 @@ def proof_evidence(chain: Chain, environment: Environment) -> ProofEvidence | No
 
 
 def _guards(chain: Chain, environment: Environment) -> tuple[GuardEvidence, ...]:
-    others, unverified, found = chain.guards.others, chain.proof.unverified, []
+    others = chain.guards.others
+    unverified = chain.proof.unverified
+    found = []
     for member, guard in sorted(chain.guards.all.items()):
         if guard.claim.phase is not GuardPhase.ARMED:
             continue
-        state, peer = unverified.get(member), others.get(member)
-        booted_at, voted_at = 0, 0
+        state = unverified.get(member)
+        peer = others.get(member)
+        booted_at = 0
+        voted_at = 0
         if peer is None and (record := chain.guard.record) is not None:
-            booted_at, voted_at = environment.booted_at, last_vote_time(record)
+            booted_at = environment.booted_at
+            voted_at = last_vote_time(record)
         elif peer is not None and peer.proof_report is not None:
-            booted_at, voted_at = peer.proof_report.booted_at, state.voted_at if state else 0
+            booted_at = peer.proof_report.booted_at
+            voted_at = state.voted_at if state else 0
         found.append(
             GuardEvidence(
                 member,

@@ -57,10 +57,8 @@ def _notes(rotation: KeyRotation, keys: ValidatorKeys, served: Iterable[Chain]) 
 
 
 def _retired_note(key: RotatedKey, served: Iterable[Chain]) -> str:
-    since, address = (
-        (f"a new key has been signing since height {key.last_height + 1}"),
-        address_of(bytes.fromhex(key.pub_key)),
-    )
+    since = f"a new key has been signing since height {key.last_height + 1}"
+    address = address_of(bytes.fromhex(key.pub_key))
     if users := sorted({one.chain_id for one in served if one.key.address == address}):
         return (
             f"{since}; keep the retired key {address}, which still signs for {', '.join(users)} (`cmkms key "

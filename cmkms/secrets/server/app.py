@@ -154,7 +154,9 @@ class _Routes:
     """The request handlers for all routes."""
 
     def __init__(self, server: Server, rate: float, burst: int) -> None:
-        self._server, self._rate, self._burst = server, rate, burst
+        self._server = server
+        self._rate = rate
+        self._burst = burst
         self._metrics = KeyServerMetrics(server.master, lambda: server.trouble)
         self._refusals = RepeatFilter()
         self._template, self._headers = load_template(Path(__file__).with_name("page.html"))
@@ -233,7 +235,8 @@ class _Routes:
     async def secrets(self, request: Request) -> Response:
         query = _read(_SecretsRequest, await _body(request, _MAX_BODY_BYTES))
         async with self._turn(request, query.app_id):
-            sealing, releases = SealingKey(query.rsa_pubkey_tmp), self._releases(query.app_id)
+            sealing = SealingKey(query.rsa_pubkey_tmp)
+            releases = self._releases(query.app_id)
             release, method = await _attested(self._server, query, releases, sealing)
         if query.attestation_method in eigenx.METHODS:
             answer = self._part(release, sealing, partial(eigenx.readable_part, method=query.attestation_method))
@@ -254,7 +257,8 @@ class _Routes:
         eigenx.check_signed(body := await _body(request, _MAX_BODY_BYTES))
         query = _read(_SignRequest, body)
         async with self._turn(request, query.app_id):
-            sealing, releases = SealingKey(query.rsa_pubkey_tmp), self._releases(query.app_id)
+            sealing = SealingKey(query.rsa_pubkey_tmp)
+            releases = self._releases(query.app_id)
             release = check_challenge(releases, "", query.attest_time, sealing, query)
         part = self._part(release, sealing)
         _log.info("issued a partial key", app=release.app_id, proof=query.public_key, address=_address(request))
@@ -302,7 +306,9 @@ class _Routes:
 
     async def inventory(self, request: Request) -> Response:
         query = _read(InventoryRequest, await _body(request, _MAX_BODY_BYTES))
-        service, published, app_id = self._server.service_with_peers(), self._server.published, query.app_id
+        service = self._server.service_with_peers()
+        published = self._server.published
+        app_id = query.app_id
         allowed = {service.developers.get(app_id), *(server.public_key for server in service.operators.values())}
         if query.public_key not in allowed or not query.is_authentic():
             if not app_id:
@@ -325,7 +331,8 @@ class _Routes:
         return self._reply({"operator": self._server.id, "sealed": inventory.seal(query.public_key)}, query.nonce)
 
     async def history(self, request: Request) -> Response:
-        published, app_id = self._server.published, request.path_params["app_id"]
+        published = self._server.published
+        app_id = request.path_params["app_id"]
         access = published.access(app_id, self._server.service)
         return self._reply({"operator": self._server.id, "access": access, "changes": published.changes(app_id)})
 
@@ -333,13 +340,15 @@ class _Routes:
 
     async def access(self, request: Request) -> Response:
         query = _read(AccessRequest, await _body(request, _MAX_BODY_BYTES))
-        service, published = self._server.service, self._server.published
+        service = self._server.service
+        published = self._server.published
         apps = {app: published.access(app, service) for app in dict.fromkeys(query.apps)}
         revoked = sum(bool(log.revocation) for log in published.logs.values())
         return self._reply(AccessReport(self._server.id, apps, len(service.applications), revoked), query.nonce)
 
     async def pubkey(self, _request: Request) -> Response:
-        answers, operator = self._current(), self._server.id
+        answers = self._current()
+        operator = self._server.id
         known = self._server.known_operators
         servers = {
             server: {"url": known[server].url, "public_key": to_base64(known[server].public_key)}
@@ -370,7 +379,8 @@ class _Routes:
 
     async def page(self, _request: Request) -> Response:
         counts = {f"requests {result}": count for result, count in self._metrics.counts().items()}
-        service, published = self._server.service, self._server.published
+        service = self._server.service
+        published = self._server.published
         releases = sum(len(published.releases(app, service)) for app in service.applications)
         context = _page(self._status(), self._server.catch_up.differing())
         return HTMLResponse(
@@ -394,7 +404,8 @@ class _Routes:
     # -------------------------------------------------------------------------------------------------- for key servers
 
     async def operators(self, request: Request) -> Response:
-        server, data = self._server, await _body(request, MAX_QUESTION_BYTES)
+        server = self._server
+        data = await _body(request, MAX_QUESTION_BYTES)
         try:
             question = open_question(server.known_operators, data)
         except PeerError as error:
@@ -408,7 +419,8 @@ class _Routes:
     # ----------------------------------------------------------------------------------------------------------- errors
 
     async def refuse(self, request: Request, error: Exception) -> Response:
-        path, address = request.scope["path"], _address(request)
+        path = request.scope["path"]
+        address = _address(request)
         status = error.status if isinstance(error, ProofError) else 500
         self._metrics.count(path, status)
         # The message may quote a token, whose JSON can hold text that is not valid Unicode.
@@ -439,11 +451,14 @@ def _page(status: Mapping[str, Any], differing: set[str]) -> dict[str, Any]:
     title = "Applications can retrieve their secrets" if is_good else "Applications cannot retrieve their secrets"
     lines = [status["loss"], status["trouble"], status["why"]]
     if is_good and status["refuses_tokens"]:
-        title, is_good = "Applications that use tokens cannot retrieve their secrets from this key server", False
+        title = "Applications that use tokens cannot retrieve their secrets from this key server"
+        is_good = False
     if is_good and status["catching_up"]:
-        title, is_good = "This key server is catching up with the others", False
+        title = "This key server is catching up with the others"
+        is_good = False
     if differing:
-        title, is_good = "The key servers have different releases" if is_good else title, False
+        title = "The key servers have different releases" if is_good else title
+        is_good = False
         lines.append(
             f"The published releases on key server {', '.join(sorted(differing))} differ from the ones here. If this "
             "lasts more than a few seconds, run `cmkms kms-server doctor`."

@@ -199,7 +199,8 @@ async def check_token(
             app=app_id,
         )
     for name, value in release.claims.items():
-        wanted, found = _as_set(value), _claim(claims, name)
+        wanted = _as_set(value)
+        found = _claim(claims, name)
         if wanted and not (wanted <= _as_set(found) if isinstance(found, list) else wanted & _as_set(found)):
             raise ProofError(
                 403, f"attestation: claim {name} does not match {', '.join(sorted(wanted))}, which {app_id} requires"

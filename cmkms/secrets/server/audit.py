@@ -55,7 +55,8 @@ def _key_source(tokens: TokenRules) -> str:
 
 
 def _predict(app: str, before: Access, new: Service, images: Mapping[str, str]) -> Iterator[Finding]:
-    after, approved = before.once_installed(app, new), before.as_written(app, new)
+    after = before.once_installed(app, new)
+    approved = before.as_written(app, new)
     if after.is_revoked and not before.is_revoked:
         yield Finding("doubt", app, f"this file permanently revokes the publication, {_explain_revocation(after)}")
     yield from _changes(app, before, after, images)
@@ -90,7 +91,8 @@ def _explain_revocation(access: Access) -> str:
 def _changes(about: str, before: Access, after: Access, images: Mapping[str, str]) -> Iterator[Finding]:
     # Editing a release is meant to change access. Anything else does so as a side effect, which may be a surprise.
     is_side_effect = before.is_published or before.developer not in {b"", after.developer}
-    old, new = before.grants, after.grants
+    old = before.grants
+    new = after.grants
     for grant in old | new:
         if old.get(grant) != new.get(grant):
             effect = "gains access" if grant not in old else "loses access" if grant not in new else "gets new secrets"
@@ -125,10 +127,12 @@ def verify_access(reports: Reports, service: Service) -> Iterator[Finding]:
 
 
 def _verify(app: str, access: Access, service: Service) -> Iterator[Finding]:
-    allowed, is_unapproved = access.as_written(app, service), access.listed != access.developer
+    allowed = access.as_written(app, service)
+    is_unapproved = access.listed != access.developer
     if service.unread_file and allowed.developer and allowed.developer == access.developer:
         allowed = replace(allowed, in_file=access.in_file)
-    images, grants = _image_names(app, access, [service]), allowed.grants
+    images = _image_names(app, access, [service])
+    grants = allowed.grants
     excess = [_name(grant, images) for grant, secrets in access.grants.items() if grants.get(grant) != secrets]
     is_installed = access.listed == allowed.listed
     if excess:

@@ -56,8 +56,12 @@ class CatchUp:
         http: httpx.AsyncClient,
         log: Log,
     ) -> None:
-        self._me, self._key, self._published, self._can_vouch = me, key, published, can_vouch
-        self._http, self._log = http, log
+        self._me = me
+        self._key = key
+        self._published = published
+        self._can_vouch = can_vouch
+        self._http = http
+        self._log = log
         self._peers: dict[Operator, Mapping[str, PublicationLog]] = {}
         """The logs of each key server that responded to its last request, by application."""
         self._current_at = time.monotonic()
@@ -68,11 +72,13 @@ class CatchUp:
 
     async def run(self, current_service: Callable[[], Service]) -> None:
         """Compare and fetch until cancelled. A key server that hangs does not delay the others."""
-        running, compared = dict[Operator, asyncio.Task[None]](), set[Operator]()
+        running = dict[Operator, asyncio.Task[None]]()
+        compared = set[Operator]()
         deadline = time.monotonic() + _START_SECONDS
         async with asyncio.TaskGroup() as tasks:
             while True:
-                service, next_round = current_service(), time.monotonic() + _ROUND_SECONDS
+                service = current_service()
+                next_round = time.monotonic() + _ROUND_SECONDS
                 peers = {peer for peer in service.operators.values() if peer.id != self._me and service.developers}
                 running = {peer: task for peer, task in running.items() if not task.done()}
                 running |= {peer: tasks.create_task(self._compare(peer, service)) for peer in peers - {*running}}
@@ -95,7 +101,9 @@ class CatchUp:
         return {peer.id for peer, logs in self._peers.items() if versions_in_effect(logs) != local}
 
     def _merge(self, service: Service) -> None:
-        missing, now, stored = dict[str, str](), time.monotonic(), self._published.logs
+        missing = dict[str, str]()
+        now = time.monotonic()
+        stored = self._published.logs
         for app in service.developers:
             peers = {peer.id: logs[app] for peer, logs in self._peers.items() if app in logs}
             if all(log is stored.get(app) for log in peers.values()):
@@ -114,7 +122,8 @@ class CatchUp:
             if ahead >= min(2, len(self._peers)):
                 missing[app] = reason
         if not missing:
-            self._current_at, self.trouble = now, None
+            self._current_at = now
+            self.trouble = None
         elif now > self._current_at + _GRACE_SECONDS:
             self.trouble = PublicationsMissing()
             if self._repeats.should_log(tuple(missing), now):
@@ -133,7 +142,8 @@ class CatchUp:
             self._log.debug("cannot compare publications", operator=peer.id, reason=str(error))
 
     async def _fetch_logs(self, peer: Operator, service: Service) -> dict[str, PublicationLog]:
-        digests, logs = (await self._ask(peer, "")).digests, dict[str, PublicationLog]()
+        digests = (await self._ask(peer, "")).digests
+        logs = dict[str, PublicationLog]()
         known = {log.digest: log for log in (*self._peers.get(peer, {}).values(), *self._published.logs.values())}
         for app in digests.keys() & service.developers.keys():
             if log := known.get(digests[app]) or await self._fetch_log(peer, app):

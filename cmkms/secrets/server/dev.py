@@ -29,7 +29,8 @@ def serve_here(folder: Path, app_id: str, env_file: Path, port: int) -> int:
     if not env_file.is_file():
         raise OperatorError(f"{env_file}: no such file; create it with one NAME=VALUE secret per line")
     open_private_dir(folder)
-    home, release = open_home(folder / "node-1"), _Release(folder, app_id, env_file, port)
+    home = open_home(folder / "node-1")
+    release = _Release(folder, app_id, env_file, port)
     with lock_home(home, 1):  # A server that is already running must keep its configuration.
         release.write()
     threading.Thread(target=release.follow, daemon=True).start()
@@ -42,7 +43,9 @@ class _Release:
     def __init__(self, folder: Path, app_id: str, env_file: Path, port: int) -> None:
         self._log = Log()
         self.config = folder / "kms.toml"
-        self._app_id, self._env_file, self._port = app_id, env_file, port
+        self._app_id = app_id
+        self._env_file = env_file
+        self._port = port
 
     def write(self, encrypted: str = "") -> None:
         """Write the configuration file. Until it contains secrets, the application keeps waiting."""
@@ -55,7 +58,9 @@ class _Release:
 
     def follow(self) -> None:
         """Re-encrypt the secrets whenever their file changes, and log either how to fetch them or the error."""
-        client, served, trouble = KMSClient(config=self.config), object(), ""
+        client = KMSClient(config=self.config)
+        served = object()
+        trouble = ""
         while True:
             if (version := file_version(self._env_file)) != served:
                 try:
@@ -66,7 +71,8 @@ class _Release:
                     if trouble != (trouble := str(error)):
                         self._log.warning("cannot load the secrets file", file=str(self._env_file), reason=trouble)
                 else:
-                    served, trouble = version, ""
+                    served = version
+                    trouble = ""
                     for warning in warn_about_references(content):
                         self._log.warning(warning)
                     command = "cmkms", "kms-client", "run", "--config", str(self.config), "--app-id", self._app_id

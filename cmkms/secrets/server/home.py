@@ -13,7 +13,8 @@ from cmkms.core.files import make_private_dir, write_durably
 
 def open_home(path: Path, *, create: bool = True) -> Home:
     """Return the home at `path`, or raise `OperatorError` if it belongs to another user or another service."""
-    home, found = Home(path), classify_folder(path)
+    home = Home(path)
+    found = classify_folder(path)
     if found.kind is DirectoryKind.CLOSED and found.closed == path:
         raise OperatorError(f"{found.description}. Run {as_user(found.owner)}")
     if found.kind is DirectoryKind.DANGLING:

@@ -173,13 +173,17 @@ class Server:
     """A running key server. Its routes are in `app.py`."""
 
     def __init__(self, options: Options, home: Home, log: Log) -> None:
-        self.id, self.chain_id = str(options.node_id), options.chain_id
+        self.id = str(options.node_id)
+        self.chain_id = options.chain_id
         self.key = _read_key(options, home)
-        self._options, self._home, self._log = options, home, log
+        self._options = options
+        self._home = home
+        self._log = log
         self._file_versions: object = None
         self._next_reload_at = math.inf
         """When to reload the configuration file even if it has not changed."""
-        self._refusals, self._disk_trouble = RepeatFilter(), RepeatFilter()
+        self._refusals = RepeatFilter()
+        self._disk_trouble = RepeatFilter()
         self._troubles: dict[type[Problem], Problem] = {}
         self._developers = Developers(home.developers_file)
         self.published = PublishedReleases(home.releases_file)
@@ -220,7 +224,8 @@ class Server:
         self._links: dict[str, Link] = {}
         self._polls: dict[str, asyncio.Task[None]] = {}
         self._peer_errors: dict[str, RepeatFilter] = {}
-        self._stop, self._is_listed = asyncio.Event(), asyncio.Event()
+        self._stop = asyncio.Event()
+        self._is_listed = asyncio.Event()
         """`_is_listed` is set once the list of key servers is known."""
         self._exit_code = 0
 
@@ -299,13 +304,16 @@ class Server:
     def _reload_file(self) -> None:
         """Reload the configuration file if it has changed. An invalid file has no effect."""
         watched = *self.service.files, self._developers.path
-        versions, now = [file_version(path) for path in watched], time.monotonic()
+        versions = [file_version(path) for path in watched]
+        now = time.monotonic()
         if versions == self._file_versions and now < self._next_reload_at:
             return
         if has_changed := versions != self._file_versions:
             self._refusals.resolve()
-        is_first, last = self._file_versions is None, self.service
-        self._file_versions, self._next_reload_at = versions, math.inf
+        is_first = self._file_versions is None
+        last = self.service
+        self._file_versions = versions
+        self._next_reload_at = math.inf
         try:
             service = self._read_service()
             if has_changed and last.developers.keys() - service.developers.keys():
@@ -412,7 +420,8 @@ class Server:
         return self._exit_code
 
     def _check_override(self) -> None:
-        wanted, count = self._options.threshold_override, len(self.service.operators)
+        wanted = self._options.threshold_override
+        count = len(self.service.operators)
         if wanted > count:
             self._log.error("--threshold-override is higher than the number of key servers and has no effect")
         elif 0 < wanted < usual_threshold(count):
@@ -469,7 +478,8 @@ class Server:
             if listed != self._listed:
                 names = ", ".join(listed)
                 self._log.info("the registry lists key servers", key_servers=names, operators=names)
-                self._listed, self.service = listed, replace(self.service, operators=listed)
+                self._listed = listed
+                self.service = replace(self.service, operators=listed)
                 self._is_listed.set()
                 if self.id in listed and listed[self.id].public_key != bytes(self.key.verify_key):
                     self._log.error("the registry lists a different public key for this key server", id=self.id)
@@ -498,7 +508,9 @@ class Server:
 
     def _link(self, other: str) -> Link:
         if other not in self._links:
-            up, down, handle = self.master.peer_up, self.master.peer_down, self.master.received
+            up = self.master.peer_up
+            down = self.master.peer_down
+            handle = self.master.received
             self._links[other] = Link(partial(up, other), partial(down, other), partial(handle, other))
         return self._links[other]
 

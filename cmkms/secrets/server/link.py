@@ -55,7 +55,8 @@ class Question(Struct, frozen=True):
 
     def open_answer(self, operator: Operator, data: bytes) -> Answer:
         """Verify and decode a response. Raises `PeerError` if it is from another server or for another request."""
-        signature, answer = data[:_SIGNATURE_BYTES], data[_SIGNATURE_BYTES:]
+        signature = data[:_SIGNATURE_BYTES]
+        answer = data[_SIGNATURE_BYTES:]
         _check(operator, self._signed_part(answer), signature)
         return ANSWER.unpack(answer, "a response")
 
@@ -97,7 +98,9 @@ class Link:
 
     def __init__(self, up: Callable[[], None], down: Callable[[], None], handle: Callable[[bytes], None]) -> None:
         """Initialize the link. `handle` receives the other server's messages while the link is up."""
-        self._up, self._down, self._handle = up, down, handle
+        self._up = up
+        self._down = down
+        self._handle = handle
         self._name = os.urandom(_NAME_BYTES)
         self._their_name = _NO_LINK
         self._received = 0
@@ -130,7 +133,8 @@ class Link:
         if answer.link != self._their_name:
             # The other server has restarted or reset the link.
             self._end()
-            self._their_name, self._received = answer.link, 0
+            self._their_name = answer.link
+            self._received = 0
             self._up()
         for number, data in enumerate(answer.messages, answer.first):
             if number >= self._received:

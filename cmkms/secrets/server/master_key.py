@@ -149,7 +149,8 @@ class MasterKey(Sharing):
         # The operators may not know each other, so a removed server must not keep a usable share for another day.
         self._holdings.keeps_a_spare = False
         self._override = threshold_override
-        self._first_dealers, self._joining_until = frozenset[str](), 0.0
+        self._first_dealers = frozenset[str]()
+        self._joining_until = 0.0
 
     def can_vouch(self, servers: AbstractSet[str]) -> bool:
         """Return True if these servers together hold the master key, so that lying to us would gain them nothing.
@@ -225,7 +226,8 @@ class MasterKey(Sharing):
     @property
     def loss(self) -> Problem | None:
         """The problem to report if it is certain that too few shares of the key remain."""
-        connected, members = self._holdings.connected, self.listed.members
+        connected = self._holdings.connected
+        members = self.listed.members
         exists = self.key or any(self._keys.values())
         if not exists or self._me not in members or not {*members, *self.others} <= {*connected}:
             return None
@@ -305,7 +307,8 @@ class MasterKey(Sharing):
 
     def _log_override(self, current: Epoch) -> None:
         """Log when `--threshold-override` starts or stops applying. The current value is persisted on disk."""
-        marker, needed = self._store.marker, f"{current.threshold} of {len(current.holders)}"
+        marker = self._store.marker
+        needed = f"{current.threshold} of {len(current.holders)}"
         if current.threshold == self._override != marker.threshold:
             self._log.warning("--threshold-override is now in effect", needed=needed)
             self._write(lambda: self._store.mark(replace(marker, threshold=self._override, why="--threshold-override")))

@@ -18,7 +18,9 @@ from cmkms.secrets.server.master_key import MasterKey
 
 _PATHS: Final = ("/secrets", "/app/sign")
 _RESULTS: Final = ("answered", "refused", "busy", "failed")
-_REFUSED, _BUSY, _FAILED = 400, 429, 500
+_REFUSED = 400
+_BUSY = 429
+_FAILED = 500
 
 
 class KeyServerMetrics(Collector):
@@ -27,7 +29,8 @@ class KeyServerMetrics(Collector):
     def __init__(self, master: MasterKey, trouble: Callable[[], Problem | None]) -> None:
         # Otherwise every counter gets a useless `_created` series.
         disable_created_metrics()  # type: ignore[no-untyped-call]
-        self._master, self._trouble = master, trouble
+        self._master = master
+        self._trouble = trouble
         self._registry = CollectorRegistry()
         self._requests = Counter(
             "cmkms_kms_requests",
@@ -58,7 +61,8 @@ class KeyServerMetrics(Collector):
         return generate_latest(self._registry)
 
     def collect(self) -> Iterator[Metric]:
-        epoch, status = self._master.current, self._master.status()
+        epoch = self._master.current
+        status = self._master.status()
         gauges = {
             "cmkms_kms_has_share": ("1 if this key server has a share of the master key.", epoch is not None),
             "cmkms_kms_key_lost": (

@@ -46,7 +46,8 @@ class PublishedReleases:
     """The releases that developers have published, stored in this key server's home directory."""
 
     def __init__(self, path: Path) -> None:
-        self._path, self._revocations_path = path, path.with_name(REVOCATIONS_FILE)
+        self._path = path
+        self._revocations_path = path.with_name(REVOCATIONS_FILE)
         stored = _read(path, dict[str, PublicationLog])
         self._revocations = _read(self._revocations_path, dict[str, dict[int, Revocation]])
         self._logs = {
@@ -70,7 +71,8 @@ class PublishedReleases:
 
     def access(self, app_id: str, service: Service) -> Access:
         """Return the inputs of `releases`, in a form that may be made public."""
-        access, published = Access.from_file(app_id, service), None
+        access = Access.from_file(app_id, service)
+        published = None
         if log := self._logs.get(app_id):
             summaries = tuple(replace(one.summary, image=one.image_digest) for one in log.published.releases)
             published = Published(log.newest.number, log.signer, summaries, bool(log.revocation))
@@ -124,7 +126,8 @@ class PublishedReleases:
 
         `can_vouch` tells whether a set of key servers is enough for rule 2. May raise `DiskError`.
         """
-        local, new = self._logs.get(app_id), dict[Publication, str]()
+        local = self._logs.get(app_id)
+        new = dict[Publication, str]()
         for (publication, signer), holders in _holders(peers, lambda log: log.signers.items()).items():
             if publication.app_id == app_id and not (local and publication in local.signers):
                 with suppress(OperatorError):
@@ -181,7 +184,8 @@ class PublishedReleases:
 
     def _revoke(self, log: PublicationLog, revocation: Revocation | None) -> None:
         if revocation and not log.revocation:
-            self._logs, self._is_saved = self._logs | {log.newest.app_id: replace(log, revocation=revocation)}, False
+            self._logs = self._logs | {log.newest.app_id: replace(log, revocation=revocation)}
+            self._is_saved = False
             _log_revocation(log)
 
     def _write(self, logs: dict[str, PublicationLog]) -> None:
@@ -191,7 +195,8 @@ class PublishedReleases:
             write_durably(self._revocations_path, msgspec.json.encode(revocations))
             self._revocations = revocations
         write_durably(self._path, data)
-        self._logs, self._is_saved = logs, True
+        self._logs = logs
+        self._is_saved = True
 
     def _revocations_of(self, logs: Mapping[str, PublicationLog]) -> dict[str, dict[int, Revocation]]:
         """Return the revocations in these logs' histories. Only that of the newest publication needs its proof."""

@@ -24,7 +24,8 @@ from cmkms.signing.shares.shamir import usual_threshold
 def revocation_by_config(log: PublicationLog, service: Service) -> Revocation | None:
     """Apply rule 1."""
     app_id = log.newest.app_id
-    developer, in_file = service.developers.get(app_id, b""), service.releases.get(app_id, ())
+    developer = service.developers.get(app_id, b"")
+    in_file = service.releases.get(app_id, ())
     if not file_revokes(log.signer, developer, in_file):
         return None
     return Revocation.by(in_file[0]) if developer else Revocation()
@@ -34,7 +35,8 @@ def revocation_by_peers(
     log: PublicationLog, local: PublicationLog | None, peers: Collection[PublicationLog], service: Service
 ) -> Revocation | None:
     """Apply rules 2 to 4 to `log`, which is the `local` log with whatever counts from the `peers` added."""
-    app_id, number = log.newest.app_id, log.newest.number
+    app_id = log.newest.app_id
+    number = log.newest.number
     developer = service.developers[app_id]
     for other in filter(None, (local, *peers)):
         is_relevant = log.signer != developer and (other.signer == log.signer or other.newest.number >= number)
@@ -46,7 +48,8 @@ def revocation_by_peers(
     if any(publication.is_signed_by(key) for publication in later for key in keys):
         return Revocation()
     holders = [peer for peer in peers if peer.newest.number >= number]
-    revoked, servers = sum(bool(peer.revocation) for peer in holders), len(service.operators)
+    revoked = sum(bool(peer.revocation) for peer in holders)
+    servers = len(service.operators)
     is_fetched = local is None or local.newest.number < number
     is_enough = servers - revoked < usual_threshold(servers) or (is_fetched and 2 * revoked >= len(holders))
     return Revocation() if revoked and is_enough else None

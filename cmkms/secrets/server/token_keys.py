@@ -42,7 +42,8 @@ class TokenKeys:
     """Caches the keys from a file or URL. If a refresh fails, the last good keys are kept."""
 
     def __init__(self, http: httpx.AsyncClient, clock: Callable[[], float] = time.monotonic) -> None:
-        self._http, self._clock = http, clock
+        self._http = http
+        self._clock = clock
         self._lock = asyncio.Lock()
         self._cached: dict[str, _Keys] = {}
         """The last good keys, by their source. A change of source must not inherit them."""
@@ -91,10 +92,12 @@ class TokenKeys:
         where = rules.jwks
         async with self._lock:
             cached = self._cached.get(where)
-            now, version = self._clock(), "" if "://" in where else file_version(Path(where))
+            now = self._clock()
+            version = "" if "://" in where else file_version(Path(where))
             if cached and (self._file_version == version if version else now - self._fetched_at < max_age):
                 return cached
-            self._fetched_at, self._file_version = now, version
+            self._fetched_at = now
+            self._file_version = version
             try:
                 keys = _usable(read_json(normalize_utf8(await self._load(where))))
             except (CmkmsError, OSError, ValueError) as error:
@@ -105,7 +108,8 @@ class TokenKeys:
                 if self._repeats.should_log(reason, now):
                     _log.warning("cannot fetch the token issuer's keys; using the cached ones", reason=reason)
                 return cached
-            self._cached, self._failed = {where: keys}, {}
+            self._cached = {where: keys}
+            self._failed = {}
             return keys
 
     async def _load(self, where: str) -> bytes:

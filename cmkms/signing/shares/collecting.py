@@ -109,7 +109,9 @@ class ShareCollection:
 
         While another attempt is in progress, this also returns None unless a silent replica can be replaced.
         """
-        latest, holders, threshold = self._latest, self.epoch.holders, self.epoch.threshold
+        latest = self._latest
+        holders = self.epoch.holders
+        threshold = self.epoch.threshold
         silent: set[str] = set() if latest is None else latest.silent
         self._late |= silent
         able = [member for member in members if member in holders and self._stock.has(member, len(self.messages))]
@@ -161,7 +163,8 @@ class ShareCollection:
     def _is_right(self, attempt: Attempt, member: str) -> bool:
         index = self.epoch.holders[member]
         # For an imported key, only the local public share is known until the first resharing.
-        public, shares = self.epoch.public_shares.get(index), attempt.shares.get(member)
+        public = self.epoch.public_shares.get(index)
+        shares = attempt.shares.get(member)
         if public is None or shares is None:
             return all(signing.is_committed(index) for signing in attempt.signings)
         return all(map(Signing.is_share, attempt.signings, [index] * len(shares), shares, [public] * len(shares)))

@@ -91,7 +91,8 @@ class DealingPlan(Struct, frozen=True):
 
 
 def _check_plan(plan: DealingPlan) -> None:
-    members, dealers = {member.id for member in plan.members}, {dealer.id for dealer in plan.dealers}
+    members = {member.id for member in plan.members}
+    dealers = {dealer.id for dealer in plan.dealers}
     receiving = {member.index for member in plan.members} - {0}
     dealing = {dealer.index for dealer in plan.dealers} - {0} if plan.group_key else dealers
     if not len(members) == len(receiving) == len(plan.members) or not 0 < plan.threshold <= len(members):
@@ -119,7 +120,8 @@ def plan_next(
     """
     if len({*dealers} & {*old.holders}) < old.threshold or {*dealers} - {*old.holders}:
         raise ValueError(f"resharing requires {old.threshold} of the holders {', '.join(sorted(old.holders))}")
-    last, receivers = old.last_index, []
+    last = old.last_index
+    receivers = []
     for member in sorted(members):
         if member not in old.holders:
             last += 1
@@ -209,7 +211,8 @@ class DealingSession:
         """All messages for each of the other parties, in order."""
         self.has_dealt = False
         """Whether this replica has dealt shares."""
-        self._group, self._me = group, me
+        self._group = group
+        self._me = me
         self._index = {member.id: member.index for member in plan.members}
         self._dealers = [dealer.id for dealer in plan.dealers]
         self._parties = plan.parties
@@ -273,7 +276,8 @@ class DealingSession:
     # -------------------------------------------------------------------------------------------------- the three steps
 
     def _deal(self) -> None:
-        group, coefficients = self._group, self._coefficients
+        group = self._group
+        coefficients = self._coefficients
         if not coefficients:
             return
         self.has_dealt = True
@@ -291,9 +295,12 @@ class DealingSession:
 
     def _add_up(self) -> None:
         """Verify each dealer's message, then compute the local share and all public shares."""
-        group, plan, mine = self._group, self.plan, self._index[self._me]
+        group = self._group
+        plan = self.plan
+        mine = self._index[self._me]
         dealing = [dealer.index for dealer in plan.dealers]
-        shares, publics = [], []
+        shares = []
+        publics = []
         for dealer in plan.dealers:
             deal = self._deals[dealer.id]
             try:
@@ -336,7 +343,8 @@ class DealingSession:
 
     def _open(self, dealer: Dealer, deal: _Deal) -> tuple[Scalar, list[Element]]:
         """Return a dealer's decrypted share and its commitments. Raises `ValueError` if its message is invalid."""
-        group, threshold = self._group, self.plan.threshold
+        group = self._group
+        threshold = self.plan.threshold
         if len(deal.commitments) != threshold:
             raise ValueError(f"it sent {len(deal.commitments)} commitments for a threshold of {threshold}")
         commitments = [group.decode_element(commitment) for commitment in deal.commitments]
@@ -387,17 +395,21 @@ class DealingSession:
 
     def _end(self, outcome: Made | Failed) -> None:
         self.outcome = outcome
-        self._coefficients, self._epoch, self._box = [], None, None
+        self._coefficients = []
+        self._epoch = None
+        self._box = None
 
     def _prove(self, secret: Scalar, public: Element, role: bytes) -> _Proof:
-        group, nonce = self._group, self._group.random_scalar()
+        group = self._group
+        nonce = self._group.random_scalar()
         commitment = group.base(nonce)
         challenge = self._challenge(public, commitment, self._me, role)
         return _Proof(commitment, group.add(nonce, group.multiply(challenge, secret)))
 
     def _check(self, proof: _Proof, public: Element, prover: str, role: bytes) -> None:
         group = self._group
-        commitment, response = group.decode_element(proof.commitment), group.decode_scalar(proof.response)
+        commitment = group.decode_element(proof.commitment)
+        response = group.decode_scalar(proof.response)
         challenge = self._challenge(public, commitment, prover, role)
         if group.base(response) != group.combine(commitment, group.scale(challenge, public)):
             raise ValueError("it failed to prove that it knows its share")

@@ -42,7 +42,8 @@ class Holdings:
     """The epochs of all replicas. `guards` are the roster's members, and `reported` has the connected peers' epochs."""
 
     def __init__(self, me: str, store: ShareStore, guards: tuple[str, ...]) -> None:
-        self._me, self._store = me, store
+        self._me = me
+        self._store = store
         self.guards = guards
         self._roster: Roster | None = None
         """The current roster, if known."""
@@ -55,7 +56,9 @@ class Holdings:
 
     def serve(self, roster: Roster, members: tuple[str, ...], needed: int) -> None:
         """Switch to this roster, whose `members` sign with a threshold of `needed`."""
-        self._roster, self.guards, self._needed = roster, members, needed
+        self._roster = roster
+        self.guards = members
+        self._needed = needed
 
     def are_signing(self, machines: Mapping[str, bytes], needed: int) -> bool:
         """Return True if the current signers are exactly these replicas (by ID and identity), with this threshold."""
@@ -138,7 +141,8 @@ class Holdings:
         roster = self._roster
         if roster is None:
             return True
-        holders, members = {*epoch.holders}, {member.id for member in roster.members}
+        holders = {*epoch.holders}
+        members = {member.id for member in roster.members}
         if roster.epoch in {b"", IN_SHARES}:
             # Some holders may have been excluded from the first roster.
             return epoch.threshold >= self._needed and holders >= members
@@ -217,7 +221,8 @@ class Holdings:
 
     @property
     def outdated(self) -> tuple[Epoch, ...]:
-        epochs, guards = self._store.epochs, {*self.guards}
+        epochs = self._store.epochs
+        guards = {*self.guards}
         if self._me in guards:
             return tuple(epoch for epoch in self.replaced if epoch is not self.kept)
         # We rely on the guards' reports of a newer epoch. Assume that as many of them may lie as shares may be lost,

@@ -68,7 +68,8 @@ class Cosigner:
         return tuple(share for share in shares if share) if all(shares) else ()
 
     def _share(self, leader: str, epoch: Epoch, signing: Signing) -> bytes:
-        dealt, own = self._dealt.get(leader), signing[epoch.index]
+        dealt = self._dealt.get(leader)
+        own = signing[epoch.index]
         if dealt is None or own is None:
             return b""
         if own in dealt.answers:

@@ -100,7 +100,9 @@ class DealingPolicy:
         self.chain_id: Final = chain_of(key_id)
         self.listed: Final = listed
         """The local peer list."""
-        self._me, self._ports, self._log = listed.me, ports, ports.log
+        self._me = listed.me
+        self._ports = ports
+        self._log = ports.log
         self._store = store
         self._holdings: Final = Holdings(listed.me, store, listed.members)
         self._keys: dict[str, bytes] = {}
@@ -171,10 +173,12 @@ class DealingPolicy:
             return NotAParty()
         if problem := self._write(self._store.check_disk):
             return problem
-        newest, highest = self._store.epochs[-1].number, self._highest_number
+        newest = self._store.epochs[-1].number
+        highest = self._highest_number
         reported = (stored.number for others in self._holdings.reported.values() for stored in others)
         number = 1 + max([newest, *(other for other in reported if other <= highest)])
-        now, threshold = int(self._ports.wall()), self.listed.needed
+        now = int(self._ports.wall())
+        threshold = self.listed.needed
         return plan_next(self._ports.random(32), now, source, number, dealers, members, threshold)
 
     def _absent(self, members: tuple[str, ...]) -> Problem | None:

@@ -177,7 +177,9 @@ class Sharing(DealingPolicy):
         return [member for member in self._holdings.connected if member not in members and self._holdings.of(member)]
 
     def status(self) -> SharesStatus:
-        current, marker, guards = self.current, self._store.marker, self._holdings.guards
+        current = self.current
+        marker = self._store.marker
+        guards = self._holdings.guards
         holders = {} if current is None else current.holders
         since = 0 if current is None else current.since
         overdue = self._due_since(since) if holders and not self.is_whole else 0
@@ -238,7 +240,8 @@ class Sharing(DealingPolicy):
         """Handle a message. Raises `PeerProtocolError` if it is invalid."""
         match MESSAGES.unpack(data):
             case State(key=key, stored=stored):
-                self._keys[member], self._holdings.reported[member] = key, stored
+                self._keys[member] = key
+                self._holdings.reported[member] = stored
                 self._use_complete()
                 self._choose_epoch()
             case Listed(members=lines):
@@ -272,7 +275,8 @@ class Sharing(DealingPolicy):
             self._abandon(reason)
         else:  # no need to notify the others: every party receives a permanent refusal directly
             self._fail(reason)
-            self._refused_at, self._refusal = self._ports.clock(), reason
+            self._refused_at = self._ports.clock()
+            self._refusal = reason
 
     # ---------------------------------------------------------------------------------------------- called periodically
 
@@ -320,7 +324,8 @@ class Sharing(DealingPolicy):
         Raises:
             OperatorError: If the session cannot start yet. The request remains in effect and is retried periodically.
         """
-        self.leaves_whole_key, self._backoff = True, RETRY_SECONDS
+        self.leaves_whole_key = True
+        self._backoff = RETRY_SECONDS
         self.renew()
 
     def hand_to(self, machines: Mapping[str, bytes], needed: int) -> None:
@@ -406,7 +411,8 @@ class Sharing(DealingPolicy):
             return self._plan_first()
         if not self.key and not any(self._keys.values()):
             return self._forget_unused_key()
-        source, guards = self._holdings.source, self._holdings.guards
+        source = self._holdings.source
+        guards = self._holdings.guards
         holders = [] if source is None else self._holdings.having(source)
         if source is None or len(holders) < source.threshold:
             having = {holder for epoch in self._store.epochs for holder in epoch.holders}
@@ -441,7 +447,8 @@ class Sharing(DealingPolicy):
 
     def _due_since(self, since: int) -> int:
         """Return when the first resharing after `since` became due, or 0 if none is due. All replicas agree on this."""
-        now, every = self._ports.wall(), self.renew_seconds
+        now = self._ports.wall()
+        every = self.renew_seconds
         if not every or now // every * every <= since <= now + every:
             return 0
         return int(min(now, since + every) // every * every)
@@ -518,7 +525,8 @@ class Sharing(DealingPolicy):
     def _report_dealing(self, plan: DealingPlan) -> None:
         who, _, why = self._started_by
         asked = f"{who}, {why}"
-        holders, now = ", ".join(member.id for member in plan.members), self._ports.clock()
+        holders = ", ".join(member.id for member in plan.members)
+        now = self._ports.clock()
         if now > self._dealt_at + REPEAT_SECONDS:
             self._dealings.resolve()
         self._dealt_at = now
@@ -536,7 +544,10 @@ class Sharing(DealingPolicy):
             why = f"{outcome.who}: {outcome.why}" if outcome.who else outcome.why
             self._fail(Verbatim(why) if outcome.by == self._me else PartyReportsFailure(outcome.by, quoted(why)))
             return
-        self._backoff, self.why, self._warned, self._refusal = RETRY_SECONDS, None, None, None
+        self._backoff = RETRY_SECONDS
+        self.why = None
+        self._warned = None
+        self._refusal = None
         self._made_at = self._ports.clock()
         self._next_try = self._made_at + RETRY_SECONDS  # allow time for confirmations
         if outcome.epoch is None:
@@ -566,7 +577,8 @@ class Sharing(DealingPolicy):
         if self._session is not None:
             # Other parties may still be running the session, and must not be able to reopen it here.
             self._finished_sessions.append(self._session.id)
-        self._session, self.why = None, why
+        self._session = None
+        self.why = why
         self._next_try = self._ports.clock() + self._backoff
         self._backoff = min(2 * self._backoff, MAX_BACKOFF_SECONDS)
         self._log.warning("resharing failed", chain=self.key_id, reason=str(why))
@@ -574,7 +586,8 @@ class Sharing(DealingPolicy):
     # ----------------------------------------------------------------------------------------------------------- epochs
 
     def _choose_epoch(self) -> None:
-        self.current, self.for_signing = self._holdings.current, self._holdings.for_signing
+        self.current = self._holdings.current
+        self.for_signing = self._holdings.for_signing
 
     def _use_complete(self) -> None:
         for epoch in self._store.epochs:

@@ -41,7 +41,8 @@ class SavedPeers:
         self._store = store
 
     def change(self, typed: Mapping[str, bytes]) -> None:
-        self.typed, self.members = typed, tuple(sorted(typed))
+        self.typed = typed
+        self.members = tuple(sorted(typed))
 
     @property
     def needed(self) -> int:
@@ -80,7 +81,9 @@ class SavedPeers:
         """Return True unless a replica has reported a list or threshold that differs from ours."""
         if member == self.me or member not in self.lists:
             return True
-        reported, sure, number = self.lists[member], {member, self.me}, self.needed
+        reported = self.lists[member]
+        sure = {member, self.me}
+        number = self.needed
         return (
             reported.keys() == {*self.members}
             and all(name in sure or reported[name] == self.typed[name] for name in reported)

@@ -297,7 +297,8 @@ class SharedKey(SigningKey):
 
     def _replace_silent(self, session: _SigningSession) -> None:
         """Ask other replicas in place of the silent ones."""
-        session.timer, session.tries = None, 0
+        session.timer = None
+        session.tries = 0
         if isinstance(session.about, SignRawBytesRequest):
             # Other replicas may not allow or support raw bytes. That must not disrupt votes, so keep the epoch.
             session.waited += max(self._others_after, session.waited)

@@ -96,7 +96,8 @@ class ShareStore:
         or `UnavailableError` if an encrypted epoch cannot be decrypted. Without `is_owner`, partly written files are
         left alone, because a running replica may still be writing them.
         """
-        self._home, self._key_id = home, key_id
+        self._home = home
+        self._key_id = key_id
         self._folder = home.chain_dir(key_id)
         self.group: Final = group
         self.marker = marker
@@ -163,13 +164,15 @@ class ShareStore:
 
     def use(self, epoch_id: bytes) -> None:
         """Mark an epoch as in use, now that all of its holders have stored it."""
-        path, epoch = self._paths[epoch_id], next(epoch for epoch in self.epochs if epoch.id == epoch_id)
+        path = self._paths[epoch_id]
+        epoch = next(epoch for epoch in self.epochs if epoch.id == epoch_id)
         if not self.marker.key:
             # Record the key before anyone can see it, so that it is never regenerated.
             self.mark(replace(self.marker, key=epoch.group_key))
         used = path.with_name(path.name.removesuffix(_STAGED))
         rename_durably(path, used)
-        self._paths[epoch_id], self.staged = used, self.staged - {epoch_id}
+        self._paths[epoch_id] = used
+        self.staged = self.staged - {epoch_id}
 
     def wipe(self, epoch_id: bytes) -> None:
         """Delete an epoch, overwriting its file first."""

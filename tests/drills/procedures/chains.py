@@ -50,7 +50,8 @@ async def add_consumer(site):
 @step("chain remove", "chain add", needs=(Need(lambda layout: layout.second_chain, "there is only one chain"),))
 async def readd_chain(site):
     """Remove the second chain from one host and add it again."""
-    machine, network = site.any_machine(), site.networks[1]
+    machine = site.any_machine()
+    network = site.networks[1]
     await site.terminal.run(machine, "chain", "remove", network.id, "--yes", done="cannot remove chain|has no chain")
     await add_chain_to(site, [machine], network)
 
@@ -74,7 +75,9 @@ async def _switch_chain(site, chain_id, last_vote=None):
     main = site.main
     await main.node.stop()
     main.chain.halt()
-    main.chain.id, left, main.node.last_vote = chain_id, main.node.last_vote, last_vote
+    main.chain.id = chain_id
+    left = main.node.last_vote
+    main.node.last_vote = last_vote
     main.chain.reset(main.key.address, main.chain.height + 1)
     main.chain.start()
     await main.node.start()
@@ -97,7 +100,8 @@ async def hard_fork(site):
 @step("chain add", "cluster activate", "chain remove", **_FORK)
 async def abandon_fork(site):
     """Sign on a hard fork, and then return to the old chain, whose guards must still refuse a conflicting vote."""
-    old, fork = site.main.id, await _prepare_fork(site)
+    old = site.main.id
+    fork = await _prepare_fork(site)
     await _switch_chain(site, old, last_vote=await _switch_chain(site, fork))
     await site.terminal.run_on(site.machines, "chain", "remove", fork, "--yes")
 
@@ -108,7 +112,8 @@ _REPLACE = STEPS["replace"]
 @step("chain add", "cluster add", then=_REPLACE.then, **_FORK | {"needs": (*_FORK["needs"], *_REPLACE.needs)})
 async def replace_before_fork(site):
     """Replace a host between the preparation of a hard fork and the halt."""
-    old, site.fork = site.main.id, await _prepare_fork(site)
+    old = site.main.id
+    site.fork = await _prepare_fork(site)
     await membership.replace(site)
     await _switch_chain(site, site.fork)
     await site.terminal.run_on(site.machines, "chain", "remove", old, "--yes")

@@ -89,7 +89,8 @@ async def leave_kms(site):
 @step(needs=(IN_KMS,), is_rare=True)
 async def disable_kms_key(site):
     """Disable the key in AWS KMS, and enable it with the command from the status."""
-    kms, machine = site.aws_kms.server, site.any_machine()
+    kms = site.aws_kms.server
+    machine = site.any_machine()
     name = (await place_of(site, machine, site.main.key)).removeprefix("aws-kms:")
     arn = kms.describe(name)["Arn"]
     kms.do("DisableKey", KeyId=arn)

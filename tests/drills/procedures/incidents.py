@@ -43,11 +43,14 @@ class _Thief:
     """Controls one replica's host. The firewall keeps it from the nodes, but not from the replicas or the relay."""
 
     def __init__(self, site, machine):
-        self._site, self._machine, self._key = site, machine, site.main.key
+        self._site = site
+        self._machine = machine
+        self._key = site.main.key
         self._node = f"tcp://{machine.host}:26659"
 
     async def take_over(self):
-        site, machine = self._site, self._machine
+        site = self._site
+        machine = self._machine
         await machine.stop()
         config = machine.home / "config.toml"
         text = config.read_text()
@@ -126,10 +129,8 @@ async def compromise(site):
     if site.layout.relay:
         await site.restart_relay(site.machines)
     # With whole keys, the first command completes the removal while the other hosts still list the old identity.
-    first, words = (
-        site.machines if site.layout.has_shares else site.machines[:1],
-        ("cluster", "remove", stolen.name, "--yes"),
-    )
+    first = site.machines if site.layout.has_shares else site.machines[:1]
+    words = ("cluster", "remove", stolen.name, "--yes")
     await site.terminal.run_on(first, *words, done="already removed")
     await check_signing(site, "after the first command")
     await thief.require_no_signature()

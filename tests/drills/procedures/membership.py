@@ -76,7 +76,8 @@ async def shrink(site):
     """Go from five replicas to three, or remove one."""
     leaving = site.random.sample(site.machines, len(site.machines) - _smaller(len(site.machines)))
     site.machines = [machine for machine in site.machines if machine not in leaving]
-    names, run = [machine.name for machine in leaving], site.terminal.run
+    names = [machine.name for machine in leaving]
+    run = site.terminal.run
     commands = [
         run(machine, "cluster", "remove", *names, "--yes", done="already removed|removed already")
         for machine in _approvers(site, site.any_machine())
@@ -103,7 +104,8 @@ async def readdress(site):
     """Move a replica to a new address."""
     moved, sponsor = site.random.sample(site.machines, 2)
     await moved.stop()
-    old, moved.host = moved.raft_address, site.new_host()
+    old = moved.raft_address
+    moved.host = site.new_host()
     moved.edit_config(f"(?<={moved.name}=){old}", moved.raft_address)
     moved.edit_config(rf'^raft_addr = "{old}"$|\Z', "")
     await moved.start()

@@ -26,7 +26,8 @@ def _in_new_homes(**changes):
 
 async def _export(site, signer="tmkms"):
     """Stop the node, export the last signed height and return the path of the state file."""
-    node, path = site.main.node, site.new_path("state.json")
+    node = site.main.node
+    path = site.new_path("state.json")
     await node.stop()
     words = ("state", "export", *site.chain_argument, "--to", signer, "--out", path)
     await site.terminal.run(site.any_machine(), *words, done="exists")
@@ -36,7 +37,8 @@ async def _export(site, signer="tmkms"):
 
 
 async def _reclaim(site):
-    layout, words = site.layout, ("cluster", "activate", site.main.id, "--confirm", site.main.id, "--yes")
+    layout = site.layout
+    words = ("cluster", "activate", site.main.id, "--confirm", site.main.id, "--yes")
     needs_two = layout.in_shares and 2 * layout.quorum > layout.replicas + 1
     await in_turn([site.terminal.run(machine, *words) for machine in site.random.sample(site.machines, 1 + needs_two)])
 
@@ -72,9 +74,11 @@ async def export(site):
 @step("state export", "cluster activate", "state import", needs=(WHOLE_KEY, SEEDED_KEY), is_rare=True)
 async def other_signer(site):
     """Sign a few blocks with another signer, then move the key back."""
-    main, path = site.main, await _export(site)
+    main = site.main
+    path = await _export(site)
     for _ in range(3):
-        height, voter = main.chain.height, bytes.fromhex(main.key.address)
+        height = main.chain.height
+        voter = bytes.fromhex(main.key.address)
         vote = Vote(MessageType.PRECOMMIT, height, 0, block_id(height, 0), Time.now(), voter)
         main.node.last_vote = replace(vote, signature=main.key.sign(vote_sign_bytes(main.id, vote)))
         main.chain.receive(main.node.last_vote)
@@ -105,7 +109,8 @@ async def import_(site):
 )
 async def import_kms(site):
     """Export to cosmos/kms with its key in AWS KMS, then import that configuration into new homes."""
-    main, home = site.main, site.new_path("cosmos-kms")
+    main = site.main
+    home = site.new_path("cosmos-kms")
     name = (await place_of(site, site.any_machine(), main.key)).removeprefix("aws-kms:")
     key = {"chain_ids": [main.id], "backend": "awskms", "key_id": name, **site.aws_kms.server.location}
     chain = {"id": main.id, "state_file": str(await _export(site, "cosmos-kms"))}

@@ -87,7 +87,8 @@ async def _await_rotation_text(site, text):
 
 async def _switch_to(site, key):
     """Submit the rotation transaction, and delete the old key once it is retired."""
-    main, old = site.main, site.main.key
+    main = site.main
+    old = site.main.key
     height = main.chain.update_validator(key.address)
     site.note(f"the transaction is sent: {key.address} votes from height {height}")
     main.key = key
@@ -181,7 +182,9 @@ async def delete_discarded(site):
 @step("key rotate", needs=(_NONE_PENDING, UPGRADED, REVEALED), is_rare=True)
 async def refused_rotation(site):
     """Try to rotate without an RPC node, with a read-only Vault policy, behind an outdated relay, and while jailed."""
-    main, machine, command = site.main, site.any_machine(), _rotate_command(site)
+    main = site.main
+    machine = site.any_machine()
+    command = _rotate_command(site)
     for sentry in main.sentries:
         sentry.is_down = True
     main.node_rpc.is_down = True

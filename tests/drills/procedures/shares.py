@@ -41,7 +41,8 @@ async def split(site):
 @step("shares renew", needs=(SHARES,))
 async def renew(site):
     """Renew the shares."""
-    machine, show = site.any_machine(), ("shares", "show", *site.chain_argument, "--output", "json")
+    machine = site.any_machine()
+    show = ("shares", "show", *site.chain_argument, "--output", "json")
     before = (await site.terminal.run(machine, *show)).json()
     await site.terminal.run(machine, "shares", "renew", *site.chain_argument)
     after = (await site.terminal.run(machine, *show)).json()
@@ -95,10 +96,12 @@ async def seal(site):
 )
 async def rename_chain(site):
     """Follow a chain upgrade that changes the chain ID, which voids any transaction in flight."""
-    main, old = site.main, site.main.id
+    main = site.main
+    old = site.main.id
     await main.node.stop()
     await site.stop_all()
-    main.chain.id, main.node.last_vote = f"testnet-{int(old.rpartition('-')[2]) + 1}", None
+    main.chain.id = f"testnet-{int(old.rpartition('-')[2]) + 1}"
+    main.node.last_vote = None
     await site.terminal.run_on(site.machines, "shares", "rename", old, main.id, done="has no key shares")
     for machine in site.machines:
         machine.edit_config(rf'^(chain_id|id) = "{old}(#\d+)?"', rf'\1 = "{main.id}\2"')

@@ -33,7 +33,9 @@ async def _start(site, start):
 
 
 async def setting_up(sh, site):
-    key, node, rpc = generate_key(site.directory), site.main.node.address, site.main.sentries[0].url
+    key = generate_key(site.directory)
+    node = site.main.node.address
+    rpc = site.main.sentries[0].url
     a, b, c = (f"kms-{number}={site.new_host()}:9430" for number in range(3))
     await sh.run("version")
     await sh.run("explain CmkmsNoSpareLeft")
@@ -119,7 +121,8 @@ async def routine_work(sh, site):
     await sh.run("cluster wait --all --timeout 120", a)
     await sh.run(f"cluster history --verify {a.line} --verify {b.line} --verify {c.line}", a)
 
-    key, host = generate_key(site.directory), site.new_host()
+    key = generate_key(site.directory)
+    host = site.new_host()
     await sh.run_on(
         f"chain add testnet-2 --validator-addr tcp://{host}:26659 --rpc http://{host}:26657 --key {key.offline_copy}",
         (a, b, c),
@@ -234,7 +237,8 @@ async def activation(sh, site):
 
 async def application_secrets(sh, site):
     developer, successor, app = (PemKey(site.directory / f"{name}.pem") for name in ("developer", "successor", "app"))
-    one, two = site.new_host(), site.new_host()
+    one = site.new_host()
+    two = site.new_host()
     recovery = re.search("[0-9a-f]{64}", await sh.run("shares recovery-key --out recovery.key"))[0]
     config = f'recovery = "{recovery}"\n[developers]\nshop = "{developer.public}"\n'
     for number, host in enumerate((one, two), 1):

@@ -17,7 +17,8 @@ _END_OF_INPUT = b"\x04"
 
 class Shell:
     def __init__(self, site, *, has_terminal):
-        self.site, self._has_terminal = site, has_terminal
+        self.site = site
+        self._has_terminal = has_terminal
 
     async def run(self, line, machine=None):
         """Run a command that must succeed, and return its output."""
@@ -63,7 +64,8 @@ def _terminal(stack):
     near, far = (stack.enter_context(os.fdopen(descriptor, "r+b", 0)) for descriptor in pty.openpty())
     near.write(_END_OF_INPUT)
     os.set_blocking(near.fileno(), False)
-    printed, loop = bytearray(), asyncio.get_running_loop()
+    printed = bytearray()
+    loop = asyncio.get_running_loop()
 
     def output():
         while chunk := near.read(4096):

@@ -60,7 +60,8 @@ class SecretsDrill:
         self._site.note(f"=== {phase}")
 
     async def _take(self, step):
-        site, plan = self._site, self._plan
+        site = self._site
+        plan = self._plan
         for server in site.servers:
             if not server.backup.exists():
                 await server.back_up()

@@ -51,13 +51,15 @@ async def _sign_release(site, app, key):
     encrypted = await site.run("kms-client", "encrypt", "--app-id", app, "--data", site.new_secrets(app))
     releases = site.releases_file(app, encrypted_env=encrypted.out.strip())
     site.signed += (await site.terminal.run(None, "kms-client", "sign-releases", releases, "--key-file", key.path)).out
-    site.settings["releases"], site.developers[app] = "signed.toml", key.public
+    site.settings["releases"] = "signed.toml"
+    site.developers[app] = key.public
     await _reload(site)
 
 
 async def _publish_new_app(site):
     """Publish an application that no later step publishes again, and return its name and its developer's key."""
-    app, developer = f"kiosk-{len(site.publications)}", site.new_key()
+    app = f"kiosk-{len(site.publications)}"
+    developer = site.new_key()
     site.developers[app] = developer.public
     await _reload(site)
     await site.publish(app, developer=developer)
@@ -69,7 +71,9 @@ async def _publish_new_app(site):
 async def revoke_by_file(site):
     """Replace a publication with a new developer's signed file, and empty that file, while a key server is offline."""
     await _ensure_spare(site)
-    (app, former), successor, before = await _publish_new_app(site), site.new_key(), site.signed
+    (app, former) = await _publish_new_app(site)
+    successor = site.new_key()
+    before = site.signed
 
     async def withdraw():
         site.revoke(app)
@@ -268,7 +272,8 @@ async def _restart(site, server):
 @step("kms-client hand-over")
 async def hand_over(site):
     """Hand the applications over to a new developer key."""
-    old, site.developer = site.developer, site.new_key()
+    old = site.developer
+    site.developer = site.new_key()
     for app in PUBLISHED_APPS:
         await _hand_over(site, app, old, site.developer)
     await _reload(site)
@@ -285,7 +290,8 @@ async def _hand_over(site, app, old, new):
 @step("kms-server accept-developer")
 async def lose_developer_key(site):
     """Have the operators approve a new developer key."""
-    old, site.developer = site.developer, site.new_key()
+    old = site.developer
+    site.developer = site.new_key()
     site.developers |= dict.fromkeys(PUBLISHED_APPS, site.developer.public)
     await _reload(site)
     for server in site.servers:
@@ -325,7 +331,8 @@ async def restore(site):
 @step()
 async def upgrade(site):
     """Upgrade one host at a time. The steps before this one run on an earlier release."""
-    old, site.program = site.program, site.upgrades.pop(0)
+    old = site.program
+    site.program = site.upgrades.pop(0)
     for server in site.random.sample(site.servers, len(site.servers)):
         await _restart(site, server)
         await site.wait()
@@ -350,7 +357,9 @@ async def upgrade_latest(site):
 @step("shares recovery-key", "kms-server recover")
 async def recover(site):
     """Set a recovery key, lose all hosts but one, and rebuild them."""
-    key, homes, survivor = site.new_path("recovery.key"), site.new_path("homes"), site.any_server()
+    key = site.new_path("recovery.key")
+    homes = site.new_path("homes")
+    survivor = site.any_server()
     printed = (await site.terminal.run(None, "shares", "recovery-key", "--out", key)).out
     site.settings["recovery"] = re.search("[0-9a-f]{64}", printed)[0]
     await _reload(site)

@@ -36,7 +36,8 @@ async def check_revoked(site):
 
 
 def _request(app, key):
-    pem, now = _sealing_key(), int(time.time())
+    pem = _sealing_key()
+    now = int(time.time())
     signed = json.dumps(["cmkms application", app, "", now, hashlib.sha256(pem).hexdigest()]).encode()
     proof = {"public_key": key.public, "signature": b64encode(key.sign(signed)).decode()}
     return {"app_id": app, "rsa_pubkey_tmp": b64encode(pem).decode(), "attest_time": now, **proof}

@@ -30,7 +30,8 @@ class Key:
 
     def __init__(self, path):
         key = Ed25519PrivateKey.generate()
-        self.path, self.public = path, b64encode(key.public_key().public_bytes_raw()).decode()
+        self.path = path
+        self.public = b64encode(key.public_key().public_bytes_raw()).decode()
         self.sign = key.sign
         path.touch(0o600)
         path.write_bytes(key.private_bytes(Encoding.PEM, PrivateFormat.PKCS8, NoEncryption()))
@@ -44,9 +45,12 @@ class KeyServer(Service):
             f"key server {number}", site.new_path(f"host-{number}") / "home", site.new_host(), site.program
         )
         self.home.parent.mkdir()
-        self.number, self.url = number, f"http://{self.host}:{HTTP_PORT}"
-        self.config, self.backup = self.home.with_name("kms.toml"), self.home.with_name("backup")
-        self.entry, self.is_hung = "", False
+        self.number = number
+        self.url = f"http://{self.host}:{HTTP_PORT}"
+        self.config = self.home.with_name("kms.toml")
+        self.backup = self.home.with_name("backup")
+        self.entry = ""
+        self.is_hung = False
         self._site = site
         self._passphrase = self.home.with_name("passphrase")
         self._passphrase.touch(0o600)
@@ -101,19 +105,27 @@ class Site(Workspace):
     def __init__(self, directory, programs):
         super().__init__(directory)
         self.program, *self.upgrades = programs
-        self.target, self.after_upgrade = programs[-1], []
-        self.random, self.terminal = random.Random(0), Terminal(self)
-        self.servers, self.hosts = [], []
+        self.target = programs[-1]
+        self.after_upgrade = []
+        self.random = random.Random(0)
+        self.terminal = Terminal(self)
+        self.servers = []
+        self.hosts = []
         """The key servers in service, and all that there have been."""
         self.config = directory / "kms.toml"
         """The copy for the developer and the applications, who have no other file of the operators'."""
         self.developer = self.new_key()
-        self.app_keys, self.revoked = {}, []
+        self.app_keys = {}
+        self.revoked = []
         """Each application's current key, and an `(application, key)` pair for every release that has ended."""
         self.developers = dict.fromkeys(PUBLISHED_APPS, self.developer.public)
-        self.handed_over, self.settings, self.signed = {}, {"renew_seconds": _A_YEAR}, ""
-        self.override, self.encrypts_shares = 0, False
-        self.passwords, self.publications = {}, Counter()
+        self.handed_over = {}
+        self.settings = {"renew_seconds": _A_YEAR}
+        self.signed = ""
+        self.override = 0
+        self.encrypts_shares = False
+        self.passwords = {}
+        self.publications = Counter()
         """Each application's latest secret, and how often it has been published."""
         self._numbers = count(1)
 
@@ -198,7 +210,8 @@ class Site(Workspace):
             del self.passwords[app]
 
     def releases_file(self, app, images=("sha256:one",), **fields):
-        path, fields = self.new_path("releases.toml"), {"app_id": app, "keys": [self.app_keys[app].public], **fields}
+        path = self.new_path("releases.toml")
+        fields = {"app_id": app, "keys": [self.app_keys[app].public], **fields}
         path.write_text("".join(f"[[release]]\n{_toml(fields | {'image_digest': image})}" for image in images))
         return path
 

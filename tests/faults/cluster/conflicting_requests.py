@@ -44,7 +44,8 @@ class StepOutcomes:
 
 async def play(nodes, rng, first_height):
     """Send conflicting requests from all nodes at successive heights, yielding each step, forever."""
-    height, before = first_height, ()
+    height = first_height
+    before = ()
     while True:
         for round_ in range(rng.choice([1, 1, 1, 2])):
             for kind in (MessageType.PROPOSAL, MessageType.PREVOTE, MessageType.PRECOMMIT):

@@ -38,7 +38,8 @@ class Machine(CmkmsProcess):
 
     def move(self):
         """Give the replica a new Raft address in its own `config.toml`."""
-        old, self.raft_addr = self.raft_addr, f"127.0.0.1:{free_port()}"
+        old = self.raft_addr
+        self.raft_addr = f"127.0.0.1:{free_port()}"
         file = self.home / "config.toml"
         file.write_text(file.read_text().replace(old, self.raft_addr))
         del self.line
@@ -90,7 +91,8 @@ class Machines:
         """
         key_file = next((machine.key_file for machine in self._by_name.values()), None)
         for name in names:
-            directory, address = self._directory / name, [self._validator_addr]
+            directory = self._directory / name
+            address = [self._validator_addr]
             self._by_name[name] = self._machine_type(directory, self._chain_id, address, replica_id=replica_id or name)
         self._on_each(names, lambda machine: machine.initialise(key_file))
 

@@ -73,7 +73,8 @@ class Operator:
 
     async def grow(self, present, new):
         """Add replicas by editing the peer lists, restarting and running `cluster change`."""
-        machines, everybody = self.machines, present + new
+        machines = self.machines
+        everybody = present + new
         await asyncio.to_thread(machines.make, *new)
         await asyncio.to_thread(machines.write_peer, everybody, on=new)
         machines.start(*new)

@@ -38,7 +38,9 @@ def precommit(height, extension_bytes):
 
 
 async def test_votes_are_signed_while_the_leader_is_killed(moved, kms, node, oracle):
-    heights, before, killed = range(3, 23), kms.calls["Sign"], []
+    heights = range(3, 23)
+    before = kms.calls["Sign"]
+    killed = []
 
     def kill_leader_during_request(_operation, _arguments):
         if kms.calls["Sign"] >= before + 20:

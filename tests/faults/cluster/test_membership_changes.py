@@ -24,7 +24,8 @@ pytestmark = [pytest.mark.slow, pytest.mark.timeout(300)]
 
 
 async def test_cluster_grows_from_one_to_five_and_shrinks_to_three_without_restart(operator):
-    machines, three = operator.machines, ("node-0", "node-1", "node-2")
+    machines = operator.machines
+    three = ("node-0", "node-1", "node-2")
     await operator.found("node-0")
     await operator.add("node-0", "node-1", "node-2")
     pids = {name: machines[name].pid for name in three}

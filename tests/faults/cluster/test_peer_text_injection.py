@@ -34,11 +34,13 @@ def printed(home):
 
 
 async def test_peer_text_is_quoted_and_never_shown_as_advice(cluster):
-    honest, taken = cluster.replica("node-0"), cluster.replica("node-2")
+    honest = cluster.replica("node-0")
+    taken = cluster.replica("node-2")
     await asyncio.to_thread(cluster.terminate, "node-1")
     await asyncio.to_thread(taken.terminate)
     config = load_config(Flags(home=str(taken.home)), {})
-    identity, keys = load_identity(config.home.identity_file), (load_key_file(taken.key_file),)
+    identity = load_identity(config.home.identity_file)
+    keys = (load_key_file(taken.key_file),)
     liar = Replica(taken.id, identity, config.peers, keys=keys, home=config.home)
     liar.ttl_ms = round(config.default_ttl_seconds * 1000)
     await liar.start()

@@ -59,7 +59,8 @@ async def run(machine, *words):
 
 async def replace_host(operator, replica_id):
     """Return the new machine and the output of `cluster add`."""
-    machines, name = operator.machines, f"new-{replica_id}"
+    machines = operator.machines
+    name = f"new-{replica_id}"
     machines[replica_id].kill()
     await asyncio.to_thread(machines.make, name, replica_id=replica_id)
     machines[name].write_peer([machines[name].line, machines["node-0"].line.partition("#")[0]])

@@ -45,7 +45,8 @@ def connections(cluster):
 
 @pytest.mark.parametrize("transport", ["unix", pytest.param("tcp", marks=pytest.mark.slow)])
 async def test_handover_under_load_closes_no_connection(unborn, node, relay):
-    before, heights = (node.endpoint.accepted, connections(unborn)), count(2)
+    before = (node.endpoint.accepted, connections(unborn))
+    heights = count(2)
     for _ in range(2):
         await asyncio.to_thread(relay.start_standby, READY)
         handover = asyncio.create_task(asyncio.to_thread(relay.switch_to_standby, READY))

@@ -68,7 +68,8 @@ async def test_new_peer_list_leaves_an_active_key_open(shared, node):
 
 @pytest.mark.parametrize("name", [FORK, pytest.param(f"{FORK}#2", marks=pytest.mark.slow)])
 async def test_fork_shares_the_connection_but_not_the_guards(shared, node, name):
-    address, connections = node.address, node.endpoint.accepted
+    address = node.address
+    connections = node.endpoint.accepted
     for member in shared.members:  # Each opens its share after the ones before it have announced theirs.
         await run(shared, "chain", "add", name, "--validator-addr", address, member=member)
     await run(shared, "cluster", "activate", FORK, "--never-signed", "--yes")

@@ -51,7 +51,8 @@ def give_up(machines):
 
 def put_back(machines):
     guard = machines["node-2"].home / "data" / CHAIN / "guard"
-    before, seen = guard.read_bytes(), set()
+    before = guard.read_bytes()
+    seen = set()
     while len(seen) < 5:  # Wait for the chain to advance.
         seen.add(guard.read_bytes())
     time.sleep(5 * HEARTBEAT_SECONDS)  # The replica signs a statement of its guard's progress at each heartbeat.
@@ -194,7 +195,8 @@ async def test_wrong_port_in_peer_line_of_new_host_is_reported(operator):
     machines = operator.machines
     await operator.found("node-0")
     await asyncio.to_thread(machines.make, "p")  # the replica with the lower ID dials
-    port, new = free_port(), machines["p"]
+    port = free_port()
+    new = machines["p"]
     new.write_peer([new.line, machines["node-0"].line.partition("#")[0]])
     machines.start("p")
     wrong = new.line.replace(new.raft_addr, f"127.0.0.1:{port}")
@@ -206,7 +208,8 @@ async def test_wrong_port_in_peer_line_of_new_host_is_reported(operator):
 async def test_split_names_the_command_that_approves_a_new_member(operator):
     await operator.found(*THREE[:2])
     await operator.add("node-0", "node-2")
-    machine, split = operator.machines["node-1"], ("cluster", "change", "--shares", "--yes")
+    machine = operator.machines["node-1"]
+    split = ("cluster", "change", "--shares", "--yes")
     with pytest.raises(SignerProcessError, match="node-1 has not approved node-2") as refused:
         await asyncio.to_thread(machine.run, *split)
     for command, name in re.findall(r"`cmkms (cluster add [^`]+?)(?: --home \S+)?` on .*(node-\d)", str(refused.value)):
@@ -227,7 +230,8 @@ def type_it(machines, name, command):
 
 @pytest.mark.slow
 async def test_new_cluster_resumes_signing_after_majority_of_guards_is_lost(operator):
-    machines, new = operator.machines, ("new-0", "new-1", "new-2")
+    machines = operator.machines
+    new = ("new-0", "new-1", "new-2")
     await operator.found(*THREE)
     for name in THREE:
         machines[name].kill()
@@ -256,7 +260,8 @@ async def status_shows(replica, text, *, is_shown=True):
 
 @pytest.mark.slow
 async def test_third_replica_lets_the_cluster_tolerate_a_failure(operator):
-    machines, warning = operator.machines, "signing will stop if one more replica fails"
+    machines = operator.machines
+    warning = "signing will stop if one more replica fails"
     await operator.found(*THREE[:2])
     await status_shows(machines["node-0"], warning)
     await operator.add("node-0", "node-2")
@@ -267,7 +272,8 @@ async def test_third_replica_lets_the_cluster_tolerate_a_failure(operator):
 
 @pytest.mark.slow
 async def test_recreated_peer_is_accepted_once_its_old_identity_is_forgotten(operator):
-    machines, names = operator.machines, THREE[:2]
+    machines = operator.machines
+    names = THREE[:2]
     for name in names:
         await asyncio.to_thread(machines.make, name)
     kept, recreated = (machines[name] for name in names)
@@ -292,7 +298,8 @@ async def test_recreated_peer_is_accepted_once_its_old_identity_is_forgotten(ope
 def interrupt_activation(cluster):
     """Leave the homes as if all replicas had crashed just after node-0's guard was bound to an activation."""
     with ExitStack() as stack:
-        guards, members = [], []
+        guards = []
+        members = []
         for home in cluster.homes.values():
             files = Operator(home).loaded().files
             guards.append(guard := stack.enter_context(closing(open_offline(files, Disk()))))
@@ -318,7 +325,8 @@ async def test_activation_that_lost_a_guard_completes_after_it_is_restarted(unbo
 
 @pytest.mark.slow
 async def test_replica_that_lacks_a_chain_signs_for_it_once_it_is_added(cluster, node):
-    first, lacking = cluster.replica("node-0"), cluster.replica("node-2")
+    first = cluster.replica("node-0")
+    lacking = cluster.replica("node-2")
     key = ("--key", str(lacking.key_file))
     await signed(node, vote(1))
     # A replica's only chain cannot be removed.

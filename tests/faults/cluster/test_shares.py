@@ -76,7 +76,9 @@ async def operator(tmp_path, node, oracle):
 
 
 async def test_resharing_moves_key_to_new_hosts_while_chain_advances(operator):
-    first, last, machines = ("a", "b", "c"), ("d", "e", "f"), operator.machines
+    first = ("a", "b", "c")
+    last = ("d", "e", "f")
+    machines = operator.machines
     await operator.found(*first)
     key = machines["a"].shown_key
     await operator.add(first, last)
@@ -110,7 +112,8 @@ async def test_lost_host_is_replaced_with_one_command_on_two_replicas(operator):
 
 
 def test_new_host_accepts_threshold_before_it_is_added(operator):
-    machines, names = operator.machines, ("a", "b", "new")
+    machines = operator.machines
+    names = ("a", "b", "new")
     machines.make(*names)
     machines["new"].type_key(KEY.pub_key)
     machines.write_peer(names, on=("new",))

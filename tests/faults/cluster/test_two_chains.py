@@ -119,7 +119,8 @@ async def test_lost_guard_of_one_chain_does_not_affect_another(pair):
 
 async def test_export_and_missed_reclaim_of_one_chain_do_not_affect_another(pair):
     await pair.sign()
-    (kept, moved), (first, _, last) = CHAINS, pair.cluster.members
+    (kept, moved) = CHAINS
+    (first, _, last) = pair.cluster.members
     home = ("--home", str(pair.cluster.replica(first).home))
 
     def custodies():
@@ -140,7 +141,8 @@ async def test_export_and_missed_reclaim_of_one_chain_do_not_affect_another(pair
 async def test_member_is_removed_only_from_a_replica_that_can_change_both_chains(pair):
     await pair.sign()
     first, second, leaving = pair.cluster.members
-    home, key = pair.cluster.replica(first).home, f"priv/{CHAINS[1]}/priv_validator_key.json"
+    home = pair.cluster.replica(first).home
+    key = f"priv/{CHAINS[1]}/priv_validator_key.json"
 
     async def remove(at):
         words = ["cluster", "remove", leaving, "--yes", "--home", str(pair.cluster.replica(at).home)]
@@ -171,7 +173,8 @@ async def test_removal_warns_of_a_chain_that_only_the_other_replicas_serve(pair)
 async def test_chain_that_is_active_only_on_the_peers_blocks_a_change_unless_they_are_leaving(pair):
     await pair.sign()
     first, second, third = pair.cluster.members
-    home, active = str(pair.cluster.replica(first).home), {CHAINS[0]}
+    home = str(pair.cluster.replica(first).home)
+    active = {CHAINS[0]}
     with pytest.raises(OperatorError, match=f"{CHAINS[1]} is active on {second} but not on this replica"):
         await asyncio.to_thread(require_active, home, active, distrusted={third})
     await asyncio.to_thread(require_active, home, active, distrusted={second, third})
@@ -179,7 +182,9 @@ async def test_chain_that_is_active_only_on_the_peers_blocks_a_change_unless_the
 
 async def test_chain_with_locked_shares_does_not_stop_a_chain_with_a_whole_key_and_recovers(tmp_path):
     shared, whole = CHAINS
-    oracle, key_file, passphrase = Oracle(CHAINS), tmp_path / "whole.json", tmp_path / "passphrase"
+    oracle = Oracle(CHAINS)
+    key_file = tmp_path / "whole.json"
+    passphrase = tmp_path / "passphrase"
     write_key_file(key_file, KEYS[whole])
     passphrase.touch(0o600)
     passphrase.write_text("correct horse")

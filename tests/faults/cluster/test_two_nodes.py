@@ -52,7 +52,9 @@ class Site:
     """Each replica reaches each relay through a tunnel of its own, so no two of them list the same address."""
 
     def __init__(self, directory, stack, nodes):
-        self.directory, self._stack, self.nodes = directory, stack, nodes
+        self.directory = directory
+        self._stack = stack
+        self.nodes = nodes
         self.relays = [Relay(directory / f"relay-{number}", node.address) for number, node in enumerate(nodes)]
         self.other_power = 3
         """The other validators' voting power. Ours is 1."""

@@ -9,7 +9,8 @@ from tests.support.guard_homes import ACTIVATED, kind_of, open_alone, roster_in
 from tests.support.guard_records import CHAIN, CLOCKS, KEY, precommit, request
 
 DISK = Disk()
-STORED, OTHER = precommit(50), precommit(50, number=2)
+STORED = precommit(50)
+OTHER = precommit(50, number=2)
 
 
 def started(files, *, never_signed=False):

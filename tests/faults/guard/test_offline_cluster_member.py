@@ -134,7 +134,8 @@ class TestPeerListDoesNotChangeMembership:
 
     def test_cluster_guard_is_refused_when_configured_as_standalone(self, files):
         be_activated(files)
-        alone, why = replace(files, members=("node-0",)), r"contains only node-0, but node-1, node-2 may also sign"
+        alone = replace(files, members=("node-0",))
+        why = r"contains only node-0, but node-1, node-2 may also sign"
         with pytest.raises(GuardRefusedError, match=f"{why}.*cmkms cluster change"):
             open_offline(alone, DISK, clocks=CLOCKS)
         assert inspect_guard(alone).problems, "`guard verify` must report what a start refuses"

@@ -68,7 +68,8 @@ class Stage:
 @asynccontextmanager
 async def stage(directory, *, forgets_after=0):
     """Set up two nodes and three replicas that share a key, without starting the replicas."""
-    oracle, seen = Oracle([CHAIN]), []
+    oracle = Oracle([CHAIN])
+    seen = []
     released = SignatureTracker(witnesses(oracle, seen.append))
     async with AsyncExitStack() as stack:
         nodes = [
@@ -106,7 +107,8 @@ async def campaign(directory, seed, kills, seconds, **broken):
     Raises:
         ViolationError: If the cluster violates a safety or liveness property.
     """
-    rng, until = random.Random(seed), time.monotonic() + seconds
+    rng = random.Random(seed)
+    until = time.monotonic() + seconds
     async with stage(directory, **broken) as on:
         await storm(on, rng, rng.uniform(*STORM_SECONDS), unborn=True)
         async with signing(on, rng) as load:

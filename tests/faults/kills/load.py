@@ -59,7 +59,8 @@ class Load:
     async def stop(self):
         """Stop sending, and re-raise the error if the load had already failed."""
         if self._task is not None:
-            task, self._task = self._task, None
+            task = self._task
+            self._task = None
             task.cancel()
             await asyncio.wait([task])
             if not task.cancelled() and (error := task.exception()) is not None:

@@ -61,7 +61,8 @@ class Drill:
 
     async def end(self):
         """Stop the chain. Raise `ChainHaltedError` if it had already halted, since a real one would not recover."""
-        asking, self._asking = self._asking, None
+        asking = self._asking
+        self._asking = None
         if asking is None:
             return
         if asking.done():
@@ -176,7 +177,8 @@ class CaseResults:
                 return
 
     def __str__(self):
-        silences, after = [blow.silence for blow in self.blows], [blow.afterwards for blow in self.blows]
+        silences = [blow.silence for blow in self.blows]
+        after = [blow.afterwards for blow in self.blows]
         line = (
             f"{self.case.name:34} n {len(self.blows)}  silence {median(silences):6.2f} / {max(silences):6.2f} s"
             f"  afterwards {median(after):6.2f} / {max(after):6.2f} s"

@@ -74,7 +74,8 @@ async def test_state_at_height_zero_has_no_effect(replica, node):
 @pytest.mark.slow
 async def test_activation_is_refused_while_configured_state_file_is_missing(replica, tmp_path):
     """If the path were mistyped, the operator could otherwise activate the key below its last signature."""
-    state, config = tmp_path / "old-state.json", replica.home / "config.toml"
+    state = tmp_path / "old-state.json"
+    config = replica.home / "config.toml"
     config.write_text(f'{config.read_text()}state = "{state}"\n')
     await replica.start()
     with pytest.raises(SignerProcessError, match=r"old-state\.json does not exist"):

@@ -90,7 +90,8 @@ REFUSED = {
 async def test_bad_config_edit_never_stops_a_signing_chain(replica, node, other):
     replica.add_chain(OTHER, other.address)
     # An editor or a configuration management tool may have replaced the file with a symlink.
-    config, written = replica.home / "config.toml", replica.folder / "written.toml"
+    config = replica.home / "config.toml"
+    written = replica.folder / "written.toml"
     config.rename(written)
     config.symlink_to(written)
     written.chmod(0o600)
@@ -127,7 +128,8 @@ async def test_bad_config_edit_never_stops_a_signing_chain(replica, node, other)
 
 async def test_chain_that_failed_to_load_is_retried_automatically(replica, node, other):
     replica.add_chain(OTHER, other.address)
-    key, away = replica.key_file(OTHER), replica.folder / "away"
+    key = replica.key_file(OTHER)
+    away = replica.folder / "away"
     key.rename(away)
     await replica.start(never_signed=True)
     assert "no such file" in await replica.cmkms("chain", "list")

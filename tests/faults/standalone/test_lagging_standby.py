@@ -34,7 +34,8 @@ def bao(tmp_path):
     with ExitStack() as stack:
         active = stack.enter_context(start_server(tmp_path, free_port(), free_port()))
         created = active.do("POST", "sys/init", {"secret_shares": 1, "secret_threshold": 1})
-        active.token, [unseal_key] = created["root_token"], created["keys"]
+        active.token = created["root_token"]
+        [unseal_key] = created["keys"]
         active.unseal(unseal_key)
         active.health(200)
         active.do("POST", "sys/mounts/secret", {"type": "kv", "options": {"version": "2"}})

@@ -124,7 +124,8 @@ async def test_single_chain_options_are_refused_for_several_chains(replica, aski
 async def test_timeout_holds_while_each_chain_waits_for_a_hung_rpc_endpoint(replica, asking):
     """Each query takes a second, and the command makes several for each chain."""
     with socket.create_server(("127.0.0.1", 0)) as hung:
-        config, rpc = replica.home / "config.toml", f'rpc = "http://127.0.0.1:{hung.getsockname()[1]}"'
+        config = replica.home / "config.toml"
+        rpc = f'rpc = "http://127.0.0.1:{hung.getsockname()[1]}"'
         config.write_text(config.read_text().replace("[[chain]]", f"[[chain]]\n{rpc}"))
         await replica.start()
         for chain in CHAINS:

@@ -68,7 +68,8 @@ async def test_node_of_wrong_chain_is_reported_by_every_command(replica, node):
 
 async def test_promotion_of_the_only_sentry_is_a_warning_that_fails_no_check(replica, node):
     """The node is well ahead from the start, since the check fails if a sentry that is in sync shows no precommit."""
-    is_promoted, heights = False, count(HEIGHT + MAX_LAG_BLOCKS)
+    is_promoted = False
+    heights = count(HEIGHT + MAX_LAG_BLOCKS)
 
     async def keep_voting():
         for height in heights:

@@ -82,7 +82,8 @@ async def test_fork_with_another_key_is_reported_until_it_is_removed(replica, no
 
 @pytest.mark.slow
 async def test_wrong_relay_id_is_corrected_with_the_line_that_the_relay_prints(replica, node, relay):
-    config, setting = replica.home / "config.toml", re.compile(r"^validator_addr = .+$", re.MULTILINE)
+    config = replica.home / "config.toml"
+    setting = re.compile(r"^validator_addr = .+$", re.MULTILINE)
     config.write_text(re.sub(r"\w{40}@", f"{'0' * 40}@", config.read_text()))
     await replica.start(never_signed=True)
     await replica.logged("wrong_id")

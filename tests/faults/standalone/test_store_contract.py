@@ -69,8 +69,11 @@ class Replica:
 
     def __init__(self, home, store):
         self.warnings = []
-        self._home, self._store = home, store
-        self._owner, self._whole, self._started = Owner("kms-0", "testnet-1"), generate_key(), []
+        self._home = home
+        self._store = store
+        self._owner = Owner("kms-0", "testnet-1")
+        self._whole = generate_key()
+        self._started = []
         self._reference = parse_key_reference(f"{store.reference}#{self._whole.pub_key.hex()}", home)
         KeyStores(home, store.tables).create(self._reference, self._owner, self._whole)
         new_process()
@@ -391,7 +394,8 @@ class Chains:
     """A home with one chain whose key is in a file, and `count` chains whose keys are in the store."""
 
     def __init__(self, folder, store, count):
-        self.operator, self._store = Operator(folder / "home"), store
+        self.operator = Operator(folder / "home")
+        self._store = store
         assert self.operator.init("--standalone").code == 0
         assert self.operator.at_home("key", "generate").code == 0
         self.keys = {f"chain-{number}": generate_key() for number in range(count)}
@@ -560,7 +564,8 @@ def test_command_logs_out_of_the_device(chains, store):
 
 @every_store
 def test_hung_store_delays_no_other_chain_and_its_keys_arrive_later(chains, store, monkeypatch):
-    home, loader = chains(2), key_loader.KeyLoader(Log())
+    home = chains(2)
+    loader = key_loader.KeyLoader(Log())
     monkeypatch.setattr(key_loader, "GRACE_SECONDS", 0.05)
     store.requests.fail("hung")
     keys, errors = load_keys(home.config, loader, {})

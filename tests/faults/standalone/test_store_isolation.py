@@ -87,7 +87,8 @@ async def test_chain_is_added_while_a_reload_waits_for_a_silent_store(replica, n
 async def test_replica_stays_up_with_a_rejected_credential_and_later_signs(replica, node, vault, place, remedy):
     keep_in(replica, vault, {CHAIN: place})
     replica.key_file(CHAIN).unlink()
-    vault.secret, record = "not registered yet", replica.home / "data" / "@rejected-vault"
+    vault.secret = "not registered yet"
+    record = replica.home / "data" / "@rejected-vault"
     await replica.start(never_signed=True)
     assert await replica.stop() == 0
     await replica.start(never_signed=True)
@@ -124,7 +125,8 @@ async def test_key_switches_to_a_credential_that_was_edited_while_the_old_one_st
     replica.add_chain(OTHER, "tcp://127.0.0.1:1")
     keep_in(replica, vault, {CHAIN: "vault-transit:validator"}, "renewed")
     await replica.logged("config.toml has changed")
-    vault.secret, vault.is_logged_in = "renewed", False
+    vault.secret = "renewed"
+    vault.is_logged_in = False
     held = asyncio.create_task(signs(node, vote(2)))
     await eventually(lambda: len(replica.events("config.toml has changed")) == 2)
     held.cancel()

@@ -65,7 +65,8 @@ async def test_chain_that_was_just_added_to_the_file_is_not_skipped(replica):
 
 async def test_chain_that_is_still_waiting_for_its_key_store_is_named(replica):
     await replica.start(never_signed=True)
-    config, token = replica.home / "config.toml", replica.home / "priv/token"
+    config = replica.home / "config.toml"
+    token = replica.home / "priv/token"
     token.touch(0o600)
     token.write_text("a-token")
     with socket.create_server(("127.0.0.1", 0)) as silent:

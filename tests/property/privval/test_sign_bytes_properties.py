@@ -28,7 +28,8 @@ def fill_in(oracle, block_id, timestamp):
         oracle.block_id.part_set_header.total = block_id.part_set_header.total
         oracle.block_id.part_set_header.hash = block_id.part_set_header.hash
     oracle.timestamp.SetInParent()
-    oracle.timestamp.seconds, oracle.timestamp.nanos = timestamp.seconds, timestamp.nanos
+    oracle.timestamp.seconds = timestamp.seconds
+    oracle.timestamp.nanos = timestamp.nanos
     return delimit(oracle.SerializeToString(deterministic=True))
 
 

@@ -68,7 +68,9 @@ class Server:
     """A running server. `directory` holds its disk."""
 
     def __init__(self, directory, name, address):
-        self.name, self.address, self.disk = name, address, directory / "disk"
+        self.name = name
+        self.address = address
+        self.disk = directory / "disk"
         self.disk.mkdir(parents=True)
         (directory / "root").mkdir()
         self._cgroup = _own_cgroup() / f"cmkms-test-{uuid.uuid4().hex}"
@@ -126,7 +128,8 @@ class Network(ExitStack):
 
     def __init__(self, directory):
         super().__init__()
-        self._directory, self._count = directory, 0
+        self._directory = directory
+        self._count = 0
         self.servers = {}
 
     def __enter__(self):

@@ -81,7 +81,8 @@ class Site(Network):
         self._ssh.write_text(_SSH)
         self._ssh.chmod(0o755)
         self._inventory = yaml.safe_load((ANSIBLE / "inventory.example.yaml").read_text())
-        self.variables, self.groups = self._inventory["all"]["vars"], self._inventory["all"]["children"]
+        self.variables = self._inventory["all"]["vars"]
+        self.groups = self._inventory["all"]["children"]
         self.variables["cmkms_archive"] = str(archive)
         # Not every test chain has a second sentry.
         self.example_sentries = self.variables["cmkms_rpc"]

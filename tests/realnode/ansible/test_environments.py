@@ -66,7 +66,8 @@ def test_rerun_before_the_cutover_fails_until_the_cluster_is_ready(site, chain):
     site["validator"].run("ip", "rule", "del", "blackhole")
 
     config = site["kms-2"].path("/var/lib/cmkms/config.toml")
-    saved, [relay] = config.read_text(), site.config("kms-2")["validator_addr"]
+    saved = config.read_text()
+    [relay] = site.config("kms-2")["validator_addr"]
     config.write_text(saved.replace(relay, f"tcp://{'0' * 40}@10.0.0.20:9440"))
     assert site.play().changed == {"kms-2"}
     assert config.read_text() == saved
@@ -99,7 +100,8 @@ def test_relay_uses_the_identity_that_the_inventory_names(site, chain):
 
 
 def test_changed_variables_are_reported_as_not_applied(site, chain):
-    first, pids = deploy_and_sign(site, chain), site.pids()
+    first = deploy_and_sign(site, chain)
+    pids = site.pids()
     site.variables |= {
         "cmkms_rpc": "http://10.0.0.31:26657",
         "cmkms_init_options": ["--http-addr", ":9090"],

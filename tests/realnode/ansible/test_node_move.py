@@ -63,7 +63,8 @@ def test_planned_move_misses_no_block_and_restarts_no_replica(site, sdk_chain, s
     site.variables |= {"cmkms_shares": shares, **variables}
     deploy_and_sign(site, sdk_chain)
     sdk_chain.add_node(site.add_node("successor", "10.0.0.21"))
-    first, pids = sdk_chain.wait_for_vote(), site.pids()
+    first = sdk_chain.wait_for_vote()
+    pids = site.pids()
 
     # The old node must stay connected, although it leaves the inventory too early.
     del site.groups["cmkms_nodes"]["hosts"]["validator"]
@@ -94,7 +95,8 @@ def test_one_run_and_its_steps_restore_signing_after_the_host_is_lost(site, sdk_
     site.wait_for_status("kms-0", "OPERATING.md#replacing-a-lost-node-host")
     sdk_chain.add_node(site.add_node("validator", address))
 
-    first, started_at = sdk_chain.height(), time.monotonic()
+    first = sdk_chain.height()
+    started_at = time.monotonic()
     replaced = site.play()
     seconds = time.monotonic() - started_at
     assert (replaced.changed, replaced.warnings) == ({*REPLICAS, "validator"}, [])
@@ -208,7 +210,8 @@ def test_two_nodes_from_one_run_miss_no_block_while_one_is_lost_and_replaced(
     assert "skipping:" not in deploy_two_nodes(site, sdk_chain).output
     survivor, lost = site.config("kms-0")["validator_addr"]
     assert survivor.partition("@")[0] != lost.partition("@")[0]
-    first, pids = sdk_chain.wait_for_vote(), site.pids()
+    first = sdk_chain.wait_for_vote()
+    pids = site.pids()
 
     sdk_chain.add_node(site.add_node("validator-2", "10.0.0.22"))
     assert f"\n-{lost}\n+tcp://ID@10.0.0.22:9440\n" in site.play("--check", "--diff").output
@@ -227,7 +230,8 @@ def test_two_nodes_from_one_run_miss_no_block_while_one_is_lost_and_replaced(
 
 def test_upgrade_leaves_the_second_relay_alone_until_the_first_works(site, sdk_chain, newer_archive):
     deploy_two_nodes(site, sdk_chain)
-    first, second_relay = sdk_chain.wait_for_vote(), site.pid("validator-2", "cmkms-relay")
+    first = sdk_chain.wait_for_vote()
+    second_relay = site.pid("validator-2", "cmkms-relay")
     site.variables["cmkms_archive"] = str(newer_archive)
     fault = site["validator"].path("/etc/systemd/system/cmkms-relay.service.d/fault.conf")
     fault.write_text("[Service]\nExecStartPre=/bin/false\n")

@@ -108,7 +108,8 @@ def test_sandboxed_relay_removes_the_socket_before_a_supervisor_restarts_the_nod
 @pytest.mark.proof
 def test_watchdog_restarts_only_the_processes_that_hang(site, chain):
     deploy_and_sign(site, chain)
-    before, hung = site.pids(), {"kms-1", "validator"}
+    before = site.pids()
+    hung = {"kms-1", "validator"}
     for name in hung:
         site[name].run("kill", "-STOP", str(before[name]))
 
@@ -124,7 +125,9 @@ def test_watchdog_restarts_only_the_processes_that_hang(site, chain):
 
 @pytest.mark.proof
 def test_rerun_changes_nothing_and_upgrade_misses_no_vote(site, chain, archive, newer_archive):
-    first, homes, pids = deploy_and_sign(site, chain), read_homes(site), site.pids()
+    first = deploy_and_sign(site, chain)
+    homes = read_homes(site)
+    pids = site.pids()
 
     (site.controller / site.variables["cmkms_key_file"]).unlink()
     assert site.play().changed == set()
@@ -165,13 +168,16 @@ def test_upgrade_first_repairs_a_relay_that_accepts_only_one_replica(site, chain
 def test_upgrade_from_the_released_playbook_interrupts_the_guards_only_once(
     site, chain, archive, build_archive, tmp_path, figure
 ):
-    released, playbook = build_archive(RELEASED_WITH_PLAYBOOK), site.playbook
+    released = build_archive(RELEASED_WITH_PLAYBOOK)
+    playbook = site.playbook
     subprocess.run(["tar", "-xf", released, "-C", tmp_path], check=True)
     [site.playbook] = tmp_path.glob("cmkms-*/configs/ansible/cmkms.yaml")
     site.variables["cmkms_archive"] = str(released)
-    first, homes = deploy_and_sign(site, chain), read_homes(site)
+    first = deploy_and_sign(site, chain)
+    homes = read_homes(site)
 
-    site.playbook, site.variables["cmkms_archive"] = playbook, str(archive)
+    site.playbook = playbook
+    site.variables["cmkms_archive"] = str(archive)
     assert site.play("--check").changed == {*REPLICAS, "validator"}
     assert_running(site, released)
     assert site.play().warnings == []
@@ -186,7 +192,8 @@ def test_upgrade_from_the_released_playbook_interrupts_the_guards_only_once(
 
 @pytest.mark.proof
 def test_upgrade_of_a_released_cluster_that_was_installed_by_hand(site, chain, archive, build_archive):
-    released, first = build_archive(RELEASED), site[REPLICAS[0]]
+    released = build_archive(RELEASED)
+    first = site[REPLICAS[0]]
     installers = {name: site.unpack(name, released) for name in (*REPLICAS, "validator")}
     for name in REPLICAS:
         site[name].run(installers[name])
@@ -336,7 +343,8 @@ def test_rerun_after_other_procedures(site, chain, kms):
     stopped = site.play(check=False)
     assert "as in config.toml on kms-1: [aws-kms], chain second-1, key." in stopped.output
     site.follow("kms-0", *stopped.commands("sudo -u cmkms cmkms init"))
-    replaced, peer = site.config("kms-0"), site.config("kms-1")
+    replaced = site.config("kms-0")
+    peer = site.config("kms-1")
     assert replaced["http_addr"] == peer["http_addr"]
     assert all(replaced[key] == peer["chain"][0][key] for key in ("rpc", "validator_addr"))
 
@@ -344,7 +352,8 @@ def test_rerun_after_other_procedures(site, chain, kms):
 @pytest.mark.proof
 @pytest.mark.parametrize(("broken", "survivor"), [(STANDBY, "cmkms-relay"), ("cmkms-relay", STANDBY)])
 def test_relay_that_fails_to_start_leaves_the_other_one_running(site, archive, broken, survivor):
-    host, install = site["validator"], (site.unpack("validator", archive), "--relay")
+    host = site["validator"]
+    install = (site.unpack("validator", archive), "--relay")
     settings = ("--node", "unix:///run/privval.sock", "--listen", ":9440", "--replica", PUBLIC_KEY.hex())
     host.run(*install, "cometbft", *settings, "--pub-key", base64.b64encode(PUBLIC_KEY).decode())
 

@@ -48,7 +48,8 @@ class Network:
         p2p = {"selector": _labels("sentry"), "ports": [{"port": 26656}], "publishNotReadyAddresses": True}
         manifests = [_manifest("Service", "p2p", spec=p2p)]
         for number, pod in enumerate(NODE_PODS):
-            name, config = pod.removesuffix("-0"), directory / f"node{number}/config"
+            name = pod.removesuffix("-0")
+            config = directory / f"node{number}/config"
             files = {file.name: file.read_text() for file in config.glob("*_key.json")}
             manifests.append(_manifest("ConfigMap", name, data=files | {"genesis.json": json.dumps(genesis)}))
             manifests.append(_stateful_set(name, self.host, "" if name == "sentry" else f"{hub}@p2p:26656"))

@@ -33,7 +33,8 @@ class Site:
     """The steps that the README describes in prose, and the waits between its commands."""
 
     def __init__(self, cluster: Cluster, network: Network) -> None:
-        self.cluster, self.network = cluster, network
+        self.cluster = cluster
+        self.network = network
         shutil.copy(network.key_file, cluster.directory)
 
     def copy_recipe(self, *keep: str) -> None:

@@ -132,7 +132,8 @@ class TestNewDeployment:
         assert site.cluster.containers("validator-0")["node"]["restartCount"] == before + 1
 
     def test_replica_that_lost_its_volume_rejoins_the_cluster_and_the_relay(self, site, budget):
-        identity, restarts = site.cmkms("cmkms-2", "identity show --json"), site.relay_restarts()
+        identity = site.cmkms("cmkms-2", "identity show --json")
+        restarts = site.relay_restarts()
         with budget(MEMBERSHIP_CHANGE_BLOCKS):
             site.cluster.run(readme.DISCARD_VOLUME)
             site.wait_for_replicas()

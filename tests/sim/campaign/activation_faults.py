@@ -46,14 +46,16 @@ def sign_elsewhere_for_too_long(world, random):
     """Keep the other signer running until the operator has chosen the starting height, with a node lagging."""
     if not _nothing_is_bound(world):
         return
-    name, node = _copy_once(world, random), world.cluster.sentries[0]
+    name = _copy_once(world, random)
+    node = world.cluster.sentries[0]
 
     def ask(height):
         node.give_up()
         node.ask(prevote(height))
 
     def begin():
-        node.busy, height = False, world.cluster.chain.place.height
+        node.busy = False
+        height = world.cluster.chain.place.height
         ask(height)
         begin_as_told(world.cluster)
         world.call_soon(random, partial(_copy_again, world, random, name), longest=0.002, least=0.0)

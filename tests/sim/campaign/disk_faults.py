@@ -12,7 +12,9 @@ from judge.guard_files import read_watermark
 from tests.sim.cluster.operators import empty_home
 from tests.support.votes import CHAIN
 
-_BLOCK, _SLOT, _RECORD = 4096, 8192, 512
+_BLOCK = 4096
+_SLOT = 8192
+_RECORD = 512
 QUICK_SYNC = (0.00005, 0.0005)
 """Minimum and maximum sync time of a healthy disk, in seconds."""
 IMAGE_SECONDS = 2.0
@@ -48,7 +50,8 @@ def write_back(world, random):
 
 def fill_a_disk(world, random):
     """Inject ENOSPC in the middle of a write, sometimes leaving no room for the guard's disabled marker either."""
-    before, full = random.randint(0, _SLOT), random.random() < 0.5
+    before = random.randint(0, _SLOT)
+    full = random.random() < 0.5
     if name := world.some_to_break(random):
         disk = world.cluster.hosts[name].disk
         disk.write_error = OSError(errno.ENOSPC, os.strerror(errno.ENOSPC))
@@ -69,7 +72,9 @@ def break_a_disk(world, random):
 
 def rot_a_copy(world, random):
     """Corrupt one copy of a slot while the replica is down. It must be repaired from the other copy."""
-    name, block, offset = world.some(random), random.randrange(4), random.randrange(_RECORD)
+    name = world.some(random)
+    block = random.randrange(4)
+    offset = random.randrange(_RECORD)
     if name and world.armed(name):
         world.kill(name)
         _rot(world, name, block * _BLOCK + offset)
@@ -79,7 +84,8 @@ def rot_a_copy(world, random):
 
 def rot_a_slot(world, random):
     """Corrupt both copies of a slot. The guard must not fall back to the other slot."""
-    slot, offsets = random.randrange(2), (random.randrange(_RECORD), random.randrange(_RECORD))
+    slot = random.randrange(2)
+    offsets = (random.randrange(_RECORD), random.randrange(_RECORD))
     name = world.some_to_break(random)
     if name:
         world.kill(name)
@@ -144,7 +150,8 @@ def roll_back(world, random, *, again=True):
 
 
 def _others_know_better(world, name):
-    links, (sequence, _) = world.cluster.links, world.images[name]
+    links = world.cluster.links
+    (sequence, _) = world.images[name]
     if links.cut or links.slow or not world.armed(name):
         return False
     for other in world.cluster.others_than(name):

@@ -4,7 +4,8 @@ from functools import partial
 
 from cmkms.privval.messages import SignVoteRequest
 
-ASKED_SECONDS, SERVED_SECONDS = 1.0, 2.0
+ASKED_SECONDS = 1.0
+SERVED_SECONDS = 2.0
 """Deadlines for a node to send a request, and for a new leader to serve it after the old lease expires."""
 
 
@@ -20,7 +21,9 @@ def kill_amid_a_request(world, random):
     """Kill the leader once one other guard has received a vote. The remaining replicas must complete it."""
     if not world.all_are_well or not (leader := world.cluster.leader):
         return
-    links, others, begun = world.cluster.links, world.cluster.others_than(leader), world.now
+    links = world.cluster.links
+    others = world.cluster.others_than(leader)
+    begun = world.now
     late = [(leader, name) for name in random.sample(others, len(others) - 1)] + [(name, leader) for name in others]
     links.slow.update(dict.fromkeys(late, (0.01, 0.01)))
     world.quiet_until = begun + ASKED_SECONDS + SERVED_SECONDS
@@ -66,7 +69,8 @@ def kill_all(world, random):
 
 def kill_in_a_write(world, random):
     """Kill a replica during one of its next disk operations. Half of the time, the power fails too."""
-    operation, cut = random.randint(1, 12), random.random() < 0.5
+    operation = random.randint(1, 12)
+    cut = random.random() < 0.5
     if not (name := world.some(random)):
         return
     disk = world.cluster.hosts[name].disk
@@ -150,14 +154,16 @@ def forget_the_term(world, random):
 
 def turn_a_clock(world, random):
     """Make one host's wall clock jump. `CLOCK_BOOTTIME` is unaffected, because it cannot be set."""
-    name, by = random.choice(world.names), random.choice((-86_400.0 * 365, -86_400.0, -5.0, 5.0, 86_400.0))
+    name = random.choice(world.names)
+    by = random.choice((-86_400.0 * 365, -86_400.0, -5.0, 5.0, 86_400.0))
     world.tell(name, f"its wall clock jumps by {by:.0f} s")
     world.cluster.hosts[name].wall_jump += by
 
 
 def let_a_clock_drift(world, random):
     """Make one host's clocks drift by up to 2%, far more than real hardware but within the lease margin."""
-    name, rate = random.choice(world.names), random.uniform(0.98, 1.02)
+    name = random.choice(world.names)
+    rate = random.uniform(0.98, 1.02)
     world.tell(name, f"its clocks run at {rate:.3f}")
     world.clocks_lie = True
     world.cluster.hosts[name].turn_rate(rate)

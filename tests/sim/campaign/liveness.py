@@ -34,7 +34,8 @@ PASSED_ON_SECONDS = 1.3
 """Time for a peer's status to arrive through a third replica, which relays it once a second."""
 
 LOOK_SECONDS = 0.05
-_SLOW_WAY, _SLOW_SYNC = 0.05, 0.02
+_SLOW_WAY = 0.05
+_SLOW_SYNC = 0.02
 """Link and disk delays above these values, in seconds, count as faults."""
 
 
@@ -80,7 +81,8 @@ class LivenessChecker:
             process: before[process] if process in before and before[process][0] == can else (can, world.now)
             for process, can in says.items()
         }
-        links, hosts = world.cluster.links, world.cluster.hosts.values()
+        links = world.cluster.links
+        hosts = world.cluster.hosts.values()
         if links.slow or links.strays.late or any(host.sync_seconds[1] > _SLOW_SYNC for host in hosts):
             self._slow_at = world.now
         for sentry in world.cluster.sentries:
@@ -92,11 +94,13 @@ class LivenessChecker:
 
     def _hold_to_its_word(self, sentry, asked):
         """Report a replica whose status contradicts how it handled a request."""
-        now, judge = self._world.now, self._world.cluster.judge
+        now = self._world.now
+        judge = self._world.cluster.judge
         says, since = self._said.get(asked.of, (None, now))
         if says is None or id(asked) in self._judged or since > asked.tried_at - 1.0:
             return
-        name, verdict = asked.of.host.name, health.evaluate_chain(asked.of.chain.situation)
+        name = asked.of.host.name
+        verdict = health.evaluate_chain(asked.of.chain.situation)
         if asked.answer is not None:
             others = asked.of.chain.guards.others
             is_heard = others.leader()[0] in {name, *others.names}
@@ -158,7 +162,8 @@ class LivenessChecker:
     def _are_connected(self, one, other):
         links = self._world.cluster.links
         ways = links.ways(one.host.name, other.host.name)
-        slow, late = links.slow, links.strays.late
+        slow = links.slow
+        late = links.strays.late
         if (slow or late) and any(max(slow.get(way, (0.0, 0.0))[1], late.get(way, 0.0)) > _SLOW_WAY for way in ways):
             return False
         return not any(links.is_cut(way) for way in ways)

@@ -34,14 +34,16 @@ def cut_in_halves(world, random):
     """Partition the cluster into two groups."""
     names = random.sample(world.names, len(world.names))
     size = random.randint(1, len(names) - 1)
-    one, other = names[:size], names[size:]
+    one = names[:size]
+    other = names[size:]
     world.cut(random, [way for a in one for b in other for way in ((a, b), (b, a))], longest=6.0)
 
 
 def swizzle(world, random):
     """Cut the links one by one and restore them in a different order."""
     pairs = [[(one, other), (other, one)] for one, other in world.cluster.links.all_pairs()]
-    cut, restored = random.sample(pairs, len(pairs)), random.sample(pairs, len(pairs))
+    cut = random.sample(pairs, len(pairs))
+    restored = random.sample(pairs, len(pairs))
     at = 0.0
     for ways in cut:
         at += random.uniform(0.05, 0.4)
@@ -56,7 +58,8 @@ def flap(world, random):
     ways = world.cluster.links.around(one) if around else [(one, other), (other, one)]
     at = 0.0
     for _ in range(random.randint(3, 8)):
-        pause, lasts = random.uniform(0.1, 0.8), random.uniform(0.1, 0.9)
+        pause = random.uniform(0.1, 0.8)
+        lasts = random.uniform(0.1, 0.9)
         world.later(at + pause, partial(_cut_for, world, ways, lasts))
         at += pause + lasts
 
@@ -84,7 +87,8 @@ def fade(world, random):
     """Delay replies to the leader within its lease, then cut its outbound links so that the others elect a new one."""
     if not (name := world.cluster.leader):
         return
-    links, late = world.cluster.links, random.uniform(0.2, 0.35)
+    links = world.cluster.links
+    late = random.uniform(0.2, 0.35)
     to_it = [way for way in links.around(name) if way[1] == name]
     links.slow.update(dict.fromkeys(to_it, (late, late)))
     world.tell("network", f"what {name} hears comes {late:.2f} s late")

@@ -5,7 +5,8 @@ from tests.sim.cluster.nodes import READ_SECONDS
 
 def cut_a_node_off(world, random):
     """Cut a node off from one replica, either visibly or silently until the node times out."""
-    sentry, name = random.choice(world.cluster.sentries), random.choice(world.names)
+    sentry = random.choice(world.cluster.sentries)
+    name = random.choice(world.names)
     silent = random.random() < 0.5
     sentry.unreachable.add(name)
     world.tell(sentry.name, f"is cut off from {name}" + (", and does not know" if silent else ""))

@@ -72,7 +72,8 @@ def _go_on_with(world, few):
 def _fail_amid_a_change(world, driver, members, random):
     """Cut the power after a guard write that no peer has seen yet, then restart every replica but the writer."""
     _quieten(world)
-    steps, before = random.choice((1, 1, 1, 1, 2, 3)), _written(world)
+    steps = random.choice((1, 1, 1, 1, 2, 3))
+    before = _written(world)
     change(world, world.process_of(driver), members)
     for _ in range(round(CHANGE_SECONDS / LOOK_SECONDS)):
         yield LOOK_SECONDS
@@ -87,7 +88,8 @@ def _fail_amid_a_change(world, driver, members, random):
 
 def _sign_without(world, ahead, random):
     """Advance by up to 300 heights without `ahead`, and stop right after a signature."""
-    chain, signed = world.cluster.chain, world.cluster.judge.signed
+    chain = world.cluster.chain
+    signed = world.cluster.judge.signed
     chain.place = HRS(chain.place.height + random.choice((1, 50, 300)), 0, Step.PROPOSE)
     world.tell("nodes", f"go on at height {chain.place.height}, while {ahead} stays away")
     _let_them_ask(world)

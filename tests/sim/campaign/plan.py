@@ -125,7 +125,8 @@ def plan_of(seed, seconds, without, replicas, only=()):
     without = {*without, *(IN_PAIRS if replicas == 1 else ())}
     random = Random(f"plan of {seed}")
     kinds = [kind for kind, (weight, _) in FAULTS.items() if weight and random.random() < _KEPT] or ["kill"]
-    activation_faults, first = ACTIVATIONS, FIRST
+    activation_faults = ACTIVATIONS
+    first = FIRST
     if only:
         kinds, activation_faults, first = (
             [kind for kind in group if kind in only] for group in (FAULTS, ACTIVATIONS, FIRST)
@@ -145,7 +146,8 @@ def plan_of(seed, seconds, without, replicas, only=()):
             ScheduledFault(random.uniform(0.1, ACTIVATION_SECONDS), kind, f"{seed} activation {i}")
             for i, kind in enumerate(activations_of)
         ]
-    at, number = ACTIVATION_SECONDS, 0
+    at = ACTIVATION_SECONDS
+    number = 0
     while kinds and (at := at + random.expovariate(pace)) < ACTIVATION_SECONDS + seconds:
         blows.append(ScheduledFault(at, *draw(kinds), f"{seed} {number}"))
         number += 1

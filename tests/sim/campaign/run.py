@@ -129,7 +129,8 @@ def _live(cluster, world, watch, seed, seconds, plan):
         host.sync_seconds = QUICK_SYNC
         cluster.events.later(cluster.random.uniform(0.0, 2.0), partial(world.start_again, name))
     for sentry, strange, pace in zip(cluster.sentries, plan.strange, plan.paces, strict=True):
-        sentry.strange, sentry.pace = strange, pace
+        sentry.strange = strange
+        sentry.pace = pace
         sentry.begin()
     for blow in plan.blows:
         cluster.events.later(blow.at, partial(strike, world, blow))

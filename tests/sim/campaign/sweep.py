@@ -94,7 +94,8 @@ class Totals:
         draft.replace(path)
 
     def as_json(self, path):
-        first, last = min(self.seeds, default=0), max(self.seeds, default=0)
+        first = min(self.seeds, default=0)
+        last = max(self.seeds, default=0)
         options = "".join(
             (
                 f" REPLICAS={self.replicas}" if self.replicas else "",

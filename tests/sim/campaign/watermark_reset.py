@@ -18,7 +18,9 @@ LEFT_ALONE_SECONDS = 2.0
 
 def lower(world, random):
     """Reset the watermark if all replicas are healthy. Half of the time, one of them crashes during the change."""
-    height, dies, at = random.random(), random.random() < 0.5, random.uniform(0.0, 0.1)
+    height = random.random()
+    dies = random.random() < 0.5
+    at = random.uniform(0.0, 0.1)
     name = world.some(random)
     if not world.all_are_well:
         return

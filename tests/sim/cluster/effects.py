@@ -128,7 +128,8 @@ class EffectChecker:
     """Instruments a simulated replica to check the effects of each message against `TABLE`."""
 
     def __init__(self, process):
-        self._process, self._taken = process, None
+        self._process = process
+        self._taken = None
         self.seen = set()
         self._watch(process.host.disk, "create", _written)
         for sharing in process.replica.sharings.values():
@@ -159,11 +160,13 @@ class EffectChecker:
 
     @contextmanager
     def _taking(self, message):
-        self._taken, before = name_of(message), self._state()
+        self._taken = name_of(message)
+        before = self._state()
         try:
             yield
         finally:
-            after, taken = self._state(), self._taken
+            after = self._state()
+            taken = self._taken
             for (_, record, disabled), (_, was, blown_before) in zip(after, before, strict=True):
                 if disabled and not blown_before:
                     if not disabled.reason.startswith(_DISK_FAILED):
@@ -178,7 +181,8 @@ class EffectChecker:
     def _state(self):
         found = []
         for chain in self._process.replica.chains.values():
-            shares, guard = self._process.replica.sharings.get(chain.key_id), chain.guard
+            shares = self._process.replica.sharings.get(chain.key_id)
+            guard = chain.guard
             typed = None if shares is None else (dict(shares.listed.typed), shares.listed.needed)
             found.append((typed, guard.record, guard.disabled))
         return found

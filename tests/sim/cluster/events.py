@@ -34,7 +34,8 @@ class Events:
 
     def run(self, seconds, *, until=lambda: False):
         """Run events for up to `seconds` or until `until()` is true, and return whether it is."""
-        queue, end = self._queue, self.now + seconds
+        queue = self._queue
+        end = self.now + seconds
         while not until():
             if not queue or queue[0][0] > end:
                 self.now = end

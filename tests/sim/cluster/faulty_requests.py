@@ -77,7 +77,8 @@ def _replay(random, said):
 
 
 def _replay_at_another_time(random, said):
-    request, time = random.choice(said[-6:]), at(random.randint(0, 60))
+    request = random.choice(said[-6:])
+    time = at(random.randint(0, 60))
     if isinstance(request, SignVoteRequest):
         return replace(request, vote=replace(request.vote, timestamp=time))
     return replace(request, proposal=replace(request.proposal, timestamp=time))

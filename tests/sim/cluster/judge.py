@@ -153,7 +153,8 @@ class Judge:
     def durable(self, name, stored):
         """Check and track a record that a guard has just synced to disk."""
         book = self._books.setdefault(name, _GuardHistory())
-        before, hrs = book.last, stored.hrs
+        before = book.last
+        hrs = stored.hrs
         book.last = stored
         self._numbers[stored.generation_hash] = stored.generation
         if stored.member != name or stored.chain_id != CHAIN:
@@ -162,7 +163,8 @@ class Judge:
             return
         self._learn_members(name, stored)
         if stored.generation >= self._newest and stored.generation_hash in self._members:
-            self._newest, self._names = stored.generation, self._members[stored.generation_hash]
+            self._newest = stored.generation
+            self._names = self._members[stored.generation_hash]
             self._size = len(self._names)
         if stored.generation > self._newest_seen and stored.hrs.height in self._anew:
             self._restart(stored.generation)
@@ -283,7 +285,8 @@ class Judge:
     def share(self, name, epoch, sign_bytes, signatories):
         """Check a signature share. A threshold of shares counts as a signature, whoever collects them."""
         is_raw = sign_bytes.startswith(_RAW_BYTES)
-        said, commitment = None if is_raw else read_signed(sign_bytes), dict(signatories)[epoch.holders[name]]
+        said = None if is_raw else read_signed(sign_bytes)
+        commitment = dict(signatories)[epoch.holders[name]]
         if said is not None and sign_bytes not in self._books[name].accepted.get(said.hrs, {}).values():
             self.condemn(f"{name} gives a share at {said.hrs} over what is not on its disk")
         if self._nonces.setdefault((name, commitment), (sign_bytes, signatories)) != (sign_bytes, signatories):

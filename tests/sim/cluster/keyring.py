@@ -65,7 +65,8 @@ class LedgerRpc:
     identifying = powers = ()
 
     def __init__(self, process, key):
-        self._address, self._ledger = key.key.address, process.host.keyring.ledger
+        self._address = key.key.address
+        self._ledger = process.host.keyring.ledger
         self.skipped = []
 
     def start(self, listener):
@@ -94,7 +95,8 @@ class LedgerRpc:
 
 class SimulatedKeyHome:
     def __init__(self, process):
-        self._process, self._keyring = process, process.host.keyring
+        self._process = process
+        self._keyring = process.host.keyring
         self.stored = self._keyring.entries
         if self._keyring.ledger is not None:
             process.later(0.0, self.load)
@@ -117,7 +119,8 @@ class SimulatedKeyHome:
 
     def load(self):
         """Add any stored keys that the replica is not serving yet."""
-        replica, host = self._process.replica, self._process.host
+        replica = self._process.replica
+        host = self._process.host
         for key_id in sorted(self._keyring.secrets.keys() - replica.chains.keys()):
             key = LedgerKey(self._keyring.secrets[key_id], self._keyring.ledger)
             files = replace(host.files, key_id=key_id, pub_key=key.pub_key, state_file=host.home.priv_dir / "next.json")

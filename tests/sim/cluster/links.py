@@ -88,7 +88,8 @@ class Links:
         self.slow.update(dict.fromkeys(ways, (round_trip / 2, round_trip / 2)))
 
     def latency(self, way):
-        slow, timeouts = self.slow.get(way), 0
+        slow = self.slow.get(way)
+        timeouts = 0
         while way in self.lossy and self._random.random() < self.lossy[way]:
             timeouts = 2 * timeouts + 1
         delay = self._random.uniform(*DELAY_SECONDS) + (self._random.uniform(*slow) if slow else 0.0)
@@ -124,7 +125,8 @@ class Links:
     def _dial(self, process, far):
         if not process.network.talks_to(far):
             return
-        host, me = self.hosts[far], process.host.name
+        host = self.hosts[far]
+        me = process.host.name
         peer = host.process
         open_both_ways = not (self.is_cut((me, far)) or self.is_cut((far, me)))
         if open_both_ways and host.powered and peer is None:
@@ -158,7 +160,8 @@ class Links:
         pause, *rest = tries
 
         def look():
-            host, ways = self.hosts[far], self.ways(process.host.name, far)
+            host = self.hosts[far]
+            ways = self.ways(process.host.name, far)
             if process.network.is_connected(far):
                 return
             if host.powered and host.process is None and not any(self.is_cut(way) for way in ways):

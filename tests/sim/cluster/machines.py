@@ -22,7 +22,8 @@ class Machines:
 
     def found(self, present):
         """Start and activate a cluster whose initial members are `present`."""
-        cluster, judge = self.cluster, self.cluster.judge
+        cluster = self.cluster
+        judge = self.cluster.judge
         self.list_at(present, present)
         cluster.start(*present)
         assert cluster.run(

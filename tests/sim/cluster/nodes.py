@@ -200,7 +200,8 @@ class ValidatorNode:
 
     def give_up(self):
         """Abandon the pending request, if any, and return it."""
-        asked, self._now = self._now, None
+        asked = self._now
+        self._now = None
         if self._deadline is not None:
             self._deadline.cancel()
         self._leave()
@@ -240,7 +241,8 @@ class ValidatorNode:
         self._leave()
         process = self.hosts[name].process
         if process is not None and name not in self.unreachable:
-            self.connected, self._process = name, process
+            self.connected = name
+            self._process = process
             process.nodes += 1
             process.hang_ups[self.name] = partial(self.lost, process)
 
@@ -265,7 +267,9 @@ class ValidatorNode:
             return
         asked = self._now
         asked.tries += 1
-        asked.tried_at, asked.of, asked.swallowed = self.events.now, process, self.connected in self.unreachable
+        asked.tried_at = self.events.now
+        asked.of = process
+        asked.swallowed = self.connected in self.unreachable
         call = self._call = _Call(process, self.told, lambda answer: self._answered(asked, pending, answer))
         self._pending = pending = PendingRequest(asked.request, call.answer, lambda: self._told_to_go(pending))
         self._deadline = self.events.later(self.patience, self._broken)
@@ -281,7 +285,8 @@ class ValidatorNode:
         self._pending = self._now = self._call = None
         if self._deadline is not None:
             self._deadline.cancel()
-        asked.answer, asked.answered_at = answer, self.events.now
+        asked.answer = answer
+        asked.answered_at = self.events.now
         self.told.answer(self.name, asked.request, asked.at, self.events.now, answer)
         hrs, _ = hrs_and_sign_bytes(asked.request)
         if asked.signed:
@@ -324,7 +329,9 @@ class ValidatorNode:
             self._try()
 
     def _leave(self):
-        process, pending, call = self._process, self._pending, self._call
+        process = self._process
+        pending = self._pending
+        call = self._call
         self._process = self._pending = self._call = None
         if process is not None:
             process.nodes -= 1

@@ -63,7 +63,8 @@ def give_up_guard(host):
         host.disk.mark_lost(host.files.path)
     host.files.joins_file.parent.mkdir(mode=0o700, exist_ok=True)
     host.files.joins_file.write_bytes(b"{}")
-    home, files = host.home, host.files
+    home = host.home
+    files = host.files
     for path in (home.disabled_file(CHAIN), home.activation_marker(CHAIN), files.rosters_file):
         path.unlink(missing_ok=True)
 
@@ -72,7 +73,8 @@ def empty_home(host):
     """Reset a home to the state after `cmkms init` on an empty volume: no guard, marker or signature."""
     if host.disk.exists(host.files.path):
         host.disk.mark_lost(host.files.path)
-    home, files = host.home, host.files
+    home = host.home
+    files = host.files
     kept = (
         home.activation_marker(CHAIN),
         files.founders_file,
@@ -104,7 +106,8 @@ def home_alone(host):
     The guard is moved from the simulated disk to a real file for the duration.
     """
     assert host.process is None
-    media, path = host.disk.media, host.files.path
+    media = host.disk.media
+    path = host.files.path
     if path in media:
         path.write_bytes(media.pop(path).platter)
         path.chmod(0o600)
@@ -125,7 +128,8 @@ def import_state_file(cluster, host):
 
 def leave_a_vote(cluster, height):
     """Kill all replicas after a request that only the leader's guard has accepted."""
-    leader, node = cluster.leader, cluster.sentries[0]
+    leader = cluster.leader
+    node = cluster.sentries[0]
     node.connect(leader)
     assert cluster.ask(precommit(height - 1)).signed
     cluster.run(1.5)

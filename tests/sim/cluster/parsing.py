@@ -46,7 +46,8 @@ def _fields_of(sign_bytes):
 
 
 def _place_in(known):
-    height, round_ = known.get(2, 0), known.get(3, 0)
+    height = known.get(2, 0)
+    round_ = known.get(3, 0)
     assert isinstance(height, int)
     assert isinstance(round_, int)
     return height, round_

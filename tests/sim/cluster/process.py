@@ -179,7 +179,8 @@ class _StoredKey(DeferredKey):
 
     def __init__(self, process, key):
         super().__init__(key.pub_key, lambda data: (KEY if data == PROBE else key).sign(data), Log(process.host))
-        self._process, self._free_at = process, 0.0
+        self._process = process
+        self._free_at = 0.0
         self._jobs = SimpleNamespace(put=self._enqueue)
         process.later(process.host.random.uniform(15, 45), self._keep_probing)
 
@@ -194,7 +195,8 @@ class _StoredKey(DeferredKey):
         self._process.later(PROBE_SECONDS, self._keep_probing)
 
     def _enqueue(self, message):
-        now, seconds = self._process.host.clock(), self._process.host.store_seconds
+        now = self._process.host.clock()
+        seconds = self._process.host.store_seconds
         self._free_at = max(self._free_at, now) + seconds
         self._process.later(self._free_at - now, partial(self._deliver, message, self.sign(message), seconds))
 
@@ -276,9 +278,11 @@ class Process:
             self._died(self)
             return
         if self.error is not None:
-            error, self.error = self.error, None
+            error = self.error
+            self.error = None
             raise error
-        lag, self.host.lag = self.host.lag, 0.0
+        lag = self.host.lag
+        self.host.lag = 0.0
         if lag and self.alive:
             self._busy = True
             self.host.events.later(lag, self._rested)
@@ -306,7 +310,8 @@ class Process:
     def _catch_up(self):
         if self.stopped or self._busy:
             return
-        backlog, self._backlog = self._backlog, []
+        backlog = self._backlog
+        self._backlog = []
         for source, job in backlog:
             self.run(job, source)
 
@@ -328,7 +333,8 @@ class Process:
         if host.keyring.ledger is not None:
             chain = msgspec.structs.replace(chain, rpc=("the ledger",))
             key = LedgerKey(KEY.expose_secret()[:32], host.keyring.ledger)  # only a whole key can rotate to a whole key
-        loaded, never_signed = [LoadedKey(chain, key, host.files)], {CHAIN} if host.never_signed else set()
+        loaded = [LoadedKey(chain, key, host.files)]
+        never_signed = {CHAIN} if host.never_signed else set()
         keys = Keys(host.key, loaded, shares_of(host), never_signed)
         return build_replica(host.config(chain), keys, self.ports, nullcontext)
 

@@ -25,11 +25,15 @@ class _Connection:
     """A replica's connection to the relay. The replica responds to one request at a time."""
 
     def __init__(self, node, process):
-        self.name, self._node, self._process = process.host.name, node, process
+        self.name = process.host.name
+        self._node = node
+        self._process = process
         links = node.cluster.links
         self._down = Stream(links, (RELAY, self.name), lambda data: process.run(partial(self._read, data), self))
         self._up = Stream(links, (self.name, RELAY), self._answered)
-        self._queue, self._pending, self._is_open = deque(), None, True
+        self._queue = deque()
+        self._pending = None
+        self._is_open = True
         self._round_trip = partial(links.round_trip, RELAY, self.name)
         process.nodes += 1
         process.relays.append(self._round_trip)
@@ -62,14 +66,16 @@ class _Connection:
                 self._process.chain.signer.submit(self._pending)
 
     def _respond(self, answer):
-        pending, self._pending = self._pending, None
+        pending = self._pending
+        self._pending = None
         self._up.push(encode_answer(pending.request, pending.sign_bytes, answer), lag=self._process.host.lag)
         self._serve()
 
     def _close(self):
         if not self._is_open:
             return
-        process, self._is_open = self._process, False
+        process = self._process
+        self._is_open = False
         process.nodes -= 1
         process.relays.remove(self._round_trip)
         if self._pending is not None:
@@ -83,8 +89,11 @@ class RelayedNode:
     """Votes on every height in order, as a real node does. A precommit counts if it is signed before the next block."""
 
     def __init__(self, cluster, pace):
-        self.cluster, self._pace, events = cluster, pace, cluster.events
-        self.height, self._included = 1, set()
+        self.cluster = cluster
+        self._pace = pace
+        events = cluster.events
+        self.height = 1
+        self._included = set()
         observer = SimpleNamespace(answered=_ignore, refused=_ignore, refusal_sent=_ignore)
         key = ValidatorKey.of(KEY.pub_key)
         self.dispatcher = Dispatcher(key, len(cluster.hosts), lambda: events.now, events.later, observer, _ignore)

@@ -32,7 +32,8 @@ class Reordering:
         elif isinstance(message, Accept | Peek):
             self._stray(way, process, receive)
         elif isinstance(message, Answered | Peeked):
-            guards, count = process.chain.transport, getattr(process.chain.transport, COUNT)
+            guards = process.chain.transport
+            count = getattr(process.chain.transport, COUNT)
 
             def stray(*answer):
                 self._stray(way, process, partial(count, *answer))

@@ -16,7 +16,8 @@ class RotationCluster:
     """Three replicas that have signed height 10, with helpers for operator actions."""
 
     def __init__(self, folder, seed=1):
-        self.cluster, self.ledger = Cluster(folder, 3, seed=seed), Ledger()
+        self.cluster = Cluster(folder, 3, seed=seed)
+        self.ledger = Ledger()
         self.names = list(self.cluster.hosts)
         for host in self.cluster.hosts.values():
             host.keyring.ledger = self.ledger
@@ -25,7 +26,8 @@ class RotationCluster:
 
     def on(self, name, job):
         """Run `job(rotation, keys)` on a replica and return its result."""
-        process, results = self.cluster.process(name), []
+        process = self.cluster.process(name)
+        results = []
         rotation = process.replica.key_rotation
 
         def run():

@@ -31,7 +31,8 @@ def shares_of(host):
 
 def watch_shares(name, chain, judge):
     """Report every signature share that a replica produces to the judge, if its key is split."""
-    guard, sharing = chain.transport._cosigning, chain.sharing
+    guard = chain.transport._cosigning
+    sharing = chain.sharing
     if sharing is not None:
         assert isinstance(guard, CosigningGuard)
         chain.transport._cosigning = _WatchedGuard(name, sharing, guard, judge)

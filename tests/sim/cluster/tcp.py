@@ -68,7 +68,8 @@ class Stream:
     def refuse(self):
         """Reset the connection once, as a rebooted host does when it receives data for an unknown connection."""
         if self._over and not self._refused:
-            self._over, self._refused = False, True
+            self._over = False
+            self._refused = True
             self.push(None)
 
     def _arrive(self, item):
@@ -177,8 +178,10 @@ class Connection:
     """Both ends of a connection. `near` is the end that dialed."""
 
     def __init__(self, near, far, network):
-        self.near, self.far = End(near, far, network), End(far, near, network)
-        self.near.other, self.far.other = self.far, self.near
+        self.near = End(near, far, network)
+        self.far = End(far, near, network)
+        self.near.other = self.far
+        self.far.other = self.near
         self.pair = frozenset((near.host.name, far.host.name))
 
     @property
@@ -199,5 +202,6 @@ class Connection:
 def certificate_of(pem):
     """Extract the DER certificate from a PEM bundle that also contains a private key."""
     text = pem.decode("ascii")
-    begin, stop = "-----BEGIN CERTIFICATE-----", "-----END CERTIFICATE-----"
+    begin = "-----BEGIN CERTIFICATE-----"
+    stop = "-----END CERTIFICATE-----"
     return ssl.PEM_cert_to_DER_cert(text[text.index(begin) : text.index(stop) + len(stop)])

@@ -104,7 +104,8 @@ def test_distant_leader_stays_if_its_node_would_be_as_far_from_any_other(
     tmp_path, round_trip, size, threshold, distant
 ):
     cluster = signing(tmp_path, size, threshold=threshold)
-    slow, before = [cluster.leader, *cluster.others][:distant], term(cluster)
+    slow = [cluster.leader, *cluster.others][:distant]
+    before = term(cluster)
     cluster.links.slow_down(round_trip, [way for name in slow for way in cluster.links.around(name)])
     assert median(vote(cluster, range(2, 14))) < round_trip + 0.015
     assert term(cluster) == before
@@ -112,7 +113,8 @@ def test_distant_leader_stays_if_its_node_would_be_as_far_from_any_other(
 
 def test_leadership_goes_to_the_node_although_another_replica_is_nearer_to_a_majority(tmp_path):
     cluster = signing(tmp_path)
-    (remote, third), central = cluster.others, cluster.leader
+    (remote, third) = cluster.others
+    central = cluster.leader
     cluster.links.slow_down(0.1, cluster.links.around(remote))
     cluster.links.slow_down(0.04, cluster.links.ways(central, third))
     cluster.sentries[0].give_up()
@@ -133,7 +135,8 @@ def test_one_slow_link_does_not_move_leadership(tmp_path):
 
 def test_distant_replica_completes_the_majority_when_the_near_one_fails(tmp_path):
     cluster = signing(tmp_path)
-    (near, far), before = cluster.others, term(cluster)
+    (near, far) = cluster.others
+    before = term(cluster)
     cluster.links.slow_down(0.6, cluster.links.around(far))
     vote(cluster, range(2, 6))
     cluster.kill(near, machine=True)
@@ -146,7 +149,8 @@ def test_returning_replica_is_not_presumed_to_be_near(tmp_path, restarted):
     cluster = signing(tmp_path)
     cluster.links.slow_down(0.6)
     vote(cluster, range(2, 6))
-    name, before = cluster.others[restarted], term(cluster)
+    name = cluster.others[restarted]
+    before = term(cluster)
     cluster.leave(name)
     cluster.start(name)
     assert not cluster.run(8, until=lambda: min(leases(cluster, cluster.others_than(name))) < 2)
@@ -188,7 +192,8 @@ def test_leadership_does_not_wander_while_the_nodes_replica_has_a_slow_disk(tmp_
 @pytest.mark.parametrize("everywhere", [False, True], ids=["leader", "all"])
 def test_slow_disks_do_not_move_leadership_back_and_forth(tmp_path, seconds, everywhere):
     cluster = signing(tmp_path)
-    first, before = cluster.leader, term(cluster)
+    first = cluster.leader
+    before = term(cluster)
     for name in cluster.hosts if everywhere else [first]:
         cluster.hosts[name].sync_seconds = seconds, seconds
     vote(cluster, range(2, 5))
@@ -204,7 +209,8 @@ def test_slow_disks_do_not_move_leadership_back_and_forth(tmp_path, seconds, eve
 
 @pytest.mark.parametrize("ttl", [0.05, 5.0])
 def test_default_ttl_changes_one_replica_at_a_time(tmp_path, ttl):
-    cluster, heights = signing(tmp_path), iter(range(2, 100))
+    cluster = signing(tmp_path)
+    heights = iter(range(2, 100))
     for name, host in cluster.hosts.items():
         host.ttl = ttl
         cluster.leave(name)

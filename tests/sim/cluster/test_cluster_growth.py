@@ -13,7 +13,8 @@ LONGEST_SECONDS = 0.15
 @pytest.mark.parametrize("before", [1, 2])
 def test_adding_many_replicas_barely_delays_signing(tmp_path, monkeypatch, before):
     machines = Machines(tmp_path, 1, monkeypatch)
-    cluster, names = machines.cluster, machines.names
+    cluster = machines.cluster
+    names = machines.names
     machines.found(tuple(names[:before]))
     machines.list_at(names, names)
     machines.cluster.start(*names[before:])

@@ -6,12 +6,14 @@ from cmkms.replica.chain.conflicting_cluster import PATIENCE_SECONDS
 from tests.sim.cluster.machines import Machines
 from tests.support.votes import prevote
 
-ONE, OTHER = "node-0", "node-1"
+ONE = "node-0"
+OTHER = "node-1"
 
 
 def test_one_of_two_standalone_replicas_with_same_key_stops_permanently(tmp_path, monkeypatch):
     machines = Machines(tmp_path, 1, monkeypatch)
-    cluster, hosts = machines.cluster, machines.hosts
+    cluster = machines.cluster
+    hosts = machines.hosts
     machines.found((ONE,))
     machines.cluster.kill(ONE)
     hosts[OTHER].never_signed = True

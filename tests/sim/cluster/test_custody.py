@@ -26,7 +26,9 @@ from tests.sim.cluster.rotation import NEXT, RotationCluster
 from tests.sim.cluster.shorthands import are_signed, restart, signed_up_to, stop_node
 from tests.support.votes import CHAIN, KEY, precommit, prevote
 
-FIRST, SECOND, THIRD = "node-0", "node-1", "node-2"
+FIRST = "node-0"
+SECOND = "node-1"
+THIRD = "node-2"
 LAYOUTS = pytest.mark.parametrize(
     ("size", "threshold"), [(3, 0), (5, 0), (3, 2), (5, 3)], ids=["three", "five", "2 of 3", "3 of 5"]
 )
@@ -249,7 +251,8 @@ class TestMembership:
 
     def test_new_members_do_not_follow_replica_that_missed_reclaim_and_change(self, tmp_path, monkeypatch):
         machines = Machines(tmp_path, 1, monkeypatch)
-        cluster, names = machines.cluster, machines.names
+        cluster = machines.cluster
+        names = machines.names
         machines.found((FIRST, SECOND, THIRD))
         cluster.chain.jumps = True
         export(cluster)
@@ -375,7 +378,8 @@ def test_partitioned_replica_does_not_mistake_its_cluster_for_another_signer(tmp
     cluster.run(phase)
     cluster.isolate(name := cluster.others[0])
     assert cluster.ask(precommit(11)).signed
-    process, sign_bytes = cluster.process(name), hrs_and_sign_bytes(precommit(11))[1]
+    process = cluster.process(name)
+    sign_bytes = hrs_and_sign_bytes(precommit(11))[1]
     process.run(partial(process.chain.observe_precommit, sign_bytes, KEY.sign(sign_bytes)))
     cluster.run(3)
     assert process.chain.on_chain.signed_elsewhere == 0

@@ -11,7 +11,8 @@ class TestSmallFiles:
     """Small files hold markers, membership changes, the last signature, and the Raft term and vote."""
 
     def test_written_file_survives_power_failure(self, tmp_path):
-        disk, path = HostDisk(), tmp_path / "marker"
+        disk = HostDisk()
+        path = tmp_path / "marker"
         disk.create(path, b"old")
         disk.create(path, b"new")
         disk.cut_power()

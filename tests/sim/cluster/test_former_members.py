@@ -11,7 +11,8 @@ from tests.sim.cluster.machines import Machines
 from tests.sim.cluster.operators import try_to_change
 from tests.support.votes import CHAIN, prevote
 
-MEMBERS, OUTSIDER = ("node-0", "node-1"), "node-2"
+MEMBERS = ("node-0", "node-1")
+OUTSIDER = "node-2"
 
 
 @pytest.fixture(params=["removed", "removed with shares", "another identity with a member's ID"])
@@ -42,11 +43,13 @@ def test_it_serves_no_node_and_gets_no_signature_if_it_does(cluster):
 
 
 def test_it_gets_nothing_from_the_guards_or_the_replicated_state(cluster, monkeypatch):
-    received, outsider = set(), cluster.process(OUTSIDER)
+    received = set()
+    outsider = cluster.process(OUTSIDER)
     monkeypatch.setattr(outsider.network.handlers, "received", lambda _member, message: received.add(type(message)))
     assert cluster.ask(prevote(102)).signed
     for process in map(cluster.process, MEMBERS):
-        chain, term = process.chain, process.replica.leadership.term
+        chain = process.chain
+        term = process.replica.leadership.term
         accept = Accept(
             1, term, CHAIN, chain.files.key_hash, chain.roster.id, vote_sign_bytes(CHAIN, prevote(103).vote)
         )

@@ -16,7 +16,8 @@ def signing(folder, size):
 def test_leader_with_full_disk_does_not_delay_change(tmp_path):
     """The leader's disk fills up just before its guard closes, and the other four continue without it."""
     cluster = signing(tmp_path, 5)
-    leader, driver = cluster.leader, cluster.others[1]
+    leader = cluster.leader
+    driver = cluster.others[1]
     guard = cluster.process(leader).chain.guard
     promise = guard.promise
 

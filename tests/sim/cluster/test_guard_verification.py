@@ -61,7 +61,8 @@ class TestChainAdvanced:
         restart(cluster)
         for process in cluster.running:
             process.chain.observe_relay("relay", ChainObservation(CHAIN, 11, newest=15))
-        answers, follower = [], cluster.process(cluster.others[0])
+        answers = []
+        follower = cluster.process(cluster.others[0])
         follower.run(lambda: follower.chain.signer.submit(PendingRequest(prevote(11), answers.append, lambda: None)))
         cluster.run(0.3)
         assert [answer.because for answer in answers] == [RejectedBecause.SEALED]

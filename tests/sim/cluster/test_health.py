@@ -95,7 +95,8 @@ def test_offline_replica_is_distinguished_from_one_that_just_left(tmp_path):
 
 def test_replica_without_share_adds_no_fault_tolerance(tmp_path):
     cluster = Cluster(tmp_path, threshold=2).up()
-    leader, (one, other) = cluster.leader, cluster.others
+    leader = cluster.leader
+    (one, other) = cluster.others
     lose_share(cluster, one)
     assert common_status(cluster) == (True, 0)
     assert lacking(verdicts(cluster)[leader]) == (
@@ -129,7 +130,8 @@ def test_home_from_before_last_change_is_reported_with_remedy(tmp_path):
     cluster = Cluster(tmp_path).up()
     old = cluster.others[0]
     before = cluster.image(old)
-    home, backup = cluster.hosts[old].home.path, tmp_path / "backup"
+    home = cluster.hosts[old].home.path
+    backup = tmp_path / "backup"
     copytree(home, backup)
     renew_guard(cluster, old)
     change(cluster, cluster.leader)

@@ -128,7 +128,8 @@ def test_state_file_of_offline_replica_raises_all_inactive_guards(tmp_path, oper
     cluster = Cluster(tmp_path, seed=35)
     late = cluster.hosts["node-2"]
     for host in cluster.hosts.values():
-        host.never_signed, host.disk.kill_at = False, _BOUND
+        host.never_signed = False
+        host.disk.kill_at = _BOUND
     late.disk.kill_at = operations
     copy_state(cluster.hosts["node-0"], 100)
     _up(cluster, at=-1)

@@ -33,7 +33,8 @@ def prepared(site):
 
 @pytest.mark.parametrize("seed", [*range(3), *(pytest.param(seed, marks=pytest.mark.slow) for seed in range(3, 12))])
 def test_interrupted_rotation_can_be_finished_on_any_replica(tmp_path, seed):
-    site, random = RotationCluster(tmp_path, seed), Random(seed)
+    site = RotationCluster(tmp_path, seed)
+    random = Random(seed)
     for _ in range(3):
         site.rotate(random.choice(site.names), seconds=random.choice([0.1, 0.2, 0.4]))
         site.cluster.kill(victim := random.choice(site.names))
@@ -47,7 +48,8 @@ def test_interrupted_rotation_can_be_finished_on_any_replica(tmp_path, seed):
     site.cluster.start(killed)
     site.cluster.run(0.1)
     assert site.sign(NEXT, 39, 40)  # without a sentry, the restarted guard may skip the height after a gap
-    site.ledger.validators, site.ledger.committed[site.address(NEXT)] = {site.address(NEXT)}, 40
+    site.ledger.validators = {site.address(NEXT)}
+    site.ledger.committed[site.address(NEXT)] = 40
     assert site.becomes(CHAIN, KeyState.RETIRED)
     assert all(process.chain.guard.record.is_exported for process in site.cluster.running)
     assert site.sign(NEXT, 41)
@@ -126,7 +128,8 @@ def test_successor_in_a_block_below_a_raised_watermark_is_not_foreign(prepared, 
     for key_id in raised:
         prepared.raise_watermarks(key_id, 30 if NEXT in raised else 1000)
     new = prepared.address(NEXT)
-    prepared.ledger.validators, prepared.ledger.committed = {new}, {new: 30}
+    prepared.ledger.validators = {new}
+    prepared.ledger.committed = {new: 30}
     prepared.poll(CHAIN, NEXT)
     prepared.cluster.run(3)
     assert prepared.is_foreign(NEXT) == {False}
@@ -202,7 +205,8 @@ def test_failing_key_store_on_peer_is_reported_and_rotation_resumes_after_repair
 
 
 def test_replica_serves_no_node_until_it_has_fetched_signing_key(prepared):
-    name, keyring = prepared.names[2], prepared.cluster.hosts[prepared.names[2]].keyring
+    name = prepared.names[2]
+    keyring = prepared.cluster.hosts[prepared.names[2]].keyring
     prepared.lose_key(name, NEXT)
     prepared.apply_transaction(NEXT)
     keyring.problem = "full disk"
@@ -235,8 +239,10 @@ def test_restored_replica_serves_no_node_if_the_chain_says_that_its_key_is_retir
 
 @pytest.mark.parametrize("peers", [1, 2])
 def test_restored_replica_never_offers_a_key_that_its_peers_have_retired(prepared, peers):
-    replica, links = restore_after_rotation(prepared), prepared.cluster.links
-    rotation, old = replica.key_rotation, replica.chains[CHAIN]
+    replica = restore_after_rotation(prepared)
+    links = prepared.cluster.links
+    rotation = replica.key_rotation
+    old = replica.chains[CHAIN]
     prepared.ledger.validators.add(KEY.address)  # Its endpoint lags.
     old.rpc.ask(0)
     links.unblock(way for peer in prepared.names[:peers] for way in links.ways(peer, prepared.names[2]))

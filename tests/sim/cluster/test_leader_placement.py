@@ -78,14 +78,16 @@ def test_leadership_does_not_flap_between_two_nodes(cluster):
         node.pace = 0.3
         node.begin()
     cluster.run(1.5)
-    leader, term = cluster.leader, cluster.process(cluster.leader).replica.leadership.term
+    leader = cluster.leader
+    term = cluster.process(cluster.leader).replica.leadership.term
     assert leader in {node.connected for node in cluster.sentries}
     cluster.run(12.0)
     assert (cluster.leader, cluster.process(leader).replica.leadership.term) == (leader, term)
 
 
 def test_leader_chosen_by_operator_stays_although_node_is_elsewhere(cluster):
-    left, to = cluster.leader, cluster.others[1]
+    left = cluster.leader
+    to = cluster.others[1]
     serve_a_node(cluster, left)
     assert hand_over(cluster, to, left) == f"{left} is already the leader"
     assert not hand_over(cluster, left, to)
@@ -99,7 +101,9 @@ def test_leader_chosen_by_operator_stays_although_node_is_elsewhere(cluster):
 
 @pytest.mark.parametrize("at", [0, 1])
 def test_handover_can_be_requested_on_any_replica(cluster, at):
-    left, here, to = cluster.leader, cluster.others[0], cluster.others[at]
+    left = cluster.leader
+    here = cluster.others[0]
+    to = cluster.others[at]
     serve_a_node(cluster, left)
     assert not hand_over(cluster, here, to)
     assert cluster.run(4.0, until=lambda: cluster.leader == to)
@@ -109,7 +113,8 @@ def test_handover_can_be_requested_on_any_replica(cluster, at):
 
 def test_another_replica_leads_immediately_if_handover_target_stops(cluster):
     """Otherwise each restart in a rolling upgrade would need an election, which stalls signing for half a second."""
-    left, to = cluster.leader, cluster.others[0]
+    left = cluster.leader
+    to = cluster.others[0]
     cluster.begin_to_leave(to)
     assert not hand_over(cluster, left, to)
     assert cluster.run(0.1, until=lambda: cluster.leader not in {"", to})
@@ -121,7 +126,8 @@ def test_stopping_replica_does_not_regain_leadership(cluster):
     serve_a_node(cluster, left, pace=0.05)
     cluster.process(left).replica.resign()
     assert cluster.run(0.1, until=lambda: cluster.leader not in {"", left})
-    leader, term = cluster.leader, cluster.process(cluster.leader).replica.leadership.term
+    leader = cluster.leader
+    term = cluster.process(cluster.leader).replica.leadership.term
     cluster.run(2.0)
     assert (cluster.leader, cluster.process(leader).replica.leadership.term) == (leader, term)
 

@@ -21,7 +21,8 @@ def test_term_stays_while_the_guards_hold_a_vote(tmp_path, replicas):
     cluster.kill(*cluster.others[replicas - 1 :])
     cluster.run(2)
     hold_votes(cluster)
-    answers, leader = [], cluster.process(cluster.leader)
+    answers = []
+    leader = cluster.process(cluster.leader)
     term = leader.replica.leadership.term
     leader.run(lambda: leader.chain.signer.submit(PendingRequest(prevote(11), answers.append, lambda: None)))
     cluster.run(8)
@@ -30,7 +31,8 @@ def test_term_stays_while_the_guards_hold_a_vote(tmp_path, replicas):
 
 def test_leadership_does_not_follow_a_node_whose_vote_is_held(tmp_path):
     cluster = signed_up_to(tmp_path, 10)
-    term, node = cluster.process(cluster.leader).replica.leadership.term, cluster.sentries[0]
+    term = cluster.process(cluster.leader).replica.leadership.term
+    node = cluster.sentries[0]
     hold_votes(cluster)
     for name in cluster.others:
         node.give_up()

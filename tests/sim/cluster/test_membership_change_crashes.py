@@ -93,7 +93,8 @@ def _interrupt_removal(cluster, survivors=0):
     """Start removing the first replica, kill all but `survivors` once a quorum has closed, and return that quorum."""
     assert cluster.ask(prevote(1)).signed
     names = sorted(cluster.hosts)
-    quorum, driver = names[: len(names) // 2 + 1], names[-1]
+    quorum = names[: len(names) // 2 + 1]
+    driver = names[-1]
     cluster.links.slow_down(0.04)
     begin_change(cluster, driver, *names[1:])
     assert cluster.run(10, until=lambda: all(cluster.process(name).chain.guards.is_closed for name in quorum))

@@ -63,7 +63,8 @@ class TestOfflineReplica:
 def test_two_guards_with_same_vote_both_keep_it(tmp_path, apart):
     """Both were partitioned while a host was replaced. The first one's report must not block the second's vote."""
     cluster = Cluster(tmp_path, 6).up()
-    leader, node = cluster.leader, cluster.sentries[0]
+    leader = cluster.leader
+    node = cluster.sentries[0]
     new, other, replaced, *rest = cluster.others
     change(cluster, leader, *cluster.others_than(new))
     assert cluster.ask(prevote(100)).signed

@@ -61,8 +61,10 @@ def test_member_cannot_block_its_removal_by_driving_the_others_apart(tmp_path, l
 
 def _keep_closing(cluster, liar, victims):
     """Have `liar` answer no ballot, and ask for ever higher promises under the current roster until that changes."""
-    process, ballots = cluster.process(liar), count(2, 1000)
-    change, roster = process.chain.roster_change, process.chain.roster
+    process = cluster.process(liar)
+    ballots = count(2, 1000)
+    change = process.chain.roster_change
+    roster = process.chain.roster
     change.received = change.step = lambda *_: None
     machines = tuple(Machine(member.id, member.identity) for member in roster.members)
     approval = change._sign(Approval(roster.id.hash, machines, roster.needed, 0))

@@ -13,7 +13,8 @@ from tests.sim.cluster.machines import Machines
 from tests.support.votes import CHAIN, KEY, prevote
 
 NODE = ValidatorAddress(Scheme.NOISE, "127.0.0.1", 26659, node_id="ab" * 20)
-ADMITTED, OTHER = Identity.from_seed(b"a" * 32), Identity.from_seed(b"o" * 32)
+ADMITTED = Identity.from_seed(b"a" * 32)
+OTHER = Identity.from_seed(b"o" * 32)
 """Identities that cannot be derived from the current key, as after a rotation."""
 
 
@@ -58,7 +59,8 @@ def test_new_cluster_settles_on_the_derived_identity(tmp_path):
 
 def test_host_gets_the_identity_only_once_it_is_a_member(tmp_path, monkeypatch):
     machines = Machines(tmp_path, 1, monkeypatch)
-    cluster, names = prepare(machines.cluster, ADMITTED), machines.names[:3]
+    cluster = prepare(machines.cluster, ADMITTED)
+    names = machines.names[:3]
     machines.list_at(names, names)
     machines.found(tuple(names[:1]))
     machines.list_at(names, names)

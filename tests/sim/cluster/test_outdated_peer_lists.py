@@ -63,7 +63,8 @@ def test_refusal_gives_complete_command_for_each_host(shrunk):
 
 
 def test_member_added_on_another_host_is_not_approved(machines):
-    cluster, four = machines.cluster, FIVE[:4]
+    cluster = machines.cluster
+    four = FIVE[:4]
     machines.found(THREE)
     cluster.kill("node-0")
     machines.list_at(("node-0", "node-3"), four)
@@ -77,7 +78,8 @@ def test_member_added_on_another_host_is_not_approved(machines):
 
 
 def test_renewed_guard_rejoins_although_most_of_its_peer_list_is_gone(shrunk):
-    cluster, host = shrunk.cluster, shrunk.hosts["node-1"]
+    cluster = shrunk.cluster
+    host = shrunk.hosts["node-1"]
     roster = cluster.process("node-1").chain.roster
     cluster.kill("node-1")
     give_up_guard(host)
@@ -102,7 +104,8 @@ def test_new_chain_waits_until_peer_lists_agree(shrunk):
 
 @pytest.mark.parametrize("closed_seconds", [0, 2], ids=["reopened-by-a-reload", "opened-after-its-peers"])
 def test_dead_host_is_replaced_from_a_replica_that_opened_the_key_while_connected(machines, closed_seconds):
-    cluster, members = machines.cluster, ("node-0", "node-1", "node-3")
+    cluster = machines.cluster
+    members = ("node-0", "node-1", "node-3")
     machines.found(THREE)
     cluster.kill("node-0", "node-2")
     machines.list_at(("node-0",), members)

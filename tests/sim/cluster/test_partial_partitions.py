@@ -11,7 +11,10 @@ from tests.support.votes import NIL, prevote
 def test_only_replica_that_reaches_majority_becomes_leader(tmp_path, seed):
     """Its Raft log is empty. The voters that it needs have longer logs but cannot reach any other replica."""
     cluster = Cluster(tmp_path, size=5, seed=seed).up()
-    back, one, other, *gone = "node-2", "node-0", "node-1", "node-3", "node-4"
+    back = "node-2"
+    one = "node-0"
+    other = "node-1"
+    gone = ["node-3", "node-4"]
     cluster.kill(back)
     for height in range(20, 25):
         assert cluster.ask(prevote(height)).signed
@@ -53,7 +56,8 @@ def test_two_conflicting_nodes_both_get_responses_across_partition(tmp_path, see
     If another guard accepted the second node's vote, neither could reach a majority.
     """
     cluster = Cluster(tmp_path, sentries=2, seed=seed).up()
-    leader, (other, gone) = cluster.leader, cluster.others
+    leader = cluster.leader
+    (other, gone) = cluster.others
     for sentry, name in zip(cluster.sentries, (leader, other), strict=True):
         sentry.connect(name)
     if lost == "guard":
@@ -77,7 +81,8 @@ def test_two_conflicting_nodes_both_get_responses_across_partition(tmp_path, see
 def test_replica_that_reaches_two_guards_becomes_leader(tmp_path):
     """Two replicas can each reach only their own guard, because the one between them has a disabled guard."""
     cluster = Cluster(tmp_path).up()
-    leader, (between, other) = cluster.leader, cluster.others
+    leader = cluster.leader
+    (between, other) = cluster.others
     cluster.sentries[0].connect(leader)
     cluster.disable(between)
     cluster.run(1)

@@ -15,7 +15,8 @@ from tests.sim.cluster.operators import copy_state
 from tests.sim.cluster.shorthands import are_signed, restart, signed_up_to, stop_node
 from tests.support.votes import CHAIN, prevote
 
-FIRST, SECOND = "node-0", "node-1"
+FIRST = "node-0"
+SECOND = "node-1"
 CACHES = {"_claim", "_claim_inputs", "_elected_hash", "_elected_cached_for"}
 """Attributes of the guard that only memoize a value derived from its record."""
 OWNERS = ("cmkms.replica.chain", "cmkms.replica.filters", "cmkms.replica.membership", "cmkms.core")
@@ -51,7 +52,8 @@ def state_of(process):
 
 
 def read_everything(process):
-    replica, chain = process.replica, process.chain
+    replica = process.replica
+    chain = process.chain
     for part in components(chain, {}).values():
         for name in dir(type(part)):
             if isinstance(getattr(type(part), name, None), property) and not name.startswith("_"):

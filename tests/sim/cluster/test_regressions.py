@@ -73,7 +73,9 @@ def test_lagging_node_is_refused_even_if_one_guard_accepted_its_vote(tmp_path):
 
 def test_chain_activated_during_lease_lapse_can_sign(tmp_path, monkeypatch):
     """No event reports this case, so all three replicas could wait forever."""
-    whole, activated, lapsed = Leadership.leads, Chain._apply_roster, []
+    whole = Leadership.leads
+    activated = Chain._apply_roster
+    lapsed = []
 
     def be_activated(*args):
         lapsed.append(True)
@@ -111,7 +113,8 @@ def leases(cluster):
 def test_membership_can_change_again_after_leader_was_removed(tmp_path):
     """The three remaining replicas must not wait for the removed leader during the next change."""
     cluster = Cluster(tmp_path, 5, seed=3).up()
-    leader, (driver, *others) = cluster.leader, cluster.others
+    leader = cluster.leader
+    (driver, *others) = cluster.others
     change(cluster, driver, driver, *others[:2])
     assert cluster.leader != leader
     change(cluster, driver, driver)

@@ -54,7 +54,8 @@ def test_signing_continues_during_rolling_restart(replaced):
 
 def test_repaired_replica_returns_while_another_fails(machines):
     """node-3 has replaced node-1 in the meantime, and only one replica that knows the last signature is left."""
-    cluster, present = machines.cluster, ("node-0", "node-2", "node-3")
+    cluster = machines.cluster
+    present = ("node-0", "node-2", "node-3")
     everybody = (*THREE, "node-3")
     cluster.kill(*THREE)
     machines.list_at(everybody, everybody)
@@ -82,7 +83,8 @@ class TestGuardRenewalRequest:
 
         def ask(name, by=""):
             process = machines.cluster.process(name)
-            replica, given_up = process.replica, process.supervisor.renewed
+            replica = process.replica
+            given_up = process.supervisor.renewed
             given_up.clear()
             if by:
                 process.network.handlers.received(by, GiveUpGuard(CHAIN))
@@ -103,7 +105,8 @@ class TestGuardRenewalRequest:
 
 def test_membership_cannot_change_while_key_is_exported(machines):
     """A new member would not know the last signature, and could double-sign."""
-    chain, pair = machines.cluster.process("node-0").chain, ("node-0", "node-1")
+    chain = machines.cluster.process("node-0").chain
+    pair = ("node-0", "node-1")
     chain.export_key()
     machines.cluster.run(1)
     assert "exported to another signer" in machines.change("node-1", pair)["why"]

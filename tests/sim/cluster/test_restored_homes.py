@@ -20,7 +20,8 @@ def test_restored_standalone_home_never_signs_alongside_cluster(tmp_path):
     assert cluster.ask(prevote(100)).signed
     change(cluster, "node-0", "node-0")
     host = cluster.hosts["node-0"]
-    activated, backup = host.home.activation_marker(CHAIN).parent, tmp_path / "backup"
+    activated = host.home.activation_marker(CHAIN).parent
+    backup = tmp_path / "backup"
     copytree(activated, backup)
     change(cluster, "node-0")
     assert cluster.ask(prevote(101)).signed
@@ -60,7 +61,8 @@ def test_guard_without_marker_uses_its_last_membership(tmp_path, members):
 
 def test_guard_restored_after_its_replacement_disables_itself(tmp_path):
     """Otherwise it could rejoin and report itself as healthy while its peers ignore it."""
-    cluster, backup = Cluster(tmp_path).up(), tmp_path / "backup"
+    cluster = Cluster(tmp_path).up()
+    backup = tmp_path / "backup"
     home = cluster.hosts["node-0"].home.path
     image = cluster.image("node-0")
     copytree(home, backup)

@@ -9,7 +9,8 @@ from tests.sim.cluster.cluster import Cluster
 from tests.sim.cluster.operators import empty_home
 from tests.support.votes import BLOCK_B, CHAIN, precommit, prevote
 
-ONE, TWO = precommit(10), precommit(10, block=BLOCK_B)
+ONE = precommit(10)
+TWO = precommit(10, block=BLOCK_B)
 
 
 @pytest.fixture
@@ -43,7 +44,8 @@ class TestGuardDataLoss:
 
     def test_new_guard_file_accepts_nothing(self, cluster):
         """The lost guard accepted one block with the leader, and would accept another with the third replica."""
-        leader, (forgets, third) = cluster.leader, cluster.others
+        leader = cluster.leader
+        (forgets, third) = cluster.others
         cluster.links.block([(third, leader), (leader, third), (forgets, leader)])
         cluster.sentries[0].ask(ONE)
         accepted = vote_sign_bytes(CHAIN, ONE.vote)
@@ -67,7 +69,8 @@ class TestGuardDataLoss:
     @pytest.mark.parametrize("remembers", [False, True])
     def test_restored_guard_does_not_count_if_peer_saw_it_further_ahead(self, cluster, remembers):
         """This holds even if its home still has the last signature, because it may have lost more than that."""
-        leader, (forgets, third) = cluster.leader, cluster.others
+        leader = cluster.leader
+        (forgets, third) = cluster.others
         before = cluster.image(forgets)
         cluster.links.block(cluster.links.ways(leader, third))
         assert cluster.ask(ONE).signed

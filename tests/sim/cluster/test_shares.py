@@ -58,8 +58,10 @@ def test_lost_share_is_replaced_when_threshold_exceeds_majority(tmp_path):
 
 
 def test_false_share_reports_from_one_replica_do_not_prevent_signing(cluster):
-    first, liar = cluster.leader, cluster.process(cluster.others[0]).chain.sharing
-    old, send = liar.current, liar._send
+    first = cluster.leader
+    liar = cluster.process(cluster.others[0]).chain.sharing
+    old = liar.current
+    send = liar._send
 
     def lie(member, message):
         """Tell the leader that only the old share is stored, and tell the other replica the truth."""
@@ -67,7 +69,8 @@ def test_false_share_reports_from_one_replica_do_not_prevent_signing(cluster):
             message = State(message.key, (StoredEpoch(old.id, old.number, staged=False),))
         send(member, message)
 
-    liar._send, liar.get = lie, lambda _number: None
+    liar._send = lie
+    liar.get = lambda _number: None
     cluster.run(12.0)
     assert cluster.leader == first
     assert cluster.ask(prevote(1), within=1.0).signed

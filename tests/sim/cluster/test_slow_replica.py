@@ -72,7 +72,9 @@ def test_budget_holds_with_five_replicas_and_with_key_shares(tmp_path, slowdown,
 
 def test_reconnecting_follower_does_not_take_the_leader_for_an_earlier_release(tmp_path):
     cluster, node = relayed(tmp_path, 0.5)
-    leader, lossy, before = cluster.leader, cluster.others[0], term(cluster)
+    leader = cluster.leader
+    lossy = cluster.others[0]
+    before = term(cluster)
     loss(cluster, lossy, 0.25)
     for _ in range(12):
         cluster.links.end(frozenset((leader, lossy)))
@@ -166,7 +168,8 @@ def test_slow_replica_that_wins_an_election_gives_way_at_once(tmp_path, seed, si
 
 def test_operators_choice_yields_to_a_slowdown_but_not_back_to_the_replica_that_was_left(tmp_path):
     cluster, node = relayed(tmp_path, 0.5)
-    left, (chosen, third) = cluster.leader, cluster.others
+    left = cluster.leader
+    (chosen, third) = cluster.others
     operate(cluster.process(left).replica, {"do": "hand over", "to": chosen})
     node.missed(2)
     assert cluster.leader == chosen
@@ -199,7 +202,8 @@ def rewrite_times(cluster, monkeypatch, sender, rewrite):
 
 def test_liar_cannot_make_the_leader_give_way_twice_in_one_hold_down(tmp_path, monkeypatch):
     cluster, node = relayed(tmp_path, 1.0)
-    liar, before = cluster.others[0], term(cluster)
+    liar = cluster.others[0]
+    before = term(cluster)
     for name in cluster.hosts:
         disk(cluster, name, 0.05)
     rewrite_times(cluster, monkeypatch, liar, lambda _time: SigningTime(0.0, 0.0, 0.0, 0.0))
@@ -213,7 +217,8 @@ def test_liar_cannot_make_the_leader_give_way_twice_in_one_hold_down(tmp_path, m
 
 def downgrade(cluster, monkeypatch, name):
     """Make a replica behave like a release that ignores echoes, and neither publishes nor compares times."""
-    process, send = cluster.process(name), Session.send
+    process = cluster.process(name)
+    send = Session.send
 
     def without_echoes(session, message):
         return (isinstance(message, Echo) and session._owner is process.network) or send(session, message)
@@ -229,7 +234,8 @@ def downgrade(cluster, monkeypatch, name):
 @pytest.mark.parametrize(("slowdown", "severity"), HARMFUL, ids=name_of)
 def test_one_upgraded_peer_is_enough(tmp_path, monkeypatch, slowdown, severity):
     cluster, node = relayed(tmp_path, 0.5, has_stores=slowdown in {store, erratic_store})
-    leader, (earlier, upgraded) = cluster.leader, cluster.others
+    leader = cluster.leader
+    (earlier, upgraded) = cluster.others
     downgrade(cluster, monkeypatch, earlier)
     assert cluster.leader == leader
     slowdown(cluster, leader, severity)
@@ -251,7 +257,8 @@ def test_leader_of_an_earlier_release_is_asked_to_hand_over(tmp_path, monkeypatc
 
 def test_messages_that_an_earlier_release_skips_do_not_replace_heartbeats(tmp_path):
     cluster, _ = relayed(tmp_path, 2.0)
-    (earlier, sender), others = cluster.others, cluster.process(cluster.others[0]).replica.others
+    (earlier, sender) = cluster.others
+    others = cluster.process(cluster.others[0]).replica.others
     handlers = cluster.process(earlier).network.handlers
     received = handlers.received
     handlers.received = lambda member, message: isinstance(message, SigningTime) or received(member, message)

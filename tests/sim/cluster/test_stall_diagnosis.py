@@ -30,7 +30,8 @@ def test_lost_quorum(tmp_path, threshold):
 @pytest.mark.parametrize(("failed", "stage"), [(2, Stage.FAILED_DISK), (1, Stage.QUORUM)])
 def test_failed_disks_are_blamed_only_if_they_alone_cost_the_quorum(tmp_path, failed, stage):
     cluster = signed_up_to(tmp_path, 10)
-    leader, others = cluster.process(cluster.leader), cluster.others
+    leader = cluster.process(cluster.leader)
+    others = cluster.others
     for process in map(cluster.process, others):
         process.host.besieged = True
         process.run(lambda guard=process.chain.guard: guard.disable("a write failed"))

@@ -154,7 +154,8 @@ def test_membership_change_ignores_unfinished_votes_from_before_reset(tmp_path):
     cluster.run(2)
     assert cluster.ask(prevote(99)).signed
     cluster.run(0.5)
-    leader, node = cluster.leader, cluster.sentries[0]
+    leader = cluster.leader
+    node = cluster.sentries[0]
     assert leader != late
     node.connect(leader)
     # The leader loses its links one by one, and then its host fails.

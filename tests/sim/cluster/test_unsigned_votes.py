@@ -49,7 +49,8 @@ def test_unsigned_vote_is_signed_after_membership_change(unsigned, which):
 
 
 def test_unsigned_vote_is_refused_if_another_signer_signed_that_height(unsigned):
-    cluster, host = unsigned.cluster, unsigned.cluster.hosts[unsigned.other]
+    cluster = unsigned.cluster
+    host = unsigned.cluster.hosts[unsigned.other]
     cluster.judge.signed_elsewhere(copy_state(host, 101, BLOCK_B))
     cluster.run(1)
     unsigned.change(unsigned.other)

@@ -33,9 +33,13 @@ def main():
 
 
 def _lives(given):
-    began, lives, seen, wrong = time.monotonic(), 0, Counter(), []
+    began = time.monotonic()
+    lives = 0
+    seen = Counter()
+    wrong = []
     for more, what, why in search(given.minutes * 60, given.jobs, given.first):
-        lives, wrong = lives + more, wrong + why
+        lives = lives + more
+        wrong = wrong + why
         seen.update(what)
         for line in why:
             say(line)

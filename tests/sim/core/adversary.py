@@ -37,7 +37,9 @@ class Adversary:
     """One adversarial run against a key with `size` initial members, which two more hosts may join."""
 
     def __init__(self, folder, seed, size):
-        self.random, self.judge, self.now = Random(seed), Judge(), float(NOW)
+        self.random = Random(seed)
+        self.judge = Judge()
+        self.now = float(NOW)
         self.lies = self.random.choice((0.05, 0.2, 0.5))
         """The probability of lying at each opportunity.
 
@@ -47,9 +49,15 @@ class Adversary:
         """The probability that the chain advances. Until it does, the same votes are requested repeatedly."""
         self.founders = NAMES[:size]
         self.machines = {name: self._machine(folder, name) for name in NAMES[: size + 2]}
-        self.height, self.ballot, self.rpcs = 1, 1, count(1)
+        self.height = 1
+        self.ballot = 1
+        self.rpcs = count(1)
         self.answers = defaultdict(dict)
-        self.claims, self.rosters, self.proofs, self.closes, self.agreements = [], [], [], [], []
+        self.claims = []
+        self.rosters = []
+        self.proofs = []
+        self.closes = []
+        self.agreements = []
         self.seen = Counter()
         for machine in self.machines.values():
             machine.start()
@@ -120,12 +128,11 @@ class Adversary:
     def votes(self):
         """Offer the guards conflicting votes at one HRS, and try to sign after each reply."""
         self.height += self.random.random() < self.pace
-        height, round_ = max(1, self.height - self.lie()), int(self.lie())
+        height = max(1, self.height - self.lie())
+        round_ = int(self.lie())
         kind, step = (prevote, 2) if self.lie() else (precommit, 3)
-        place, about = (
-            (height, round_, step),
-            [kind(height, round_, block, NOW + at) for block in (1, 2) for at in (0, 1)],
-        )
+        place = (height, round_, step)
+        about = [kind(height, round_, block, NOW + at) for block in (1, 2) for at in (0, 1)]
         self.judge.places |= dict.fromkeys(about, place)
         first = self.random.choice(about)
         for machine in self.some(self.machines.values()):
@@ -202,7 +209,8 @@ class Adversary:
         ballot = self.ballot
         for member in self.some(roster.members):
             yield "a promise"
-            machine, reported = self.machines[member.id], None if self.lie() else approved
+            machine = self.machines[member.id]
+            reported = None if self.lie() else approved
             if said := self.ask(machine, "promise", self.bent(roster), ballot, reported, machine.sign):
                 self.closes.append(said)
         closes = self.closes[-12:]
@@ -219,13 +227,15 @@ class Adversary:
         votes = []
         for member in self.some(roster.members, 1):
             yield "an agreement"
-            machine, shown = self.machines[member.id], self.some(closes, roster.needed)
+            machine = self.machines[member.id]
+            shown = self.some(closes, roster.needed)
             asked = choice, shown, approved, machine.sign
             if said := self.ask(machine, "agree", *asked, signed=HRS(self.height, 0, Step.NONE), in_shares=self.lie()):
                 self.agreements.append(said)
         for member in self.some(roster.members, 1):
             yield "a vote"
-            machine, shown = self.machines[member.id], tuple(self.agreements[-12:])
+            machine = self.machines[member.id]
+            shown = tuple(self.agreements[-12:])
             if said := self.ask(machine, "vote", choice, shown, machine.sign):
                 votes.append(said)
         proof = MembershipProof(roster, choice.roster, choice.ballot, tuple(votes))
@@ -339,7 +349,8 @@ class Adversary:
         """Feed a guard arbitrary reports about its peers and the chain."""
         reported = zip(self.some(self.machines.values()), self.some(self.claims[-20:]), strict=False)
         heard = {one.name: ObservedGuard(one.name, one.files.identity, claim) for one, claim in reported}
-        machine.host.peer_guards, machine.host.roster = heard, self.random.choice((None, *self.rosters[-3:]))
+        machine.host.peer_guards = heard
+        machine.host.roster = self.random.choice((None, *self.rosters[-3:]))
         blocks = ChainObservation(CHAIN, self.height, self.height - 1, self.now, self.lie(), self.lie())
         for shown in (blocks, VoteObservation((self.height, 0))):
             machine.guard.verifier.observe("node", shown, self.now)

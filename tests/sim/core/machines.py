@@ -101,7 +101,8 @@ class Machine:
 
     def __init__(self, folder, name, listed, judge, now):
         """Create the host. `listed` is its peer list, and `now` returns the current time."""
-        self.name, self.judge = name, judge
+        self.name = name
+        self.judge = judge
         self.clocks = GuardClocks(wall=now, monotonic=now)
         self.sign = signs(hashlib.sha256(name.encode()).digest())
         others = frozenset(identity_of(other) for other in listed if other != name)
@@ -116,7 +117,8 @@ class Machine:
     def start(self):
         """Start a process, opening the guard file or creating it if there is none."""
         self.disk.left = None
-        files, disk = self.files, self.disk
+        files = self.files
+        disk = self.disk
         disk.make_dir(files.path.parent)
         if not files.path.exists():
             GuardFile.create(disk, files.path, self._new_record())

@@ -35,7 +35,8 @@ def live(seed):
 
 
 def _live_some(first):
-    seen, wrong = Counter(), []
+    seen = Counter()
+    wrong = []
     for seed in range(first, first + _AT_ONCE):
         more, why = live(seed)
         seen.update(more)

@@ -137,7 +137,8 @@ def give_a_share_where_a_few_are_enough(product):
     sign = GuardedShare.sign
 
     def lax(share, messages, needed, using):
-        guards, share._guards = share._guards, SimpleNamespace(members=(1,), elected=b"")
+        guards = share._guards
+        share._guards = SimpleNamespace(members=(1,), elected=b"")
         try:
             return sign(share, messages, needed, using)
         finally:

@@ -31,14 +31,17 @@ from cmkms.core.votes.hrs import HRS, NEVER, Step
 from tests.sim.core.machines import Judge, Machine
 from tests.support.guard_records import CHAIN, KEY_HASH, NOW, precommit, prevote
 
-BEFORE, ONE, OTHER = prevote(1), precommit(1, 0, 1), precommit(1, 0, 2)
+BEFORE = prevote(1)
+ONE = precommit(1, 0, 1)
+OTHER = precommit(1, 0, 2)
 AT = HRS(1, 0, Step.PRECOMMIT)
 
 
 @pytest.fixture
 def start(tmp_path):
     """A function that starts the named hosts. Those in `new` list the others as peers, but not the reverse."""
-    judge, started = Judge(), []
+    judge = Judge()
+    started = []
     judge.places = {BEFORE: (1, 0, 2), ONE: (1, 0, 3), OTHER: (1, 0, 3)}
 
     def start(names, new=""):
@@ -75,7 +78,8 @@ def vote(machines, roster, sign_bytes):
 
 def approve(roster, machines, operator):
     members = tuple(machine.member for machine in machines)
-    needed, named = majority(len(members)), tuple(Named(member.id, member.identity) for member in members)
+    needed = majority(len(members))
+    named = tuple(Named(member.id, member.identity) for member in members)
     approval = operator.sign(Approval(roster.id.hash, named, needed, NOW))
     joins = tuple(machine.sign(JoinStatement(roster.id.hash, machine.member)) for machine in machines)
     return ApprovedPlan(Plan(members, needed), (approval,), joins)
@@ -170,7 +174,8 @@ def test_guard_does_not_activate_under_another_identity(start):
 def test_rotated_key_activates_only_with_all_members_of_active_predecessor(start, tmp_path):
     old = start("abc")
     begin(old)
-    predecessor, members = old[0].guard, tuple(machine.member for machine in old)
+    predecessor = old[0].guard
+    members = tuple(machine.member for machine in old)
     new = Machine(tmp_path / "new", "a", ("a",), Judge(), lambda: float(NOW))
     new.start()
     members = (new.member, *members[1:])
@@ -199,9 +204,11 @@ def test_member_cannot_be_added_while_key_is_exported(start):
 def test_restored_guard_ignores_misleading_observations(start, tmp_path, wrong):
     """The snapshot predates the last vote, and the sentry that would reveal the vote has not responded yet."""
     a, b, c = start("abc")
-    one, other = precommit(2, 0, 1), precommit(2, 0, 2)
+    one = precommit(2, 0, 1)
+    other = precommit(2, 0, 2)
     a.judge.places |= dict.fromkeys((one, other), (2, 0, 3))
-    roster, home = begin([a, b, c]), a.files.home.path
+    roster = begin([a, b, c])
+    home = a.files.home.path
     vote([a, b, c], roster, BEFORE)
     shutil.copytree(home, tmp_path / "snapshot")
     vote([a, b], roster, one)

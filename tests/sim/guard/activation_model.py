@@ -78,14 +78,20 @@ def identity(number):
 @cache
 def candidate(number, file_id, file, floor, agrees=b""):
     """Return the status that a replica reports for a file. It is cached so that it can be compared by identity."""
-    phase, roster_id, at = GuardPhase.UNBOUND, NO_ROSTER, NEVER
+    phase = GuardPhase.UNBOUND
+    roster_id = NO_ROSTER
+    at = NEVER
     bound = file.bound
     if bound is not None:
-        phase, roster_id, at = GuardPhase.BOUND, bound.roster_id, bound.initial.hrs
+        phase = GuardPhase.BOUND
+        roster_id = bound.roster_id
+        at = bound.initial.hrs
         floor = initial = bound.initial
         agrees = activation_digest(bound.roster_id, initial.hrs, initial.sign_bytes, initial.accepted_at)
     if file.armed:
-        phase, floor, agrees = GuardPhase.ARMED, UNKNOWN, b""
+        phase = GuardPhase.ARMED
+        floor = UNKNOWN
+        agrees = b""
     made = f"{number}.{file_id}".encode().ljust(16)
     claim = GuardStatus(CHAIN, KEY_HASH, phase, roster_id, made, 1, at, floor, agrees)
     return ObservedGuard(name(number), identity(number), claim)

@@ -34,7 +34,8 @@ class Medium:
 
     def write(self, offset, data):
         self.cache[offset : offset + len(data)] = data
-        first, last = offset // SECTOR_BYTES, (offset + len(data) - 1) // SECTOR_BYTES
+        first = offset // SECTOR_BYTES
+        last = (offset + len(data) - 1) // SECTOR_BYTES
         self.dirty |= set(range(first, last + 1))
 
     def flush(self, sectors):
@@ -159,7 +160,8 @@ class SimulatedFile:
         self._use()
         disk = self._disk
         disk.passes()
-        error, disk.write_error = disk.write_error, None
+        error = disk.write_error
+        disk.write_error = None
         if error is not None:
             if disk.written_before_error:
                 self._medium.write(offset, data[: disk.written_before_error])
@@ -172,9 +174,11 @@ class SimulatedFile:
 
     def sync(self):
         self._use()
-        disk, medium = self._disk, self._medium
+        disk = self._disk
+        medium = self._medium
         disk.passes()
-        error, disk.sync_error = disk.sync_error, None
+        error = disk.sync_error
+        disk.sync_error = None
         if error is not None:
             medium.flush(medium.some_dirty(disk.flushed_before_error, pages=False))
             medium.dirty.clear()

@@ -29,7 +29,8 @@ MOST_STATES = 400_000
 
 def reachable(members, successors):
     first = (Home(),) * members
-    seen, queue = {first}, deque([first])
+    seen = {first}
+    queue = deque([first])
     while queue:
         for after in successors(queue.popleft()):
             if after not in seen:

@@ -12,14 +12,17 @@ from cmkms.core.guard.decide import Accepted
 from tests.sim.guard.harness import GUARD, GuardHarness, ends
 from tests.support.guard_records import hrs, precommit, prevote
 
-ONE, TWO = precommit(5, number=1), precommit(5, number=2)
+ONE = precommit(5, number=1)
+TWO = precommit(5, number=2)
 STEPS_OF_ONE_WRITE = 5
 STEPS_OF_ONE_START = 12
 
 
 def lives_on(before, disk):
     after = copy.copy(before)
-    after.disk, after.guard, after.accepted = copy.deepcopy(disk), None, dict(before.accepted)
+    after.disk = copy.deepcopy(disk)
+    after.guard = None
+    after.accepted = dict(before.accepted)
     return after
 
 

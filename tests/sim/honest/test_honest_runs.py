@@ -59,7 +59,8 @@ def test_removing_verification_rule_causes_double_sign(tmp_path, monkeypatch, le
 def test_majority_of_new_members_waits_one_block_only_if_a_sentry_is_listed(tmp_path, asked):
     """One replica grows to three. The new guards cannot prove that they are new, so they verify against the chain."""
     life = Life(tmp_path, 1, 3, asked, forgets=False)
-    cluster, life.chain.needs_key = life.cluster, False
+    cluster = life.cluster
+    life.chain.needs_key = False
     change(cluster, "node-0", "node-0")
     assert [life.block(), life.block()] == [asked != "sentry", True]
     renew_guard(cluster, "node-1")

@@ -231,7 +231,8 @@ def test_disabled_guard_does_not_count_toward_the_majority_that_knows_the_file(t
 def test_peer_is_excused_from_the_reclaim_only_once_it_is_known_to_run_an_earlier_release(tmp_path):
     chain = idle(tmp_path).cluster.running[0].chain
     chain.guard.adopt_custody(Custody(1))
-    peer, guard = chain.guards.others.get("node-1"), chain.guards.peers["node-1"]
+    peer = chain.guards.others.get("node-1")
+    guard = chain.guards.peers["node-1"]
     assert not chain.custody.has_followed(guard)
     peer.proof_report = None
     assert chain.custody.has_followed(guard)

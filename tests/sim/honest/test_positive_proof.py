@@ -77,7 +77,8 @@ def test_two_confirmations_cover_the_higher_of_their_heights(tmp_path):
 
 def test_replica_that_did_not_reboot_reports_the_outage_too(tmp_path):
     life = signing(tmp_path)
-    life.chain.trouble, others = "silent", life.cluster.others
+    life.chain.trouble = "silent"
+    others = life.cluster.others
     life.cluster.cut_power(*others)
     life.cluster.start(*others)
     life.cluster.run(3)
@@ -196,7 +197,8 @@ def test_replicas_that_were_stopped_for_over_a_minute_need_proof(tmp_path, size,
 
 @DEPLOYMENTS
 def test_flapping_link_costs_a_rebooted_cluster_only_one_block(tmp_path, size, threshold):
-    life, signed = rebooted(tmp_path, size, threshold, trouble=""), []
+    life = rebooted(tmp_path, size, threshold, trouble="")
+    signed = []
     for _ in range(4):
         signed.append(life.block())
         stop_node(life.cluster)

@@ -10,7 +10,9 @@ from tests.sim.cluster.operators import change, give_up_guard, renew_guard
 from tests.sim.honest.snapshots import Validator
 from tests.support.votes import BLOCK_B
 
-RESTORED, WITNESS, ABSENT = "node-0", "node-1", "node-2"
+RESTORED = "node-0"
+WITNESS = "node-1"
+ABSENT = "node-2"
 KEYS = pytest.mark.parametrize("threshold", [0, 2], ids=["whole key", "key shares"])
 
 

@@ -61,7 +61,8 @@ ROSTERS = Simulation("two competing membership changes", _judged(lambda *_: Sear
 
 def _use_a_key_under_two_names(_random, folder):
     """Simulate an operator who configures a validator's old key as its new one."""
-    files, signed = make_guard_files(folder), []
+    files = make_guard_files(folder)
+    signed = []
     for name, vote in ((CHAIN, prevote(10, 0, 1)), (f"{CHAIN}#2", prevote(10, 0, 2))):
         try:
             guard = open_alone(replace(files, key_id=name), Disk(), never_signed=True)

@@ -38,7 +38,9 @@ class End(asyncio.Transport):
 
     def __init__(self, network, machine, protocol):
         super().__init__()
-        self.network, self.machine, self.protocol = network, machine, protocol
+        self.network = network
+        self.machine = machine
+        self.protocol = protocol
         self.far = None
         self.closing = False
 
@@ -121,8 +123,10 @@ class Network:
         return _Dialled(machine, *self.listeners[where])
 
     def connect(self, dialled, make):
-        near, far = End(self, dialled.machine, make()), End(self, dialled.listener, dialled.answer())
-        near.far, far.far = far, near
+        near = End(self, dialled.machine, make())
+        far = End(self, dialled.listener, dialled.answer())
+        near.far = far
+        far.far = near
         far.protocol.connection_made(far)
         near.protocol.connection_made(near)
         return near, near.protocol
@@ -139,7 +143,8 @@ class _Dialled(NamedTuple):
 
 class _Server:
     def __init__(self, network, where):
-        self._network, self._where = network, where
+        self._network = network
+        self._where = where
 
     def close(self):
         self._network.listeners.pop(self._where, None)

@@ -21,7 +21,9 @@ from tests.sim.relay.world import CHAIN, KEY, OTHER_KEY, sign, simulated
 
 THIRD_KEY = Ed25519Key(b"3" * 32)
 KEYS = {bytes.fromhex(key.address): key for key in (KEY, OTHER_KEY, THIRD_KEY)}
-HEIGHT, BLOCK, NOW = 20, BlockID(b"b" * 32, PartSetHeader(1, b"p" * 32)), Timestamp(1_700_000_000, 0)
+HEIGHT = 20
+BLOCK = BlockID(b"b" * 32, PartSetHeader(1, b"p" * 32))
+NOW = Timestamp(1_700_000_000, 0)
 
 
 def vote(key, kind=SignedMsgType.PREVOTE, block=BLOCK, extension=b""):
@@ -105,7 +107,8 @@ async def test_first_request_is_answered_with_the_current_key(world, name, repla
 async def test_fastest_replica_cannot_substitute_another_key(world, name, false_key):
     await running(world, OTHER_KEY)
     world.let_all_answer(believing_in(OTHER_KEY), seconds=0.3)
-    world.replicas[0].answer, world.replicas[0].seconds = lambda request: sign(request, false_key), 0.001
+    world.replicas[0].answer = lambda request: sign(request, false_key)
+    world.replicas[0].seconds = 0.001
     await restart(world)
     request = REQUESTS[name](OTHER_KEY)
     assert await send(world, request) == sign(request, OTHER_KEY)

@@ -51,7 +51,8 @@ async def test_fastest_replica_cannot_keep_node_on_old_key(world):
     world.start()
     await asyncio.sleep(2)
     world.let_all_answer(_by_height, seconds=0.02)
-    world.replicas[0].answer, world.replicas[0].seconds = sign, 0.001
+    world.replicas[0].answer = sign
+    world.replicas[0].seconds = 0.001
     for height in range(1, CHANGED):
         await world.node.play(height)
     assert [await _key(world) for _ in range(4)][1:] == [OTHER_KEY] * 3

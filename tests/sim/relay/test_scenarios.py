@@ -131,7 +131,8 @@ async def test_false_response_from_one_replica_never_reaches_node(world, lie):
 async def test_single_refusal_waits_for_signature_from_another_replica(world):
     await up(world)
     world.let_all_answer(sign, seconds=2.0)
-    world.first.answer, world.first.seconds = refuse, 0.001
+    world.first.answer = refuse
+    world.first.seconds = 0.001
     assert 2.0 < (await world.node.ask_vote(2))[1] < LONE_REFUSAL_SECONDS
 
 

@@ -27,15 +27,20 @@ class Day:
     """Injects random faults while the chain keeps running."""
 
     def __init__(self, world, seed):
-        self.world, self.random = world, random.Random(seed)
-        self.allowed, self.since = PROMPT, 0.0
+        self.world = world
+        self.random = random.Random(seed)
+        self.allowed = PROMPT
+        self.since = 0.0
         """The current signing deadline in seconds (None for no limit), and when it took effect."""
-        self.troubles, self.late, self.blocks = Counter(), [], 0
+        self.troubles = Counter()
+        self.late = []
+        self.blocks = 0
 
     async def play_chain(self):
         while True:
             self.blocks += 1
-            begun, refused = self.world.loop.time(), self.world.node.oracle.refused
+            begun = self.world.loop.time()
+            refused = self.world.node.oracle.refused
             slowest = max(await self.world.node.play(self.blocks))
             is_late = slowest > (self.allowed or slowest) or self.world.node.oracle.refused > refused
             if is_late and self.allowed is not None and begun >= self.since:
@@ -43,7 +48,8 @@ class Day:
             await asyncio.sleep(self.random.uniform(1, 9))
 
     async def run(self, hours):
-        world, chance = self.world, self.random
+        world = self.world
+        chance = self.random
         world.start()
         await self.all_connected()
         chain = asyncio.create_task(self.play_chain())
@@ -65,11 +71,13 @@ class Day:
 
     def allow(self, seconds):
         if seconds != self.allowed:
-            self.allowed, self.since = seconds, self.world.loop.time()
+            self.allowed = seconds
+            self.since = self.world.loop.time()
 
     async def all_connected(self):
         """Wait until all replicas are connected and no request is pending."""
-        world, end = self.world, self.world.loop.time() + 60
+        world = self.world
+        end = self.world.loop.time() + 60
         while len(world.order) < len(world.replicas) or world.node.is_waiting:
             states = {replica.name: replica.state for replica in world.replicas}
             assert world.loop.time() < end, f"{world.loop.time()}: {world.order} {states}\n{[*world.log.last][-30:]}"
@@ -89,9 +97,11 @@ class Day:
         replica.start()
 
     async def behave(self, replica, answer=sign, seconds=0.001):
-        replica.answer, replica.seconds = answer, seconds
+        replica.answer = answer
+        replica.seconds = seconds
         await self.wait_a_while()
-        replica.answer, replica.seconds = sign, 0.001
+        replica.answer = sign
+        replica.seconds = 0.001
 
     async def hang(self, replica):
         await self.behave(replica, hold)
@@ -145,7 +155,8 @@ def test_relay_survives_fifteen_simulated_minutes_of_faults():
 @pytest.mark.proof
 @pytest.mark.timeout(3600)
 def test_relay_survives_simulated_day_of_faults():
-    hours, seed = 24, 2
+    hours = 24
+    seed = 2
     day = live_through(hours, seed)
     assert min(day.troubles.values()) > 10
     oracle = day.world.node.oracle

@@ -59,7 +59,10 @@ LISTEN = "10.0.0.20:26659"
 ADDRESS = bytes.fromhex(KEY.address)
 
 # CometBFT's timers (privval/signer_listener_endpoint.go and retry_signer_client.go).
-ACCEPT_SECONDS, ANSWER_SECONDS, PING_SECONDS, RETRY_SECONDS = 3.0, 5.0, 10 / 3, 0.1
+ACCEPT_SECONDS = 3.0
+ANSWER_SECONDS = 5.0
+PING_SECONDS = 10 / 3
+RETRY_SECONDS = 0.1
 
 
 # ---------------------------------------------------------------------------------------------------- replica behaviors
@@ -147,9 +150,11 @@ class Replica:
     """A simulated replica. `answer` produces its responses, which are delayed by `seconds`."""
 
     def __init__(self, world, name, seed):
-        self.world, self.name = world, name
+        self.world = world
+        self.name = name
         self.identity = Identity.from_seed(bytes([seed]) * 32)
-        self.answer, self.seconds = sign, 0.001
+        self.answer = sign
+        self.seconds = 0.001
         self.state = "dialling"
         self._task = None
 
@@ -186,8 +191,11 @@ class _Signer(asyncio.Protocol):
     """The node's side of a connection from a signer."""
 
     def __init__(self, node):
-        self.node, self.buffer, self.answers = node, bytearray(), deque()
-        self.waiting, self.is_exported = None, False
+        self.node = node
+        self.buffer = bytearray()
+        self.answers = deque()
+        self.waiting = None
+        self.is_exported = False
 
     def connection_made(self, transport):
         self.transport = transport
@@ -218,7 +226,9 @@ class Node:
     """A validator node that uses one signer at a time and passes the responses to an oracle."""
 
     def __init__(self, world):
-        self.world, self.calls, self.signer = world, deque(), None
+        self.world = world
+        self.calls = deque()
+        self.signer = None
         self.oracle = Oracle([CHAIN])
         self._free = asyncio.Lock()
         self._asked_at = 0.0
@@ -248,10 +258,12 @@ class Node:
         An encoded request is sent as it is, and bypasses the oracle.
         """
         loop = asyncio.get_running_loop()
-        begun, message = loop.time(), request if isinstance(request, bytes) else encode_request(request)
+        begun = loop.time()
+        message = request if isinstance(request, bytes) else encode_request(request)
         async with self._free:
             for _ in range(tries):
-                asked, answer = loop.time(), None
+                asked = loop.time()
+                answer = None
                 try:
                     if await self._has_signer():
                         answer = await self.signer.ask(message)
@@ -281,7 +293,8 @@ class Node:
 
     async def play(self, height):
         """Sign one block, and return the latency of the public key request and of each signature."""
-        block, now = block_id(height, 0), Time(1_700_000_000 + height)
+        block = block_id(height, 0)
+        now = Time(1_700_000_000 + height)
         votes = [
             AskForVote(CHAIN, Vote(kind, height, 0, block, now, ADDRESS))
             for kind in (MessageType.PREVOTE, MessageType.PRECOMMIT)
@@ -307,7 +320,8 @@ class Lines:
     """A logger that counts each event and keeps the most recent lines."""
 
     def __init__(self):
-        self.events, self.last = Counter(), deque(maxlen=100)
+        self.events = Counter()
+        self.last = deque(maxlen=100)
 
     def __getattr__(self, level):
         def log(event, **fields):
@@ -321,8 +335,10 @@ class World:
     """The complete simulation, which `run` creates."""
 
     def __init__(self, loop):
-        self.loop, self.network = loop, loop.network
-        self.bugs, self.log = [], Lines()
+        self.loop = loop
+        self.network = loop.network
+        self.bugs = []
+        self.log = Lines()
         self.node = Node(self)
         self.replicas = [Replica(self, f"node-{number}", number + 1) for number in range(3)]
         pins = tuple(f"{replica.name}#{replica.identity.public_key.hex()}" for replica in self.replicas)
@@ -333,7 +349,8 @@ class World:
 
     def start_relay(self):
         relay = Relay(self._config, Identity.from_seed(b"r" * 32), _NoPredecessor(), self.log, self.bugs.append)
-        self.monitor, self.chain_state_wanted = relay.monitor, relay._chain_state_wanted
+        self.monitor = relay.monitor
+        self.chain_state_wanted = relay._chain_state_wanted
         self._task = on("relay", relay.run())
 
     def hand_over(self):
@@ -359,7 +376,8 @@ class World:
 
     def let_all_answer(self, answer, seconds=0.001):
         for replica in self.replicas:
-            replica.answer, replica.seconds = answer, seconds
+            replica.answer = answer
+            replica.seconds = seconds
 
     @property
     def order(self):
@@ -380,7 +398,8 @@ async def _listen(address):
 def _simulated(loop, seed):
     """Patch in virtual time, in-memory sockets and seeded randomness."""
     chance = random.Random(seed)
-    time, seeded = SimpleNamespace(monotonic=loop.time), SimpleNamespace(Random=lambda: random.Random(chance.random()))
+    time = SimpleNamespace(monotonic=loop.time)
+    seeded = SimpleNamespace(Random=lambda: random.Random(chance.random()))
     with (
         patch.object(product, "listen", _listen),
         patch.object(product, "loopback_problem", lambda _address, _listening: None),

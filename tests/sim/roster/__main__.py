@@ -79,7 +79,10 @@ def main(arguments=None):
     parser.add_argument("--seed", type=int, default=1, help="the first life")
     parser.add_argument("--out", type=Path, help="write the figures there, as JSON, after each search")
     given = parser.parse_args(arguments)
-    begun, figures, failed, skipped = time.monotonic(), {}, {}, []
+    begun = time.monotonic()
+    figures = {}
+    failed = {}
+    skipped = []
     figures["lives"] = live(begun + 6 * given.minutes, given.seed, failed)
     for part, name, search in searches():
         if time.monotonic() > begun + 60 * given.minutes:

@@ -35,7 +35,8 @@ class Election(Search):
     def __init__(self, size, needed, liars, ballots):
         super().__init__(Case(((),), needed, places=0, ballots=ballots))
         names = "abcde"[:size]
-        self.guards, self.liars = names[: size - liars], names[size - liars :]
+        self.guards = names[: size - liars]
+        self.liars = names[size - liars :]
         self.before = replace(first(names, needed), epoch=IN_SHARES)
         self.first = self.rosters[self.before]
         self.approved = [Plan(members(names[:-1] + new), needed) for new in "xy"]
@@ -48,7 +49,8 @@ class Election(Search):
         rosters = [replace(moved_to(self.before, plan), begins=at) for plan in self.approved for at in self.stands]
         later = range(LEGACY_BALLOT + 1, LEGACY_BALLOT + 1 + ballots)
         self.possible = [(ballot, self.choices[Choice(ballot, roster)]) for ballot, roster in product(later, rosters)]
-        self.lies, self.enough = {}, {}
+        self.lies = {}
+        self.enough = {}
 
     def steps(self, state):
         *guards, heard = state

@@ -69,7 +69,8 @@ class Guard(NamedTuple):
     def install(self, chain):
         """Install the last roster in a chain of proofs, provided that this file is a member of it."""
         missed = [proof.roster for proof in signed_statements.follow(self.roster, chain)]
-        newest, stand = missed[-1], rules.watermark_after_install(self.stand, missed)
+        newest = missed[-1]
+        stand = rules.watermark_after_install(self.stand, missed)
         if not newest.has(self.me):
             raise RosterError("not a member")
         return Guard(self.me, newest, stand)
@@ -133,7 +134,8 @@ def go_on(guards, known, proofs, plans):
     if len(mine) >= known.needed > sum(guard.is_open for guard in mine):
         ballot = 1 + max(guard.closed.promised if guard.closed else LEGACY_BALLOT for guard in mine)
         closed, reported = zip(*(_climb(guard, ballot) for guard in mine), strict=True)
-        there, voters = {guard.me for guard in guards}, {guard.me.id for guard in mine}
+        there = {guard.me for guard in guards}
+        voters = {guard.me.id for guard in mine}
         alive = [plan for plan in plans(known) if len(there & {*plan.members}) >= plan.needed]
         without = replace(known.renewed, members=tuple(member for member in known.members if member.id in voters))
         if (bound := _bound_by(closed)) is not None and not known.is_ballot_quorum(rules.plan_of(bound), voters):
@@ -142,7 +144,8 @@ def go_on(guards, known, proofs, plans):
         choice = propose(known, ballot, reported, plan)
         agreements = tuple(guard.agree(choice)[1] for guard in closed)
         voters = [guard.me.id for guard in closed if guard.vote(choice, agreements)]
-        proofs, known = (*proofs, proof(known, choice, voters)), choice.roster
+        proofs = (*proofs, proof(known, choice, voters))
+        known = choice.roster
         guards = [guard.install(proofs) for guard in guards if known.has(guard.me)]
     mine = [guard for guard in guards if guard.roster == known and guard.is_open]
     return mine if len(mine) >= known.needed else []

@@ -137,7 +137,9 @@ def lives():
         Life(seed, 3, 3, 1).live()
 
 
-COMPETE, BALLOTS, OLDER = "two changes compete", "several ballots", "an older release began a change"
+COMPETE = "two changes compete"
+BALLOTS = "several ballots"
+OLDER = "an older release began a change"
 LOST = "a file is lost where two sign"
 MISTAKES = {
     "a roster begins where nothing can be signed again": (

@@ -40,9 +40,13 @@ class Life:
         self.guards = {
             member.id: Guard(member, self.force[0]) for member in self.force[0].members if member.id not in self.liars
         }
-        self.proofs, self.plans = (), {}
-        self.closes, self.agreed, self.voted = defaultdict(list), defaultdict(set), defaultdict(set)
-        self.accepted, self.signed = defaultdict(set), defaultdict(set)
+        self.proofs = ()
+        self.plans = {}
+        self.closes = defaultdict(list)
+        self.agreed = defaultdict(set)
+        self.voted = defaultdict(set)
+        self.accepted = defaultdict(set)
+        self.signed = defaultdict(set)
         self.place = 0
         self.may_lose = not liars and 2 * needed - size > 2
         self.leaders = [self.lead(), self.lead()]
@@ -143,7 +147,8 @@ class Life:
         """Ask a guard to agree to a proposal: usually one already made in this ballot, otherwise a new one."""
         if guard.closed is None:
             raise RosterError
-        ballot, roster = guard.closed.promised, guard.roster
+        ballot = guard.closed.promised
+        roster = guard.roster
         proposed = [
             choice for choice in self.agreed if choice.ballot == ballot and choice.roster.previous == roster.id.hash
         ]

@@ -21,7 +21,9 @@ SIZES = (
 
 def judge(members, needed, liars):
     """Try every set of statements and return their number, raising `AssertionError` if a signature is missed."""
-    tried, new_files = 0, rules.max_false_statements(members, needed, needed)  # new guard files report nothing
+    # new guard files report nothing
+    tried = 0
+    new_files = rules.max_false_statements(members, needed, needed)
     for heard in range(needed - new_files, members + 1):
         for true in combinations_with_replacement(STANDS, heard - liars):
             silent = members - heard + liars

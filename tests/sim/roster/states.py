@@ -93,13 +93,20 @@ class Search:
     def __init__(self, case):
         self.case = case
         first_one = replace(first("abc", case.needed), epoch=case.epoch)
-        self.bits, self.names, self.groups = {}, [], defaultdict(int)
-        self.files, self.rosters, self.choices = Numbers(), Numbers(), Numbers()
+        self.bits = {}
+        self.names = []
+        self.groups = defaultdict(int)
+        self.files = Numbers()
+        self.rosters = Numbers()
+        self.choices = Numbers()
         self.first = self.rosters[first_one]
         self.chains = {self.first: ()}
         """The chain of proofs from the first roster to each later one."""
         self.guards = sorted({*"abc", *"".join(chain(*case.plans, case.moves))})
-        self.own, self.done, self.chosen, self.ended = {}, {}, {}, set()
+        self.own = {}
+        self.done = {}
+        self.chosen = {}
+        self.ended = set()
         self.is_complete = False
 
     def bit(self, *what):
@@ -261,7 +268,8 @@ class Search:
 
     def count(self, heard, at, value, roster):
         """Treat a quorum of acceptances as a signature, and check that there is only one per HRS."""
-        accepts, signed = self.groups["accepts", at, value, roster], self.bit("signed", at, value)
+        accepts = self.groups["accepts", at, value, roster]
+        signed = self.bit("signed", at, value)
         if (heard & accepts).bit_count() >= self.rosters.of[roster].needed:
             heard |= signed
             if (heard & self.groups["signed", at]).bit_count() > 1:
@@ -326,7 +334,8 @@ class Search:
             InvariantViolationError: If an invariant is violated. The message lists the steps that led there.
         """
         state = (*(self.files[Guard(member(name), self.rosters.of[self.first])] for name in self.guards), 0)
-        reached, queue = {state: None}, deque([state])
+        reached = {state: None}
+        queue = deque([state])
         try:
             with each_step_taken_once():
                 while queue and len(reached) < (limit or math.inf):

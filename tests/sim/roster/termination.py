@@ -20,7 +20,9 @@ TRIES = 4
 
 def search(members, needed):
     """Try every set of connected members and every disruptor. Return the case count and the most turns needed."""
-    before, tried, longest = first("abcde"[:members], needed), 0, 0
+    before = first("abcde"[:members], needed)
+    tried = 0
+    longest = 0
     names = tuple(member.id for member in before.members)
     for there in (some for size in range(needed, members + 1) for some in combinations(names, size)):
         for liar in ("", *(name for name in names if name not in there)):
@@ -32,7 +34,8 @@ def search(members, needed):
                 assert turns is not None, (
                     f"a change never ends: {there} of {names}, {liar or 'nobody'} disturbs, {promised}"
                 )
-                tried, longest = tried + 1, max(longest, turns + 1)
+                tried = tried + 1
+                longest = max(longest, turns + 1)
     return tried, longest
 
 

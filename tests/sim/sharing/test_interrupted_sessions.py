@@ -34,7 +34,8 @@ def test_homes_restored_to_the_middle_of_the_dkg_do_not_activate_the_key_again(t
     cluster.start()
     cluster.run(3, snapshot_unused_shares)
     assert cluster.self_activated == {"a", "b", "c"}
-    keys, cluster.self_activated = cluster.recoverable(), set()
+    keys = cluster.recoverable()
+    cluster.self_activated = set()
     for name, snapshot in snapshots.items():
         cluster.kill(name)
         shutil.rmtree(cluster.homes[name].path)
@@ -53,7 +54,8 @@ def test_lagging_replica_joins_resharing_without_lost_one(tmp_path):
     one.received = lambda member, data: None if member == "c" and one._store.epochs else received(member, data)
     cluster.until(lambda: cluster.live["b"].key)
     cluster.run(1)
-    key, cluster.members = cluster.live["b"].key, "abx"
+    key = cluster.live["b"].key
+    cluster.members = "abx"
     assert one.key == b""
     cluster.kill("c")
     cluster.type_key(key, "x")

@@ -148,7 +148,9 @@ def test_share_copied_from_another_replica_is_ignored_and_replaced(tmp_path):
 
 def test_all_dealers_record_who_requested_session_and_its_recipients(tmp_path):
     cluster, _ = sharing(tmp_path, "abcx", "abc")
-    cluster.members, cluster.lists["x"], reported = "abcx", "abx", {}
+    cluster.members = "abcx"
+    cluster.lists["x"] = "abx"
+    reported = {}
     cluster.start("x")
     cluster.write_list("abc", "abcx")
     for name in cluster.live:
@@ -158,13 +160,16 @@ def test_all_dealers_record_who_requested_session_and_its_recipients(tmp_path):
     cluster.run(0.2)
     cluster.until(lambda: cluster.live["b"].deal_to_list() is None)
     text = "a, b, x are receiving new shares of the key for testnet-1 (threshold 2 of 3), requested by b, "
-    quoted, own = "\"with 'cmkms cluster change'\"", "with `cmkms cluster change`"
+    quoted = "\"with 'cmkms cluster change'\""
+    own = "with `cmkms cluster change`"
     assert reported == {"a": [text + quoted], "b": [text + own], "c": [], "x": []}
 
 
 def test_relayed_request_names_relaying_replica(tmp_path):
     cluster, _ = sharing(tmp_path, "abc", "abc")
-    reported, late, hiding = cluster.dealings["a"], [], cluster.live["c"]
+    reported = cluster.dealings["a"]
+    late = []
+    hiding = cluster.live["c"]
     reported.clear()
     send = hiding._send
     hiding._send = lambda member, message: late.append(message) if member == "a" else send(member, message)
@@ -210,7 +215,8 @@ def test_replacement_gets_share_although_one_operator_has_not_approved(tmp_path)
     cluster, key = sharing(tmp_path, "abcdef", "abcde", renew=30)
     cluster.have_sign_together(3)
     cluster.kill("e")
-    cluster.members, cluster.lists = "abcdf", dict.fromkeys("abcdf", "abcdf") | {"d": "abcde"}
+    cluster.members = "abcdf"
+    cluster.lists = dict.fromkeys("abcdf", "abcdf") | {"d": "abcde"}
     cluster.start("f")
     cluster.live["f"].set_threshold(3, "as the others")
     cluster.run(0.1)
@@ -237,7 +243,8 @@ def test_share_with_unapproved_threshold_is_rejected(tmp_path):
 
 def plan(cluster, by, members, dealers, more=1, since=0):
     """Return a plan that the malicious replica `by` could propose from its current epoch."""
-    old, needed = cluster.live[by].current, cluster.live["b"].listed.needed
+    old = cluster.live[by].current
+    needed = cluster.live["b"].listed.needed
     return plan_next(cluster.random.randbytes(32), since, old, old.number + more, dealers, members, needed)
 
 
@@ -288,7 +295,8 @@ def test_replicas_divided_by_liar_converge_again(tmp_path):
 
 def test_lagging_replica_needs_two_peers_to_confirm_distant_epoch(tmp_path):
     cluster, _ = sharing(tmp_path, "abc", "abc")
-    behind, far = cluster.live["c"], plan(cluster, "a", "abc", "abc", more=50_000)
+    behind = cluster.live["c"]
+    far = plan(cluster, "a", "abc", "abc", more=50_000)
     reported = (StoredEpoch(bytes(32), far.number - 1, staged=False),)
     for names, why in (("a", UnexpectedPlan()), ("ab", None)):
         behind._holdings.reported |= {name: reported + behind._holdings.reported[name] for name in names}
@@ -305,7 +313,8 @@ def test_new_shares_are_dated_by_local_clock(tmp_path):
 def test_new_host_accepts_share_once_public_key_is_configured(tmp_path):
     cluster, key = sharing(tmp_path, "abcx", "abc")
     cluster.type_key(b"", "x")
-    cluster.members, cluster.lists["x"] = "abcx", "abcx"
+    cluster.members = "abcx"
+    cluster.lists["x"] = "abcx"
     cluster.start("x")
     cluster.write_list("abc", "abcx")
     cluster.until(lambda: "does not know this public key" in str(cluster.live["a"].deal_to_list()))

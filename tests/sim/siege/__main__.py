@@ -33,7 +33,10 @@ def main(arguments=None):
     given = parser.parse_args(arguments)
     first, _, last = given.seeds.partition("-")
     seeds = range(int(first), int(last or first) + 1) if given.minutes is None else count(int(first))
-    begun, sums, failed, reported = time.monotonic(), Counter(), {}, {}
+    begun = time.monotonic()
+    sums = Counter()
+    failed = {}
+    reported = {}
     for lives, seed in enumerate(seeds, 1):
         if given.minutes is not None and time.monotonic() > begun + 60 * given.minutes:
             break

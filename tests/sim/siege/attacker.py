@@ -72,7 +72,9 @@ class Attacker:
     """Sends a stream of malicious messages as the replica `name`, which otherwise keeps running normally."""
 
     def __init__(self, cluster, name, random):
-        self._cluster, self._name, self._random = cluster, name, random
+        self._cluster = cluster
+        self._name = name
+        self._random = random
         self._honest = [other for other in cluster.hosts if other != name]
         self._commitments = {}
         """The nonce commitments that it has received, by replica."""
@@ -142,7 +144,8 @@ class Attacker:
 
     def _take_over(self, sharing):
         """Replace the replica's part in resharing with a `Hostile` that receives its messages."""
-        process, seen = self._cluster.process(self._name), self.seen
+        process = self._cluster.process(self._name)
+        seen = self.seen
         for epoch in sharing._store.epochs:
             seen.epoch(epoch)
 
@@ -177,7 +180,8 @@ class Attacker:
 
     def _cosign(self, record):
         """Request signature shares for an arbitrary message, possibly reusing commitments."""
-        random, epochs = self._random, self.seen.epochs
+        random = self._random
+        epochs = self.seen.epochs
         epoch = random.choice([*epochs.values()])
         own = draw_nonces(epoch.secret_share).commitment
         dealt = {name: random.choice(given[-20:]) for name, given in self._commitments.items() if given}
@@ -223,7 +227,9 @@ class Attacker:
         return data
 
     def _election(self, _):
-        random, term, honest = self._random, self._term(), self._honest
+        random = self._random
+        term = self._term()
+        honest = self._honest
         end = raft.LogEnd(random.choice((0, term)), random.choice((0, 1, 50, 2**40)))
         message = random.choice(
             (
@@ -252,7 +258,8 @@ class Attacker:
         process = self._cluster.hosts[self._name].process
         # Keep the real guard file ID and sequence number, because a guard that looks rolled back never counts again.
         claim = replace(process.chain.guards.claim, reason="because", **changes)
-        term, leader = self._term(), self._random.choice(("", self._name, *self._honest))
+        term = self._term()
+        leader = self._random.choice(("", self._name, *self._honest))
         hears = tuple(self._honest)
         return Status(term, leader, hears, self._random.randrange(3), (record.chain_id,), (claim,))
 
@@ -267,7 +274,8 @@ class Attacker:
         roster_id = record.roster_id
         if self._random.random() < 0.2:
             roster_id = RosterId(roster_id.number + 1, self._random.randbytes(32))
-        rpc, term = self._random.getrandbits(40), self._random.choice((self._term(), 2**63))
+        rpc = self._random.getrandbits(40)
+        term = self._random.choice((self._term(), 2**63))
         return Accept(rpc, term, record.chain_id, record.key_hash, roster_id, self._bytes(record))
 
     def _peek(self, record):
@@ -275,17 +283,22 @@ class Attacker:
 
     def _verdict(self, record):
         """Forge a reply to a request that it never received, guessing the random request ID."""
-        data, place = self._bytes(record), self._place(record)
+        data = self._bytes(record)
+        place = self._place(record)
         verdict = self._random.choice(
             (Accepted(advances=True), TimestampDiffers(data), Conflict(data), Regression(place))
         )
-        rpc, sequence = self._random.getrandbits(60), record.sequence
+        rpc = self._random.getrandbits(60)
+        sequence = record.sequence
         return Answered(rpc, CHAIN, record.roster_id, place, digest_of(data), record.file_id, sequence, verdict)
 
     def _watermark(self, record):
-        rpc, term = self._random.getrandbits(60), self._term()
-        roster_id, file_id = record.roster_id, record.file_id
-        held, at = record.sign_bytes, record.hrs
+        rpc = self._random.getrandbits(60)
+        term = self._term()
+        roster_id = record.roster_id
+        file_id = record.file_id
+        held = record.sign_bytes
+        at = record.hrs
         return Peeked(rpc, term, CHAIN, roster_id, file_id, record.sequence, usable=True, hrs=at, sign_bytes=held)
 
     def _forward(self, _):
@@ -300,8 +313,10 @@ class Attacker:
 
     def _elects(self, record):
         """Return a random membership ballot message signed with its own key, or replay one that it received."""
-        random, chain = self._random, self._cluster.process(self._name).chain
-        roster, sign = chain.roster, self._cluster.process(self._name).chain.roster_change._sign
+        random = self._random
+        chain = self._cluster.process(self._name).chain
+        roster = chain.roster
+        sign = self._cluster.process(self._name).chain.roster_change._sign
         if random.random() < 0.3 and (
             heard := [message for message in self._heard if isinstance(message, RosterMessage)]
         ):
@@ -312,11 +327,13 @@ class Attacker:
                 replace(member, file_id=bytes(16)) if random.random() < 0.5 else member for member in members
             )
         members = tuple(sorted(members, key=lambda member: member.id))
-        machines, needed = tuple(Machine(member.id, member.identity) for member in members), len(members) // 2 + 1
+        machines = tuple(Machine(member.id, member.identity) for member in members)
+        needed = len(members) // 2 + 1
         hrs = random.choice((FAR, NEVER, record.hrs, HRS(record.hrs.height + 50, 0, Step.PRECOMMIT)))
         lowers_to = NEVER if random.random() < 0.1 else None
         ballot = random.choice((LEGACY_BALLOT, 2, 3, 4, 10, 10**6, 2**62, 2**64 - 1))
-        stand, about = Watermark(hrs, random.choice((None, record.sign_bytes))), roster.id.hash
+        stand = Watermark(hrs, random.choice((None, record.sign_bytes)))
+        about = roster.id.hash
         following = Roster(CHAIN, roster.key_hash, roster.number + 1, about, members, needed, stand)
         choice = Choice(ballot, following)
         joins = tuple(sign(JoinStatement(about, member)) for member in members)
@@ -347,8 +364,11 @@ class Attacker:
 
     def _known(self, record):
         """Return one of the messages that have exploited a bug in the past."""
-        random, process = self._random, self._cluster.process(self._name)
-        roster, sign, me = process.chain.roster, process.chain.roster_change._sign, process.host.identity
+        random = self._random
+        process = self._cluster.process(self._name)
+        roster = process.chain.roster
+        sign = process.chain.roster_change._sign
+        me = process.host.identity
         other = self._cluster.hosts[random.choice(self._honest)].process
         known = record if other is None else other.chain.guard.record or record
         own = Member(self._name, me, random.randbytes(FILE_ID_BYTES))

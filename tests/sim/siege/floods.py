@@ -42,7 +42,8 @@ from tests.sim.siege.attacker import Attacker
 from tests.support.peer_frames import FRAMES
 from tests.support.votes import CHAIN, KEY, precommit, prevote
 
-ATTACKER, HONEST = "node-2", ("node-0", "node-1")
+ATTACKER = "node-2"
+HONEST = ("node-0", "node-1")
 SIGNED_HEIGHT = 10
 _APPROVALS = 3
 """How many approvals a removal may need, since a renewal of the roster voids them."""
@@ -96,7 +97,8 @@ class Siege:
 
         Like the command, this approves the change again if another one supersedes it.
         """
-        deadline, processes = self.cluster.events.now + seconds, [*map(self.cluster.process, HONEST)]
+        deadline = self.cluster.events.now + seconds
+        processes = [*map(self.cluster.process, HONEST)]
 
         def is_removed():
             return all(process.chain.roster.member(ATTACKER) is None for process in processes)
@@ -132,7 +134,8 @@ class Siege:
         monkeypatch.setattr(WatchedKey, "sign", counted)
 
     def _count_disk(self, host):
-        create, flushed = host.disk.create, host.disk.flushed
+        create = host.disk.create
+        flushed = host.disk.flushed
         host.disk.create = lambda path, data: (self._sync(host), create(path, data))
         host.disk.flushed = lambda: (self._sync(host), flushed())
 
@@ -150,7 +153,8 @@ class Siege:
 
 def one_of_each(siege):
     """Return an example of every peer message by name, as plausible as the attacker can make it."""
-    forger, session = Attacker(siege.cluster, ATTACKER, Random(1)), bytes(32)
+    forger = Attacker(siege.cluster, ATTACKER, Random(1))
+    session = bytes(32)
     forger.open = False
     assert not forger.silence
     messages = [
@@ -236,7 +240,8 @@ def closing_ballots(siege, number):
 
 def inflated_ballots(siege, _number):
     """Requests that raise one replica's promise far above the other's, from an attacker that answers no ballot."""
-    own, victim = siege.attacker.chain.roster_change, siege.cluster.process(HONEST[0]).chain.roster_change
+    own = siege.attacker.chain.roster_change
+    victim = siege.cluster.process(HONEST[0]).chain.roster_change
     own.received = own.step = lambda *_: None
     roster, approved = _approved_renewal(siege)
     if not victim.under_way or victim._state.leads(ATTACKER, approved):  # Save the allowance for its own turn.

@@ -17,7 +17,8 @@ _ED25519_PRIME = 2**255 - 19
 _BLS_PRIME = 0x1A0111EA397FE69A4B1BA7B6434BACD764774B84F38512BF6730D2A0F6B0F6241EABFFFEB153FFFFB9FEFFFFFFFFAAAB
 _ORDER_OF_EIGHT = bytes.fromhex("c7176a703d4dd84fba3c0b760d10670f2a2053fa2c39ccc64ec7fd7792ac037a")
 *SMALL_ORDER, _IDENTITY = accumulate([_ORDER_OF_EIGHT] * 8, bindings.crypto_core_ed25519_add)
-_COMPRESSED, _INFINITY = 0x80, 0x40
+_COMPRESSED = 0x80
+_INFINITY = 0x40
 
 
 def invalid_scalars(group, scalar):
@@ -38,7 +39,9 @@ def _wrong_lengths(value):
 
 def _edwards(point):
     mixed_order = [bindings.crypto_core_ed25519_add(point, torsion) for torsion in SMALL_ORDER]
-    unreduced_y, negative_zero, off_curve = (_ED25519_PRIME + 1, _ED25519_PRIME + 3), 2**255 + 1, 2
+    unreduced_y = (_ED25519_PRIME + 1, _ED25519_PRIME + 3)
+    negative_zero = 2**255 + 1
+    off_curve = 2
     others = [y.to_bytes(32, "little") for y in (*unreduced_y, negative_zero, off_curve)]
     return _IDENTITY, *SMALL_ORDER, *mixed_order, *others
 

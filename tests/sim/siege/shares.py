@@ -37,14 +37,17 @@ class _Robbed(CompromisedCluster):
     def _open(self, name, store, ports):
         if name not in self.old:
             return super()._open(name, store, ports)
-        sharing, stores, logs = released("replica.sharing"), released("threshold.store"), released("telemetry.logs")
+        sharing = released("replica.sharing")
+        stores = released("threshold.store")
+        logs = released("telemetry.logs")
         logs.configure_logging("none", "json")
         home = released("home").Home(self.homes[name].path)
         marker = stores.read_key_marker(home, self.chain) or stores.KeyMarker()
         ports = sharing.SharingPorts(ports.send, ports.clock, ports.wall, ports.random, logs.Log())
         store = stores.ShareStore(home, self.chain, marker)
         old = sharing.Sharing(self.chain, name, self.members, self.homes, store, ports, self.renew)
-        old.run_periodic, greet = old.beat, old.peer_up
+        old.run_periodic = old.beat
+        greet = old.peer_up
         old.peer_up = lambda member, _identity: greet(member)
         return old
 
@@ -84,12 +87,10 @@ def live(random, folder):
 def be_born(folder, random):
     """Run DKG among three hosts, one of which is malicious and has a second identity."""
     cluster = _Robbed(folder, "abcz", renew=RENEW_SECONDS, seed=random.random())
-    cluster.lists, cluster.liar, cluster.other_name, cluster.seen = (
-        dict.fromkeys("abc", "abc"),
-        "c",
-        "z",
-        AttackerKnowledge(),
-    )
+    cluster.lists = dict.fromkeys("abc", "abc")
+    cluster.liar = "c"
+    cluster.other_name = "z"
+    cluster.seen = AttackerKnowledge()
     cluster.seen.invent("cz")
     cluster.start(*random.sample("abcz", 4))
     keys = set()
@@ -105,7 +106,8 @@ def be_born(folder, random):
     assert len(keys) < 2, "each has another key"
     cluster.kill("c")
     cluster.kill("z")
-    cluster.liar, cluster.members = "", tuple("abc")
+    cluster.liar = ""
+    cluster.members = tuple("abc")
     cluster.type_key(next(iter(keys), b""), "c")
     cluster.start("c")
     cluster.until(cluster.settled, HEALED_SECONDS)
@@ -118,7 +120,9 @@ def _begun(folder, name, size, threshold, random):
     folder.mkdir()
     members = "abcde"[:size]
     cluster = _Robbed(folder, f"{members}x", renew=RENEW_SECONDS, seed=random.random())
-    cluster.chain, cluster.members, cluster.guards = name, tuple(members), tuple(members)
+    cluster.chain = name
+    cluster.members = tuple(members)
+    cluster.guards = tuple(members)
     cluster.old = {*members} if random.random() < 0.3 else set()
     cluster.upgrades = len(cluster.old)
     cluster.start()

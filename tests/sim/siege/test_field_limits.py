@@ -8,7 +8,8 @@ from tests.sim.cluster.cluster import Cluster
 from tests.sim.siege.lies import can_be_written, lies, places, put, samples
 from tests.support.votes import precommit, prevote
 
-LIAR, HONEST = "node-2", ("node-0", "node-1")
+LIAR = "node-2"
+HONEST = ("node-0", "node-1")
 LIE_SECONDS = 0.5
 EACH_SECONDS = 0.1
 
@@ -17,7 +18,8 @@ class Liar:
     """A normally running replica that falsifies one message type, and also sends it ten times per second."""
 
     def __init__(self, cluster):
-        self.cluster, self.process = cluster, cluster.process(LIAR)
+        self.cluster = cluster
+        self.process = cluster.process(LIAR)
         self.change = lambda message: message
         send = self.process.network.send
         self.process.network.send = lambda member, message: send(member, self.change(message))
@@ -45,7 +47,8 @@ def test_false_field_does_not_disrupt_other_replicas(tmp_path, threshold, every)
     height = 10
     assert cluster.ask(precommit(height)).signed
     cluster.run(1)
-    liar, roster = Liar(cluster), cluster.process("node-0").chain.roster
+    liar = Liar(cluster)
+    roster = cluster.process("node-0").chain.roster
     for message in (liar.process.replica.broadcast.status(), *samples(liar.process, HONEST)):
         kind = type(message).__name__
         for path, value in places(message):

@@ -7,7 +7,8 @@ from tests.sim.siege import floods
 from tests.sim.siege.floods import HONEST, SIGNED_HEIGHT, Siege
 from tests.support.votes import prevote
 
-WHOLE_KEY, SHARES = 0, 2
+WHOLE_KEY = 0
+SHARES = 2
 SLOW_SYNC_SECONDS = 0.02
 
 
@@ -28,7 +29,8 @@ def most(work):
 def test_rejected_plan_costs_no_write(tmp_path, monkeypatch):
     siege = Siege(tmp_path, monkeypatch, threshold=SHARES)
     siege.cluster.run(2)  # The last signature is saved in the background.
-    before, refusals = siege.work, []
+    before = siege.work
+    refusals = []
     siege.attacker.chain.sharing.received = lambda member, _data: refusals.append(member)
     for number in range(50):
         siege.send(*floods.outdated_plans(siege, number))
@@ -101,7 +103,8 @@ def test_flood_of_inflated_ballots_does_not_block_removal(tmp_path, monkeypatch,
 def test_backlog_of_one_replica_delays_neither_commands_nor_votes(tmp_path, monkeypatch):
     """Votes cannot be rate limited, so this relies on the peers taking turns."""
     siege = Siege(tmp_path, monkeypatch, threshold=WHOLE_KEY, sync_seconds=SLOW_SYNC_SECONDS)
-    cluster, before = siege.cluster, siege.work
+    cluster = siege.cluster
+    before = siege.work
     for number in range(200):
         siege.send(*floods.rising_rounds(siege, number))
     cluster.run(0.01)

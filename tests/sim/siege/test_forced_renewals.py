@@ -15,7 +15,8 @@ class Preempted:
     """A command's client for node-0, whose first approvals each lose the race against a renewal by node-2."""
 
     def __init__(self, cluster):
-        self._cluster, self._renewals = cluster, RENEWALS
+        self._cluster = cluster
+        self._renewals = RENEWALS
 
     def call(self, request):
         if isinstance(request, ApproveChange) and self._renewals:

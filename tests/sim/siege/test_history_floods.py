@@ -32,7 +32,9 @@ class Observer:
     """A replica's history and recent requests, in virtual time."""
 
     def __init__(self, folder):
-        self.now, self.status, self.disks = 1_800_000_000.0, STATUS, {}
+        self.now = 1_800_000_000.0
+        self.status = STATUS
+        self.disks = {}
         self.history = History(folder / "history", lambda: self.now)
         self.recent = RecentActivity("a", [NAME], self.history.request, lambda: self.now)
         self.history.load()
@@ -193,7 +195,9 @@ def test_invented_requests_do_not_suppress_the_entry_for_a_local_one(observer, r
 
 
 def test_flood_causes_few_writes_and_delays_no_other_entry(observer):
-    history, writes, started = observer.history, 0, observer.now
+    history = observer.history
+    writes = 0
+    started = observer.now
     numbers = count()
     while observer.now < started + 600:
         toggle_its_guard(observer, next(numbers))
@@ -209,7 +213,8 @@ def test_flood_causes_few_writes_and_delays_no_other_entry(observer):
 
 
 def test_reports_do_not_crowd_out_local_requests_and_measurements(observer):
-    recent, link = observer.recent, LinkReport(NAME, "node", 0.01)
+    recent = observer.recent
+    link = LinkReport(NAME, "node", 0.01)
     recent.record_link(link)
     recent.record_span(NAME, Stall(Stage.DISK), 0.01)
     recent.record_span(NAME, Stall(Stage.QUORUM), 1.0)
@@ -229,7 +234,8 @@ def test_reports_do_not_crowd_out_local_requests_and_measurements(observer):
 
 
 def test_invented_chain_reset_does_not_erase_the_misses_that_the_blocks_showed(observer):
-    recent, blocks = observer.recent, observer.recent.blocks[NAME]
+    recent = observer.recent
+    blocks = observer.recent.blocks[NAME]
     blocks.observe({1_000_000: Block(Presence.MISSED, 0, observer.now)}, observer.now, 10.0)
     blocks.settle(recent.evidence(NAME))
     [missed] = blocks.runs

@@ -31,7 +31,8 @@ from tests.support.share_holders import Holders
 from tests.support.sharing_cluster import CHAIN, SharingCluster
 
 MESSAGE = b"a vote"
-NOT_A_SCALAR, NOT_AN_ELEMENT = "not a scalar", "not an element of the group"
+NOT_A_SCALAR = "not a scalar"
+NOT_AN_ELEMENT = "not an element of the group"
 each_group = pytest.mark.parametrize("group", [ED25519, G2], ids=["Ed25519", "BLS12-381"])
 
 
@@ -65,8 +66,10 @@ class TestDecoders:
 
     @each_group
     def test_no_operation_yields_the_identity(self, group):
-        zero, one = group.scalar(0), group.scalar(1)
-        point, negative = group.base(one), group.base(group.subtract(zero, one))
+        zero = group.scalar(0)
+        one = group.scalar(1)
+        point = group.base(one)
+        negative = group.base(group.subtract(zero, one))
         for operation, *operands in ((group.base, zero), (group.scale, zero, point), (group.combine, point, negative)):
             with pytest.raises(ValueError, match=NOT_AN_ELEMENT):
                 operation(*operands)
@@ -99,7 +102,8 @@ class TestFiles:
 
     def test_horcrux_share_with_invalid_scalar_is_unreadable(self, tmp_path):
         original = min((SIGNERS / "horcrux-2of3").rglob("*_shard.json"))
-        document, file = json.loads(original.read_text()), tmp_path / "shard.json"
+        document = json.loads(original.read_text())
+        file = tmp_path / "shard.json"
         assert public_key_of(original, "ed25519")
         for value in invalid_scalars(ED25519, b64decode(document["privateShard"])):
             file.write_text(json.dumps(document | {"privateShard": b64encode(value).decode()}))
@@ -136,7 +140,8 @@ def in_box(deal, value):
     return structs.replace(deal, sealed=SealedBox(PublicKey(deal.box)).encrypt(value))
 
 
-DEAL, CONFIRMATION = 1, 2
+DEAL = 1
+CONFIRMATION = 2
 SESSION_FIELDS = {
     "constant term": (DEAL, invalid_points, lambda deal, _: deal.commitments[0], in_commitments(0)),
     "coefficient": (DEAL, invalid_points, lambda deal, _: deal.commitments[1], in_commitments(1)),
@@ -169,7 +174,8 @@ class TestDealing:
     def test_dealer_that_deals_itself_zero_is_blamed(self, group):
         """Every value that it sends is valid, but its commitments add up to the identity at its own index."""
         sessions = sessions_of(group, "abc", is_resharing=True)
-        secret, index = sessions["c"]._coefficients[0], group.scalar(3)
+        secret = sessions["c"]._coefficients[0]
+        index = group.scalar(3)
         sessions["c"]._coefficients[1] = group.multiply(group.subtract(group.scalar(0), secret), group.invert(index))
         deliver(sessions, 0)
         sessions["a"].receive("b", sessions["b"].outbox["a"][DEAL])
@@ -228,7 +234,9 @@ class TestSigning:
     @pytest.mark.parametrize("field", ["hiding", "binding"])
     def test_invalid_commitment_from_a_leader_gets_no_share(self, field):
         holders = Holders(3, 2)
-        epoch, cosigner, valid = holders.epochs["b"], holders.cosigners["b"], draw_nonces(bytes(32)).commitment
+        epoch = holders.epochs["b"]
+        cosigner = holders.cosigners["b"]
+        valid = draw_nonces(bytes(32)).commitment
 
         def shares(commitment):
             cosigner.forget("a")
@@ -243,7 +251,8 @@ class TestSigning:
 class TestApplicationSecrets:
     def test_invalid_partial_key_or_public_share_does_not_verify(self):
         share = G2.random_scalar()
-        part, public = key_part(share, "app"), G2.base(share)
+        part = key_part(share, "app")
+        public = G2.base(share)
         assert fits(part, "app", public)
         assert not any(fits(point, "app", public) for point in invalid_points(G2, part))
         assert not any(fits(part, "app", point) for point in invalid_points(G2, public))

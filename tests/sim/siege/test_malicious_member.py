@@ -67,7 +67,8 @@ def test_used_up_heights_need_approval_of_all_operators(tmp_path):
     cluster = Cluster(tmp_path, 3, seed=7).up()
     assert cluster.ask(prevote(1000)).signed
     process = cluster.process(LIAR)
-    record, height = process.chain.guard.record, 1000
+    record = process.chain.guard.record
+    height = 1000
     for number in range(30):
         height += MAX_HEIGHT_JUMP
         # The guards skip the first of the two heights.

@@ -27,7 +27,8 @@ class Cluster(SharingCluster):
 
     def __init__(self, folder):
         super().__init__(folder, ())
-        self._operator, self._folder = Operator(folder), folder
+        self._operator = Operator(folder)
+        self._folder = folder
         imported = self._operator.run("import", str(SIGNERS / "horcrux-2of3"), "--shares", *NODES, "--out", str(folder))
         assert imported.code == 0, imported
         create_durably(folder / "recovery.key", bytes(RECOVERY).hex().encode())
@@ -44,7 +45,8 @@ class Cluster(SharingCluster):
 
     def recover(self, *names):
         """Run `cmkms shares combine --recovery` on these homes, and return the public key of the result."""
-        out, homes = self._folder / "key.json", [str(self.homes[name].path) for name in names]
+        out = self._folder / "key.json"
+        homes = [str(self.homes[name].path) for name in names]
         out.unlink(missing_ok=True)
         recovery = "--recovery", str(self._folder / "recovery.key")
         result = self._operator.run("shares", "combine", *homes, *recovery, "--cmkms", "--out", str(out))

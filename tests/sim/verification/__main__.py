@@ -29,7 +29,8 @@ def main(arguments=None):
         _say(BUGS[given.bug].search().counterexample or "no violation was found")
         return 0
     limits = {name: value for name in ("depth", "walks") if (value := getattr(given, name)) is not None}
-    rows, traces = [], {}
+    rows = []
+    traces = {}
     for name in [given.setup] if given.setup else SETUPS:
         effort = SETUPS[name].proof._replace(**limits)
         search = Search(SETUPS[name]).run(effort)

@@ -11,7 +11,9 @@ from tests.sim.verification.hosts import memoized
 from tests.support.guard_records import CHAIN, NOW
 
 GENESIS = NOW - 1000
-OWN_NODE, SENTRY, SECOND_SENTRY = "own node", "sentry", "second sentry"
+OWN_NODE = "own node"
+SENTRY = "sentry"
+SECOND_SENTRY = "second sentry"
 MAIN_VIEWS = 3
 """The first views of a sentry: it is current, silent, or at the requested height without any votes."""
 _OLD_TIP = 1000
@@ -46,7 +48,8 @@ class Chain(Struct, frozen=True, cache_hash=True):
     def blocks(self, endpoint, tip, height):
         """Return the response of an endpoint at `tip`. A block's timestamp is the commit time of its predecessor."""
         dated = min(tip, height - 1)
-        made, newest_at = self.commits[dated] if dated else None, self.commits[tip - 1] if tip else None
+        made = self.commits[dated] if dated else None
+        newest_at = self.commits[tip - 1] if tip else None
         shown = ChainObservation(CHAIN, height, tip, made, endpoint == OWN_NODE, self.needs_key, newest_at)
         return Response(endpoint, replace(shown, commit_round=int(dated in self.later_rounds)))
 
@@ -117,7 +120,8 @@ def _sentry_views(chain, name, hrs):
     # Only the last vote of a subset is reported, so this covers every subset.
     near = sorted(vote for vote in chain.votes if 0 <= hrs.height - vote.height <= 1)
     found |= {f"showing {vote}": at(vote.height - 1, vote) for vote in near}
-    (blocks, votes), failed = at(hrs.height - 1), Response(name, VoteObservation())
+    (blocks, votes) = at(hrs.height - 1)
+    failed = Response(name, VoteObservation())
     found["a round behind"] = at(hrs.height - 1, round_=hrs.round - 1)
     found["with a provisional commit"] = _altered(blocks, made=blocks.shown.made and blocks.shown.made - 0.5), votes
     found["without the voting power"] = _altered(blocks, needs_key=None), votes

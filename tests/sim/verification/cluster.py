@@ -22,9 +22,11 @@ from tests.support.guard_records import NOW
 from tests.support.voters import member, sign, votes
 
 NAMES = "abcde"
-UNANNOUNCED, ANNOUNCED = "without an export", "while the cluster has stopped"
+UNANNOUNCED = "without an export"
+ANNOUNCED = "while the cluster has stopped"
 """The ways in which another signer can use the key."""
-DISK, MEMORY = "disk", "memory"
+DISK = "disk"
+MEMORY = "memory"
 LOSSES = (DISK, MEMORY, HANDED_OVER)
 """How a guard comes to lack a vote: it is restored, or it gets the key by a reclaim or from a state file."""
 COPIED = "copied"
@@ -83,7 +85,9 @@ class World(Struct, frozen=True, cache_hash=True):
 
     def call(self, group, action, *arguments, among=()):
         """Run an action on each host of a group, with reports from `among`. Return the world and the results."""
-        after, signatures, results = list(self.hosts), self.signatures, []
+        after = list(self.hosts)
+        signatures = self.signatures
+        results = []
         for index in group:
             peers = tuple([self.hosts[other].report for other in among if other != index])
             after[index], result, happened = hosts.run(after[index], action, *arguments, peers=peers)
@@ -163,7 +167,8 @@ def quorums(world):
     for group in groups(len(world.hosts)):
         if any(len(group) >= world.hosts[index].roster.needed for index in group):
             after = connected(world, group)
-            roster, records = after.hosts[group[0]].roster, [after.hosts[index].record for index in group]
+            roster = after.hosts[group[0]].roster
+            records = [after.hosts[index].record for index in group]
             if len(group) >= roster.needed and all(one.armed and one.roster_id == roster.id for one in records):
                 found[group] = after
     return found
@@ -177,7 +182,8 @@ def changed(world, voters, stay, *, joins=None, lowers=False, is_approved=True):
     before = world.hosts[voters[0]].roster
     members = {index: one for index in stay if (one := before.member(NAMES[index]))}
     if joins is not None:
-        members[joins], old = member(NAMES[joins], world.files), world.hosts[joins]
+        members[joins] = member(NAMES[joins], world.files)
+        old = world.hosts[joins]
         new = hosts.created(members[joins], (before.chain_id, before.key_hash), old.ledger, world.now)
         world = replace(world.with_host(joins, new), files=world.files + 1)
     listed = tuple(members[index] for index in sorted(members))

@@ -130,7 +130,8 @@ def blocks(world, _past):
 def _recommitted(world):
     """Our node had a quorum for that block long before, and may have voted at the next height since."""
     chain = world.chain
-    commits, later_rounds = (*chain.commits[:-1], world.now + 1), chain.later_rounds | {chain.head - 1}
+    commits = (*chain.commits[:-1], world.now + 1)
+    later_rounds = chain.later_rounds | {chain.head - 1}
     return replace(world.later(2), chain=replace(chain, commits=commits, later_rounds=later_rounds))
 
 
@@ -243,7 +244,9 @@ def _restored(world, snapshot, group, kind):
 
 def _reverted(world, snapshot, group, kind):
     for index in group:
-        before, after, signatures = world.hosts[index], snapshot.hosts[index], []
+        before = world.hosts[index]
+        after = snapshot.hosts[index]
+        signatures = []
         is_other_roster = before.record.roster_id != after.record.roster_id
         for one in world.signatures:
             knew = before.record.hrs >= one.hrs or one.signer == ANNOUNCED or one.befell([index], *LOSSES, COPIED)
@@ -269,7 +272,8 @@ def changes(world, _past):
     for group, after in quorums(world).items():
         if not _is_ours(after, group):
             continue
-        who, change = names(group), partial(changed, after, group)
+        who = names(group)
+        change = partial(changed, after, group)
         yield f"{who} renew the membership", partial(change, everyone)
         yield f"{who} reset the chain", partial(_reset, after, group, is_approved=True)
         yield f"{who} complete a reset that was approved earlier", partial(_reset, after, group, is_approved=False)

@@ -33,7 +33,9 @@ class Trial(NamedTuple):
         return guards if len(guards) >= self.roster.needed else []
 
     def _is_warned(self, index):
-        host, signature, hrs = self.world.hosts[index], self.signature, self.signature.hrs
+        host = self.world.hosts[index]
+        signature = self.signature
+        hrs = self.signature.hrs
         is_first_vote = host.ledger.standing is not SIGNING and host.record.hrs < hrs
         is_interrupted = signature.befell([index], INTERRUPTED) or not host.ledger.has_node
         if not is_first_vote or not is_interrupted or signature.befell([index], MISLED):
@@ -61,7 +63,8 @@ class Trial(NamedTuple):
 
     def has_every_response(self, index):
         """A guard that has voted since its loss needed the responses for that vote instead."""
-        ledger, hrs = self.world.hosts[index].ledger, self.signature.hrs
+        ledger = self.world.hosts[index].ledger
+        hrs = self.signature.hrs
         if not ledger.has_filters:
             return True  # Waiting for the sentries is a best-effort promise.
         responded = {name for name, shown in self._fresh("position") if reaches(shown.position, hrs)}

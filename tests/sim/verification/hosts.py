@@ -37,7 +37,9 @@ from tests.sim.verification.ledger import ACCEPTS, HANDED_OVER, HOLDS, INTACT, R
 from tests.support.guard_records import CHAIN
 from tests.support.voters import member, sign
 
-DOUBLE_SIGN, UNFOUNDED_TRUST, STALL = "double-sign", "unfounded trust", "stall"
+DOUBLE_SIGN = "double-sign"
+UNFOUNDED_TRUST = "unfounded trust"
+STALL = "stall"
 INTERRUPTED = "interrupted"
 _NOWHERE = Path(__file__).with_name("no-such-home") / "no-such-file"
 _COLLABORATORS = {"_key_id", "_clocks", "_host", "_liveness", "_record_sequence"}
@@ -137,10 +139,15 @@ class _Home:
     """Serves as both the guard's location and its open file."""
 
     path = marker_file = joins_file = founders_file = rosters_file = change_file = _NOWHERE
-    typed, members, sequence_at_open = frozenset(), (), 0
+    typed = frozenset()
+    members = ()
+    sequence_at_open = 0
 
     def __init__(self, key_id, key_hash, me):
-        self.key_id, self.key_hash, self.member_id, self.identity = key_id, key_hash, me.id, me.identity
+        self.key_id = key_id
+        self.key_hash = key_hash
+        self.member_id = me.id
+        self.identity = me.identity
         self.record = _new_record(me, key_id, key_hash)
 
     def write(self, record):
@@ -152,7 +159,8 @@ class _Marker:
 
     def reopened(self):
         """Like the real marker, it is cleared as soon as it has been read."""
-        left, self.found = self.found, None
+        left = self.found
+        self.found = None
         return SimpleNamespace(found=left, write=self.write, clear=self.clear, close=self.close)
 
     def write(self, sequence, now):
@@ -172,7 +180,9 @@ class Process(OfflineHost):
 
     def __init__(self, key_id, key_hash, name):
         self.home = _Home(key_id, key_hash, member(name))
-        self.marker, self.wall, self.now = _Marker(), 0, 0
+        self.marker = _Marker()
+        self.wall = 0
+        self.now = 0
         self.clocks = GuardClocks(lambda: self.wall, lambda: self.now)
         self.guard = VotingGuard(self.home, self.home, DisabledState(_NullDisk(), _NOWHERE), self.clocks, self)
         self.guard.load_liveness(lambda *_: self.marker)
@@ -185,18 +195,26 @@ class Process(OfflineHost):
         return self.guard.verifier, self.filters, self.imported
 
     def load(self, host, peers):
-        self.ledger, self.wall, self.now, self.membership = host.ledger, host.wall, host.monotonic, host.membership
-        self.home.record, self.marker.found = host.record, None if host.marked_at is None else Mark(0, host.marked_at)
-        self.node_names, self.peer_guards = host.ledger.rpc, {peer.member_id: peer for peer in peers}
-        self.guard._members, self.guard._closed = self.roster.members if self.roster else (), host.membership.closed
+        self.ledger = host.ledger
+        self.wall = host.wall
+        self.now = host.monotonic
+        self.membership = host.membership
+        self.home.record = host.record
+        self.marker.found = None if host.marked_at is None else Mark(0, host.marked_at)
+        self.node_names = host.ledger.rpc
+        self.peer_guards = {peer.member_id: peer for peer in peers}
+        self.guard._members = self.roster.members if self.roster else ()
+        self.guard._closed = host.membership.closed
         self.filters = self._real_filters if host.ledger.has_filters else NoFilters()
         for part, memory in zip(self._parts, host.memory, strict=False):  # A new host has no memory yet.
             vars(part).update(memory)
         self.guard.verifier._record_sequence = 0
-        self.happened, self.queried = set(), None
+        self.happened = set()
+        self.queried = None
 
     def save(self):
-        home, has_marker = self.home, self._has_marker
+        home = self.home
+        has_marker = self._has_marker
         record = home.record = replace(home.record, sequence=0)
         claim = self._claim
         self._audit(claim, has_marker)
@@ -220,7 +238,8 @@ class Process(OfflineHost):
         return self.guard.claim(self.home.key_id, self.home.key_hash)
 
     def _audit(self, claim, has_marker):
-        ledger, record = self.ledger, self.home.record
+        ledger = self.ledger
+        record = self.home.record
         if (claim.is_sure or has_marker) and not ledger.has_lost_nothing:
             self._fail(UNFOUNDED_TRUST, "tells its peers or its next process that it has lost nothing")
         if not record.armed or not record.custody.is_ours:
@@ -278,11 +297,14 @@ class Process(OfflineHost):
         """Let time pass, with a heartbeat every second."""
         while seconds:
             beat = min(seconds, 1)
-            self.now, self.wall, seconds = self.now + beat, self.wall + beat, seconds - beat
+            self.now = self.now + beat
+            self.wall = self.wall + beat
+            seconds = seconds - beat
             self.guard.verifier.check_clocks()
 
     def jump(self, pause, step):
-        self.now, self.wall = self.now + pause, self.wall + pause + step
+        self.now = self.now + pause
+        self.wall = self.wall + pause + step
         self.guard.verifier.check_clocks()
         if pause > spec.PAUSE_SECONDS or abs(step) > spec.STEP_SECONDS:
             self._interrupt()
@@ -383,7 +405,9 @@ class Process(OfflineHost):
         return statement
 
     def install(self, proofs, approval=None):
-        before, known, standing = self.home.record, self.roster, self.ledger.standing
+        before = self.home.record
+        known = self.roster
+        standing = self.ledger.standing
         self.guard.install(known, proofs, approval)
         self.membership = Membership(proofs[-1].roster, proofs)
         is_new = not before.armed and before.roster_id.number <= 1
@@ -437,7 +461,8 @@ class Process(OfflineHost):
     def _accept(self, vote):
         record = self.home.record
         request = AcceptRequest(record.key_hash, record.roster_id, vote)
-        decision, hrs = self.guard.accept(request), request.hrs
+        decision = self.guard.accept(request)
+        hrs = request.hrs
         is_held = isinstance(decision, Refused) and decision.because is RefusedBecause.NOT_READY
         answer = ACCEPTS if isinstance(decision, Accepted) else HOLDS if is_held else REFUSES
         self._note_node(has_node=True)
@@ -459,7 +484,8 @@ class Process(OfflineHost):
             self._fail(UNFOUNDED_TRUST, f"asks for a confirmation of height {self._claim.skipped} instead of {lowest}")
 
     def _required(self, record, hrs, vote):
-        ledger, last = self.ledger, record.hrs
+        ledger = self.ledger
+        last = record.hrs
         if hrs.height == last.height:
             ledger = ledger.noting(repeated=hrs.height)
         if hrs <= last or not record.custody.is_ours:
@@ -468,7 +494,8 @@ class Process(OfflineHost):
             if hrs <= highest:
                 is_same = self._held_at(highest) == {digest_of(vote)}
                 return ledger, [HOLDS, ACCEPTS if is_same else REFUSES], f"a peer is at {highest}"
-            ledger, last = replace(ledger, standing=INTACT), max(last, highest)
+            ledger = replace(ledger, standing=INTACT)
+            last = max(last, highest)
         is_first = self.roster.lowered and last == self.roster.begins.hrs
         if ledger.has_lost_nothing:
             last = max([last, *self._sure_watermarks])

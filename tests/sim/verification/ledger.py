@@ -9,9 +9,17 @@ from typing import NamedTuple
 from msgspec import Struct
 from msgspec.structs import replace
 
-ACCEPTS, HOLDS, REFUSES = "accepts", "holds", "refuses"
-SIGNING, INTACT, RESTORED, HANDED_OVER = "signing", "intact", "possibly restored", "handed over"
-WAIT_SECONDS, PAUSE_SECONDS, STEP_SECONDS, MARKER_SECONDS = 3, 2, 1, 60
+ACCEPTS = "accepts"
+HOLDS = "holds"
+REFUSES = "refuses"
+SIGNING = "signing"
+INTACT = "intact"
+RESTORED = "possibly restored"
+HANDED_OVER = "handed over"
+WAIT_SECONDS = 3
+PAUSE_SECONDS = 2
+STEP_SECONDS = 1
+MARKER_SECONDS = 60
 
 
 class Endpoint(Struct, frozen=True):
@@ -39,7 +47,8 @@ class Tips(Struct, frozen=True):
         is_recent = blocks.made is not None and blocks.made > self.since + wall_offset
         if is_recent and not was_recent:
             first = min(first, blocks.newest)  # A lower block with a later date means that the endpoint changed chains.
-        shown, block = dict(self.shown) | {name: (first, is_recent)}, min(blocks.newest, blocks.height - 1)
+        shown = dict(self.shown) | {name: (first, is_recent)}
+        block = min(blocks.newest, blocks.height - 1)
         after = replace(self, shown=tuple(sorted(shown.items())))
         if not is_recent or block <= max(tip for tip, counts in shown.values() if counts):
             return after
@@ -154,17 +163,21 @@ class Ledger(Struct, frozen=True, cache_hash=True):
         """Return the ledger after a request above the watermark, the required answer, and the reason for it."""
         if self.standing is SIGNING:
             return self, ACCEPTS, "nothing has interrupted it"
-        hrs, now, skipped = request.hrs, request.now, self.skipped
+        hrs = request.hrs
+        now = request.now
+        skipped = self.skipped
         is_committed = any(shows_commit(one.blocks, hrs.height, request.reset) for _, one in self.endpoints)
         if self.has_filters:
             required = self._by_evidence(request, is_committed) or self._by_record(request)
         else:
             required = self._by_proof(hrs.height)
         if required is None:
-            required, skipped = (REFUSES, "the key has missed a height"), hrs.height
+            required = (REFUSES, "the key has missed a height")
+            skipped = hrs.height
         if required[0] is ACCEPTS:
             return replace(self.interrupted(0, SIGNING), shown_vote=None), *required
-        deadline, silent = self._deadline(hrs, now), self.silent(hrs)
+        deadline = self._deadline(hrs, now)
+        silent = self.silent(hrs)
         timed_out = silent if now >= deadline and not is_committed else silent & self.timed_out
         deadlines = self.deadlines | {(hrs.height, deadline)}
         return replace(self, deadlines=deadlines, timed_out=timed_out, skipped=skipped), *required
@@ -183,7 +196,8 @@ class Ledger(Struct, frozen=True, cache_hash=True):
         return all(one and one.needs_key and not one.is_lagging and one.newest in {0, height - 1} for one in shown)
 
     def _by_evidence(self, request, is_committed):
-        hrs, shown = request.hrs, self.shown_vote
+        hrs = request.hrs
+        shown = self.shown_vote
         if shown and shown >= hrs:
             return REFUSES, "a sentry has shown this vote or a later one"
         suggests_other_signer = shown and shown > request.last and hrs.height - shown.height < 2
@@ -213,7 +227,8 @@ class Ledger(Struct, frozen=True, cache_hash=True):
         return REFUSES, "it has no proof and the node must advance"
 
     def _by_record(self, request):
-        height, last = request.hrs.height, request.last.height
+        height = request.hrs.height
+        last = request.last.height
         needs = [one.needs_key for _, one in self.endpoints if not request.reset or not _has_block(one.blocks, height)]
         may_go_on = self.standing is not HANDED_OVER or self.repeated == last or (not last and False not in needs)
         if height <= last or height == self.once_confirmed or (may_go_on and (height == last + 1 or not last)):

@@ -12,8 +12,11 @@ from tests.sim.verification.hosts import DOUBLE_SIGN, STALL, Process, ViolationE
 from tests.sim.verification.ledger import ACCEPTS, HOLDS, WAIT_SECONDS
 from tests.support.guard_records import precommit, prevote
 
-WAITS, LEAVES, LATE = "and waits", "without waiting", "and the responses are late"
-TWO_NODES, AFTER_STEP = "while a second node is a block behind", "right after a clock step"
+WAITS = "and waits"
+LEAVES = "without waiting"
+LATE = "and the responses are late"
+TWO_NODES = "while a second node is a block behind"
+AFTER_STEP = "right after a clock step"
 _LAST_MOMENT = 0.25
 _RECOVERY_BLOCKS = 3
 
@@ -54,7 +57,8 @@ def is_exposed(world, group, hrs):
 
 
 def _ask(world, group, hrs, responses, manner):
-    vote, needed = sign_bytes(hrs, 2 if hrs in world.chain.votes else 1), world.hosts[group[0]].roster.needed
+    vote = sign_bytes(hrs, 2 if hrs in world.chain.votes else 1)
+    needed = world.hosts[group[0]].roster.needed
     early, late = ((), responses) if manner is LATE else (responses, ())
     step = -1.5 if manner is AFTER_STEP else 0
     world, answers = world.call(group, Process.request, vote, early, step, among=group)

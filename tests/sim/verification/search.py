@@ -109,7 +109,9 @@ class Search:
     """`witnesses` has the shortest known trace to a double-sign that only one exception covers."""
 
     def __init__(self, setup):
-        self.setup, self.counts, self.witnesses = setup, Counter(), {}
+        self.setup = setup
+        self.counts = Counter()
+        self.witnesses = {}
         self.violation = self.counterexample = None
         self._events = ()
 
@@ -134,7 +136,8 @@ class Search:
 
     def follow(self, prefixes):
         """After the opening, apply the first event that starts with each prefix. `{}` stands for all hosts."""
-        path, everyone = Path(initial(self.setup)), NAMES[: self.setup.replicas]
+        path = Path(initial(self.setup))
+        everyone = NAMES[: self.setup.replicas]
         for prefix in (*_OPENING, *prefixes):
             path = self._take(path, *next(one for one in path.options() if one[0].startswith(prefix.format(everyone))))
         return path
@@ -143,7 +146,8 @@ class Search:
         seen = {path.world for path in level}
         for remaining in range(depth, -1, -1):
             self.counts["states"] += len(level)
-            paths, level = level, []
+            paths = level
+            level = []
             for path in paths:
                 self._events = path.events
                 for event in list(path.options(self.setup.families if remaining else PROBES)):

@@ -16,7 +16,8 @@ from tests.sim.verification.search import SETUPS, STARTS, Search, Setup
 from tests.support.markdown import repository
 
 MEMORY_RESTORE = "restore the memory to watermark 1/0/3"
-PREVOTE, PRECOMMIT = "the node asks a for 2/0/2 and waits", "the node asks a for 2/0/3 and waits"
+PREVOTE = "the node asks a for 2/0/2 and waits"
+PRECOMMIT = "the node asks a for 2/0/3 and waits"
 WITNESSES = {
     "other-signer": ("sentry", ["another signer signs 2/0/3", PRECOMMIT]),
     "memory-restored": ("sentry", [MEMORY_RESTORE, PREVOTE]),

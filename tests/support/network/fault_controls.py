@@ -42,7 +42,9 @@ class FaultControls:
 
 
 def _worse_world(path):
-    dials, sync, clock = FaultControls(path), os.fdatasync, time.time
+    dials = FaultControls(path)
+    sync = os.fdatasync
+    clock = time.time
 
     def slow_sync(fd):
         if dials.sync_seconds == FAILING:

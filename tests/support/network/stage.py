@@ -94,7 +94,8 @@ async def open_stage(directory, seed, programs, disk_bytes):
         programs: A command to run instead of cmkms, by replica ID.
         disk_bytes: The size of a dedicated disk for each home, or 0 for none.
     """
-    oracle, seen = Oracle([CHAIN]), []
+    oracle = Oracle([CHAIN])
+    seen = []
     async with AsyncExitStack() as stack:
         hosts = {f"node-{number}": Host.make(f"node-{number}", f"10.77.0.{11 + number}") for number in range(3)}
         everybody = [own_host("nodes", NODE.removeprefix("tcp://").partition(":")[0]), *hosts.values()]

@@ -173,7 +173,9 @@ class Engine:
     ) -> None:
         self.network = Namespace(cleanup)
         self.network.run("sysctl -qw net.ipv4.ip_forward=1 net.ipv4.conf.all.route_localnet=1")
-        self._directory, self._images, self._dns = directory, images, dns
+        self._directory = directory
+        self._images = images
+        self._dns = dns
         self._bridges: dict[str, Subnet] = {}
         self._instances: dict[str, _Instance] = {}
         self._numbers = count(100)
@@ -187,7 +189,8 @@ class Engine:
             case ["compose", *words]:
                 files = []
                 while words[0] == "-f":
-                    files, words = [*files, words[1]], words[2:]
+                    files = [*files, words[1]]
+                    words = words[2:]
                 if words[:2] == ["--project-directory", "."]:
                     words = words[2:]
                 elif files and "/" in files[0]:
@@ -297,10 +300,13 @@ class Engine:
 
     def _connect(self, namespace: Namespace, network: Network, attachment: Attachment) -> str:
         """Attach a container to a network, which is created on first use, and return its address."""
-        is_new, prefix = network.name not in self._bridges, f"172.18.{len(self._bridges)}"
+        is_new = network.name not in self._bridges
+        prefix = f"172.18.{len(self._bridges)}"
         wanted = network.ipam.config[0] if network.ipam else Subnet(f"{prefix}.0/24", f"{prefix}.1")
         subnet = self._bridges.setdefault(network.name, wanted)
-        pool, bridge = IPv4Network(subnet.subnet), network.name[:15]  # Linux limits the length of an interface name.
+        # Linux limits the length of an interface name.
+        pool = IPv4Network(subnet.subnet)
+        bridge = network.name[:15]
         if is_new:
             self.network.add_bridge(bridge, f"{subnet.gateway}/{pool.prefixlen}")
         address = attachment.ipv4_address or str(pool[next(self._numbers)])

@@ -149,7 +149,8 @@ class Container:
     def stop(self) -> None:
         """Send SIGTERM, followed by SIGKILL after the grace period."""
         self._stopping.set()
-        peak, number = None, signal.SIGTERM
+        peak = None
+        number = signal.SIGTERM
         while self._supervisor.is_alive():
             with suppress(FileNotFoundError, ProcessLookupError):  # It has exited, or is about to restart.
                 pid = int(self._pid_file.read_text())
@@ -169,7 +170,9 @@ class Container:
                     return
 
     def _launcher(self) -> list[str]:
-        spec, scratch, pid_file = self._spec, shlex.quote(str(self._scratch)), shlex.quote(str(self._pid_file))
+        spec = self._spec
+        scratch = shlex.quote(str(self._scratch))
+        pid_file = shlex.quote(str(self._pid_file))
         lines = [f"mount -t tmpfs tmpfs {scratch}", f"cd {scratch}"]
         for number, (lower, target) in enumerate(((spec.image.root, "root"), ("/etc", "root/etc"))):
             options = shlex.quote(f"lowerdir={lower},upperdir=upper{number},workdir=work{number}")
@@ -185,7 +188,8 @@ class Container:
         programs = [*(Path("/", name) for name in HOST_DIRECTORIES if name != "etc"), Path(sys.base_prefix)]
         base = [Mount(path, str(path), read_only=True) for path in programs if path.is_dir() and not path.is_symlink()]
         for mount in (*base, *spec.mounts):
-            source, target = shlex.quote(str(mount.source)), shlex.quote(f"root{mount.target}")
+            source = shlex.quote(str(mount.source))
+            target = shlex.quote(f"root{mount.target}")
             create = "mkdir -p" if mount.source.is_dir() else "install -D -m 0644 /dev/null"
             mode = "ro" if mount.read_only else "rw"
             lines += [f"[ -e {target} ] || {create} {target}", f"mount -o bind,{mode} {source} {target}"]

@@ -182,7 +182,8 @@ def _run(instruction, stages, context):  # noqa: C901 - one case for each instru
 
 def _copy(words, stages, context):
     """Execute `COPY [--from=STAGE] SOURCE... TARGET`. As in Docker, a directory's contents are copied."""
-    stage, source_root = stages[-1], context
+    stage = stages[-1]
+    source_root = context
     if words[0].startswith("--from="):
         name = words.pop(0).removeprefix("--from=")
         source_root = next(found.root for found in stages if found.name == name)

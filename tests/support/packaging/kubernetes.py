@@ -62,12 +62,15 @@ class Cluster:
         self.network = Namespace(cleanup)
         self.network.add_bridge("pods", f"{_KUBELET}/24")
         self.pods: dict[str, Pod] = {}
-        self._directory, self._image, self._cleanup = directory, image, cleanup
+        self._directory = directory
+        self._image = image
+        self._cleanup = cleanup
         self._objects: dict[tuple[type, str], api.Manifest] = {}
         self._containers: dict[str, Container] = {}
         self._init_logs: dict[tuple[str, str], Result] = {}
         self._config_volumes: dict[Path, str] = {}
-        self._numbers, self._modes = count(10), cycle(_VOLUME_MODES)
+        self._numbers = count(10)
+        self._modes = cycle(_VOLUME_MODES)
 
     def _add_pod(self, metadata: api.Metadata) -> Pod:
         cleanup = self._cleanup.enter_context(ExitStack())
@@ -156,7 +159,8 @@ class Cluster:
 
     def _start(self, name: str) -> Pod:
         owner = self._stateful_set
-        template, claim = owner.spec.template, owner.spec.volume_claim_templates[0].metadata.name
+        template = owner.spec.template
+        claim = owner.spec.volume_claim_templates[0].metadata.name
         pod = self._add_pod(api.Metadata(name, owner.metadata.namespace, template.metadata.labels))
         volumes = {volume.name: self._config_volume(volume) for volume in template.spec.volumes}
         volumes[claim] = self._persistent_volume(f"{claim}-{name}")
@@ -186,8 +190,10 @@ class Cluster:
         return path
 
     def _container(self, pod: Pod, container: api.ContainerSpec, volumes: Mapping[str, Path]) -> Container:
-        template, name = self._stateful_set.spec.template.spec, pod.metadata.name
-        identity, memory = template.security_context, container.resources.limits.get("memory")
+        template = self._stateful_set.spec.template.spec
+        name = pod.metadata.name
+        identity = template.security_context
+        memory = container.resources.limits.get("memory")
         mounts = [Mount(volumes[m.name], m.mount_path, m.read_only) for m in container.volume_mounts]
         variables = {variable.name: variable.value_in(name) for variable in container.env}
         args = [re.sub(r"\$\((\w+)\)", lambda found: variables[found[1]], word) for word in container.args]
@@ -216,7 +222,8 @@ class Cluster:
     def _records(self, namespace: str) -> Iterator[tuple[str, str]]:
         """Yield the names that resolve within a namespace, with their addresses."""
         for service in self._all(api.Service):
-            name, spec = service.metadata.name, service.spec
+            name = service.metadata.name
+            spec = service.spec
             for pod in self._select(spec.selector, namespace) if service.metadata.namespace == namespace else ():
                 if spec.publish_not_ready_addresses:
                     yield name, pod.address
@@ -226,7 +233,8 @@ class Cluster:
 
 
 def _config_map(call: Call, name: str, source: str) -> str:
-    file, metadata = call.directory / source.removeprefix("--from-file="), {"name": name, "namespace": call.words[1]}
+    file = call.directory / source.removeprefix("--from-file=")
+    metadata = {"name": name, "namespace": call.words[1]}
     data = {file.name: file.read_text()}
     return json.dumps({"apiVersion": "v1", "kind": "ConfigMap", "metadata": metadata, "data": data})
 

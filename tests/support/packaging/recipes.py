@@ -67,7 +67,8 @@ class Shell:
     """
 
     def __init__(self, directory: Path, program: str, handle: Callable[[Call], Result], cleanup: ExitStack) -> None:
-        self.directory, self._handle = directory, handle
+        self.directory = directory
+        self._handle = handle
         self._network = Namespace(cleanup)
         # Kept outside `directory` because a Unix socket path is limited to 107 bytes.
         tools = Path(cleanup.enter_context(tempfile.TemporaryDirectory(prefix="cmkms-shell-")))

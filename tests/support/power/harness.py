@@ -233,7 +233,8 @@ class PowerCutHarness:
         self.tally.held += answered is RequestOutcome.HELD
 
     def _cut(self, victim, seed, how):
-        rng, replica = random.Random(seed), self.cluster.replica(victim)
+        rng = random.Random(seed)
+        replica = self.cluster.replica(victim)
         match how:
             case ProcessState.FROZEN:
                 replica.pause()
@@ -265,7 +266,8 @@ class PowerCutHarness:
 
 
 def _message(kind, height, rng):
-    block, moment = block_id(height, 0), Time.now().later(rng.randrange(1_000_000))
+    block = block_id(height, 0)
+    moment = Time.now().later(rng.randrange(1_000_000))
     if kind is MessageType.PROPOSAL:
         return Proposal(height, 0, block_id=block, time=moment)
     extension = b"extension" if kind is MessageType.PRECOMMIT else b""

@@ -33,10 +33,8 @@ def run_isolated(campaign):
     if directory:
         return campaign(Path(directory))
     with TemporaryDirectory(prefix="cmkms-power-") as directory:
-        command, environment = (
-            [*_APART, sys.executable, *sys.orig_argv[1:]],
-            os.environ | {_DIRECTORY_VARIABLE: directory},
-        )
+        command = [*_APART, sys.executable, *sys.orig_argv[1:]]
+        environment = os.environ | {_DIRECTORY_VARIABLE: directory}
         return subprocess.run(command, stdin=subprocess.DEVNULL, env=environment, check=False).returncode
 
 

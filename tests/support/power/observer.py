@@ -36,7 +36,8 @@ class SignatureObserver:
         if answer is None:
             return
         try:
-            request, reply = decode_request(seen.request), decode_reply(answer)
+            request = decode_request(seen.request)
+            reply = decode_reply(answer)
         except BadReplyError:
             return
         match request, reply:

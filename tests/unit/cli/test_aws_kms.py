@@ -100,7 +100,8 @@ def with_same_key(operator, kms, home):
 @pytest.mark.parametrize("form", ["aws-kms:{id}", "aws-kms:{arn}", "awskms:{prefix}" + ALIAS, "{arn}", ALIAS])
 @pytest.mark.slow
 def test_key_is_found_by_id_alias_or_arn(user, kms, form):
-    key, expected = kms.describe(ALIAS), user.loaded().key.address
+    key = kms.describe(ALIAS)
+    expected = user.loaded().key.address
     name = form.format(id=key["KeyId"], arn=key["Arn"], prefix=key["Arn"].rpartition("key/")[0])
     user.edit(PLACE, name)
     if "arn:" in name:
@@ -263,7 +264,8 @@ async def signature_of(user):
 
 
 async def test_message_above_the_limit_is_refused_without_a_request(signature_of, kms):
-    key, before = signature_of.key, kms.calls.total()
+    key = signature_of.key
+    before = kms.calls.total()
     assert isinstance(signature_of(bytes(4097)).result(), Unsignable)
     assert kms.calls.total() == before
     assert "a message of 4,097 bytes: it accepts at most 4,096 bytes" in str(key.warning)
@@ -272,7 +274,8 @@ async def test_message_above_the_limit_is_refused_without_a_request(signature_of
 
 @pytest.mark.slow
 async def test_throttled_extension_is_held_although_short_messages_are_signed(signature_of, kms):
-    extension, key = bytes(2000), signature_of.key
+    extension = bytes(2000)
+    key = signature_of.key
     kms.fault = lambda _, arguments: (
         "ThrottlingException" if arguments["Message"] == b64encode(extension).decode() else None
     )
@@ -288,7 +291,8 @@ async def test_throttled_extension_is_held_although_short_messages_are_signed(si
 async def test_replica_starts_with_a_disabled_key_and_signs_once_it_is_enabled(user, kms):
     user.edit(ALIAS, f"{ALIAS}#{user.loaded().key.pub_key.hex()}")
     kms.do("DisableKey", KeyId=ALIAS)
-    config, answers = user.config(), asyncio.Queue()
+    config = user.config()
+    answers = asyncio.Queue()
     key = load_key(config, config.chains[0], Log()).key
     key.begin()
     key.sign_soon(b"vote", answers.put_nowait)
@@ -317,7 +321,8 @@ def test_credential_process_runs_in_the_background_and_is_killed_if_it_hangs(use
     """The credentials last 15 minutes, so botocore itself would run the helper for every signature."""
     without(user, "access_key_id", "secret_access_key")
     fields = {"Version": 1, "AccessKeyId": ACCESS_KEY_ID, "SecretAccessKey": "dummy", "Expiration": "%s"}
-    hang, pids = tmp_path / "hang", tmp_path / "pids"
+    hang = tmp_path / "hang"
+    pids = tmp_path / "pids"
     (tmp_path / "helper.sh").write_text(
         f"echo $$ >> {pids}\n[ ! -e {hang} ] || exec sleep 60\n"
         f"printf '{json.dumps(fields)}' $(date -u -d '+15 minutes' +%FT%TZ)\n"
@@ -344,7 +349,8 @@ async def test_replica_signs_promptly_once_expired_key_material_is_imported_agai
     running = load_key(config, config.chains[0], Log()).key
     kms.do("DeleteImportedKeyMaterial", KeyId=kms.describe(ALIAS)["Arn"])
     forget_aliases()
-    keys, answers = (running, load_key(config, config.chains[0], Log()).key), asyncio.Queue()
+    keys = (running, load_key(config, config.chains[0], Log()).key)
+    answers = asyncio.Queue()
     for key in keys:
         key.begin()
         key.sign_soon(b"vote", answers.put_nowait)
@@ -378,7 +384,8 @@ def test_rotated_key_is_found_next_to_the_current_one(user, kms):
 
 
 def test_key_is_imported_once_and_later_replicas_need_only_permission_to_sign(mover, kms, tmp_path):
-    key, second = load_key_file(mover.key_file), with_same_key(mover, kms, tmp_path / "second")
+    key = load_key_file(mover.key_file)
+    second = with_same_key(mover, kms, tmp_path / "second")
     assert "keep an offline backup" in move(mover).out
     kms.allowed = SIGNING_ONLY
     for operator in (mover, second):
@@ -515,7 +522,8 @@ def import_keys(operator, folder, *keys):
 
 def test_keys_imported_from_cosmos_kms_stay_in_aws_kms(operator, kms, tmp_path):
     kms.create_key(ALIAS)
-    arn, shared = kms.create_key(), {"profile": "validator", "endpoint": kms.url}
+    arn = kms.create_key()
+    shared = {"profile": "validator", "endpoint": kms.url}
     ran = import_keys(operator, tmp_path, {"key_id": arn, **shared}, {"key_id": ALIAS, "region": REGION, **shared})
     assert "Give each replica AWS credentials" in ran.out, ran.err
     assert "revoke its access to the key" in ran.out

@@ -89,7 +89,8 @@ def test_missing_extra_is_reported_with_install_command(operator, monkeypatch, c
     root = sys.modules["cmkms.cli.app"]
     monkeypatch.setattr(root, "_load", root._load.__wrapped__)  # Other tests have cached the real command.
     missing = "httpx is not installed; run pip install 'cmkms[secrets]'"
-    shown, ran = operator.run(command, "--help"), operator.run(command, "run", "--", "program", "--json")
+    shown = operator.run(command, "--help")
+    ran = operator.run(command, "run", "--", "program", "--json")
     assert (shown.code, missing in shown.out) == (0, True)
     assert (ran.code, missing in ran.err) == (2, True)
 
@@ -125,7 +126,8 @@ class TestSubprocess:
     def test_closed_pipe_fails_only_commands_that_change_state(self, tmp_path, words, code):
         reading, writing = os.pipe()
         os.close(reading)
-        command, home = [sys.executable, "-m", "cmkms", *words], environment(CMKMS_HOME=str(tmp_path / "home"))
+        command = [sys.executable, "-m", "cmkms", *words]
+        home = environment(CMKMS_HOME=str(tmp_path / "home"))
         with os.fdopen(writing, "wb") as output:
             done = subprocess.run(command, stdout=output, stderr=subprocess.PIPE, check=False, timeout=60, env=home)
         assert (done.returncode, done.stderr) == (code, b"")

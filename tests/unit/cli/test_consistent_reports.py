@@ -15,7 +15,8 @@ from tests.support.statuses import CHAIN, STATUS
 from tests.unit.cli.displays import page
 from tests.unit.cli.fake_replica import FakeReplica
 
-OTHER_SIGNER, TOO_FEW = "another signer uses this key", "2 of 3 replicas must sign together"
+OTHER_SIGNER = "another signer uses this key"
+TOO_FEW = "2 of 3 replicas must sign together"
 TROUBLES = {
     "another signer, while all can sign": (
         {"alarm": OTHER_SIGNER, "code": Code.ANOTHER_SIGNER},

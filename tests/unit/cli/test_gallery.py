@@ -27,7 +27,8 @@ def crowded(size):
 
 
 def assert_fits(status):
-    printed, verdict = screen(status, "sudo -u cmkms ", " --home /srv/cmkms"), summary(status)
+    printed = screen(status, "sudo -u cmkms ", " --home /srv/cmkms")
+    verdict = summary(status)
     lines = printed.splitlines()
     assert (len(lines) <= 24, max(map(len, lines)) <= 100) == (True, True), printed
     assert lines[0] == verdict.headline

@@ -14,7 +14,8 @@ from tests.support.guard_homes import open_alone
 from tests.support.operator import CHAIN, Operator
 from tests.unit.cli.samples import NODES
 
-FORK, NODE = "testnet-2", "tcp://127.0.0.1:26659"
+FORK = "testnet-2"
+NODE = "tcp://127.0.0.1:26659"
 
 
 def add(operator, *words, chain=FORK):
@@ -35,7 +36,8 @@ def test_fork_inherits_the_settings_and_leaves_the_old_guard_alone(ready):
     ready.prepend('rpc = ["http://127.0.0.1:1", "http://127.0.0.1:2"]\nraw_bytes = "celestia"\non_outage = "refuse"')
     settle_noise_identity(Home(ready.home), CHAIN, noise := Identity.from_seed(b"n" * 32))
     guard = ready.activate().files.path
-    before, ran = guard.read_bytes(), add(ready)
+    before = guard.read_bytes()
+    ran = add(ready)
     assert (ran.code, ran.err, guard.read_bytes()) == (0, "", before)
     old, new = ((key.key.pub_key, key.config.rpc, key.config.raw_bytes, key.config.on_outage) for key in keys(ready))
     assert new == old

@@ -295,7 +295,8 @@ def test_unreadable_files_suggest_copying_instead_of_chown(operator, tmp_path, c
 def test_secp256k1_key_from_tmkms_is_imported_but_cannot_be_split(operator, tmp_path):
     """tmkms calls this an account key, and its file is indistinguishable from that of an Ed25519 key."""
     shutil.copytree(SIGNERS / "tmkms", tmp_path / "old")
-    config, key = tmp_path / "old" / "tmkms.toml", json.loads((KEYS / "secp256k1.json").read_text())
+    config = tmp_path / "old" / "tmkms.toml"
+    key = json.loads((KEYS / "secp256k1.json").read_text())
     replace_in(config, '"consensus"', '"account"')
     (tmp_path / "old" / "consensus.key").write_text(key["priv_key"]["value"])
     (tmp_path / "old" / "tmkms-state.json").unlink()

@@ -35,7 +35,8 @@ def test_key_is_never_overwritten(ready):
 
 def test_public_key_is_shown_in_all_formats(ready):
     key = load_key_file(ready.key_file)
-    ran, osmosis = ready.at_home("key", "show"), ready.at_home("key", "show", "--prefix", "osmo").out
+    ran = ready.at_home("key", "show")
+    osmosis = ready.at_home("key", "show", "--prefix", "osmo").out
     value = base64.b64encode(key.pub_key).decode()
     genesis = f'{{"type": "tendermint/PubKeyEd25519", "value": "{value}"}}'
     sdk = f'{{"@type": "/cosmos.crypto.ed25519.PubKey", "key": "{value}"}}'
@@ -56,7 +57,8 @@ def test_key_is_moved_to_an_encrypted_file(ready):
     for unclear in ("encrypted-file", "encrypted-fil:priv/key"):
         assert (ready.at_home("key", "move", "--to", unclear).code, ready.key_file.exists()) == (2, True)
     ready.append('[encrypted-file]\npassphrase = "file:priv/passphrase"\n')
-    before, plain = config.read_text(), ready.key_file.read_bytes()
+    before = config.read_text()
+    plain = ready.key_file.read_bytes()
 
     assert ready.at_home(*move).code == 0
     assert not ready.key_file.exists()
@@ -159,7 +161,8 @@ def test_noise_id_is_derived_from_key_unless_a_noise_key_exists(ready):
     def noise_id():
         return json.loads(ready.at_home("key", "show", "--output", "json").out)["noise_id"]
 
-    derived, files = noise_id(), ready.loaded().files
+    derived = noise_id()
+    files = ready.loaded().files
     assert parse_peer_id(derived) == derived != peer_id(files.pub_key)
     file = files.home.noise_key_file(files.key_id)
     file.parent.mkdir()

@@ -31,7 +31,8 @@ def add_consumer(operator, key, tables=""):
 
 def retire(operator):
     """Rotate the first chain's key, and return the retired one."""
-    config, old = operator.config(), load_key_file(operator.key_file)
+    config = operator.config()
+    old = load_key_file(operator.key_file)
     store_key(config, f"{CHAIN}#2", generate_key(), RotatedKey())
     write_rotated_key(config.home, CHAIN, RotatedKey(pub_key=old.pub_key.hex(), last_height=41))
     return old
@@ -47,7 +48,8 @@ def assert_kept(operator, reason, *flags):
 
 @pytest.mark.parametrize("where", ["the same file", "its own copy", "outside the home", "a store", "shares"])
 def test_retired_key_is_kept_until_the_other_chain_is_removed(ready, tmp_path, where):
-    old, before = retire(ready), ready.config_file.read_text()
+    old = retire(ready)
+    before = ready.config_file.read_text()
     match where:
         case "the same file":
             add_consumer(ready, ready.key_file)

@@ -388,11 +388,14 @@ def test_key_generated_in_transit_warns_that_it_cannot_be_exported(ready, transi
 
 @pytest.mark.slow
 async def test_rate_limited_extension_is_held_although_short_messages_are_signed(tmp_path):
-    key, extension, throttled = generate_key(), bytes(2000), [429] * 3
+    key = generate_key()
+    extension = bytes(2000)
+    throttled = [429] * 3
 
     def answer(method, _path, body):
         versions = {"1": {"public_key": b64encode(key.pub_key).decode()}}
-        data, status = {"type": "ed25519", "derived": False, "keys": versions}, 200
+        data = {"type": "ed25519", "derived": False, "keys": versions}
+        status = 200
         if method == "POST":
             message = b64decode(json.loads(body)["input"])
             data = {"signature": f"vault:v1:{b64encode(key.sign(message)).decode()}"}
@@ -487,7 +490,8 @@ def test_shares_are_encrypted_with_a_per_replica_secret(operator, bao, tmp_path)
     homes = tmp_path / "homes"
     assert operator.run("import", str(SIGNERS / "tmkms"), "--shares", *NODES, "--out", str(homes)).code == 0
     replica = Operator(homes / "a")
-    home, config = replica.home, replica.config_file
+    home = replica.home
+    config = replica.config_file
     replica.append(vault(bao))
     bao.allow({"secret/data/a": ["create", "read"]})
 

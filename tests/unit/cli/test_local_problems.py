@@ -64,7 +64,8 @@ def test_unusable_listen_address_is_reported_with_its_effect(ready, wrong):
 
 
 def test_unavailable_control_socket_is_reported_and_retried(ready, monkeypatch):
-    in_the_way, http_addr = Home(ready.home).control_socket, f"{AT}:{free_port()}"
+    in_the_way = Home(ready.home).control_socket
+    http_addr = f"{AT}:{free_port()}"
     in_the_way.mkdir(parents=True)
     in_the_way.parent.chmod(0o700)
     with started(ready, f"{AT}:{free_port()}", http_addr):

@@ -173,7 +173,8 @@ def test_rotated_chain_is_added_again_without_its_deleted_first_key(ready):
 @pytest.fixture
 def shared(operator, tmp_path):
     """Homes a and b with shares of a retired, a current and a pending key, and the public keys by key ID."""
-    out, public = tmp_path / "homes", {}
+    out = tmp_path / "homes"
+    public = {}
     assert operator.run("cluster", "init", "--shares", "--chain-id", CHAIN, *NODES, "--out", str(out)).code == 0
     homes = [Home(out / name) for name in "ab"]
     for key_id in (CHAIN, NEXT, f"{CHAIN}#3"):

@@ -35,7 +35,8 @@ from tests.support.node_rpc import node as rpc_of_a_node
 from tests.support.operator import CHAIN
 
 DISK = Disk()
-ALONE, TOGETHER = ("node-0",), ("node-0", "node-1", "node-2")
+ALONE = ("node-0",)
+TOGETHER = ("node-0", "node-1", "node-2")
 OTHERS = (Member("node-1", b"1" * 32, b"1" * 16), Member("node-2", b"2" * 32, b"2" * 16))
 MOST_STEPS = 4
 """Upper bound on recovery steps, which detects circular advice. Restoring a peer list takes an extra step."""

@@ -243,7 +243,8 @@ def test_share_with_unsafe_permissions_prevents_rename(operator, homes):
 
 
 def test_rename_does_not_restore_a_previous_threshold(operator, homes):
-    home, words = Home(homes / "a"), ("shares", "rename", "golden-1", "golden-2", "--home", str(homes / "a"))
+    home = Home(homes / "a")
+    words = ("shares", "rename", "golden-1", "golden-2", "--home", str(homes / "a"))
     store = ShareStore(home, "golden-1", marker := read_key_marker(home, "golden-1"))
     (former,) = store.epochs
     raised = replace(split_key(ED25519, ED25519.random_scalar(), 3, "abc")["a"], number=former.number + 1)

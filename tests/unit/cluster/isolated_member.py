@@ -28,7 +28,8 @@ class IsolatedMember(Leadership):
     """node-0 in a cluster of `count`, with the fake clock `now`. Its messages are recorded in `sent_messages`."""
 
     def __init__(self, count, vote=TermVote(0, None)):  # noqa: B008 - immutable
-        self.now, self.sent_messages = 100.0, []
+        self.now = 100.0
+        self.sent_messages = []
         super().__init__(
             NAMES[0],
             NAMES[:count],

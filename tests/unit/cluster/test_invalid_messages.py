@@ -55,7 +55,8 @@ def test_acknowledgment_from_another_term_neither_renews_lease_nor_commits():
 
 
 def test_vote_request_does_not_depose_a_leader(cluster):
-    leader, (liar, other) = cluster.leader, cluster.others
+    leader = cluster.leader
+    (liar, other) = cluster.others
     term = leadership(cluster, leader).term
     for name in (leader, other):
         leadership(cluster, name).received(liar, encode(RequestVote(term + 8, LogEnd(9, 99), transfer=False)))
@@ -68,7 +69,8 @@ def test_late_append_entries_does_not_truncate_the_view(cluster):
     """Such a message makes pysyncobj drop applied entries (audit S4), but the view keeps their content."""
     assert cluster.ask(prevote(5)).signed
     cluster.run(0.5)
-    leader, follower = cluster.leader, leadership(cluster, cluster.others[0])
+    leader = cluster.leader
+    follower = leadership(cluster, cluster.others[0])
     end = follower._raft.end
     follower.received(leader, encode(AppendEntries(follower.term, 1.0, end.index, 1, 0, ())))
     assert follower._raft.end.index == 1

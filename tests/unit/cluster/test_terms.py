@@ -8,7 +8,8 @@ from tests.unit.cluster.isolated_member import IsolatedMember
 
 
 def test_vote_is_durable_before_it_is_sent(tmp_path):
-    cluster, voted = Cluster(tmp_path), []
+    cluster = Cluster(tmp_path)
+    voted = []
     cluster.start()
 
     def watched(send):

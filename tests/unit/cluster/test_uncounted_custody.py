@@ -27,7 +27,9 @@ def test_stop_counts_as_a_new_export():
 
 
 def test_announced_reclaim_supersedes_only_the_stop_that_the_peer_was_seen_to_follow():
-    uncounted, taken, claims = UncountedCustody(), Custody(3, Holder.TAKEN), {"old": RECLAIMED, "late": STOPPED}
+    uncounted = UncountedCustody()
+    taken = Custody(3, Holder.TAKEN)
+    claims = {"old": RECLAIMED, "late": STOPPED}
     assert not uncounted.update(taken, claims)
     assert uncounted.interpret(taken, claims) == []
     uncounted.update(taken, {"old": STOPPED})
@@ -37,7 +39,8 @@ def test_announced_reclaim_supersedes_only_the_stop_that_the_peer_was_seen_to_fo
 
 
 def test_peer_that_is_still_stopped_from_an_earlier_export_cannot_undo_a_later_one():
-    uncounted, exported = reclaimed(), Custody(3, Holder.EXPORTED)
+    uncounted = reclaimed()
+    exported = Custody(3, Holder.EXPORTED)
     assert not uncounted.update(exported, {"old": STOPPED})
     assert uncounted.interpret(exported, {"old": STOPPED}) == [exported]
     assert uncounted.interpret(exported, {"old": RECLAIMED}) == []

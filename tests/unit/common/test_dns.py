@@ -177,7 +177,8 @@ def test_certificate_is_checked_against_the_name(dns, client, tmp_path, monkeypa
     authority, certificate = certify(tmp_path, dns.name if is_for_name else "127.0.0.1")
     for variable in ("SSL_CERT_FILE", "AWS_CA_BUNDLE"):
         monkeypatch.setenv(variable, str(authority))
-    tls, announced = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER), set()
+    tls = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
+    announced = set()
     tls.load_cert_chain(certificate)
     tls.sni_callback = lambda _socket, name, _context: announced.add(name)
     with node(tls=tls) as url:

@@ -16,7 +16,9 @@ from tests.support.dns import fake_dns
 from tests.support.ports import free_port
 from tests.support.timeouts import eventually
 
-OLD, NEW, UNASSIGNED = "127.0.0.2", "127.0.0.3", "192.0.2.1"
+OLD = "127.0.0.2"
+NEW = "127.0.0.3"
+UNASSIGNED = "192.0.2.1"
 
 
 @pytest.fixture
@@ -33,7 +35,8 @@ def port():
 
 @pytest.fixture
 async def follower(dns, port):
-    address, server = HostPort(dns.name, port), HttpServer(Response())
+    address = HostPort(dns.name, port)
+    server = HttpServer(Response())
     await server.start(sock := await tcp.listen(address))
     follower = NameFollower(address, server.start)
     job = asyncio.create_task(follower.run(sock))
@@ -56,7 +59,8 @@ def listening(port):
 
 async def publish(dns, answer):
     """Change the answer, and wait until the follower has acted on it."""
-    dns.answer, asked = answer, dns.asked
+    dns.answer = answer
+    asked = dns.asked
     await eventually(lambda: dns.asked > asked + 2)
 
 

@@ -5,7 +5,9 @@ import sys
 
 import pytest
 
-SERVFAIL, NXDOMAIN, NO_ADDRESS = 2, 3, 0
+SERVFAIL = 2
+NXDOMAIN = 3
+NO_ADDRESS = 0
 SETUP = (
     "ip link set lo up && mount --bind nsswitch.conf /etc/nsswitch.conf && mount --bind resolv.conf /etc/resolv.conf"
 )

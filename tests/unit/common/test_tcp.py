@@ -75,7 +75,8 @@ async def test_refusing_address_is_retried_while_another_hangs(dns, monkeypatch,
 async def test_extra_connection_is_closed_if_two_addresses_accept(dns, monkeypatch):
     dns.answer = ["10.0.0.1", "10.0.0.2"]
     monkeypatch.setattr("cmkms.common.tcp.HEAD_START_SECONDS", 0.01)
-    both, made = asyncio.Barrier(2), []
+    both = asyncio.Barrier(2)
+    made = []
 
     async def connect(address):
         await both.wait()

@@ -57,10 +57,12 @@ def peers(count):
 
 class TestValidConfiguration:
     def test_all_values_are_loaded(self, tmp_path):
-        node, priv = ValidatorAddress(Scheme.TCP, "10.0.0.20", 26659), tmp_path / "priv"
+        node = ValidatorAddress(Scheme.TCP, "10.0.0.20", 26659)
+        priv = tmp_path / "priv"
         key = KeyReference("file", str(priv / "priv_validator_key.json"))
         chain = ChainConfig("testnet-1", (node,), key, priv / "priv_validator_state.json", OnOutage.HOLD)
-        own, page = HostPort("10.0.0.10", 9430), HostPort("127.0.0.1", 8080)
+        own = HostPort("10.0.0.10", 9430)
+        page = HostPort("127.0.0.1", 8080)
         alone = (Peer("node-0", own),)
         more = {"log_level": LogLevel.INFO, "log_format": LogFormat.AUTO, "allow_unsafe_disk": False}
         expected = NodeConfig(Home(tmp_path), "node-0", own, page, 0.4, alone, (chain,), **more, peer_setting=alone)

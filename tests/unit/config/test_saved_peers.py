@@ -9,7 +9,9 @@ from cmkms.config.syntax import parse_peer
 from cmkms.config.value_sources import Flags
 from cmkms.core.errors import ConfigError
 
-OLD, NEW, OTHER = "a" * 64, "b" * 64, "c" * 64
+OLD = "a" * 64
+NEW = "b" * 64
+OTHER = "c" * 64
 
 
 def lines(text):

@@ -10,7 +10,8 @@ from cmkms.core import sandbox_hints
 from cmkms.core.files import why_denied
 from cmkms.nodes.connection_errors import from_os_error
 
-SERVICE, POD = {"INVOCATION_ID": "1"}, {"KUBERNETES_SERVICE_HOST": "10.0.0.1"}
+SERVICE = {"INVOCATION_ID": "1"}
+POD = {"KUBERNETES_SERVICE_HOST": "10.0.0.1"}
 CAUSES = [
     (errno.EROFS, SERVICE, "ReadWritePaths="),
     (errno.EROFS, POD, "mount one at that path"),

@@ -40,7 +40,8 @@ def test_faulty_recording_exits_1_and_names_the_violation(name, tmp_path, capsys
 
 def test_files_of_several_validators_are_judged_together(tmp_path):
     _, (first, second) = FAULTY["two sentries at the same time"]
-    one, other = record(tmp_path / "one", [first]), record(tmp_path / "other", [second])
+    one = record(tmp_path / "one", [first])
+    other = record(tmp_path / "other", [second])
 
     assert main([str(one)]) == main([str(other)]) == 0
     assert main([str(one), str(other)]) == 1

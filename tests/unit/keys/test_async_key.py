@@ -64,7 +64,8 @@ async def test_message_that_a_healthy_store_fails_on_is_rejected_and_next_is_sig
 
     key = DeferredKey(KEY.pub_key, sign, SILENT)
     await signature_of(key, bytes(2000))
-    large, vote = signature_of(key, bytes(2500)), signature_of(key, b"vote")
+    large = signature_of(key, bytes(2500))
+    vote = signature_of(key, b"vote")
     assert isinstance(await large, Unsignable)
     assert await vote == KEY.sign(b"vote")
     assert (key.problem, "2,500 bytes" in str(key.warning), "a secret" in str(key.warning)) == (None, True, False)

@@ -48,7 +48,9 @@ def test_passphrase_file_saved_on_windows_is_read(tmp_path, encoding):
 def test_file_format_matches_documentation():
     header, sealed = Sealer(b"correct").seal(b"a secret", HERE).splitlines()
     reported = json.loads(header)
-    salt, memory = b64decode(reported["salt"]), reported["memory"] // 1024
+    salt = b64decode(reported["salt"])
+    memory = reported["memory"] // 1024
     kdf = Argon2id(salt=salt, length=32, iterations=reported["passes"], lanes=1, memory_cost=memory)
-    nonce, rest = b64decode(sealed)[:12], b64decode(sealed)[12:]
+    nonce = b64decode(sealed)[:12]
+    rest = b64decode(sealed)[12:]
     assert AESGCM(kdf.derive(b"correct")).decrypt(nonce, rest, header) == b"a secret"

@@ -60,7 +60,8 @@ def test_other_formats_and_encodings_are_read(tmp_path, content):
     assert load_key_file(put(tmp_path, content)).address == ADDRESS
 
 
-ED25519, OTHER = "tendermint/PrivKeyEd25519", Ed25519Key(bytes(32)).pub_key
+ED25519 = "tendermint/PrivKeyEd25519"
+OTHER = Ed25519Key(bytes(32)).pub_key
 TYPES = (
     *("tendermint/PrivKeySecp256k1eth", "cometbft/PrivKeySecp256k1eth", "cometbft/PrivKeyBls12_381"),
     *("cometbft/PrivKeyMlDsa65", "tendermint/PrivKeySr25519"),

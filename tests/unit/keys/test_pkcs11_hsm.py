@@ -79,7 +79,9 @@ def table(tmp_path, monkeypatch):
     return StoreTable("pkcs11", tmp_path, {"module": str(module), "token": "YubiHSM", "pin": "0001password"})
 
 
-NO_FLAGS, LOW, FINAL = TokenFlag(0), TokenFlag.USER_PIN_COUNT_LOW, TokenFlag.USER_PIN_FINAL_TRY
+NO_FLAGS = TokenFlag(0)
+LOW = TokenFlag.USER_PIN_COUNT_LOW
+FINAL = TokenFlag.USER_PIN_FINAL_TRY
 
 
 @pytest.mark.parametrize(
@@ -165,7 +167,8 @@ FORMS = {"PKCS#11 2.40": b"\x04\x20", "PKCS#11 3.0": b"\x03\x21\x00", "PKCS#11 3
 @pytest.mark.parametrize("header", FORMS.values(), ids=FORMS)
 def test_public_key_round_trips_in_every_pkcs11_encoding(table, header):
     there = pkcs11_hsm.pkcs11.lib("")
-    there.header, there.makes_both = header, False
+    there.header = header
+    there.makes_both = False
     pkcs11_hsm.Device(table).create("validator", KEY)
     assert pkcs11_hsm.Device(table).load("validator", "", SILENT).pub_key == KEY.pub_key
 

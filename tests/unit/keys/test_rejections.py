@@ -17,7 +17,8 @@ from cmkms.keys.stores.store import LoginSuspendedError, MissingKeyError, StoreT
 from cmkms.keys.stores.vault import Vault
 from tests.support.web_server import web
 
-EXPIRY, YEAR = 20 * 60, 365 * 24 * 3600
+EXPIRY = 20 * 60
+YEAR = 365 * 24 * 3600
 APPROLE = {"role_id": "cmkms", "secret_id": "s3cret"}
 
 
@@ -26,7 +27,9 @@ class Server:
 
     def __init__(self, *, is_active):
         self.is_active = self.has_data = is_active
-        self.is_up, self.position, self.leader = True, 7, ""
+        self.is_up = True
+        self.position = 7
+        self.leader = ""
         self.requests = self.logins = 0
 
     def __call__(self, _method, path, _body):
@@ -47,7 +50,8 @@ class Replica:
 
     def __init__(self, home, stack):
         (home / "data").mkdir()
-        self.home, self.record = home, home / "data" / "@rejected-vault"
+        self.home = home
+        self.record = home / "data" / "@rejected-vault"
         self.monotonic = self.step = 0
         self.serve = lambda server: stack.enter_context(web(server))
         self.restart()
@@ -151,7 +155,8 @@ def test_active_server_is_asked_as_soon_as_it_is_back(replica, standby, active):
 def test_standby_is_asked_again_only_after_it_has_advanced(replica, standby):
     replica.configure(standby)
     assert not any(replica.reads(after=100) for _ in range(5))
-    standby.has_data, standby.position = True, 8
+    standby.has_data = True
+    standby.position = 8
     assert (replica.reads(), standby.logins) == (True, 2)
 
 
@@ -159,7 +164,8 @@ def test_load_balancer_is_not_mistaken_for_the_active_server(replica, standby, a
     turns = itertools.cycle([active, standby, standby])
     replica.configure(lambda *request: next(turns)(*request))  # noqa: PLW0108 - a server for each request
     assert not replica.reads()
-    standby.has_data, standby.position = True, 8
+    standby.has_data = True
+    standby.position = 8
     assert replica.reads(after=5)
 
 

@@ -43,7 +43,8 @@ class LogPipe:
 @pytest.fixture
 def log_pipe():
     root = logging.getLogger()
-    handlers, level = list(root.handlers), root.level
+    handlers = list(root.handlers)
+    level = root.level
     pipe = LogPipe()
     yield pipe
     configure_logging("info", "auto")

@@ -29,7 +29,8 @@ from cmkms.problems.signing import (
 )
 
 A, B, C = parts = (Participant("a"), Participant("b"), Participant("c"))
-GONE, NO_SHARE = Participant("c", Offline(), is_offline=True), Participant("c", key=NoShare())
+GONE = Participant("c", Offline(), is_offline=True)
+NO_SHARE = Participant("c", key=NoShare())
 BOTH_GONE = (A, Participant("b", Offline(), is_offline=True), GONE)
 KEYS_GONE = (A, Participant("b", key=KeyNotRead()), Participant("c", key=KeyNotRead()))
 
@@ -121,7 +122,8 @@ def test_node_that_accepts_no_replica_is_assumed_to_use_another_signer(nodes, ca
 
 def test_replica_that_reaches_no_node_adds_no_fault_tolerance():
     """This exposes a firewall that admits only one replica before that replica fails."""
-    away, gone = NodeSeen("c-1", "tcp://n", "away", 3), NodeSeen("c-1", "tcp://n", "away", 60)
+    away = NodeSeen("c-1", "tcp://n", "away", 3)
+    gone = NodeSeen("c-1", "tcp://n", "away", 60)
     assert evaluate_chain(ChainView(parts, 2, nodes={"a": (SERVED,), "b": (away,), "c": (away,)})).spare == 1
     verdict = evaluate_chain(ChainView(parts, 2, nodes={"a": (SERVED,), "b": (gone, WAITED), "c": (gone,)}))
     assert (verdict.spare, sum(bool(part.node) for part in verdict.participants)) == (1, 1)
@@ -168,7 +170,8 @@ def test_starting_height_is_shown_before_the_first_signature():
     assert evaluate_chain(structs.replace(alone, passed=SIGNED_UP_TO)).prospects == "with a as the only replica"
 
 
-SEALED, SIGNED_UP_TO = HRS(44, 2**31 - 1, Step.PRECOMMIT), HRS(44, 0, Step.PRECOMMIT)
+SEALED = HRS(44, 2**31 - 1, Step.PRECOMMIT)
+SIGNED_UP_TO = HRS(44, 0, Step.PRECOMMIT)
 ASKED = [
     (SEALED, 30, "sealed", StartsLater(45, 30)),
     (SEALED, 45, "conflict", None),

@@ -24,15 +24,21 @@ class World:
     """A chain with 2 s blocks. Replica b serves the node, and replica a, which we observe, only hears from b."""
 
     def __init__(self, clock_offset=0.0, *, has_sentry=True):
-        self.now, self.height, self._has_sentry = 1e9, FIRST - 1, has_sentry
-        self.wall_step, self.is_partitioned = 0.0, False
+        self.now = 1e9
+        self.height = FIRST - 1
+        self._has_sentry = has_sentry
+        self.wall_step = 0.0
+        self.is_partitioned = False
         clocks = lambda: self.now + clock_offset, lambda: self.now + self.wall_step
         self.a = RecentActivity("a", [CHAIN], lambda _request: None, *clocks)
         self.b = RecentActivity("b", [CHAIN], lambda _request: None, lambda: self.now)
-        self.blocks, self.counted = {}, []
+        self.blocks = {}
+        self.counted = []
         self.votes = self.a.blocks[CHAIN]
-        self.watch, self.pulse = LinkWatch(CHAIN, self.b), Pulse(0.0, "node", served_since=0.0)
-        self.is_ignored, self.outage = False, Period(0.0, 0.0)
+        self.watch = LinkWatch(CHAIN, self.b)
+        self.pulse = Pulse(0.0, "node", served_since=0.0)
+        self.is_ignored = False
+        self.outage = Period(0.0, 0.0)
         self.sample()
 
     def sample(self):
@@ -174,7 +180,8 @@ FAULTS = {
 @pytest.mark.parametrize("clock_offset", [0.0, 180.0, -180.0])
 @pytest.mark.parametrize("fault", FAULTS)
 def test_third_final_miss_is_reported_with_its_cause_whatever_the_clock(fault, clock_offset):
-    (cause, inject), world = FAULTS[fault], World(clock_offset).sign(5)
+    (cause, inject) = FAULTS[fault]
+    world = World(clock_offset).sign(5)
     assert world.miss(3, **inject(world)).missing is None
     assert (world.miss(1, **inject(world)).missing.cause, world.missing.blocks) == (cause, 3)
 
@@ -191,7 +198,8 @@ def test_streak_spans_a_change_of_cause_and_names_the_latest():
 
 
 def test_cause_holds_on_a_chain_whose_blocks_are_final_before_the_peers_report():
-    world, causes = World().sign(5).miss(4), []
+    world = World().sign(5).miss(4)
+    causes = []
     world.miss(3, at_commit=world.ask)
     for number in range(1, 17):
         world.height += 1
@@ -250,7 +258,8 @@ def test_streak_on_a_halted_chain_ends_once_the_node_votes_again():
 
 def test_reset_testnet_starts_a_new_record():
     world = World().sign(2).miss(5)
-    world.blocks, world.height = {}, 0
+    world.blocks = {}
+    world.height = 0
     assert (world.sign(2).missing, world.runs) == (None, [])
     assert world.miss(4).missing.blocks == 3
 
@@ -366,7 +375,8 @@ def test_cause_of_an_unconfirmed_miss_is_looked_for_only_once_it_is_final():
             searches.append(self)
             return super().__iter__()
 
-    world, searches = World(has_sentry=False).sign(3), []
+    world = World(has_sentry=False).sign(3)
+    searches = []
     world.ask(world.height + 5)
     world.poll()
     assert not world.votes.is_settled
@@ -453,7 +463,8 @@ def test_cause_of_a_hang_outlasts_the_connection(is_relay_hung, cause):
 @pytest.mark.parametrize("step", [3600.0, 0.8, -0.8, -3600.0])
 def test_step_of_the_wall_clock_moves_only_the_displayed_time(step):
     world = World().sign(5)
-    world.wall_step, began = step, world.now
+    world.wall_step = step
+    began = world.now
     assert world.miss(5, at_commit=world.ask).causes == {MissCause.NOT_INCLUDED}
     assert unix(world.missing.since) == pytest.approx(began + step, abs=0.01)
 

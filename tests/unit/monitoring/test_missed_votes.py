@@ -23,7 +23,8 @@ def test_timely_precommit_is_not_missed():
 
 
 def test_absent_or_late_precommit_is_missed():
-    without, late = (11, "prevote", 0.01), (12, "precommit", 5.5)
+    without = (11, "prevote", 0.01)
+    late = (12, "precommit", 5.5)
     assert votes(*in_time(10), without, late, *in_time(13, 16, 17)) == (4, 6)
 
 

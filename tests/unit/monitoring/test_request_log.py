@@ -89,7 +89,8 @@ def test_conflicting_proposal_is_not_an_alarm(log_pipe, tmp_path):
     """Each of a validator's nodes builds its own proposal, so only conflicting votes are alarming."""
     log_pipe.configure("json")
     vote = replace(REFUSED, reason="conflict")
-    metrics, history = Metrics(["testnet-1"]), History(tmp_path / "history")
+    metrics = Metrics(["testnet-1"])
+    history = History(tmp_path / "history")
     for event in (replace(vote, kind="proposal", step=1), vote):
         Journal(Log(), metrics).signed(event)
         history.request(CompletedRequest(1000.0, "a", event, 0.0))

@@ -17,7 +17,8 @@ def verdict_in(state, change=lambda cluster: cluster):
 @pytest.mark.parametrize("state", ALL_STATES)
 def test_readiness_and_metrics_render_the_verdict(state):
     status = ALL_STATES[state](Cluster()).status()
-    verdict, metrics = summary(status), Metrics([]).expose(status).decode()
+    verdict = summary(status)
+    metrics = Metrics([]).expose(status).decode()
     assert obstacles(status) == ([] if status.chains[0].is_ready else [f"{CHAIN}: {verdict.explanation}"])
     outcome = verdict.outcome.name.lower().replace("_", "-")
     assert f'cmkms_verdict{{chain_id="{CHAIN}",code="{verdict.code}",outcome="{outcome}"}} 1.0' in metrics
@@ -28,7 +29,8 @@ def test_readiness_and_metrics_render_the_verdict(state):
 def test_healthy_second_chain_does_not_change_the_advice(state):
     status = ALL_STATES[state](Cluster()).status()
     other = replace(Cluster().status().chains[0], chain_id="other-1")
-    both, alone = summary(replace(status, chains=(other, *status.chains))), summary(status)
+    both = summary(replace(status, chains=(other, *status.chains)))
+    alone = summary(status)
     assert (both.advice, both.tone) == (alone.advice, alone.tone)
 
 

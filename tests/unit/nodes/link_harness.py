@@ -56,7 +56,8 @@ class LinkHarness(SignerHarness):
     @asynccontextmanager
     async def dialling(self, *addresses):
         """Run a link to each address for the duration of the block, and yield the first."""
-        context, down = self.context, set()
+        context = self.context
+        down = set()
         links = [NodeLink(address, context, down) for address in addresses]
         tasks = [asyncio.create_task(link.run()) for link in links]
         try:

@@ -15,14 +15,16 @@ from cmkms.nodes.rpc_observer import RpcObserver
 from tests.support.web_server import web
 from tests.unit.nodes.vote_rpc import OURS, blocks_in
 
-START, HOUR = 1_700_000_000, 3600
+START = 1_700_000_000
+HOUR = 3600
 
 
 class Node:
     """Serves one validator set, or fails if there is none."""
 
     def __init__(self, powers):
-        self.powers, self.asked = powers, []
+        self.powers = powers
+        self.asked = []
 
     def all_powers(self, height):
         self.asked.append(height)
@@ -66,7 +68,8 @@ def test_signature_without_an_address_has_an_unknown_power():
 def test_date_is_a_signers_time_that_less_than_half_of_the_power_precedes(votes):
     powers, times = zip(*votes, strict=True)
     dates = CommitDates(Node(powers))
-    estimate, date = dates.estimate(signed(times)) - START, dates.read(signed(times)) - START
+    estimate = dates.estimate(signed(times)) - START
+    date = dates.read(signed(times)) - START
     assert estimate <= date
     assert date in times
     before, up_to = (sum(power for power, time in votes if time < limit) for limit in (date, date + 1))
@@ -82,7 +85,8 @@ def test_each_validator_set_is_requested_once_and_at_its_own_height():
 
 @pytest.mark.parametrize("watches", [True, False], ids=["watching the tip", "during a vote"])
 def test_observer_reports_the_weighted_date_and_the_round(watches):
-    powers, times = {"A": 1, "B": 9, "C": 1, "D": 1}, {"A": 0, "B": 5, "C": HOUR, "D": HOUR}
+    powers = {"A": 1, "B": 9, "C": 1, "D": 1}
+    times = {"A": 0, "B": 5, "C": HOUR, "D": HOUR}
     signatures = [
         {"block_id_flag": 2, "validator_address": name, "timestamp": rfc3339(START + times[name])} for name in powers
     ]

@@ -40,7 +40,8 @@ async def test_node_is_reached_promptly_after_a_hundred_failures(seat, monkeypat
 @pytest.mark.parametrize("scheme", [Scheme.TCP, Scheme.UNIX])
 async def test_failed_dial_creates_no_task_and_reuses_its_event(seat, monkeypatch, tmp_path, scheme):
     monkeypatch.setattr(reconnect, "REDIAL_SECONDS", (0.001, 0.002))
-    loop, tasks = asyncio.get_running_loop(), []
+    loop = asyncio.get_running_loop()
+    tasks = []
 
     def create_task(loop, job, **options):
         tasks.append(job)

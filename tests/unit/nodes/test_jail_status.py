@@ -24,10 +24,13 @@ from tests.support.node_rpc import OPERATOR, PARAMS, signing_info
 from tests.support.statuses import CHAIN, STATUS
 from tests.support.web_server import web
 
-PAST, FUTURE = 1_700_000_000, 4_000_000_000
+PAST = 1_700_000_000
+FUTURE = 4_000_000_000
 PUB_KEY = bytes(32)
 ADDRESS = address_of(PUB_KEY)
-SLASHING, STAKING, PARAMS_PATH = "/store/slashing/key", "/store/staking/key", "/cosmos.slashing.v1beta1.Query/Params"
+SLASHING = "/store/slashing/key"
+STAKING = "/store/staking/key"
+PARAMS_PATH = "/cosmos.slashing.v1beta1.Query/Params"
 NO_STORE = {"code": 4, "codespace": "store", "log": "no such store: staking: unknown request"}
 FAILURES = {
     "not ready": {"code": 26, "codespace": "sdk", "log": "app is not ready; please wait for first block"},
@@ -40,9 +43,15 @@ class Sentry:
     """A node whose state a test changes between polls. `errors` maps query paths to the application's response."""
 
     def __init__(self):
-        self.height, self.block_age, self.is_catching_up = 100, 0, False
-        self.is_in_set, self.serves_set, self.is_voting = True, True, False
-        self.info, self.flag, self.errors = signing_info(), False, {}
+        self.height = 100
+        self.block_age = 0
+        self.is_catching_up = False
+        self.is_in_set = True
+        self.serves_set = True
+        self.is_voting = False
+        self.info = signing_info()
+        self.flag = False
+        self.errors = {}
 
     def answer(self, _method, target, _body):
         url = urlsplit(target)
@@ -169,7 +178,9 @@ def test_unknown_status_of_one_key_is_not_replaced_by_another_key_without_a_reco
     ids=["jailed", "not a validator", "query fails"],
 )
 def test_key_counts_as_unused_only_if_it_is_known_not_to_be_jailed(sentry, info, error, usage):
-    sentry.is_in_set, sentry.info, sentry.errors = False, info, {STAKING: error}
+    sentry.is_in_set = False
+    sentry.info = info
+    sentry.errors = {STAKING: error}
     assert type(read_key_usage(sentry.rpc, "c-1", PUB_KEY, 100)) is usage
 
 

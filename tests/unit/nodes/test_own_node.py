@@ -16,7 +16,8 @@ REPLIES = {
     "-": lambda _body: "",
 }
 """The validator's node, the same node with another key, a sentry, and an error."""
-ENOUGH, TOO_FEW = "o" * SAMPLES, "o" * (SAMPLES - 1)
+ENOUGH = "o" * SAMPLES
+TOO_FEW = "o" * (SAMPLES - 1)
 
 
 @pytest.mark.parametrize(

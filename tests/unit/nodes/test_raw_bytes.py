@@ -47,7 +47,8 @@ async def node_of(seat, tmp_path):
 def test_recorded_requests_get_the_recorded_signatures(tmp_path, name):
     recorded = {what: bytes.fromhex(value) for what, value in RECORDED["messages"][name].items()}
     key = load_key_file(put(tmp_path, (GOLDEN / "ed25519.json").read_bytes()))
-    request, signatures = decode_request(recorded["request"]), []
+    request = decode_request(recorded["request"])
+    signatures = []
     raw_bytes = RawBytes(RECORDED["chain_id"], CELESTIA, UnsharedKey(key))
     if name in {"no unique id", "no bytes"}:
         with pytest.raises(RawBytesRefusedError):
@@ -73,7 +74,8 @@ async def test_raw_bytes_that_the_key_store_rejects_get_an_error_and_the_next_re
             raise InputRejectedError("too long")
         return KEY.sign(content)
 
-    seat.raw_bytes_ids, seat.raw_bytes_key = CELESTIA, DeferredKey(KEY.pub_key, sign, SILENT)
+    seat.raw_bytes_ids = CELESTIA
+    seat.raw_bytes_key = DeferredKey(KEY.pub_key, sign, SILENT)
     seat.raw_bytes_key.begin()
     async with node_of(seat, tmp_path) as node:
         await node.send(message(content=bytes(2500)) + message())

@@ -25,7 +25,8 @@ def test_link_that_is_rejected_on_every_attempt_stays_away():
     async def watch():
         async with await asyncio.start_server(reject, "127.0.0.1", 0) as server, asyncio.timeout(30):
             address = ValidatorAddress(Scheme.TCP, host="127.0.0.1", port=server.sockets[0].getsockname()[1])
-            events, states = Events(), set()
+            events = Events()
+            states = set()
             link = NodeLink(address, Dialer("c-1", events, bytes(32), None, events.append), set())
             job = asyncio.create_task(link.run())
             while link.seen("c-1").seconds < 2:

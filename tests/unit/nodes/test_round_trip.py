@@ -18,7 +18,9 @@ USUAL_WORK = (0.3, 1.0, 0.2)
 
 class Node:
     def __init__(self, skew=0.0):
-        self.timing, self.now, self.skew = RequestTiming(EPOCH), 0.123, skew
+        self.timing = RequestTiming(EPOCH)
+        self.now = 0.123
+        self.skew = skew
 
     def run(self, inbound=0.0, outbound=0.0, work=USUAL_WORK):
         """Go through three heights, working for so long before each request, and return the estimate."""

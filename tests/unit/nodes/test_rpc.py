@@ -10,7 +10,8 @@ from cmkms.monitoring.times import unix
 from cmkms.nodes.rpc.validator import ValidatorReader
 from tests.support.node_rpc import OURS, node, signing_info
 
-PAST, FUTURE = 1_700_000_000, 4_000_000_000
+PAST = 1_700_000_000
+FUTURE = 4_000_000_000
 
 
 def read(**how):

@@ -12,7 +12,9 @@ from cmkms.nodes.rpc.client import NodeRpc
 from cmkms.nodes.rpc.schedule import Poll
 from tests.support.web_server import web
 
-OURS, OTHER, OFFLINE = "AB" * 20, "CD" * 20, "EF" * 20
+OURS = "AB" * 20
+OTHER = "CD" * 20
+OFFLINE = "EF" * 20
 ORDER = (OURS, OFFLINE, OTHER)
 """The proposer, by the sum of the height and round modulo 3."""
 LETTERS = {
@@ -30,8 +32,13 @@ class Node:
     """
 
     def __init__(self):
-        self.blocks, self.calls, self.forbidden, self.pruned = "", [], "", 0
-        self.reader, self.round, self.proposers = None, 0, {}
+        self.blocks = ""
+        self.calls = []
+        self.forbidden = ""
+        self.pruned = 0
+        self.reader = None
+        self.round = 0
+        self.proposers = {}
 
     def answer(self, _method, target, _body):
         url = urlsplit(target)

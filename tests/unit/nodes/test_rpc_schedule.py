@@ -17,23 +17,29 @@ JAILED = replace(HEALTHY, signed=0, missed=0, is_outside=True, is_jailed=True)
 
 class Replica:
     def __init__(self):
-        self.now, self.report = 0.0, HEALTHY
+        self.now = 0.0
+        self.report = HEALTHY
         self.activity = Activity("A", is_active=True, is_served=True, height=100, missed=0)
-        self.chains, self.rank, self.peers_report = 1, 0, True
+        self.chains = 1
+        self.rank = 0
+        self.peers_report = True
         self.block_seconds = BLOCK_SECONDS
-        self._schedule, self._seen = RefreshSchedule(), None
+        self._schedule = RefreshSchedule()
+        self._seen = None
         self.polls(30)
 
     def polls(self, seconds, *, votes=True, kind=Poll.STATISTICS):
         """Advance the clock, and return the offset in seconds of each poll of this kind that became due."""
-        start, due = self.now, []
+        start = self.now
+        due = []
         while self.now < start + seconds:
             self.now += TICK_SECONDS
             if votes and self.now % self.block_seconds < TICK_SECONDS:
                 self.activity = self.activity._replace(height=self.activity.height + 1)
                 self.activity = self.activity._replace(read_by_peer=(self.activity.height - 3) * self.peers_report)
                 self.report = replace(self.report, height=self.activity.height - 1)
-            has_changed, self._seen = self._seen != (self.activity, self.report), (self.activity, self.report)
+            has_changed = self._seen != (self.activity, self.report)
+            self._seen = (self.activity, self.report)
             if not has_changed and self.now < self._schedule.quiet_until:
                 continue
             pace = Pace(self.block_seconds, self.chains, self.rank, 3)
@@ -56,7 +62,8 @@ def test_blocks_of_a_voting_validator_are_read_as_often_as_the_number_of_chains_
 @pytest.mark.parametrize("rank", range(3))
 def test_recovery_that_a_peer_reports_is_checked_out_of_turn(rank):
     replica = Replica()
-    replica.rank, replica.activity = rank, replica.activity._replace(is_unconfirmed=True)
+    replica.rank = rank
+    replica.activity = replica.activity._replace(is_unconfirmed=True)
     assert replica.polls(10, kind=Poll.TURN)[0] <= BLOCK_SECONDS
     assert not replica.polls(60, votes=False, kind=Poll.TURN)
 
@@ -64,7 +71,8 @@ def test_recovery_that_a_peer_reports_is_checked_out_of_turn(rank):
 @pytest.mark.parametrize("block_seconds", [1.05, 1.36, 1.7, 5.9])
 def test_blocks_are_read_on_time_when_votes_fall_between_ticks(block_seconds):
     replica = Replica()
-    replica.chains, replica.block_seconds = 1, block_seconds
+    replica.chains = 1
+    replica.block_seconds = block_seconds
     replica.polls(60)
     assert max(gaps(replica.polls(600, kind=Poll.TURN))) <= 3 * block_seconds + TICK_SECONDS
 

@@ -14,7 +14,8 @@ from cmkms.nodes.rpc_observer import RpcObserver
 from cmkms.replica.doctor.cluster import diagnose_witnesses
 from tests.support.web_server import web
 
-OURS, OTHERS = "AB" * 20, ["CD" * 20, "EF" * 20, "12" * 20]
+OURS = "AB" * 20
+OTHERS = ["CD" * 20, "EF" * 20, "12" * 20]
 
 
 def rfc3339(seconds):
@@ -111,5 +112,6 @@ def votes_in(shown):
 
 
 def doctor(url, home):
-    config, key = SimpleNamespace(id="c-1", chain_id="c-1", rpc=(url,)), SimpleNamespace(address=OURS)
+    config = SimpleNamespace(id="c-1", chain_id="c-1", rpc=(url,))
+    key = SimpleNamespace(address=OURS)
     return [*diagnose_witnesses(SimpleNamespace(config=config, key=key, files=SimpleNamespace(home=Home(home))))]

@@ -17,7 +17,8 @@ def test_recorded_connection_is_reproduced_exactly(piece):
         assert ours.receive(MESSAGE_2[start : start + piece]) == b""
     assert (ours.take_outgoing(), ours.take_outgoing()) == (bytes.fromhex(RECORDED["message3"]), b"")
     for recorded in RECORDED["frames"]:
-        frame, plaintext = bytes.fromhex(recorded["frame"]), bytes.fromhex(recorded["plaintext"])
+        frame = bytes.fromhex(recorded["frame"])
+        plaintext = bytes.fromhex(recorded["plaintext"])
         if recorded["from"] == "signer":
             assert ours.seal(plaintext) == frame
         else:

@@ -93,7 +93,8 @@ def test_empty_timestamp_is_unix_epoch():
 )
 def test_timestamps_of_the_years_1_to_9999_are_decoded(timestamp):
     def change(message):
-        message.timestamp.seconds, message.timestamp.nanos = timestamp.seconds, timestamp.nanos
+        message.timestamp.seconds = timestamp.seconds
+        message.timestamp.nanos = timestamp.nanos
 
     assert decode_request(vote_request(change)).vote.timestamp == timestamp
     assert decode_request(proposal_request(change)).proposal.timestamp == timestamp
@@ -136,7 +137,8 @@ def test_hash_of_wrong_length_is_rejected(length):
 )
 def test_timestamp_that_go_rejects_is_rejected(seconds, nanos):
     def change(message):
-        message.timestamp.seconds, message.timestamp.nanos = seconds, nanos
+        message.timestamp.seconds = seconds
+        message.timestamp.nanos = nanos
 
     assert refusal(vote_request(change)).kind is RequestKind.SIGN_VOTE
     assert refusal(proposal_request(change)).kind is RequestKind.SIGN_PROPOSAL

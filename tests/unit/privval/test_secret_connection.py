@@ -27,10 +27,13 @@ NODE_PUBLIC_KEY = NODE_KEY.public_key().public_bytes_raw()
 
 def shake_hands():
     """Return both sides of a completed handshake."""
-    ours, theirs = SecretConnection(SIGNER_SEED), SecretConnection(NODE_SEED)
-    our_start, their_start = ours.start(), theirs.start()
+    ours = SecretConnection(SIGNER_SEED)
+    theirs = SecretConnection(NODE_SEED)
+    our_start = ours.start()
+    their_start = theirs.start()
     assert ours.receive(their_start) == theirs.receive(our_start) == b""
-    our_proof, their_proof = ours.take_outgoing(), theirs.take_outgoing()
+    our_proof = ours.take_outgoing()
+    their_proof = theirs.take_outgoing()
     assert ours.receive(their_proof) == theirs.receive(our_proof) == b""
     return ours, theirs
 

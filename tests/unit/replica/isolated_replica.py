@@ -66,7 +66,8 @@ class IsolatedReplica:
         self.sent = []
         self.log = Log()
         if config is None:
-            config, keys = config_of(Home(Path("/nowhere"))), Keys(Identity.from_seed(bytes(32)), (), {}, ())
+            config = config_of(Home(Path("/nowhere")))
+            keys = Keys(Identity.from_seed(bytes(32)), (), {}, ())
         else:
             keys, _ = load_keys(config, KeyLoader(self.log), {})
         self.ports = ports = Ports(

@@ -48,7 +48,9 @@ class ServedReplica(IsolatedReplica):
         self._bugs = []
         self._faults = faults = Faults(self.log, self._bugs.append)
         self._live = live = LiveConfig(config, lambda: config)
-        identity, log, ports = Identity.from_seed(bytes(32)), self.log, self.ports
+        identity = Identity.from_seed(bytes(32))
+        log = self.log
+        ports = self.ports
         self.links = links = SharedLinks(live.started.id, identity, faults, live.chains_at)
         services = NodeServices(identity, Journal(log, Metrics([CHAIN])), ports.recent, log, faults, links)
         assembly = Assembly(self.replica, None)

@@ -66,7 +66,8 @@ def test_bug_outside_a_guard_is_not_fatal():
 
 
 def test_bug_while_opening_a_guard_affects_only_its_chain(harness):
-    errors, harness.disk.sync_error = ChainErrors(), ZeroDivisionError()
+    errors = ChainErrors()
+    harness.disk.sync_error = ZeroDivisionError()
     with errors.catching(CHAIN):
         UPDATES["raise_to"](harness.guard)
     assert "internal error" in str(errors[CHAIN])

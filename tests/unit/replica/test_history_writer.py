@@ -20,7 +20,9 @@ class Sampler:
 
     def __init__(self, folder):
         self.lone = activated_home(folder).start()
-        self.status, self.builds, self._now = NO_NODE, 0, 0.0
+        self.status = NO_NODE
+        self.builds = 0
+        self._now = 0.0
         self.history = History(folder / "history")
         self._keeper = HistoryKeeper(self.history, self.lone.replica, self._build, self.lone.ports)
 
@@ -71,7 +73,8 @@ def test_slow_disk_is_recorded_at_the_next_sample_during_an_outage(sampler):
 
 
 def test_proposals_lost_in_maintenance_warn_only_once_another_is_lost(sampler):
-    ports, (chain,) = sampler.lone.ports, sampler.lone.replica.chains.values()
+    ports = sampler.lone.ports
+    (chain,) = sampler.lone.replica.chains.values()
 
     def warns_after_losing(*heights):
         lost = dict.fromkeys(heights, Block(Presence.SIGNED, 1, None, lost_turn=True))

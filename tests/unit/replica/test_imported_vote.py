@@ -10,7 +10,9 @@ from cmkms.replica.chain.imported_vote import ImportedVote, reports_needed
 from tests.support.guard_records import CHAIN, KEY_HASH, hrs, record
 from tests.support.voters import first
 
-BEFORE, IMPORTED, AFTER = hrs(3, 0, 3), hrs(5, 0, 3), hrs(6, 0, 3)
+BEFORE = hrs(3, 0, 3)
+IMPORTED = hrs(5, 0, 3)
+AFTER = hrs(6, 0, 3)
 OWN = Custody(2)
 PROVEN = replace(record(IMPORTED), custody=OWN, sign_bytes=None)
 UNPROVEN = PROVEN.unproven_if_ours()
@@ -70,7 +72,8 @@ def test_need_outlasts_the_peers_catch_up_but_not_the_doubt():
 
 
 def test_each_import_causes_one_reclaim_above_every_counter():
-    imported, guard = from_file(), StoredGuard()
+    imported = from_file()
+    guard = StoredGuard()
     assert imported.reclaim(guard, FOUR_OF_FIVE, [peer(counter=0), peer(), peer(counter=7)])
     assert guard.record.custody == Custody(8)
     imported.note(Watermark(IMPORTED))

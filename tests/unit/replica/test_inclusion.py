@@ -9,7 +9,8 @@ from cmkms.monitoring.on_chain import Block, OnChain, Presence
 from cmkms.replica.status.inclusion import Observations, evaluate_inclusion
 from tests.unit.nodes.vote_rpc import OTHERS, OURS, node
 
-NOW, MAX_AGE = 1e9, 10.0
+NOW = 1e9
+MAX_AGE = 10.0
 AT_TIP = OnChain(height=99)
 PREVOTE = SignEvent("c-1", "prevote", 100, 1, 2, b"", "node", "signed")
 REFUSED = replace(PREVOTE, result="refused", reason="conflict")

@@ -5,9 +5,11 @@ import pytest
 from cmkms.config.rotated_keys import RotatedKey
 from cmkms.replica.home.key_lifecycle import key_in_use, key_states
 
-NEW, DISCARDED = RotatedKey("file", made_for="members"), RotatedKey("file", is_discarded=True)
+NEW = RotatedKey("file", made_for="members")
+DISCARDED = RotatedKey("file", is_discarded=True)
 FOREIGN = RotatedKey("file", is_discarded=True, is_foreign=True)
-RETIRED, DELETED = RotatedKey(pub_key="00"), RotatedKey(is_deleted=True)
+RETIRED = RotatedKey(pub_key="00")
+DELETED = RotatedKey(is_deleted=True)
 
 
 @pytest.mark.parametrize(

@@ -38,7 +38,8 @@ def report(lone, peer, state):
 
 
 def chain_nodes(lone):
-    log, identity = lone.log, Identity.from_seed(bytes(32))
+    log = lone.log
+    identity = Identity.from_seed(bytes(32))
     faults = Faults(log, pytest.fail)
     shared = SharedLinks("a", identity, faults, lambda _address: (CHAIN,))
     services = NodeServices(identity, Journal(log, Metrics([CHAIN])), lone.ports.recent, log, faults, shared)
@@ -79,7 +80,8 @@ def test_losing_the_last_node_interrupts_the_guard_whatever_the_peers_report(lon
 
 @pytest.mark.parametrize(("stays_connected", "voting"), [(True, {ADDRESS}), (False, set())])
 def test_votes_from_before_a_reconnection_do_not_show_that_a_node_is_voting(lone, stays_connected, voting):
-    nodes, recent = chain_nodes(lone), lone.ports.recent
+    nodes = chain_nodes(lone)
+    recent = lone.ports.recent
     connect(nodes, [True])
     recent.record_request(SignEvent(CHAIN, "precommit", 10, 0, 3, b"", ADDRESS, "signed"))
     connect(nodes, [stays_connected])

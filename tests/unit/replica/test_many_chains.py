@@ -104,7 +104,8 @@ def test_key_limit_matches_the_peer_protocol():
 
 
 def test_check_counts_rotated_keys_toward_the_cluster_limit(tmp_path):
-    flags, text = Flags(home=str(tmp_path)), config_text(range(256), CLUSTER)
+    flags = Flags(home=str(tmp_path))
+    text = config_text(range(256), CLUSTER)
     resolve_config(flags, {}, text)
     Home(tmp_path).priv_dir.mkdir(mode=0o700)
     write_rotated_key(Home(tmp_path), "c-0#2", RotatedKey(key="next.json"))
@@ -201,7 +202,8 @@ def test_unchanged_activation_progress_is_repeated_once_a_second(tmp_path):
 
 def test_activation_progress_follows_a_new_peer_list_at_once(tmp_path):
     """A peer would take the old, shorter list for an operator's decision to activate without the new replica."""
-    lone, grown = isolated_with(tmp_path, 2), (*IDS, "node-3")
+    lone = isolated_with(tmp_path, 2)
+    grown = (*IDS, "node-3")
     lone.replica.set_peer_list(tuple(HelloMember(name, "") for name in grown))
     lone.replica.broadcast.repeat_activations()
     lone.replica.broadcast.send_changes()
@@ -221,7 +223,8 @@ def test_periodic_work_for_inactive_keys_does_not_grow_beyond_fifty(tmp_path):
 
 def test_ballots_take_turns_and_a_stuck_one_gives_way():
     clock = ManualClock()
-    limit, keys = BallotLimit(lambda: clock.now), [f"c-{n}" for n in range(MAX_BALLOTS + 1)]
+    limit = BallotLimit(lambda: clock.now)
+    keys = [f"c-{n}" for n in range(MAX_BALLOTS + 1)]
     assert [*map(limit.acquire, keys)] == [True] * MAX_BALLOTS + [False]
     assert limit.acquire(keys[0]), "a retry keeps its place"
     limit.release(keys[0])

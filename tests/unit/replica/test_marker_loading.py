@@ -13,7 +13,8 @@ from cmkms.replica.home.compat import open_marker
 
 @pytest.mark.parametrize("left", [None, Mark(7, 1.0)], ids=["no marker", "old marker"])
 def test_recent_stop_in_the_history_neither_creates_nor_renews_a_marker(tmp_path, left):
-    home, file_id = Home(tmp_path), os.urandom(16)
+    home = Home(tmp_path)
+    file_id = os.urandom(16)
     home.data_dir.mkdir()
     history = History(home.history_file)
     history.note("note", "a stopped")

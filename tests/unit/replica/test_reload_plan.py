@@ -15,7 +15,8 @@ from tests.unit.replica.isolated_replica import config_of
 
 
 def chain(key_id, port):
-    node, key = parse_validator_addr(f"tcp://127.0.0.1:{port}"), KeyReference("file", f"/nowhere/{key_id}.json")
+    node = parse_validator_addr(f"tcp://127.0.0.1:{port}")
+    key = KeyReference("file", f"/nowhere/{key_id}.json")
     return ChainConfig(key_id, (node,), key, Path(f"/nowhere/{key_id}/state.json"), OnOutage.HOLD)
 
 
@@ -27,8 +28,11 @@ def running(*chains, **state):
     return Running(config(*chains), {one.id: one for one in chains}, **state)
 
 
-A, B, C = chain("a-1", 1001), chain("b-1", 1002), chain("c-1", 1003)
-NEW_B, ROTATED_A = replace(B, rpc=("http://127.0.0.1:1",)), replace(chain("a-1#2", 1001), is_rotated=True)
+A = chain("a-1", 1001)
+B = chain("b-1", 1002)
+C = chain("c-1", 1003)
+NEW_B = replace(B, rpc=("http://127.0.0.1:1",))
+ROTATED_A = replace(chain("a-1#2", 1001), is_rotated=True)
 
 
 def test_unchanged_file_changes_nothing():

@@ -114,7 +114,9 @@ async def test_voting_power_counts_only_while_its_sentry_is_listed(served, url, 
 
 @pytest.mark.parametrize("is_queued", [False, True], ids=["in flight", "queued on the event loop"])
 async def test_late_response_from_a_removed_sentry_is_dropped(is_queued):
-    delivered, is_asked, may_respond = [], threading.Event(), threading.Event()
+    delivered = []
+    is_asked = threading.Event()
+    may_respond = threading.Event()
 
     def hold(body):
         # The votes are requested last, once the blocks have been passed to the event loop.

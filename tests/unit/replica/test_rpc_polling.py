@@ -123,6 +123,7 @@ async def test_unreadable_votes_are_reported_until_the_sentry_is_repaired():
     with rpc(rewrite=lambda body: body.replace('"votes"', scene.field)) as url, polling(scene, [url]):
         scene.nodes.ask(100)
         await eventually(lambda: "unknown format" in str(scene.nodes.problems(is_awaited=False)))
-        scene.field, scene.now = '"votes"', scene.now + IDLE_SECONDS
+        scene.field = '"votes"'
+        scene.now = scene.now + IDLE_SECONDS
         scene.nodes.ask(0)
         await eventually(lambda: not scene.nodes.problems(is_awaited=False))

@@ -14,7 +14,8 @@ from tests.support.votes import CHAIN
 
 
 class Peers(list):
-    me, now = "a", 0
+    me = "a"
+    now = 0
 
     def clock(self):
         return self.now
@@ -26,8 +27,10 @@ class Guards:
     key_id = chain_id = CHAIN
 
     def __init__(self, *sure):
-        self.events, self.sent = [], []
-        self.others, self.roster = Peers([SimpleNamespace(member="b")]), SimpleNamespace(min_reports=2)
+        self.events = []
+        self.sent = []
+        self.others = Peers([SimpleNamespace(member="b")])
+        self.roster = SimpleNamespace(min_reports=2)
         self.claim = SimpleNamespace(roster_id=1, custody=None)
         self.all = dict(enumerate(SimpleNamespace(claim=SimpleNamespace(is_sure=is_sure)) for is_sure in sure))
         self.local = SimpleNamespace(verifier=SimpleNamespace(apply=self.events.append))

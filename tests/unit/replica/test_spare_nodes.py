@@ -8,7 +8,8 @@ from cmkms.monitoring.timeline import CompletedRequest
 from cmkms.problems.inclusion import NodeUnidentified, PowerTooHigh, PowerUnknown, SpareNodeDown, SpareNodeIdle
 from cmkms.replica.status.nodes import lock_problem, node_statuses, spare_node_problems, without_lost_races
 
-DOWN, IDLE = [SpareNodeDown("spare")], [SpareNodeIdle("spare")]
+DOWN = [SpareNodeDown("spare")]
+IDLE = [SpareNodeIdle("spare")]
 
 
 def problems(state, seconds, behind, *, voting=("first",), node_id="Y"):

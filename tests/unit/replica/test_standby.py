@@ -8,7 +8,8 @@ import pytest
 from cmkms.monitoring.on_chain import OnChain
 from cmkms.replica.status.standby import running_instead
 
-LIVE, ELSEWHERE = OnChain(height=5), OnChain(trouble="it is on another chain")
+LIVE = OnChain(height=5)
+ELSEWHERE = OnChain(trouble="it is on another chain")
 
 
 @pytest.mark.parametrize(

@@ -48,7 +48,8 @@ def test_key_may_be_needed_if_there_is_no_endpoint():
 
 @pytest.mark.parametrize(("is_needed", "queries"), [(False, 2), (None, 24)])
 def test_unknown_power_is_queried_more_often(is_needed, queries):
-    rpc, now = Endpoints((0, is_needed)), 0
+    rpc = Endpoints((0, is_needed))
+    now = 0
     power = RpcVotingPower(rpc, lambda: now)
     while now < 120:
         power.refresh()

@@ -74,7 +74,8 @@ class DelayedQuorum:
         asked = parse_sign_bytes(vote.asked)
         hrs = HRS(asked.height, asked.round, Step.of(asked.type))
         if self._hrs is None or hrs > self._hrs:
-            self._hrs, self._accepted = hrs, vote.asked
+            self._hrs = hrs
+            self._accepted = vote.asked
             return granted(vote.asked)
         if hrs < self._hrs:
             return Regression(self._hrs)

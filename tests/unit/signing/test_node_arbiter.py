@@ -97,7 +97,8 @@ def test_precommit_locks_while_it_is_still_being_signed(leader):
 
 
 def test_precommit_locks_if_its_node_reconnects_while_a_key_store_signs_it(leader):
-    in_store, sign = [], leader.signing_key.sign
+    in_store = []
+    sign = leader.signing_key.sign
     leader.signing_key.sign = lambda *arguments: in_store.append(arguments)
     leader.signer.withdraw(leader.ask(precommit(), "first").pending)
     sign(*in_store.pop())
@@ -201,7 +202,8 @@ def test_follower_leaves_a_second_nodes_replay_to_the_leader(follower):
     ],
 )
 def test_follower_passes_on_only_a_refusal_that_a_lock_could_explain(follower, wanted, node_ids, is_needed, expected):
-    follower.node_ids, follower.power.is_needed = node_ids, is_needed
+    follower.node_ids = node_ids
+    follower.power.is_needed = is_needed
     asked = follower.ask(wanted, "second")
     follower.answer(BREAKS_LOCK)
     assert result(asked) == expected

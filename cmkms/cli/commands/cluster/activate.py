@@ -279,7 +279,8 @@ def _starting_point(given: _Options, history: KeyHistory) -> StartingPoint:
     Raises OperatorError if activation would halt the chain.
     """
     point = find(history, given.source, given.above, never_signed=given.never_signed, unattended=given.is_unattended)
-    hrs, asked = point.initial.hrs, history.requested_height
+    hrs = point.initial.hrs
+    asked = history.requested_height
     is_open = asked == hrs.height and hrs.step < Step.PRECOMMIT
     if given.chain_waits or given.never_signed or not history.is_requesting or is_open:
         return point
@@ -314,7 +315,8 @@ def _chain_config(home: str | None, key_id: KeyId) -> ChainConfig | None:
 
 def _wait_for_dns(home: str | None, histories: Iterable[KeyHistory]) -> None:
     """Resolve the names in `rpc`. A replica that has just started needs as long, and later steps have deadlines."""
-    config, keys = saved_config(home), {history.key_id for history in histories}
+    config = saved_config(home)
+    keys = {history.key_id for history in histories}
     chains = [chain for chain in config.chains if chain.id in keys] if config else []
     wait({NodeRpc(url).endpoint.host.refresh() for chain in chains for url in chain.rpc})
 
@@ -450,7 +452,8 @@ def _open_warnings(point: StartingPoint, given: _Options) -> list[StartWarning]:
 
 def _confirm_stopped(chains: PendingChains, points: Mapping[KeyId, StartingPoint], given: _Options) -> None:
     """Have the operator confirm that no other signer uses any of the keys, and exit otherwise."""
-    old, when = [chain for chain in chains.ready if StartWarning.OLD in points[chain].warnings], ""
+    old = [chain for chain in chains.ready if StartWarning.OLD in points[chain].warnings]
+    when = ""
     if old and not given.yes:
         # Signers that were stopped before the oldest request were also stopped before all the later ones.
         oldest = max(old, key=lambda chain: chains.histories[chain].request_age)
@@ -472,7 +475,8 @@ def _activate(
 
     def request_activation(history: KeyHistory) -> None:
         require_request(history)
-        chain, point = history.key_id, _starting_point(given, history)
+        chain = history.key_id
+        point = _starting_point(given, history)
         before = shown[chain]
         if new := [
             warning.value
@@ -528,7 +532,9 @@ def _resume_active_chain(replica: ReplicaClient, history: KeyHistory, given: _Op
     state = None
     if given.source:
         history, state = _read_state(replica, history, given.source)
-    chain, last, above = history.chain_id, history.highest_vote, given.above
+    chain = history.chain_id
+    last = history.highest_vote
+    above = given.above
     if above is not None and above != NOW and parse_above(above, 0) > last:
         raise OperatorError(
             f"chain {chain} is already active, at {last.words}, and --above has no effect on an active chain. If "
@@ -560,7 +566,8 @@ def _resume_active_chain(replica: ReplicaClient, history: KeyHistory, given: _Op
         )
     typer.echo(since)
     # The replica picks up the file, raises its guard and notifies its peers.
-    file, signed = Path(history.state_file), state.hrs
+    file = Path(history.state_file)
+    signed = state.hrs
     write_durably(file, render_state(state))
 
     def imported() -> KeyHistory:
@@ -590,7 +597,8 @@ def _read_state(replica: ReplicaClient, in_use: KeyHistory, source: list[str]) -
 
 def _reclaim_key(replica: ReplicaClient, history: KeyHistory, deadline: Deadline, confirm: str | None) -> KeyHistory:
     """Resume signing after the state was exported or a conflicting signer was detected."""
-    detected, exported = "another signer was detected using this key", "this key was exported to another signer"
+    detected = "another signer was detected using this key"
+    exported = "this key was exported to another signer"
     typer.echo(detected if history.is_taken else exported, err=True)
     hold = "that another signer triggered" if history.is_taken else "on the exported key"
     what = f"lift the hold {hold} and resume signing, confirming that every other signer is permanently stopped"

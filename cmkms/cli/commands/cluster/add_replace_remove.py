@@ -93,7 +93,8 @@ def _show_key(replica: ReplicaClient, new: Collection[str], deadline: Deadline) 
     A replica accepts a share only of the public key that its own operator entered.
     """
     if (served := deadline.wait_for(replica.served_keys)[0]).in_shares:
-        chain, key = replica.chain or served.chain_id, replica.call(GetShares()).pub_key
+        chain = replica.chain or served.chain_id
+        key = replica.call(GetShares()).pub_key
         typer.echo(
             f"{', '.join(new)} will accept a share only if the public key was entered on that host. If it was not, "
             "run this there:"
@@ -127,7 +128,8 @@ def renew_guard(
         return
     for chain, why in {chain_of(key): why for key, why in reversed(lost.items())}.items():
         typer.echo(f"{chain:<12} {printable(why)}")
-    keys, is_here = [ReplicaClient(home, chain_of(key), key) for key in lost], name == cluster.me
+    keys = [ReplicaClient(home, chain_of(key), key) for key in lost]
+    is_here = name == cluster.me
     if not is_here and not all(_would_rejoin(key, name) for key in keys):
         # Only a replica's own operator may discard its guard. After that, this host may need to approve as well.
         raise OperatorError(
@@ -236,7 +238,8 @@ def _find_members(
     """
     require_open(home)
     replica = ReplicaClient(home)
-    cluster, deadline = replica.call(GetMachines()), time.monotonic() + _SETTLE_SECONDS
+    cluster = replica.call(GetMachines())
+    deadline = time.monotonic() + _SETTLE_SECONDS
     while (cluster.outdated or cluster.is_catching_up) and time.monotonic() < deadline:
         time.sleep(STEP_SECONDS)
         cluster = replica.call(GetMachines())

@@ -312,7 +312,8 @@ def _newer_states(home: str | None, status: NodeStatus) -> list[str]:
         if chain.chain_id not in config.chain_ids:
             continue
         key = stored_key_in_use(config, chain.chain_id)
-        guard, path = chain.guard, key.state_file
+        guard = chain.guard
+        path = key.state_file
         try:
             state = state_at(path, key.id, partial(signed_by, b64decode(chain.pub_key.value)))
         except OperatorError as error:

@@ -68,7 +68,8 @@ def _current_roster(files: GuardFiles) -> Roster | None:
     marker = read_expected_guard(files.marker_file)
     if marker is None:
         return None
-    roster, shares = roster_of(files, marker, ()), read_key_marker(files.home, files.key_id)
+    roster = roster_of(files, marker, ())
+    shares = read_key_marker(files.home, files.key_id)
     count = len(roster.members)
     needed = majority(count) if shares is None else shares.threshold or usual_threshold(count)
     return replace(roster, needed=needed)

@@ -57,7 +57,9 @@ class PendingChains:
 
         The chains that are ready go on without the others once none of those has made progress for `patience` seconds.
         """
-        self._replica, self._deadline, self._patience = replica, deadline, patience
+        self._replica = replica
+        self._deadline = deadline
+        self._patience = patience
         self.addresses: Final[dict[KeyId, str]] = {}
         self.is_single = len(configured) == 1
         self.histories: dict[KeyId, KeyHistory] = {}
@@ -73,7 +75,8 @@ class PendingChains:
                 self.addresses[key_id] = chain.address
             else:
                 # The replica responds with the key ID, which may have a suffix that the status omits.
-                self.histories[history.key_id], self.addresses[history.key_id] = history, chain.address
+                self.histories[history.key_id] = history
+                self.addresses[history.key_id] = chain.address
         self.active = sum(history.is_active for history in self.histories.values())
         if not self.is_single:
             self.histories = {chain: history for chain, history in self.histories.items() if not history.is_active}
@@ -126,7 +129,8 @@ class PendingChains:
                     self._leave_out(chain, error)
                 waiting.remove(chain)
                 reasons.pop(chain, None)
-                progressed_at, is_late = CommandClock.now(), False
+                progressed_at = CommandClock.now()
+                is_late = False
             if len(waiting) == len(self.ready) > 0:
                 raise NotYetError(most_common(reasons))
             if waiting and not is_late:

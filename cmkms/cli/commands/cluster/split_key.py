@@ -53,7 +53,8 @@ def split_keys(home: str | None, chain: str | None, deadline: Deadline, *, yes: 
     for key in whole:
         replica.require_approved(key)
     what = "the key" if len(whole) == 1 else f"the {len(whole)} keys"
-    holders, threshold = before[0].holders, before[0].next_threshold
+    holders = before[0].holders
+    threshold = before[0].next_threshold
     typer.echo(
         f"{', '.join(holders)} will each get a share of {what} for chain {chain}, with a threshold of {threshold}."
     )

@@ -117,7 +117,8 @@ def watch(
 
     The program receives the new secrets as environment variables, and can reload or restart your application.
     """
-    client, last = application.proving_client(), None
+    client = application.proving_client()
+    last = None
     while True:
         try:
             new = application.environment(client)
@@ -226,7 +227,8 @@ def hand_over(
         successor = bytes(VerifyKey(from_base64(to)))
     except (ValueError, CryptoError):
         raise OperatorError(f"--to {to}: expected a 32-byte Ed25519 public key in base64") from None
-    name, signature = json.dumps(app_id), signed_hand_over(app_id, _read_key(key_file), successor)
+    name = json.dumps(app_id)
+    signature = signed_hand_over(app_id, _read_key(key_file), successor)
     typer.echo(f'[developers]\n{name} = "{to_base64(successor)}"\n')
     typer.echo(f'[handed_over]\n{name} = "{signature}"')
 

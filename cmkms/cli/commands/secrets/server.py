@@ -158,7 +158,8 @@ def serve(given: _ServeOptions, context: typer.Context) -> None:
         raise ConfigError(
             "--chain-id (KMS_CHAIN_ID) is required: 1 for mainnet, 11155111 for Sepolia or 31337 for local testing"
         )
-    contract, make_at = given.contract, given.make_at
+    contract = given.contract
+    make_at = given.make_at
     if make_at and not re.fullmatch(r"[0-9]{1,10}", make_at):
         raise ConfigError(f"--dkg-at {make_at}: expected a Unix timestamp, as printed by `date +%s`, or 0")
     more = {name: value for name, value in asdict(given).items() if name not in {"url", *_Location.__struct_fields__}}
@@ -247,9 +248,12 @@ def wait(
     Each must have a current share and the same published releases, and serve nothing that --config does not allow. Use
     this after installing a file, and before restarting or removing a server. Exits with 1 on timeout.
     """
-    client, start, has_explained = servers.client(), time.monotonic(), False
+    client = servers.client()
+    start = time.monotonic()
+    has_explained = False
     while True:
-        statuses, findings = client.get_status(), list[Finding]()
+        statuses = client.get_status()
+        findings = list[Finding]()
         if servers.config and servers.config.is_file():
             # Read it each time, because it may be the installed file, and be replaced while we wait.
             service = read_service(servers.config, DEV_CHAIN, skip_unreadable=True)

@@ -92,10 +92,12 @@ def fall_back_to_the_older_slot(product):
 def accept_while_disabled(product):
     """A guard whose disk has failed keeps replying from memory."""
     # A failed write leaves memory ahead of the disk, and the disabled state is ignored.
-    accept, write = Guard.accept, GuardFile.write
+    accept = Guard.accept
+    write = GuardFile.write
 
     def regardless(guard, request):
-        disabled, guard.disabled_state.disabled = guard.disabled_state.disabled, None
+        disabled = guard.disabled_state.disabled
+        guard.disabled_state.disabled = None
         try:
             return accept(guard, request)
         finally:
@@ -105,7 +107,8 @@ def accept_while_disabled(product):
         try:
             write(guard_file, record)
         except DiskError:
-            guard_file.record, guard_file._usable = record, True
+            guard_file.record = record
+            guard_file._usable = True
             raise
 
     product.setattr(Guard, "accept", regardless)
@@ -144,7 +147,8 @@ def answer_a_repeat_from_a_write_still_pending(product):
     accept = Guard.accept
 
     def pending(guard, request):
-        guard_file, record = guard._file, guard.record
+        guard_file = guard._file
+        record = guard.record
         if guard_file is None or record is None or guard.disabled:
             return accept(guard, request)
         if decide(record, request) != Accepted(advances=True):

@@ -31,7 +31,8 @@ def use_a_nonce_twice(product):
 @seeds("no signature share is released before the guard has synced the vote", SHARES)
 def give_a_share_before_the_sync(product):
     """A replica releases its signature share, but its guard writes the vote only at the next request."""
-    accept, late = GuardedShare.accept, {}
+    accept = GuardedShare.accept
+    late = {}
 
     def early(share, request):
         if share in late:
@@ -92,7 +93,8 @@ def deal_to_whoever_is_named(product):
     objection = Sharing.objection
 
     def lenient(sharing, plan):
-        sharing._takers, sharing.listed.objection_to = tuple, lambda *_: None
+        sharing._takers = tuple
+        sharing.listed.objection_to = lambda *_: None
         try:
             return objection(sharing, plan)
         finally:

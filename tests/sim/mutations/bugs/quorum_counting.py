@@ -63,7 +63,9 @@ def a_minority_is_enough(product):
 def count_a_non_member(product):
     """A recreated guard responds and is counted in place of the one that it replaced."""
     # Disable both checks: the guard ignores its roster, and the leader ignores the guard file ID.
-    answered, refusal, peek = MajorityQuorum.answered, decide.refusal, GuardService.peek
+    answered = MajorityQuorum.answered
+    refusal = decide.refusal
+    peek = GuardService.peek
 
     def whoever(quorum, member, identity, message):
         known = quorum._members.get(member)

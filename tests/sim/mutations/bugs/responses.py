@@ -36,7 +36,8 @@ def sign_an_extension_for_nil(product):
 @seeds("each requester's own extension is signed")
 def share_an_extension(product):
     """All requests for the same vote receive the first request's extension signature."""
-    extend, made = UnsharedKey.sign_extension, {}
+    extend = UnsharedKey.sign_extension
+    made = {}
 
     def shared(key, request, granted, signature, take):
         extend(key, request, granted, signature, lambda own: take(made.setdefault(granted, own)))

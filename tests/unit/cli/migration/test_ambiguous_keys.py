@@ -11,7 +11,8 @@ from cmkms.core.errors import OperatorError
 from cmkms.keys.ed25519 import Ed25519Key
 from tests.support.operator import config_of
 
-FIRST, SECOND = Ed25519Key(b"1" * 32), Ed25519Key(b"2" * 32)
+FIRST = Ed25519Key(b"1" * 32)
+SECOND = Ed25519Key(b"2" * 32)
 NODES = [f"--node=kms-{number}=127.0.0.1:{9430 + number}" for number in range(3)]
 
 
@@ -48,7 +49,8 @@ def in_yubihsm(name, device="", kind="consensus"):
 @pytest.fixture
 def container(tmp_path):
     """A tmkms.toml with container paths that, on this host, lead to an unrelated key and state."""
-    host, volume = tmp_path / "host", tmp_path / "volume"
+    host = tmp_path / "host"
+    volume = tmp_path / "volume"
     softsign(host / "secrets" / "key", SECOND)
     state(host / "state" / "state.json", 7000)
     softsign(volume / "secrets" / "key", FIRST)

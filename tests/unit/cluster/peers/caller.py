@@ -109,7 +109,8 @@ def issued_by_a_leaf(identity, folder):
         .not_valid_after(certificate.not_valid_after_utc)
         .sign(key, None)
     )
-    pem, private = serialization.Encoding.PEM, serialization.PrivateFormat.PKCS8
+    pem = serialization.Encoding.PEM
+    private = serialization.PrivateFormat.PKCS8
     path = folder / "chain.pem"
     path.write_bytes(
         own.private_bytes(pem, private, serialization.NoEncryption())

@@ -83,7 +83,10 @@ from tests.support.peer_frames import FRAMES
 from tests.support.raft_messages import MESSAGES as RAFT_MESSAGES
 
 CHAIN = "testnet-1"
-KEY_HASH, DIGEST, FILE_ID, SIGN_BYTES = b"k" * 32, b"d" * 32, b"n" * 16, b"sign-bytes"
+KEY_HASH = b"k" * 32
+DIGEST = b"d" * 32
+FILE_ID = b"n" * 16
+SIGN_BYTES = b"sign-bytes"
 ROSTER = RosterId(3, b"g" * 32)
 PLACE = HRS(9, 1, Step.PREVOTE)
 REPLICAS = ("node-0", "node-1", "node-2")
@@ -213,7 +216,8 @@ def test_number_that_cannot_be_incremented_is_rejected():
             decode(encode(message))
 
 
-LONGEST_CHAIN_ID, LONGEST_ID = "c" * 50, "m" * 32
+LONGEST_CHAIN_ID = "c" * 50
+LONGEST_ID = "m" * 32
 LONGEST_FLOOR = InitialWatermark(WatermarkKind.STATE, NEVER, bytes(232), 0)
 LONGEST_CLAIM = replace(UNBOUND, chain_id=LONGEST_CHAIN_ID, initial=LONGEST_FLOOR, beyond=UNKNOWN, reason="r" * 500)
 LONGEST_MEMBERS = (HelloMember(LONGEST_ID, "ab" * 32),) * 16

@@ -96,8 +96,10 @@ def shake_hands(caller, called):
 def test_authentication_ignores_certificate_validity_period(monkeypatch):
     """A host without a real-time clock boots in 1970, before the certificate is valid."""
     monkeypatch.setattr("cmkms.keys.certificate._FROM", dt.datetime(9998, 1, 1, tzinfo=dt.UTC))
-    one, other = identity(), identity()
-    caller, called = Credentials(one).dialling(other.public_key), Credentials(other).accepting([one.public_key])
+    one = identity()
+    other = identity()
+    caller = Credentials(one).dialling(other.public_key)
+    called = Credentials(other).accepting([one.public_key])
     assert [proven_key(side) for side in shake_hands(caller, called)] == [other.public_key, one.public_key]
 
 

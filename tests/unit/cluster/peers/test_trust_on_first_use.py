@@ -42,7 +42,8 @@ async def test_both_sides_report_mismatched_consensus_key():
 @pytest.mark.parametrize("has_another_key", [False, True])
 async def test_replicas_connect_once_a_slow_store_has_delivered_their_key(late, has_another_key):
     replicas = cluster(pinned=False)
-    [key], replicas[late].keys = replicas[late].keys, (new_key(),) * has_another_key
+    [key] = replicas[late].keys
+    replicas[late].keys = (new_key(),) * has_another_key
     async with running(*replicas):
         await eventually(lambda: replicas[0].connections)
         assert not replicas[0].connected()
@@ -61,7 +62,8 @@ async def test_replicas_connect_regardless_of_chain_order():
 @pytest.mark.parametrize("renewed", [0, 1], ids=["the one that dials", "the one that listens"])
 async def test_changed_identity_requires_operator_confirmation(renewed):
     replicas = cluster(pinned=False)
-    new, left = replicas[renewed], replicas[1 - renewed]
+    new = replicas[renewed]
+    left = replicas[1 - renewed]
     async with meshed(*replicas):
         await new.stop()
         new.identity = identity()

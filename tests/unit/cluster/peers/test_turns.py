@@ -121,7 +121,8 @@ async def test_backlog_is_bounded():
 @pytest.fixture
 def writes(monkeypatch):
     """The files that the peer network has written."""
-    paths, write = [], trust_on_first_use.write_durably
+    paths = []
+    write = trust_on_first_use.write_durably
     monkeypatch.setattr(trust_on_first_use, "write_durably", lambda path, data: (paths.append(path), write(path, data)))
     return paths
 

@@ -54,7 +54,8 @@ class Oracle:
         """Record that `asked` was accepted."""
         assert self.accepted.setdefault(asked.point, asked) == asked, "two different messages at one height/round/step"
         assert asked.point >= self.point, "an acceptance below the watermark"
-        self.point, self.last = asked.point, asked
+        self.point = asked.point
+        self.last = asked
 
     def _same(self, asked):
         held = self.last

@@ -65,7 +65,8 @@ def test_earlier_release_can_read_the_sequence_number_after_a_downgrade(tmp_path
     [("a stopped", 50, True), ("a has stopped", 50, True), ("a stopped", 61, False), ("a started", 1, False)],
 )
 def test_earlier_releases_marker_expires_a_minute_after_the_stop_in_its_history(tmp_path, text, age, expected):
-    home, file_id = Home(tmp_path), time.time_ns().to_bytes(16)
+    home = Home(tmp_path)
+    file_id = time.time_ns().to_bytes(16)
     home.data_dir.mkdir()
     history = History(home.history_file, lambda: time.time() - age)
     history.note("note", text)

@@ -158,7 +158,8 @@ class TestInterruptions:
     )
     def test_pause_or_clock_step_is_noticed_before_the_next_vote(self, pause, step, expected):
         scene = verified(NO_VOTE)
-        scene.now, scene.skew = scene.now + pause, step
+        scene.now = scene.now + pause
+        scene.skew = step
         scene.check(NEXT)
         assert scene.kind is expected
 
@@ -196,7 +197,8 @@ class TestInterruptions:
 
 
 class TestOtherGuards:
-    ONE, OTHER = prevote(8, 1), prevote(8, 1, number=2)
+    ONE = prevote(8, 1)
+    OTHER = prevote(8, 1, number=2)
 
     @pytest.mark.parametrize("mark", [NEVER, LAST])
     def test_majority_that_has_lost_nothing_makes_the_guard_intact(self, mark):

@@ -389,7 +389,8 @@ class TestSilentSentry:
 
 
 RESET_AT = NOW - 500
-BEFORE, AFTER = RESET_AT + 0.5, RESET_AT + 1.0
+BEFORE = RESET_AT + 0.5
+AFTER = RESET_AT + 1.0
 
 
 @pytest.mark.parametrize(

@@ -14,7 +14,10 @@ from cmkms.replica.home.offline_host import OfflineHost
 from tests.support.guard_records import CHAIN, KEY_HASH, NOW, hrs, precommit, prevote, record, request
 from tests.support.voters import first, member
 
-GAP, LAST, ASKED, NEXT = hrs(5, 0, 3), hrs(7, 0, 3), hrs(8, 1, 2), hrs(9, 0, 2)
+GAP = hrs(5, 0, 3)
+LAST = hrs(7, 0, 3)
+ASKED = hrs(8, 1, 2)
+NEXT = hrs(9, 0, 2)
 HEARTBEAT_SECONDS = 0.25
 VERIFIED, INTACT, MAYBE_RESTORED, UNPROVEN = TrustState
 
@@ -29,16 +32,24 @@ def sentry(height=8, round_=1, voted=None, **more):
     return tip(height - 1, **more), VoteObservation((height, round_), voted)
 
 
-SILENT, OWN, COMMITTED = (), (tip(is_own=True),), (tip(8, height=8),)
-NO_VOTE, VOTE, BEHIND = sentry(), sentry(voted=ASKED), sentry(4)
+SILENT = ()
+OWN = (tip(is_own=True),)
+COMMITTED = (tip(8, height=8),)
+NO_VOTE = sentry()
+VOTE = sentry(voted=ASKED)
+BEHIND = sentry(4)
 
 
 class Marker:
     def __init__(self, found):
-        self.found, self.sequence, self.at, self.is_closed = found, None, None, False
+        self.found = found
+        self.sequence = None
+        self.at = None
+        self.is_closed = False
 
     def write(self, sequence, now):
-        self.sequence, self.at = sequence, now
+        self.sequence = sequence
+        self.at = now
 
     def clear(self):
         self.sequence = None
@@ -51,10 +62,15 @@ class Scene(OfflineHost):
     """Guard "a" of three, which last voted at `mark`. Each of `nodes` holds the responses of one endpoint in `rpc`."""
 
     def __init__(self, kind, *nodes, mark=LAST, reset=None, has_node=True, stopped=1, filters=None):
-        self.now, self.skew = 100.0, 0.0
-        self.roster, self.reset, self.peer_guards = first("abc", 2), reset, {}
+        self.now = 100.0
+        self.skew = 0.0
+        self.roster = first("abc", 2)
+        self.reset = reset
+        self.peer_guards = {}
         self.node_names = tuple(map(str, range(len(nodes))))
-        self.queries, self.logged, self.announcements = [], [], 0
+        self.queries = []
+        self.logged = []
+        self.announcements = 0
         self.record = replace(record(mark), is_unproven=kind is UNPROVEN)
         self.marker = Marker(Mark(self.record.sequence, self.now - stopped) if kind is INTACT else None)
         self.identifying = ()
@@ -93,7 +109,8 @@ class Scene(OfflineHost):
         return sorted(case.silent) if self.filters.height_of(Outcome.WAIT) else []
 
     def peer(self, name, at, holds=None, *, is_sure=True, **more):
-        initial, digest = encode_verification(is_sure=is_sure), digest_of(holds) if holds else b""
+        initial = encode_verification(is_sure=is_sure)
+        digest = digest_of(holds) if holds else b""
         claim = GuardStatus(CHAIN, KEY_HASH, GuardPhase.ARMED, self.roster.id, member(name).file_id, 1, at, initial)
         self.peer_guards[name] = ObservedGuard(name, member(name).identity, replace(claim, holds=digest, **more))
         return self

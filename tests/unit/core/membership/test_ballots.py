@@ -51,7 +51,8 @@ def following(before, names, begins=AT, **more):
     )
 
 
-ABD, ACD = following(ABC, "abd"), following(ABC, "acd")
+ABD = following(ABC, "abd")
+ACD = following(ABC, "acd")
 CHOICE = Choice(2, ABD)
 
 
@@ -150,7 +151,8 @@ class TestPromiseStatement:
         assert said.is_replacement
 
     def test_replayed_old_statement_has_no_effect(self):
-        old, new = closes("a", ABC, 2, AT, voted=LastVote(CHOICE, agrees("ab", CHOICE))), closes("a", ABC, 3, AT)
+        old = closes("a", ABC, 2, AT, voted=LastVote(CHOICE, agrees("ab", CHOICE)))
+        new = closes("a", ABC, 3, AT)
         b = closes("b", ABC, 3, AT)
         with pytest.raises(RosterError):
             derive_successor(ABC, 3, statements([old, b], ABC, 3), ABC.renewed)
@@ -171,9 +173,12 @@ class TestPromiseRecord:
             self.GUARD.promise(7, None).promise(7, None)
 
     def test_advances_in_bounded_steps_when_far_behind(self):
-        guard, asked, far = self.GUARD, 0, 2 * MAX_BALLOT_INCREMENT + 10
+        guard = self.GUARD
+        asked = 0
+        far = 2 * MAX_BALLOT_INCREMENT + 10
         while guard.promised < far:
-            guard, asked = guard.promise(far, None), asked + 1
+            guard = guard.promise(far, None)
+            asked = asked + 1
         assert (guard.promised, asked) == (far, 3)
 
     def test_agrees_to_one_roster_per_ballot(self):
@@ -287,7 +292,8 @@ class TestMembershipProof:
             MembershipProof(ABC, ABD, 2, mixed).check(ABC)
 
     def test_brings_a_lagging_guard_to_the_latest_roster(self):
-        last, next_one = elected(self.THIRD, ABD), elected(ABD, ABC)
+        last = elected(self.THIRD, ABD)
+        next_one = elected(ABD, ABC)
         assert follow(ABC, [last, next_one]) == (next_one, last)
         above = Watermark(hrs(9, 0, 3), precommit(9))
         assert [watermark_after_install(stand, (ABD, self.THIRD)) for stand in (AT, above)] == [

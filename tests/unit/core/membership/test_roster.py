@@ -74,7 +74,8 @@ class TestSuccessorSelection:
         assert derive_successor(ABC, 3, [replace(a, voted=begun), c], ACD) == begun.roster
 
     def test_vote_from_the_newer_ballot_wins(self):
-        older, newer = Choice(2, following(ABD, at(5))), Choice(3, following(ACD, at(5)))
+        older = Choice(2, following(ABD, at(5)))
+        newer = Choice(3, following(ACD, at(5)))
         a, b = stated(ballot=4, a=at(5), b=at(5))
         assert derive_successor(ABC, 4, [replace(a, voted=newer), replace(b, voted=older)], ABD) == newer.roster
 

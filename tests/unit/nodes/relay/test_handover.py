@@ -50,7 +50,8 @@ def test_another_user_is_neither_a_successor_nor_a_predecessor(tmp_path):
 
 
 def test_session_is_exported_only_between_messages_and_continues_where_it_was():
-    node, first = SecretConnection(bytes(32)), ValidatorSession(SecretConnection(b"r" * 32))
+    node = SecretConnection(bytes(32))
+    first = ValidatorSession(SecretConnection(b"r" * 32))
     node.receive(first.start())
     assert first.export() is None
     node.receive(b"".join(getattr(event, "data", b"") for event in first.receive(node.start() + node.take_outgoing())))
@@ -61,7 +62,8 @@ def test_session_is_exported_only_between_messages_and_continues_where_it_was():
     assert first.receive(node.seal(PING[1:])) == [PingRequest()]
     node.receive(first.reply(b"first"))
 
-    second, state = ValidatorSession(SecretConnection(b"r" * 32)), first.export()
+    second = ValidatorSession(SecretConnection(b"r" * 32))
+    state = first.export()
     second.resume(state)
     assert second.receive(node.seal(PING)) == [PingRequest()]
     assert node.receive(second.reply(b"second")) == delimit(b"second")

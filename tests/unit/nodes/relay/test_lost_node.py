@@ -46,7 +46,8 @@ async def test_replicas_are_disconnected_with_the_node(relays, end):
 
 @pytest.mark.parametrize("iterations", range(5))
 async def test_replica_that_authenticates_just_as_the_node_leaves_is_disconnected(relays, iterations):
-    late, secret = await relays.dial(2), SecretConnection(REPLICA_KEYS[2])
+    late = await relays.dial(2)
+    secret = SecretConnection(REPLICA_KEYS[2])
     hello = secret.hello()
     proof = secret.feed(await late.receive())
     await late.send(hello)

@@ -117,7 +117,8 @@ def test_malformed_message_is_blamed_on_its_sender(step, sender, to):
 
 def test_share_of_another_replica_is_validated():
     """The file may have arbitrary content and still have a valid checksum."""
-    random, epoch = Random(1), split_key(ED25519, ED25519.random_scalar(), 2, ["a", "b", "c"])["b"]
+    random = Random(1)
+    epoch = split_key(ED25519, ED25519.random_scalar(), 2, ["a", "b", "c"])["b"]
     for _ in range(300):
         try:
             found = share_of_another(ED25519, [epoch], decode_epoch(ED25519, distorted_file(epoch, random)))

@@ -12,7 +12,8 @@ from cmkms.signing.shares.store import KeyMarker, ShareStore
 
 
 def test_share_is_encrypted_if_a_passphrase_is_configured(tmp_path):
-    home, passphrase = Home(tmp_path), tmp_path / "passphrase"
+    home = Home(tmp_path)
+    passphrase = tmp_path / "passphrase"
     passphrase.write_text("correct horse")
     passphrase.chmod(0o600)
     make_private_dir(home.data_dir)

@@ -12,7 +12,8 @@ from cmkms.signing.shares.group import ED25519
 from cmkms.signing.shares.nonces import DEALT, Cosigner
 from tests.support.share_holders import Holders, verify
 
-MESSAGE, OTHER = b"a vote", b"another vote"
+MESSAGE = b"a vote"
+OTHER = b"another vote"
 
 
 def test_signing_matches_rfc_9591_vectors():
@@ -77,7 +78,8 @@ def test_too_few_shares_yield_no_valid_signature():
 
 
 def test_invalid_share_is_blamed_on_its_replica_and_others_sign():
-    holders, strange = Holders(3, 2), Holders(3, 2)
+    holders = Holders(3, 2)
+    strange = Holders(3, 2)
     collection = holders.collect(MESSAGE)
     attempt = collection.ask("abc")
     collection.take(attempt, "a", holders.shares(attempt, "a"))
@@ -155,7 +157,8 @@ class TestNonces:
     def test_nonces_are_bound_to_one_leader_and_session(self):
         holders = Holders(3, 2)
         attempt = holders.collect(MESSAGE).ask("ab")
-        cosigner, epoch = holders.cosigners["b"], holders.epochs["b"]
+        cosigner = holders.cosigners["b"]
+        epoch = holders.epochs["b"]
         cosigner.deal("c", epoch)
         assert cosigner.shares("c", epoch, attempt.signings) == ()
         cosigner.forget("a")
@@ -163,7 +166,8 @@ class TestNonces:
         assert cosigner.shares("a", epoch, attempt.signings) == ()
 
     def test_pregenerated_nonces_are_discarded_when_a_session_ends(self):
-        epoch, cosigner = Holders(3, 2).epoch, Cosigner()
+        epoch = Holders(3, 2).epoch
+        cosigner = Cosigner()
         cosigner.draw_ahead(epoch)
         before = copy(cosigner._pregenerated)
         cosigner.forget("c")
@@ -171,7 +175,8 @@ class TestNonces:
 
     def test_used_nonces_are_replaced(self):
         holders = Holders(3, 2)
-        cosigner, epoch = holders.cosigners["b"], holders.epochs["b"]
+        cosigner = holders.cosigners["b"]
+        epoch = holders.epochs["b"]
         assert cosigner.deal("a", epoch) == ()
         holders.shares(holders.collect(MESSAGE, OTHER).ask("ab"), "b")
         assert len(cosigner.deal("a", epoch)) == 2

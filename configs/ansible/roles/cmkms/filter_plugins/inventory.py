@@ -118,7 +118,8 @@ def _parse(text: str, allowed: Sequence[str]) -> tuple[dict[str, Any], list[str]
     errors = ["does not start with an option"] if stray else []
     for option in options:
         name, _, value = re.sub(r"\s+|=", "=", option, count=1).partition("=")
-        key, value = name.replace("-", "_"), value.strip("\"'")
+        key = name.replace("-", "_")
+        value = value.strip("\"'")
         if key in _SWITCHES and _SWITCHES[key].keys() <= set(allowed):
             settings |= _SWITCHES[key]
             errors += [f"has a value for --{name}, which takes none"] if value else []
@@ -135,7 +136,8 @@ def _parse(text: str, allowed: Sequence[str]) -> tuple[dict[str, Any], list[str]
 
 def review(hosts: Sequence[Facts]) -> dict[str, list[str]]:
     """Return the inventory's `problems`, which stop the run, and `warnings` about values that it does not use."""
-    problems, warnings = [*_disagreements(hosts), *_duplicates(hosts)], []
+    problems = [*_disagreements(hosts), *_duplicates(hosts)]
+    warnings = []
     for role, names in _USED_BY.items():
         users = [host for host in hosts if host[f"is_{role}"]]
         for host in users:
@@ -201,7 +203,8 @@ def _duplicates(hosts: Sequence[Facts]) -> Iterator[str]:
 
 
 def _invalid_values(host: Facts, role: str) -> Iterator[str]:
-    name, options = host["name"], "cmkms_init_options" if role == "replica" else "cmkms_relay_options"
+    name = host["name"]
+    options = "cmkms_init_options" if role == "replica" else "cmkms_relay_options"
     yield from (f"{options} on {name} {error}." for error in host["option_errors"][options])
     if not _HOST.fullmatch(host["address"]):
         yield f"Set cmkms_address on {name} to an IP address or a hostname, without a port."

@@ -131,7 +131,8 @@ def _point_at_relay(node: Facts) -> Step:
 
 
 def _start(node: Facts, verb: str) -> Step:
-    start, unit = f"{verb.capitalize()} the node on {node['name']}", _unit(node)
+    start = f"{verb.capitalize()} the node on {node['name']}"
+    unit = _unit(node)
     return [f"{start}:", f"  sudo systemctl {verb} {unit}"] if unit else [f"{start}."]
 
 

@@ -31,7 +31,8 @@ def prerequisites(host: Facts) -> dict[str, object]:
     """Return the `packages` that the host lacks, the `command` that installs them, and any other `problems`."""
     family = set(host["os_family"].split())
     manager = _APT if family & {"debian", "ubuntu"} else _DNF if family & {"fedora", "rhel"} else ""
-    packages, problems = host["missing_tools"].split(), list(_platform_problems(host))
+    packages = host["missing_tools"].split()
+    problems = list(_platform_problems(host))
     if packages and not manager:
         problems.append(f"Install {' and '.join(packages)} on {host['name']}.")
     if not host["has_venv"]:
@@ -46,7 +47,8 @@ def prerequisites(host: Facts) -> dict[str, object]:
 
 
 def _python_package(host: Facts, manager: str) -> str | None:
-    family, version = host["os_family"].split(), _numbers(host["os_version"])
+    family = host["os_family"].split()
+    version = _numbers(host["os_version"])
     if manager == _APT and host["python"]:
         return f"{host['python']}-venv"
     if "ubuntu" in family and version == (22, 4):

@@ -43,7 +43,8 @@ def _founding(host: Facts) -> Facts:
 
 def _joining(host: Facts, model: Facts) -> Facts:
     """Plan a replica that joins `model`. It gets the model's settings, except where the inventory singles it out."""
-    saved, own = model["saved"], _founding(host)["settings"]
+    saved = model["saved"]
+    own = _founding(host)["settings"]
     settings = {key: saved[key] for key in _INHERITED if key in saved}
     interface, _, port = settings.get("http_addr", "").rpartition(":")
     if interface not in _ON_EVERY_HOST:
@@ -113,7 +114,8 @@ def _relay_differences(host: Facts) -> Iterator[str]:
             f"the relay runs as {host['relay_user']}, but the inventory has {host['node_user']}. Run the release's "
             f"`install.sh --relay {host['node_user']}`."
         )
-    saved, wanted = RELAY_DEFAULTS | host["saved_relay"], {}
+    saved = RELAY_DEFAULTS | host["saved_relay"]
+    wanted = {}
     if "cmkms_node_laddr" in host["given"]:
         wanted["node"] = host["node_laddr"]
     if "cmkms_relay_port" in host["given"]:

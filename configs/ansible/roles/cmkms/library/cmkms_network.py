@@ -82,7 +82,9 @@ def open_ports(ports: dict, own_address: str, stand_in: str) -> dict:
         tokens: By service, what callers can expect on its port. A service that is listening has an empty token.
         problems: The ports that are unavailable.
     """
-    listeners, tokens, problems = {}, {}, []
+    listeners = {}
+    tokens = {}
+    problems = []
     for service, port in ports.items():
         try:
             with _bind_like_cmkms(port["address"], own_address if port["stand_in"] else "") as sock:
@@ -132,7 +134,8 @@ def _serve(control: socket.socket, listeners: "dict[socket.socket, str]") -> Non
                     callers[sock.accept()[0]] = listeners[sock]
                     continue
                 # A socket is closed as soon as it is no longer referenced.
-                token, received = callers.pop(sock), sock.recv(4096)
+                token = callers.pop(sock)
+                received = sock.recv(4096)
                 if received == _GREETING:
                     sock.sendall(token.encode())
                 elif received:
@@ -184,7 +187,8 @@ def _dial(target: dict) -> None:
 
 def _get_status(url: str) -> bytes:
     """Request /status the way that cmkms does, without proxies or redirects."""
-    parts, headers = urlsplit(url), {"User-Agent": "cmkms", "Accept": "application/json"}
+    parts = urlsplit(url)
+    headers = {"User-Agent": "cmkms", "Accept": "application/json"}
     if parts.scheme not in {"http", "https", "tcp"} or not parts.hostname:
         raise ValueError
     if parts.username is not None:
@@ -204,7 +208,8 @@ def _query(url: str, chain_id: str, node_heights: "list[int]") -> int:
     try:
         reply = json.loads(_get_status(url if "://" in url else f"http://{url}"))
         status = reply.get("result", reply)  # Sei sends no JSON-RPC envelope.
-        network, is_catching_up = status["node_info"]["network"], status["sync_info"].get("catching_up")
+        network = status["node_info"]["network"]
+        is_catching_up = status["sync_info"].get("catching_up")
         height = int(status["sync_info"]["latest_block_height"])
     except (ssl.SSLError, socket.gaierror) as error:
         raise _TestFailedError(f"{_cause(error)}. Check the URL") from None

@@ -28,7 +28,8 @@ _MAX_FILE_BYTES = 16 * 1024 * 1024
 """Enough for the socket tables of a busy host, which are the largest files that the module reads."""
 _UNIT_DIRECTORIES = ("etc", "run", "usr/local/lib", "usr/lib", "lib")
 _USUAL_HOMES = ("root/.*", "home/*/.*", "var/lib/*", "var/lib/*/.*", "opt/*", "opt/*/.*", "srv/*", "data", "data/*")
-_TCP_LISTEN, _UNIX_LISTEN = "0A", "00010000"
+_TCP_LISTEN = "0A"
+_UNIX_LISTEN = "00010000"
 
 _ADDRESS = r"unix://[\w./@+-]+|(?:\w+://)?(?:\w+@)?[\w.:\[\]-]*:[0-9]{1,5}\b"
 _SETTING = re.compile(r"""(?m)^\s*([\w-]*(?:laddr|listen_addr|proxy_app)|address)\s*=\s*["'](.*?)["']""")
