@@ -45,7 +45,7 @@ STAGES = (
     Stage("Encoding and encrypting the response", "cmkms.nodes.connection:NodeConnection._write"),
 )
 LAST_STAGE = "The response reaches the node"
-LOGGING = "cmkms.replica.daemon.chain_nodes:_RequestRecorder.signed"
+LOGGING = "cmkms.daemon.chain_nodes:_RequestRecorder.signed"
 AS_REPLICA = "--as-replica"
 
 Stamps = dict[str, list[float]]

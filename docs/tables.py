@@ -7,12 +7,13 @@ from msgspec.structs import replace
 from prometheus_client.parser import text_string_to_metric_families
 
 from cmkms.config import settings
+from cmkms.diagnosis.views.gauges import status_gauges
 from cmkms.monitoring.events import ConnectionEvent, RawBytesEvent
 from cmkms.monitoring.logs import Log
 from cmkms.monitoring.metrics import Metrics
 from cmkms.monitoring.miss_causes import MissCause
 from cmkms.monitoring.on_chain import OnChain
-from cmkms.nodes.relay.reporting import RelayMonitor
+from cmkms.nodes.relay.monitor import RelayMonitor
 from tests.support.statuses import CHAIN, MISSING, STATUS, peer
 
 
@@ -77,7 +78,7 @@ def _scrape_replica() -> bytes:
     metrics = Metrics([chain.chain_id])
     metrics.connection(ConnectionEvent(chain.chain_id, node.address, "dialling", "refused"))
     metrics.raw_bytes(RawBytesEvent(chain.chain_id, "compactBlock", 1, node.address, "signed"))
-    return metrics.expose(replace(STATUS, chains=(chain,), peers=(peer("b"),)))
+    return metrics.expose(status_gauges(replace(STATUS, chains=(chain,), peers=(peer("b"),))))
 
 
 def _metrics_table(scrape: bytes) -> str:

@@ -20,7 +20,7 @@ from cmkms.core.files import make_private_dir
 from cmkms.core.guard.record_file import readable_record
 from cmkms.core.votes.names import ChainId, KeyId, chain_of, key_id_of, number_of
 from cmkms.keys.derived_identities import settle_noise_identity, settled_noise_identity, stored_noise_identity
-from cmkms.keys.loading import KeyStores, Owner
+from cmkms.keys.key_stores import KeyStores, Owner
 from cmkms.keys.types import WholeKey
 from cmkms.replica.home.key_lifecycle import stored_key_in_use
 from cmkms.replica.home.key_loading import load_key, public_key_of, share_store

@@ -9,10 +9,10 @@ from typing import Final
 
 import typer
 
+from cmkms.cli.deadline import Deadline, NotYetError
 from cmkms.cli.replica_client import ON_A_SECOND_REPLICA, ReplicaClient, ask_status
 from cmkms.cli.tables import aligned
 from cmkms.cli.terminal import confirm_by_chain_id, printable
-from cmkms.cli.waiting import Deadline, NotYetError
 from cmkms.common.reports import ProofReason
 from cmkms.core.errors import CmkmsError
 from cmkms.core.guard.liveness_marker import LIFETIME_SECONDS

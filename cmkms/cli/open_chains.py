@@ -14,9 +14,9 @@ from typing import Final
 
 import typer
 
+from cmkms.cli.deadline import STEP_SECONDS
 from cmkms.cli.replica_client import ReplicaClient, ask_status
 from cmkms.cli.terminal import printable
-from cmkms.cli.waiting import STEP_SECONDS
 from cmkms.config.ids import chain_named
 from cmkms.config.load import load_running_config
 from cmkms.config.model import NodeConfig
@@ -32,7 +32,7 @@ _LOAD_SECONDS: Final = 3.0
 """How long to wait for a key that has not failed yet. The replica checks `config.toml` every 2 s."""
 
 
-def open_chain(home: str | None, chain: str | None) -> ReplicaClient:
+def open_key(home: str | None, chain: str | None) -> ReplicaClient:
     """Return a client for a command that changes all keys of one chain, after `require_open`.
 
     If `chain` is None, every chain must be open, or the replica would take the only open one for the only one.

@@ -15,11 +15,11 @@ import typer
 from cmkms.cli.tables import aligned
 from cmkms.cli.terminal import printable
 from cmkms.config.shortening import excerpt
+from cmkms.diagnosis.verdict import summary
+from cmkms.diagnosis.views.tables import Priority, chain_facts, chain_rows, replica_rows, without_node_ids
 from cmkms.monitoring.status import NodeStatus
 from cmkms.monitoring.summaries import merge_subjects
-from cmkms.monitoring.tables import Priority, chain_facts, chain_rows, replica_rows, without_node_ids
 from cmkms.monitoring.times import duration, to_minute, to_second, unix
-from cmkms.monitoring.verdict import summary
 
 COLORS: Final = {"good": "green", "doubt": "yellow", "soft": "yellow", "bad": "red"}
 _COLUMNS = 100

@@ -8,8 +8,8 @@ from typing import Final
 
 from cmkms.cli.terminal import printable
 from cmkms.core.votes.names import KeyId
+from cmkms.diagnosis.doctor import Finding
 from cmkms.monitoring.summaries import group_by_message, summarize_problems
-from cmkms.replica.doctor import Finding
 
 _OF_A_CHAIN: Final = frozenset({"rpc", "validator"})
 """Subjects of doctor findings that concern a single chain, which is named in their text."""

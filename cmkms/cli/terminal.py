@@ -19,7 +19,7 @@ from cmkms.core.errors import OperatorError
 if TYPE_CHECKING:  # Importing these at run time would slow down `--help`.
     from cmkms.cli.options import OutputFormat
     from cmkms.core.votes.names import KeyId
-    from cmkms.replica.doctor import Finding
+    from cmkms.diagnosis.doctor import Finding
 
 _FINDING_LABELS: Final = {"good": ("ok", "green"), "doubt": ("warning", "yellow"), "bad": ("error", "red")}
 

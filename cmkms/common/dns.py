@@ -2,7 +2,8 @@
 
 The system's resolver blocks, cannot be canceled, and takes 5 s for each DNS server that is down. Each name therefore
 has at most one lookup in progress, on a thread that nothing joins, and keeps its last known addresses when a lookup is
-slow or fails. Only a name's first lookup is awaited in full, so a caller with a deadline starts it after `Host.wait`.
+slow or fails. Only a name's first lookup is awaited in full, so a caller with a deadline starts it after
+`DnsHost.wait`.
 
 An outage says nothing about a name. A response that the name no longer exists does: its addresses may now belong to
 another host, as a stopped container's soon do. They then remain available only to callers that authenticate that host.
@@ -33,9 +34,9 @@ PROMPT_SECONDS: Final = 0.1
 SLOW_SECONDS: Final = 1.0
 """How long a first lookup may take before it is reported."""
 IN_USE_SECONDS: Final = 60.0
-"""How long `Host.mark_in_use` lasts."""
+"""How long `DnsHost.mark_in_use` lasts."""
 
-_HOSTS: Final[dict[str, Host]] = {}
+_HOSTS: Final[dict[str, DnsHost]] = {}
 _LOG: Final = logging.getLogger("cmkms.dns")
 
 
@@ -55,7 +56,7 @@ class _Lookup(NamedTuple):
     outcome: Future[None]
 
 
-class Host:
+class DnsHost:
     """A host name or IP address, which any thread or event loop may use. Obtain one from `host_named`.
 
     Attributes:
@@ -190,9 +191,9 @@ class Host:
             warning.cancel()
 
 
-def host_named(name: str) -> Host:
-    """Return the process's `Host` for a name, so that its addresses outlive any one connection, client or reload."""
-    return _HOSTS.get(name) or _HOSTS.setdefault(name, Host(name))
+def host_named(name: str) -> DnsHost:
+    """Return the process's `DnsHost` for a name, so that its addresses outlive any one connection, client or reload."""
+    return _HOSTS.get(name) or _HOSTS.setdefault(name, DnsHost(name))
 
 
 class FailedLookups:
@@ -215,7 +216,7 @@ class FailedLookups:
             for host in self._failing():
                 host.refresh(LOOK_UP_SECONDS)
 
-    def _failing(self) -> list[Host]:
+    def _failing(self) -> list[DnsHost]:
         if not (failing := [host for host in _HOSTS.copy().values() if host.problem]):
             return []
         names = self._names()

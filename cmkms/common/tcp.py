@@ -18,7 +18,7 @@ from functools import partial
 from typing import Final, Protocol, TypeVar
 
 from cmkms.common.background import in_background
-from cmkms.common.dns import LOOK_UP_SECONDS, Host, ResolveError, host_named
+from cmkms.common.dns import LOOK_UP_SECONDS, DnsHost, ResolveError, host_named
 from cmkms.config.model import HostPort
 from cmkms.core.errors import UnavailableError
 from cmkms.problems import Problem
@@ -45,7 +45,7 @@ _Connection = TypeVar("_Connection", bound=_Closable)
 
 
 async def dial(
-    host: Host,
+    host: DnsHost,
     connect: Callable[[str], Awaitable[_Connection]],
     turn: int | None = None,
     *,
@@ -80,7 +80,7 @@ async def dial(
 
 
 def dial_blocking(
-    host: Host, port: int, seconds: float | None, turn: int | None = None, *, authenticates: bool = False
+    host: DnsHost, port: int, seconds: float | None, turn: int | None = None, *, authenticates: bool = False
 ) -> socket.socket:
     """Like `dial`, but block, and return a socket whose timeout is `seconds`. That timeout excludes DNS."""
     host.resolve(even_if_gone=authenticates)
@@ -106,7 +106,7 @@ def _rotated(hosts: tuple[str, ...], turn: int) -> tuple[str, ...]:
 
 
 async def _watch_for_new_addresses(
-    host: Host, hosts: tuple[str, ...], dialling: asyncio.Timeout, *, even_if_gone: bool
+    host: DnsHost, hosts: tuple[str, ...], dialling: asyncio.Timeout, *, even_if_gone: bool
 ) -> None:
     """Abort the dial as soon as the name resolves to different addresses, or these may no longer be used."""
     while set(hosts) == set(host.usable(even_if_gone=even_if_gone)):

@@ -50,7 +50,7 @@ class Granted(Struct, frozen=True):
         accepted_by = {
             answer.file_id
             for answer in self.answers
-            if isinstance(answer.verdict, Accepted) and answer.roster_id == roster.id and answer.digest == digest
+            if isinstance(answer.decision, Accepted) and answer.roster_id == roster.id and answer.digest == digest
         }
         return len(accepted_by & member_files) >= roster.needed
 
@@ -59,7 +59,7 @@ def granted_by(record: GuardRecord, sign_bytes: bytes, roster: Roster) -> Grante
     """Return the proof that one guard's record provides. It is a quorum only if the key has no other guard."""
     # The response describes the record and not the request, so `has_quorum` fails unless the guard holds `sign_bytes`.
     digest = digest_of(record.sign_bytes or b"")
-    verdict = Accepted(advances=False) if record.armed else Blocked(record.hrs)
+    decision = Accepted(advances=False) if record.armed else Blocked(record.hrs)
     answer = Answered(
         rpc=0,  # There is no request, so there is no request ID.
         chain_id=record.chain_id,
@@ -68,7 +68,7 @@ def granted_by(record: GuardRecord, sign_bytes: bytes, roster: Roster) -> Grante
         digest=digest,
         file_id=record.file_id,
         sequence=record.sequence,
-        verdict=verdict,
+        decision=decision,
     )
     return Granted(sign_bytes, roster, (answer,))
 

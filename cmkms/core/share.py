@@ -81,7 +81,7 @@ class GuardedShare(Generic[_Input]):
         or proposal.
         """
         answer = self._service.accept(request)
-        match answer.verdict:
+        match answer.decision:
             case Accepted(advances=advances):
                 # The sequence number counts the guard's writes. Any write but the one for this vote is unexpected.
                 sequence_before = answer.sequence - 1 if advances else answer.sequence
@@ -90,7 +90,7 @@ class GuardedShare(Generic[_Input]):
                 self._remember(answer.hrs, request.sign_bytes)
             case Regression() if answer.sequence == self._sequence:  # Nothing else has written to the guard.
                 if self._accepted.get(answer.hrs) == request.sign_bytes:
-                    return replace(answer, verdict=Accepted(advances=False))
+                    return replace(answer, decision=Accepted(advances=False))
             case _:
                 pass
         return answer

@@ -39,8 +39,8 @@ from cmkms.monitoring.history_log import (
     reports_of,
 )
 from cmkms.monitoring.missed_blocks import STREAK, MissRun
-from cmkms.monitoring.rate_limit import RepeatFilter
 from cmkms.monitoring.recent_writes import SLOW_SYNC_SECONDS
+from cmkms.monitoring.repeat_filter import RepeatFilter
 from cmkms.monitoring.status import NodeStatus, describe_guard
 from cmkms.monitoring.summaries import mask_chain_id, mask_variable_parts, name_some
 from cmkms.monitoring.timeline import LATE_SECONDS, CompletedRequest

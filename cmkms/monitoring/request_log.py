@@ -14,7 +14,7 @@ from cmkms.common.reports import SignEvent
 from cmkms.monitoring.events import ConnectionEvent, RawBytesEvent
 from cmkms.monitoring.logs import Log
 from cmkms.monitoring.metrics import Metrics
-from cmkms.monitoring.rate_limit import RepeatFilter
+from cmkms.monitoring.repeat_filter import RepeatFilter
 from cmkms.monitoring.timeline import LATE_SECONDS
 
 _ALARMS: Final = frozenset({"conflict", "ceiling"})
@@ -43,7 +43,7 @@ class _Node:
         """
 
 
-class Journal:
+class RequestLog:
     """Logs events and counts them in the metrics."""
 
     def __init__(self, log: Log, metrics: Metrics, *, clock: Callable[[], float] = time.monotonic) -> None:

@@ -8,7 +8,7 @@ from collections.abc import Awaitable, Callable
 from typing import TypeVar
 
 from cmkms.core.errors import UnavailableError
-from cmkms.monitoring.rate_limit import RepeatFilter
+from cmkms.monitoring.repeat_filter import RepeatFilter
 
 _Result = TypeVar("_Result")
 

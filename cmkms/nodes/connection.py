@@ -27,7 +27,7 @@ from cmkms.monitoring.link_watch import Pulse
 from cmkms.monitoring.unhandled import run_callback
 from cmkms.nodes.connection_errors import ConnectionProblem, ConnectionProblemKind, from_lost_connection
 from cmkms.nodes.reply import ERROR_CODE
-from cmkms.nodes.round_trip import RequestTiming
+from cmkms.nodes.request_timing import RequestTiming
 from cmkms.privval.errors import HandshakeError, RequestKind, WrongNodeError
 from cmkms.privval.messages import PingRequest, Request, encode_error_response, encode_ping_response
 from cmkms.privval.noise import NoiseConnection, peer_id

@@ -12,7 +12,7 @@ from msgspec import Struct
 from cmkms.config.model import ValidatorAddress
 from cmkms.core.votes.names import ChainId
 from cmkms.monitoring.recent_requests import RecentRequests
-from cmkms.nodes.reconnect import NodeLink
+from cmkms.nodes.link import NodeLink
 
 _Addresses = tuple[ValidatorAddress, ...]
 

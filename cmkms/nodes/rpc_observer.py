@@ -28,10 +28,10 @@ from cmkms.core.guard.observation import ChainObservation, Observation, VoteObse
 from cmkms.core.votes.hrs import HRS, NEVER, Step
 from cmkms.core.votes.names import KeyId, signs_for
 from cmkms.monitoring.times import unix
-from cmkms.nodes.load_balancers import SAMPLES, Backends
-from cmkms.nodes.rpc.client import HANGING_VERSIONS, TIMEOUT_SECONDS, MalformedError, NodeRpc
+from cmkms.nodes.backends import SAMPLES, Backends
 from cmkms.nodes.rpc.commit_dates import CommitDates
 from cmkms.nodes.rpc.endpoint import RpcError, RpcTimeoutError
+from cmkms.nodes.rpc.node_rpc import HANGING_VERSIONS, TIMEOUT_SECONDS, MalformedError, NodeRpc
 from cmkms.nodes.rpc.replies import ConsensusState, RoundState, SignedHeader
 from cmkms.problems import Problem, Verbatim
 

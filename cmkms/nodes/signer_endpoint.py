@@ -21,11 +21,11 @@ from cmkms.monitoring.logs import Log
 from cmkms.monitoring.unhandled import begin_job
 from cmkms.nodes.connection import Connector, NodeConnection
 from cmkms.nodes.connection_errors import ConnectionProblem, ConnectionProblemKind
+from cmkms.nodes.key_choice import KeyChoice, KeyStanding, named_key
 from cmkms.nodes.node_progress import NodeProgress
 from cmkms.nodes.reply import ERROR_CODE, describe_wrong_chain, encode_answer, sign_event
 from cmkms.nodes.rpc_observer import unpack
 from cmkms.nodes.validator_sets import KeyQuery, ValidatorSets
-from cmkms.nodes.voting_key import KeyChoice, KeyStanding, named_key
 from cmkms.privval.errors import RequestKind
 from cmkms.privval.messages import (
     PingRequest,

@@ -16,8 +16,8 @@ from typing import Final, NamedTuple
 
 from cmkms.monitoring.unhandled import begin_job
 from cmkms.nodes.rpc.background import run_detached
-from cmkms.nodes.rpc.client import NodeRpc
 from cmkms.nodes.rpc.endpoint import RpcError
+from cmkms.nodes.rpc.node_rpc import NodeRpc
 
 PATIENCE_SECONDS: Final = 0.5
 """How long a node waits for a lookup. CometBFT starts the next height after `timeout_commit`, which defaults to 1 s."""

@@ -41,7 +41,7 @@ from cmkms.core.votes.wire import (
     varint_field,
 )
 from cmkms.privval.errors import RequestKind, UndecodableRequestError
-from cmkms.privval.framing import delimit, read_fields
+from cmkms.privval.message_reader import delimit, read_fields
 from cmkms.privval.pb import privval_pb2, types_pb2
 
 MAX_DESCRIPTION_BYTES = 200

@@ -29,7 +29,7 @@ from cmkms.core.errors import BrokenInvariantError
 from cmkms.core.votes.errors import WireFormatError
 from cmkms.core.votes.wire import message_field
 from cmkms.privval.errors import CipherError, HandshakeError, WrongNodeError
-from cmkms.privval.framing import read_fields
+from cmkms.privval.message_reader import read_fields
 from cmkms.privval.secret_connection import EPHEMERAL_PREFIX, CountingCipher, SessionKeys, x25519_key
 
 _NAME = b"Noise_XX_25519_ChaChaPoly_SHA256"

@@ -28,8 +28,8 @@ from msgspec import Struct
 
 from cmkms.core.errors import BrokenInvariantError
 from cmkms.privval.errors import CipherError, HandshakeError
-from cmkms.privval.framing import MessageReader, delimit
 from cmkms.privval.merlin import Transcript
+from cmkms.privval.message_reader import MessageReader, delimit
 from cmkms.privval.pb import conn_pb2, types_pb2
 
 DATA_BYTES = 1024

@@ -11,7 +11,7 @@ from msgspec import Struct
 
 from cmkms.core.errors import PeerError
 from cmkms.privval.errors import FramingError, UndecodableRequestError
-from cmkms.privval.framing import MAX_REQUEST_BYTES, MessageReader, delimit
+from cmkms.privval.message_reader import MAX_REQUEST_BYTES, MessageReader, delimit
 from cmkms.privval.messages import NOT_LISTED_MESSAGE, Request, decode_request
 from cmkms.privval.noise import NoiseConnection
 from cmkms.privval.secret_connection import SecretConnection, SessionKeys

@@ -8,7 +8,7 @@ from typing import Final
 
 from cmkms.cluster.leadership import Leadership
 from cmkms.core.votes.names import KeyId
-from cmkms.replica.chain.chain import Chain
+from cmkms.replica.key.open_key import OpenKey
 from cmkms.replica.peers.broadcast import StatusBroadcast
 from cmkms.replica.peers.signature_exchange import SignatureExchange
 from cmkms.replica.peers.voters import Voters
@@ -24,7 +24,7 @@ class ActivationQueue:
 
     def __init__(
         self,
-        chains: Mapping[KeyId, Chain],
+        keys: Mapping[KeyId, OpenKey],
         key_rotation: KeyRotation,
         voters: Voters,
         signatures: SignatureExchange,
@@ -32,7 +32,7 @@ class ActivationQueue:
         broadcast: StatusBroadcast,
         environment: Environment,
     ) -> None:
-        self._chains = chains
+        self._keys = keys
         self._key_rotation = key_rotation
         self._voters = voters
         self._signatures = signatures
@@ -41,10 +41,10 @@ class ActivationQueue:
         self._environment = environment
         self._queued: dict[KeyId, None] = {}
 
-    def add(self, chains: Iterable[Chain]) -> None:
+    def add(self, keys: Iterable[OpenKey]) -> None:
         """Queue the inactive keys among `chains`, and advance the first batch unless one is already scheduled."""
         is_scheduled = bool(self._queued)
-        self._queued |= {chain.key_id: None for chain in chains if not chain.is_active}
+        self._queued |= {key.key_id: None for key in keys if not key.is_active}
         if not is_scheduled:
             self._advance()
 
@@ -55,8 +55,8 @@ class ActivationQueue:
             del self._queued[key_id]
         if self._queued:
             self._environment.call_soon(self._advance)
-        chains = [self._chains[key_id] for key_id in batch if key_id in self._chains]
-        changed = [chain.continue_activation(self._key_rotation.predecessor(chain)) for chain in chains]
+        keys = [self._keys[key_id] for key_id in batch if key_id in self._keys]
+        changed = [key.continue_activation(self._key_rotation.predecessor(key)) for key in keys]
         self._voters.follow_rosters()
         if any(changed):
             # Publish before a guard can close for a membership change. After that, a replica that lacks the last

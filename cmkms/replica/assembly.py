@@ -31,14 +31,14 @@ from cmkms.core.votes.names import KeyId
 from cmkms.keys.derived_identities import authority_of
 from cmkms.keys.identity import Identity
 from cmkms.replica.home.key_loading import LoadedKey
-from cmkms.replica.peer_dispatch import PeerDispatcher
+from cmkms.replica.peer_dispatcher import PeerDispatcher
 from cmkms.replica.periodic import PeriodicWork
 from cmkms.replica.ports import NetworkSetup, PeerLinks, Ports, ReplicaInfo, Send
 from cmkms.replica.replica import HEARTBEAT_SECONDS, Replica
 from cmkms.replica.signing_messages import SigningMessages
-from cmkms.signing.shares.recipients import SharingPorts
-from cmkms.signing.shares.resharing import Sharing
+from cmkms.signing.shares.dealing_policy import SharingPorts
 from cmkms.signing.shares.saved_peers import SavedPeers
+from cmkms.signing.shares.sharing import Sharing
 from cmkms.signing.shares.store import ShareStore
 
 REPORT_SECONDS: Final = 1.0
@@ -94,12 +94,12 @@ def build_replica(
     for loaded in keys.loaded:
         if (key_id := loaded.config.id) in replica.sharings or key_id not in keys.shares:
             with isolate(key_id):
-                replica.open_chain(loaded, never_signed=key_id in keys.never_signed)
-        if key_id not in replica.chains and key_id in replica.sharings and replica.sharings[key_id].is_whole:
+                replica.open_key(loaded, never_signed=key_id in keys.never_signed)
+        if key_id not in replica.keys and key_id in replica.sharings and replica.sharings[key_id].is_whole:
             del replica.sharings[key_id]  # Only a key that is being served can be split.
     replica.start(chain.id for chain in config.chains)
 
-    signing = SigningMessages(replica.chains, replica.key_rotation, replica.rollbacks, send)
+    signing = SigningMessages(replica.keys, replica.key_rotation, replica.rollbacks, send)
     dispatcher = PeerDispatcher(replica, signing, ports)
     periodic = PeriodicWork(replica, ports)
     network: PeerNetwork = ports.network(
@@ -143,8 +143,8 @@ def build_sharing(config: NodeConfig, key_id: KeyId, store: ShareStore, ports: P
 
 def authorities_of(config: NodeConfig, replica: Replica) -> tuple[Identity, ...]:
     # A newly added host has only the current key, so that key's authority must come first and certify this replica.
-    in_use = [keys.in_use for chain in config.chain_ids if (keys := replica.key_rotation.keys(chain))]
-    authorities = (authority_of(chain.key) for chain in dict.fromkeys([*in_use, *replica.chains.values()]))
+    in_use = [keys.in_use for key in config.chain_ids if (keys := replica.key_rotation.keys(key))]
+    authorities = (authority_of(key.consensus_key) for key in dict.fromkeys([*in_use, *replica.keys.values()]))
     return tuple(authority for authority in authorities if authority is not None)
 
 

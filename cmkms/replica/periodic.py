@@ -59,12 +59,12 @@ class PeriodicWork:
         has_other_nodes = replica.broadcast.count_nodes()
         slowdown = replica.slowdown
         stepped = [
-            chain
-            for number, chain in enumerate(replica.chains.values())
-            if chain.tick(is_turn=self._is_turn(number, 1 if chain.is_active else slowdown))
+            key
+            for number, key in enumerate(replica.keys.values())
+            if key.tick(is_turn=self._is_turn(number, 1 if key.is_active else slowdown))
         ]
         replica.broadcast.send_changes()
-        unjoined = {key_id for key_id, chain in replica.chains.items() if not chain.is_active and chain.is_left_out}
+        unjoined = {key_id for key_id, key in replica.keys.items() if not key.is_active and key.is_left_out}
         if unjoined != self._unjoined:
             self._unjoined = unjoined
             self._ports.nodes.membership_changed()
@@ -89,7 +89,7 @@ class PeriodicWork:
     def _step_sharings(self) -> None:
         for number, (key_id, sharing) in enumerate(self._replica.sharings.items()):
             if not sharing.is_whole or self._is_turn(number):
-                served = self._replica.chains.get(key_id)
+                served = self._replica.keys.get(key_id)
                 guards = served.roster.members if served is not None and served.roster is not None else ()
                 changing = served is not None and served.roster_change.under_way
                 sharing.run_periodic([guard.id for guard in guards], changing=changing)

@@ -28,7 +28,7 @@ class Split(Struct, frozen=True):
     detail: str
 
 
-Outcome = Granted | TimestampDiffers | Conflict | Blocked | Regression | Refused | Split
+QuorumResult = Granted | TimestampDiffers | Conflict | Blocked | Regression | Refused | Split
 """The outcome of a `PendingVote`: `Granted` or a final refusal. During a transient problem, the request is held."""
 
 
@@ -89,7 +89,7 @@ class PendingVote:
 
     hrs: HRS
     asked: bytes
-    decided: Callable[[PendingVote, Outcome], None]
+    decided: Callable[[PendingVote, QuorumResult], None]
     waiting: list[PendingRequest] = field(default_factory=list)
     conflicting_requests: list[PendingRequest] = field(default_factory=list)
     """Requests for a different vote at the same HRS. They are tried once this vote is decided."""
@@ -104,7 +104,7 @@ class PendingVote:
     holds: dict[str, bytes] = field(default_factory=dict)
     """The members that have accepted a variant with a different timestamp."""
     against: dict[str, Decision] = field(default_factory=dict)
-    """The members that will never accept any variant, with their verdicts."""
+    """The members that will never accept any variant, with their decisions."""
 
     def __post_init__(self) -> None:
         self.sign_bytes = self.asked
@@ -172,7 +172,7 @@ class PendingVote:
 
     @property
     def skipped(self) -> Blocked | None:
-        """The verdict of a guard that is skipping this height, if there is one."""
+        """The decision of a guard that is skipping this height, if there is one."""
         skips = Blocked(end_of(self.hrs.height))
         return skips if skips in self.against.values() and skips.hrs != self.hrs else None
 
@@ -183,7 +183,7 @@ class PendingVote:
         self.accepted = {}
         self.sign_bytes = sign_bytes
 
-    def why_impossible(self) -> Outcome:
+    def why_impossible(self) -> QuorumResult:
         """Return the reason this vote can never be granted.
 
         A skipped height takes precedence, because a vote that other guards accepted at that height was not necessarily
@@ -192,9 +192,9 @@ class PendingVote:
         if (skipped := self.skipped) is not None:
             return skipped
         for kind in (Conflict, Blocked, Regression, Refused):
-            for verdict in self.against.values():
-                if isinstance(verdict, kind):
-                    return verdict
+            for decision in self.against.values():
+                if isinstance(decision, kind):
+                    return decision
         if not self.may_differ_in_timestamp:
             return TimestampDiffers(preferred(self.holds.values()))
         shown = dict.fromkeys(self.accepted, self.sign_bytes) | self.holds
@@ -209,7 +209,7 @@ def preferred(variants: Iterable[bytes]) -> bytes:
     return min(counted, key=lambda sign_bytes: (-counted[sign_bytes], sign_bytes))
 
 
-def rejection(outcome: Outcome, asked: HRS) -> Rejected:
+def rejection(outcome: QuorumResult, asked: HRS) -> Rejected:
     """Return the error for a final outcome, worded for the node's operator."""
     match outcome:
         case Conflict():

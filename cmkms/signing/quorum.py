@@ -289,12 +289,12 @@ class MajorityQuorum:
             # The slowest guard responds after the vote is granted, which still shows that it is no longer refusing.
             if (
                 member in self._refusals
-                and isinstance(answer.verdict, Accepted)
+                and isinstance(answer.decision, Accepted)
                 and answer.roster_id == self._roster_id
             ):
                 del self._refusals[member]
             return
-        match answer.verdict:
+        match answer.decision:
             case Accepted():
                 vote.forget(member)
                 vote.accepted[member] = answer
@@ -315,11 +315,11 @@ class MajorityQuorum:
                 if because is RefusedBecause.NOT_READY:
                     self._not_ready[member] = self._refusals[member]
                 return
-            case verdict:
+            case decision:
                 # The guard may have accepted this vote or a variant and then a later vote. Either way, it will never
                 # support this one again.
                 vote.forget(member)
-                vote.against[member] = verdict
+                vote.against[member] = decision
         self._refusals.pop(member, None)
         self._decide(vote)
 

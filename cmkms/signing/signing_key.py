@@ -1,7 +1,7 @@
 """The signer's interface to the consensus key, whether it is whole or split into shares.
 
 An `UnsharedKey` signs locally, after checking that a majority of guards has accepted the vote (`core/key.py`). With key
-shares (`signing/shares/signing.py`), the signature is aggregated from the replicas' responses.
+shares (`signing/shares/shared_key.py`), the signature is aggregated from the replicas' responses.
 """
 
 from __future__ import annotations

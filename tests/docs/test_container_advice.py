@@ -9,7 +9,7 @@ from cmkms.cli.commands.status import explain
 from cmkms.cli.terminal import print_steps, printable
 from cmkms.config.model import Scheme, ValidatorAddress
 from cmkms.core import sandbox_hints
-from cmkms.monitoring.verdict import summary
+from cmkms.diagnosis.verdict import summary
 from cmkms.nodes.connection_errors import from_os_error
 from cmkms.problems import container
 from cmkms.problems.container import adapt_advice, adapt_json, adapt_remedy

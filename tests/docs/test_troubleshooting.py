@@ -7,7 +7,7 @@ import runpy
 import pytest
 import yaml
 
-from cmkms.cluster.peers.link_status import LinkState
+from cmkms.cluster.peers.journal import LinkState
 from cmkms.monitoring.health import Code
 from cmkms.nodes.connection_errors import ConnectionProblemKind
 from cmkms.problems.manual import entries, outline, pattern, problem_types, search

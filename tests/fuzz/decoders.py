@@ -71,6 +71,7 @@ from cmkms.core.votes.errors import SignBytesError
 from cmkms.core.votes.header import read_header
 from cmkms.core.votes.hrs import NEVER
 from cmkms.core.votes.signbytes import encode_sign_bytes, parse_sign_bytes
+from cmkms.diagnosis.views.routes import create_app
 from cmkms.keys.certificate import issuer_of, make_leaf
 from cmkms.keys.encrypted_file import Sealer, sealed_for
 from cmkms.keys.file import load_key_file
@@ -78,14 +79,13 @@ from cmkms.keys.guard_files import load_last_issued
 from cmkms.keys.identity import Identity
 from cmkms.keys.state_file import StateFileError, parse_state, render_state
 from cmkms.monitoring.history import History
-from cmkms.monitoring.http.app import create_app
 from cmkms.monitoring.metrics import Metrics
 from cmkms.monitoring.recent_activity import RecentActivity
 from cmkms.monitoring.status import status_json
 from cmkms.nodes.relay.answers import KINDS, ReplicaRefusal, ValidatorKey, encode_refusal, read_answer
 from cmkms.nodes.rpc_observer import pack
 from cmkms.nodes.rpc_observer import unpack as unpack_observation
-from cmkms.privval.framing import delimit
+from cmkms.privval.message_reader import delimit
 from cmkms.privval.messages import (
     PubKeyRequest,
     SignProposalRequest,

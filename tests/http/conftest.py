@@ -9,8 +9,8 @@ import pytest_asyncio
 
 from cmkms.common.tcp import listen
 from cmkms.config.model import HostPort
+from cmkms.diagnosis.views.routes import create_app
 from cmkms.monitoring.history import History
-from cmkms.monitoring.http.app import create_app
 from cmkms.monitoring.http.server import HttpServer
 from cmkms.monitoring.metrics import Metrics
 from cmkms.monitoring.recent_activity import RecentActivity

@@ -9,8 +9,8 @@ import pytest
 from msgspec.structs import replace
 
 from cmkms.common.reports import SignEvent
+from cmkms.diagnosis.verdict import summary
 from cmkms.monitoring.on_chain import Block, Presence
-from cmkms.monitoring.verdict import summary
 from tests.support.states import ALL_STATES, Cluster
 from tests.support.statuses import MISSING, peer
 from tests.support.timeouts import within

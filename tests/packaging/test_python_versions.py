@@ -6,7 +6,7 @@ from pathlib import Path
 
 import pytest
 
-from cmkms.replica.doctor import host
+from cmkms.diagnosis.doctor import host
 from tests.support.packaging.installation import check_cluster
 
 REPOSITORY = Path(__file__).resolve().parents[2]

@@ -5,7 +5,7 @@ import re
 
 import httpx
 
-from cmkms.monitoring.tables import without_node_ids
+from cmkms.diagnosis.views.tables import without_node_ids
 from judge.signer_cluster import CmkmsCluster
 from tests.realnode.chain import READY_SECONDS
 from tests.realnode.manual import Section, with_addresses, with_validator_addr

@@ -7,7 +7,7 @@ import shutil
 
 import pytest
 
-from cmkms.monitoring.tables import without_node_ids
+from cmkms.diagnosis.views.tables import without_node_ids
 from judge.signer_cluster import HomesBy
 from tests.realnode.node_move import PAGE, Move
 from tests.support.binaries import MINID

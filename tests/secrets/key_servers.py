@@ -22,7 +22,7 @@ from cmkms.secrets.server.master_key import KEY_NAME, MasterKey
 from cmkms.secrets.server.published import PublishedReleases
 from cmkms.secrets.server.token_keys import TokenKeys
 from cmkms.signing.shares.epoch import split_key
-from cmkms.signing.shares.resharing import SharingPorts
+from cmkms.signing.shares.sharing import SharingPorts
 from cmkms.signing.shares.store import KeyMarker, ShareStore
 from tests.support.web_server import loop_in_a_thread
 

@@ -8,7 +8,7 @@ from pathlib import Path
 
 import pytest
 
-from cmkms.core.guard.verification import GuardVerifier
+from cmkms.core.guard.verifier import GuardVerifier
 from cmkms.core.membership.voting import VotingGuard
 
 ROOT = Path(__file__).resolve().parents[2]

@@ -26,7 +26,7 @@ FORMATTERS = {
     "cmkms/monitoring/logs.py: render",
     "cmkms/monitoring/on_chain.py: describe_age",
     "cmkms/monitoring/on_chain.py: describe_missed",
-    "cmkms/monitoring/tables.py: _age",
+    "cmkms/diagnosis/views/tables.py: _age",
     "cmkms/problems/manual.py: remedy_for",
     "cmkms/problems/problem.py: instruction",
     "cmkms/problems/problem.py: text_of",
@@ -49,7 +49,7 @@ FOREIGN_TEXT = {
     "cmkms/keys/stores/aws_client.py",
     "cmkms/keys/stores/infisical.py",
     "cmkms/keys/stores/pkcs11_token.py",
-    "cmkms/nodes/rpc/client.py",
+    "cmkms/nodes/rpc/node_rpc.py",
     "cmkms/replica/control/compat.py",
     "cmkms/secrets/toml_tables.py",
 }
@@ -59,7 +59,7 @@ FIXED_SYNTAX = {"cmkms/keys/encrypted_file.py"}
 DISPLAY = {"cmkms/cli/terminal.py", "cmkms/problems/container.py"}
 """Modules that fit the commands in a message to where it is shown, by adding `--home` or rewording them."""
 OPTIONAL_STRATEGIES = {
-    "cmkms/cli/commands/secrets/options.py: attest",
+    "cmkms/cli/commands/secrets/key_servers.py: attest",
     "cmkms/common/binary.py: check",
     "cmkms/common/binary.py: decode",
     "cmkms/common/binary.py: encode",

@@ -261,14 +261,14 @@ if __name__ == "__main__":
         "cmkms.__main__",
         "cmkms.monitoring.http.app",
         "cmkms.monitoring.http.server",
-        "cmkms.replica.daemon.process",
+        "cmkms.daemon.process",
         *commands,
         *_LATE,
     ):
         with suppress(ModuleNotFoundError):  # another version may have a different module layout
             import_module(name)
     with suppress(ImportError, AttributeError):
-        page = import_module("cmkms.monitoring.http.page")
+        page = import_module("cmkms.diagnosis.views.page")
         page.load_template(Path(page.__file__).with_name("page.html"))  # so each replica need not compile it
         import_module("cmkms.problems.manual").sections()
     gc.freeze()

@@ -9,7 +9,7 @@ from cmkms.config.home import Home
 from cmkms.core.guard.decide import AcceptRequest
 from cmkms.core.guard.record_format import GuardRecord
 from cmkms.core.guard.roster_id import RosterId, key_hash
-from cmkms.core.guard.verification import GuardClocks
+from cmkms.core.guard.verifier import GuardClocks
 from cmkms.core.votes.hrs import HRS, Step
 from cmkms.core.votes.signbytes import proposal_sign_bytes, vote_sign_bytes
 from cmkms.core.votes.values import NIL_BLOCK, BlockID, PartSetHeader, Proposal, SignedMsgType, Timestamp, Vote

@@ -6,7 +6,7 @@ from contextlib import contextmanager
 from urllib.parse import parse_qs, urlsplit
 
 from cmkms.core.votes.wire import message_field, varint_field
-from cmkms.nodes.rpc.client import NodeRpc
+from cmkms.nodes.rpc.node_rpc import NodeRpc
 from tests.support.web_server import web
 
 OURS = "AB" * 20

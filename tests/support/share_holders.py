@@ -3,10 +3,10 @@
 from nacl.exceptions import BadSignatureError
 from nacl.signing import VerifyKey
 
-from cmkms.signing.shares.collecting import CommitmentStock, ShareCollection
+from cmkms.signing.shares.collection import CommitmentStock, ShareCollection
+from cmkms.signing.shares.cosigner import Cosigner
 from cmkms.signing.shares.epoch import split_key
 from cmkms.signing.shares.group import ED25519
-from cmkms.signing.shares.nonces import Cosigner
 
 
 def verify(epoch):

@@ -8,9 +8,9 @@ from functools import partial
 from cmkms.config.home import Home
 from cmkms.monitoring.logs import Log, configure_logging
 from cmkms.signing.shares.group import ED25519
-from cmkms.signing.shares.resharing import Sharing, SharingPorts
 from cmkms.signing.shares.saved_peers import SavedPeers
 from cmkms.signing.shares.shamir import interpolate
+from cmkms.signing.shares.sharing import Sharing, SharingPorts
 from cmkms.signing.shares.store import KeyMarker, ShareStore, read_key_marker, write_key_marker
 
 CHAIN = "testnet-1"

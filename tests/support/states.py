@@ -7,6 +7,7 @@ from msgspec.structs import asdict, replace
 from cmkms.common.reports import KeyState, NodeSeen, SignEvent, Stage, Stall
 from cmkms.config.syntax import parse_validator_addr
 from cmkms.core.votes.hrs import HRS, NEVER, Step, end_of
+from cmkms.diagnosis.status.inclusion import unchecked
 from cmkms.monitoring.chain_status import (
     ChainStatus,
     ConnectionStatus,
@@ -28,7 +29,6 @@ from cmkms.monitoring.times import rfc3339, unix
 from cmkms.nodes.connection_errors import from_os_error
 from cmkms.nodes.rpc.endpoint import CHECK_ADDRESS
 from cmkms.problems import Verbatim, guards, host, inclusion, membership, network, signing
-from cmkms.replica.status.inclusion import unchecked
 
 NOW = unix("2026-12-21T03:00:00Z")
 CHAIN = "cosmoshub-4"

@@ -13,13 +13,13 @@ from typing import Annotated, Final
 import typer
 
 from cmkms.cli.commands.guard import allow_height
+from cmkms.cli.deadline import Deadline, NotYetError
 from cmkms.cli.hard_fork import HardFork, duplicate_shares
 from cmkms.cli.home_setup import displacement_warning
 from cmkms.cli.open_chains import saved_config
 from cmkms.cli.options import Chain, HomeDir, Output, OutputFormat, Yes, flag, parse_given
 from cmkms.cli.replica_client import ReplicaClient, ask_status, home_at
 from cmkms.cli.terminal import confirm, print_json, printable
-from cmkms.cli.waiting import Deadline, NotYetError
 from cmkms.common.hardening import harden_process
 from cmkms.config.files import is_missing
 from cmkms.config.home import Home

@@ -21,11 +21,11 @@ from cmkms.config.model import NodeConfig
 from cmkms.config.syntax import parse_rpc
 from cmkms.config.value_sources import Flags
 from cmkms.core.errors import CmkmsError, OperatorError
-from cmkms.replica.doctor import Finding
-from cmkms.replica.doctor.cluster import diagnose_cluster, diagnose_guard, diagnose_validators, diagnose_witnesses
-from cmkms.replica.doctor.home import diagnose_chains, diagnose_home, why_not_started
-from cmkms.replica.doctor.host import diagnose_machine
-from cmkms.replica.doctor.network import diagnose_network
+from cmkms.diagnosis.doctor import Finding
+from cmkms.diagnosis.doctor.cluster import diagnose_cluster, diagnose_guard, diagnose_validators, diagnose_witnesses
+from cmkms.diagnosis.doctor.home import diagnose_chains, diagnose_home, why_not_started
+from cmkms.diagnosis.doctor.host import diagnose_machine
+from cmkms.diagnosis.doctor.network import diagnose_network
 from cmkms.replica.home.key_lifecycle import stored_key_in_use
 from cmkms.replica.home.key_loading import LoadedKey
 from cmkms.replica.home.stored_members import stored_members

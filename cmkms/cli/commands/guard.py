@@ -17,9 +17,10 @@ from typing import Annotated, Any, Final
 import typer
 
 from cmkms.cli.chain_keys import load_chains, load_keys, signer_of
+from cmkms.cli.deadline import Deadline, NotYetError
 from cmkms.cli.height_confirmation import confirm_height
 from cmkms.cli.migration.export import WHERE_TO, ExportFormat, render_for
-from cmkms.cli.open_chains import open_chain
+from cmkms.cli.open_chains import open_key
 from cmkms.cli.options import (
     Chain,
     ChainAgain,
@@ -34,7 +35,6 @@ from cmkms.cli.options import (
 )
 from cmkms.cli.replica_client import ReplicaClient, ask_status
 from cmkms.cli.terminal import EXIT_FAILED, confirm_by_chain_id, print_json, printable
-from cmkms.cli.waiting import Deadline, NotYetError
 from cmkms.config.home import HomeLockedError
 from cmkms.config.load import load_config
 from cmkms.config.value_sources import Flags
@@ -51,7 +51,7 @@ from cmkms.keys.identity import load_identity
 from cmkms.keys.state_file import SignState
 from cmkms.monitoring.status import describe_guard
 from cmkms.monitoring.times import rfc3339
-from cmkms.nodes.rpc.client import NodeRpc
+from cmkms.nodes.rpc.node_rpc import NodeRpc
 from cmkms.nodes.rpc.validator import ValidatorReader
 from cmkms.replica.control.replies import (
     ExportReply,
@@ -563,7 +563,7 @@ def _stop_signing_everywhere(home: str | None, chain_id: str) -> SignState:
 
     Raises UnavailableError if a node is still connected or if no majority responds.
     """
-    replica = open_chain(home, chain_id)
+    replica = open_key(home, chain_id)
     request = ExportKey()
 
     def export() -> ExportReply:

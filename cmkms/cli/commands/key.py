@@ -42,7 +42,7 @@ from cmkms.keys.bech32 import bech32
 from cmkms.keys.consensus import ConsensusKey, KeyInShares
 from cmkms.keys.derived_identities import identity_for_nodes
 from cmkms.keys.file import generate_key, genesis_pub_key, sdk_pub_key
-from cmkms.keys.loading import KeyStores, Owner
+from cmkms.keys.key_stores import KeyStores, Owner
 from cmkms.keys.types import ED25519, KEY_TYPES, WholeKey
 from cmkms.monitoring.summaries import group_by_text
 from cmkms.privval.noise import peer_id

@@ -25,6 +25,7 @@ from cmkms.config.rotated_keys import RotatedKey, read_rotated_keys, update_rota
 from cmkms.config.value_sources import Flags
 from cmkms.core.errors import OperatorError
 from cmkms.core.votes.names import KeyId, chain_of, signs_for
+from cmkms.diagnosis.status.rotation import danger_of
 from cmkms.keys.types import address_of
 from cmkms.replica.control.errors import NotRunningError
 from cmkms.replica.control.requests import (
@@ -33,7 +34,6 @@ from cmkms.replica.control.requests import (
 from cmkms.replica.home.key_deletion import KeyInUseError, delete_key
 from cmkms.replica.home.key_loading import public_key_of
 from cmkms.replica.home.key_necessity import check_with_chains
-from cmkms.replica.status.rotation import danger_of
 
 
 class _Options(Struct, frozen=True):

@@ -12,12 +12,12 @@ from typing import Annotated, Final
 import typer
 from msgspec.structs import replace
 
+from cmkms.cli.deadline import Deadline, NotYetError, WaitAbortedError
 from cmkms.cli.migration.export import EXPORT_WARNING
 from cmkms.cli.open_chains import require_unambiguous
 from cmkms.cli.options import HomeDir, OnlyChain, Output, OutputFormat, Timeout, Yes, flag
 from cmkms.cli.replica_client import ReplicaClient, ask_status
 from cmkms.cli.terminal import confirm, print_json, printable
-from cmkms.cli.waiting import Deadline, NotYetError, WaitAbortedError
 from cmkms.common.reports import KeyState
 from cmkms.config.ids import chain_named
 from cmkms.core.errors import OperatorError, UnavailableError
@@ -27,8 +27,8 @@ from cmkms.keys.types import address_of
 from cmkms.monitoring.chain_status import ChainStatus
 from cmkms.monitoring.health import exclusion
 from cmkms.monitoring.on_chain import OnChain
-from cmkms.nodes.rpc.client import NodeRpc
 from cmkms.nodes.rpc.endpoint import RpcError
+from cmkms.nodes.rpc.node_rpc import NodeRpc
 from cmkms.nodes.rpc.validator import MAX_LAG_BLOCKS, ValidatorReader
 from cmkms.replica.control.replies import (
     RotationPlan,

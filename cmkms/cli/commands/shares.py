@@ -18,12 +18,12 @@ from nacl.public import PrivateKey
 from cmkms.cli.chain_keys import select_keys
 from cmkms.cli.commands.cluster.approval import approve
 from cmkms.cli.commands.cluster.change_and_reset import show_plan
+from cmkms.cli.deadline import Deadline, NotYetError, WaitAbortedError
 from cmkms.cli.migration.export import EXPORT_NOTE, key_for_tmkms
-from cmkms.cli.open_chains import open_chain
+from cmkms.cli.open_chains import open_key
 from cmkms.cli.options import HomeDir, OnlyChain, Output, OutputFormat, Timeout, argument, flag, parse_given
 from cmkms.cli.replica_client import ReplicaClient
 from cmkms.cli.terminal import print_json, printable
-from cmkms.cli.waiting import Deadline, NotYetError, WaitAbortedError
 from cmkms.common.hardening import harden_process
 from cmkms.config.home import Home, HomeLock, check_private_dir
 from cmkms.config.ids import chain_named, key_named
@@ -40,7 +40,7 @@ from cmkms.core.votes.names import ChainId, KeyId, chain_of, key_id_of, keys_of,
 from cmkms.keys.ed25519_scalar import Ed25519ScalarKey
 from cmkms.keys.encrypted_file import EitherSealer, OwnSealer
 from cmkms.keys.file import write_key_file
-from cmkms.keys.loading import KeyStores, Owner
+from cmkms.keys.key_stores import KeyStores, Owner
 from cmkms.replica.control.codec import reply_document
 from cmkms.replica.control.replies import (
     ServedKey,
@@ -83,7 +83,7 @@ def renew(chain: OnlyChain = None, home: HomeDir = None, seconds: Timeout = 30) 
     The key itself does not change, and signing is not interrupted.
     """
     deadline = Deadline(seconds)
-    replica = open_chain(home, chain)
+    replica = open_key(home, chain)
     keys = _keys_in_shares(replica)
     for key in keys:
         replica.require_approved(key)
@@ -133,7 +133,7 @@ def threshold(
     interrupting signing.
     """
     deadline = Deadline(seconds)
-    replica = open_chain(home, chain)
+    replica = open_key(home, chain)
     if _awaits_first_share(replica):
         replica.call(SetThreshold(threshold=number, reason=why))
         typer.echo(f"the threshold will be {replica.call(GetShares()).next_threshold} once this replica has a share")
@@ -164,7 +164,7 @@ def delete_old(chain: OnlyChain = None, home: HomeDir = None) -> None:
     Run this on each host. When every replica is needed to sign, losing one host would lose the key, so cmkms keeps the
     old shares as a fallback. However, an attacker who compromises enough hosts could use them.
     """
-    replica = open_chain(home, chain)
+    replica = open_key(home, chain)
     shared = [replica.for_key(key) for key in replica.served_keys() if key.in_shares]
     for key in [key for key in shared if key.call(GetShares()).keeps_old] or shared[:1] or [replica]:
         key.call(DeleteOldShares())  # If there is nothing to delete, the replica explains why.

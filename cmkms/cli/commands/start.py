@@ -35,7 +35,7 @@ def start(
     """
     # Imports create no garbage, so collecting only slows startup. The replica re-enables the collector later.
     gc.disable()
-    from cmkms.replica.daemon.process import run  # noqa: PLC0415 - see above
+    from cmkms.daemon.process import run  # noqa: PLC0415 - see above
 
     def load() -> NodeConfig:
         return load_running_config(flags, os.environ)

@@ -16,12 +16,12 @@ from cmkms.cli.replica_client import ask_status, fetch_status, home_at
 from cmkms.cli.status_screen import COLORS, print_status
 from cmkms.cli.terminal import EXIT_FAILED, print_json, printable
 from cmkms.core.errors import OperatorError, UnavailableError
+from cmkms.diagnosis.verdict import Outcome, one_line_each, summary, verdicts
 from cmkms.monitoring.compat import search_terms
 from cmkms.monitoring.history import read_history
 from cmkms.monitoring.status import NodeStatus, status_json
 from cmkms.monitoring.summaries import name_some
 from cmkms.monitoring.times import to_second
-from cmkms.monitoring.verdict import Outcome, one_line_each, summary, verdicts
 from cmkms.problems.container import adapt_advice
 from cmkms.problems.manual import plain, search
 

@@ -10,8 +10,8 @@ from typing import Final
 
 from msgspec.structs import replace
 
+from cmkms.cluster.peers.journal import PeerLinkStatus
 from cmkms.cluster.peers.known_peers import KnownPeer, known_peers
-from cmkms.cluster.peers.link_status import PeerLinkStatus
 from cmkms.cluster.peers.session import Session
 from cmkms.common.dns import host_named
 from cmkms.config.model import HostPort, Peer

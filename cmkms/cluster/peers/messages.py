@@ -76,13 +76,13 @@ from cmkms.core.guard.roster_id import FILE_ID_BYTES, RosterId
 from cmkms.core.guard.status import GuardPhase, GuardStatus
 from cmkms.core.votes.hrs import HRS, MAX_HEIGHT, MAX_ROUND, NEVER, Step
 from cmkms.core.votes.names import ChainId, KeyId, chain_of
-from cmkms.privval.framing import MAX_REQUEST_BYTES
+from cmkms.privval.message_reader import MAX_REQUEST_BYTES
 from cmkms.privval.messages import MAX_UNIQUE_ID_BYTES, SignRawBytesRequest
 from cmkms.signing.answers import Answer, Rejected, RejectedBecause, Signed
 from cmkms.signing.messages import Forward, Forwarded, ForwardFromNode, NotLeader
+from cmkms.signing.shares.cosigner import DEALT
 from cmkms.signing.shares.cosigning import Cosign, Cosigned, CosignRawBytes, SignedPrecommit
 from cmkms.signing.shares.frost import Commitment, Signatory
-from cmkms.signing.shares.nonces import DEALT
 
 MAX_FRAME_BYTES: Final = MAX_REQUEST_BYTES + 4096
 """Upper bound on a frame. The largest message is a forwarded request with a 1 MiB vote extension."""
@@ -310,7 +310,7 @@ class RaftMessage(OwnMessage, frozen=True):
 
 
 class SignedSequence(OwnMessage, frozen=True):
-    """A guard's sequence number, signed by its own replica (`replica/peers/own_rollback.py`). Optional."""
+    """A guard's sequence number, signed by its own replica (`replica/peers/signed_sequences.py`). Optional."""
 
     chain_id: KeyName
     body: Annotated[bytes, Sized[bytes]("B", 255)]
@@ -645,15 +645,15 @@ class AcceptForm(Form[Accept]):
 
 
 class AnsweredForm(Form[Answered]):
-    """Encodes the request ID, roster ID, HRS, digest, file ID, sequence number and key ID, then the verdict.
+    """Encodes the request ID, roster ID, HRS, digest, file ID, sequence number and key ID, then the decision.
 
     A missing file ID has length 0 but occupies the same space.
     """
 
     type = Answered
 
-    def __init__(self, verdict: Form[Decision | Outranked]) -> None:
-        self._verdict = verdict
+    def __init__(self, decision: Form[Decision | Outranked]) -> None:
+        self._decision = decision
 
     def write(self, value: Answered) -> bytes:
         roster_id = value.roster_id
@@ -679,7 +679,7 @@ class AnsweredForm(Form[Answered]):
             value.sequence,
             len(chain_id),
         )
-        return head + chain_id + self._verdict.write(value.verdict)
+        return head + chain_id + self._decision.write(value.decision)
 
     def read(self, data: bytes, at: int) -> tuple[Answered, int]:
         rpc, number, hash_, height, round_, step, digest, file_id_bytes, file_id, sequence, name_bytes = (
@@ -694,10 +694,10 @@ class AnsweredForm(Form[Answered]):
         name = at + _ANSWER.size
         end = name + name_bytes
         key_id: KeyId = data[name:end].decode()  # type: ignore[assignment]  # as in `AcceptForm`
-        verdict, end = self._verdict.read(data, end)
+        decision, end = self._decision.read(data, end)
         place = HRS(height, round_, _STEPS[step])
         roster_id = RosterId(number, hash_)
-        return Answered(rpc, key_id, roster_id, place, digest, file_id, counted(sequence), verdict), end
+        return Answered(rpc, key_id, roster_id, place, digest, file_id, counted(sequence), decision), end
 
 
 REFUSED_BECAUSE: Final = numbered(
@@ -710,7 +710,7 @@ REFUSED_BECAUSE: Final = numbered(
         8: RefusedBecause.CEILING,
     }
 )
-VERDICT: Final = OneOf[Decision | Outranked](
+DECISION: Final = OneOf[Decision | Outranked](
     {
         0: Accepted(advances=False),
         1: Accepted(advances=True),
@@ -724,7 +724,7 @@ VERDICT: Final = OneOf[Decision | Outranked](
 )
 
 ACCEPT: Final = AcceptForm()
-ANSWERED: Final = AnsweredForm(VERDICT)
+ANSWERED: Final = AnsweredForm(DECISION)
 PEEK: Final = Record(Peek, rpc=U64, term=U64, chain_id=CHAIN_ID)
 PEEKED: Final = Record(
     Peeked,

@@ -21,8 +21,8 @@ from typing import Any, Final, Protocol
 from cmkms.cluster.peers.dialing import OTHER_KEY, connect_tls, explain_dial_error, is_port_closed, present_certificate
 from cmkms.cluster.peers.frames import with_length
 from cmkms.cluster.peers.handshake import SessionDeclinedError
+from cmkms.cluster.peers.journal import LinkState, PeerJournal, PeerLinkStatus
 from cmkms.cluster.peers.known_peers import known_peers
-from cmkms.cluster.peers.link_status import LinkState, PeerJournal, PeerLinkStatus
 from cmkms.cluster.peers.links import PeerLink
 from cmkms.cluster.peers.listener import Listener
 from cmkms.cluster.peers.messages import (

@@ -17,7 +17,7 @@ from typing import Final, Protocol, TypeVar, cast
 
 from cmkms.cluster.peers.frames import FrameReader, with_length
 from cmkms.cluster.peers.handshake import SessionDeclinedError, check_hello, check_versions
-from cmkms.cluster.peers.link_status import LinkState, PeerJournal
+from cmkms.cluster.peers.journal import LinkState, PeerJournal
 from cmkms.cluster.peers.messages import (
     FIRST_OPTIONAL,
     MAX_FRAME_BYTES,

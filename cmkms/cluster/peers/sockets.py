@@ -6,7 +6,7 @@ import socket
 from typing import Final
 
 from cmkms.common import tcp
-from cmkms.common.dns import Host
+from cmkms.common.dns import DnsHost
 
 DIAL_SECONDS: Final = 1.0
 """The connect timeout. A reachable replica responds in one round trip, and the kernel resends a lost SYN after 1 s."""
@@ -34,7 +34,7 @@ def set_options(sock: socket.socket) -> None:
         sock.setsockopt(level, option, value)
 
 
-async def dial(host: Host, port: int) -> socket.socket:
+async def dial(host: DnsHost, port: int) -> socket.socket:
     """Connect to a replica, which TLS authenticates even on first use. Raises the same errors as `tcp.dial`."""
     return await tcp.dial(host, lambda address: _connect(address, port), authenticates=True)
 

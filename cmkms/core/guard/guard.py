@@ -56,7 +56,7 @@ from cmkms.core.guard.roster_id import (
 )
 from cmkms.core.guard.status import PHASE_TRANSITIONS, GuardPhase, GuardStatus, short_reason, with_custody
 from cmkms.core.guard.trust_transitions import Interrupted, Vouched
-from cmkms.core.guard.verification import GuardClocks, GuardVerifier
+from cmkms.core.guard.verifier import GuardClocks, GuardVerifier
 from cmkms.core.votes.hrs import HRS, NEVER, Step, chain_and_hrs_of, just_below
 from cmkms.core.votes.names import KeyId, chain_of
 

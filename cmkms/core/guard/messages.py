@@ -53,7 +53,7 @@ class Answered(Struct, frozen=True):
     digest: bytes
     file_id: bytes
     sequence: int
-    verdict: Decision | Outranked
+    decision: Decision | Outranked
 
 
 class Peek(Struct, frozen=True):

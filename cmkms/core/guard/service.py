@@ -61,15 +61,15 @@ class GuardService:
         required_term = self._term
         if request.term < required_term:  # Otherwise the limit cannot matter, so the hot path skips the call.
             required_term = min(required_term, self._newest_term())
-        verdict: Decision | Outranked
+        decision: Decision | Outranked
         if request.term < required_term:
-            verdict = Outranked(required_term)
+            decision = Outranked(required_term)
         elif request.chain_id != self._chain_id:
-            verdict = Refused(RefusedBecause.CHAIN)
+            decision = Refused(RefusedBecause.CHAIN)
         elif (refused := self._objection()) is not None:
-            verdict = refused
+            decision = refused
         else:
-            verdict = self._guard.accept(parsed)
+            decision = self._guard.accept(parsed)
         record = self._guard.record  # Read this last, so that the sequence number includes the write for this vote.
         return Answered(
             request.rpc,
@@ -79,7 +79,7 @@ class GuardService:
             digest_of(request.sign_bytes),
             record.file_id if record is not None else NO_FILE_ID,
             record.sequence if record is not None else 0,
-            verdict,
+            decision,
         )
 
     @property

@@ -3,7 +3,7 @@
 A field starts with its tag, the varint `field number << 3 | wire type`. A varint holds seven bits per byte, lowest
 first, and sets the top bit of every byte but the last.
 
-These operate on complete messages of bounded length. `privval/framing.py` reassembles messages from a stream.
+These operate on complete messages of bounded length. `privval/message_reader.py` reassembles messages from a stream.
 """
 
 from __future__ import annotations

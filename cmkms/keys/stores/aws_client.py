@@ -23,8 +23,8 @@ from cmkms.common.http import cause_of
 from cmkms.common.tls_errors import explain_tls
 from cmkms.core.errors import CmkmsError, ConfigError, OperatorError, UnavailableError
 from cmkms.keys.stores.credentials import Credentials, Issued
-from cmkms.keys.stores.http_client import check_url, proxy_for
 from cmkms.keys.stores.store import POOL_SIZE, REQUEST_SECONDS, BusyError, MissingKeyError, StoreTable
+from cmkms.keys.stores.store_client import check_url, proxy_for
 
 try:
     from botocore import exceptions

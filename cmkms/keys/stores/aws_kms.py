@@ -22,8 +22,8 @@ from msgspec import Struct
 from cmkms.common.binary import inert
 from cmkms.core.errors import AlreadyThereError, CmkmsError, OperatorError, UnavailableError
 from cmkms.keys.ed25519 import SEED_BYTES
-from cmkms.keys.stores.async_key import DeferredKey
 from cmkms.keys.stores.aws_client import AliasTakenError, KmsClient, Region
+from cmkms.keys.stores.deferred_key import DeferredKey
 from cmkms.keys.stores.store import (
     PROBE,
     REQUEST_SECONDS,

@@ -14,8 +14,8 @@ from urllib.parse import quote
 from cmkms.core.errors import AlreadyThereError, OperatorError, RefusedError
 from cmkms.keys.stores.connections import CONNECTIONS
 from cmkms.keys.stores.credentials import Issued
-from cmkms.keys.stores.http_client import Login, StoreClient, lifetime_of
 from cmkms.keys.stores.store import LockoutError, MissingKeyError, StoreTable, TextStore
+from cmkms.keys.stores.store_client import Login, StoreClient, lifetime_of
 
 
 class Infisical(TextStore):

@@ -22,7 +22,7 @@ from pkcs11 import TokenFlag
 from cmkms.common.background import in_background
 from cmkms.common.binary import inert
 from cmkms.core.errors import ConfigError, CredentialError, UnavailableError
-from cmkms.keys.stores.async_key import PROBE_SECONDS
+from cmkms.keys.stores.deferred_key import PROBE_SECONDS
 from cmkms.keys.stores.rejections import Rejections
 from cmkms.keys.stores.store import RECONNECT_SECONDS, InputRejectedError, MissingKeyError, StoreTable
 

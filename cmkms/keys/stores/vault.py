@@ -27,9 +27,9 @@ from cmkms.core.files import read_bounded
 from cmkms.keys.file import encode_key
 from cmkms.keys.stores.connections import CONNECTIONS
 from cmkms.keys.stores.credentials import Issued
-from cmkms.keys.stores.http_client import Login, StoreClient, lifetime_of
 from cmkms.keys.stores.store import LockoutError, MissingKeyError, StoreTable, TextStore
-from cmkms.keys.stores.vault_cluster import MAY_LAG, VaultClient, rank_servers
+from cmkms.keys.stores.store_client import Login, StoreClient, lifetime_of
+from cmkms.keys.stores.vault_client import MAY_LAG, VaultClient, rank_servers
 from cmkms.keys.types import WholeKey
 
 _REPLICATION_SECONDS: Final = 1.0

@@ -21,7 +21,7 @@ from cryptography.hazmat.primitives.serialization import load_pem_public_key
 
 from cmkms.common.binary import inert
 from cmkms.core.errors import AlreadyThereError, OperatorError, RefusedError, UnavailableError
-from cmkms.keys.stores.async_key import DeferredKey, Sign
+from cmkms.keys.stores.deferred_key import DeferredKey, Sign
 from cmkms.keys.stores.store import (
     REQUEST_SECONDS,
     InputRejectedError,

@@ -1,1 +1,1 @@
-"""The read-only HTTP interface: health checks, JSON status, Prometheus metrics and the status page."""
+"""The read-only HTTP server behind the health checks, metrics and status pages."""

@@ -1,4 +1,4 @@
-"""HTTP routes for a replica or relay: liveness and readiness health checks, status and metrics.
+"""The HTTP application that replicas and relays share: liveness checks, error responses and throttling.
 
 All routes are read-only, and no response contains a secret.
 """
@@ -13,20 +13,10 @@ from functools import partial
 from typing import Final
 
 from fastapi import Depends, FastAPI, Request, Response
-from fastapi.responses import HTMLResponse, JSONResponse, PlainTextResponse
-from prometheus_client import CONTENT_TYPE_PLAIN_0_0_4
+from fastapi.responses import JSONResponse, PlainTextResponse
 from starlette.exceptions import HTTPException
 
 from cmkms.config.model import HostPort
-from cmkms.core.errors import OperatorError
-from cmkms.monitoring.history import History
-from cmkms.monitoring.http.page import Page
-from cmkms.monitoring.metrics import Metrics
-from cmkms.monitoring.recent_activity import RecentActivity
-from cmkms.monitoring.restart import restart_obstacles
-from cmkms.monitoring.status import NodeStatus, status_json
-from cmkms.monitoring.verdict import obstacles
-from cmkms.problems.container import adapt_advice, adapt_json
 
 REST_RATIO: Final = 4.0
 """Pause after each response, as a multiple of the time it took to render.
@@ -37,39 +27,6 @@ limiting, thirty clients polling `/metrics` in a tight loop would delay every si
 
 Handler = Callable[[Request], Response]
 """Renders a response without blocking."""
-
-
-def create_app(
-    snapshot: Callable[[], NodeStatus], metrics: Metrics, recent: RecentActivity, history: History, address: HostPort
-) -> FastAPI:
-    """Create a replica's HTTP application. `snapshot` returns the current status; `address` is where it listens."""
-    # Load the template up front, because an upgrade may replace the package while the replica is running.
-    page = Page(recent, history)
-
-    def status_of(request: Request) -> NodeStatus:
-        try:
-            return snapshot().only(request.query_params.get("chain"))
-        except OperatorError as error:
-            raise HTTPException(404, str(error)) from None
-
-    def readyz(request: Request) -> Response:
-        # A readiness probe for load balancers and, with `?all`, for rolling restarts. Never use it to trigger a
-        # restart.
-        status = status_of(request)
-        reasons = restart_obstacles(status) if "all" in request.query_params else obstacles(status)
-        return PlainTextResponse("\n".join(map(adapt_advice, reasons)) or "ok", 503 if reasons else 200)
-
-    return serve_pages(
-        address,
-        {
-            "/": lambda request: HTMLResponse(page.render(status_of(request)), headers=page.headers),
-            "/readyz": readyz,
-            "/status": lambda request: Response(
-                adapt_json(status_json(status_of(request))), media_type="application/json"
-            ),
-            "/metrics": lambda _: Response(metrics.expose(snapshot()), media_type=CONTENT_TYPE_PLAIN_0_0_4),
-        },
-    )
 
 
 def serve_pages(address: HostPort, pages: Mapping[str, Handler]) -> FastAPI:

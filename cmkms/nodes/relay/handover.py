@@ -23,7 +23,7 @@ from msgspec import Struct, msgpack
 
 from cmkms.core.errors import BrokenInvariantError
 from cmkms.nodes.relay.config import RelayConfig
-from cmkms.nodes.relay.dispatch import NodeState
+from cmkms.nodes.relay.dispatcher import NodeState
 from cmkms.privval.session import SessionState
 
 ACCEPT_SECONDS: Final = 2.0

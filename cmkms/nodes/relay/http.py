@@ -9,7 +9,7 @@ from prometheus_client import CONTENT_TYPE_PLAIN_0_0_4
 from cmkms.config.model import HostPort
 from cmkms.monitoring.http.app import serve_pages
 from cmkms.monitoring.http.server import HttpServer
-from cmkms.nodes.relay.reporting import RelayMonitor
+from cmkms.nodes.relay.monitor import RelayMonitor
 
 
 def make_server(address: HostPort, monitor: RelayMonitor) -> HttpServer:

@@ -16,10 +16,10 @@ from typing import Final, cast
 from cmkms.core.errors import PeerError
 from cmkms.monitoring.unhandled import run_callback
 from cmkms.nodes.connection import HANDSHAKE_SECONDS, set_options
-from cmkms.nodes.relay.dispatch import Dispatcher
+from cmkms.nodes.relay.dispatcher import Dispatcher
 from cmkms.nodes.relay.handover import ConnectionState, OpenConnection, export
-from cmkms.nodes.relay.reporting import RelayMonitor
-from cmkms.privval.framing import MAX_REQUEST_BYTES, MessageReader, delimit
+from cmkms.nodes.relay.monitor import RelayMonitor
+from cmkms.privval.message_reader import MAX_REQUEST_BYTES, MessageReader, delimit
 from cmkms.privval.messages import NOT_LISTED_MESSAGE
 from cmkms.privval.secret_connection import SecretConnection
 from cmkms.privval.session import SessionState

@@ -25,9 +25,9 @@ from cmkms.monitoring.retry import retry, wait_until
 from cmkms.monitoring.unhandled import begin_job, end_jobs, log_unraisable, loop_exception_handler
 from cmkms.nodes.relay.config import RelayConfig
 from cmkms.nodes.relay.handover import Succession
+from cmkms.nodes.relay.monitor import RelayMonitor
 from cmkms.nodes.relay.relay import RETRY_SECONDS, Relay
 from cmkms.nodes.relay.reload import keep_reloading
-from cmkms.nodes.relay.reporting import RelayMonitor
 
 if TYPE_CHECKING:
     from cmkms.monitoring.http.server import HttpServer

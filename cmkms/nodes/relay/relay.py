@@ -22,15 +22,15 @@ from cmkms.monitoring.events import ConnectionEvent
 from cmkms.monitoring.logs import Log
 from cmkms.monitoring.retry import retry, wait_until
 from cmkms.nodes.connection import Connector, NodeConnection
-from cmkms.nodes.reconnect import NodeLink
+from cmkms.nodes.link import NodeLink
 from cmkms.nodes.relay.answers import ValidatorKey
 from cmkms.nodes.relay.config import RelayConfig
-from cmkms.nodes.relay.dispatch import HELD_SECONDS, Dispatcher
+from cmkms.nodes.relay.dispatcher import HELD_SECONDS, Dispatcher
 from cmkms.nodes.relay.handover import ConnectionState, OpenConnection, Succession, export
 from cmkms.nodes.relay.listener import ReplicaListener, ReplicaProtocol
-from cmkms.nodes.relay.reporting import RelayMonitor
+from cmkms.nodes.relay.monitor import RelayMonitor
 from cmkms.nodes.rpc.background import run_detached
-from cmkms.nodes.rpc.client import NodeRpc
+from cmkms.nodes.rpc.node_rpc import NodeRpc
 from cmkms.nodes.rpc_observer import RpcObserver, pack
 from cmkms.privval.messages import Request
 from cmkms.problems import Problem

@@ -11,8 +11,8 @@ from contextlib import suppress
 from itertools import accumulate
 
 from cmkms.monitoring.times import unix
-from cmkms.nodes.rpc.client import NodeRpc
 from cmkms.nodes.rpc.endpoint import RpcError
+from cmkms.nodes.rpc.node_rpc import NodeRpc
 from cmkms.nodes.rpc.replies import Commit, SignedHeader
 
 

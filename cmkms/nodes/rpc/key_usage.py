@@ -10,8 +10,8 @@ from msgspec import Struct
 from cmkms.core.votes.names import KeyId, chain_of, signs_for
 from cmkms.keys.types import address_of
 from cmkms.nodes.rpc import slashing
-from cmkms.nodes.rpc.client import NodeRpc
 from cmkms.nodes.rpc.endpoint import RpcError
+from cmkms.nodes.rpc.node_rpc import NodeRpc
 from cmkms.nodes.rpc.validator import MAX_LAG_BLOCKS, lag_of
 
 

@@ -13,8 +13,8 @@ from typing import Final, NamedTuple
 
 from cmkms.core.votes.errors import WireFormatError
 from cmkms.core.votes.values import MAX_SECONDS
-from cmkms.nodes.rpc.client import NodeRpc
-from cmkms.privval.framing import read_fields
+from cmkms.nodes.rpc.node_rpc import NodeRpc
+from cmkms.privval.message_reader import read_fields
 
 _SIGNING_INFO_PREFIX: Final = b"\x01"
 _INDEX_OFFSET = 3

@@ -12,9 +12,9 @@ from cmkms.core.votes.names import KeyId, chain_of, signs_for
 from cmkms.monitoring.on_chain import OnChain, Tip
 from cmkms.monitoring.times import duration, rfc3339, unix
 from cmkms.nodes.rpc import slashing
-from cmkms.nodes.rpc.blocks import BlockReader, Blocks, Precommit
-from cmkms.nodes.rpc.client import NodeRpc
+from cmkms.nodes.rpc.block_reader import BlockReader, Blocks, Precommit
 from cmkms.nodes.rpc.endpoint import RpcError
+from cmkms.nodes.rpc.node_rpc import NodeRpc
 from cmkms.nodes.rpc.replies import SyncInfo
 from cmkms.nodes.rpc.schedule import Poll
 from cmkms.problems import Problem

@@ -9,7 +9,6 @@ from cmkms.core.votes.hrs import NEVER
 from cmkms.monitoring.health import node_served_elsewhere
 from cmkms.monitoring.on_chain import OnChain
 from cmkms.problems import text_of
-from cmkms.replica.chain.chain import Chain
 from cmkms.replica.commands.approved_lists import explain_outdated, outdated_lists
 from cmkms.replica.commands.context import Context
 from cmkms.replica.commands.served_keys import current_keys, served_keys
@@ -22,6 +21,7 @@ from cmkms.replica.control.requests import (
     GetKeyHistory,
     GetKeys,
 )
+from cmkms.replica.key.open_key import OpenKey
 from cmkms.replica.membership.activation import absent
 
 
@@ -35,60 +35,62 @@ def get_key_history(context: Context, request: GetKeyHistory) -> KeyHistory:
 
 def activate(context: Context, request: Activate) -> KeyHistory:
     replica = context.replica
-    chain = context.key(request)
+    key = context.key(request)
     initial = request.initial
-    if chain.is_active:
-        raise OperatorError(f"chain {chain.key_id} is already active")
+    if key.is_active:
+        raise OperatorError(f"chain {key.key_id} is already active")
     if initial.kind is not WatermarkKind.STATE and initial != NEVER_SIGNED:
         raise OperatorError("expected a sign state, or a declaration that the key has never signed")
-    if why := watermark_defect(initial, chain.key_id):
-        raise OperatorError(f"invalid sign state for chain {chain.key_id}: {why}")
-    for member, guard in chain.guards.all.items():
+    if why := watermark_defect(initial, key.key_id):
+        raise OperatorError(f"invalid sign state for chain {key.key_id}: {why}")
+    for member, guard in key.guards.all.items():
         if guard.claim.beyond.hrs > initial.hrs:
             raise OperatorError(
                 f"{member} has a record of {guard.claim.beyond.hrs.words}; the key cannot be activated below that"
             )
     founders = tuple(member for member in replica.others.members if member in request.members)
-    replica.begin(chain.key_id, initial, founders)
-    return _key_history(context, chain)
+    replica.begin(key.key_id, initial, founders)
+    return _key_history(context, key)
 
 
-def _key_history(context: Context, chain: Chain) -> KeyHistory:
+def _key_history(context: Context, open_key: OpenKey) -> KeyHistory:
     replica = context.replica
     others = replica.others
-    on_chain = chain.on_chain.newest_report or OnChain(trouble=("no RPC endpoint has been queried"))
-    guards = chain.guards.all
-    current = current_keys(replica, chain)
-    requested = (chain.asked_now.height, *(other.asked.get(chain.key_id, NEVER).height for other in others))
-    outdated = [] if chain.is_active else outdated_lists(replica)
-    problems = context.process.node_problems(chain.chain_id)
-    nodes = chain.nodes
+    on_chain = open_key.on_chain.newest_report or OnChain(trouble=("no RPC endpoint has been queried"))
+    guards = open_key.guards.all
+    current = current_keys(replica, open_key)
+    requested = (open_key.asked_now.height, *(other.asked.get(open_key.key_id, NEVER).height for other in others))
+    outdated = [] if open_key.is_active else outdated_lists(replica)
+    problems = context.process.node_problems(open_key.chain_id)
+    nodes = open_key.nodes
     foreign_node = node_served_elsewhere(nodes, 0)
     return KeyHistory(
-        key_id=chain.key_id,
-        is_active=chain.is_active or any(guard.claim.phase is GuardPhase.ARMED for guard in guards.values()),
-        signers=() if chain.roster is None else tuple(member.id for member in chain.roster.members),
-        waiting_for=text_of(chain.waiting_for),
-        pub_key=chain.key.pub_key.hex(),
+        key_id=open_key.key_id,
+        is_active=open_key.is_active or any(guard.claim.phase is GuardPhase.ARMED for guard in guards.values()),
+        signers=() if open_key.roster is None else tuple(member.id for member in open_key.roster.members),
+        waiting_for=text_of(open_key.waiting_for),
+        pub_key=open_key.pub_key.hex(),
         members=tuple(others.members),
         peer_list_error=explain_outdated(outdated) if outdated else "",
-        absent=absent(others, chain.key_id),
+        absent=absent(others, open_key.key_id),
         node_count=sum(other.status.nodes for other in others if other.status is not None) + replica.count_nodes(),
         chain_node_count=sum(node.state == "served" for seen in nodes.values() for node in seen),
         foreign_node=foreign_node or "",
         may_be_retrying=bool(foreign_node) and not node_served_elsewhere(nodes),
         # An on-chain signature implies that the node has moved on to the next height.
-        requested_height=max(chain.asked.height, chain.asked_now.height, on_chain.signed + 1 if on_chain.signed else 0),
+        requested_height=max(
+            open_key.asked.height, open_key.asked_now.height, on_chain.signed + 1 if on_chain.signed else 0
+        ),
         is_requesting=any(requested),
         latest_block=on_chain.height,
         rpc_responds=not on_chain.trouble or on_chain.is_behind,
-        has_rpc=bool(chain.config.rpc),
+        has_rpc=bool(open_key.config.rpc),
         rpc_lag=on_chain.trouble if on_chain.is_behind else "",
-        request_age=0.0 if chain.asked_now.height > chain.asked.height else chain.asked.seconds,
+        request_age=0.0 if open_key.asked_now.height > open_key.asked.height else open_key.asked.seconds,
         initial_watermarks={member: guard.claim.beyond for member, guard in guards.items()},
         guard_errors={member: guard.claim.reason for member, guard in guards.items() if guard.claim.reason},
-        highest_vote=chain.guards.highest_vote,
-        state_file=str(chain.files.state_file),
+        highest_vote=open_key.guards.highest_vote,
+        state_file=str(open_key.files.state_file),
         skipped_height=max(key.skipped_heights.last for key in current),
         is_exported=any(key.custody.stopped for key in current),
         is_taken=any(key.custody.is_taken for key in current),

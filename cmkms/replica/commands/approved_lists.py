@@ -18,7 +18,7 @@ from cmkms.cluster.peers.messages import Contact
 from cmkms.common.binary import quoted
 from cmkms.config.model import HostPort, Peer
 from cmkms.core.guard.roster_id import Member
-from cmkms.replica.chain.chain import Chain
+from cmkms.replica.key.open_key import OpenKey
 from cmkms.replica.replica import Replica
 
 _NOT_APPROVED: Final = (
@@ -59,21 +59,21 @@ class ListDifference(Struct, frozen=True):
         return f"{self.replica} {found}. Run `cmkms cluster add {' '.join(self.lines)}` on {where}"
 
 
-def list_differences(replica: Replica, chain: Chain) -> list[ListDifference]:
+def list_differences(replica: Replica, key: OpenKey) -> list[ListDifference]:
     """Return the members whose approved list differs from this key's membership, starting with the local replica.
 
     The comparison relies on each peer's own report, so offline peers are omitted. An inactive key has no membership,
     and therefore no differences.
     """
-    if chain.roster is None:
+    if key.roster is None:
         return []
-    members = chain.roster.members
+    members = key.roster.members
     me = replica.others.me
     lists = _peer_lists(replica)
-    if chain.sharing is not None:
+    if key.sharing is not None:
         # A membership change updates these lists in place, whereas the others are only as recent as the last
         # connection.
-        lists |= {me: chain.sharing.listed.typed, **chain.sharing.listed.lists}
+        lists |= {me: key.sharing.listed.typed, **key.sharing.listed.lists}
     lines = {member.id: _line_of(member, replica.links.contacts()) for member in members}
     differences: list[ListDifference] = []
     for owner, approved in sorted(lists.items(), key=lambda item: (item[0] != me, item[0])):
@@ -101,7 +101,7 @@ def outdated_lists(replica: Replica) -> list[ListDifference]:
 
     A new chain has no roster yet, so the peer lists determine which replicas activate it.
     """
-    active = next((key for key in reversed(replica.chains.values()) if key.roster is not None), None)
+    active = next((key for key in reversed(replica.keys.values()) if key.roster is not None), None)
     if active is None or active.roster is None:
         return []
     members = frozenset(member.id for member in active.roster.members)

@@ -14,9 +14,9 @@ from cmkms.core.errors import CmkmsError, OperatorError
 from cmkms.core.votes.names import ChainId, KeyId, chain_of
 from cmkms.monitoring.history import History
 from cmkms.monitoring.status import NodeStatus
-from cmkms.replica.chain.chain import Chain
 from cmkms.replica.control.codec import quote_value
 from cmkms.replica.control.requests import AnyRequest
+from cmkms.replica.key.open_key import OpenKey
 from cmkms.replica.replica import Replica
 
 
@@ -70,21 +70,21 @@ class Context(Struct, frozen=True):
     replica: Replica
     process: Process
 
-    def key(self, request: AnyRequest) -> Chain:
+    def key(self, request: AnyRequest) -> OpenKey:
         """Return the key that a request refers to.
 
         Raises:
             OperatorError: If this replica does not serve that key.
         """
-        chains = self.replica.chains
+        keys = self.replica.keys
         named = request.chain
-        if named is None and len(chains) == 1:
-            (named,) = chains
-        chain = None if named is None else chains.get(key_named(named))
-        if chain is None:
+        if named is None and len(keys) == 1:
+            (named,) = keys
+        key = None if named is None else keys.get(key_named(named))
+        if key is None:
             problem = "specify a chain;" if named is None else f"unknown chain {quote_value(named)};"
-            raise OperatorError(f"{problem} this replica serves {list_chains(chains)}")
-        return chain
+            raise OperatorError(f"{problem} this replica serves {list_chains(keys)}")
+        return key
 
 
 def list_chains(key_ids: Iterable[KeyId]) -> str:

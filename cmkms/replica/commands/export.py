@@ -7,7 +7,6 @@ from collections.abc import Callable, Iterable
 from msgspec.structs import asdict
 
 from cmkms.core.errors import OperatorError
-from cmkms.replica.chain.chain import Chain
 from cmkms.replica.commands.context import Context
 from cmkms.replica.commands.served_keys import current_keys
 from cmkms.replica.control.replies import (
@@ -19,6 +18,7 @@ from cmkms.replica.control.requests import (
     OpenHeight,
     ReclaimKey,
 )
+from cmkms.replica.key.open_key import OpenKey
 from cmkms.replica.replica import Replica
 
 
@@ -30,7 +30,7 @@ def export_key(context: Context, request: ExportKey) -> ExportReply:
         return ExportReply(stopped=0, is_returning=True)
     if not all(key.healthy for key in keys.current[1:]):
         raise OperatorError("the guard of a new key is unusable on this replica; run this command on another replica")
-    keys.apply([key for key in keys.usable if key.custody.own.is_ours or not request.is_retry], Chain.export_key)
+    keys.apply([key for key in keys.usable if key.custody.own.is_ours or not request.is_retry], OpenKey.export_key)
     return ExportReply(**asdict(keys.state()))
 
 
@@ -39,7 +39,7 @@ def reclaim_key(context: Context, request: ReclaimKey) -> SigningState:
     for key in keys.usable:
         if conflict := key.rivals.why_stopped:
             raise OperatorError(f"{conflict}; stop that signer first")
-    keys.apply(keys.usable, Chain.reclaim_key)
+    keys.apply(keys.usable, OpenKey.reclaim_key)
     return keys.state(needs_second_replica=any(key.custody.needs_second_reclaim for key in keys.current))
 
 
@@ -65,7 +65,7 @@ class _ChainKeys:
         usable: The current keys, plus every other healthy, active key.
     """
 
-    def __init__(self, replica: Replica, in_use: Chain) -> None:
+    def __init__(self, replica: Replica, in_use: OpenKey) -> None:
         self._replica = replica
         self.in_use = in_use
         self.current = current_keys(replica, in_use)
@@ -73,7 +73,7 @@ class _ChainKeys:
             key for key in replica.keys_of(in_use.chain_id) if key in self.current or (key.is_active and key.healthy)
         ]
 
-    def apply(self, keys: Iterable[Chain], action: Callable[[Chain], None]) -> None:
+    def apply(self, keys: Iterable[OpenKey], action: Callable[[OpenKey], None]) -> None:
         """Apply `action` to every key despite any failures, notify the peers, and raise the first failure."""
         failures: list[OperatorError] = []
         for key in keys:

@@ -6,7 +6,6 @@ from cmkms.config.ids import key_named
 from cmkms.core.errors import OperatorError
 from cmkms.core.guard.status import GuardPhase, GuardStatus
 from cmkms.problems import text_of
-from cmkms.replica.chain.chain import Chain
 from cmkms.replica.commands.approved_lists import explain_differences, list_differences
 from cmkms.replica.commands.context import Context
 from cmkms.replica.commands.planning import plan_change
@@ -28,6 +27,7 @@ from cmkms.replica.control.requests import (
     RenewGuard,
 )
 from cmkms.replica.home.guard_status import guard_state_name
+from cmkms.replica.key.open_key import OpenKey
 from cmkms.replica.replica import Replica
 
 
@@ -39,11 +39,11 @@ def get_machines(context: Context, _request: GetMachines) -> MachinesReply:
     return MachinesReply(
         me=config.id,
         members={
-            key_id: {member.id: member.identity.hex() for member in chain.roster.members}
-            for key_id, chain in replica.chains.items()
-            if chain.roster is not None
+            key_id: {member.id: member.identity.hex() for member in key.roster.members}
+            for key_id, key in replica.keys.items()
+            if key.roster is not None
         },
-        guard_problems={key_id: guard_problems(replica, chain) for key_id, chain in replica.chains.items()},
+        guard_problems={key_id: guard_problems(replica, key) for key_id, key in replica.keys.items()},
         peers=[str(peer) for peer in config.peers],
         lines=network.lines() | {peer.id: str(peer) for peer in config.peers},
         outdated=network.older_releases,
@@ -55,10 +55,10 @@ def get_machines(context: Context, _request: GetMachines) -> MachinesReply:
     )
 
 
-def guard_problems(replica: Replica, chain: Chain) -> dict[str, str]:
+def guard_problems(replica: Replica, key: OpenKey) -> dict[str, str]:
     """Return the problem with each of a key's unusable guards, by member."""
-    problems = {member.replica: str(member.guard) for member in chain.availability.participants if member.guard}
-    if reporters := replica.rollback_reporters(chain):
+    problems = {member.replica: str(member.guard) for member in key.availability.participants if member.guard}
+    if reporters := replica.rollback_reporters(key):
         problems.setdefault(replica.others.me, f"this guard was rolled back, according to {', '.join(reporters)}")
     return problems
 
@@ -89,32 +89,32 @@ def plan(context: Context, request: PlanChange) -> PlanReply:
 
 def change(context: Context, request: ApproveChange) -> Progress:
     """Record the local operator's approval of a change. With key shares, also update this host's approved list."""
-    chain = context.key(request)
-    planned = plan_change(context.replica, chain, request.as_plan())
+    key = context.key(request)
+    planned = plan_change(context.replica, key, request.as_plan())
     summary = planned.summary
     if summary.generation != request.generation:
         raise OperatorError("the membership has changed since this change was planned; review the plan again")
-    if chain.sharing is not None and planned.lowers_to is None:
-        chain.sharing.hand_to({machine.id: machine.identity for machine in planned.machines}, summary.quorum_size)
+    if key.sharing is not None and planned.lowers_to is None:
+        key.sharing.hand_to({machine.id: machine.identity for machine in planned.machines}, summary.quorum_size)
     if summary.has_effect:
-        chain.roster_change.approve(planned.machines, summary.quorum_size, planned.lowers_to)
+        key.roster_change.approve(planned.machines, summary.quorum_size, planned.lowers_to)
     else:
-        chain.roster_change.take_back()
-    return _progress(chain)
+        key.roster_change.take_back()
+    return _progress(key)
 
 
-def _progress(chain: Chain) -> Progress:
-    roster = chain.roster
-    roster_change = chain.roster_change
-    guards = chain.guards.all
+def _progress(key: OpenKey) -> Progress:
+    roster = key.roster
+    roster_change = key.roster_change
+    guards = key.guards.all
     members = [] if roster is None else [member.id for member in roster.members]
     ready = {member for member, guard in guards.items() if roster and guard.claim.is_active_under(roster.id)}
-    sharing = chain.sharing
+    sharing = key.sharing
     keeping = [] if sharing is None or sharing.is_whole else sharing.holders_outside(members)
     wanted = roster_change.approvals.wanted
     return Progress(
-        key_id=chain.key_id,
-        is_under_way=wanted is not None or chain.guards.is_closed,
+        key_id=key.key_id,
+        is_under_way=wanted is not None or key.guards.is_closed,
         waiting_for=text_of(roster_change.why),
         generation=0 if roster is None else roster.number,
         members=members,

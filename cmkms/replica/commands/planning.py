@@ -17,7 +17,6 @@ from cmkms.core.guard.status import NO_FILE_ID, GuardPhase
 from cmkms.core.membership.signed_statements import Machine
 from cmkms.core.votes.hrs import HRS, MAX_HEIGHT, end_of
 from cmkms.problems.guards import ReclaimExportedKey, ReclaimTakenKey
-from cmkms.replica.chain.chain import Chain
 from cmkms.replica.control.replies import (
     PlanReply,
 )
@@ -25,6 +24,7 @@ from cmkms.replica.control.requests import (
     PlanChange,
 )
 from cmkms.replica.home.guard_recovery import check_may_lower
+from cmkms.replica.key.open_key import OpenKey
 from cmkms.replica.replica import Replica
 
 _MALFORMED_MEMBERS: Final = "expected a list of unique replica IDs and hex-encoded identities"
@@ -46,7 +46,7 @@ class _Role(Enum):
     UNAVAILABLE = auto()
 
 
-def plan_change(replica: Replica, chain: Chain, request: PlanChange) -> PlannedChange:
+def plan_change(replica: Replica, key: OpenKey, request: PlanChange) -> PlannedChange:
     """Return the effect of a change, including the number of replicas on which it must be approved.
 
     Raises:
@@ -54,15 +54,15 @@ def plan_change(replica: Replica, chain: Chain, request: PlanChange) -> PlannedC
             not allow that.
     """
     if request.lower_to is not None:
-        check_may_lower(chain.files.state_file)
-    roster = _current_roster(chain)
+        check_may_lower(key.files.state_file)
+    roster = _current_roster(key)
     lowers_to = _lowers_to(request)
-    machines = _machines(replica, chain, roster, request)
-    approvals = chain.roster_change.approvals
+    machines = _machines(replica, key, roster, request)
+    approvals = key.roster_change.approvals
     needed = request.threshold or approvals.needed_for(machines)
     if not len(machines) // 2 < needed <= len(machines):
         raise OperatorError(f"the quorum size must be between {majority(len(machines))} and {len(machines)}")
-    roles = _roles(replica, chain, roster, machines)
+    roles = _roles(replica, key, roster, machines)
     new, unavailable = (
         [member for member in roles if roles[member] is role] for role in (_Role.NEW, _Role.UNAVAILABLE)
     )
@@ -70,14 +70,14 @@ def plan_change(replica: Replica, chain: Chain, request: PlanChange) -> PlannedC
     has_effect = bool(new or dropped or needed != roster.needed or lowers_to is not None)
     # With key shares, the command also updates this host's approved list, even if the peers have already completed the
     # change.
-    if not has_effect and chain.sharing is None and not request.allow_no_effect:
+    if not has_effect and key.sharing is None and not request.allow_no_effect:
         consequence = f"; {', '.join(unavailable)} would remain unusable or unreachable" if unavailable else ""
         unlisted = " ".join(member for member in unavailable if member not in replica.listed)
         hint = f". Editing `peer` does not remove a member; run `cmkms cluster remove {unlisted}`" if unlisted else ""
         raise OperatorError(
-            f"nothing to change: these replicas already sign for chain {chain.chain_id}{consequence}{hint}"
+            f"nothing to change: these replicas already sign for chain {key.chain_id}{consequence}{hint}"
         )
-    highest = chain.guards.highest_vote
+    highest = key.guards.highest_vote
     if lowers_to is not None and unavailable:
         raise OperatorError(
             f"a watermark reset needs every member online; start {', '.join(unavailable)} and try again"
@@ -85,7 +85,7 @@ def plan_change(replica: Replica, chain: Chain, request: PlanChange) -> PlannedC
     if lowers_to is not None and highest <= lowers_to:
         raise OperatorError(f"nothing to reset: the highest watermark is {highest}, which is not above {lowers_to}")
     summary = PlanReply(
-        key_id=chain.key_id,
+        key_id=key.key_id,
         has_effect=has_effect,
         generation=roster.number,
         members=[machine.id for machine in machines],
@@ -102,18 +102,16 @@ def plan_change(replica: Replica, chain: Chain, request: PlanChange) -> PlannedC
     return PlannedChange(machines, lowers_to, summary)
 
 
-def _current_roster(chain: Chain) -> Roster:
+def _current_roster(key: OpenKey) -> Roster:
     """Return the current roster, or raise `OperatorError` if this replica cannot change it."""
-    if chain.roster is None:
-        armed = [member.member_id for member in chain.guards.all.values() if member.claim.phase is GuardPhase.ARMED]
+    if key.roster is None:
+        armed = [member.member_id for member in key.guards.all.values() if member.claim.phase is GuardPhase.ARMED]
         if armed:
             raise OperatorError(f"this replica is not a member yet; run this command on {' or '.join(armed)}")
-        raise OperatorError(f"chain {chain.chain_id} is not active yet: {chain.waiting_for}")
-    if chain.custody.stopped:
-        raise OperatorError(
-            ReclaimTakenKey(chain.chain_id) if chain.custody.is_taken else ReclaimExportedKey(chain.chain_id)
-        )
-    return chain.roster
+        raise OperatorError(f"chain {key.chain_id} is not active yet: {key.waiting_for}")
+    if key.custody.stopped:
+        raise OperatorError(ReclaimTakenKey(key.chain_id) if key.custody.is_taken else ReclaimExportedKey(key.chain_id))
+    return key.roster
 
 
 def _lowers_to(request: PlanChange) -> HRS | None:
@@ -126,36 +124,36 @@ def _lowers_to(request: PlanChange) -> HRS | None:
     return end_of(request.lower_to)
 
 
-def _roles(replica: Replica, chain: Chain, roster: Roster, machines: Iterable[Machine]) -> dict[str, _Role]:
+def _roles(replica: Replica, key: OpenKey, roster: Roster, machines: Iterable[Machine]) -> dict[str, _Role]:
     """Return each replica's role, or raise an `OperatorError` that lists all replicas that cannot take part."""
     connected = {Machine(other.member, other.identity) for other in replica.others}
     roles: dict[str, _Role] = {}
     unfit: list[str] = []
     for machine in machines:
         try:
-            roles[machine.id] = _role(machine, chain, roster, is_connected=machine in connected)
+            roles[machine.id] = _role(machine, key, roster, is_connected=machine in connected)
         except OperatorError as error:
             unfit.append(str(error))
     unfit += [
         (
             f"{member} has a guard that belongs, or belonged, to another cluster; if that cluster no longer "
-            f"signs, stop the replica, run `cmkms guard replace {quote(chain.chain_id)}` there, restart it and "
+            f"signs, stop the replica, run `cmkms guard replace {quote(key.chain_id)}` there, restart it and "
             "try again"
         )
         for member, role in roles.items()
-        if role is _Role.NEW and chain.roster_change.is_foreign(member)
+        if role is _Role.NEW and key.roster_change.is_foreign(member)
     ]
     if unfit:
         raise OperatorError("; ".join(unfit))
     return roles
 
 
-def _role(machine: Machine, chain: Chain, roster: Roster, *, is_connected: bool) -> _Role:
+def _role(machine: Machine, key: OpenKey, roster: Roster, *, is_connected: bool) -> _Role:
     former = next((member for member in roster.members if Machine(member.id, member.identity) == machine), None)
-    guard = chain.guards.all.get(machine.id)
+    guard = key.guards.all.get(machine.id)
     if guard is None and former is None and is_connected:
-        if chain.sharing is None:
-            raise OperatorError(f"{machine.id} is connected but does not have the key {chain.key.address}")
+        if key.sharing is None:
+            raise OperatorError(f"{machine.id} is connected but does not have the key {key.address}")
         return _Role.NEW  # With key shares, it creates its guard only after receiving a share.
     if guard is None or guard.identity != machine.identity:
         if former:
@@ -172,7 +170,7 @@ def _role(machine: Machine, chain: Chain, roster: Roster, *, is_connected: bool)
     return _Role.KEPT if guard.member == former else _Role.NEW
 
 
-def _machines(replica: Replica, chain: Chain, roster: Roster, request: PlanChange) -> tuple[Machine, ...]:
+def _machines(replica: Replica, key: OpenKey, roster: Roster, request: PlanChange) -> tuple[Machine, ...]:
     """Return the requested members with their identities.
 
     A member keeps its identity unless an operator entered a different one on this host, either in the peer list or in
@@ -182,17 +180,17 @@ def _machines(replica: Replica, chain: Chain, roster: Roster, request: PlanChang
         OperatorError: If an identity is unknown.
     """
     present = {member.id: member.identity for member in roster.members}
-    wanted = _member_ids(replica, chain, present, request)
+    wanted = _member_ids(replica, key, present, request)
     typed = _identities(request)
     listed = replica.listed
-    guards = chain.guards.all
+    guards = key.guards.all
 
     def identity(member: str) -> bytes:
         if given := typed.get(member):
             return given
-        if chain.sharing is not None:
+        if key.sharing is not None:
             # The member will receive a share, so trust only an identity that was entered on this host.
-            return chain.sharing.listed.identity_of(member) or listed.get(member, b"")
+            return key.sharing.listed.identity_of(member) or listed.get(member, b"")
         connected = guards[member].identity if member in guards else b""
         is_listed = bool(connected) and member in listed and listed[member] in {connected, b""}
         return connected if is_listed else present.get(member) or listed.get(member) or connected
@@ -200,7 +198,7 @@ def _machines(replica: Replica, chain: Chain, roster: Roster, request: PlanChang
     machines = [Machine(member, identity(member)) for member in wanted]
     if unknown := sorted(machine.id for machine in machines if not machine.identity):
         names = ", ".join(unknown)
-        if chain.sharing is not None:
+        if key.sharing is not None:
             raise OperatorError(
                 f"{names}: fingerprint has not been approved on {replica.others.me}; run `cmkms cluster add LINE`"
             )
@@ -208,13 +206,13 @@ def _machines(replica: Replica, chain: Chain, roster: Roster, request: PlanChang
     return tuple(sorted(machines, key=lambda machine: machine.id))
 
 
-def _member_ids(replica: Replica, chain: Chain, present: Iterable[str], request: PlanChange) -> set[str]:
+def _member_ids(replica: Replica, key: OpenKey, present: Iterable[str], request: PlanChange) -> set[str]:
     """Resolve `PlanChange.members` to a set of replica IDs."""
     named = request.members
     if request.lower_to is not None:
         return {*present}
     if named is None:
-        former = {member.id for proof in chain.roster_change.proofs for member in proof.before.members}
+        former = {member.id for proof in key.roster_change.proofs for member in proof.before.members}
         return {*present, *(replica.listed.keys() - former)}
     if not 0 < len(named) <= MAX_MEMBERS or len({*named}) != len(named):
         raise OperatorError(_MALFORMED_MEMBERS)

@@ -34,7 +34,7 @@ def rotate_key(context: Context, request: RotateKey) -> RotationProgress:
     new = keys.served.get(key_id)
     return RotationProgress(
         key_id=key_id,
-        pub_key="" if new is None else new.key.pub_key.hex(),
+        pub_key="" if new is None else new.pub_key.hex(),
         waiting_for="" if obstacle is None else str(obstacle.problem),
         needs_operator=obstacle is not None and obstacle.needs_operator,
     )
@@ -52,5 +52,5 @@ def abort_rotation(context: Context, request: AbortRotation) -> AbortRotationRep
 def _keys(replica: Replica, request: AnyRequest) -> ValidatorKeys:
     keys = None if request.chain is None else replica.key_rotation.keys(chain_named(request.chain))
     if keys is None:
-        raise OperatorError(f"specify a chain; this replica serves {list_chains(replica.chains)}")
+        raise OperatorError(f"specify a chain; this replica serves {list_chains(replica.keys)}")
     return keys

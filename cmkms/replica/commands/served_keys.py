@@ -8,11 +8,11 @@ from cmkms.common.reports import KeyState
 from cmkms.replica.control.replies import ServedKey
 
 if TYPE_CHECKING:
-    from cmkms.replica.chain.chain import Chain
+    from cmkms.replica.key.open_key import OpenKey
     from cmkms.replica.replica import Replica
 
 
-def served_keys(replica: Replica, in_use: Chain) -> list[ServedKey]:
+def served_keys(replica: Replica, in_use: OpenKey) -> list[ServedKey]:
     """Return a chain's live keys: the current key first, then the rest from oldest to newest."""
     others = (key for key in replica.keys_of(in_use.chain_id) if key is not in_use)
     keys = replica.key_rotation.keys(in_use.chain_id)
@@ -31,12 +31,12 @@ def served_keys(replica: Replica, in_use: Chain) -> list[ServedKey]:
     ]
 
 
-def current_keys(replica: Replica, in_use: Chain) -> list[Chain]:
+def current_keys(replica: Replica, in_use: OpenKey) -> list[OpenKey]:
     """Return the current key and any activated keys that may succeed it."""
-    return [in_use, *(replica.chains[key.id] for key in served_keys(replica, in_use)[1:] if key.is_current)]
+    return [in_use, *(replica.keys[key.id] for key in served_keys(replica, in_use)[1:] if key.is_current)]
 
 
-def _is_abandoned(key: Chain) -> bool:
+def _is_abandoned(key: OpenKey) -> bool:
     """Return True if so many members have deleted the key that it can no longer reach a quorum."""
     if key.roster is None:
         return False

@@ -9,7 +9,6 @@ from msgspec.structs import asdict
 from cmkms.config.ids import key_named
 from cmkms.core.errors import OperatorError
 from cmkms.keys.types import KEY_TYPES, WholeKey
-from cmkms.replica.chain.chain import Chain
 from cmkms.replica.commands.context import Context, list_chains
 from cmkms.replica.control.replies import (
     SharesReply,
@@ -22,8 +21,9 @@ from cmkms.replica.control.requests import (
     SetThreshold,
     SplitKey,
 )
+from cmkms.replica.key.open_key import OpenKey
 from cmkms.replica.replica import Replica
-from cmkms.signing.shares.resharing import Sharing, whole_key_status
+from cmkms.signing.shares.sharing import Sharing, whole_key_status
 
 _IS_WHOLE: Final = "every replica holds the whole key; run `cmkms cluster change --shares` to split it into shares"
 
@@ -33,8 +33,8 @@ def get_shares(context: Context, request: GetShares) -> SharesReply:
     if isinstance(found, Sharing):
         return _status(found)
     members = [member.replica for member in found.availability.participants]
-    status = whole_key_status(found.key_id, found.key.pub_key, members)
-    has_copy = isinstance(found.key, WholeKey)
+    status = whole_key_status(found.key_id, found.pub_key, members)
+    has_copy = isinstance(found.consensus_key, WholeKey)
     return SharesReply(**asdict(status), needs_reopening=has_copy, is_external=not has_copy)
 
 
@@ -46,7 +46,7 @@ def renew_shares(context: Context, request: RenewShares) -> SharesReply:
 
 def set_threshold(context: Context, request: SetThreshold) -> SharesReply:
     sharing = _in_shares(context.replica, request)
-    served = context.replica.chains.get(sharing.key_id)
+    served = context.replica.keys.get(sharing.key_id)
     roster = None if served is None else served.roster
     if roster is not None and roster.needed != request.threshold:
         raise OperatorError(
@@ -72,24 +72,24 @@ def split_key(context: Context, request: SplitKey) -> SharesReply:
     return _status(found)
 
 
-def _find(replica: Replica, request: AnyRequest) -> Sharing | Chain:
-    """Return the requested key's `Sharing`, or its `Chain` if the key is whole and not ready to be split.
+def _find(replica: Replica, request: AnyRequest) -> Sharing | OpenKey:
+    """Return the requested key's `Sharing`, or its `OpenKey` if the key is whole and not ready to be split.
 
     Raises:
         OperatorError: If the key is unknown or can never be split.
     """
     named = request.chain
-    known = [*replica.chains, *replica.sharings]
+    known = [*replica.keys, *replica.sharings]
     key_id = known[0] if named is None and len({*known}) == 1 else key_named(named or "")
     if (sharing := replica.sharings.get(key_id)) is not None:
         return sharing
-    if (chain := replica.chains.get(key_id)) is None:
+    if (key := replica.keys.get(key_id)) is None:
         raise OperatorError(f"specify a chain; this replica serves {list_chains(known)}")
-    if reason := KEY_TYPES[chain.key.type_name].why_not_in_shares:
+    if reason := KEY_TYPES[key.consensus_key.type_name].why_not_in_shares:
         raise OperatorError(reason)
-    if chain.files.alone:
+    if key.files.alone:
         raise OperatorError("a standalone replica has no key shares")
-    return chain
+    return key
 
 
 def _in_shares(replica: Replica, request: AnyRequest) -> Sharing:

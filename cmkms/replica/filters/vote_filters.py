@@ -34,7 +34,7 @@ from cmkms.core.guard.trust_transitions import (
 from cmkms.core.votes.hrs import HRS, MAX_HEIGHT
 from cmkms.replica.filters.inquiry import Inquiry
 from cmkms.replica.filters.rules import AWAITING_SENTRY, LAST_RESORT, PATIENCE_SECONDS, judge
-from cmkms.replica.filters.verdict import Outcome, TrustState, Verdict
+from cmkms.replica.filters.ruling import Action, Ruling, TrustState
 from cmkms.replica.filters.vote_case import Case, LocalKnowledge
 from cmkms.replica.filters.watermark_reset import WatermarkReset
 
@@ -72,7 +72,7 @@ class FilterHost(Struct, frozen=True):
     view: Callable[[], ReplicaView]
     ask_nodes: Callable[[int], None]
     status_changed: Callable[[], None]
-    decided: Callable[[Verdict], None]
+    decided: Callable[[Ruling], None]
 
 
 class VoteFilters:
@@ -84,8 +84,8 @@ class VoteFilters:
         """A copy of the guard's trust, as of its last event."""
         self._nodes: ByNode[ChainObservation] = ()
         self._inquiry = Inquiry()
-        self.verdict: Verdict | None = None
-        """The verdict on the last vote that needed one, or None if there is none."""
+        self.ruling: Ruling | None = None
+        """The ruling on the last vote that needed one, or None if there is none."""
         self.is_verified = False
         """Whether a vote has passed since the last interruption. Later votes are not filtered."""
 
@@ -98,7 +98,7 @@ class VoteFilters:
             self._restart(self._inquiry.reconnected(has_node=trust.has_node))
         elif isinstance(event, Vouched | WatermarkLowered):
             self._restart(Inquiry())  # Any vote that was shown may be from the chain before a reset.
-            self.verdict = None
+            self.ruling = None
         elif isinstance(event, Interruption):
             self._restart(self._inquiry.interrupted())
         elif not self.is_verified:
@@ -118,8 +118,8 @@ class VoteFilters:
             (name, ChainObservation(node.chain_id, 0, is_own=node.is_own, needs_key=node.needs_key))
             for name, node in self._nodes
         )
-        if self.height_of(Outcome.SKIP) is None:
-            self.verdict = None  # A refusal stays in the status, because the chain may be halted by it.
+        if self.height_of(Action.SKIP) is None:
+            self.ruling = None  # A refusal stays in the status, because the chain may be halted by it.
 
     def _note_evidence(self, event: Event) -> None:
         inquiry = self._inquiry
@@ -133,7 +133,7 @@ class VoteFilters:
                 self._inquiry = replace(inquiry, withheld=None)
             case Confirmed(height=height):
                 self._inquiry = replace(inquiry, opened=height, skipped=None, withheld=None)
-                self.verdict = None
+                self.ruling = None
 
     def note_repeat(self, height: int) -> None:
         """Note that the node has requested the key's last vote again, so the chain has not advanced beyond `height`."""
@@ -154,16 +154,16 @@ class VoteFilters:
         if self.is_verified:
             return None
         case = self.case(record, asked)
-        verdict = judge(case)
-        rule = verdict.rule
-        before = self.verdict
-        self.verdict = verdict
-        self.is_verified = rule.outcome is Outcome.VERIFY
-        self._inquiry = Inquiry() if self.is_verified else _after_objection(case, verdict)
-        if rule.outcome is Outcome.WAIT:
+        ruling = judge(case)
+        rule = ruling.rule
+        before = self.ruling
+        self.ruling = ruling
+        self.is_verified = rule.action is Action.VERIFY
+        self._inquiry = Inquiry() if self.is_verified else _after_objection(case, ruling)
+        if rule.action is Action.WAIT:
             return Objection(rule.name, is_final=False)
         if before is None or (before.rule, before.hrs.height) != (rule, asked.height):
-            self._host.decided(verdict)
+            self._host.decided(ruling)
         self._host.status_changed()
         return None if self.is_verified else Objection(rule.name, is_final=True)
 
@@ -195,10 +195,10 @@ class VoteFilters:
         """Whether the nodes should be watched for a new block, so that the proof is there before a vote needs it."""
         return not self.is_verified and self._trust.has_node and self._trust.watch.new_block is None
 
-    def height_of(self, outcome: Outcome) -> int | None:
-        """Return the height of the last verdict, or None if it had a different outcome."""
-        verdict = self.verdict
-        return verdict.hrs.height if verdict is not None and verdict.rule.outcome is outcome else None
+    def height_of(self, outcome: Action) -> int | None:
+        """Return the height of the last ruling, or None if it had a different outcome."""
+        ruling = self.ruling
+        return ruling.hrs.height if ruling is not None and ruling.rule.action is outcome else None
 
     def case(self, record: GuardRecord, asked: HRS) -> Case:
         """Return the facts on which an unverified guard would decide a vote at `asked` now."""
@@ -222,7 +222,7 @@ def _reached_by(peers: tuple[ObservedGuard, ...], roster: Roster) -> HRS | None:
     return watermarks[-roster.min_reports] if len(watermarks) >= roster.min_reports else None
 
 
-def _after_objection(case: Case, verdict: Verdict) -> Inquiry:
+def _after_objection(case: Case, ruling: Ruling) -> Inquiry:
     """Return the inquiry after a vote was held or refused."""
     before = case.inquiry
     height = case.asked.height
@@ -232,10 +232,10 @@ def _after_objection(case: Case, verdict: Verdict) -> Inquiry:
     has_expired = case.waited >= PATIENCE_SECONDS and not case.is_committed
     timed_out = case.silent if has_expired else before.timed_out & case.silent
     inquiry = replace(before, requested=requested[-_MAX_REQUESTED:], timed_out=timed_out)
-    if verdict.rule is LAST_RESORT:
+    if ruling.rule is LAST_RESORT:
         return replace(inquiry, skipped=height, withheld=None)
 
-    is_brief_wait = verdict.rule is AWAITING_SENTRY and len(requested) == 1
+    is_brief_wait = ruling.rule is AWAITING_SENTRY and len(requested) == 1
     if is_brief_wait or not case.needs_proof:
         return inquiry
     if before.seen is not None and case.has_unknown_vote:

@@ -35,7 +35,7 @@ from cmkms.core.guard.initial_watermark import UNKNOWN
 from cmkms.core.guard.record_file import MAX_READ_BYTES, GuardFile, readable_record, survey
 from cmkms.core.guard.record_format import GuardRecord
 from cmkms.core.guard.roster_id import FILE_ID_BYTES, FIRST_ROSTER, NO_ROSTER, Member, first_roster
-from cmkms.core.guard.verification import GuardClocks
+from cmkms.core.guard.verifier import GuardClocks
 from cmkms.core.membership.files import read_legacy_change, read_rosters, voted_for
 from cmkms.core.membership.rules import RosterError
 from cmkms.core.membership.signed_statements import MembershipProof

@@ -52,7 +52,7 @@ def guard_status(guard: Guard, filters: VoteFilters) -> OwnGuardStatus:
 
 
 def _verification(filters: VoteFilters) -> VerificationStatus:
-    if (verdict := filters.verdict) is None:
+    if (ruling := filters.ruling) is None:
         return VerificationStatus(filters.state.value)
-    rule = verdict.rule
-    return VerificationStatus(filters.state.value, verdict.hrs.height, rule.outcome.value, rule.name, rule.reason)
+    rule = ruling.rule
+    return VerificationStatus(filters.state.value, ruling.hrs.height, rule.action.value, rule.name, rule.reason)

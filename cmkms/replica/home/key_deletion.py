@@ -21,7 +21,7 @@ from cmkms.core.errors import CmkmsError, ConfigError, OperatorError
 from cmkms.core.files import remove_durably
 from cmkms.core.votes.names import KeyId
 from cmkms.keys.file import parse_key
-from cmkms.keys.loading import KeyStores, Owner
+from cmkms.keys.key_stores import KeyStores, Owner
 from cmkms.keys.types import address_of
 from cmkms.replica.home.key_loading import public_key_of
 from cmkms.signing.shares.store import overwrite, share_files

@@ -33,7 +33,7 @@ from cmkms.keys.consensus import ConsensusKey, KeyInShares, key_problem
 from cmkms.keys.derived_identities import identity_for_nodes
 from cmkms.keys.guard_files import GuardFiles
 from cmkms.keys.identity import Identity, load_identity, write_identity
-from cmkms.keys.loading import KeyStores, Owner
+from cmkms.keys.key_stores import KeyStores, Owner
 from cmkms.keys.stores.store import SILENT, KeyLog
 from cmkms.keys.types import KEY_TYPES, WholeKey
 from cmkms.nodes.replacement import NodeReplacement

@@ -13,8 +13,8 @@ from cmkms.config.model import NodeConfig
 from cmkms.config.rotated_keys import RotatedKey, read_rotated_keys
 from cmkms.core.votes.names import ChainId, KeyId, chain_of
 from cmkms.keys.types import address_of
-from cmkms.nodes.rpc.client import NodeRpc
 from cmkms.nodes.rpc.key_usage import KeyUsage, Needed, Unknown, Unused, read_key_usage
+from cmkms.nodes.rpc.node_rpc import NodeRpc
 from cmkms.replica.home.key_deletion import KeyInUseError
 from cmkms.replica.home.key_lifecycle import stored_heights
 from cmkms.replica.home.key_loading import public_key_of

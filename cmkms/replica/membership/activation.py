@@ -8,7 +8,7 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import Final
 
-from cmkms.cluster.peer_state import OtherReplicas
+from cmkms.cluster.other_replicas import OtherReplicas
 from cmkms.core.errors import DiskError, OperatorError
 from cmkms.core.guard.guard import Guard
 from cmkms.core.guard.initial_watermark import NEVER_SIGNED, UNKNOWN, InitialWatermark, merge_watermarks

@@ -111,7 +111,7 @@ class _Ballot:
 
 
 @dataclass(slots=True)
-class RosterElection:
+class BallotLeader:
     """The election of the next roster.
 
     It starts when an approved plan can be carried out, and lasts until a new roster is chosen or the plan is dropped.

@@ -38,9 +38,9 @@ from cmkms.core.membership.signed_statements import (
 )
 from cmkms.core.votes.errors import SignBytesError
 from cmkms.core.votes.hrs import HRS, NEVER, chain_and_hrs_of
-from cmkms.monitoring.rate_limit import RepeatFilter
+from cmkms.monitoring.repeat_filter import RepeatFilter
 from cmkms.problems import Problem
-from cmkms.replica.membership.ballot_leader import RosterElection
+from cmkms.replica.membership.ballot_leader import BallotLeader
 from cmkms.replica.membership.ballot_limit import BallotLimit
 from cmkms.replica.membership.guard_set import GuardSet
 from cmkms.replica.membership.messages import (
@@ -60,7 +60,7 @@ from cmkms.replica.membership.messages import (
 from cmkms.replica.membership.operator_approvals import Approvals
 from cmkms.replica.ports import Environment, ReplicaInfo, Send
 from cmkms.signing.last_signature import Signatures
-from cmkms.signing.shares.resharing import Sharing
+from cmkms.signing.shares.sharing import Sharing
 
 
 class RosterChange:
@@ -105,7 +105,7 @@ class RosterChange:
         """Limits each leader's requests, which cost up to two synced writes. A ballot takes four requests."""
         self._peer_rosters: dict[str, Roster | None] = {}
         """The roster reported by each connected peer. Earlier releases do not report one."""
-        self._state: RosterElection | Problem | None = None
+        self._state: BallotLeader | Problem | None = None
         """The running election or, before it starts, the condition that an approved change is waiting for."""
 
     def _read_rosters(self) -> tuple[MembershipProof, ...]:
@@ -118,12 +118,12 @@ class RosterChange:
 
     @property
     def under_way(self) -> bool:
-        return isinstance(self._state, RosterElection)
+        return isinstance(self._state, BallotLeader)
 
     @property
     def why(self) -> Problem | None:
         """The condition, if any, that the current change is waiting for."""
-        return self._state.why if isinstance(self._state, RosterElection) else self._state
+        return self._state.why if isinstance(self._state, BallotLeader) else self._state
 
     # ------------------------------------------------------------------------------------------------- operator actions
 
@@ -183,7 +183,7 @@ class RosterChange:
             case Prepare() | AskToClose() | AskToAgree() | AskToVote():
                 self._send(member, self._answer(member, message))
             case Ready() | BallotResponse() | BallotRejected():
-                proof = self._state.handle_reply(member, message) if isinstance(self._state, RosterElection) else None
+                proof = self._state.handle_reply(member, message) if isinstance(self._state, BallotLeader) else None
                 if proof is not None:
                     self._install((proof,))
             case Install(rosters=rosters) if rosters:
@@ -198,7 +198,7 @@ class RosterChange:
         if (wanted := self.approvals.wanted) is not None and self.approvals.sign_join(roster, wanted):
             self._send_news()
         plan = self.approvals.plan(roster)
-        is_offered = isinstance(state, RosterElection) and state.offered is not None
+        is_offered = isinstance(state, BallotLeader) and state.offered is not None
         if not isinstance(plan, ApprovedPlan) and not is_offered and not self._guards.is_closed:
             self._state = plan
         else:
@@ -206,10 +206,10 @@ class RosterChange:
                 plan if isinstance(plan, ApprovedPlan) else None, {*self._peer_rosters, self._info.me}
             )
 
-    def _election(self, roster: Roster) -> RosterElection:
-        if not isinstance(self._state, RosterElection):
+    def _election(self, roster: Roster) -> BallotLeader:
+        if not isinstance(self._state, BallotLeader):
             environment = self._environment
-            self._state = RosterElection(
+            self._state = BallotLeader(
                 roster,
                 self._guards,
                 self._signatures,

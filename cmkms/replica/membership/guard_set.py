@@ -7,7 +7,7 @@ from typing import Final
 
 from msgspec.structs import replace
 
-from cmkms.cluster.peer_state import OtherReplicas
+from cmkms.cluster.other_replicas import OtherReplicas
 from cmkms.common.reports import UNUSED_STATE
 from cmkms.core.guard.initial_watermark import UNKNOWN, InitialWatermark
 from cmkms.core.guard.roster import Roster

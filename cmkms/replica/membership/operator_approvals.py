@@ -45,8 +45,8 @@ from cmkms.replica.membership.guard_set import GuardSet
 from cmkms.replica.membership.messages import News
 from cmkms.replica.ports import Environment, ReplicaInfo
 from cmkms.signing.last_signature import Signatures
-from cmkms.signing.shares.resharing import Sharing
 from cmkms.signing.shares.shamir import usual_threshold
+from cmkms.signing.shares.sharing import Sharing
 
 _Kind = TypeVar("_Kind", Approval, JoinStatement, Promise, Agreement, MembershipVote)
 UNUSABLE: Final = {GuardPhase.REFUSED, GuardPhase.DISABLED}

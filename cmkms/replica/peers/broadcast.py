@@ -8,7 +8,7 @@ from typing import Final
 
 from msgspec.structs import replace
 
-from cmkms.cluster.peer_state import OtherReplicas
+from cmkms.cluster.other_replicas import OtherReplicas
 from cmkms.cluster.peers.messages import (
     MAX_NODES,
     ActivationProgress,
@@ -21,9 +21,9 @@ from cmkms.cluster.peers.messages import (
 )
 from cmkms.core.votes.names import KeyId
 from cmkms.keys.consensus import key_problem
-from cmkms.replica.chain.chain import Chain
+from cmkms.replica.key.open_key import OpenKey
 from cmkms.replica.peers.leader_placement import LeaderPlacement
-from cmkms.replica.peers.own_rollback import SignedSequences
+from cmkms.replica.peers.signed_sequences import SignedSequences
 from cmkms.replica.ports import Ports, Send
 
 _SECONDS_PER_KEY: Final = 0.002
@@ -38,14 +38,14 @@ class StatusBroadcast:
 
     def __init__(
         self,
-        chains: Mapping[KeyId, Chain],
+        keys: Mapping[KeyId, OpenKey],
         others: OtherReplicas,
         sequences: SignedSequences,
         placement: LeaderPlacement,
         ports: Ports,
         send: Send,
     ) -> None:
-        self._chains = chains
+        self._keys = keys
         self._others = others
         self._sequences = sequences
         self._placement = placement
@@ -79,7 +79,7 @@ class StatusBroadcast:
             return
         self._announcing = True
         environment = self._environment
-        delay = self._broadcast_at + (len(self._chains) - 1) * _SECONDS_PER_KEY - environment.clock()
+        delay = self._broadcast_at + (len(self._keys) - 1) * _SECONDS_PER_KEY - environment.clock()
         if delay > 0:
             environment.timer(delay, self._send_announcement)
         else:
@@ -112,14 +112,14 @@ class StatusBroadcast:
                 self._send(member, node_list)
 
     def _send_proof_report(self) -> None:
-        guards = tuple([guard for chain in self._chains.values() if (guard := chain.proof.reported) is not None])
+        guards = tuple([guard for key in self._keys.values() if (guard := key.proof.reported) is not None])
         if guards != self.proof_report.guards:
             self.proof_report = ProofReport(self._environment.booted_at, guards)
             for member in self._others.names:
                 self._send(member, self.proof_report)
 
     def _send_starting_guards(self) -> None:
-        key_ids = tuple(key_id for key_id, chain in self._chains.items() if chain.is_guard_starting)
+        key_ids = tuple(key_id for key_id, key in self._keys.items() if key.is_guard_starting)
         if key_ids != self.starting_guards.key_ids:
             self.starting_guards = StartingGuards(key_ids)
             for member in self._others.names:
@@ -135,8 +135,8 @@ class StatusBroadcast:
         return self._last_broadcast or self._current_status()
 
     def _refreshed_status(self) -> Status:
-        for chain in self._chains.values():
-            chain.report()
+        for key in self._keys.values():
+            key.report()
         return self._current_status()
 
     def _current_status(self) -> Status:
@@ -146,8 +146,8 @@ class StatusBroadcast:
         if leader and leader != self._others.me:
             lease = self._others.leadership.lease
             leader, term = (lease.leader, lease.term) if lease is not None else ("", 0)
-        able = tuple(key_id for key_id, chain in self._chains.items() if chain.was_able)
-        claims = tuple(chain.reported for chain in self._chains.values())
+        able = tuple(key_id for key_id, key in self._keys.items() if key.was_able)
+        claims = tuple(key.reported for key in self._keys.values())
         return Status(term, leader, self._others.names, self.nodes, able, claims)
 
     def send_changes(self) -> None:
@@ -162,7 +162,7 @@ class StatusBroadcast:
             self._broadcast(status, None if before is None else _watermark_updates(before, status))
 
     def _current_activations(self) -> list[ActivationProgress]:
-        return [progress for chain in self._chains.values() if (progress := chain.activation_progress) is not None]
+        return [progress for key in self._keys.values() if (progress := key.activation_progress) is not None]
 
     def _broadcast(self, status: Status, update: WatermarkUpdate | None) -> None:
         """Send `status` to the peers, or only `update` to those that support it."""
@@ -182,7 +182,7 @@ class StatusBroadcast:
             self._send(other.member, update if update is not None and other.accepts_watermark_updates else status)
 
     def send_node_info(self) -> None:
-        silent = [(key_id, key_problem(chain.key)) for key_id, chain in self._chains.items()]
+        silent = [(key_id, key_problem(key.consensus_key)) for key_id, key in self._keys.items()]
         reported = replace(
             self._node_view.node_info(),
             silent=tuple(FailingKey(key_id, str(why)) for key_id, why in silent if why),

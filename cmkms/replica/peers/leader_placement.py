@@ -13,14 +13,14 @@ from typing import Final, NamedTuple
 
 from msgspec.structs import replace
 
-from cmkms.cluster.peer_state import OtherReplica, OtherReplicas
+from cmkms.cluster.other_replicas import OtherReplica, OtherReplicas
 from cmkms.core.errors import OperatorError
 from cmkms.core.guard.roster_id import majority
 from cmkms.core.guard.status import GuardPhase
 from cmkms.core.votes.hrs import NEVER, Step
 from cmkms.core.votes.names import KeyId, chain_of, number_of
 from cmkms.monitoring.times import short_duration
-from cmkms.replica.chain.chain import Chain
+from cmkms.replica.key.open_key import OpenKey
 from cmkms.replica.peers.signing_time import MARGIN_SECONDS, SigningTimeMeter, is_much_lower
 
 LOOK_SECONDS: Final = 0.4
@@ -55,7 +55,7 @@ class LeaderPlacement:
 
     def __init__(
         self,
-        chains: Mapping[KeyId, Chain],
+        keys: Mapping[KeyId, OpenKey],
         others: OtherReplicas,
         nodes: Callable[[], int],
         unserved: Collection[KeyId],
@@ -64,7 +64,7 @@ class LeaderPlacement:
         """Initialize the placement. `nodes` counts the locally served nodes; `unserved` keys failed to open."""
         self._meter = meter
         self._unserved = unserved
-        self._chains = chains
+        self._keys = keys
         self._others = others
         self._clock = others.clock
         self._nodes = nodes
@@ -127,7 +127,7 @@ class LeaderPlacement:
     def yield_leadership(self) -> None:
         """Offer leadership to a better candidate, if there is one."""
         # During a membership change every replica briefly looks unfit, so ignore differences until it is over.
-        changing = any(chain.guards.is_closed for chain in self._chains.values())
+        changing = any(key.guards.is_closed for key in self._keys.values())
         leadership = self._others.leadership
         fitter = None if changing else self.fitter_leader()
         leadership.successor = self._successor() if leadership.has_resigned else fitter
@@ -194,10 +194,10 @@ class LeaderPlacement:
         """Return this replica's fitness, and the rank of each peer that is not silent."""
         heard = [other for other in self._others if not self._others.is_silent(other)]
         wanted = self._without_replaced(self._signed_for(heard))
-        chains = [chain for name, chain in self._chains.items() if name in wanted]
+        keys = [key for name, key in self._keys.items() if name in wanted]
         # Only the leader hears the guards' refusals, so a held vote would make every follower look like a better one.
-        able = sum(chain.was_able or (chain.was_held and self._reaches_all()) for chain in chains)
-        sound = wanted <= self._chains.keys() and all(chain.healthy for chain in chains)
+        able = sum(key.was_able or (key.was_held and self._reaches_all()) for key in keys)
+        sound = wanted <= self._keys.keys() and all(key.healthy for key in keys)
         return (able, sound), {other.member: _rank(other, wanted, self._meter.low.seconds) for other in heard}
 
     def _faster_replica(self) -> str | None:
@@ -252,18 +252,16 @@ class LeaderPlacement:
         armed = Counter(
             key_id
             for other in heard
-            for key_id in other.guards.keys() - self._chains.keys()
+            for key_id in other.guards.keys() - self._keys.keys()
             if other.guards[key_id].phase is GuardPhase.ARMED
         )
         quorum = majority(len(self._others.leadership.members))
-        return {*self._chains, *self._unserved, *(key_id for key_id, count in armed.items() if count >= quorum)}
+        return {*self._keys, *self._unserved, *(key_id for key_id, count in armed.items() if count >= quorum)}
 
     def _without_replaced(self, key_ids: Iterable[KeyId]) -> set[KeyId]:
         """Drop keys that a newer key has replaced, because replicas retire them at different times."""
         later = [
-            key_id
-            for key_id, chain in self._chains.items()
-            if number_of(key_id) > 1 and chain.guards.highest_vote > NEVER
+            key_id for key_id, key in self._keys.items() if number_of(key_id) > 1 and key.guards.highest_vote > NEVER
         ]
         signed = {chain_of(key_id): number_of(key_id) for key_id in sorted(later, key=number_of)}
         return {key_id for key_id in key_ids if not later or number_of(key_id) >= signed.get(chain_of(key_id), 1)}
@@ -277,15 +275,15 @@ class LeaderPlacement:
         overdue = now - self._checked_at - (LOOK_BESIDE_A_NODE_SECONDS if serves else LOOK_SECONDS)
         leadership = self._others.leadership
         may_wait = leadership.leads and overdue < _VOTING_STRETCHES * leadership.election.timing.stretch
-        if overdue < 0 or (may_wait and any(map(_is_voting, self._chains.values()))):
+        if overdue < 0 or (may_wait and any(map(_is_voting, self._keys.values()))):
             return None  # A transfer takes several round trips, which fit between blocks.
         self._checked_at = now
         asked = Counter[str]()
-        for chain in self._chains.values():
-            chain.signer.move_signed_counts(asked)
+        for key in self._keys.values():
+            key.signer.move_signed_counts(asked)
         if not asked or (serves and asked[""]):
             return None
-        if any(chain.is_held for chain in self._chains.values()):
+        if any(key.is_held for key in self._keys.values()):
             return None  # The node tries another replica every five seconds, and none of them would do better.
         # A slow request is also sent through a third replica, which is no closer to the node.
         serving = {other.member for other in self._others if other.status is not None and other.status.nodes}
@@ -310,9 +308,9 @@ class LeaderPlacement:
         return replace(time, hop=0.0).seconds <= replace(own, hop=hop).seconds + MARGIN_SECONDS
 
 
-def _is_voting(chain: Chain) -> bool:
-    last = chain.signatures.last
-    return chain.signer.signing > 0 or (last is not None and last.hrs.step is not Step.PRECOMMIT)
+def _is_voting(key: OpenKey) -> bool:
+    last = key.signatures.last
+    return key.signer.signing > 0 or (last is not None and last.hrs.step is not Step.PRECOMMIT)
 
 
 def _best(ranks: Mapping[str, _Rank], among: Iterable[str]) -> str | None:

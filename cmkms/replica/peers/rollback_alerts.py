@@ -4,15 +4,15 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Mapping
 
-from cmkms.cluster.peer_state import OtherReplica
+from cmkms.cluster.other_replicas import OtherReplica
 from cmkms.cluster.peers.messages import DisableGuard, Message
 from cmkms.core.guard.messages import Answered, Peeked
 from cmkms.core.guard.status import GuardPhase, GuardStatus
 from cmkms.core.votes.names import KeyId
-from cmkms.monitoring.rate_limit import RepeatFilter
-from cmkms.replica.chain.chain import Chain
-from cmkms.replica.peers.own_rollback import SignedSequences
-from cmkms.replica.peers.peer_rollbacks import RollbackDetector, SeenWatermark
+from cmkms.monitoring.repeat_filter import RepeatFilter
+from cmkms.replica.key.open_key import OpenKey
+from cmkms.replica.peers.rollback_detector import RollbackDetector, SeenWatermark
+from cmkms.replica.peers.signed_sequences import SignedSequences
 from cmkms.replica.ports import Environment, Send
 
 
@@ -21,13 +21,13 @@ class RollbackAlerts:
 
     def __init__(
         self,
-        chains: Mapping[KeyId, Chain],
+        keys: Mapping[KeyId, OpenKey],
         watch: RollbackDetector,
         sequences: SignedSequences,
         environment: Environment,
         send: Send,
     ) -> None:
-        self._chains = chains
+        self._keys = keys
         self._watch = watch
         self._sequences = sequences
         self._clock = environment.clock
@@ -42,12 +42,12 @@ class RollbackAlerts:
         for key_id, rollback in self._watch.rollbacks_of(member):
             self._send(member, DisableGuard(key_id, rollback.file_id, rollback.seen))
 
-    def counts(self, member: str, chain: Chain, answer: Answered | Peeked) -> bool:
+    def counts(self, member: str, key: OpenKey, answer: Answered | Peeked) -> bool:
         """Check a response from a peer's guard, and return True if it may count toward the quorum."""
         # A response to `Accept` echoes the request's HRS. Only a response to `Peek` carries the guard's watermark.
         mark = SeenWatermark(answer.roster_id, answer.hrs) if type(answer) is Peeked else None
-        self._check(member, chain, answer, mark)
-        return self._watch.trusts(member, chain.key_id, answer.file_id)
+        self._check(member, key, answer, mark)
+        return self._watch.trusts(member, key.key_id, answer.file_id)
 
     def twin(self, member: str, boot: bytes) -> Iterable[Message]:
         """Implement `PeerHandlers.twin`. If two live processes share an identity, neither may take part in signing."""
@@ -61,15 +61,15 @@ class RollbackAlerts:
 
     def check_statuses(self, other: OtherReplica, claims: Iterable[GuardStatus]) -> None:
         for claim in claims:
-            chain = self._chains.get(claim.chain_id)
-            if chain is not None and claim.phase in {GuardPhase.BOUND, GuardPhase.ARMED}:
-                self._check(other.member, chain, claim, SeenWatermark(claim.roster_id, claim.hrs))
+            key = self._keys.get(claim.chain_id)
+            if key is not None and claim.phase in {GuardPhase.BOUND, GuardPhase.ARMED}:
+                self._check(other.member, key, claim, SeenWatermark(claim.roster_id, claim.hrs))
 
     def _check(
-        self, member: str, chain: Chain, reported: GuardStatus | Answered | Peeked, mark: SeenWatermark | None
+        self, member: str, key: OpenKey, reported: GuardStatus | Answered | Peeked, mark: SeenWatermark | None
     ) -> None:
         # Use our own key ID, because a malicious peer can put any chain in its response.
-        key_id = chain.key_id
+        key_id = key.key_id
         rollback = self._watch.check(member, key_id, reported.file_id, reported.sequence, mark)
         if rollback is not None:
             # Rate-limit the log, because a malicious peer can invent any number of files.
@@ -85,5 +85,5 @@ class RollbackAlerts:
             for statement in self._sequences.sequences_of(member):
                 self._send(member, statement)
             self._send(member, DisableGuard(key_id, rollback.file_id, rollback.seen))
-            if chain.transport.quorum is not None:
-                chain.transport.quorum.distrust(member)
+            if key.transport.quorum is not None:
+                key.transport.quorum.distrust(member)

@@ -16,37 +16,37 @@ from cmkms.core.votes.errors import SignBytesError
 from cmkms.core.votes.hrs import chain_and_hrs_of
 from cmkms.core.votes.names import KeyId, signs_for
 from cmkms.keys.state_file import SignState
-from cmkms.replica.chain.chain import Chain
+from cmkms.replica.key.open_key import OpenKey
 
 
 class SignatureExchange:
     """Publishes each chain's last signature to the replicated state, and adopts newer signatures from it."""
 
-    def __init__(self, chains: Mapping[KeyId, Chain]) -> None:
+    def __init__(self, keys: Mapping[KeyId, OpenKey]) -> None:
         """Initialize the exchange. `chains` is a live mapping that may still be empty."""
-        self._chains = chains
+        self._keys = keys
         self._published: dict[KeyId, SignState | None] = {}
         self.view: Final = LocalView(self._admit, self._risen)
 
-    def start_from(self, chain: Chain) -> None:
+    def start_from(self, key: OpenKey) -> None:
         """Seed the view with the signature from the local disk, before any peer connects."""
-        if chain.signatures.last is not None:
-            self.view.states[chain.key_id] = chain.signatures.last
+        if key.signatures.last is not None:
+            self.view.states[key.key_id] = key.signatures.last
 
     def publish_new(self, replicate: Callable[[View], None]) -> None:
         """Publish any signatures that this replica has issued since the last call."""
-        for key_id, chain in self._chains.items():
-            issued = chain.signatures.last
+        for key_id, key in self._keys.items():
+            issued = key.signatures.last
             if issued is not self._published.get(key_id) and issued is not None and issued.signature is not None:
                 self._published[key_id] = issued
                 replicate(View({key_id: issued}))
 
     def _admit(self, key_id: KeyId, state: SignState) -> SignState | None:
         """Validate a replicated signature: its HRS must match the sign-bytes, and our key must have signed them."""
-        chain = self._chains.get(key_id)
-        if chain is None or state.sign_bytes is None or state.signature is None:
+        key = self._keys.get(key_id)
+        if key is None or state.sign_bytes is None or state.signature is None:
             return None
-        if state is chain.signatures.last:
+        if state is key.signatures.last:
             return state  # We issued this signature or have already verified it.
         try:
             signed_on, hrs = chain_and_hrs_of(state.sign_bytes)
@@ -55,17 +55,17 @@ class SignatureExchange:
         if (
             hrs != state.hrs
             or not signs_for(key_id, signed_on)
-            or not chain.files.verify(state.sign_bytes, state.signature)
+            or not key.files.verify(state.sign_bytes, state.signature)
         ):
             return None
         # The signature does not cover the roster number, so cap it. A future number would take precedence over all
         # later signatures.
-        newest = chain.roster.number if chain.roster is not None else FIRST_ROSTER
+        newest = key.roster.number if key.roster is not None else FIRST_ROSTER
         return replace(state, roster_number=min(state.roster_number, newest))
 
     def _risen(self, key_id: KeyId) -> None:
         """Adopt a newer signature from the replicated state, so that we can answer repeated requests with it."""
         state = self.view.last_issued(key_id)
-        if state is not None and state is not self._chains[key_id].signatures.last:
+        if state is not None and state is not self._keys[key_id].signatures.last:
             self._published[key_id] = state
-            self._chains[key_id].signatures.learn(state)
+            self._keys[key_id].signatures.learn(state)

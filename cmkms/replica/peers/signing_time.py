@@ -7,7 +7,7 @@ from math import inf
 from operator import attrgetter
 from typing import Final
 
-from cmkms.cluster.peer_state import OtherReplica, OtherReplicas
+from cmkms.cluster.other_replicas import OtherReplica, OtherReplicas
 from cmkms.cluster.peers.messages import SigningTime
 from cmkms.cluster.peers.session import Session
 from cmkms.common.allowance import Allowance
@@ -15,7 +15,7 @@ from cmkms.common.durations import Durations
 from cmkms.core.votes.names import KeyId
 from cmkms.keys.consensus import AsyncKey, is_async
 from cmkms.keys.stores.store import PROBE
-from cmkms.replica.chain.chain import Chain
+from cmkms.replica.key.open_key import OpenKey
 from cmkms.replica.ports import Ports, Send
 
 MARGIN_SECONDS: Final = 0.02
@@ -38,8 +38,8 @@ def _has_outlier(key: AsyncKey) -> bool:
 class SigningTimeMeter:
     """Measures the parts of this replica's signing time."""
 
-    def __init__(self, chains: Mapping[KeyId, Chain], others: OtherReplicas, ports: Ports, send: Send) -> None:
-        self._chains = chains
+    def __init__(self, keys: Mapping[KeyId, OpenKey], others: OtherReplicas, ports: Ports, send: Send) -> None:
+        self._keys = keys
         self._others = others
         self._send = send
         self._ports = ports
@@ -94,7 +94,7 @@ class SigningTimeMeter:
 
     @property
     def _stored_keys(self) -> list[AsyncKey]:
-        return [chain.key for chain in self._chains.values() if is_async(chain.key)]
+        return [key.consensus_key for key in self._keys.values() if is_async(key.consensus_key)]
 
     def _estimate(self, relays: Sequence[float], served: int, pick: _Pick, forwarding: _Pick) -> SigningTime:
         """Estimate the time, given the round trips to the `relays` and the number of nodes `served` here."""

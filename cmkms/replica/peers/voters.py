@@ -7,10 +7,10 @@ from collections.abc import Mapping
 from itertools import zip_longest
 from typing import Final
 
-from cmkms.cluster.peer_state import OtherReplicas
+from cmkms.cluster.other_replicas import OtherReplicas
 from cmkms.core.guard.roster import Roster
 from cmkms.core.votes.names import KeyId
-from cmkms.replica.chain.chain import Chain
+from cmkms.replica.key.open_key import OpenKey
 from cmkms.replica.ports import PeerLinks
 
 
@@ -18,10 +18,10 @@ class Voters:
     """Admits a peer to elections and replication only while it is a connected member."""
 
     def __init__(
-        self, chains: Mapping[KeyId, Chain], others: OtherReplicas, links: PeerLinks, raft_peers: set[str]
+        self, keys: Mapping[KeyId, OpenKey], others: OtherReplicas, links: PeerLinks, raft_peers: set[str]
     ) -> None:
         """Maintain `raft_peers`, the set of peers to which Raft messages may be sent."""
-        self._chains = chains
+        self._keys = keys
         self._others = others
         self._leadership = others.leadership
         self._links = links
@@ -36,7 +36,7 @@ class Voters:
 
     def follow_rosters(self) -> None:
         """Update the election voters and the peer connections whenever a roster changes."""
-        rosters = [chain.roster for chain in self._chains.values()]
+        rosters = [key.roster for key in self._keys.values()]
         if any(now is not before for now, before in zip_longest(rosters, self._rosters)):
             self._rosters = rosters
             identities = defaultdict[str, set[bytes]](set)

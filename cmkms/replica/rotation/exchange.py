@@ -18,7 +18,7 @@ from contextlib import suppress
 from pathlib import Path
 from typing import Final
 
-from cmkms.cluster.peer_state import OtherReplica, OtherReplicas
+from cmkms.cluster.other_replicas import OtherReplica, OtherReplicas
 from cmkms.cluster.peers.messages import MAX_GUARDS, KeyReport, KeyRequest, KeyTable, NewKey
 from cmkms.common.allowance import Allowance
 from cmkms.common.reports import KeyState
@@ -43,7 +43,7 @@ from cmkms.problems.keys import (
 from cmkms.replica.ports import KeyHome, Send
 from cmkms.replica.rotation.retirement import Retirement
 from cmkms.replica.rotation.validator_keys import MAX_LIVE_KEYS, ValidatorKeys
-from cmkms.signing.shares.resharing import Sharing
+from cmkms.signing.shares.sharing import Sharing
 
 _RECEIVED: Final = Path("the key of another replica")
 _REQUEST: Final = b"\0cmkms key request v1"
@@ -145,7 +145,7 @@ class KeyExchange:
             return
         for other in self._others:
             for report in other.key_table(keys.chain).keys:
-                is_own = report.is_active and report.pub_key == own.key.pub_key
+                is_own = report.is_active and report.pub_key == own.pub_key
                 if is_own and report.key_id not in keys.states and report.chain_id == keys.chain:
                     self._home.rename(own.loaded, report.key_id)
                     return
@@ -161,7 +161,7 @@ class KeyExchange:
                 continue
             if report.state is KeyState.DISCARDED or report.state in _ENDED:
                 return EndedAtMember(report.state, member)
-            if own is not None and report.pub_key not in {b"", own.key.pub_key}:
+            if own is not None and report.pub_key not in {b"", own.pub_key}:
                 return ConcurrentKey(member)
         return None
 
@@ -172,10 +172,10 @@ class KeyExchange:
             for other in keys.members:
                 self._send(other.member, NewKey(key_id))
                 sharing.peer_up(other.member, other.identity)  # It ignored our messages until it had the key ID.
-        elif key is not None and not key.is_active and isinstance(key.key, WholeKey):
+        elif key is not None and not key.is_active and isinstance(key.consensus_key, WholeKey):
             for other in keys.members:
                 if key_id not in other.guards:
-                    self._send(other.member, NewKey(key_id, key=encode_key(key.key)))
+                    self._send(other.member, NewKey(key_id, key=encode_key(key.consensus_key)))
 
     def _fetch(self, keys: ValidatorKeys, report: KeyReport) -> None:
         key_id = report.key_id
@@ -193,7 +193,7 @@ class KeyExchange:
                     self._send(other.member, KeyRequest(key_id, proof))
 
         if own.sharing is None:
-            signs_of(own.key)(_request_text(own.guards.own.identity, key_id), request)
+            signs_of(own.consensus_key)(_request_text(own.guards.own.identity, key_id), request)
         else:
             request(b"")
 
@@ -202,7 +202,7 @@ class KeyExchange:
         for key_id, state in keys.states.items():
             if (key := keys.served.get(key_id)) is not None:
                 shown = KeyState.RETIRED if self._retirement.is_replaced(key_id) else state
-                reports.append(KeyReport(key_id, shown, key.key.pub_key, key.sharing is not None, key.is_active))
+                reports.append(KeyReport(key_id, shown, key.pub_key, key.sharing is not None, key.is_active))
             elif state not in _ENDED or key_id == keys.newest:
                 reports.append(KeyReport(key_id, state))
         retired_at = max(keys.entry(key_id).last_height for key_id in keys.states)
@@ -258,14 +258,14 @@ class KeyExchange:
 
     def answer_request(self, keys: ValidatorKeys, other: OtherReplica, request: KeyRequest) -> None:
         key = keys.served.get(request.chain_id)
-        if key is None or not isinstance(key.key, WholeKey) or other not in keys.members:
+        if key is None or not isinstance(key.consensus_key, WholeKey) or other not in keys.members:
             return
         # If the current key is split into shares, no replica can produce a proof, so hand out a whole key as long as it
         # has never signed.
         is_unused = keys.states[key.key_id] is not KeyState.SIGNING and not keys.heights[key.key_id]
         needs_proof = keys.in_use.sharing is None or not is_unused
         if not needs_proof or _is_proven(keys, _request_text(other.identity, request.chain_id), request.proof):
-            self._send(other.member, NewKey(request.chain_id, key=encode_key(key.key)))
+            self._send(other.member, NewKey(request.chain_id, key=encode_key(key.consensus_key)))
 
 
 def _is_valid(report: KeyReport, chain: ChainId) -> bool:
@@ -297,8 +297,6 @@ def _is_proven(keys: ValidatorKeys, text: bytes, proof: bytes) -> bool:
     for key_id in keys.states:
         with suppress(ValueError):
             served = keys.served.get(key_id)
-            if signed_by(
-                bytes.fromhex(keys.entry(key_id).pub_key) if served is None else served.key.pub_key, text, proof
-            ):
+            if signed_by(bytes.fromhex(keys.entry(key_id).pub_key) if served is None else served.pub_key, text, proof):
                 return True
     return False

@@ -15,9 +15,9 @@ from cmkms.config.rotated_keys import IN_SHARES, RotatedKey, editing_rotated_key
 from cmkms.core.files import make_private_dir
 from cmkms.core.votes.names import ChainId, KeyId, chain_of, keys_of
 from cmkms.keys.consensus import KeyInShares, KeyInStore
-from cmkms.keys.loading import KeyStores, Owner
+from cmkms.keys.key_stores import KeyStores, Owner
 from cmkms.keys.types import WholeKey, address_of
-from cmkms.nodes.rpc.client import evidence_age
+from cmkms.nodes.rpc.node_rpc import evidence_age
 from cmkms.replica.home.key_lifecycle import stored_key_in_use
 from cmkms.replica.ports import NewKeyMaterial
 from cmkms.signing.shares.store import KeyMarker, read_key_marker, write_key_marker

@@ -16,7 +16,7 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import Final
 
-from cmkms.cluster.peer_state import OtherReplica
+from cmkms.cluster.other_replicas import OtherReplica
 from cmkms.cluster.peers.messages import NoiseKey
 from cmkms.config.files import is_missing
 from cmkms.core.errors import CmkmsError
@@ -24,10 +24,10 @@ from cmkms.core.votes.names import ChainId
 from cmkms.keys.derived_identities import settle_noise_identity, settled_noise_identity
 from cmkms.keys.identity import Identity
 from cmkms.monitoring.logs import Log
-from cmkms.monitoring.rate_limit import RepeatFilter
+from cmkms.monitoring.repeat_filter import RepeatFilter
 from cmkms.privval.noise import peer_id
-from cmkms.replica.chain.chain import Chain
 from cmkms.replica.home.key_loading import noise_identity
+from cmkms.replica.key.open_key import OpenKey
 from cmkms.replica.ports import Send
 from cmkms.replica.rotation.validator_keys import ValidatorKeys
 
@@ -35,7 +35,7 @@ _NONE: Final = b""
 """The seed in the response of a member that has no settled identity."""
 
 
-def needs_noise_key(key: Chain) -> bool:
+def needs_noise_key(key: OpenKey) -> bool:
     """Return True if the key's chain has a `noise://` node, and this replica has not settled on an identity for it."""
     return key.config.has_noise_node and is_missing(key.files.home.noise_key_file(key.key_id))
 
@@ -84,7 +84,7 @@ class NoiseKeyExchange:
             if seed := self._most_common(keys):
                 identity: Identity | None = Identity.from_seed(seed)
             elif self._have_all_responded(keys):
-                identity = noise_identity(oldest.config, oldest.files.home, oldest.key)
+                identity = noise_identity(oldest.config, oldest.files.home, oldest.consensus_key)
             else:
                 return False
             if identity is None:

@@ -17,9 +17,9 @@ from typing import Final
 from cmkms.common.reports import KeyState
 from cmkms.core.errors import DiskError
 from cmkms.core.votes.names import KeyId, number_of
-from cmkms.nodes.voting_key import KeyStanding
+from cmkms.nodes.key_choice import KeyStanding
 from cmkms.problems.keys import ForeignKey
-from cmkms.replica.chain.chain import Chain
+from cmkms.replica.key.open_key import OpenKey
 from cmkms.replica.ports import KeyHome
 from cmkms.replica.rotation.validator_keys import ValidatorKeys, last_vote, watermark_height
 
@@ -42,12 +42,12 @@ class Retirement:
         """Return True if the key's successor has signed a block."""
         return key_id in self._replaced
 
-    def standing(self, key: Chain) -> KeyStanding:
+    def standing(self, key: OpenKey) -> KeyStanding:
         entry = self._home.stored.get(key.key_id)
         is_foreign = entry is not None and entry.is_foreign
         height = 0 if is_foreign else last_vote(key)
         is_withheld = self.is_replaced(key.key_id) or key.key_id in self._dropped
-        return KeyStanding(key.key.address, height, is_withheld, is_foreign)
+        return KeyStanding(key.address, height, is_withheld, is_foreign)
 
     def follow_members(self, keys: ValidatorKeys) -> None:
         """Note which of a chain's older keys the other members have retired."""
@@ -94,7 +94,7 @@ class Retirement:
                     key.rpc.ask(0)
 
 
-def _last_block(key: Chain) -> int:
+def _last_block(key: OpenKey) -> int:
     """Return the latest of the recent blocks in which RPC shows a signature by this key, or 0."""
     report = key.on_chain.newest_report
     return 0 if report is None else report.signed
@@ -117,7 +117,7 @@ def _members_have_retired(keys: ValidatorKeys, key_id: KeyId) -> bool:
     return count >= max(keys.most_members, _MIN_MEMBERS_TO_FOLLOW)
 
 
-def _chain_shows_change(old: Chain, new: Chain, *, needs_block: bool) -> bool:
+def _chain_shows_change(old: OpenKey, new: OpenKey, *, needs_block: bool) -> bool:
     """Return True if RPC shows the old key outside the set and, with `needs_block`, the new key in a block.
 
     Otherwise, poll again.

@@ -13,7 +13,7 @@ from typing import Final
 from msgspec import Struct
 
 from cmkms.cluster.compat import exchanges_keys
-from cmkms.cluster.peer_state import OtherReplica, OtherReplicas
+from cmkms.cluster.other_replicas import OtherReplica, OtherReplicas
 from cmkms.cluster.peers.messages import MAX_GUARDS, KeyRequest, KeyTable, NewKey, NoiseKey
 from cmkms.common.reports import KeyState
 from cmkms.core.errors import OperatorError
@@ -41,14 +41,14 @@ from cmkms.problems.keys import (
     StoringKey,
 )
 from cmkms.problems.signing import AtReplica
-from cmkms.replica.chain.chain import Chain
 from cmkms.replica.control.replies import RotationPlan
+from cmkms.replica.key.open_key import OpenKey
 from cmkms.replica.ports import Ports, Send
 from cmkms.replica.rotation.exchange import KeyExchange
 from cmkms.replica.rotation.noise_keys import NoiseKeyExchange, needs_noise_key
 from cmkms.replica.rotation.retirement import Retirement
 from cmkms.replica.rotation.validator_keys import ValidatorKeys, members_digest
-from cmkms.signing.shares.resharing import Sharing
+from cmkms.signing.shares.sharing import Sharing
 
 CONFIRM_SECONDS: Final = 2.0
 """How long a starting replica waits for its peers before it dials the nodes anyway. A starting node waits 3 s."""
@@ -66,8 +66,8 @@ class KeyRotation:
 
     def __init__(
         self,
-        chains: Mapping[KeyId, Chain],
-        keys_of: Callable[[ChainId], list[Chain]],
+        keys: Mapping[KeyId, OpenKey],
+        keys_of: Callable[[ChainId], list[OpenKey]],
         sharings: Mapping[KeyId, Sharing],
         ports: Ports,
         others: OtherReplicas,
@@ -86,7 +86,7 @@ class KeyRotation:
         self.unconfirmed = set[ChainId]()
         """The chains whose nodes this replica must not serve for now, because its keys may have been retired."""
         self._started_at = others.clock()
-        self._chains = chains
+        self._keys = keys
         self._keys_of = keys_of
         self._sharings = sharings
         self.home: Final = home
@@ -108,21 +108,21 @@ class KeyRotation:
     def run_periodic(self) -> None:
         """Advance the rotations of all chains. Call this once a second."""
         rotated: set[ChainId] = {
-            chain_of(key_id) for key_id in (*self._chains, *self.home.stored) if number_of(key_id) > 1
+            chain_of(key_id) for key_id in (*self._keys, *self.home.stored) if number_of(key_id) > 1
         }
         rotated |= {chain for other in self._others for chain in other.key_tables if chain}
         for chain in sorted(rotated):
             if (keys := self.keys(chain)) is not None:
                 self.retirement.step(keys)
             self.synchronise(chain)
-        for chain in sorted({key.chain_id for key in self._chains.values() if needs_noise_key(key)}):
+        for chain in sorted({key.chain_id for key in self._keys.values() if needs_noise_key(key)}):
             if (keys := self.keys(chain)) is not None:
                 self._noise_keys.step(keys)
 
     def confirm_keys(self) -> None:
         """Update `unconfirmed`. Call this at startup, after a peer's first status, and periodically."""
-        chains = {key.chain_id for key in self._chains.values()}
-        chains -= {key.chain_id for key in self._chains.values() if _majority_has_key(key)}
+        chains = {key.chain_id for key in self._keys.values()}
+        chains -= {key.chain_id for key in self._keys.values() if _majority_has_key(key)}
         unconfirmed = {chain for chain in chains if (keys := self.keys(chain)) and self._may_be_retired(keys)}
         if unconfirmed != self.unconfirmed:
             self.unconfirmed = unconfirmed
@@ -154,7 +154,7 @@ class KeyRotation:
             self.ineligible.symmetric_difference_update({keys.chain})
             self._on_eligibility()
 
-    def predecessor(self, key: Chain) -> Guard | None:
+    def predecessor(self, key: OpenKey) -> Guard | None:
         """For an inactive rotated key, return the current key's guard, whose members will activate it."""
         keys = self.keys(key.chain_id) if key.config.is_rotated and not key.is_active else None
         return None if keys is None or keys.in_use is key else keys.in_use.guard
@@ -190,7 +190,7 @@ class KeyRotation:
         _check_signing_key(signing)
         if key_id is None or (shares and not keys.is_in_shares(key_id)):
             _check_new_key(signing, shares=shares)
-            if not keys.has_room or len(self._chains) >= MAX_GUARDS:
+            if not keys.has_room or len(self._keys) >= MAX_GUARDS:
                 raise OperatorError(
                     f"{keys.chain} has too many keys; run `cmkms key delete-retired --discarded` on every replica"
                 )
@@ -202,9 +202,7 @@ class KeyRotation:
                     "--generate-key` instead"
                 )
         height = keys.heights[signing.key_id]
-        return RotationPlan(
-            key_id, shares, signing.key_id, signing.key.address, height, signing.config.rpc, keys.states
-        )
+        return RotationPlan(key_id, shares, signing.key_id, signing.address, height, signing.config.rpc, keys.states)
 
     def advance(self, keys: ValidatorKeys, key_id: KeyId, *, shares: bool) -> Obstacle | None:
         """Create and activate the planned key. Call this until it returns None. May raise `OperatorError`."""
@@ -261,7 +259,7 @@ class KeyRotation:
         signing = keys.in_use
         key = None
         if not shares and signing.sharing is None:
-            key = self._unstored.setdefault(key_id, generate_key(KEY_TYPES[signing.key.type_name]))
+            key = self._unstored.setdefault(key_id, generate_key(KEY_TYPES[signing.consensus_key.type_name]))
         self.home.add(key_id, key, keys.new_entry())
         return self._problems(keys) or Obstacle(StoringKey(), needs_operator=False)
 
@@ -291,7 +289,7 @@ class KeyRotation:
         return None if problem is None else Obstacle(problem)
 
 
-def _majority_has_key(key: Chain) -> bool:
+def _majority_has_key(key: OpenKey) -> bool:
     """Return True if a majority of the key's members confirm it, or if it has no members yet."""
     if key.roster is None:
         return True
@@ -300,21 +298,21 @@ def _majority_has_key(key: Chain) -> bool:
     return sum(member.id in holders for member in key.roster.members) >= majority(len(key.roster.members))
 
 
-def _holds(other: OtherReplica, key: Chain) -> bool:
+def _holds(other: OtherReplica, key: OpenKey) -> bool:
     """Return True if a peer has this key, and signs with no later one. Its key tables precede its first status."""
     later = (one for one in other.key_table(key.chain_id).keys if number_of(one.key_id) > number_of(key.key_id))
     is_replaced = any(report.state is KeyState.SIGNING for report in later)
     return other.status is not None and key.key_id in other.guards and not is_replaced
 
 
-def _why_degraded(key: Chain) -> Obstacle | None:
+def _why_degraded(key: OpenKey) -> Obstacle | None:
     """Return an obstacle unless the key passes the CAN SIGN check with every member taking part."""
     health = evaluate(key.situation)
     problem = health.obstacle or all_of(health.lacking)
     return None if problem is None else Obstacle(problem)
 
 
-def _check_signing_key(signing: Chain) -> None:
+def _check_signing_key(signing: OpenKey) -> None:
     chain = signing.chain_id
     record = signing.guard.record
     last = signing.signatures.last
@@ -331,20 +329,20 @@ def _check_signing_key(signing: Chain) -> None:
         )
 
 
-def _check_new_key(signing: Chain, *, shares: bool) -> None:
+def _check_new_key(signing: OpenKey, *, shares: bool) -> None:
     chain = signing.chain_id
-    if shares and (reason := KEY_TYPES[signing.key.type_name].why_not_in_shares):
+    if shares and (reason := KEY_TYPES[signing.consensus_key.type_name].why_not_in_shares):
         raise OperatorError(reason)
     if shares and signing.config.raw_bytes:
         raise OperatorError(f"{chain} uses raw_bytes, which is not yet supported for a new key generated as shares")
-    if not shares and not isinstance(signing.key, WholeKey):
+    if not shares and not isinstance(signing.consensus_key, WholeKey):
         raise OperatorError(
             f"the key for {chain} is in {signing.config.key.store}, which cannot give the other replicas a copy; run "
             "`cmkms key rotate --shares` so that no host holds the whole new key"
         )
 
 
-def _is_unknown_to_chain(new: Chain) -> bool:
+def _is_unknown_to_chain(new: OpenKey) -> bool:
     """Return True if RPC confirms that the key is not a validator, so that its guards may start from zero."""
     report = new.on_chain.newest_report
     return report is not None and report.is_outside

@@ -6,14 +6,14 @@ import hashlib
 from collections.abc import Callable, Mapping, Sequence
 from typing import Final
 
-from cmkms.cluster.peer_state import OtherReplica
+from cmkms.cluster.other_replicas import OtherReplica
 from cmkms.common.reports import KeyState
 from cmkms.config.rotated_keys import IN_SHARES, RotatedKey
 from cmkms.core.guard.roster import Roster
 from cmkms.core.guard.status import GuardStatus
 from cmkms.core.votes.names import KeyId
-from cmkms.replica.chain.chain import Chain
 from cmkms.replica.home.key_lifecycle import key_in_use, key_states, voted_height
+from cmkms.replica.key.open_key import OpenKey
 
 MAX_LIVE_KEYS: Final = 8
 """Upper bound on live keys per chain.
@@ -33,7 +33,7 @@ class ValidatorKeys:
         stale: Pending keys that a membership change has invalidated, but that are not yet stored as discarded.
     """
 
-    def __init__(self, served: Sequence[Chain], stored: Mapping[KeyId, RotatedKey]) -> None:
+    def __init__(self, served: Sequence[OpenKey], stored: Mapping[KeyId, RotatedKey]) -> None:
         self._stored = stored
         self.chain: Final = served[0].chain_id
         self.served: Final = {key.key_id: key for key in served}
@@ -98,19 +98,19 @@ class ValidatorKeys:
         return made_for != members_digest(self.in_use.roster)
 
 
-def last_vote(key: Chain) -> int:
+def last_vote(key: OpenKey) -> int:
     """Return the height of a key's last known vote, according to this replica or a majority of its peers, or 0."""
     reported = _reported_height(key, lambda claim: 0 if claim.sealed else claim.hrs.height)
     return max(voted_height(key.guard.record, key.signatures.last), reported)
 
 
-def watermark_height(key: Chain) -> int:
+def watermark_height(key: OpenKey) -> int:
     """Return a height above which the key has not voted. An operator may have raised it far beyond the last vote."""
     record = key.guard.record
     return max(0 if record is None else record.hrs.height, _reported_height(key, lambda claim: claim.hrs.height))
 
 
-def _reported_height(key: Chain, height_of: Callable[[GuardStatus], int]) -> int:
+def _reported_height(key: OpenKey, height_of: Callable[[GuardStatus], int]) -> int:
     """Return the greatest height that a majority of the connected peers have reached with this key."""
     claims = (guard.claim for guard in key.guards.peers.values())
     heights = sorted((height_of(claim) for claim in claims if claim.key_hash == key.files.key_hash), reverse=True)

@@ -31,9 +31,9 @@ from cmkms.common.allowance import Allowance
 from cmkms.common.binary import inert
 from cmkms.config.shortening import shorten
 from cmkms.core.errors import CmkmsError, OperatorError, PeerError
-from cmkms.monitoring.http.page import load_template
+from cmkms.monitoring.http.template import load_template
 from cmkms.monitoring.logs import Log
-from cmkms.monitoring.rate_limit import RepeatFilter
+from cmkms.monitoring.repeat_filter import RepeatFilter
 from cmkms.monitoring.times import duration
 from cmkms.problems import text_of
 from cmkms.problems.key_server import CatchingUp

@@ -22,7 +22,7 @@ from cmkms.core.errors import CmkmsError, UnavailableError
 from cmkms.core.json_text import read_json
 from cmkms.keys.ed25519 import verify
 from cmkms.monitoring.logs import Log
-from cmkms.monitoring.rate_limit import RepeatFilter
+from cmkms.monitoring.repeat_filter import RepeatFilter
 from cmkms.secrets.config import TokenRules
 from cmkms.secrets.encoding import decoded, from_base64, image_digest, statement, to_base64
 from cmkms.secrets.encryption import RSA_PADDING

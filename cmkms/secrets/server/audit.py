@@ -9,7 +9,7 @@ from typing import Final
 from msgspec.structs import replace
 
 from cmkms.core.errors import CmkmsError
-from cmkms.replica.doctor import Finding
+from cmkms.diagnosis.doctor import Finding
 from cmkms.secrets.access import Access, AccessReport, Grant, Published, merge_by_server
 from cmkms.secrets.client import NotFoundError
 from cmkms.secrets.config import Service, TokenRules

@@ -23,7 +23,7 @@ from nacl.signing import SigningKey
 from cmkms.core.errors import CmkmsError, DiskError, PeerError
 from cmkms.core.json_text import read_json_as
 from cmkms.monitoring.logs import Log
-from cmkms.monitoring.rate_limit import RepeatFilter
+from cmkms.monitoring.repeat_filter import RepeatFilter
 from cmkms.problems import Problem
 from cmkms.problems.key_server import PublicationsMissing
 from cmkms.secrets.config import Operator, Service

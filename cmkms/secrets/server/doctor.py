@@ -10,9 +10,9 @@ from pathlib import Path
 from typing import Final
 
 from cmkms.core.errors import CmkmsError
+from cmkms.diagnosis.doctor import Finding
 from cmkms.monitoring.times import duration
 from cmkms.problems.key_server import CatchingUp
-from cmkms.replica.doctor import Finding
 from cmkms.secrets.answers import ServerStatus, needed_answers
 from cmkms.secrets.client import KMSClient
 from cmkms.secrets.config import Service

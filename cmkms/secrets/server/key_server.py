@@ -39,7 +39,7 @@ from cmkms.core.json_text import read_json, read_json_as
 from cmkms.keys.identity import create_identity, load_identity
 from cmkms.monitoring.http.server import HttpServer
 from cmkms.monitoring.logs import Log, configure_logging
-from cmkms.monitoring.rate_limit import RepeatFilter
+from cmkms.monitoring.repeat_filter import RepeatFilter
 from cmkms.monitoring.unhandled import begin_job, end_jobs, log_unraisable, loop_exception_handler
 from cmkms.problems import Problem, Verbatim
 from cmkms.problems.key_server import (
@@ -64,7 +64,7 @@ from cmkms.secrets.server.master_key import MasterKey
 from cmkms.secrets.server.published import PublishedReleases
 from cmkms.secrets.server.shares import open_shares
 from cmkms.secrets.server.token_keys import TokenKeys
-from cmkms.signing.shares.recipients import SharingPorts
+from cmkms.signing.shares.dealing_policy import SharingPorts
 from cmkms.signing.shares.shamir import usual_threshold
 
 _PORT: Final = 8000

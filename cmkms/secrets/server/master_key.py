@@ -1,6 +1,6 @@
 """DKG and periodic resharing of the key servers' master key, among the holders in the configuration file.
 
-This reuses the protocol for a validator's key shares (`cmkms.signing.shares.resharing`) on a different curve.
+This reuses the protocol for a validator's key shares (`cmkms.signing.shares.sharing`) on a different curve.
 """
 
 from __future__ import annotations
@@ -32,12 +32,12 @@ from cmkms.problems.shares import KeyExistsElsewhere
 from cmkms.secrets.answers import ShareState, needed_answers
 from cmkms.secrets.config import Operator
 from cmkms.secrets.curve import key_part
+from cmkms.signing.shares.dealing_policy import SharingPorts
 from cmkms.signing.shares.dkg import DealingPlan, Failed, Made
 from cmkms.signing.shares.epoch import Epoch
-from cmkms.signing.shares.recipients import SharingPorts
-from cmkms.signing.shares.resharing import Sharing
 from cmkms.signing.shares.saved_peers import SavedPeers
 from cmkms.signing.shares.shamir import usual_threshold
+from cmkms.signing.shares.sharing import Sharing
 from cmkms.signing.shares.status import SharesStatus
 from cmkms.signing.shares.store import ShareStore
 

@@ -17,7 +17,7 @@ from cmkms.core.errors import CmkmsError, UnavailableError
 from cmkms.core.files import read_bounded
 from cmkms.core.json_text import read_json
 from cmkms.monitoring.logs import Log
-from cmkms.monitoring.rate_limit import RepeatFilter
+from cmkms.monitoring.repeat_filter import RepeatFilter
 from cmkms.problems import Problem
 from cmkms.problems.key_server import IssuerKeysMissing, IssuerKeysStale
 from cmkms.secrets.config import TokenRules

@@ -22,9 +22,9 @@ from cmkms.core.votes.names import KeyId
 from cmkms.core.votes.signbytes import extension_sign_bytes, parse_sign_bytes
 from cmkms.core.votes.values import SignedMsgType
 from cmkms.privval.messages import SignRawBytesRequest, raw_sign_bytes
+from cmkms.signing.shares.cosigner import Cosigner
 from cmkms.signing.shares.epoch import Epoch
 from cmkms.signing.shares.frost import Commitment, Signatories, signing_of
-from cmkms.signing.shares.nonces import Cosigner
 
 _DRAW_AFTER_SECONDS: Final = 0.002
 """The delay before generating more nonces, so that the current signature can finish first."""
@@ -164,7 +164,7 @@ class CosigningGuard:
         match question.about:
             case Accept() as accept:
                 answer = self._share.accept(accept)
-                if not isinstance(answer.verdict, Accepted):
+                if not isinstance(answer.decision, Accepted):
                     return answer, ()
                 return answer, (accept.sign_bytes, *_extension(accept.sign_bytes, question.extension))
             case SignedPrecommit(sign_bytes=sign_bytes, signature=signature):

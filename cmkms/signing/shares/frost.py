@@ -1,7 +1,7 @@
 """FROST(Ed25519, SHA-512) threshold signatures (RFC 9591): share holders jointly produce an ordinary signature.
 
 Each signer commits to a pair of nonces before it sees the message. Using one pair for two different `Signing` instances
-reveals the signer's key share, which `nonces.py` prevents.
+reveals the signer's key share, which `cosigner.py` prevents.
 """
 
 from __future__ import annotations

@@ -12,7 +12,7 @@ itself. These rules tolerate as many malicious replicas as lost shares:
 4. If an epoch needs all of its shares, a single holder can destroy the key, so it replaces only other such epochs. The
    newest epoch with a spare share is kept until a newer one has a spare too, or an operator deletes it.
 
-This module only reads the store; `resharing.py` writes to it.
+This module only reads the store; `sharing.py` writes to it.
 """
 
 from __future__ import annotations

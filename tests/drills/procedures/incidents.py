@@ -32,7 +32,7 @@ def _ignoring_removal(program):
     """Return a modified build that goes on serving nodes after its replica has been removed."""
     source = Path(mkdtemp(dir=program.source.parent))
     shutil.copytree(program.source / "cmkms", source / "cmkms")
-    module = source / "cmkms/replica/daemon/chain_nodes.py"
+    module = source / "cmkms/daemon/chain_nodes.py"
     text, count = re.subn(r"may_dial = .+", "may_dial = True", module.read_text())
     assert count == 1, f"the thief's patch no longer fits {module.name}"
     module.write_text(text)

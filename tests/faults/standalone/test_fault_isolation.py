@@ -48,15 +48,15 @@ def inject(trigger, target, condition, error):
 
 LOADING = {
     "shares": ("cmkms.replica.home.key_loading:read_key_marker", f"key_id == {OTHER!r}"),
-    "key": ("cmkms.keys.loading:KeyStores.load", f"owner.key_id == {OTHER!r}"),
+    "key": ("cmkms.keys.key_stores:KeyStores.load", f"owner.key_id == {OTHER!r}"),
     "guard": ("cmkms.core.guard.guard:Guard.load_liveness", f"{OTHER!r} in str(self.path)"),
     "signer": ("cmkms.signing.signer:Signer.__init__", f"key_id == {OTHER!r}"),
-    "nodes": ("cmkms.replica.daemon.chain_nodes:ChainNodes.use", f"served and served[0].chain_id == {OTHER!r}"),
+    "nodes": ("cmkms.daemon.chain_nodes:ChainNodes.use", f"served and served[0].chain_id == {OTHER!r}"),
 }
 """The stages of loading a chain, in order."""
 RUNNING = {
     "reload": ("cmkms.config.load:read_values", "True"),
-    "status": ("cmkms.replica.status.chain:ChainStatuses.status", f"chain.chain_id == {OTHER!r}"),
+    "status": ("cmkms.diagnosis.status.chain:ChainStatuses.status", f"chain.chain_id == {OTHER!r}"),
     "history": ("cmkms.monitoring.history:History.record_changes", "True"),
     "command": ("cmkms.replica.commands.membership:_progress", "True"),
     "request": ("cmkms.signing.signer:Signer.submit", f"pending.request.chain_id == {OTHER!r}"),
@@ -100,7 +100,7 @@ async def activate(replica, node):
     "stage", [pytest.param(one, marks=() if one == "signer" else pytest.mark.slow) for one in LOADING]
 )
 async def test_chain_that_fails_to_load_at_startup_is_reported_and_recovers(replica, node, other, stage):
-    replica.add_chain(OTHER, other.address)
+    replica.add_key(OTHER, other.address)
     trigger = inject(replica, LOADING)[stage]
     trigger.touch()
     await replica.start(never_signed=True)
@@ -119,16 +119,16 @@ async def test_runtime_errors_are_reported_and_do_not_stop_another_chain(replica
     heights = iter(range(1, 100))
     for stage in LOADING:
         triggers[stage].touch()
-        if OTHER not in replica.chains:
-            replica.add_chain(OTHER, other.address)
+        if OTHER not in replica.keys:
+            replica.add_key(OTHER, other.address)
         await reload_until(replica, lambda status: "internal error" in problem_of(status))
         assert await signs(node, vote(next(heights))), stage
         triggers[stage].unlink()
         await reload_until(replica, lambda status: "not been activated" in problem_of(status))
         await replica.invoke("chain", "remove", OTHER, "--yes")
-        del replica.chains[OTHER]
+        del replica.keys[OTHER]
         replica.key_file(OTHER).unlink()
-    replica.add_chain(OTHER, other.address)
+    replica.add_key(OTHER, other.address)
     await reload_until(replica, lambda status: "not been activated" in problem_of(status))
     await activate(replica, other)
 
@@ -146,7 +146,7 @@ async def test_runtime_errors_are_reported_and_do_not_stop_another_chain(replica
 
 @pytest.mark.slow
 async def test_error_in_node_request_closes_only_that_connection(replica, node, other):
-    replica.add_chain(OTHER, other.address)
+    replica.add_key(OTHER, other.address)
     trigger = inject(replica, RUNNING)["request"]
     await replica.start(never_signed=True)
     trigger.touch()
@@ -178,7 +178,7 @@ async def test_malformed_requests_and_corrupt_files_do_not_terminate_the_process
 
 
 async def test_chain_whose_shares_cannot_be_opened_does_not_prevent_startup(replica, node, other):
-    replica.add_chain(OTHER, other.address)
+    replica.add_key(OTHER, other.address)
     (replica.home / "priv/born").mkdir(0o700)
     (replica.home / f"priv/born/{OTHER}.shares").write_text("damaged")
     await replica.start(never_signed=True)

@@ -5,7 +5,7 @@ import signal
 
 import pytest
 
-from cmkms.nodes.relay.dispatch import HELD_SECONDS
+from cmkms.nodes.relay.dispatcher import HELD_SECONDS
 from tests.support.relay_process import accepted_by
 from tests.support.replica_processes import eventually
 from tests.support.standalone_replica import PATIENCE, signs, vote

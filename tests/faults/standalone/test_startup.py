@@ -9,7 +9,7 @@ from pathlib import Path
 import pytest
 
 from cmkms.core.files import make_private_dir, write_durably
-from cmkms.replica.doctor.home import untrusted_file_system
+from cmkms.diagnosis.doctor.home import untrusted_file_system
 from judge.wire import PingReply, PingRequest, PubKeyReply, PubKeyRequest, SignVoteRequest
 from tests.support.standalone_replica import CHAIN, KEY, OTHER, Replica, signs, vote
 from tests.support.timeouts import within
@@ -64,7 +64,7 @@ class TestSeveralChains:
     """A broken chain does not stop another one."""
 
     async def test_other_chains_are_served(self, replica, node, other):
-        replica.add_chain(OTHER, other.address)
+        replica.add_key(OTHER, other.address)
         replica.key_file(OTHER).unlink()
         await replica.start(never_signed=True)
         assert await signs(node, vote(1))
@@ -85,7 +85,7 @@ class TestStartupErrors:
 
     async def test_second_process_on_the_same_home_is_refused(self, replica, node):
         await replica.start(never_signed=True)
-        second = Replica(replica.folder, replica.chains)
+        second = Replica(replica.folder, replica.keys)
         first_pid = replica.process.pid
         second.spawn()
         assert await second.ended() == MAY_PASS
@@ -98,7 +98,7 @@ class TestStartupErrors:
         if not untrusted_file_system(MEMORY):
             pytest.skip(f"{MEMORY} is no memory file system here")
         with tempfile.TemporaryDirectory(dir=MEMORY) as folder:
-            on_memory = Replica(Path(folder), replica.chains)
+            on_memory = Replica(Path(folder), replica.keys)
             on_memory.make()
             on_memory.spawn(never_signed=True)
             assert await on_memory.ended() == OPERATOR_ERROR
@@ -164,7 +164,7 @@ class TestService:
         replica.environment["PYTHONPROFILEIMPORTTIME"] = "1"
         await replica.start(never_signed=True)
         loaded = set(re.findall(r"^import time: .*\| *([\w.]+)$", replica.log, re.MULTILINE))
-        assert {"cmkms.replica.daemon.process", "cmkms.monitoring.http", "pysyncobj"} <= loaded
+        assert {"cmkms.daemon.process", "cmkms.monitoring.http", "pysyncobj"} <= loaded
         assert {name for name in loaded if name.startswith(NEEDLESS)} == set()
 
     async def test_signer_connects_before_a_waiting_node_times_out(self, replica, node):

@@ -17,9 +17,11 @@ import pytest
 from cmkms.common.background import in_background
 from cmkms.config.key_reference import parse_key_reference
 from cmkms.core.errors import CmkmsError, OperatorError
+from cmkms.daemon import key_loader
+from cmkms.daemon.startup import load_keys
 from cmkms.keys.consensus import is_async, key_problem, signs_of
 from cmkms.keys.file import generate_key
-from cmkms.keys.loading import KeyStores, Owner
+from cmkms.keys.key_stores import KeyStores, Owner
 from cmkms.keys.stores import (
     async_key,
     aws_client,
@@ -34,8 +36,6 @@ from cmkms.keys.stores.connections import CONNECTIONS
 from cmkms.keys.stores.store import POOL_SIZE, LoginSuspendedError
 from cmkms.monitoring.logs import Log
 from cmkms.problems.keys import KeyStoreFails
-from cmkms.replica.daemon import key_loader
-from cmkms.replica.daemon.startup import load_keys
 from tests.support import faulty_stores
 from tests.support.faulty_stores import SECRET
 from tests.support.key_stores import OpenBao

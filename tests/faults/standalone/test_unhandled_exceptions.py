@@ -8,7 +8,7 @@ from tests.support.standalone_replica import signs, vote
 
 PLANTED = """
 import asyncio, json
-from cmkms.replica.daemon import process
+from cmkms.daemon import process
 from cmkms.cluster.peers.frames import with_length
 
 async def remind(self):

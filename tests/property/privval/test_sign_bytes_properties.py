@@ -15,7 +15,7 @@ from cmkms.core.votes.signbytes import (
     proposal_sign_bytes,
     vote_sign_bytes,
 )
-from cmkms.privval.framing import delimit
+from cmkms.privval.message_reader import delimit
 from cmkms.privval.pb import canonical_pb2
 from tests.property.privval.strategies import canonical_messages, chain_ids, proposals, timestamps, votes
 

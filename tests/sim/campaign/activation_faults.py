@@ -101,7 +101,7 @@ def attend(world, random):
         return
     begin_as_told(world.cluster)
     if len(running) == len(world.cluster.hosts) and any(
-        _WHAT_TO_DO in str(process.chain.waiting_for) for process in running
+        _WHAT_TO_DO in str(process.open_key.waiting_for) for process in running
     ):
         _begin_anew(world, world.names, random)
     world.cluster.events.later(ATTEND_SECONDS, partial(attend, world, random))

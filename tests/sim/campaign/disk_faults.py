@@ -167,7 +167,7 @@ def _others_know_better(world, name):
 def must_be_found(world, name):
     """Report a violation if a rolled-back guard has still not been detected."""
     process = world.process_of(name)
-    if process is not None and process.chain.guard.phase not in FOUND:
+    if process is not None and process.open_key.guard.phase not in FOUND:
         world.cluster.judge.condemn(f"nobody has noticed that the guard of {name} was rolled back")
 
 
@@ -177,9 +177,9 @@ def _start_with(world, name, *phases):
         return
     world.start_again(name)
     process = world.process_of(name)
-    if process is not None and process.chain.guard.phase not in phases and name not in _fused(world):
+    if process is not None and process.open_key.guard.phase not in phases and name not in _fused(world):
         wanted = " or ".join(phase.name for phase in phases)
-        world.cluster.judge.condemn(f"{name} starts as {process.chain.guard.phase.name}, not as {wanted}")
+        world.cluster.judge.condemn(f"{name} starts as {process.open_key.guard.phase.name}, not as {wanted}")
 
 
 def _fused(world):

@@ -75,7 +75,7 @@ class LivenessChecker:
                 if len(pairs) == size * (size - 1) // 2:
                     since[group] = max([self._since.get(group, world.now), *(lost[pair] for pair in pairs)])
         self._since = since
-        says = {process: process.chain.can_sign for process in world.cluster.running if not process.stopped}
+        says = {process: process.open_key.can_sign for process in world.cluster.running if not process.stopped}
         before = self._said
         self._said = {
             process: before[process] if process in before and before[process][0] == can else (can, world.now)
@@ -100,9 +100,9 @@ class LivenessChecker:
         if says is None or id(asked) in self._judged or since > asked.tried_at - 1.0:
             return
         name = asked.of.host.name
-        verdict = health.evaluate_chain(asked.of.chain.situation)
+        verdict = health.evaluate_chain(asked.of.open_key.situation)
         if asked.answer is not None:
-            others = asked.of.chain.guards.others
+            others = asked.of.open_key.guards.others
             is_heard = others.leader()[0] in {name, *others.names}
             if now < asked.answered_at + (TOLD_SECONDS if is_heard else PASSED_ON_SECONDS):
                 return
@@ -111,13 +111,13 @@ class LivenessChecker:
             lately = now - asked.answered_at + TOLD_SECONDS
             is_lonelier = any(
                 others.get(other.member) is None and others.clock() - other.heard < lately
-                for other in asked.of.chain.availability._seen.values()
+                for other in asked.of.open_key.availability._seen.values()
             )
             if asked.signed and not says and not asked.answer.replayed and not is_lonelier:
                 judge.condemn(f"{name} signs, and says that it cannot: {verdict.waiting_for}")
         elif asked is sentry.waiting and now > max(asked.tried_at, self._slow_at) + self._budget(asked, (asked.of,)):
             # The leader counts only directly connected peers, and two of three may not be able to decide an old vote.
-            reported = asked.of.chain.situation
+            reported = asked.of.open_key.situation
             leader = reported.leader or name
             heard = {leader, *reported.hears.get(leader, ())}
             answering = [part.replica for part in verdict.participants if not part.guard and part.replica in heard]

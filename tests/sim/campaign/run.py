@@ -184,7 +184,7 @@ def _end(cluster):
 
 def _left(process):
     """Count pending node requests, peer requests, forwarded requests, quorum rounds and guard requests."""
-    chain = process.chain
+    chain = process.open_key
     ballots = (
         (0, 0)
         if chain.transport.quorum is None

@@ -80,7 +80,7 @@ class World:
     @property
     def _members(self):
         """The members of the newest roster on any replica, which may be a subset of the hosts."""
-        rosters = [process.chain.roster for process in self.cluster.running if process.chain.roster is not None]
+        rosters = [process.open_key.roster for process in self.cluster.running if process.open_key.roster is not None]
         newest = max(rosters, key=lambda roster: roster.number, default=None)
         return set(self.names) if newest is None else {member.id for member in newest.members}
 
@@ -89,7 +89,7 @@ class World:
 
     def armed(self, name):
         """Return True if this replica's guard is active in the newest roster that any guard is active in."""
-        chains = {process.host.name: process.chain for process in self.cluster.running}
+        chains = {process.host.name: process.open_key for process in self.cluster.running}
         armed = {
             name: chain.guards.claim.roster_id
             for name, chain in chains.items()

@@ -8,7 +8,7 @@ from random import Random
 
 from cmkms.config.home import Home
 from cmkms.core.guard.status import GuardPhase
-from cmkms.replica.daemon.process import FINISH_SECONDS, HAND_OVER_SECONDS
+from cmkms.daemon.process import FINISH_SECONDS, HAND_OVER_SECONDS
 from tests.sim.cluster.events import Events
 from tests.sim.cluster.hosts import Host
 from tests.sim.cluster.judge import Judge
@@ -84,7 +84,7 @@ class Cluster:
             try:
                 host.powered = True
                 host.process = process = Process(host, self.links, self._died)
-                watch_shares(name, process.chain, self.judge)
+                watch_shares(name, process.open_key, self.judge)
             except Killed:
                 host.disk.kill()
             else:
@@ -119,12 +119,12 @@ class Cluster:
         assert self.run(2.0, until=lambda: self.hosts[name].process is None)
 
     def begin_to_leave(self, name):
-        """Start a graceful shutdown, with the steps and timeouts of `cmkms/replica/daemon/process.py`."""
+        """Start a graceful shutdown, with the steps and timeouts of `cmkms/daemon/process.py`."""
         process = self.process(name)
         replica = process.replica
 
         def finish():
-            self._when(process, lambda: not process.chain.signer.waiting, FINISH_SECONDS, say_goodbye)
+            self._when(process, lambda: not process.open_key.signer.waiting, FINISH_SECONDS, say_goodbye)
 
         def hand_over():
             heard = replica.resign()
@@ -168,7 +168,7 @@ class Cluster:
     def disable(self, *names):
         """Disable these guards, as if their files had been deleted."""
         for name in names:
-            self.process(name).chain.guard.disable("its file is gone")
+            self.process(name).open_key.guard.disable("its file is gone")
 
     def isolate(self, name):
         self.links.block(self.links.around(name))
@@ -237,7 +237,7 @@ class Cluster:
 
     @property
     def activated(self):
-        return all(process.chain.guard.phase is GuardPhase.ARMED for process in self.running) and len(
+        return all(process.open_key.guard.phase is GuardPhase.ARMED for process in self.running) and len(
             self.running
         ) == len(self.hosts)
 

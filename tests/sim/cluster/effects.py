@@ -180,7 +180,7 @@ class EffectChecker:
 
     def _state(self):
         found = []
-        for chain in self._process.replica.chains.values():
+        for chain in self._process.replica.keys.values():
             shares = self._process.replica.sharings.get(chain.key_id)
             guard = chain.guard
             typed = None if shares is None else (dict(shares.listed.typed), shares.listed.needed)

@@ -121,9 +121,9 @@ class SimulatedKeyHome:
         """Add any stored keys that the replica is not serving yet."""
         replica = self._process.replica
         host = self._process.host
-        for key_id in sorted(self._keyring.secrets.keys() - replica.chains.keys()):
+        for key_id in sorted(self._keyring.secrets.keys() - replica.keys.keys()):
             key = LedgerKey(self._keyring.secrets[key_id], self._keyring.ledger)
             files = replace(host.files, key_id=key_id, pub_key=key.pub_key, state_file=host.home.priv_dir / "next.json")
-            replica.add_chain(LoadedKey(replace(replica.chains[CHAIN].config, id=key_id, is_rotated=True), key, files))
-        for chain in replica.chains.values():
+            replica.add_key(LoadedKey(replace(replica.keys[CHAIN].config, id=key_id, is_rotated=True), key, files))
+        for chain in replica.keys.values():
             chain.rpc.ask(0)

@@ -27,11 +27,11 @@ class Machines:
         self.list_at(present, present)
         cluster.start(*present)
         assert cluster.run(
-            20, until=lambda: all(process.chain.guard.phase is GuardPhase.ARMED for process in cluster.running)
+            20, until=lambda: all(process.open_key.guard.phase is GuardPhase.ARMED for process in cluster.running)
         )
         judge._all = judge._names = present
         judge._size = len(present)
-        judge.expect(cluster.running[0].chain.guards.claim.roster_id.hash, present)
+        judge.expect(cluster.running[0].open_key.guards.claim.roster_id.hash, present)
         for host in self.hosts.values():
             host.never_signed = False
         assert cluster.ask(prevote(100), within=ANSWER_SECONDS).signed

@@ -112,7 +112,7 @@ class _Call:
     def arrive(self, pending):
         """Deliver the request to the replica, unless the node has disconnected."""
         if not self.withdrawn:
-            self.process.chain.signer.submit(pending)
+            self.process.open_key.signer.submit(pending)
 
     def answer(self, answer):
         host = self.process.host
@@ -133,7 +133,7 @@ class _Call:
     def withdraw(self, pending):
         def gone():
             self.withdrawn = True
-            self.process.chain.signer.withdraw(pending)
+            self.process.open_key.signer.withdraw(pending)
 
         self.process.run(gone, self)
 
@@ -194,9 +194,9 @@ class ValidatorNode:
         if any(host.watermark[0].height + 1 >= height for host in self.hosts.values()):
             return
         for process in [host.process for host in self.hosts.values() if host.process is not None]:
-            guard = process.chain.guard
+            guard = process.open_key.guard
             if guard is not None and guard.phase is GuardPhase.ARMED and guard.record.hrs.height + 1 < height:
-                process.run(partial(_raise, process.chain, height))
+                process.run(partial(_raise, process.open_key, height))
 
     def give_up(self):
         """Abandon the pending request, if any, and return it."""
@@ -304,7 +304,7 @@ class ValidatorNode:
     def _show_in_block(self, answer):
         """Show every replica the precommit in a block, as a node's RPC would."""
         for process in [host.process for host in self.hosts.values() if host.process is not None]:
-            process.run(partial(process.chain.observe_precommit, answer.sign_bytes, answer.signature))
+            process.run(partial(process.open_key.observe_precommit, answer.sign_bytes, answer.signature))
 
     def _told_to_go(self, pending):
         self.events.later(WIRE_SECONDS, lambda: self._hang_up(pending))
@@ -345,6 +345,6 @@ class ValidatorNode:
         for step in range(1, len(names) + 1):
             name = names[(at + step) % len(names)]
             process = self.hosts[name].process
-            if process is not None and not process.chain.is_left_out and name not in self.unreachable:
+            if process is not None and not process.open_key.is_left_out and name not in self.unreachable:
                 self.connect(name)
                 return

@@ -41,7 +41,7 @@ def begin(cluster, name, *, without=(), above=0):
 def begin_as_told(cluster):
     """Run `cmkms cluster activate` if a replica's status asks for it."""
     for process in cluster.running:
-        remedy = getattr(process.chain.waiting_for, "remedy", None)
+        remedy = getattr(process.open_key.waiting_for, "remedy", None)
         if remedy is not None and remedy.command[:3] == ("cmkms", "cluster", "activate"):
             reported = []
             process.run(lambda name=process.host.name, reported=reported: reported.append(begin(cluster, name)["ok"]))

@@ -19,7 +19,7 @@ from cmkms.cluster.peers.session import Session
 from cmkms.common.reports import NodeSeen
 from cmkms.config.key_reference import FILE, KeyReference
 from cmkms.config.model import ChainConfig, HostPort, OnOutage, Peer
-from cmkms.keys.stores.async_key import PROBE_SECONDS, DeferredKey
+from cmkms.keys.stores.deferred_key import PROBE_SECONDS, DeferredKey
 from cmkms.keys.stores.store import PROBE
 from cmkms.monitoring.recent_activity import RecentActivity
 from cmkms.replica.assembly import Keys, build_replica
@@ -169,7 +169,7 @@ class _Nodes:
 
     def membership_changed(self):
         """Disconnect the nodes from a replica that is not a member, as `ChainNodes` does."""
-        if self.process.hang_ups and all(chain.is_left_out for chain in self.process.replica.chains.values()):
+        if self.process.hang_ups and all(chain.is_left_out for chain in self.process.replica.keys.values()):
             for hang_up in self.process.hang_ups.values():
                 self.process.later(0.0, hang_up)
 
@@ -249,8 +249,8 @@ class Process:
         self._every(RELEASED_SECONDS, self._save_signatures)
 
     @property
-    def chain(self):
-        return self.replica.chains[CHAIN]
+    def open_key(self):
+        return self.replica.keys[CHAIN]
 
     @property
     def boot(self):
@@ -359,7 +359,7 @@ class Process:
         )
 
     def _save_signatures(self):
-        for chain in self.replica.chains.values():
+        for chain in self.replica.keys.values():
             if chain.saved_signature.is_outdated:
                 chain.saved_signature.save()
 

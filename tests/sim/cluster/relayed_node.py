@@ -7,7 +7,7 @@ from types import SimpleNamespace
 from msgspec.structs import replace
 
 from cmkms.nodes.relay.answers import ValidatorKey
-from cmkms.nodes.relay.dispatch import Dispatcher
+from cmkms.nodes.relay.dispatcher import Dispatcher
 from cmkms.nodes.relay.relay import PING_SECONDS
 from cmkms.nodes.reply import encode_answer
 from cmkms.privval.errors import RequestKind
@@ -63,7 +63,7 @@ class _Connection:
                 self._up.push(encode_ping_response(), lag=self._process.host.lag)
             else:
                 self._pending = PendingRequest(request, self._respond, self._close)
-                self._process.chain.signer.submit(self._pending)
+                self._process.open_key.signer.submit(self._pending)
 
     def _respond(self, answer):
         pending = self._pending
@@ -79,8 +79,8 @@ class _Connection:
         process.nodes -= 1
         process.relays.remove(self._round_trip)
         if self._pending is not None:
-            process.chain.signer.withdraw(self._pending)
-        process.chain.node_disconnected()
+            process.open_key.signer.withdraw(self._pending)
+        process.open_key.node_disconnected()
         self._up.push(None)
         process.later(RECONNECT_SECONDS + 2 * self._round_trip(), partial(self._node.connect, process))
 

@@ -2,7 +2,7 @@
 
 TCP never does this, but safety must not depend on that: guards must handle requests, and the leader replies, in any
 order and any number of times. Only the guards' sequence numbers are still observed in order, because rollback detection
-relies on them (`cmkms/replica/peers/peer_rollbacks.py`).
+relies on them (`cmkms/replica/peers/rollback_detector.py`).
 """
 
 from functools import partial
@@ -32,8 +32,8 @@ class Reordering:
         elif isinstance(message, Accept | Peek):
             self._stray(way, process, receive)
         elif isinstance(message, Answered | Peeked):
-            guards = process.chain.transport
-            count = getattr(process.chain.transport, COUNT)
+            guards = process.open_key.transport
+            count = getattr(process.open_key.transport, COUNT)
 
             def stray(*answer):
                 self._stray(way, process, partial(count, *answer))

@@ -59,7 +59,7 @@ class RotationCluster:
         return self.cluster.run(5, until=lambda: self.states(key_id) == {state})
 
     def address(self, key_id):
-        return self.cluster.running[0].replica.chains[key_id].key.address
+        return self.cluster.running[0].replica.keys[key_id].address
 
     def sign(self, key_id, *heights):
         """Request a prevote at each height through alternating replicas, and return how many were signed."""
@@ -67,7 +67,7 @@ class RotationCluster:
         for count, height in enumerate(heights):
             process = self.cluster.running[height % len(self.cluster.running)]
             pending = PendingRequest(prevote(height), answers.append, lambda: answers.append(None))
-            process.run(lambda process=process, pending=pending: process.replica.chains[key_id].signer.submit(pending))
+            process.run(lambda process=process, pending=pending: process.replica.keys[key_id].signer.submit(pending))
             assert self.cluster.run(10, until=lambda count=count: len(answers) > count), self.cluster.lines[-20:]
         return sum(isinstance(answer, Signed) for answer in answers)
 
@@ -87,14 +87,14 @@ class RotationCluster:
     def raise_watermarks(self, key_id, height):
         """Block a key up to `height` on every replica, as an operator's command or an unsigned state file does."""
         for process in self.cluster.running:
-            guard = process.replica.chains[key_id].guard
+            guard = process.replica.keys[key_id].guard
             process.run(lambda guard=guard: guard.raise_to(end_of(height), None))
         self.cluster.run(2)
 
     def poll(self, *key_ids):
         for process in self.cluster.running:
             for key_id in key_ids:
-                process.run(lambda rpc=process.replica.chains[key_id].rpc: rpc.ask(0))
+                process.run(lambda rpc=process.replica.keys[key_id].rpc: rpc.ask(0))
 
     def is_foreign(self, key_id):
         return {host.keyring.entries[key_id].is_foreign for host in self.cluster.hosts.values()}

@@ -234,7 +234,7 @@ def test_membership_changes_in_one_ballot(tmp_path, round_trip, ttls):
     renew_guard(cluster, "node-2")
     cluster.links.slow_down(round_trip)
     cluster.run(5)
-    chains = [process.chain for process in cluster.running]
+    chains = [process.open_key for process in cluster.running]
     before = chains[0].roster.number
     begin_change(cluster, "node-0")
     assert cluster.run(15, until=lambda: any(chain.guards.is_closed for chain in chains))

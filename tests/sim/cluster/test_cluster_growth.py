@@ -30,7 +30,7 @@ def test_adding_many_replicas_barely_delays_signing(tmp_path, monkeypatch, befor
         assert cluster.ask(prevote(height)).signed
         longest = max(longest, cluster.events.now - asked)
         cluster.run(0.02)
-    assert cluster.process(names[-1]).chain.roster.id.number == 2
+    assert cluster.process(names[-1]).open_key.roster.id.number == 2
     assert longest < LONGEST_SECONDS
 
 

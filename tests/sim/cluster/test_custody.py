@@ -11,13 +11,13 @@ from cmkms.core.guard.disk_operations import Disk
 from cmkms.core.guard.initial_watermark import InitialWatermark, WatermarkKind
 from cmkms.core.guard.status import with_custody
 from cmkms.core.votes.hrs import end_of
+from cmkms.diagnosis.status.chain import ChainStatuses
 from cmkms.monitoring.on_chain import OnChain
 from cmkms.problems.guards import GuardExported, GuardTaken, KeyExported, KeyTaken
 from cmkms.problems.signing import NotReady
-from cmkms.replica.chain.on_chain_signatures import CONFIRMING_SECONDS
 from cmkms.replica.control.requests import ExportKey, GetKeyHistory, ReclaimKey
 from cmkms.replica.home.guard_recovery import mark_exported
-from cmkms.replica.status.chain import ChainStatuses
+from cmkms.replica.key.on_chain_signatures import CONFIRMING_SECONDS
 from cmkms.signing.pending_votes import hrs_and_sign_bytes
 from tests.sim.cluster.control import handle
 from tests.sim.cluster.machines import Machines
@@ -63,7 +63,7 @@ def start(cluster, *names):
 
 
 def custodies(cluster, key_id=CHAIN):
-    return {process.replica.chains[key_id].guard.record.custody for process in cluster.running}
+    return {process.replica.keys[key_id].guard.record.custody for process in cluster.running}
 
 
 def signs_after_node_restart(cluster, height):
@@ -83,7 +83,7 @@ class TestExport:
         assert are_signed(cluster, 11, 12, 50, 51) == [False] * 4
         restart(cluster)
         assert are_signed(cluster, 52, 53) == [False] * 2
-        assert cluster.running[0].chain.waiting_for == NotReady(KeyExported())
+        assert cluster.running[0].open_key.waiting_for == NotReady(KeyExported())
         assert re.search("was exported .* run .cmkms cluster activate", cluster.ask(prevote(54)).answer.description)
 
     def test_each_export_and_reclaim_raises_the_counter_once(self, cluster):
@@ -97,9 +97,9 @@ class TestExport:
         export(cluster)
         reclaim(cluster)
         assert not send(cluster, FIRST, GetKeyHistory(chain=CHAIN)).is_exported
-        assert all(process.chain.guard.record.is_unproven for process in cluster.running)
+        assert all(process.open_key.guard.record.is_unproven for process in cluster.running)
         assert are_signed(cluster, 11, 12) == [False, True]
-        assert not any(process.chain.guard.record.is_unproven for process in cluster.running)
+        assert not any(process.open_key.guard.record.is_unproven for process in cluster.running)
 
     @pytest.mark.parametrize("size", [2, 3])
     def test_reclaim_on_replica_that_has_not_followed_the_export(self, tmp_path, size):
@@ -107,8 +107,8 @@ class TestExport:
         stop_node(cluster)
         last = cluster.running[-1]
         send(cluster, FIRST, ExportKey(chain=CHAIN))
-        assert cluster.run(1, until=lambda: last.chain.custody.stopped)
-        assert last.chain.custody.own.is_ours
+        assert cluster.run(1, until=lambda: last.open_key.custody.stopped)
+        assert last.open_key.custody.own.is_ours
 
         reclaim(cluster, last.host.name)
 
@@ -133,10 +133,10 @@ class TestExport:
         if not is_served:
             stop_node(cluster)
         cluster.start(THIRD)
-        assert cluster.run(3, until=lambda: len(cluster.process(THIRD).chain.guards.peers) == 2)
+        assert cluster.run(3, until=lambda: len(cluster.process(THIRD).open_key.guards.peers) == 2)
         send(cluster, THIRD, ReclaimKey(chain=CHAIN))
         cluster.run(0.03)
-        assert [process.chain.guard.record.is_unproven for process in cluster.running] == [True] * 3
+        assert [process.open_key.guard.record.is_unproven for process in cluster.running] == [True] * 3
 
     def test_guard_that_is_not_ours_does_not_count_as_available(self, cluster):
         cluster.sentries[0].connect(FIRST)
@@ -146,8 +146,8 @@ class TestExport:
         start(cluster, THIRD)
         assert are_signed(cluster, 11) == [True]
         for process in cluster.running:
-            assert [part.guard for part in process.chain.availability.participants] == [None, None, GuardExported()]
-            health = ChainStatuses(process.ports.recent, process.ports.environment).evaluate(process.chain, None)
+            assert [part.guard for part in process.open_key.availability.participants] == [None, None, GuardExported()]
+            health = ChainStatuses(process.ports.recent, process.ports.environment).evaluate(process.open_key, None)
             assert (health.can_sign, health.spare) == (True, 0)
 
 
@@ -239,14 +239,14 @@ class TestMembership:
         change(reclaimed, FIRST)
         assert custodies(reclaimed) == {Custody(2)}
         assert are_signed(reclaimed, 13, 14, 15) == [True, True, True]
-        assert not reclaimed.process(THIRD).chain.guard.record.is_unproven
+        assert not reclaimed.process(THIRD).open_key.guard.record.is_unproven
         export(reclaimed, THIRD)
         assert custodies(reclaimed) == {Custody(3, Holder.EXPORTED)}
 
     def test_watermark_reset_keeps_the_counter(self, reclaimed):
         lower(reclaimed)
         reclaimed.run(3)
-        assert {process.chain.guard.record.hrs.height for process in reclaimed.running} == {0}
+        assert {process.open_key.guard.record.hrs.height for process in reclaimed.running} == {0}
         assert custodies(reclaimed) == {Custody(2)}
 
     def test_new_members_do_not_follow_replica_that_missed_reclaim_and_change(self, tmp_path, monkeypatch):
@@ -265,7 +265,7 @@ class TestMembership:
         cluster.run(3)
         cluster.kill(FIRST, SECOND)
         start(cluster, THIRD)
-        assert {process.chain.guard.record.roster_id.number for process in cluster.running} == {2}
+        assert {process.open_key.guard.record.roster_id.number for process in cluster.running} == {2}
         assert custodies(cluster) == {Custody(2)}
 
 
@@ -294,7 +294,7 @@ class TestHighThreshold:
         for _ in range(2):
             assert export(cluster).stopped == size
             assert reclaim(cluster, SECOND).needs_second_replica
-            assert cluster.process(FIRST).chain.custody.stopped == size - 1
+            assert cluster.process(FIRST).open_key.custody.stopped == size - 1
             assert not reclaim(cluster, THIRD).needs_second_replica
         assert custodies(cluster) == {Custody(4)}
         assert are_signed(cluster, 11, 12) == [False, True]
@@ -310,7 +310,7 @@ class TestHighThreshold:
 
 def misreport(cluster, name, initial):
     """Make a replica report `initial` about its guard from now on."""
-    guard = cluster.process(name).chain.guard
+    guard = cluster.process(name).open_key.guard
     claim = guard.claim
     guard.claim = lambda *args, **options: replace(claim(*args, **options), initial=initial)
     cluster.run(2)
@@ -322,7 +322,7 @@ def lie(cluster, custody):
 
 
 def honest(cluster):
-    return {cluster.process(name).chain.custody.own.holder for name in cluster.others_than(THIRD)}
+    return {cluster.process(name).open_key.custody.own.holder for name in cluster.others_than(THIRD)}
 
 
 @pytest.mark.parametrize("counter", [1, MAX_COUNTER_LEAD, MAX_COUNTER, 2**64 - 1])
@@ -363,10 +363,10 @@ def test_silent_replica_does_not_hide_another_signer(tmp_path, size, threshold):
     sign_bytes = hrs_and_sign_bytes(precommit(11))[1]
     for process in others:
         process.host.besieged = True
-        process.run(partial(process.chain.observe_precommit, sign_bytes, KEY.sign(sign_bytes)))
+        process.run(partial(process.open_key.observe_precommit, sign_bytes, KEY.sign(sign_bytes)))
     cluster.run(3)
-    assert {process.chain.guard.record.hrs.height for process in others} == {11}
-    assert threshold or any(process.chain.on_chain.signed_elsewhere == 11 for process in others)
+    assert {process.open_key.guard.record.hrs.height for process in others} == {11}
+    assert threshold or any(process.open_key.on_chain.signed_elsewhere == 11 for process in others)
     cluster.run(CONFIRMING_SECONDS)
     assert are_signed(cluster, 11) == [False]
 
@@ -380,9 +380,9 @@ def test_partitioned_replica_does_not_mistake_its_cluster_for_another_signer(tmp
     assert cluster.ask(precommit(11)).signed
     process = cluster.process(name)
     sign_bytes = hrs_and_sign_bytes(precommit(11))[1]
-    process.run(partial(process.chain.observe_precommit, sign_bytes, KEY.sign(sign_bytes)))
+    process.run(partial(process.open_key.observe_precommit, sign_bytes, KEY.sign(sign_bytes)))
     cluster.run(3)
-    assert process.chain.on_chain.signed_elsewhere == 0
+    assert process.open_key.on_chain.signed_elsewhere == 0
 
 
 class TestTakeover:
@@ -395,7 +395,7 @@ class TestTakeover:
             process.host.besieged = True
             for height in (10, 11):
                 sign_bytes = hrs_and_sign_bytes(precommit(height, seconds=7))[1]
-                process.chain.observe_precommit(sign_bytes, KEY.sign(sign_bytes))
+                process.open_key.observe_precommit(sign_bytes, KEY.sign(sign_bytes))
         cluster.run(3)
         stop_node(cluster)
         return cluster
@@ -408,7 +408,7 @@ class TestTakeover:
         restart(cluster)
         cluster.run(3)
         assert custodies(cluster) == {Custody(1, Holder.TAKEN)}
-        chain = cluster.process(FIRST).chain
+        chain = cluster.process(FIRST).open_key
         assert chain.waiting_for == NotReady(KeyTaken())
         assert {part.guard for part in chain.availability.participants} == {GuardTaken()}
         assert send(cluster, FIRST, GetKeyHistory(chain=CHAIN)).is_taken
@@ -432,9 +432,9 @@ class TestWarningAfterTakeover:
         """Have one replica read blocks with these precommits, and return the heights that the replicas warn about."""
         reader = cluster.process(THIRD)
         signed = [(data, KEY.sign(data)) for _, data in map(hrs_and_sign_bytes, votes)]
-        reader.run(partial(reader.chain.observe_report, "sentry", OnChain(votes[-1].vote.height), signed))
+        reader.run(partial(reader.open_key.observe_report, "sentry", OnChain(votes[-1].vote.height), signed))
         cluster.run(2)
-        return {process.chain.on_chain.signed_elsewhere for process in cluster.running}
+        return {process.open_key.on_chain.signed_elsewhere for process in cluster.running}
 
     @staticmethod
     def sign(cluster, height):
@@ -462,7 +462,7 @@ class TestWarningAfterTakeover:
     def test_lagging_sentry_neither_revives_it_nor_holds_votes(self, reclaimed):
         self.commit(reclaimed, self.sign(reclaimed, 14))
         assert self.commit(reclaimed, precommit(11, seconds=7)) == {0}
-        assert not any(process.chain.on_chain.is_confirming for process in reclaimed.running)
+        assert not any(process.open_key.on_chain.is_confirming for process in reclaimed.running)
 
     def test_it_returns_with_the_other_signer_and_signing_stops_again(self, reclaimed):
         *_, newest = (self.sign(reclaimed, height) for height in (14, 15, 16))

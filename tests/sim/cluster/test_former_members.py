@@ -35,7 +35,7 @@ def cluster(request, tmp_path, monkeypatch):
 
 
 def test_it_serves_no_node_and_gets_no_signature_if_it_does(cluster):
-    assert cluster.process(OUTSIDER).chain.is_left_out
+    assert cluster.process(OUTSIDER).open_key.is_left_out
     cluster.sentries[0].connect(OUTSIDER)
     asked = cluster.sentries[0].ask(prevote(102))
     cluster.run(4)
@@ -48,7 +48,7 @@ def test_it_gets_nothing_from_the_guards_or_the_replicated_state(cluster, monkey
     monkeypatch.setattr(outsider.network.handlers, "received", lambda _member, message: received.add(type(message)))
     assert cluster.ask(prevote(102)).signed
     for process in map(cluster.process, MEMBERS):
-        chain = process.chain
+        chain = process.open_key
         term = process.replica.leadership.term
         accept = Accept(
             1, term, CHAIN, chain.files.key_hash, chain.roster.id, vote_sign_bytes(CHAIN, prevote(103).vote)
@@ -58,7 +58,7 @@ def test_it_gets_nothing_from_the_guards_or_the_replicated_state(cluster, monkey
     cluster.run(1)
     assert received
     assert received & {Answered, Peeked, Cosigned, RaftMessage} == set()
-    assert {cluster.process(name).chain.guard.record.hrs.height for name in MEMBERS} == {102}
+    assert {cluster.process(name).open_key.guard.record.hrs.height for name in MEMBERS} == {102}
 
 
 def test_only_a_members_confirmation_counts(cluster):
@@ -66,8 +66,8 @@ def test_only_a_members_confirmation_counts(cluster):
     cluster.start(*MEMBERS)
     cluster.run(3)
     process = cluster.process(MEMBERS[0])
-    before = process.chain.guard.verifier.trust
+    before = process.open_key.guard.verifier.trust
     process.network.handlers.received(OUTSIDER, UnsignedHeight(CHAIN, 102, by_operator=True))
-    assert process.chain.guard.verifier.trust == before
-    process.chain.skipped_heights.open(102)
-    assert process.chain.guard.verifier.trust != before
+    assert process.open_key.guard.verifier.trust == before
+    process.open_key.skipped_heights.open(102)
+    assert process.open_key.guard.verifier.trust != before

@@ -18,7 +18,7 @@ def test_leader_with_full_disk_does_not_delay_change(tmp_path):
     cluster = signing(tmp_path, 5)
     leader = cluster.leader
     driver = cluster.others[1]
-    guard = cluster.process(leader).chain.guard
+    guard = cluster.process(leader).open_key.guard
     promise = guard.promise
 
     def fill_up(*asked):

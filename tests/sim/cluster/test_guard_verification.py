@@ -5,7 +5,7 @@ import pytest
 from cmkms.core.guard.custody import Holder
 from cmkms.core.guard.observation import ChainObservation
 from cmkms.monitoring.on_chain import OnChain
-from cmkms.replica.chain.on_chain_signatures import CONFIRMING_SECONDS
+from cmkms.replica.key.on_chain_signatures import CONFIRMING_SECONDS
 from cmkms.signing.answers import RejectedBecause
 from cmkms.signing.pending_votes import PendingRequest, hrs_and_sign_bytes
 from tests.sim.cluster.cluster import Cluster
@@ -60,10 +60,10 @@ class TestChainAdvanced:
         cluster = signed_up_to(tmp_path, 10)
         restart(cluster)
         for process in cluster.running:
-            process.chain.observe_relay("relay", ChainObservation(CHAIN, 11, newest=15))
+            process.open_key.observe_relay("relay", ChainObservation(CHAIN, 11, newest=15))
         answers = []
         follower = cluster.process(cluster.others[0])
-        follower.run(lambda: follower.chain.signer.submit(PendingRequest(prevote(11), answers.append, lambda: None)))
+        follower.run(lambda: follower.open_key.signer.submit(PendingRequest(prevote(11), answers.append, lambda: None)))
         cluster.run(0.3)
         assert [answer.because for answer in answers] == [RejectedBecause.SEALED]
 
@@ -153,13 +153,13 @@ class TestConflictingSigner:
     def in_block(self, cluster, height):
         sign_bytes = hrs_and_sign_bytes(precommit(height, seconds=7))[1]
         process = cluster.running[0]
-        process.run(lambda: process.chain.observe_precommit(sign_bytes, KEY.sign(sign_bytes)))
+        process.run(lambda: process.open_key.observe_precommit(sign_bytes, KEY.sign(sign_bytes)))
 
     def test_one_foreign_signature_delays_votes_and_two_stop_signing(self, tmp_path):
         cluster = signed_up_to(tmp_path, 10, 1)
         cluster.hosts["node-0"].besieged = True
         self.in_block(cluster, 10)
-        chain = cluster.running[0].chain
+        chain = cluster.running[0].open_key
         assert chain.on_chain.signed_elsewhere == 10
         asked = cluster.sentries[0].ask(precommit(11))
         cluster.run(CONFIRMING_SECONDS - 1)
@@ -184,9 +184,9 @@ class TestConflictingSigner:
         cluster.run(1)
         for height in (11, 12):
             sign_bytes = hrs_and_sign_bytes(precommit(height))[1]
-            cluster.running[0].chain.observe_precommit(sign_bytes, KEY.sign(sign_bytes))
+            cluster.running[0].open_key.observe_precommit(sign_bytes, KEY.sign(sign_bytes))
             cluster.run(2)
-        assert not cluster.running[0].chain.on_chain.signed_elsewhere
+        assert not cluster.running[0].open_key.on_chain.signed_elsewhere
         assert not cluster.ask(precommit(12, block=BLOCK_B)).signed
 
 
@@ -195,7 +195,7 @@ class TestFrequentPolls:
 
     def observe(self, process, height):
         sign_bytes = hrs_and_sign_bytes(precommit(height))[1]
-        process.run(lambda: process.chain.observe_precommit(sign_bytes, KEY.sign(sign_bytes)))
+        process.run(lambda: process.open_key.observe_precommit(sign_bytes, KEY.sign(sign_bytes)))
 
     def test_conflicting_signer_is_detected_when_each_block_supersedes_the_last(self, tmp_path):
         cluster = signed_up_to(tmp_path, 10, 1)
@@ -203,7 +203,7 @@ class TestFrequentPolls:
         for height in range(11, 19):
             self.observe(cluster.running[0], height)
             cluster.run(0.4)
-        assert cluster.running[0].chain.on_chain.signed_elsewhere
+        assert cluster.running[0].open_key.on_chain.signed_elsewhere
 
     def test_last_replica_to_see_the_conflict_stops_too(self, tmp_path):
         cluster = signed_up_to(tmp_path, 10, 3)
@@ -211,11 +211,11 @@ class TestFrequentPolls:
         for process in cluster.running:
             process.host.besieged = True
         for process in others:
-            process.chain.custody.transfer(Holder.TAKEN)
+            process.open_key.custody.transfer(Holder.TAKEN)
         for height in (11, 12):
             self.observe(slowest, height)
             cluster.run(2.5)
-        assert slowest.chain.custody.own.holder is Holder.TAKEN
+        assert slowest.open_key.custody.own.holder is Holder.TAKEN
 
     def test_partitioned_replica_does_not_mistake_peers_for_conflicting_signer(self, tmp_path):
         cluster = signed_up_to(tmp_path, 10, 3)
@@ -223,7 +223,7 @@ class TestFrequentPolls:
         cluster.isolate(cluster.others[0])
         self.observe(cut_off, 11)
         cluster.run(2.5)
-        assert not cut_off.chain.on_chain.signed_elsewhere
+        assert not cut_off.open_key.on_chain.signed_elsewhere
 
     def hear_only_late_reports(self, cluster, seconds):
         """Return a follower that has lost the leader, and gets the other follower's messages steadily but late."""
@@ -240,10 +240,10 @@ class TestFrequentPolls:
         observer = self.hear_only_late_reports(cluster, 3.0)
         assert cluster.ask(prevote(11)).signed
         answer = cluster.ask(precommit(11)).answer
-        observer.run(lambda: observer.chain.observe_precommit(answer.sign_bytes, answer.signature))
+        observer.run(lambda: observer.open_key.observe_precommit(answer.sign_bytes, answer.signature))
         cluster.run(8)
         assert observer.replica.others.names
-        assert not observer.chain.on_chain.signed_elsewhere
+        assert not observer.open_key.on_chain.signed_elsewhere
 
     def test_late_denial_still_reveals_a_conflicting_signer(self, tmp_path):
         cluster = signed_up_to(tmp_path, 10, 3)
@@ -251,7 +251,7 @@ class TestFrequentPolls:
         observer.host.besieged = True
         self.observe(observer, 11)
         cluster.run(8)
-        assert observer.chain.on_chain.signed_elsewhere == 11
+        assert observer.open_key.on_chain.signed_elsewhere == 11
 
 
 def test_commit_is_skipped_only_if_a_peer_found_the_clusters_own_precommit_in_it(tmp_path):
@@ -259,11 +259,13 @@ def test_commit_is_skipped_only_if_a_peer_found_the_clusters_own_precommit_in_it
     cluster.run(1)
     reader, peer = cluster.running[:2]
     for height, vote in ((10, precommit(10, block=BLOCK_B)), (11, precommit(11)), (11, precommit(10))):
-        peer.chain.observe_included(height, hrs_and_sign_bytes(vote)[1])
-    assert peer.chain.rpc.skipped == []
-    reader.run(lambda: reader.chain.on_chain.share_included("node", {10: reader.chain.signatures.last.sign_bytes}))
+        peer.open_key.observe_included(height, hrs_and_sign_bytes(vote)[1])
+    assert peer.open_key.rpc.skipped == []
+    reader.run(
+        lambda: reader.open_key.on_chain.share_included("node", {10: reader.open_key.signatures.last.sign_bytes})
+    )
     cluster.run(1)
-    assert peer.chain.rpc.skipped == [10]
+    assert peer.open_key.rpc.skipped == [10]
 
 
 class TestJail:
@@ -280,13 +282,13 @@ class TestJail:
         ],
     )
     def test_jailed_status_persists_until_node_reports_otherwise(self, tmp_path, then, is_jailed):
-        on_chain = signed_up_to(tmp_path, 10, 1).running[0].chain.on_chain
+        on_chain = signed_up_to(tmp_path, 10, 1).running[0].open_key.on_chain
         on_chain.observe_node("node", self.JAILED, ())
         on_chain.observe_node("node", then, ())
         assert on_chain.newest_report.is_jailed is is_jailed
 
     def test_later_vote_clears_jailed_status_that_no_node_confirms(self, tmp_path):
-        on_chain = signed_up_to(tmp_path, 22, 1).running[0].chain.on_chain
+        on_chain = signed_up_to(tmp_path, 22, 1).running[0].open_key.on_chain
         on_chain.observe_node("node", self.JAILED, ())
         on_chain.observe_node("node", OnChain(trouble="no answer"), ())
         assert not on_chain.newest_report.is_jailed

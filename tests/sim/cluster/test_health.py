@@ -18,7 +18,7 @@ SOON = 1.0
 
 
 def verdicts(cluster):
-    return {process.host.name: evaluate_chain(process.chain.situation) for process in cluster.running}
+    return {process.host.name: evaluate_chain(process.open_key.situation) for process in cluster.running}
 
 
 def lacking(verdict):
@@ -119,7 +119,7 @@ def test_status_shows_starting_height_while_node_is_below_it(tmp_path):
     answer = cluster.ask(prevote(30)).answer
     reported = SignEvent(CHAIN, "prevote", 30, 0, 2, b"", "node", "refused", answer.because.value)
     assert {
-        evaluate_chain(replace(process.chain.situation, refused=reported)).waiting_for for process in cluster.running
+        evaluate_chain(replace(process.open_key.situation, refused=reported)).waiting_for for process in cluster.running
     } == {"signing starts at height 45, as set by `--above`; the node is at 30"}
     assert {verdict.next for verdict in verdicts(cluster).values()} == {HRS(45, 0, Step.PROPOSE)}
     assert not cluster.ask(prevote(45)).signed
@@ -151,7 +151,7 @@ def test_home_from_before_last_change_is_reported_with_remedy(tmp_path):
 def test_replicas_with_unreachable_key_store_add_no_fault_tolerance(tmp_path):
     cluster = Cluster(tmp_path).up()
     for name in cluster.others:
-        cluster.process(name).chain.key.problem = KeyStoreFails("the HSM does not answer")
+        cluster.process(name).open_key.consensus_key.problem = KeyStoreFails("the HSM does not answer")
     cluster.run(1.5)
     assert common_status(cluster) == (True, 0)
     assert cluster.ask(prevote(20), within=SOON).signed

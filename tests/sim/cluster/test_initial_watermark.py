@@ -33,8 +33,8 @@ def test_state_file_alone_does_not_activate_key(cluster):
     copy_state(cluster.hosts["node-1"], 100)
     cluster.start()
     cluster.run(3)
-    assert not any(process.chain.is_active for process in cluster.running)
-    assert cluster.process("node-2").chain.waiting_for == NotReady(NotActivated(CHAIN))
+    assert not any(process.open_key.is_active for process in cluster.running)
+    assert cluster.process("node-2").open_key.waiting_for == NotReady(NotActivated(CHAIN))
 
 
 def test_all_replicas_start_at_highest_known_height(cluster):
@@ -57,9 +57,9 @@ def test_activation_without_missing_replica_that_joins_later(cluster):
     _begins_above_200(cluster)
     cluster.start("node-2")
     cluster.run(1)
-    assert cluster.process("node-2").chain.is_left_out
+    assert cluster.process("node-2").open_key.is_left_out
     change(cluster, "node-0")
-    assert cluster.process("node-2").chain.is_active
+    assert cluster.process("node-2").open_key.is_active
     cluster.kill("node-1")
     cluster.run(1)
     assert cluster.ask(precommit(203)).signed
@@ -75,7 +75,7 @@ def test_excluded_replica_never_starts_second_activation(cluster):
     begin(cluster, "node-0", without=("node-2",))
     begin(cluster, "node-2", without=("node-0",))
     cluster.run(3)
-    rosters = {process.chain.guards.claim.roster_id for process in cluster.running if process.chain.is_active}
+    rosters = {process.open_key.guards.claim.roster_id for process in cluster.running if process.open_key.is_active}
     assert len(rosters) <= 1
 
 
@@ -99,7 +99,7 @@ def test_only_waiting_node_indicates_current_chain_height(cluster):
 
 
 def _begins_above_200(cluster):
-    assert cluster.run(5, until=lambda: all(process.chain.is_active for process in cluster.running))
+    assert cluster.run(5, until=lambda: all(process.open_key.is_active for process in cluster.running))
     assert not cluster.ask(precommit(150)).signed
     # The state file may be one block out of date.
     assert not cluster.ask(precommit(201)).signed
@@ -111,11 +111,11 @@ def test_state_file_arriving_during_activation_raises_all_guards(cluster, phase)
     """Its replica activates above the file and renames it, so guards that activate at the same time must rise too."""
     copy_state(cluster.hosts["node-0"], 100)
     _up(cluster)
-    while min(process.chain.guard.phase for process in cluster.running) < GuardPhase.BOUND or not any(
-        process.chain.guard.phase is phase for process in cluster.running
+    while min(process.open_key.guard.phase for process in cluster.running) < GuardPhase.BOUND or not any(
+        process.open_key.guard.phase is phase for process in cluster.running
     ):
         cluster.run(0.00001)
-    late = next(process.host for process in cluster.running if process.chain.guard.phase is GuardPhase.BOUND)
+    late = next(process.host for process in cluster.running if process.open_key.guard.phase is GuardPhase.BOUND)
     cluster.judge.signed_elsewhere(copy_state(late, 200))
     cluster.run(0.5)
     assert not late.files.state_file.exists()
@@ -144,6 +144,6 @@ def test_state_file_of_offline_replica_raises_all_inactive_guards(tmp_path, oper
     cluster.sentries[0].ask(precommit(200))
     cluster.judge.signed_elsewhere(copy_state(late, 200, BLOCK_B))
     cluster.start("node-2")
-    assert cluster.run(5, until=lambda: all(process.chain.is_active for process in cluster.running))
+    assert cluster.run(5, until=lambda: all(process.open_key.is_active for process in cluster.running))
     assert {host.stored.height for host in cluster.hosts.values() if host.stored} == {200}
     cluster.run(3)

@@ -51,7 +51,7 @@ def test_interrupted_rotation_can_be_finished_on_any_replica(tmp_path, seed):
     site.ledger.validators = {site.address(NEXT)}
     site.ledger.committed[site.address(NEXT)] = 40
     assert site.becomes(CHAIN, KeyState.RETIRED)
-    assert all(process.chain.guard.record.is_exported for process in site.cluster.running)
+    assert all(process.open_key.guard.record.is_exported for process in site.cluster.running)
     assert site.sign(NEXT, 41)
 
 
@@ -83,7 +83,7 @@ def test_replica_that_missed_the_successors_blocks_follows_the_others_if_its_rpc
     prepared.apply_transaction(NEXT)
     assert prepared.becomes(CHAIN, KeyState.RETIRED)
     for process in prepared.cluster.running:
-        process.run(lambda replica=process.replica: replica.remove_chain(CHAIN))  # as the daemon's reload does
+        process.run(lambda replica=process.replica: replica.remove_key(CHAIN))  # as the daemon's reload does
     prepared.ledger.committed = {PLANTED.address: 60}  # The validator has been down for a while.
     prepared.ledger.validators |= set() if has_left_set else {KEY.address}
     prepared.cluster.start(late)
@@ -93,7 +93,7 @@ def test_replica_that_missed_the_successors_blocks_follows_the_others_if_its_rpc
 def test_one_member_cannot_retire_the_key_of_a_jailed_validator(prepared):
     assert prepared.sign(NEXT, 40)
     prepared.ledger.validators = set()
-    successor = prepared.cluster.running[0].replica.chains[NEXT].key.pub_key
+    successor = prepared.cluster.running[0].replica.keys[NEXT].pub_key
     report = KeyReport(NEXT, KeyState.SIGNING, successor, is_active=True)
     prepared.cluster.run(2)
     prepared.send(prepared.names[2], KeyTable(CHAIN, (report,), retired_at=10))
@@ -107,7 +107,7 @@ def test_planted_key_of_another_validator_is_discarded(site):
     site.cluster.kill(site.names[2])
     assert site.becomes(NEXT, KeyState.DISCARDED)
     for process in site.cluster.running:
-        assert process.replica.key_rotation.retirement.standing(process.replica.chains[NEXT]).is_foreign
+        assert process.replica.key_rotation.retirement.standing(process.replica.keys[NEXT]).is_foreign
 
 
 def test_foreign_key_is_detected_although_it_was_polled_later_than_ours(prepared):
@@ -225,7 +225,7 @@ def restore_after_rotation(site):
     site.apply_transaction(NEXT)
     site.cluster.run(3)
     for process in site.cluster.running:
-        process.run(lambda replica=process.replica: replica.remove_chain(CHAIN))
+        process.run(lambda replica=process.replica: replica.remove_key(CHAIN))
     site.cluster.run(1.5)
     site.cluster.isolate(name)
     site.cluster.start(name)
@@ -242,7 +242,7 @@ def test_restored_replica_never_offers_a_key_that_its_peers_have_retired(prepare
     replica = restore_after_rotation(prepared)
     links = prepared.cluster.links
     rotation = replica.key_rotation
-    old = replica.chains[CHAIN]
+    old = replica.keys[CHAIN]
     prepared.ledger.validators.add(KEY.address)  # Its endpoint lags.
     old.rpc.ask(0)
     links.unblock(way for peer in prepared.names[:peers] for way in links.ways(peer, prepared.names[2]))
@@ -292,7 +292,7 @@ def test_identity_alone_cannot_fetch_key(prepared, proof):
 def test_malicious_member_cannot_add_unlimited_keys(site):
     for number in range(2, MAX_LIVE_KEYS + 3):
         site.send(site.names[2], NewKey(f"{CHAIN}#{number}", key=encode_key(Ed25519Key(bytes([number]) * 32))))
-    assert len(site.cluster.process(site.names[0]).replica.chains) == MAX_LIVE_KEYS
+    assert len(site.cluster.process(site.names[0]).replica.keys) == MAX_LIVE_KEYS
     site.on(site.names[0], lambda rotation, keys: rotation.abort(keys, keys.pending))
     with pytest.raises(OperatorError, match="delete-retired --discarded"):
         site.rotate(site.names[0])
@@ -301,11 +301,11 @@ def test_malicious_member_cannot_add_unlimited_keys(site):
 def test_all_keys_of_chain_are_rechecked_when_peer_starts_serving_node(prepared):
     process = prepared.cluster.process(prepared.names[0])
     replica = process.replica
-    for key in replica.chains.values():
+    for key in replica.keys.values():
         key.step()
 
     process.network.handlers.received(
         prepared.names[1], NodeInfo(nodes=(NodeSeen(CHAIN, "tcp://node:26659", "served", 0),))
     )
 
-    assert {key_id for key_id, key in replica.chains.items() if key.tick(is_turn=False)} == {CHAIN, NEXT}
+    assert {key_id for key_id, key in replica.keys.items() if key.tick(is_turn=False)} == {CHAIN, NEXT}

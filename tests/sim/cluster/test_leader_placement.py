@@ -2,7 +2,7 @@
 
 import pytest
 
-from cmkms.keys.stores.async_key import PROBE_SECONDS
+from cmkms.keys.stores.deferred_key import PROBE_SECONDS
 from tests.sim.cluster.cluster import Cluster
 from tests.sim.cluster.control import operate
 from tests.sim.cluster.operators import begin_change, change
@@ -43,7 +43,7 @@ def slow_down_a_followers_store(folder, seconds):
     cluster.kill(host.name)
     host.store_seconds = seconds
     cluster.start(host.name)
-    assert cluster.run(5.0, until=lambda: bool(cluster.process(host.name).chain.key.durations))
+    assert cluster.run(5.0, until=lambda: bool(cluster.process(host.name).open_key.consensus_key.durations))
     return cluster, host
 
 
@@ -66,7 +66,7 @@ def test_key_store_that_stays_slow_gets_neither_the_leadership_nor_endless_probe
     vary()
     serve_a_node(cluster, host.name, pace=2.0)
     cluster.run(8.0)
-    requests = cluster.process(host.name).chain.key.durations
+    requests = cluster.process(host.name).open_key.consensus_key.durations
     before = len(requests)
     assert not cluster.run(PROBE_SECONDS, until=lambda: cluster.leader == host.name)
     assert len(requests) <= before + 1 < requests.maxlen

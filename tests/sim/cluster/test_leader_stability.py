@@ -12,7 +12,7 @@ def hold_votes(cluster):
     _, conflicting = hrs_and_sign_bytes(precommit(10, block=BLOCK_B))
     for process in cluster.running:
         process.host.besieged = True
-        process.run(lambda chain=process.chain: chain.observe_precommit(conflicting, KEY.sign(conflicting)))
+        process.run(lambda chain=process.open_key: chain.observe_precommit(conflicting, KEY.sign(conflicting)))
 
 
 @pytest.mark.parametrize("replicas", [3, 2])
@@ -24,7 +24,7 @@ def test_term_stays_while_the_guards_hold_a_vote(tmp_path, replicas):
     answers = []
     leader = cluster.process(cluster.leader)
     term = leader.replica.leadership.term
-    leader.run(lambda: leader.chain.signer.submit(PendingRequest(prevote(11), answers.append, lambda: None)))
+    leader.run(lambda: leader.open_key.signer.submit(PendingRequest(prevote(11), answers.append, lambda: None)))
     cluster.run(8)
     assert (answers, leader.replica.leadership.term) == ([], term)
 

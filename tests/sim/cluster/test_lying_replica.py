@@ -10,11 +10,11 @@ from cmkms.core.guard.status import NO_FILE_ID, GuardPhase
 from cmkms.core.membership.signed_statements import GuardProgress, signs
 from cmkms.core.votes.hrs import HRS, Step
 from cmkms.core.votes.signbytes import vote_sign_bytes
+from cmkms.diagnosis.status.chain import ChainStatuses
 from cmkms.keys.ed25519 import Ed25519Key
 from cmkms.keys.state_file import SignState
 from cmkms.replica.commands.membership import guard_problems
 from cmkms.replica.control.requests import RenewGuard
-from cmkms.replica.status.chain import ChainStatuses
 from tests.sim.cluster.cluster import Cluster
 from tests.sim.cluster.control import handle
 from tests.sim.cluster.operators import change, renew_guard
@@ -50,7 +50,7 @@ def signed_sequence(host, file_id, sequence):
 
 
 def accepted_by(process):
-    return [sorted(ballot.accepted) for ballot in process.chain.transport.quorum._votes.values()]
+    return [sorted(ballot.accepted) for ballot in process.open_key.transport.quorum._votes.values()]
 
 
 class TestRepliesBeforeRollback:
@@ -77,11 +77,11 @@ class TestRepliesBeforeRollback:
         cluster.links.block([(second, leader.host.name), (third, leader.host.name)])
         asked = cluster.sentries[0].ask(prevote(6))
         assert cluster.run(0.05, until=lambda: accepted_by(leader) == [[leader.host.name]])
-        record = leader.chain.guard.record
+        record = leader.open_key.guard.record
         leader.network.handlers.received(second, DisableGuard(CHAIN, record.file_id, record.sequence + 1))
-        assert leader.chain.guard.phase is GuardPhase.ARMED
+        assert leader.open_key.guard.phase is GuardPhase.ARMED
         leader.network.handlers.received(second, signed_sequence(leader.host, record.file_id, record.sequence + 1))
-        assert leader.chain.guard.phase is GuardPhase.DISABLED
+        assert leader.open_key.guard.phase is GuardPhase.DISABLED
         assert not any(leader.host.name in names for names in accepted_by(leader))
         cluster.links.unblock([(second, leader.host.name)])
         cluster.run(0.005)
@@ -102,13 +102,13 @@ class TestRollbackWithoutProof:
         cluster.roll_back(name, image)
         cluster.start(name)
         cluster.run(2)
-        assert cluster.process(name).chain.guard.phase is GuardPhase.ARMED
+        assert cluster.process(name).open_key.guard.phase is GuardPhase.ARMED
         return name
 
     @staticmethod
     def problems(cluster, name):
         process = cluster.process(name)
-        return guard_problems(process.replica, process.chain)
+        return guard_problems(process.replica, process.open_key)
 
     @staticmethod
     def renews(cluster, name):
@@ -134,7 +134,7 @@ class TestRollbackWithoutProof:
     def test_claim_alone_changes_nothing(self, cluster):
         name, liar = cluster.others
         process = cluster.process(name)
-        process.network.handlers.received(liar, DisableGuard(CHAIN, process.chain.guard.record.file_id, 2**40))
+        process.network.handlers.received(liar, DisableGuard(CHAIN, process.open_key.guard.record.file_id, 2**40))
         cluster.disable(liar)  # The quorum now depends on the accused guard.
         assert cluster.ask(prevote(6)).signed
         assert name in self.problems(cluster, name)
@@ -147,7 +147,7 @@ class TestRollbackWithoutProof:
     def test_claim_about_another_guard_permits_no_renewal(self, cluster, chain_id):
         name, peer = cluster.others
         process = cluster.process(name)
-        file_id = bytes(16) if chain_id == CHAIN else process.chain.guard.record.file_id
+        file_id = bytes(16) if chain_id == CHAIN else process.open_key.guard.record.file_id
         process.network.handlers.received(peer, DisableGuard(chain_id, file_id, 2**40))
         assert self.problems(cluster, name) == {}
         assert not self.renews(cluster, name)
@@ -160,7 +160,7 @@ class TestRollbackWithoutProof:
         cluster.run(1)
         process = cluster.process(name)
         process.network.handlers.received(peer, DisableGuard(CHAIN, NO_FILE_ID, 2**40))
-        assert process.replica.rollback_reporters(process.chain) == []
+        assert process.replica.rollback_reporters(process.open_key) == []
 
 
 class TestReportedSignatures:
@@ -169,13 +169,13 @@ class TestReportedSignatures:
     @staticmethod
     def shown(process):
         """Return the last signature shown in `/status`."""
-        return ChainStatuses(process.ports.recent, process.ports.environment).status(process.chain, None).last_signed
+        return ChainStatuses(process.ports.recent, process.ports.environment).status(process.open_key, None).last_signed
 
     @pytest.mark.parametrize("what", ["another place", "another key", "other bytes", "no vote", "no chain of ours"])
     def test_invalid_signature_is_not_shown_and_hides_no_valid_one(self, cluster, what):
         liar = cluster.others[0]
         honest = [cluster.process(name) for name in cluster.hosts if name != liar]
-        released = honest[0].chain.signatures.last
+        released = honest[0].open_key.signatures.last
         above = HRS(2**40, 0, Step.PREVOTE)
         above_bytes = vote_sign_bytes(CHAIN, prevote(2**40).vote)
         chain_id, lie = {

@@ -23,7 +23,7 @@ def test_change_completes_after_crashed_replica_restarts(tmp_path, first):
         new, dies = cluster.others
         dies = (dies, new, cluster.leader)[write % 3]
         renew_guard(cluster, new)
-        number = cluster.process(cluster.leader).chain.roster.number
+        number = cluster.process(cluster.leader).open_key.roster.number
         disk = cluster.hosts[dies].disk
         disk.kill_at = disk.operations + write
         begin_change(cluster, cluster.leader)
@@ -57,7 +57,8 @@ def test_interrupted_change_concludes_while_the_clocks_differ(tmp_path, size, on
         cluster.hosts[name].wall_jump = number * skew
         cluster.start(name)
     assert cluster.run(
-        RECOVERY_SECONDS, until=lambda: cluster.leader and all(run.chain.roster.number > 1 for run in cluster.running)
+        RECOVERY_SECONDS,
+        until=lambda: cluster.leader and all(run.open_key.roster.number > 1 for run in cluster.running),
     )
     assert cluster.ask(prevote(2)).signed
 
@@ -86,7 +87,7 @@ def test_bare_quorum_concludes_a_change_despite_restarts_and_jumping_clocks(tmp_
 
 def _promises(cluster):
     """Return the highest ballot that a running replica has promised."""
-    return max(process.chain.guard.closed.promised for process in cluster.running)
+    return max(process.open_key.guard.closed.promised for process in cluster.running)
 
 
 def _interrupt_removal(cluster, survivors=0):
@@ -97,16 +98,16 @@ def _interrupt_removal(cluster, survivors=0):
     driver = names[-1]
     cluster.links.slow_down(0.04)
     begin_change(cluster, driver, *names[1:])
-    assert cluster.run(10, until=lambda: all(cluster.process(name).chain.guards.is_closed for name in quorum))
+    assert cluster.run(10, until=lambda: all(cluster.process(name).open_key.guards.is_closed for name in quorum))
     for name in names[survivors:]:
         cluster.kill(name)
     return quorum
 
 
 def _all_sign(cluster, number):
-    rosters = {process.chain.roster for process in cluster.running}
+    rosters = {process.open_key.roster for process in cluster.running}
     armed = all(
-        process.chain.roster and process.chain.guards.claim.is_active_under(process.chain.roster.id)
+        process.open_key.roster and process.open_key.guards.claim.is_active_under(process.open_key.roster.id)
         for process in cluster.running
     )
     return len(rosters) == 1 and armed and rosters.pop().number > number and bool(cluster.leader)

@@ -18,8 +18,8 @@ def five(tmp_path):
 
 def counts(cluster, name):
     """Return True if all replicas agree on the roster and this replica's guard is active in it."""
-    asked = {process.chain.roster.id for process in cluster.running if process.chain.roster is not None}
-    return len(asked) == 1 and cluster.process(name).chain.guards.claim.is_active_under(*asked)
+    asked = {process.open_key.roster.id for process in cluster.running if process.open_key.roster is not None}
+    return len(asked) == 1 and cluster.process(name).open_key.guards.claim.is_active_under(*asked)
 
 
 class TestOfflineReplica:
@@ -46,7 +46,7 @@ class TestOfflineReplica:
             del host.disk.media[host.files.path]
         five.start(host.name)
         if fault == "disabled":
-            host.process.chain.guard.disable("the disk has failed")
+            host.process.open_key.guard.disable("the disk has failed")
         assert five.run(5, until=host.files.rosters_file.exists)
 
     def miss(self, five, changes):
@@ -116,9 +116,11 @@ def test_replica_that_missed_reset_catches_up(five):
     """All operators approved a testnet reset, but one replica crashed before its watermark was reset."""
     late = next(name for name in five.hosts if name != five.leader)
     lower(five)
-    assert five.run(5, until=lambda: any(process.chain.guards.claim.roster_id.number == 2 for process in five.running))
+    assert five.run(
+        5, until=lambda: any(process.open_key.guards.claim.roster_id.number == 2 for process in five.running)
+    )
     five.kill(late, machine=True)
-    assert five.run(5, until=lambda: all(process.chain.roster.number == 2 for process in five.running))
+    assert five.run(5, until=lambda: all(process.open_key.roster.number == 2 for process in five.running))
     assert five.ask(prevote(1)).signed
     five.start(late)
     assert five.run(5, until=lambda: counts(five, late))
@@ -135,17 +137,17 @@ def test_signing_continues_when_member_clocks_differ_by_days(tmp_path, days):
     begin_change(cluster, "node-0", "node-0", "node-1")
     cluster.run(10)
     assert cluster.ask(prevote(100)).signed
-    roster_change = cluster.process("node-0").chain.roster_change
+    roster_change = cluster.process("node-0").open_key.roster_change
     assert roster_change.why == ClocksDiffer("node-1", "node-0")
     wrong.wall_jump = 0.0
-    assert cluster.run(10, until=lambda: all(process.chain.roster.number > 1 for process in cluster.running))
-    assert [member.id for member in cluster.process("node-1").chain.roster.members] == ["node-0", "node-1"]
+    assert cluster.run(10, until=lambda: all(process.open_key.roster.number > 1 for process in cluster.running))
+    assert [member.id for member in cluster.process("node-1").open_key.roster.members] == ["node-0", "node-1"]
     assert cluster.ask(prevote(101)).signed
 
 
 def test_withdrawn_change_no_longer_reports_missing_approvals(five):
     lower(five, "node-0")
-    roster_change = five.process("node-0").chain.roster_change
+    roster_change = five.process("node-0").open_key.roster_change
     assert (type(roster_change.why), roster_change.why.missing) == (ApprovalsMissing, 4)
     roster_change.take_back()
     assert roster_change.why is None

@@ -29,7 +29,7 @@ def test_member_that_keeps_claiming_the_turn_cannot_keep_the_guards_closed(tmp_p
     cluster = Cluster(tmp_path, size).up()
     liar, *honest = cluster.hosts
     _keep_closing(cluster, liar, honest)
-    assert cluster.run(1, until=lambda: all(cluster.process(name).chain.guards.is_closed for name in honest))
+    assert cluster.run(1, until=lambda: all(cluster.process(name).open_key.guards.is_closed for name in honest))
     assert cluster.run(10, until=lambda: _have_changed(cluster, honest))
     assert cluster.ask(prevote(1)).signed
 
@@ -46,12 +46,12 @@ def test_member_cannot_block_its_removal_by_driving_the_others_apart(tmp_path, l
     assert cluster.run(2, until=lambda: cluster.process(late).network.is_connected(early))
 
     def is_removed():
-        return all(cluster.process(name).chain.roster.member(liar) is None for name in honest)
+        return all(cluster.process(name).open_key.roster.member(liar) is None for name in honest)
 
     # The members may first reopen their guards by keeping the roster, which voids the approvals.
     for _ in range(2):
         cluster.run(0.3)
-        number = cluster.process(early).chain.roster.number
+        number = cluster.process(early).open_key.roster.number
         if not is_removed():
             for name in honest:
                 begin_change(cluster, name, *honest)
@@ -63,8 +63,8 @@ def _keep_closing(cluster, liar, victims):
     """Have `liar` answer no ballot, and ask for ever higher promises under the current roster until that changes."""
     process = cluster.process(liar)
     ballots = count(2, 1000)
-    change = process.chain.roster_change
-    roster = process.chain.roster
+    change = process.open_key.roster_change
+    roster = process.open_key.roster
     change.received = change.step = lambda *_: None
     machines = tuple(Machine(member.id, member.identity) for member in roster.members)
     approval = change._sign(Approval(roster.id.hash, machines, roster.needed, 0))
@@ -80,4 +80,4 @@ def _keep_closing(cluster, liar, victims):
 
 
 def _have_changed(cluster, names, number=1):
-    return all(cluster.process(name).chain.roster.number > number for name in names)
+    return all(cluster.process(name).open_key.roster.number > number for name in names)

@@ -38,7 +38,7 @@ def shrunk(machines):
 
 def differences(machines, name):
     process = machines.cluster.process(name)
-    return list_differences(process.replica, process.chain)
+    return list_differences(process.replica, process.open_key)
 
 
 def check(machines, name, **request):
@@ -80,14 +80,14 @@ def test_member_added_on_another_host_is_not_approved(machines):
 def test_renewed_guard_rejoins_although_most_of_its_peer_list_is_gone(shrunk):
     cluster = shrunk.cluster
     host = shrunk.hosts["node-1"]
-    roster = cluster.process("node-1").chain.roster
+    roster = cluster.process("node-1").open_key.roster
     cluster.kill("node-1")
     give_up_guard(host)
     write_joins_note(host.files, Disk(), roster)
     cluster.start("node-1")
     cluster.run(3)
     assert shrunk.change("node-1", ("+node-1",)).get("why", "") == ""
-    assert cluster.run(10, until=lambda: cluster.process("node-1").chain.guard.phase is GuardPhase.ARMED)
+    assert cluster.run(10, until=lambda: cluster.process("node-1").open_key.guard.phase is GuardPhase.ARMED)
     cluster.kill("node-0")
     assert cluster.ask(prevote(101), within=30).signed
 
@@ -113,12 +113,12 @@ def test_dead_host_is_replaced_from_a_replica_that_opened_the_key_while_connecte
     cluster.start("node-0", "node-3")
     cluster.run(3)
     replica = cluster.process("node-0").replica
-    loaded = replica.chains[CHAIN].loaded
-    replica.remove_chain(CHAIN)
+    loaded = replica.keys[CHAIN].loaded
+    replica.remove_key(CHAIN)
     if closed_seconds:
         cluster.run(closed_seconds)
-    replica.add_chain(loaded)
+    replica.add_key(loaded)
     cluster.run(1)
     assert machines.change("node-0", members)["ok"]
-    assert cluster.run(30, until=lambda: cluster.process("node-3").chain.guard.phase is GuardPhase.ARMED)
+    assert cluster.run(30, until=lambda: cluster.process("node-3").open_key.guard.phase is GuardPhase.ARMED)
     assert cluster.ask(prevote(101), within=30).signed

@@ -45,7 +45,7 @@ def test_replica_that_signs_through_intermediary_reports_can_sign(tmp_path, size
     asked = cluster.ask(prevote(20), within=0.2)
     assert asked.signed
     assert asked.of is process
-    assert process.chain.waiting_for is None
+    assert process.open_key.waiting_for is None
 
 
 @pytest.mark.parametrize("seed", [1, 2])

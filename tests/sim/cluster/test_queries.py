@@ -7,8 +7,8 @@ import pytest
 from msgspec import Struct
 from msgspec.structs import astuple
 
+from cmkms.diagnosis.status.chain import ChainStatuses
 from cmkms.replica.control.requests import ExportKey, GetKeyHistory, GetKeys, GetProgress
-from cmkms.replica.status.chain import ChainStatuses
 from tests.sim.cluster.cluster import Cluster
 from tests.sim.cluster.control import handle
 from tests.sim.cluster.operators import copy_state
@@ -19,7 +19,7 @@ FIRST = "node-0"
 SECOND = "node-1"
 CACHES = {"_claim", "_claim_inputs", "_elected_hash", "_elected_cached_for"}
 """Attributes of the guard that only memoize a value derived from its record."""
-OWNERS = ("cmkms.replica.chain", "cmkms.replica.filters", "cmkms.replica.membership", "cmkms.core")
+OWNERS = ("cmkms.replica.key", "cmkms.replica.filters", "cmkms.replica.membership", "cmkms.core")
 """The packages whose objects make up a chain's state."""
 
 
@@ -44,7 +44,7 @@ def frozen(value):
 
 
 def state_of(process):
-    parts = components(process.chain, {}).values()
+    parts = components(process.open_key, {}).values()
     memory = [{name: frozen(member) for name, member in attributes(part).items()} for part in parts]
     disk = {path: bytes(medium.cache) for path, medium in process.host.disk.media.items()}
     files = {path: path.read_bytes() for path in process.host.home.path.rglob("*") if path.is_file()}
@@ -53,7 +53,7 @@ def state_of(process):
 
 def read_everything(process):
     replica = process.replica
-    chain = process.chain
+    chain = process.open_key
     for part in components(chain, {}).values():
         for name in dir(type(part)):
             if isinstance(getattr(type(part), name, None), property) and not name.startswith("_"):
@@ -75,7 +75,7 @@ def with_unfollowed_export(folder):
     cluster = signed_up_to(folder, 10)
     stop_node(cluster)
     handle(cluster.process(SECOND).replica, ExportKey(chain=CHAIN))
-    assert cluster.run(1, until=lambda: cluster.process(FIRST).chain.custody.stopped)
+    assert cluster.run(1, until=lambda: cluster.process(FIRST).open_key.custody.stopped)
     return cluster
 
 
@@ -97,7 +97,7 @@ def with_request_before_activation(folder):
     cluster.hosts[FIRST].never_signed = False
     cluster.start()
     cluster.sentries[0].ask(prevote(7))
-    assert cluster.run(1, until=lambda: cluster.process(FIRST).chain.asked_now.height)
+    assert cluster.run(1, until=lambda: cluster.process(FIRST).open_key.asked_now.height)
     return cluster
 
 

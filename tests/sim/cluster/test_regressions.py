@@ -7,7 +7,7 @@ import pytest
 
 from cmkms.cluster.leadership import Leadership
 from cmkms.core.guard.status import GuardPhase
-from cmkms.replica.chain.chain import Chain
+from cmkms.replica.key.open_key import OpenKey
 from cmkms.signing.answers import Rejected
 from tests.sim.campaign import disk_faults
 from tests.sim.campaign.world import World
@@ -26,7 +26,7 @@ def test_guard_survives_losing_unsynced_activation_marker(tmp_path):
     assert cluster.run(3.0, until=lambda: cluster.activated)
     cluster.cut_power("node-1")
     cluster.start("node-1")
-    assert cluster.process("node-1").chain.guard.phase is GuardPhase.ARMED
+    assert cluster.process("node-1").open_key.guard.phase is GuardPhase.ARMED
 
 
 def dies_with_an_unsynced_marker(folder):
@@ -74,7 +74,7 @@ def test_lagging_node_is_refused_even_if_one_guard_accepted_its_vote(tmp_path):
 def test_chain_activated_during_lease_lapse_can_sign(tmp_path, monkeypatch):
     """No event reports this case, so all three replicas could wait forever."""
     whole = Leadership.leads
-    activated = Chain._apply_roster
+    activated = OpenKey._apply_roster
     lapsed = []
 
     def be_activated(*args):
@@ -85,7 +85,7 @@ def test_chain_activated_during_lease_lapse_can_sign(tmp_path, monkeypatch):
             lapsed.clear()
 
     monkeypatch.setattr(Leadership, "leads", property(lambda leadership: not lapsed and whole.fget(leadership)))
-    monkeypatch.setattr(Chain, "_apply_roster", be_activated)
+    monkeypatch.setattr(OpenKey, "_apply_roster", be_activated)
     cluster = Cluster(tmp_path)
     cluster.start()
     cluster.run(3.0)
@@ -119,7 +119,7 @@ def test_membership_can_change_again_after_leader_was_removed(tmp_path):
     assert cluster.leader != leader
     change(cluster, driver, driver)
     assert cluster.ask(prevote(1000), within=2.0).signed
-    assert [member.id for member in cluster.process(driver).chain.roster.members] == [driver]
+    assert [member.id for member in cluster.process(driver).open_key.roster.members] == [driver]
 
 
 def test_guard_restored_to_earlier_roster_is_refused(tmp_path):
@@ -133,4 +133,4 @@ def test_guard_restored_to_earlier_roster_is_refused(tmp_path):
     cluster.start(name)
     cluster.run(disk_faults.FOUND_SECONDS)
     disk_faults.must_be_found(World(cluster), name)
-    assert cluster.process(name).chain.guard.phase is GuardPhase.REFUSED
+    assert cluster.process(name).open_key.guard.phase is GuardPhase.REFUSED

@@ -105,7 +105,7 @@ class TestGuardRenewalRequest:
 
 def test_membership_cannot_change_while_key_is_exported(machines):
     """A new member would not know the last signature, and could double-sign."""
-    chain = machines.cluster.process("node-0").chain
+    chain = machines.cluster.process("node-0").open_key
     pair = ("node-0", "node-1")
     chain.export_key()
     machines.cluster.run(1)

@@ -58,7 +58,7 @@ class TestGuardDataLoss:
         asked = cluster.sentries[1].ask(TWO)
         cluster.run(20)
         assert asked.answer is None
-        assert cluster.process(forgets).chain.guard.phase is GuardPhase.UNBOUND
+        assert cluster.process(forgets).open_key.guard.phase is GuardPhase.UNBOUND
         assert cluster.hosts[forgets].watermark == (NEVER, None)
         cluster.links.unblock(tuple(cluster.links.cut))
         cluster.run(20)
@@ -86,5 +86,5 @@ class TestGuardDataLoss:
         asked = cluster.sentries[1].ask(TWO)
         cluster.run(20)
         assert not asked.signed
-        assert cluster.process(forgets).chain.guard.phase is GuardPhase.DISABLED
+        assert cluster.process(forgets).open_key.guard.phase is GuardPhase.DISABLED
         assert len(cluster.judge.signed) == 1

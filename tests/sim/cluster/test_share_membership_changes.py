@@ -48,10 +48,12 @@ class SharingMachines(Machines):
     def look_for_old_shares(self):
         """Check that the old 2-of-3 shares are unusable once the roster requires four of five."""
         for process in self.cluster.running:
-            epochs = process.chain.sharing._store.epochs
-            if process.chain.roster.needed == 4 and any(epoch.threshold == 2 for epoch in epochs):
+            epochs = process.open_key.sharing._store.epochs
+            if process.open_key.roster.needed == 4 and any(epoch.threshold == 2 for epoch in epochs):
                 self.kept_old_shares = True
-                assert all(process.chain.sharing.get(epoch.number) is None for epoch in epochs if epoch.threshold == 2)
+                assert all(
+                    process.open_key.sharing.get(epoch.number) is None for epoch in epochs if epoch.threshold == 2
+                )
 
     def move(self, several, members):
         """Run `cmkms cluster change --member ...` on several replicas, and keep signing until after it completes."""
@@ -66,7 +68,7 @@ class SharingMachines(Machines):
         for _ in range(40):
             self.ask()
         for name in members:
-            chain = self.cluster.process(name).chain
+            chain = self.cluster.process(name).open_key
             assert [*chain.sharing.current.holders] == members
             assert chain.guards.claim.is_active_under(chain.roster.id)
 
@@ -93,12 +95,12 @@ def test_threshold_change_needs_enough_approvals(tmp_path):
     assert (plan["together"], plan["approvals"]) == (3, 3)
     assert not command(cluster, "node-0", "set threshold", threshold=3, why="")["ok"]
     for name in members[: plan["approvals"]]:
-        assert cluster.process(name).chain.roster.needed == 2
+        assert cluster.process(name).open_key.roster.needed == 2
         assert command(cluster, name, "change", **{"from": plan["from"]}, members=members, threshold=3)["ok"]
-    assert cluster.run(10.0, until=lambda: all(process.chain.roster.needed == 3 for process in cluster.running))
+    assert cluster.run(10.0, until=lambda: all(process.open_key.roster.needed == 3 for process in cluster.running))
     assert cluster.ask(prevote(1)).signed
-    assert {process.chain.sharing.current.threshold for process in cluster.running} == {3}
-    assert {process.chain.roster.number for process in cluster.running} == {2}
+    assert {process.open_key.sharing.current.threshold for process in cluster.running} == {3}
+    assert {process.open_key.roster.number for process in cluster.running} == {2}
     assert command(cluster, "node-0", "progress")["left_behind"] == []
     assert (
         command(cluster, "node-0", "set threshold", threshold=3, why="a test says so")["why_threshold"]
@@ -114,13 +116,13 @@ def test_fallback_to_old_shares_does_not_change_fault_tolerance(tmp_path):
     cluster = Cluster(tmp_path, threshold=2).up()
     members = [*cluster.hosts]
     for process in cluster.running:
-        process.chain.sharing.renew_seconds = 0
+        process.open_key.sharing.renew_seconds = 0
     for roster, threshold in ((1, 3), (2, 2)):
         for name in members:
             assert command(cluster, name, "change", **{"from": roster}, members=members, threshold=threshold)["ok"]
         cluster.run(10.0)
-        assert {process.chain.roster.needed for process in cluster.running} == {threshold}
-    chain = cluster.process("node-0").chain
+        assert {process.open_key.roster.needed for process in cluster.running} == {threshold}
+    chain = cluster.process("node-0").open_key
 
     chain.sharing.doubt(chain.sharing.current.number)
 
@@ -134,7 +136,7 @@ def test_restart_before_new_roster_is_chosen_keeps_threshold(tmp_path):
     members = [*cluster.hosts]
 
     def have_new_shares():
-        return all(process.chain.sharing.dealt_to(tuple(members), 3) for process in cluster.running)
+        return all(process.open_key.sharing.dealt_to(tuple(members), 3) for process in cluster.running)
 
     for name in members:
         assert command(cluster, name, "change", **{"from": 1}, members=members, threshold=3)["ok"]
@@ -144,8 +146,8 @@ def test_restart_before_new_roster_is_chosen_keeps_threshold(tmp_path):
     for height in range(1, 20):
         assert cluster.ask(prevote(height)).signed
         cluster.run(0.5)
-    assert {(process.chain.roster.number, process.chain.roster.needed) for process in cluster.running} == {(1, 2)}
-    assert {process.chain.sharing.current.threshold for process in cluster.running} == {2}
+    assert {(process.open_key.roster.number, process.open_key.roster.needed) for process in cluster.running} == {(1, 2)}
+    assert {process.open_key.sharing.current.threshold for process in cluster.running} == {2}
     cluster.kill(cluster.others[0])
     assert cluster.ask(prevote(20), within=3.0).signed
 
@@ -160,8 +162,8 @@ def test_key_split_after_membership_change_needs_multiple_approvals(tmp_path):
     cluster.start()
     assert cluster.ask(prevote(1)).signed
     for number, name in enumerate(members[:2], 2):
-        assert {process.chain.roster.number for process in cluster.running} == {2}
+        assert {process.open_key.roster.number for process in cluster.running} == {2}
         assert operators.plan(cluster, name, *members[:2])["approvals"] == 2
         operators.change(cluster, name, *members[:2])
         assert cluster.ask(prevote(number)).signed
-    assert [member.id for member in cluster.process("node-0").chain.roster.members] == members[:2]
+    assert [member.id for member in cluster.process("node-0").open_key.roster.members] == members[:2]

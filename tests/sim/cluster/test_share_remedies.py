@@ -32,7 +32,7 @@ def test_renewal_replaces_a_lost_share(cluster):
     for path in cluster.hosts[damaged].home.chain_dir(CHAIN).glob("share-*"):
         path.unlink()
     cluster.start(damaged)
-    chain = cluster.process(cluster.leader).chain
+    chain = cluster.process(cluster.leader).open_key
     assert cluster.run(5, until=lambda: NoShare() in {member.key for member in chain.availability.participants})
     cluster.run(SESSION_SECONDS)
 
@@ -45,7 +45,7 @@ def test_renewal_replaces_a_share_that_was_corrupt_in_memory(cluster):
     damaged, healthy = cluster.others
     for host in cluster.hosts.values():
         host.besieged = True
-    epoch = cluster.process(damaged).chain.sharing.current
+    epoch = cluster.process(damaged).open_key.sharing.current
     object.__setattr__(epoch, "secret_share", ED25519.scalar(1))
     cluster.stop(healthy)
     cluster.sentries[0].ask(prevote(1))
@@ -59,6 +59,6 @@ def test_renewal_replaces_a_share_that_was_corrupt_in_memory(cluster):
     cluster.start(damaged)
     cluster.run(3)
     renew(cluster)
-    assert cluster.process(damaged).chain.sharing.current.number > epoch.number
+    assert cluster.process(damaged).open_key.sharing.current.number > epoch.number
     cluster.kill(healthy)
     assert cluster.ask(prevote(2)).signed

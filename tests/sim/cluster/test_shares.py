@@ -35,7 +35,7 @@ def test_any_replica_can_get_raw_bytes_cosigned(cluster):
     request = SignRawBytesRequest(CHAIN, bytes(35_000), "compactBlock")
     signatures = []
     for number, process in enumerate(cluster.running, 1):
-        process.chain.transport.raw_bytes.sign(request, signatures.append)
+        process.open_key.transport.raw_bytes.sign(request, signatures.append)
         assert cluster.run(1.0, until=lambda wanted=number: len(signatures) == wanted)
     assert all(is_signature(raw_sign_bytes(request), signature) for signature in signatures)
 
@@ -54,12 +54,12 @@ def test_lost_share_is_replaced_when_threshold_exceeds_majority(tmp_path):
     for path in cluster.hosts["node-0"].home.chain_dir(CHAIN).glob("share-*"):
         path.unlink()
     cluster.up()
-    assert cluster.run(10.0, until=lambda: cluster.process("node-0").chain.sharing.current is not None)
+    assert cluster.run(10.0, until=lambda: cluster.process("node-0").open_key.sharing.current is not None)
 
 
 def test_false_share_reports_from_one_replica_do_not_prevent_signing(cluster):
     first = cluster.leader
-    liar = cluster.process(cluster.others[0]).chain.sharing
+    liar = cluster.process(cluster.others[0]).open_key.sharing
     old = liar.current
     send = liar._send
 
@@ -77,7 +77,7 @@ def test_false_share_reports_from_one_replica_do_not_prevent_signing(cluster):
 
 
 def test_raw_bytes_allowed_by_only_one_replica_time_out_without_blocking_votes(cluster):
-    chain = next(process.chain for process in cluster.running if process.holds)
+    chain = next(process.open_key for process in cluster.running if process.holds)
     chain.transport.raw_bytes.ids = {"only here"}
     chain.transport.raw_bytes.sign(SignRawBytesRequest(CHAIN, b"content", "only here"), pytest.fail)
     assert chain.transport._shared._sessions

@@ -144,7 +144,9 @@ def test_leadership_returns_to_the_node_only_after_the_hold_down(tmp_path):
     assert cluster.run(5, until=lambda: cluster.leader not in {"", first})
     store(cluster, first, 0.005)
     cluster.run(1)
-    cluster.process(first).chain.key.durations.extend([0.005] * 20)  # As if many probes had been prompt since.
+    cluster.process(first).open_key.consensus_key.durations.extend(
+        [0.005] * 20
+    )  # As if many probes had been prompt since.
     assert not cluster.run(HOLD_DOWN_SECONDS - 2, until=lambda: cluster.leader == first)
     assert not node.missed(15)
     # A follower wins a hedged request now and then, so one sample does not show which replica the relay prefers.

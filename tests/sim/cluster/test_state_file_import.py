@@ -82,7 +82,7 @@ def test_peers_report_rejected_state_file_until_it_is_applied(cluster):
     others = [cluster.process(name) for name in ("node-1", "node-2")]
     reported = [process.replica.others.guards(CHAIN)["node-0"].claim.reason for process in others]
     assert ["it is empty, truncated" in why for why in reported] == [True, True]
-    guards = cluster.process("node-0").chain.guards
+    guards = cluster.process("node-0").open_key.guards
     assert "it is empty, truncated" in str(guards.note)
     assert not any("does not count" in line for _, _, line in cluster.lines)
     assert "nothing to change" in plan(cluster, "node-1")["why"]

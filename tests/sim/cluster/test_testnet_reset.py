@@ -60,15 +60,15 @@ def test_block_seen_just_before_reset_is_not_blamed_on_another_signer(tmp_path):
     assert cluster.ask(precommit(101)).signed
     cluster.run(1)
     process = cluster.process(ONE)
-    process.run(lambda: process.chain.observe_precommit(sign_bytes, KEY.sign(sign_bytes)))
+    process.run(lambda: process.open_key.observe_precommit(sign_bytes, KEY.sign(sign_bytes)))
     lower(cluster)
-    assert cluster.run(0.9, until=lambda: all(process.chain.roster.lowered for process in cluster.running))
+    assert cluster.run(0.9, until=lambda: all(process.open_key.roster.lowered for process in cluster.running))
     assert cluster.ask(prevote(1)).signed
 
     cluster.run(2)
 
-    assert not process.chain.on_chain.signed_elsewhere
-    assert process.chain.guards.claim.hrs.height == 1
+    assert not process.open_key.on_chain.signed_elsewhere
+    assert process.open_key.guards.claim.hrs.height == 1
 
 
 def test_conflicting_signer_is_still_detected_after_reset(tmp_path):
@@ -82,10 +82,10 @@ def test_conflicting_signer_is_still_detected_after_reset(tmp_path):
     process.host.besieged = True
     _, sign_bytes = hrs_and_sign_bytes(precommit(5, seconds=_AFTER_THE_RESET))
 
-    process.run(lambda: process.chain.observe_precommit(sign_bytes, KEY.sign(sign_bytes)))
+    process.run(lambda: process.open_key.observe_precommit(sign_bytes, KEY.sign(sign_bytes)))
     cluster.run(2)
 
-    assert process.chain.on_chain.signed_elsewhere == 5
+    assert process.open_key.on_chain.signed_elsewhere == 5
 
 
 def test_reset_needs_approval_only_from_members(tmp_path):
@@ -142,9 +142,9 @@ def test_membership_change_ignores_unfinished_votes_from_before_reset(tmp_path):
     assert cluster.ask(prevote(100, block=BLOCK_B)).signed
     lower(cluster)
     assert cluster.run(
-        5, until=lambda: any(process.chain.guards.claim.roster_id.number == 2 for process in cluster.running)
+        5, until=lambda: any(process.open_key.guards.claim.roster_id.number == 2 for process in cluster.running)
     )
-    late, *_ = (process.host.name for process in cluster.running if process.chain.guards.claim.roster_id.number == 1)
+    late, *_ = (process.host.name for process in cluster.running if process.open_key.guards.claim.roster_id.number == 1)
     cluster.kill(late, machine=True)
     cluster.run(2)
     driver, lost, *_ = (name for name in cluster.hosts if name != late)

@@ -144,8 +144,8 @@ class Adversary:
             asked = Accept(next(self.rpcs), 9 * self.lie(), CHAIN, KEY_HASH, roster_id, sign_bytes)
             answer = self.call(machine, self.random.choice((machine.share, machine.service)).accept, asked)
             if answer is not None:
-                said = answer.file_id, answer.roster_id, answer.digest, type(answer.verdict)
-                if self.answers[place].setdefault(said, answer) is answer or isinstance(answer.verdict, Accepted):
+                said = answer.file_id, answer.roster_id, answer.digest, type(answer.decision)
+                if self.answers[place].setdefault(said, answer) is answer or isinstance(answer.decision, Accepted):
                     self.have_signed((sign_bytes, self.random.choice(about)), place)
                 self.have_shared(machine, self.random.choice(about) if self.lie() else sign_bytes)
 

@@ -15,7 +15,7 @@ from cmkms.core.guard.record_file import GuardFile
 from cmkms.core.guard.record_format import GuardRecord
 from cmkms.core.guard.roster_id import NO_ROSTER, Member
 from cmkms.core.guard.service import GuardService
-from cmkms.core.guard.verification import GuardClocks
+from cmkms.core.guard.verifier import GuardClocks
 from cmkms.core.key import GuardedKey
 from cmkms.core.membership.signed_statements import GuardProgress, signs
 from cmkms.core.membership.voting import VotingGuard

@@ -33,12 +33,12 @@ def _lax_file(product):
 
 
 def _accepts(product, kind):
-    """Make the guard accept a vote wherever it would have returned a `kind` verdict."""
+    """Make the guard accept a vote wherever it would have returned a `kind` decision."""
     rule = decide.decide
 
     def lax(state, request):
-        verdict = rule(state, request)
-        return Accepted(advances=True) if isinstance(verdict, kind) else verdict
+        decision = rule(state, request)
+        return Accepted(advances=True) if isinstance(decision, kind) else decision
 
     _lax_file(product)
     product.setattr(guard, "decide", lax)
@@ -109,7 +109,7 @@ def count_every_answer(product):
 @mistake
 def count_one_guard_twice(product):
     def counts(granted, _key_hash):
-        reported = [answer for answer in granted.answers if isinstance(answer.verdict, Accepted)]
+        reported = [answer for answer in granted.answers if isinstance(answer.decision, Accepted)]
         same = [answer for answer in reported if answer.digest == key.digest_of(granted.sign_bytes)]
         return granted.roster is not None and len(same) >= granted.roster.needed
 

@@ -14,7 +14,7 @@ from cmkms.core.guard.messages import Accept
 from cmkms.core.guard.observation import ChainObservation
 from cmkms.core.guard.roster import Plan, Roster, Watermark
 from cmkms.core.guard.roster_id import NO_ROSTER, Member, majority
-from cmkms.core.guard.verification import GuardClocks
+from cmkms.core.guard.verifier import GuardClocks
 from cmkms.core.key import Granted, granted_by
 from cmkms.core.membership.rules import Choice, RosterError, derive_successor
 from cmkms.core.membership.signed_statements import (
@@ -231,6 +231,6 @@ def test_restored_guard_ignores_misleading_observations(start, tmp_path, wrong):
         # The request is for a later height on another chain, so the guard refuses it.
         show("node", CHAIN, 7, 8, made=NOW + 5)
         asked = Accept(1, 0, CHAIN, KEY_HASH, roster.id, prevote(9, chain="another-1"))
-        assert isinstance(a.service.accept(asked).verdict, Refused)
+        assert isinstance(a.service.accept(asked).decision, Refused)
     with pytest.raises(BrokenInvariantError, match="majority of guards has not accepted"):
         vote([a, c], roster, other)

@@ -77,19 +77,19 @@ class GuardHarness:
         was_fused = self.fused
         asked = request(sign_bytes)
         try:
-            verdict = self.guard.accept(asked)
+            decision = self.guard.accept(asked)
         except Killed:
             self.guard = None
             self.disk.kill()
             return None
-        if isinstance(verdict, Accepted):
+        if isinstance(decision, Accepted):
             assert not was_fused, "a guard with a blown fuse accepted"
             assert self.accepted.setdefault(asked.hrs, sign_bytes) == sign_bytes, f"signed twice at {asked.hrs}"
             assert asked.hrs >= self.highest, "an acceptance below an earlier one"
             self.highest = max(self.highest, asked.hrs)
         if was_fused:
-            assert isinstance(verdict, Refused)
-        return verdict
+            assert isinstance(decision, Refused)
+        return decision
 
     def stop(self):
         """Shut the process down cleanly."""

@@ -63,7 +63,7 @@ def test_restored_guards_consult_the_sentry_of_a_stalled_chain(tmp_path, size, i
     restore_all_after(validator, lambda: validator.ask(prevote(height, 1)))
 
     assert not validator.ask(prevote(height, 1, BLOCK_B))
-    assert {process.chain.filters.verdict.rule.name for process in validator.cluster.running} == {"already-voted"}
+    assert {process.open_key.filters.ruling.rule.name for process in validator.cluster.running} == {"already-voted"}
     assert validator.votes_after_new_blocks()
 
 
@@ -117,7 +117,7 @@ def show_precommit(validator, height, unix_time):
     _, sign_bytes = hrs_and_sign_bytes(replace(request, vote=replace(request.vote, timestamp=Timestamp(unix_time, 0))))
     for process in validator.cluster.running:
         process.host.besieged = True
-        process.run(lambda process=process: process.chain.observe_precommit(sign_bytes, KEY.sign(sign_bytes)))
+        process.run(lambda process=process: process.open_key.observe_precommit(sign_bytes, KEY.sign(sign_bytes)))
     validator.cluster.run(2)
 
 
@@ -135,7 +135,7 @@ def test_conflicting_precommit_is_noticed(tmp_path, size, is_dated, has_time):
 
     show_precommit(validator, 3, signed_at)
 
-    assert process.chain.on_chain.signed_elsewhere == 3
+    assert process.open_key.on_chain.signed_elsewhere == 3
 
 
 @SIZES
@@ -145,7 +145,7 @@ def test_other_signer_is_noticed_before_the_first_vote_on_the_new_chain(tmp_path
 
     show_precommit(validator, 3, int(process.host.wall()))
 
-    assert process.chain.on_chain.signed_elsewhere == 3
+    assert process.open_key.on_chain.signed_elsewhere == 3
 
 
 @SIZES
@@ -159,5 +159,5 @@ def test_precommit_from_the_old_chain_is_not_blamed_on_another_signer(tmp_path, 
 
     show_precommit(validator, OLD_BLOCKS, signed_at)
 
-    assert not process.chain.on_chain.signed_elsewhere
+    assert not process.open_key.on_chain.signed_elsewhere
     assert validator.vote()

@@ -3,7 +3,7 @@
 import pytest
 
 from cmkms.core.errors import GuardBugError
-from cmkms.core.guard import verification
+from cmkms.core.guard import verifier
 from cmkms.core.guard.trust_transitions import Vouched
 from cmkms.replica.filters.vote_filters import VoteFilters
 from tests.sim.cluster.operators import change, renew_guard
@@ -20,20 +20,20 @@ def test_honest_run_is_safe_and_live(tmp_path, seed, rpc, forgets, size):
 
 
 def accept_all(product):
-    product.setattr(verification, "may_accept", lambda *_: True)
+    product.setattr(verifier, "may_accept", lambda *_: True)
     product.setattr(VoteFilters, "objection", lambda *_: None)
 
 
 def believe_one_guard(product):
-    product.setattr(verification, "majority", lambda _members: 1)
+    product.setattr(verifier, "majority", lambda _members: 1)
 
 
 def trust_each_start(product):
-    def start(verifier, record, liveness, sequence_at_open, start=verification.GuardVerifier.start):
+    def start(verifier, record, liveness, sequence_at_open, start=verifier.GuardVerifier.start):
         verifier.apply(Vouched())
         start(verifier, record, liveness, sequence_at_open)
 
-    product.setattr(verification.GuardVerifier, "start", start)
+    product.setattr(verifier.GuardVerifier, "start", start)
 
 
 @pytest.mark.timeout(300)

@@ -60,7 +60,7 @@ def copy_while_stopped(life):
 
 def records(life):
     life.cluster.run(4)
-    return [process.chain.guard.record for process in life.cluster.running]
+    return [process.open_key.guard.record for process in life.cluster.running]
 
 
 @pytest.mark.parametrize("deployment", [(3, 0), (5, 4)], ids=str)
@@ -76,7 +76,7 @@ def test_every_guard_becomes_unproven_by_a_single_reclaim(tmp_path, deployment, 
 def test_import_is_complete_only_once_a_majority_is_unproven(tmp_path, deployment):
     life = idle(tmp_path, *deployment)
     assert hand_over(life)
-    assert 2 * sum(process.chain.guard.record.is_unproven for process in life.cluster.running) > deployment[0]
+    assert 2 * sum(process.open_key.guard.record.is_unproven for process in life.cluster.running) > deployment[0]
 
 
 def test_four_of_five_shares_with_a_member_offline_need_the_file_on_a_second_replica(tmp_path):
@@ -92,7 +92,7 @@ def test_four_of_five_shares_with_a_member_offline_need_the_file_on_a_second_rep
 def test_single_report_is_followed_only_if_a_concurrent_export_would_win(tmp_path, counter, adopted):
     life = idle(tmp_path, 3, 3)
     assert hand_over(life, height=3, name="node-1")  # A file counts as the second report only while it is there.
-    life.cluster.running[0].chain.guard.adopt_custody(Custody(counter))
+    life.cluster.running[0].open_key.guard.adopt_custody(Custody(counter))
     assert [record.custody.counter for record in records(life)] == [counter, adopted, adopted]
 
 
@@ -115,7 +115,7 @@ def test_restart_between_passing_on_the_signature_and_the_reclaim_loses_nothing(
     life = idle(tmp_path)
     vote = copy_state(life.cluster.hosts["node-0"], 5)
     for process in life.cluster.running:
-        process.chain.guard.raise_to(HRS(5, 0, Step.PRECOMMIT), vote, elsewhere=process is life.cluster.running[0])
+        process.open_key.guard.raise_to(HRS(5, 0, Step.PRECOMMIT), vote, elsewhere=process is life.cluster.running[0])
     life.cluster.kill("node-0")
     life.cluster.start("node-0")
     assert all(record.is_unproven for record in records(life))
@@ -135,7 +135,7 @@ def test_restart_while_an_offline_import_waits_for_a_quorum_loses_nothing(tmp_pa
 
 def test_restart_of_an_unproven_guard_that_the_others_have_passed_leaves_them_intact(tmp_path):
     life = signing(tmp_path)
-    life.cluster.running[0].chain.guard.raise_to(end_of(3), None, elsewhere=True)
+    life.cluster.running[0].open_key.guard.raise_to(end_of(3), None, elsewhere=True)
     life.cluster.kill("node-0")
     assert life.block()
     life.cluster.start("node-0")
@@ -145,13 +145,13 @@ def test_restart_of_an_unproven_guard_that_the_others_have_passed_leaves_them_in
 def test_import_for_a_rotated_key_leaves_the_other_key_intact(tmp_path):
     site = RotationCluster(tmp_path)
     site.rotate("node-0")
-    rotated = site.cluster.running[0].replica.chains[NEXT]
+    rotated = site.cluster.running[0].replica.keys[NEXT]
     vote = vote_sign_bytes(CHAIN, prevote(20).vote)
     state = SignState(HRS(20, 0, Step.PREVOTE), vote, rotated.key.sign(vote))
     rotated.files.state_file.write_bytes(render_state(state))
     site.cluster.run(4)
     for process in site.cluster.running:
-        assert [key for key, chain in process.replica.chains.items() if chain.guard.record.is_unproven] == [NEXT]
+        assert [key for key, chain in process.replica.keys.items() if chain.guard.record.is_unproven] == [NEXT]
 
 
 def test_second_import_is_followed_after_even_the_briefest_disconnection(tmp_path):
@@ -159,7 +159,7 @@ def test_second_import_is_followed_after_even_the_briefest_disconnection(tmp_pat
     assert hand_over(life, height=4)
     assert not hand_over(life)  # While the node stays connected, the peers follow only one reclaim.
     for process in life.cluster.running:
-        process.run(process.chain.node_disconnected)
+        process.run(process.open_key.node_disconnected)
     assert {record.custody.counter for record in records(life)} == {2}
 
 
@@ -174,9 +174,9 @@ def test_replaced_guard_learns_of_it(tmp_path):
 def test_replica_that_missed_a_reclaim_still_reaches_the_others(tmp_path):
     life = idle(tmp_path)
     life.cluster.kill("node-0")
-    life.cluster.running[0].chain.export_key()
+    life.cluster.running[0].open_key.export_key()
     life.cluster.run(3)
-    life.cluster.running[0].chain.reclaim_key()
+    life.cluster.running[0].open_key.reclaim_key()
     life.cluster.run(3)
     do(life, "open", height=4)
     assert life.ask(prevote(4))
@@ -189,7 +189,7 @@ def test_replica_that_missed_an_export_does_not_undo_it(tmp_path):
     life = idle(tmp_path)
     life.cluster.isolate("node-0")
     life.cluster.run(5)
-    life.cluster.process("node-1").chain.export_key()
+    life.cluster.process("node-1").open_key.export_key()
     assert not any(hand_over(life, height=height) for height in (5, 6, 7))
     life.cluster.heal()
     life.cluster.run(10)
@@ -223,13 +223,13 @@ def test_file_that_the_cluster_has_passed_interrupts_nothing(tmp_path):
 def test_disabled_guard_does_not_count_toward_the_majority_that_knows_the_file(tmp_path):
     life = idle(tmp_path)
     life.cluster.kill("node-2")
-    life.cluster.process("node-1").chain.guard.disable("the disk has failed")
+    life.cluster.process("node-1").open_key.guard.disable("the disk has failed")
     life.cluster.run(3)
     assert not hand_over(life, height=2)
 
 
 def test_peer_is_excused_from_the_reclaim_only_once_it_is_known_to_run_an_earlier_release(tmp_path):
-    chain = idle(tmp_path).cluster.running[0].chain
+    chain = idle(tmp_path).cluster.running[0].open_key
     chain.guard.adopt_custody(Custody(1))
     peer = chain.guards.others.get("node-1")
     guard = chain.guards.peers["node-1"]
@@ -241,7 +241,7 @@ def test_peer_is_excused_from_the_reclaim_only_once_it_is_known_to_run_an_earlie
 
 
 def test_reclaim_is_due_as_soon_as_the_vote_is_noted_and_dropped_by_an_export(tmp_path):
-    chain = idle(tmp_path).cluster.running[0].chain
+    chain = idle(tmp_path).cluster.running[0].open_key
     chain.guard.raise_to(end_of(5), None, elsewhere=True)
     chain.custody.note_import(Watermark(end_of(5)))
     assert chain.custody.has_unshared_import

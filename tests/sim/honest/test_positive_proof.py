@@ -16,7 +16,7 @@ from tests.support.votes import CHAIN, prevote
 
 
 def healths(life):
-    return [evaluate_chain(process.chain.situation) for process in life.cluster.running]
+    return [evaluate_chain(process.open_key.situation) for process in life.cluster.running]
 
 
 def advice(life):
@@ -89,7 +89,7 @@ def test_replica_that_did_not_reboot_reports_the_outage_too(tmp_path):
 def test_one_unproven_guard_costs_only_the_fault_tolerance(tmp_path):
     life = signing(tmp_path)
     life.chain.trouble = "silent"
-    life.cluster.running[2].chain.guard.raise_to(end_of(3), None, elsewhere=True)
+    life.cluster.running[2].open_key.guard.raise_to(end_of(3), None, elsewhere=True)
     assert all(life.block() for _ in range(10))
     assert {(health.can_sign, health.spare) for health in healths(life)} == {(True, 0)}
 
@@ -120,14 +120,14 @@ def test_proof_is_gathered_before_the_first_request(tmp_path):
 
 def test_reclaim_voids_a_block_from_while_the_other_signer_had_the_key(tmp_path):
     life = signing(tmp_path, 1)
-    life.cluster.running[0].chain.export_key()
-    with_new_block(life).cluster.running[0].chain.reclaim_key()
+    life.cluster.running[0].open_key.export_key()
+    with_new_block(life).cluster.running[0].open_key.reclaim_key()
     assert not life.block()
 
 
 def test_every_transfer_interrupts_the_guard(tmp_path):
     life = signing(tmp_path, 1)
-    guard = life.cluster.running[0].chain.guard
+    guard = life.cluster.running[0].open_key.guard
     guard.adopt_custody(Custody(2))
     assert guard.verifier.trust.had_other_signer
     for holder in (Holder.TAKEN, Holder.OURS, Holder.OURS):
@@ -139,7 +139,7 @@ def test_every_transfer_interrupts_the_guard(tmp_path):
 
 def test_each_imported_state_voids_earlier_proof(tmp_path):
     life = signing(tmp_path, 1)
-    import_state = partial(life.cluster.running[0].chain.guard.raise_to, sign_bytes=None, elsewhere=True)
+    import_state = partial(life.cluster.running[0].open_key.guard.raise_to, sign_bytes=None, elsewhere=True)
     import_state(end_of(3))
     with_new_block(life)
     import_state(end_of(4))
@@ -151,7 +151,7 @@ def test_relay_supplies_the_proof_while_the_sentry_is_down(tmp_path):
     (process,) = life.cluster.running
     life.node.connect("node-0")
     for newest in (3, 4):
-        process.chain.observe_relay(
+        process.open_key.observe_relay(
             "relay", ChainObservation(CHAIN, newest + 1, newest, process.host.wall(), is_own=True)
         )
         life.cluster.run(2)
@@ -165,12 +165,12 @@ def test_one_observation_serves_every_key_of_the_chain(tmp_path):
     process = site.cluster.running[0]
     site.cluster.sentries[0].connect(process.host.name)
     site.cluster.run(2)
-    pending = process.replica.chains[NEXT].filters
+    pending = process.replica.keys[NEXT].filters
     for newest in (20, 21):
         assert pending.awaits_block
         shown = ChainObservation(CHAIN, newest + 1, newest, process.host.wall())
         for response in (shown, VoteObservation()):
-            process.chain.observe("sentry", response, process.host.clock())
+            process.open_key.observe("sentry", response, process.host.clock())
     assert not pending.awaits_block
 
 
@@ -180,7 +180,7 @@ def test_rotated_key_starts_with_no_more_trust_than_its_predecessor(tmp_path, po
     site = RotationCluster(tmp_path)
     restart(site.cluster, power=power)
     site.rotate(site.names[0])
-    assert {process.replica.chains[NEXT].guards.claim.is_sure for process in site.cluster.running} == {not power}
+    assert {process.replica.keys[NEXT].guards.claim.is_sure for process in site.cluster.running} == {not power}
 
 
 @DEPLOYMENTS
@@ -216,7 +216,7 @@ def test_reset_confirms_the_new_chain_until_the_hosts_reboot(tmp_path, power):
 
 def test_idle_guard_stays_verified_unless_its_process_is_paused(tmp_path):
     cluster = signing(tmp_path, 1).cluster
-    filters = cluster.running[0].chain.filters
+    filters = cluster.running[0].open_key.filters
     cluster.run(5)
     assert filters.state == "verified"
     cluster.stop("node-0")

@@ -7,12 +7,12 @@ from cmkms.common.reports import ProofReason, SignEvent
 from cmkms.core.votes.hrs import chain_and_hrs_of, end_of
 from cmkms.core.votes.signbytes import encode_sign_bytes, parse_sign_bytes
 from cmkms.core.votes.values import Timestamp
+from cmkms.diagnosis.status.chain import ChainStatuses
+from cmkms.diagnosis.verdict import Outcome, summary
+from cmkms.diagnosis.views.tables import replica_rows
 from cmkms.monitoring.health import Code
 from cmkms.monitoring.status import NodeStatus
-from cmkms.monitoring.tables import replica_rows
 from cmkms.monitoring.times import unix
-from cmkms.monitoring.verdict import Outcome, summary
-from cmkms.replica.status.chain import ChainStatuses
 from tests.sim.cluster.operators import change, renew_guard
 from tests.sim.cluster.shorthands import restart, stop_node
 from tests.sim.honest.shorthands import DEPLOYMENTS, do, rebooted, signing
@@ -23,7 +23,7 @@ CONFIRM = f"cmkms chain allow-height {CHAIN}"
 
 
 def status(process):
-    return ChainStatuses(process.ports.recent, process.ports.environment).status(process.chain, None)
+    return ChainStatuses(process.ports.recent, process.ports.environment).status(process.open_key, None)
 
 
 def statuses(life):
@@ -153,7 +153,7 @@ def restore_without_a_reboot(life):
 
 def import_a_state(life):
     for process in life.cluster.running:
-        process.chain.guard.raise_to(end_of(3), None, elsewhere=True)
+        process.open_key.guard.raise_to(end_of(3), None, elsewhere=True)
 
 
 def shrink(life):
@@ -174,7 +174,7 @@ def test_evidence_has_each_guards_reason_and_its_hosts_boot_time(tmp_path, event
     life = signing(tmp_path)
     event(life)
     evidence = status(halted(life).cluster.process("node-0")).proof
-    members = [member.id for member in life.cluster.process("node-0").chain.roster.members]
+    members = [member.id for member in life.cluster.process("node-0").open_key.roster.members]
     guards = [guard for guard in evidence.guards if guard.replica in members]
     assert [(guard.replica, guard.reason) for guard in guards] == [(member, reason) for member in members]
     assert all(guard.booted_at for guard in guards)
@@ -184,10 +184,10 @@ def test_evidence_has_each_guards_reason_and_its_hosts_boot_time(tmp_path, event
 def test_evidence_never_dates_a_vote_by_the_guards_catch_up(tmp_path, has_sign_bytes):
     life = signing(tmp_path)
     restart(life.cluster)
-    last = parse_sign_bytes(life.cluster.running[0].chain.guard.record.sign_bytes)
+    last = parse_sign_bytes(life.cluster.running[0].open_key.guard.record.sign_bytes)
     vote = encode_sign_bytes(replace(last, round=1, timestamp=Timestamp(1_000_000_000, 0)))
     for process in life.cluster.running:
-        process.chain.guard.raise_to(chain_and_hrs_of(vote)[1], vote if has_sign_bytes else None)
+        process.open_key.guard.raise_to(chain_and_hrs_of(vote)[1], vote if has_sign_bytes else None)
     evidence = status(halted(life).cluster.process("node-0")).proof
     assert [unix(guard.voted_at) for guard in evidence.guards] == [1_000_000_000 if has_sign_bytes else None] * 3
 

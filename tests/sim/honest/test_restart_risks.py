@@ -3,8 +3,8 @@
 import pytest
 
 from cmkms.common.reports import NodeSeen
-from cmkms.replica.chain.chain import FIRST_BLOCK_SECONDS
-from cmkms.replica.status.chain import ChainStatuses
+from cmkms.diagnosis.status.chain import ChainStatuses
+from cmkms.replica.key.open_key import FIRST_BLOCK_SECONDS
 from tests.sim.cluster.process import _Nodes
 from tests.sim.cluster.shorthands import stop_node
 from tests.sim.honest.shorthands import do, signing
@@ -28,7 +28,7 @@ def firewalled(monkeypatch):
 
 
 def risks_on(process):
-    status = ChainStatuses(process.ports.recent, process.ports.environment).status(process.chain, None)
+    status = ChainStatuses(process.ports.recent, process.ports.environment).status(process.open_key, None)
     return "; ".join(status.restart_risks)
 
 

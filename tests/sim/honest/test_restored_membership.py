@@ -53,7 +53,7 @@ def test_restored_guard_stays_unverified_after_catching_up_on_a_change(tmp_path,
 
     forget_a_vote(validator, snapshot)
 
-    assert validator.cluster.process(RESTORED).chain.roster.number == 2
+    assert validator.cluster.process(RESTORED).open_key.roster.number == 2
     assert_signs_only_later_heights(validator)
 
 
@@ -61,14 +61,14 @@ def test_guard_restored_to_the_middle_of_its_activation_stays_unverified(tmp_pat
     validator = Validator(tmp_path)
     cluster = validator.cluster
     cluster.start()
-    assert cluster.run(5, until=lambda: cluster.process(RESTORED).chain.guard.phase is GuardPhase.BOUND)
+    assert cluster.run(5, until=lambda: cluster.process(RESTORED).open_key.guard.phase is GuardPhase.BOUND)
     snapshot = validator.snapshot(RESTORED)
     cluster.run(3)
     validator.sign_blocks(2)
 
     forget_a_vote(validator, snapshot)
 
-    assert cluster.process(RESTORED).chain.guard.phase is GuardPhase.ARMED
+    assert cluster.process(RESTORED).open_key.guard.phase is GuardPhase.ARMED
     assert_signs_only_later_heights(validator)
 
 
@@ -93,7 +93,7 @@ def test_starting_point_from_a_restored_guard_is_not_trusted(tmp_path, members, 
         cluster.start(*running)
     cluster.run(3)
 
-    assert cluster.process(ABSENT).chain.roster.number == 2
+    assert cluster.process(ABSENT).open_key.roster.number == 2
     assert_signs_only_later_heights(validator)
 
 
@@ -116,7 +116,7 @@ def test_guards_restored_to_before_they_bound_do_not_repeat_the_activation_as_ne
     cluster = validator.cluster
     cluster.start()
     snapshots = {name: validator.snapshot(name) for name in (WITNESS, ABSENT)}
-    assert cluster.run(5, until=lambda: cluster.process(RESTORED).chain.guard.phase is GuardPhase.BOUND)
+    assert cluster.run(5, until=lambda: cluster.process(RESTORED).open_key.guard.phase is GuardPhase.BOUND)
     snapshots[RESTORED] = validator.snapshot(RESTORED)
     cluster.run(3)
     validator.sign_blocks(2)

@@ -2,11 +2,11 @@
 
 import pytest
 
+from cmkms.diagnosis.status.chain import ChainStatuses
+from cmkms.diagnosis.status.peers import own_stall
 from cmkms.monitoring.timeline import Period
 from cmkms.problems.host import DiskSlow, ReplicaPaused
 from cmkms.replica.periodic import PeriodicWork
-from cmkms.replica.status.chain import ChainStatuses
-from cmkms.replica.status.peers import own_stall
 from tests.sim.honest.shorthands import signing
 from tests.support.votes import CHAIN
 
@@ -17,7 +17,7 @@ def cluster(tmp_path):
 
 
 def status(process):
-    return ChainStatuses(process.ports.recent, process.ports.environment).status(process.chain, None)
+    return ChainStatuses(process.ports.recent, process.ports.environment).status(process.open_key, None)
 
 
 def stall(process):

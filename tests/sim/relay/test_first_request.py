@@ -7,7 +7,7 @@ import pytest
 from cmkms.core.votes.values import NIL_BLOCK, BlockID, PartSetHeader, Proposal, SignedMsgType, Timestamp, Vote
 from cmkms.keys.ed25519 import Ed25519Key
 from cmkms.nodes.relay.answers import KINDS
-from cmkms.nodes.relay.dispatch import KEY_SECONDS
+from cmkms.nodes.relay.dispatcher import KEY_SECONDS
 from cmkms.privval.messages import (
     PingRequest,
     PubKeyRequest,

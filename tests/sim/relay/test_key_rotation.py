@@ -2,7 +2,7 @@
 
 import asyncio
 
-from cmkms.nodes.relay.dispatch import HEDGE_SECONDS, HELD_SECONDS
+from cmkms.nodes.relay.dispatcher import HEDGE_SECONDS, HELD_SECONDS
 from cmkms.privval.messages import PubKeyRequest as ForwardedKeyRequest
 from judge.wire import PubKeyRequest
 from tests.sim.relay.world import CHAIN, KEY, OTHER_KEY, hold, sign, simulated

@@ -4,7 +4,7 @@ import asyncio
 
 import pytest
 
-from cmkms.nodes.relay.dispatch import HEDGE_SECONDS, HELD_SECONDS, LONE_REFUSAL_SECONDS
+from cmkms.nodes.relay.dispatcher import HEDGE_SECONDS, HELD_SECONDS, LONE_REFUSAL_SECONDS
 from cmkms.nodes.relay.listener import MAX_UNKNOWN_CALLERS
 from judge.wire import ErrorReply, PubKeyReply, PubKeyRequest, decode_reply
 from tests.sim.relay.loop import on

@@ -12,7 +12,7 @@ from functools import partial
 import pytest
 
 from cmkms.keys.ed25519 import Ed25519Key
-from cmkms.nodes.relay.dispatch import HEDGE_SECONDS
+from cmkms.nodes.relay.dispatcher import HEDGE_SECONDS
 from tests.sim.relay.loop import on
 from tests.sim.relay.world import LIES, LISTEN, Replica, hold, run, sign, sign_by_another_key
 from tests.support.provenance import record_result

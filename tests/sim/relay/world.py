@@ -23,9 +23,9 @@ from cmkms.config.value_sources import RelayFlags
 from cmkms.core.votes.signbytes import extension_sign_bytes
 from cmkms.keys.ed25519 import Ed25519Key
 from cmkms.keys.identity import Identity
-from cmkms.nodes import reconnect as dialling
+from cmkms.nodes import link as dialling
 from cmkms.nodes.connection import Connector, NodeConnection
-from cmkms.nodes.reconnect import NodeLink
+from cmkms.nodes.link import NodeLink
 from cmkms.nodes.relay import relay as product
 from cmkms.nodes.relay.answers import ReplicaRefusal, encode_refusal
 from cmkms.nodes.relay.config import load_relay_config

@@ -42,10 +42,10 @@ class Guard(NamedTuple):
         asked = request(sign_bytes, self.roster.id)
         stand = _parts(self.stand)
         record = GuardRecord(CHAIN, self.me.id, KEY_HASH, self.me.file_id, self.roster.id, 1, self.is_open, *stand, NOW)
-        verdict = decide.decide(record, asked)
-        if not isinstance(verdict, decide.Accepted):
-            raise RosterError(verdict)
-        return self._replace(stand=Watermark(asked.hrs, sign_bytes)) if verdict.advances else self
+        decision = decide.decide(record, asked)
+        if not isinstance(decision, decide.Accepted):
+            raise RosterError(decision)
+        return self._replace(stand=Watermark(asked.hrs, sign_bytes)) if decision.advances else self
 
     def close(self, ballot):
         """Promise a ballot, and return the guard and its signed statement. A new file stands in for a lost one."""

@@ -12,10 +12,10 @@ from cmkms.problems.shares import (
     SingleHolder,
     UnexpectedPlan,
 )
+from cmkms.signing.shares.dealing_policy import MAX_EPOCH_INCREMENT
 from cmkms.signing.shares.dkg import plan_next
 from cmkms.signing.shares.holdings import StoredEpoch
 from cmkms.signing.shares.messages import Asked
-from cmkms.signing.shares.recipients import MAX_EPOCH_INCREMENT
 from tests.support.dealing import run
 from tests.support.sharing_cluster import START, SharingCluster
 

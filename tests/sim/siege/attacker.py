@@ -86,7 +86,7 @@ class Attacker:
         self._heard = deque(maxlen=HEARD)
         self._kinds = [
             self._election, self._election, self._view, self._status, self._accept, self._accept, self._peek,
-            self._verdict, self._watermark, self._forward, self._answer, self._beginning,
+            self._decision, self._watermark, self._forward, self._answer, self._beginning,
             self._elects, self._elects, self._elects,
             self._distorted, self._distorted, self._distorted,
             self._known, self._known,
@@ -97,7 +97,7 @@ class Attacker:
         self.silence = random.choice(SILENCES)
         self._keep_silent(cluster.process(name).network)
         self._sharing = None
-        sharing = cluster.process(name).chain.sharing
+        sharing = cluster.process(name).open_key.sharing
         if sharing is not None:
             self._kinds += [self._cosign] * 4
             self._take_over(sharing)
@@ -118,7 +118,7 @@ class Attacker:
     def _think(self):
         """Choose a new lie to repeat for the next `LIE_SECONDS`."""
         process = self._cluster.hosts[self._name].process
-        if process is not None and process.chain.guard.record is not None:
+        if process is not None and process.open_key.guard.record is not None:
             message = self._random.choice((process.replica.broadcast.status(), *samples(process, tuple(self._honest))))
             path, value = self._random.choice([*places(message)])
             self._lie = type(message).__name__, path, self._random.choice(lies(value) or (value,))
@@ -130,7 +130,7 @@ class Attacker:
         if self._cluster.events.now >= self._thinks_at:
             self._think()
         process = self._cluster.hosts[self._name].process
-        guard = process.chain.guard if process is not None else None
+        guard = process.open_key.guard if process is not None else None
         record = guard.record
         if record is not None:
             kind = self._random.choice(self._kinds)
@@ -200,7 +200,7 @@ class Attacker:
         if not self._heard:
             return None
         try:
-            sign = self._cluster.process(self._name).chain.roster_change._sign
+            sign = self._cluster.process(self._name).open_key.roster_change._sign
             message = distorted(self._random.choice(self._heard), self._random, [*self._cluster.hosts], sign)
             encode(message)
         except (CmkmsError, ValueError, TypeError, KeyError, OverflowError, AttributeError, struct.error):
@@ -257,7 +257,7 @@ class Attacker:
     def _claims(self, record, **changes):
         process = self._cluster.hosts[self._name].process
         # Keep the real guard file ID and sequence number, because a guard that looks rolled back never counts again.
-        claim = replace(process.chain.guards.claim, reason="because", **changes)
+        claim = replace(process.open_key.guards.claim, reason="because", **changes)
         term = self._term()
         leader = self._random.choice(("", self._name, *self._honest))
         hears = tuple(self._honest)
@@ -270,7 +270,7 @@ class Attacker:
     def _accept(self, record):
         other = self._cluster.hosts[self._random.choice(self._honest)].process
         if other is not None and self._random.random() < 0.5:
-            record = other.chain.guard.record  # every replica advertises its guard's watermark and roster
+            record = other.open_key.guard.record  # every replica advertises its guard's watermark and roster
         roster_id = record.roster_id
         if self._random.random() < 0.2:
             roster_id = RosterId(roster_id.number + 1, self._random.randbytes(32))
@@ -281,16 +281,16 @@ class Attacker:
     def _peek(self, record):
         return Peek(self._random.getrandbits(40), self._random.choice((self._term(), 2**63 - 1)), record.chain_id)
 
-    def _verdict(self, record):
+    def _decision(self, record):
         """Forge a reply to a request that it never received, guessing the random request ID."""
         data = self._bytes(record)
         place = self._place(record)
-        verdict = self._random.choice(
+        decision = self._random.choice(
             (Accepted(advances=True), TimestampDiffers(data), Conflict(data), Regression(place))
         )
         rpc = self._random.getrandbits(60)
         sequence = record.sequence
-        return Answered(rpc, CHAIN, record.roster_id, place, digest_of(data), record.file_id, sequence, verdict)
+        return Answered(rpc, CHAIN, record.roster_id, place, digest_of(data), record.file_id, sequence, decision)
 
     def _watermark(self, record):
         rpc = self._random.getrandbits(60)
@@ -314,9 +314,9 @@ class Attacker:
     def _elects(self, record):
         """Return a random membership ballot message signed with its own key, or replay one that it received."""
         random = self._random
-        chain = self._cluster.process(self._name).chain
+        chain = self._cluster.process(self._name).open_key
         roster = chain.roster
-        sign = self._cluster.process(self._name).chain.roster_change._sign
+        sign = self._cluster.process(self._name).open_key.roster_change._sign
         if random.random() < 0.3 and (
             heard := [message for message in self._heard if isinstance(message, RosterMessage)]
         ):
@@ -366,11 +366,11 @@ class Attacker:
         """Return one of the messages that have exploited a bug in the past."""
         random = self._random
         process = self._cluster.process(self._name)
-        roster = process.chain.roster
-        sign = process.chain.roster_change._sign
+        roster = process.open_key.roster
+        sign = process.open_key.roster_change._sign
         me = process.host.identity
         other = self._cluster.hosts[random.choice(self._honest)].process
-        known = record if other is None else other.chain.guard.record or record
+        known = record if other is None else other.open_key.guard.record or record
         own = Member(self._name, me, random.randbytes(FILE_ID_BYTES))
         stranger = Contact(f"x{random.randrange(99)}", "127.0.0.1", 1, random.randbytes(32))
         # Invent a roster in which its own vote is a quorum.

@@ -101,15 +101,15 @@ class Siege:
         processes = [*map(self.cluster.process, HONEST)]
 
         def is_removed():
-            return all(process.chain.roster.member(ATTACKER) is None for process in processes)
+            return all(process.open_key.roster.member(ATTACKER) is None for process in processes)
 
         for _ in range(_APPROVALS):
-            number = max(process.chain.roster.number for process in processes)
+            number = max(process.open_key.roster.number for process in processes)
             for process in processes:
                 process.run(partial(try_to_change, self.cluster, process.host.name, *HONEST))
             self.cluster.run(
                 deadline - self.cluster.events.now,
-                until=lambda number=number: all(process.chain.roster.number > number for process in processes),
+                until=lambda number=number: all(process.open_key.roster.number > number for process in processes),
             )
             if is_removed():
                 return True
@@ -117,11 +117,11 @@ class Siege:
 
     def _stop_renewals(self):
         """Leave only the sessions that the attacker starts, and have it ignore the replies."""
-        sharings = [process.chain.sharing for process in self.cluster.running]
+        sharings = [process.open_key.sharing for process in self.cluster.running]
         assert self.cluster.run(5, until=lambda: all(sharing.current.since for sharing in sharings))
         for sharing in sharings:
             sharing.renew_seconds = 0
-        self.attacker.chain.sharing.received = lambda *_: None
+        self.attacker.open_key.sharing.received = lambda *_: None
 
     def _count_signatures(self, monkeypatch):
         sign = WatchedKey.sign
@@ -171,7 +171,7 @@ def one_of_each(siege):
             ThresholdAnnouncement(3),
             Asked(session, "on schedule"),
         ),
-        *(forge(siege.attacker.chain.guard.record) for forge in forger._kinds for _ in range(20)),
+        *(forge(siege.attacker.open_key.guard.record) for forge in forger._kinds for _ in range(20)),
     ]
     return {name_of(message): message for message in messages if message is not None}
 
@@ -185,12 +185,12 @@ def _shares(*messages):
 
 def _renewal(siege, number, members=(*HONEST, ATTACKER)):
     """Return a plan that the others have no reason to reject, if `members` is their list."""
-    old = siege.cluster.process(HONEST[0]).chain.sharing.current
+    old = siege.cluster.process(HONEST[0]).open_key.sharing.current
     return plan_next(number.to_bytes(32), 0, old, old.number + 1, tuple(old.holders), members, old.threshold)
 
 
 def _has_been_removed(siege):
-    return ATTACKER not in siege.cluster.process(HONEST[0]).chain.sharing.listed.members
+    return ATTACKER not in siege.cluster.process(HONEST[0]).open_key.sharing.listed.members
 
 
 def outdated_plans(siege, number):
@@ -211,7 +211,7 @@ def plans_from_unknown_shares(siege, number):
 
 
 def recovery_deposits(siege, number):
-    epoch = siege.cluster.process(HONEST[0]).chain.sharing.current
+    epoch = siege.cluster.process(HONEST[0]).open_key.sharing.current
     return _shares(EncryptedShare(epoch.number, number.to_bytes(200)))
 
 
@@ -220,11 +220,11 @@ def recovery_deposits(siege, number):
 
 def _approved_renewal(siege):
     """Return the current roster's hash and a plan to keep its members, which needs only the attacker's approval."""
-    roster = siege.cluster.process(HONEST[0]).chain.roster
+    roster = siege.cluster.process(HONEST[0]).open_key.roster
     machines = tuple(Machine(member.id, member.identity) for member in roster.members)
     # Turns count from the approval, even an expired one. They repeat every 36 s, and end with the attacker's longest.
     at = int(siege.attacker.host.wall() - 33) % 36
-    approval = siege.attacker.chain.roster_change._sign(Approval(roster.id.hash, machines, roster.needed, at))
+    approval = siege.attacker.open_key.roster_change._sign(Approval(roster.id.hash, machines, roster.needed, at))
     return roster.id.hash, ApprovedPlan(Plan(roster.members, roster.needed, roster.epoch), (approval,))
 
 
@@ -240,8 +240,8 @@ def closing_ballots(siege, number):
 
 def inflated_ballots(siege, _number):
     """Requests that raise one replica's promise far above the other's, from an attacker that answers no ballot."""
-    own = siege.attacker.chain.roster_change
-    victim = siege.cluster.process(HONEST[0]).chain.roster_change
+    own = siege.attacker.open_key.roster_change
+    victim = siege.cluster.process(HONEST[0]).open_key.roster_change
     own.received = own.step = lambda *_: None
     roster, approved = _approved_renewal(siege)
     if not victim.under_way or victim._state.leads(ATTACKER, approved):  # Save the allowance for its own turn.
@@ -270,7 +270,7 @@ def leadership_transfers(siege, _number):
 
 def rising_rounds(siege, number):
     """Votes that each guard must write, exactly as it does for an honest leader."""
-    record = siege.cluster.process(HONEST[0]).chain.guard.record
+    record = siege.cluster.process(HONEST[0]).open_key.guard.record
     sign_bytes = hrs_and_sign_bytes(prevote(SIGNED_HEIGHT, 1 + number))[1]
     siege.cluster.judge.allow(sign_bytes)
     return [Accept(number, _newest_term(siege), CHAIN, record.key_hash, record.roster_id, sign_bytes)]

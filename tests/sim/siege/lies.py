@@ -92,12 +92,12 @@ def lies(value):
 
 def samples(liar, others):
     """Return one example of each message that a replica sends only occasionally."""
-    claim = liar.chain.guards.claim
-    height = liar.chain.guard.record.hrs.height
+    claim = liar.open_key.guards.claim
+    height = liar.open_key.guard.record.hrs.height
     seen = NodeSeen(CHAIN, "tcp://n:1", "waits", 60)
     status = liar.replica.broadcast.status()
     event = SignEvent(CHAIN, "prevote", height, 1, 2, bytes(32), "node", "refused", "conflict", "why", 0.25)
-    last = liar.chain.signatures.last
+    last = liar.open_key.signatures.last
     observed = () if last is None else (ObservedPrecommit(CHAIN, last.sign_bytes, last.signature),)
     return (
         *observed,

@@ -31,7 +31,7 @@ def live(random, folder, sizes=SIZES):
     cluster.judge.liar = liar
     for host in cluster.hosts.values():
         host.besieged = True
-    key = cluster.process(liar).chain.key.pub_key
+    key = cluster.process(liar).open_key.consensus_key.pub_key
     for sentry in cluster.sentries:
         sentry.pace = 0.05
         sentry.begin()
@@ -60,7 +60,7 @@ def live(random, folder, sizes=SIZES):
         "places signed": cluster.judge.places,
         "things said": mouth.said,
         "shares that it was given": mouth.seen.made,
-        "changes of the guards": cluster.process(honest[0]).chain.roster.id.number - 1,
+        "changes of the guards": cluster.process(honest[0]).open_key.roster.id.number - 1,
     }
 
 
@@ -93,7 +93,7 @@ def _remove(cluster, honest, *, unplugged):
         for name in honest:
             try_to_change(cluster, name, *honest)
         cluster.run(1.5)
-        if [member.id for member in cluster.process(honest[0]).chain.roster.members] == honest:
+        if [member.id for member in cluster.process(honest[0]).open_key.roster.members] == honest:
             return
     raise AssertionError("nobody could remove it")
 
@@ -101,7 +101,7 @@ def _remove(cluster, honest, *, unplugged):
 def _besiege_from_outside(cluster, honest):
     """Reconnect the removed attacker. Any signature shares that it obtains must be useless with its old key share."""
     cluster.links.unblock(cluster.links.around(cluster.judge.liar))
-    cluster.run(1.0, until=lambda: len({cluster.process(name).chain.roster.id for name in honest}) == 1)
+    cluster.run(1.0, until=lambda: len({cluster.process(name).open_key.roster.id for name in honest}) == 1)
     cluster.judge.liar_is_out = True
     cluster.run(OUTSIDE_SECONDS)
 
@@ -116,5 +116,5 @@ def _sign_on(cluster, honest):
         asked = cluster.sentries[number].ask(prevote(height + number))
         cluster.run(HEALING_SECONDS, until=lambda asked=asked: asked.answer is not None)
         assert asked.signed, (
-            f"the others do not sign without it: {cluster.process(cluster.leader or honest[0]).chain.waiting_for}"
+            f"the others do not sign without it: {cluster.process(cluster.leader or honest[0]).open_key.waiting_for}"
         )

@@ -48,7 +48,7 @@ def test_false_field_does_not_disrupt_other_replicas(tmp_path, threshold, every)
     assert cluster.ask(precommit(height)).signed
     cluster.run(1)
     liar = Liar(cluster)
-    roster = cluster.process("node-0").chain.roster
+    roster = cluster.process("node-0").open_key.roster
     for message in (liar.process.replica.broadcast.status(), *samples(liar.process, HONEST)):
         kind = type(message).__name__
         for path, value in places(message):
@@ -60,7 +60,7 @@ def test_false_field_does_not_disrupt_other_replicas(tmp_path, threshold, every)
                 told = f"{kind}.{'.'.join(map(str, path))} = {new!r}"
                 assert cluster.ask(prevote(height)).signed, told
                 for name in HONEST:
-                    chain = cluster.process(name).chain
+                    chain = cluster.process(name).open_key
                     assert (chain.guard.disabled, chain.roster) == (None, roster), told
     cluster.kill(LIAR)
     assert cluster.ask(prevote(height + 1)).signed

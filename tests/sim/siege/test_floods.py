@@ -31,7 +31,7 @@ def test_rejected_plan_costs_no_write(tmp_path, monkeypatch):
     siege.cluster.run(2)  # The last signature is saved in the background.
     before = siege.work
     refusals = []
-    siege.attacker.chain.sharing.received = lambda member, _data: refusals.append(member)
+    siege.attacker.open_key.sharing.received = lambda member, _data: refusals.append(member)
     for number in range(50):
         siege.send(*floods.outdated_plans(siege, number))
     siege.cluster.run(0.1)

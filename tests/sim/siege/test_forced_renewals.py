@@ -1,7 +1,7 @@
 """Check that a replica cannot outlast its removal by having the roster renewed, which voids the approvals."""
 
 from cmkms.cli.commands.cluster.approval import approve
-from cmkms.cli.waiting import Deadline
+from cmkms.cli.deadline import Deadline
 from cmkms.replica.control.requests import ApproveChange, GetKeys, GetProgress, PlanChange
 from tests.sim.cluster.cluster import Cluster
 from tests.sim.cluster.control import handle
@@ -38,5 +38,5 @@ def test_removal_outlasts_forced_renewals(tmp_path):
     cluster = Cluster(tmp_path).up()
     cluster.judge.allow_members(["node-0", "node-1"])
     approve([Preempted(cluster)], lambda _: PlanChange(members=["!node-2"]), Deadline(within(10)))
-    roster = cluster.process("node-0").chain.roster
+    roster = cluster.process("node-0").open_key.roster
     assert (roster.number, roster.member("node-2")) == (1 + RENEWALS + 1, None)

@@ -9,6 +9,7 @@ import pytest
 from msgspec.structs import replace
 
 from cmkms.common.reports import Delays, LinkReport, Maintenance, SignEvent, SpanReport, Stage, Stall, Timings
+from cmkms.diagnosis.history_writer import HISTORY_SECONDS
 from cmkms.monitoring.history import History, read_history
 from cmkms.monitoring.miss_causes import MissCause
 from cmkms.monitoring.missed_blocks import MissRun
@@ -16,7 +17,6 @@ from cmkms.monitoring.on_chain import Block, Presence
 from cmkms.monitoring.recent_activity import RecentActivity
 from cmkms.monitoring.status import PeerGuardStatus
 from cmkms.monitoring.times import rfc3339
-from cmkms.replica.daemon.history_writer import HISTORY_SECONDS
 from tests.support.statuses import CHAIN, STATUS
 
 NAME = CHAIN.chain_id

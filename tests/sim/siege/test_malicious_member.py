@@ -28,9 +28,9 @@ def test_simulation_with_malicious_member_has_no_violations(seed):
 
 def test_member_cannot_prevent_its_removal(tmp_path):
     cluster = Cluster(tmp_path, 3, seed=7).up()
-    cluster.process(LIAR).chain.roster_change.received = lambda *_: None
+    cluster.process(LIAR).open_key.roster_change.received = lambda *_: None
     change(cluster, "node-0", *HONEST)
-    assert {member.id for member in cluster.process("node-1").chain.roster.members} == {*HONEST}
+    assert {member.id for member in cluster.process("node-1").open_key.roster.members} == {*HONEST}
 
 
 def test_removal_does_not_wait_for_silent_member(tmp_path):
@@ -44,7 +44,7 @@ def test_removal_does_not_wait_for_silent_member(tmp_path):
     for name in HONEST:
         begin_change(cluster, name, *HONEST)
     cluster.run(CHANGE_SECONDS)
-    assert {member.id for member in cluster.process("node-1").chain.roster.members} == {*HONEST}
+    assert {member.id for member in cluster.process("node-1").open_key.roster.members} == {*HONEST}
 
 
 @pytest.mark.parametrize("far", [2**62, 2**64 - 1])
@@ -54,12 +54,12 @@ def test_huge_ballot_from_one_member_does_not_raise_others(tmp_path, far):
     cluster.run(1)
     liar = cluster.process(LIAR)
     behind = RosterMessage(CHAIN, msgpack.encode(roster_messages.BallotRejected(far, "")))
-    liar.chain.roster_change.received = lambda *_: cluster.links.send(liar, "node-0", behind)
+    liar.open_key.roster_change.received = lambda *_: cluster.links.send(liar, "node-0", behind)
     for name in ("node-0", LIAR):
         try_to_change(cluster, name, "node-0", LIAR)
     cluster.run(3)
-    del liar.chain.roster_change.received
-    assert cluster.run(30, until=lambda: len(cluster.process("node-0").chain.roster.members) == 2)
+    del liar.open_key.roster_change.received
+    assert cluster.run(30, until=lambda: len(cluster.process("node-0").open_key.roster.members) == 2)
 
 
 def test_used_up_heights_need_approval_of_all_operators(tmp_path):
@@ -67,7 +67,7 @@ def test_used_up_heights_need_approval_of_all_operators(tmp_path):
     cluster = Cluster(tmp_path, 3, seed=7).up()
     assert cluster.ask(prevote(1000)).signed
     process = cluster.process(LIAR)
-    record = process.chain.guard.record
+    record = process.open_key.guard.record
     height = 1000
     for number in range(30):
         height += MAX_HEIGHT_JUMP

@@ -5,18 +5,18 @@ from typing import NamedTuple
 import pytest
 from msgspec.structs import replace
 
-from cmkms.core.guard import liveness_marker, verification
+from cmkms.core.guard import liveness_marker, verifier
 from cmkms.core.guard import trust_transitions as events
 from cmkms.core.guard.block_watch import NOT_BEGUN
 from cmkms.core.guard.guard import Guard
 from cmkms.core.guard.proof_rule import may_accept
 from cmkms.core.guard.record_format import GuardRecord
-from cmkms.core.guard.verification import GuardVerifier
+from cmkms.core.guard.verifier import GuardVerifier
 from cmkms.core.membership import voting
-from cmkms.replica.chain.imported_vote import ImportedVote
 from cmkms.replica.filters import rules
 from cmkms.replica.filters.vote_case import Case
 from cmkms.replica.filters.watermark_reset import WatermarkReset
+from cmkms.replica.key.imported_vote import ImportedVote
 from tests.sim.verification.search import SETUPS, Search
 
 
@@ -41,7 +41,7 @@ def _rule(name, applies, setup="sentry"):
 
 def _proof(rule):
     """Replace the proof rule. The filters are removed, because they would hide the bug."""
-    return SeededBug(verification, "may_accept", rule, "sentry-unfiltered")
+    return SeededBug(verifier, "may_accept", rule, "sentry-unfiltered")
 
 
 def _also_proof(counts):
@@ -64,7 +64,7 @@ def _event(kind, rewrite=None, setup="sentry"):
             return events.advance(trust, event, now)
         return events.advance(trust, rewrite(event), now) if rewrite else trust
 
-    return SeededBug(verification, "advance", advance, setup)
+    return SeededBug(verifier, "advance", advance, setup)
 
 
 def _tip(**changes):
@@ -127,13 +127,13 @@ BUGS = {
     "unseen-export-needs-no-proof": SeededBug(Guard, "adopt_custody", _adopt_quietly, "cluster"),
     "chain-without-blocks-is-proof": SeededBug(Guard, "_arm", _arm_proven),
     "lost-node-goes-unnoticed": _event(events.NodeLost),
-    "pause-goes-unnoticed": SeededBug(verification, "PAUSE_SECONDS", 60),
-    "clock-step-goes-unnoticed": SeededBug(verification, "STEP_SECONDS", 60),
+    "pause-goes-unnoticed": SeededBug(verifier, "PAUSE_SECONDS", 60),
+    "clock-step-goes-unnoticed": SeededBug(verifier, "STEP_SECONDS", 60),
     "reboot-goes-unnoticed": SeededBug(GuardVerifier, "start", _start_trusting),
     "reclaim-needs-no-proof": _event(events.SignedElsewhere),
     "every-reset-confirms": _event(events.WatermarkLowered, lambda _: events.Vouched()),
     "reset-hides-sentry": SeededBug(WatermarkReset, "may_be_on_old_chain", lambda *_: True),
-    "one-peer-vouches": SeededBug(verification, "majority", lambda _: 1, "cluster"),
+    "one-peer-vouches": SeededBug(verifier, "majority", lambda _: 1, "cluster"),
     "new-member-trusts-starting-point": _event(events.StartingPointAdopted, lambda _: events.Vouched(), "cluster"),
     "majority-shrinks-unnoticed": SeededBug(voting, "_shrinks_majority", lambda _: False, "cluster"),
 }

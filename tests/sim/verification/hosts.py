@@ -23,14 +23,14 @@ from cmkms.core.guard.roster import Roster, Watermark
 from cmkms.core.guard.roster_id import NO_ROSTER
 from cmkms.core.guard.status import GuardPhase, ObservedGuard
 from cmkms.core.guard.trust_transitions import Confirmed, NodeLost
-from cmkms.core.guard.verification import GuardClocks, GuardVerifier
+from cmkms.core.guard.verifier import GuardClocks, GuardVerifier
 from cmkms.core.membership.rules import FIRST_BALLOT
 from cmkms.core.membership.signed_statements import ApprovedPlan
 from cmkms.core.membership.voting import VotingGuard
 from cmkms.core.votes.hrs import MAX_HEIGHT, NEVER
-from cmkms.replica.chain.imported_vote import ImportedVote
-from cmkms.replica.chain.opening import filters_for
 from cmkms.replica.home.offline_host import NoFilters, OfflineHost
+from cmkms.replica.key.imported_vote import ImportedVote
+from cmkms.replica.key.opening import filters_for
 from cmkms.replica.membership.history import last_reset
 from tests.sim.verification import ledger as spec
 from tests.sim.verification.ledger import ACCEPTS, HANDED_OVER, HOLDS, INTACT, REFUSES, RESTORED, SIGNING, Ledger
@@ -265,7 +265,7 @@ class Process(OfflineHost):
     def ask_nodes(self, height):
         self.queried = height
 
-    def decided(self, verdict):
+    def decided(self, ruling):
         pass
 
     # ---------------------------------------------------------------------------------------------------- interruptions

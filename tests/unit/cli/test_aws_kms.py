@@ -13,7 +13,7 @@ import pytest
 from cmkms.config.rotated_keys import RotatedKey
 from cmkms.core.errors import OperatorError, UnavailableError
 from cmkms.core.key import Unsignable
-from cmkms.keys import loading
+from cmkms.keys import key_stores
 from cmkms.keys.consensus import KeyInStore
 from cmkms.keys.file import encode_key, generate_key, load_key_file
 from cmkms.keys.stores import aws_client, aws_credentials, aws_kms, credentials
@@ -55,7 +55,7 @@ def impatient(monkeypatch):
     """Make `key move` give up at once on a key that it cannot use yet."""
     monkeypatch.setattr(aws_kms, "_PROPAGATION_PAUSES", ())
     for name in ("_REPLICATION_SECONDS", "_CONCURRENT_WRITE_SECONDS"):
-        monkeypatch.setattr(loading, name, 0.0)
+        monkeypatch.setattr(key_stores, name, 0.0)
 
 
 def move(operator, place=PLACE):
@@ -173,7 +173,7 @@ def test_missing_botocore_names_the_extra(user, monkeypatch):
 @pytest.mark.parametrize(("fixture", "is_loaded"), [("mover", False), ("user", True)])
 def test_botocore_is_imported_only_for_a_key_in_aws_kms(request, fixture, is_loaded):
     script = (
-        "import sys, cmkms.replica.daemon.process, cmkms.cli\n"
+        "import sys, cmkms.daemon.process, cmkms.cli\n"
         "try: cmkms.cli.app(['key', 'check', '--home', sys.argv[1]])\n"
         "except SystemExit as end: print(end.code, 'botocore' in sys.modules)"
     )

@@ -5,8 +5,9 @@ from types import SimpleNamespace
 import pytest
 import typer
 
-from cmkms.cli import terminal, waiting
-from cmkms.cli.waiting import Deadline, NotYetError
+from cmkms.cli import deadline as deadline_module
+from cmkms.cli import terminal
+from cmkms.cli.deadline import Deadline, NotYetError
 from cmkms.core.errors import UnavailableError
 from tests.unit.signing.fakes import ManualClock
 
@@ -14,7 +15,7 @@ from tests.unit.signing.fakes import ManualClock
 @pytest.fixture
 def clock(monkeypatch):
     clock = ManualClock()
-    for module in (terminal, waiting):
+    for module in (terminal, deadline_module):
         monkeypatch.setattr(module, "time", SimpleNamespace(monotonic=lambda: clock.now, sleep=clock.advance))
     return clock
 

@@ -5,8 +5,8 @@ import shlex
 
 import pytest
 
+from cmkms.diagnosis.verdict import Outcome, summary
 from cmkms.monitoring.miss_causes import MissCause
-from cmkms.monitoring.verdict import Outcome, summary
 from cmkms.problems import Verbatim, host
 from cmkms.problems.manual import problem_types
 from tests.support.command_lines import named_in

@@ -10,8 +10,8 @@ import pytest
 from msgspec.structs import replace
 
 from cmkms.config.rotated_keys import RotatedKey, read_rotated_keys, write_rotated_key
+from cmkms.diagnosis.doctor.home import diagnose_home
 from cmkms.keys.file import generate_key, load_key_file, write_key_file
-from cmkms.replica.doctor.home import diagnose_home
 from cmkms.replica.rotation.files import store_key
 from cmkms.signing.shares.store import KeyMarker, write_key_marker
 from tests.support.node_rpc import node
@@ -237,10 +237,10 @@ def test_only_known_modules_delete_files():
         "cmkms/cli/commands/identity.py",  # A peer's fingerprint.
         "cmkms/cluster/peers/trust_on_first_use.py",  # Just a parameter name.
         "cmkms/core/files.py",  # Temporary files.
-        "cmkms/replica/daemon/startup.py",  # Temporary files.
+        "cmkms/daemon/startup.py",  # Temporary files.
         "cmkms/core/membership/files.py",  # Ballots.
         "cmkms/keys/derived_identities.py",  # A Noise identity.
-        "cmkms/keys/loading.py",  # A chain's fallback cache, while it is being replaced.
+        "cmkms/keys/key_stores.py",  # A chain's fallback cache, while it is being replaced.
         "cmkms/keys/stores/rejections.py",  # The record of rejected credentials.
         "cmkms/replica/control/server.py",  # The socket.
         "cmkms/signing/shares/store.py",  # A chain's superseded shares.

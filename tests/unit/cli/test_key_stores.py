@@ -23,14 +23,14 @@ from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
 from cryptography.hazmat.primitives.serialization import Encoding, PublicFormat
 
 from cmkms.core.errors import UnavailableError
+from cmkms.daemon.key_loader import KeyLoader
+from cmkms.daemon.startup import load_keys
 from cmkms.keys.file import generate_key, load_key_file
 from cmkms.keys.stores.store import SILENT, StoreTable
 from cmkms.keys.stores.vault import Vault
 from cmkms.keys.stores.vault_transit import Transit
 from cmkms.keys.types import signed_by
 from cmkms.monitoring.logs import Log
-from cmkms.replica.daemon.key_loader import KeyLoader
-from cmkms.replica.daemon.startup import load_keys
 from cmkms.replica.home.key_loading import open_shares
 from tests.support.guard_records import SIGNERS
 from tests.support.key_stores import SOFTHSM, InfisicalStandIn, OpenBao, make_token

@@ -9,9 +9,9 @@ import pytest
 from msgspec.structs import replace
 
 from cmkms.config.home import Home
+from cmkms.diagnosis.verdict import summary
 from cmkms.monitoring.health import Code
 from cmkms.monitoring.status import ProblemStatus
-from cmkms.monitoring.verdict import summary
 from tests.support.ports import free_port
 from tests.support.screens import unwrapped
 from tests.support.statuses import CHAIN, STATUS

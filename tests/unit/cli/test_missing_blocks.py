@@ -5,13 +5,13 @@ from msgspec.structs import replace
 
 from cmkms.common.reports import NodeSeen, SignEvent, Stage, Stall
 from cmkms.core.votes.hrs import HRS, Step
+from cmkms.diagnosis.verdict import summary
+from cmkms.diagnosis.views.tables import replica_rows
 from cmkms.monitoring.chain_status import Inclusion
 from cmkms.monitoring.health import ChainView, Code, Participant, ReplicaHealth, evaluate_chain
 from cmkms.monitoring.miss_causes import MissCause
 from cmkms.monitoring.on_chain import OnChain
 from cmkms.monitoring.status import PeerGuardStatus, ProblemStatus
-from cmkms.monitoring.tables import replica_rows
-from cmkms.monitoring.verdict import summary
 from cmkms.problems import Verbatim
 from cmkms.problems.manual import remedy_for
 from tests.support.screens import unwrapped

@@ -33,8 +33,8 @@ from cmkms.replica.control.requests import (
 )
 from cmkms.signing.shares.epoch import encode_epoch, split_key, whole_key
 from cmkms.signing.shares.group import ED25519
-from cmkms.signing.shares.resharing import Sharing, SharingPorts
 from cmkms.signing.shares.saved_peers import SavedPeers
+from cmkms.signing.shares.sharing import Sharing, SharingPorts
 from cmkms.signing.shares.store import KeyMarker, ShareStore, read_key_marker
 from tests.sim.cluster.cluster import Cluster
 from tests.sim.cluster.control import handle

@@ -14,16 +14,16 @@ from msgspec import Struct
 
 from cmkms.cli.replica_client import fetch_status
 from cmkms.common.background import in_background
-from cmkms.common.dns import FailedLookups, Host, ResolveError, host_named
+from cmkms.common.dns import DnsHost, FailedLookups, ResolveError, host_named
 from cmkms.config.model import HostPort, Scheme, ValidatorAddress
 from cmkms.core.errors import RefusedError, UnavailableError
+from cmkms.diagnosis.doctor.network import diagnose_network
 from cmkms.keys.stores.aws_client import KmsClient, Region
 from cmkms.keys.stores.credentials import Issued
-from cmkms.keys.stores.http_client import StoreClient
 from cmkms.keys.stores.store import StoreTable
-from cmkms.nodes.load_balancers import Backends
-from cmkms.nodes.rpc.client import NodeRpc
-from cmkms.replica.doctor.network import diagnose_network
+from cmkms.keys.stores.store_client import StoreClient
+from cmkms.nodes.backends import Backends
+from cmkms.nodes.rpc.node_rpc import NodeRpc
 from tests.support.aws_kms import ACCESS_KEY_ID, REGION, SECRET_ACCESS_KEY, isolate
 from tests.support.certificates import certify
 from tests.support.dns import fake_dns, look_up
@@ -151,7 +151,7 @@ def test_failed_lookup_of_a_key_store_is_reported(dns, client):
 
 @pytest.mark.parametrize("answer", [[], ["127.0.0.2"]], ids=["removed", "moved"])
 async def test_lookup_that_was_already_in_progress_refutes_an_address(dns, answer):
-    host = Host(dns.name)
+    host = DnsHost(dns.name)
     host.wait()
     dns.is_responding.clear()
     host.refresh()
@@ -220,13 +220,13 @@ def test_status_command_names_dns(dns):
 
 def test_malformed_name_does_not_resolve():
     with pytest.raises(ResolveError, match="longer than 63 characters"):
-        Host(f"{'a' * 64}.test").resolve()
+        DnsHost(f"{'a' * 64}.test").resolve()
 
 
 async def test_doctor_waits_for_a_slow_lookup(dns, monkeypatch):
-    monkeypatch.setattr("cmkms.replica.doctor.network.stored_members", lambda _config: {})
-    monkeypatch.setattr("cmkms.replica.doctor.network._DIAL_SECONDS", 0.1)
-    monkeypatch.setattr("cmkms.replica.doctor.network._FIRST_BYTES_SECONDS", 0.01)
+    monkeypatch.setattr("cmkms.diagnosis.doctor.network.stored_members", lambda _config: {})
+    monkeypatch.setattr("cmkms.diagnosis.doctor.network._DIAL_SECONDS", 0.1)
+    monkeypatch.setattr("cmkms.diagnosis.doctor.network._FIRST_BYTES_SECONDS", 0.01)
     dns.is_responding.clear()
     with closing(socket.create_server(("127.0.0.1", 0))) as listener:
         address = ValidatorAddress(Scheme.NOISE, dns.name, listener.getsockname()[1])

@@ -12,9 +12,9 @@ from botocore.exceptions import ConnectionClosedError, EndpointConnectionError
 from cmkms.common import http
 from cmkms.core.errors import CmkmsError, UnavailableError
 from cmkms.keys.stores.aws_transport import Transport
-from cmkms.keys.stores.http_client import StoreClient
 from cmkms.keys.stores.store import StoreTable
-from cmkms.nodes.rpc.client import NodeRpc
+from cmkms.keys.stores.store_client import StoreClient
+from cmkms.nodes.rpc.node_rpc import NodeRpc
 from tests.support.web_server import web
 
 FAILING_PORT = 9

@@ -5,7 +5,7 @@ import socket
 
 import pytest
 
-from cmkms.common.dns import Host
+from cmkms.common.dns import DnsHost
 from cmkms.common.tcp import dial, listen, loopback_problem
 from cmkms.config.model import HostPort
 from cmkms.core.errors import UnavailableError
@@ -28,7 +28,7 @@ async def echo(address):
 
 
 async def test_ip_address_is_never_resolved(dns):
-    assert await dial(Host("::1"), echo) == "::1"
+    assert await dial(DnsHost("::1"), echo) == "::1"
     assert dns.asked == 0
 
 
@@ -40,7 +40,7 @@ async def test_dial_switches_to_new_address_while_old_one_hangs(dns):
             await asyncio.Event().wait()
         return address
 
-    assert await dial(Host(dns.name), connect) == "10.0.0.2"
+    assert await dial(DnsHost(dns.name), connect) == "10.0.0.2"
 
 
 class Connection:
@@ -69,7 +69,7 @@ async def test_refusing_address_is_retried_while_another_hangs(dns, monkeypatch,
             raise ConnectionRefusedError
         return Connection(address)
 
-    assert (await asyncio.wait_for(dial(Host(dns.name), connect), within(5))).address == "10.0.0.1"
+    assert (await asyncio.wait_for(dial(DnsHost(dns.name), connect), within(5))).address == "10.0.0.1"
 
 
 async def test_extra_connection_is_closed_if_two_addresses_accept(dns, monkeypatch):
@@ -83,13 +83,13 @@ async def test_extra_connection_is_closed_if_two_addresses_accept(dns, monkeypat
         made.append(Connection(address))
         return made[-1]
 
-    kept = await dial(Host(dns.name), connect)
+    kept = await dial(DnsHost(dns.name), connect)
     await asyncio.sleep(0.02)
     assert [connection.closed for connection in made] == [connection is not kept for connection in made]
 
 
 async def test_dial_uses_cached_addresses_while_resolver_is_slow_or_failing(dns):
-    host = Host(dns.name)
+    host = DnsHost(dns.name)
     assert await dial(host, echo) == "10.0.0.1"
     dns.is_responding.clear()
     lookup = host.refresh()
@@ -102,7 +102,7 @@ async def test_dial_uses_cached_addresses_while_resolver_is_slow_or_failing(dns)
 
 async def test_first_lookup_has_no_timeout(dns):
     dns.is_responding.clear()
-    host = Host(dns.name)
+    host = DnsHost(dns.name)
     waiting = asyncio.create_task(dial(host, echo))
     await eventually(lambda: dns.asked)
     waiting.cancel()
@@ -115,7 +115,7 @@ async def test_first_lookup_has_no_timeout(dns):
 
 async def test_unresolvable_name_fails_on_every_dial(dns):
     dns.answer = None
-    host = Host(dns.name)
+    host = DnsHost(dns.name)
     for _ in range(2):
         with pytest.raises(socket.gaierror, match=dns.name):
             await dial(host, echo)
@@ -123,7 +123,7 @@ async def test_unresolvable_name_fails_on_every_dial(dns):
 
 async def test_each_address_of_the_preferred_family_gets_a_turn(dns):
     dns.answer = ["10.0.0.2", "::1", "10.0.0.1"]
-    host = Host(dns.name)
+    host = DnsHost(dns.name)
     assert [await dial(host, echo, turn) for turn in range(3)] == ["10.0.0.1", "10.0.0.2", "10.0.0.1"]
 
 

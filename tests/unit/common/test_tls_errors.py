@@ -8,9 +8,9 @@ import pytest
 
 from cmkms.core.errors import CmkmsError
 from cmkms.keys.stores.aws_client import KmsClient, Region
-from cmkms.keys.stores.http_client import StoreClient
 from cmkms.keys.stores.store import StoreTable
-from cmkms.nodes.rpc.client import NodeRpc
+from cmkms.keys.stores.store_client import StoreClient
+from cmkms.nodes.rpc.node_rpc import NodeRpc
 from cmkms.secrets.http_client import fetch, new_http
 from tests.support.certificates import certify
 from tests.support.web_server import web

@@ -8,8 +8,8 @@ import pytest
 from cmkms.core.errors import UnavailableError
 from cmkms.core.key import Unsignable
 from cmkms.keys.ed25519 import Ed25519Key
-from cmkms.keys.stores import async_key
-from cmkms.keys.stores.async_key import DeferredKey, UnloadedKey
+from cmkms.keys.stores import deferred_key
+from cmkms.keys.stores.deferred_key import DeferredKey, UnloadedKey
 from cmkms.keys.stores.store import SILENT, InputRejectedError
 from cmkms.problems.keys import KeyStoreFails, KeyTimesOut
 from tests.support.timeouts import eventually
@@ -81,7 +81,7 @@ async def test_message_that_a_healthy_store_fails_on_is_rejected_and_next_is_sig
     ],
 )
 async def test_message_is_held_rather_than_rejected_while_the_store_is_at_fault(monkeypatch, message, error, failures):
-    monkeypatch.setattr(async_key, "_MAX_PAUSE_SECONDS", 0.01)
+    monkeypatch.setattr(deferred_key, "_MAX_PAUSE_SECONDS", 0.01)
     outcomes = iter(failures)
 
     def sign(sign_bytes):
@@ -118,7 +118,7 @@ async def test_invalid_signature_is_never_returned():
 
 
 async def test_dead_device_is_detected_without_a_request(monkeypatch):
-    monkeypatch.setattr(async_key, "PROBE_SECONDS", 0.01)
+    monkeypatch.setattr(deferred_key, "PROBE_SECONDS", 0.01)
     unplugged = threading.Event()
 
     def sign(sign_bytes):
@@ -164,9 +164,9 @@ async def test_repeated_message_does_not_inherit_the_timeout_of_an_earlier_reque
         return KEY.sign(sign_bytes)
 
     key = DeferredKey(KEY.pub_key, sign, SILENT)
-    monkeypatch.setattr(async_key, "SIGN_SECONDS", 0.05)
+    monkeypatch.setattr(deferred_key, "SIGN_SECONDS", 0.05)
     await signature_of(key, b"probe")
-    monkeypatch.setattr(async_key, "SIGN_SECONDS", 60.0)
+    monkeypatch.setattr(deferred_key, "SIGN_SECONDS", 60.0)
     signed = signature_of(key, b"probe")
     await asyncio.sleep(0.25)
     assert key.problem is None
@@ -175,7 +175,7 @@ async def test_repeated_message_does_not_inherit_the_timeout_of_an_earlier_reque
 
 
 async def test_store_that_is_known_to_be_slow_gets_longer_until_it_has_been_prompt_for_a_while(monkeypatch):
-    monkeypatch.setattr(async_key, "SIGN_SECONDS", 0.05)
+    monkeypatch.setattr(deferred_key, "SIGN_SECONDS", 0.05)
     responses = threading.Semaphore(0)
 
     def sign(sign_bytes):
@@ -191,7 +191,7 @@ async def test_store_that_is_known_to_be_slow_gets_longer_until_it_has_been_prom
         responses.release()
         await signed
         assert key.problem is None
-    monkeypatch.setattr(async_key, "SIGN_SECONDS", 60.0)
+    monkeypatch.setattr(deferred_key, "SIGN_SECONDS", 60.0)
     for _ in range(3):
         assert key.durations.high >= 0.2
         responses.release()

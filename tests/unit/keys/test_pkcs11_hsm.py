@@ -12,7 +12,7 @@ from pkcs11 import Attribute, ObjectClass, TokenFlag
 from cmkms.core.errors import CmkmsError, OperatorError
 from cmkms.core.key import Unsignable
 from cmkms.keys.ed25519 import Ed25519Key
-from cmkms.keys.stores import pkcs11_hsm, pkcs11_token
+from cmkms.keys.stores import pkcs11_device, pkcs11_token
 from cmkms.keys.stores.store import SILENT, InputRejectedError, StoreTable
 
 KEY = Ed25519Key(bytes(range(32)))
@@ -73,7 +73,7 @@ class PickyDevice:
 @pytest.fixture
 def table(tmp_path, monkeypatch):
     there = PickyDevice()
-    monkeypatch.setattr(pkcs11_hsm.pkcs11, "lib", lambda _: there)
+    monkeypatch.setattr(pkcs11_device.pkcs11, "lib", lambda _: there)
     module = tmp_path / "module.so"
     module.touch()
     return StoreTable("pkcs11", tmp_path, {"module": str(module), "token": "YubiHSM", "pin": "0001password"})
@@ -107,7 +107,7 @@ def test_failed_login_is_not_repeated_if_the_token_counted_it(table, monkeypatch
     module = SimpleNamespace(get_token=get_token, reinitialize=lambda: None)
     monkeypatch.setattr(pkcs11, "lib", lambda _: module)
     monkeypatch.setattr(pkcs11_token, "RECONNECT_SECONDS", 0.0)
-    device = pkcs11_hsm.Device(table)
+    device = pkcs11_device.Device(table)
     for _ in range(3):
         with pytest.raises(CmkmsError):
             device.load("validator", "", SILENT)
@@ -115,15 +115,15 @@ def test_failed_login_is_not_repeated_if_the_token_counted_it(table, monkeypatch
 
 
 def test_key_written_concurrently_by_two_replicas_signs(table):
-    pkcs11_hsm.Device(table).create("validator", KEY)
-    there = pkcs11_hsm.pkcs11.lib("")
+    pkcs11_device.Device(table).create("validator", KEY)
+    there = pkcs11_device.pkcs11.lib("")
     there.objects *= 2
-    assert pkcs11_hsm.Device(table).load("validator", "", SILENT).sign(b"vote") == KEY.sign(b"vote")
+    assert pkcs11_device.Device(table).load("validator", "", SILENT).sign(b"vote") == KEY.sign(b"vote")
 
 
 def test_oversized_message_is_rejected_without_reinitializing_the_module(table):
     """The fake cannot be reinitialized, so any attempt would make the second signature fail."""
-    (store := pkcs11_hsm.Device(table)).create("validator", KEY)
+    (store := pkcs11_device.Device(table)).create("validator", KEY)
     key = store.load("validator", "", SILENT)
     with pytest.raises(InputRejectedError, match="DataLenRange"):
         key.sign(bytes(2500))
@@ -131,34 +131,34 @@ def test_oversized_message_is_rejected_without_reinitializing_the_module(table):
 
 
 def test_message_that_no_yubihsm_accepts_is_refused_without_asking_it(table):
-    (store := pkcs11_hsm.Device(table)).create("validator", KEY)
+    (store := pkcs11_device.Device(table)).create("validator", KEY)
     answers = []
     store.load("validator", "", SILENT).sign_soon(bytes(5000), answers.append)
     assert answers == [Unsignable("the key store rejected a message of 5,000 bytes: it accepts at most 3,136 bytes")]
 
 
 def test_key_object_with_different_label_is_found_by_id(table):
-    pkcs11_hsm.Device(table).create("validator", KEY)
-    private, public = pkcs11_hsm.pkcs11.lib("").objects
+    pkcs11_device.Device(table).create("validator", KEY)
+    private, public = pkcs11_device.pkcs11.lib("").objects
     for other in (public, private):
         other[Attribute.LABEL] = ""
-        assert pkcs11_hsm.Device(table).load("validator", "", SILENT).sign(b"vote") == KEY.sign(b"vote")
+        assert pkcs11_device.Device(table).load("validator", "", SILENT).sign(b"vote") == KEY.sign(b"vote")
         other[Attribute.LABEL] = "validator"
     by_id = "id=" + "".join(f"%{byte:02x}" for byte in private[Attribute.ID])
-    assert pkcs11_hsm.Device(table).load(by_id, "", SILENT).pub_key == KEY.pub_key
+    assert pkcs11_device.Device(table).load(by_id, "", SILENT).pub_key == KEY.pub_key
 
 
 def test_private_key_without_public_object_signs_if_public_key_is_pinned(table):
-    pkcs11_hsm.Device(table).create("validator", KEY)
-    public = pkcs11_hsm.pkcs11.lib("").objects.pop()
+    pkcs11_device.Device(table).create("validator", KEY)
+    public = pkcs11_device.pkcs11.lib("").objects.pop()
     with pytest.raises(OperatorError, match="has the private key but not its public key"):
-        pkcs11_hsm.Device(table).load("validator", "", SILENT)
+        pkcs11_device.Device(table).load("validator", "", SILENT)
     with pytest.raises(OperatorError, match="does not match"):
-        pkcs11_hsm.Device(table).load("validator", "ab" * 32, SILENT)
-    assert pkcs11_hsm.Device(table).load("validator", KEY.pub_key.hex(), SILENT).sign(b"vote") == KEY.sign(b"vote")
-    pkcs11_hsm.pkcs11.lib("").objects[:] = [public]
+        pkcs11_device.Device(table).load("validator", "ab" * 32, SILENT)
+    assert pkcs11_device.Device(table).load("validator", KEY.pub_key.hex(), SILENT).sign(b"vote") == KEY.sign(b"vote")
+    pkcs11_device.pkcs11.lib("").objects[:] = [public]
     with pytest.raises(OperatorError, match="has the public key, but its private key is missing"):
-        pkcs11_hsm.Device(table).load("validator", "", SILENT)
+        pkcs11_device.Device(table).load("validator", "", SILENT)
 
 
 FORMS = {"PKCS#11 2.40": b"\x04\x20", "PKCS#11 3.0": b"\x03\x21\x00", "PKCS#11 3.1": b""}
@@ -166,15 +166,15 @@ FORMS = {"PKCS#11 2.40": b"\x04\x20", "PKCS#11 3.0": b"\x03\x21\x00", "PKCS#11 3
 
 @pytest.mark.parametrize("header", FORMS.values(), ids=FORMS)
 def test_public_key_round_trips_in_every_pkcs11_encoding(table, header):
-    there = pkcs11_hsm.pkcs11.lib("")
+    there = pkcs11_device.pkcs11.lib("")
     there.header = header
     there.makes_both = False
-    pkcs11_hsm.Device(table).create("validator", KEY)
-    assert pkcs11_hsm.Device(table).load("validator", "", SILENT).pub_key == KEY.pub_key
+    pkcs11_device.Device(table).create("validator", KEY)
+    assert pkcs11_device.Device(table).load("validator", "", SILENT).pub_key == KEY.pub_key
 
 
 def test_device_loads_public_key_starting_with_der_prefix(table):
     unlucky = Ed25519Key(int.to_bytes(50154, 32))
     assert unlucky.pub_key.startswith(b"\x04\x20")
-    pkcs11_hsm.Device(table).create("validator", unlucky)
-    assert pkcs11_hsm.Device(table).load("validator", "", SILENT).pub_key == unlucky.pub_key
+    pkcs11_device.Device(table).create("validator", unlucky)
+    assert pkcs11_device.Device(table).load("validator", "", SILENT).pub_key == unlucky.pub_key

@@ -2,7 +2,7 @@
 
 import pytest
 
-from cmkms.keys.stores.http_client import proxy_for
+from cmkms.keys.stores.store_client import proxy_for
 
 PROXY = "http://proxy.example:3128"
 

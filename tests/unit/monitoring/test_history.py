@@ -4,13 +4,13 @@ import pytest
 from msgspec.structs import replace
 
 from cmkms.common.reports import Maintenance, SignEvent
+from cmkms.diagnosis.views.tables import replica_rows
 from cmkms.monitoring.history import MAX_FILE_BYTES, History, read_history
 from cmkms.monitoring.miss_causes import MissCause
 from cmkms.monitoring.missed_blocks import MissRun
 from cmkms.monitoring.on_chain import OnChain
 from cmkms.monitoring.recent_activity import RecentActivity
 from cmkms.monitoring.status import LeaseStatus
-from cmkms.monitoring.tables import replica_rows
 from cmkms.monitoring.timeline import CompletedRequest
 from tests.support.statuses import CHAIN, STATUS, peer
 

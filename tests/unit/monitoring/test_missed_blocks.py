@@ -4,6 +4,7 @@ import pytest
 
 from cmkms.cluster.peers.messages import DelayReport, TimingReport, decode, encode
 from cmkms.common.reports import MAX_REPORTED, LinkReport, Reach, SignEvent, Stage, Stall
+from cmkms.diagnosis.status.patterns import is_shared
 from cmkms.monitoring.link_watch import LinkWatch, Pulse
 from cmkms.monitoring.miss_causes import CAUSE_OF, CAUSES, MissCause, code_of, describe
 from cmkms.monitoring.missed_blocks import BlockState
@@ -13,7 +14,6 @@ from cmkms.monitoring.timeline import Period
 from cmkms.monitoring.times import unix
 from cmkms.nodes.rpc.agreement import combine_blocks
 from cmkms.problems.manual import remedy_for, search
-from cmkms.replica.status.patterns import is_shared
 from cmkms.signing.answers import RejectedBecause
 
 CHAIN = "c-1"

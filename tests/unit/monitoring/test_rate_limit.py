@@ -1,6 +1,6 @@
 """Rate limiting of repeated log events."""
 
-from cmkms.monitoring.rate_limit import BURST, REFILL_SECONDS, REPEAT_SECONDS, RepeatFilter
+from cmkms.monitoring.repeat_filter import BURST, REFILL_SECONDS, REPEAT_SECONDS, RepeatFilter
 
 
 def test_repeated_event_is_logged_later_with_its_count():

@@ -3,11 +3,12 @@
 from msgspec.structs import replace
 
 from cmkms.common.reports import SignEvent
+from cmkms.diagnosis.views.gauges import status_gauges
 from cmkms.monitoring.events import ConnectionEvent, RawBytesEvent
 from cmkms.monitoring.history import History
 from cmkms.monitoring.logs import Log
 from cmkms.monitoring.metrics import Metrics
-from cmkms.monitoring.request_log import Journal
+from cmkms.monitoring.request_log import RequestLog
 from cmkms.monitoring.timeline import CompletedRequest
 from tests.support.statuses import STATUS
 
@@ -32,7 +33,7 @@ class Clock:
 
 
 def journal(clock=None):
-    return Journal(Log(), Metrics(["testnet-1"]), clock=clock or Clock())
+    return RequestLog(Log(), Metrics(["testnet-1"]), clock=clock or Clock())
 
 
 def test_signature_is_one_json_line(log_pipe):
@@ -92,10 +93,10 @@ def test_conflicting_proposal_is_not_an_alarm(log_pipe, tmp_path):
     metrics = Metrics(["testnet-1"])
     history = History(tmp_path / "history")
     for event in (replace(vote, kind="proposal", step=1), vote):
-        Journal(Log(), metrics).signed(event)
+        RequestLog(Log(), metrics).signed(event)
         history.request(CompletedRequest(1000.0, "a", event, 0.0))
     assert [line["level"] for line in log_pipe.objects()] == ["info", "error"]
     assert [entry.text.split(" on ")[0] for entry in history.latest] == ["Refused: precommit 1234/1"]
-    page = metrics.expose(STATUS).decode()
+    page = metrics.expose(status_gauges(STATUS)).decode()
     for reason in ("proposal", "conflict"):
         assert f'cmkms_double_sign_prevented_total{{chain_id="testnet-1",reason="{reason}"}} 1.0' in page

@@ -3,9 +3,9 @@
 import asyncio
 from contextlib import asynccontextmanager, suppress
 
-from cmkms.nodes.reconnect import NodeLink
+from cmkms.nodes.key_choice import KeyStanding
+from cmkms.nodes.link import NodeLink
 from cmkms.nodes.signer_endpoint import ChainKeys, ConnectionContext, SigningContext
-from cmkms.nodes.voting_key import KeyStanding
 from cmkms.signing.raw_bytes import RawBytes
 from cmkms.signing.signing_key import UnsharedKey
 from judge.chain import block_id

@@ -6,7 +6,7 @@ import pytest
 from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
 from msgspec.structs import replace
 
-from cmkms.nodes import reconnect
+from cmkms.nodes import link as link_module
 from cmkms.nodes.connection_errors import ConnectionProblemKind
 from judge.wire import PingRequest
 from tests.support.dns import fake_dns, look_up
@@ -18,7 +18,7 @@ CHANGES = pytest.mark.parametrize("answer", [[], ["127.0.0.2"]], ids=["removed",
 
 @pytest.fixture
 def dns(monkeypatch):
-    monkeypatch.setattr(reconnect, "REDIAL_SECONDS", (0.005, 0.01))
+    monkeypatch.setattr(link_module, "REDIAL_SECONDS", (0.005, 0.01))
     with fake_dns() as dns:
         look_up(dns, ["127.0.0.1"])
         yield dns
@@ -41,7 +41,7 @@ async def is_served(peer):
 
 @CHANGES
 async def test_node_at_the_former_address_is_not_served(seat, listener, dns, address, monkeypatch, answer):
-    monkeypatch.setattr(reconnect, "PROMPT_SECONDS", within(5))
+    monkeypatch.setattr(link_module, "PROMPT_SECONDS", within(5))
     for module in ("dns", "tcp"):  # Only the lookup that follows the dial reveals the change.
         monkeypatch.setattr(f"cmkms.common.{module}.LOOK_UP_SECONDS", within(60))
     dns.answer = answer
@@ -62,7 +62,7 @@ async def test_node_is_served_once_its_name_returns(seat, listener, dns, address
 async def test_node_is_served_in_an_outage_until_dns_refutes_it(
     seat, listener, dns, address, monkeypatch, answer, is_silent
 ):
-    monkeypatch.setattr(reconnect, "PROMPT_SECONDS", 0.01)
+    monkeypatch.setattr(link_module, "PROMPT_SECONDS", 0.01)
     monkeypatch.setattr("cmkms.common.dns.LOOK_UP_SECONDS", 0.01)
     dns.answer = None
     if is_silent:

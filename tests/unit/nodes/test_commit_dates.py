@@ -7,9 +7,9 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from cmkms.monitoring.times import rfc3339
-from cmkms.nodes.rpc.client import NodeRpc
 from cmkms.nodes.rpc.commit_dates import CommitDates
 from cmkms.nodes.rpc.endpoint import RpcError
+from cmkms.nodes.rpc.node_rpc import NodeRpc
 from cmkms.nodes.rpc.replies import Commit, CommitSignature, Header, SignedHeader
 from cmkms.nodes.rpc_observer import RpcObserver
 from tests.support.web_server import web

@@ -6,7 +6,7 @@ import time
 import pytest
 
 from cmkms.config.model import Scheme, ValidatorAddress
-from cmkms.nodes import reconnect
+from cmkms.nodes import link as link_module
 from cmkms.nodes.connection_errors import ConnectionProblemKind
 from judge import sockets
 from judge.errors import RemoteSignerError
@@ -25,7 +25,7 @@ async def test_unresolvable_name_is_reported(seat):
 async def test_node_is_reached_promptly_after_a_hundred_failures(seat, monkeypatch):
     port = free_port()
     with monkeypatch.context() as patch:
-        patch.setattr(reconnect, "REDIAL_SECONDS", (0.001, 0.002))
+        patch.setattr(link_module, "REDIAL_SECONDS", (0.001, 0.002))
         async with seat.dialling(ValidatorAddress(Scheme.TCP, "127.0.0.1", port)):
             await eventually(lambda: len(seat.troubles) >= 100)
             patch.undo()
@@ -39,7 +39,7 @@ async def test_node_is_reached_promptly_after_a_hundred_failures(seat, monkeypat
 
 @pytest.mark.parametrize("scheme", [Scheme.TCP, Scheme.UNIX])
 async def test_failed_dial_creates_no_task_and_reuses_its_event(seat, monkeypatch, tmp_path, scheme):
-    monkeypatch.setattr(reconnect, "REDIAL_SECONDS", (0.001, 0.002))
+    monkeypatch.setattr(link_module, "REDIAL_SECONDS", (0.001, 0.002))
     loop = asyncio.get_running_loop()
     tasks = []
 
@@ -65,8 +65,8 @@ async def test_dial_error_is_explained_again_when_it_changes(seat, tmp_path):
 
 @pytest.mark.parametrize("now", [0.0, 0.013, 0.049, 86_400.031])
 def test_redials_are_spread_over_the_shared_ticks_within_the_interval(now):
-    delays = {reconnect.redial_delay(now, step / 100, reconnect.REDIAL_SECONDS) for step in range(100)}
-    ticks = [(now + delay) / reconnect.REDIAL_TICK_SECONDS for delay in delays]
+    delays = {link_module.redial_delay(now, step / 100, link_module.REDIAL_SECONDS) for step in range(100)}
+    ticks = [(now + delay) / link_module.REDIAL_TICK_SECONDS for delay in delays]
     assert len(delays) == 6
     assert 0.1 <= min(delays) <= max(delays) <= 0.4
     assert all(abs(tick - round(tick)) < 1e-6 for tick in ticks)
@@ -118,17 +118,17 @@ class TestStatus:
             assert "the node is asking for chain 'other-9'" in dialler.status().detail
 
 
-@pytest.mark.parametrize(("addresses", "is_slow"), [(reconnect.MANY_DOWN, False), (reconnect.MANY_DOWN + 1, True)])
+@pytest.mark.parametrize(("addresses", "is_slow"), [(link_module.MANY_DOWN, False), (link_module.MANY_DOWN + 1, True)])
 async def test_dials_slow_down_only_while_many_addresses_are_down(seat, monkeypatch, tmp_path, addresses, is_slow):
-    monkeypatch.setattr(reconnect, "DOWN_SECONDS", 0.0)
+    monkeypatch.setattr(link_module, "DOWN_SECONDS", 0.0)
     ranges = []
-    monkeypatch.setattr(reconnect, "redial_delay", lambda _now, _fraction, bounds: ranges.append(bounds) or 0.01)
+    monkeypatch.setattr(link_module, "redial_delay", lambda _now, _fraction, bounds: ranges.append(bounds) or 0.01)
     async with seat.dialling(*(ValidatorAddress(Scheme.UNIX, path=str(tmp_path / str(n))) for n in range(addresses))):
         await eventually(lambda: len(ranges) > 3 * addresses)
-    assert {*ranges[2 * addresses :]} == {reconnect.SLOW_REDIAL_SECONDS if is_slow else reconnect.REDIAL_SECONDS}
+    assert {*ranges[2 * addresses :]} == {link_module.SLOW_REDIAL_SECONDS if is_slow else link_module.REDIAL_SECONDS}
 
 
 def test_slowest_redial_leaves_a_starting_node_time_for_a_lost_packet():
     """The node waits 3 s for a signer, and the kernel resends a lost SYN after 1 s."""
-    delays = [reconnect.redial_delay(0.013, step / 100, reconnect.SLOW_REDIAL_SECONDS) for step in range(100)]
+    delays = [link_module.redial_delay(0.013, step / 100, link_module.SLOW_REDIAL_SECONDS) for step in range(100)]
     assert max(delays) + 1.0 <= 2.0

@@ -2,7 +2,7 @@
 
 import pytest
 
-from cmkms.nodes.rpc.client import NodeRpc
+from cmkms.nodes.rpc.node_rpc import NodeRpc
 from cmkms.nodes.rpc_observer import RpcObserver
 from tests.unit.nodes.vote_rpc import OURS, blocks_in, rpc
 

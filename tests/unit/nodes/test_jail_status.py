@@ -9,6 +9,7 @@ import pytest
 from msgspec.structs import replace
 
 from cmkms.core.votes.wire import varint_field
+from cmkms.diagnosis.views.gauges import status_gauges
 from cmkms.keys.types import address_of
 from cmkms.monitoring.health import exclusion
 from cmkms.monitoring.history import History
@@ -16,8 +17,8 @@ from cmkms.monitoring.metrics import Metrics
 from cmkms.monitoring.on_chain import OnChain
 from cmkms.monitoring.times import rfc3339
 from cmkms.nodes.rpc.agreement import combine
-from cmkms.nodes.rpc.client import NodeRpc
 from cmkms.nodes.rpc.key_usage import Needed, Unknown, Unused, read_key_usage
+from cmkms.nodes.rpc.node_rpc import NodeRpc
 from cmkms.nodes.rpc.validator import ValidatorReader
 from cmkms.problems import text_of
 from tests.support.node_rpc import OPERATOR, PARAMS, signing_info
@@ -91,7 +92,7 @@ def sentry():
 
 
 def gauges(report):
-    text = Metrics(()).expose(replace(STATUS, chains=(replace(CHAIN, on_chain=report),))).decode()
+    text = Metrics(()).expose(status_gauges(replace(STATUS, chains=(replace(CHAIN, on_chain=report),)))).decode()
     return {line.partition("{")[0]: line.rpartition(" ")[2] for line in text.splitlines() if line.startswith("cmkms")}
 
 

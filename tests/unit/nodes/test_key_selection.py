@@ -10,7 +10,7 @@ import pytest
 from msgspec.structs import replace
 
 from cmkms.keys.ed25519 import Ed25519Key
-from cmkms.nodes.voting_key import KeyStanding
+from cmkms.nodes.key_choice import KeyStanding
 from cmkms.privval import messages
 from cmkms.privval.errors import RequestKind
 from cmkms.signing.raw_bytes import RawBytes

@@ -10,8 +10,8 @@ import urllib3
 
 from cmkms.core.guard.observation import VoteObservation
 from cmkms.core.votes.hrs import HRS, Step
-from cmkms.nodes.load_balancers import SAMPLES, Backends
-from cmkms.nodes.rpc.client import NodeRpc
+from cmkms.nodes.backends import SAMPLES, Backends
+from cmkms.nodes.rpc.node_rpc import NodeRpc
 from cmkms.nodes.rpc_observer import RpcObserver
 from tests.support.web_server import web
 from tests.unit.nodes.vote_rpc import OURS, blocks_in, doctor, node, rpc, votes_in

@@ -4,9 +4,9 @@ from contextlib import suppress
 
 import pytest
 
-from cmkms.nodes.load_balancers import SAMPLES, Backends
-from cmkms.nodes.rpc.client import NodeRpc
+from cmkms.nodes.backends import SAMPLES, Backends
 from cmkms.nodes.rpc.endpoint import RpcError
+from cmkms.nodes.rpc.node_rpc import NodeRpc
 from tests.unit.nodes.vote_rpc import OTHERS, OURS, rpc
 
 REPLIES = {

@@ -11,7 +11,7 @@ from cmkms.config.syntax import parse_raw_bytes
 from cmkms.core.votes.errors import SignBytesError
 from cmkms.core.votes.signbytes import parse_sign_bytes
 from cmkms.keys.file import load_key_file
-from cmkms.keys.stores.async_key import DeferredKey
+from cmkms.keys.stores.deferred_key import DeferredKey
 from cmkms.keys.stores.store import SILENT, InputRejectedError
 from cmkms.privval.messages import (
     SignRawBytesRequest,

@@ -4,7 +4,7 @@ import asyncio
 
 from cmkms.config.model import Scheme, ValidatorAddress
 from cmkms.nodes.connection import Connector, NodeConnection
-from cmkms.nodes.reconnect import NodeLink
+from cmkms.nodes.link import NodeLink
 
 
 class Dialer(Connector, frozen=True):

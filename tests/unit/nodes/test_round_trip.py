@@ -8,7 +8,7 @@ from msgspec.structs import replace
 
 from cmkms.common.tcp import kernel_round_trip
 from cmkms.core.votes.values import Timestamp
-from cmkms.nodes.round_trip import RequestTiming
+from cmkms.nodes.request_timing import RequestTiming
 from cmkms.privval.messages import PubKeyRequest
 from tests.support.votes import precommit, prevote
 

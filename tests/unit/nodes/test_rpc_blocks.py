@@ -7,8 +7,8 @@ from urllib.parse import parse_qs, urlsplit
 import pytest
 
 from cmkms.monitoring.on_chain import Presence, Tip
-from cmkms.nodes.rpc.blocks import BlockReader
-from cmkms.nodes.rpc.client import NodeRpc
+from cmkms.nodes.rpc.block_reader import BlockReader
+from cmkms.nodes.rpc.node_rpc import NodeRpc
 from cmkms.nodes.rpc.schedule import Poll
 from tests.support.web_server import web
 
@@ -78,7 +78,7 @@ class Node:
 
 @pytest.fixture
 def node(monkeypatch):
-    monkeypatch.setattr("cmkms.nodes.rpc.blocks._BACKFILL_SECONDS", 60.0)
+    monkeypatch.setattr("cmkms.nodes.rpc.block_reader._BACKFILL_SECONDS", 60.0)
     node = Node()
     with web(node.answer) as url:
         node.reader = BlockReader(NodeRpc(url), OURS)

@@ -18,8 +18,8 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from cmkms.core.votes.hrs import MAX_HEIGHT
-from cmkms.nodes.rpc.client import NodeRpc
 from cmkms.nodes.rpc.endpoint import RpcError
+from cmkms.nodes.rpc.node_rpc import NodeRpc
 from cmkms.nodes.rpc.replies import without_transactions
 from cmkms.nodes.rpc_observer import RpcObserver
 from tests.support.certificates import certify

@@ -9,7 +9,7 @@ from msgspec import msgpack, to_builtins
 
 from cmkms.core.guard.observation import ChainObservation, VoteObservation
 from cmkms.core.votes.hrs import HRS, NEVER, Step
-from cmkms.nodes.rpc.client import NodeRpc
+from cmkms.nodes.rpc.node_rpc import NodeRpc
 from cmkms.nodes.rpc_observer import RpcObserver, pack, unpack
 from tests.unit.nodes.vote_rpc import OTHERS, OURS, blocks_in, doctor, node, rpc, votes_in
 

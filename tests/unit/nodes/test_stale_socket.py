@@ -7,7 +7,7 @@ from pathlib import Path
 import pytest
 
 from cmkms.config.syntax import parse_validator_addr
-from cmkms.nodes import reconnect
+from cmkms.nodes import link as link_module
 from cmkms.nodes.stale_socket import remove_if_stale
 from tests.support.timeouts import eventually
 
@@ -67,7 +67,7 @@ def test_other_files_are_kept(path, bound):
 
 
 async def test_socket_is_removed_without_waiting_for_the_next_dial(seat, path, bound, monkeypatch):
-    monkeypatch.setattr(reconnect, "REDIAL_SECONDS", (600, 601))
+    monkeypatch.setattr(link_module, "REDIAL_SECONDS", (600, 601))
     bound.listen()
     async with seat.dialling(parse_validator_addr(f"unix://{path}")) as link:
         await eventually(lambda: link.status().state == "waiting")

@@ -4,8 +4,8 @@ import json
 
 import pytest
 
-from cmkms.nodes.rpc.client import NodeRpc
 from cmkms.nodes.rpc.endpoint import RpcError
+from cmkms.nodes.rpc.node_rpc import NodeRpc
 from tests.support.web_server import web
 from tests.unit.nodes.vote_rpc import OURS
 

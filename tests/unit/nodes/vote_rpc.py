@@ -9,9 +9,9 @@ from urllib.parse import parse_qs, urlsplit
 
 from cmkms.config.home import Home
 from cmkms.core.guard.observation import ChainObservation, VoteObservation
-from cmkms.nodes.rpc.client import NodeRpc
+from cmkms.diagnosis.doctor.cluster import diagnose_witnesses
+from cmkms.nodes.rpc.node_rpc import NodeRpc
 from cmkms.nodes.rpc_observer import RpcObserver
-from cmkms.replica.doctor.cluster import diagnose_witnesses
 from tests.support.web_server import web
 
 OURS = "AB" * 20

@@ -4,7 +4,7 @@ import pytest
 
 from cmkms.core.votes.values import GO_ZERO_TIME, SignedMsgType, Timestamp, Vote
 from cmkms.privval.errors import RequestKind, UndecodableRequestError
-from cmkms.privval.framing import MAX_REQUEST_BYTES
+from cmkms.privval.message_reader import MAX_REQUEST_BYTES
 from cmkms.privval.messages import SignVoteRequest, decode_request, encode_request
 from cmkms.privval.pb import privval_pb2 as pb
 from cmkms.privval.pb import types_pb2

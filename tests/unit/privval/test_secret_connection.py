@@ -7,7 +7,7 @@ from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
 from cryptography.hazmat.primitives.ciphers.aead import ChaCha20Poly1305
 
 from cmkms.privval.errors import CipherError, HandshakeError
-from cmkms.privval.framing import delimit
+from cmkms.privval.message_reader import delimit
 from cmkms.privval.pb import conn_pb2, types_pb2
 from cmkms.privval.secret_connection import (
     DATA_BYTES,

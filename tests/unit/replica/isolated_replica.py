@@ -14,15 +14,15 @@ from cmkms.config.home import Home
 from cmkms.config.model import HostPort, LogFormat, LogLevel, NodeConfig, Peer
 from cmkms.core.guard.disk_operations import Disk
 from cmkms.core.guard.liveness_marker import LivenessMarker
+from cmkms.daemon.key_loader import KeyLoader
+from cmkms.daemon.node_connections import NodeConnections
+from cmkms.daemon.rpc_polling import PolledNodes
+from cmkms.daemon.startup import load_keys
 from cmkms.keys.identity import Identity
 from cmkms.monitoring.history import History
 from cmkms.monitoring.recent_activity import RecentActivity
 from cmkms.replica.assembly import Keys, build_replica
-from cmkms.replica.daemon.key_loader import KeyLoader
-from cmkms.replica.daemon.node_connections import NodeConnections
-from cmkms.replica.daemon.rpc_polling import PolledNodes
-from cmkms.replica.daemon.startup import load_keys
-from cmkms.replica.peer_dispatch import PROTOCOL_VERSION
+from cmkms.replica.peer_dispatcher import PROTOCOL_VERSION
 from cmkms.replica.periodic import PeriodicWork
 from cmkms.replica.ports import Environment, Ports
 from tests.sim.cluster.hosts import FakeMetrics

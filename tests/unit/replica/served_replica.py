@@ -14,18 +14,18 @@ from cmkms.core.guard.decide import Accepted, AcceptRequest
 from cmkms.core.guard.initial_watermark import NEVER_SIGNED
 from cmkms.core.guard.liveness_marker import LivenessMarker
 from cmkms.core.votes.signbytes import vote_sign_bytes
+from cmkms.daemon.chain_nodes import NodeServices
+from cmkms.daemon.faults import ChainErrors, Faults
+from cmkms.daemon.key_loader import Load
+from cmkms.daemon.live_config import LiveConfig
+from cmkms.daemon.load_errors import LoadErrors
+from cmkms.daemon.reload_plan import plan_reload
+from cmkms.daemon.served_chains import ServedChains
+from cmkms.daemon.shared_links import SharedLinks
 from cmkms.keys.identity import Identity
 from cmkms.monitoring.metrics import Metrics
-from cmkms.monitoring.request_log import Journal
+from cmkms.monitoring.request_log import RequestLog
 from cmkms.replica.assembly import Assembly
-from cmkms.replica.daemon.chain_nodes import NodeServices
-from cmkms.replica.daemon.chains import ServedChains
-from cmkms.replica.daemon.fault_isolation import ChainErrors, Faults
-from cmkms.replica.daemon.key_loader import Load
-from cmkms.replica.daemon.live_config import LiveConfig
-from cmkms.replica.daemon.load_errors import LoadErrors
-from cmkms.replica.daemon.reload_plan import plan_reload
-from cmkms.replica.daemon.shared_links import SharedLinks
 from cmkms.replica.home.guard_status import guard_status
 from judge.wire import PingRequest
 from tests.support.node_peers import Listener
@@ -43,7 +43,7 @@ class ServedReplica(IsolatedReplica):
         config = dataclasses.replace(config, peers=config.peers[:1])
         super().__init__(config, partial(LivenessMarker, folder=folder))
         self.replica.begin(CHAIN, NEVER_SIGNED, (config.id,))
-        self.chain = self.replica.chains[CHAIN]
+        self.open_key = self.replica.keys[CHAIN]
         self._stack = ExitStack()
         self._bugs = []
         self._faults = faults = Faults(self.log, self._bugs.append)
@@ -52,7 +52,7 @@ class ServedReplica(IsolatedReplica):
         log = self.log
         ports = self.ports
         self.links = links = SharedLinks(live.started.id, identity, faults, live.chains_at)
-        services = NodeServices(identity, Journal(log, Metrics([CHAIN])), ports.recent, log, faults, links)
+        services = NodeServices(identity, RequestLog(log, Metrics([CHAIN])), ports.recent, log, faults, links)
         assembly = Assembly(self.replica, None)
         self._served = ServedChains(live, assembly, ports, ports.nodes, LoadErrors(log), services, None)
 
@@ -65,16 +65,16 @@ class ServedReplica(IsolatedReplica):
 
     async def __aexit__(self, *_):
         await self._served.disconnect()
-        self.chain.close()
+        self.open_key.close()
         self._stack.close()
         await asyncio.sleep(0)
         assert not self._bugs
         assert not self._faults.problems
 
     async def reload(self, **settings):
-        wanted = replace(self.chain.config, **settings)
+        wanted = replace(self.open_key.config, **settings)
         plan = plan_reload(self._served.running((), ()), dataclasses.replace(self._live.current, chains=(wanted,)))
-        loaded = replace(self.chain.loaded, config=wanted)
+        loaded = replace(self.open_key.loaded, config=wanted)
         load = Load(loaded, None, lacks_shares=False, began_at_startup=False, never_signed=False)
         await self._served.apply(plan, {CHAIN: load})
         await asyncio.sleep(0)  # Another task updates the links.
@@ -82,7 +82,7 @@ class ServedReplica(IsolatedReplica):
     async def list_node(self):
         """Add a node to the configuration, and return its listener, which has yet to accept the replica."""
         listener = self._stack.enter_context(Listener())
-        await self.reload(validator_addrs=(*self.chain.config.validator_addrs, listener.address))
+        await self.reload(validator_addrs=(*self.open_key.config.validator_addrs, listener.address))
         return listener
 
     async def add_node(self):
@@ -91,13 +91,13 @@ class ServedReplica(IsolatedReplica):
 
     def accepts(self, height):
         """Ask the guard for a prevote, and return True if it accepts at once."""
-        record = self.chain.guard.record
+        record = self.open_key.guard.record
         request = AcceptRequest(record.key_hash, record.roster_id, vote_sign_bytes(CHAIN, prevote(height).vote))
-        return isinstance(self.chain.guard.accept(request), Accepted)
+        return isinstance(self.open_key.guard.accept(request), Accepted)
 
     @property
     def verification(self):
-        return guard_status(self.chain.guard, self.chain.filters).verification
+        return guard_status(self.open_key.guard, self.open_key.filters).verification
 
     @property
     def is_verified(self):

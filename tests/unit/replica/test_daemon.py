@@ -17,7 +17,7 @@ print(resource.getrlimit(resource.RLIMIT_CORE), ctypes.CDLL(None).prctl(3, 0, 0,
 RUN = """
 import sys
 from cmkms.core.errors import OperatorError
-from cmkms.replica.daemon.process import run
+from cmkms.daemon.process import run
 from tests.unit.replica.homes import config_without_chains as config
 from pathlib import Path
 try:

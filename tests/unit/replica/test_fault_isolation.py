@@ -6,8 +6,8 @@ from cmkms.core.errors import CmkmsError, DiskError, GuardBugError, GuardInvaria
 from cmkms.core.guard.custody import Holder
 from cmkms.core.guard.initial_watermark import UNKNOWN
 from cmkms.core.guard.record_file import LowersWatermarkError
+from cmkms.daemon.faults import ChainErrors, Faults
 from cmkms.monitoring.logs import Log
-from cmkms.replica.daemon.fault_isolation import ChainErrors, Faults
 from tests.sim.guard.harness import GuardHarness, disk_error
 from tests.support.guard_records import hrs, precommit, request
 from tests.support.votes import CHAIN

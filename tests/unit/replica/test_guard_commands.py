@@ -36,7 +36,7 @@ async def test_export_is_postponed_while_the_node_is_connected(served):
 async def test_export_is_recorded_once_per_command(served, retries, counter):
     for is_retry in retries:
         await export(served, is_retry=is_retry)
-    assert served.chain.custody.own == Custody(counter, Holder.EXPORTED)
+    assert served.open_key.custody.own == Custody(counter, Holder.EXPORTED)
 
 
 async def test_reclaim_is_reported_to_the_peers_without_a_heartbeat(served):
@@ -50,7 +50,7 @@ async def test_reclaim_is_reported_to_the_peers_without_a_heartbeat(served):
 
 
 async def test_export_fails_if_the_guard_cannot_record_it(served):
-    served.chain.guard.disable("the disk has failed")
+    served.open_key.guard.disable("the disk has failed")
     with pytest.raises(OperatorError, match="disabled"):
         await export(served)
 

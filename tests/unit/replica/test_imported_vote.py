@@ -6,7 +6,7 @@ from msgspec.structs import replace
 from cmkms.core.guard.custody import Custody, Holder
 from cmkms.core.guard.roster import IN_SHARES, Watermark
 from cmkms.core.guard.status import GuardPhase, GuardStatus, encode_verification, with_custody
-from cmkms.replica.chain.imported_vote import ImportedVote, reports_needed
+from cmkms.replica.key.imported_vote import ImportedVote, reports_needed
 from tests.support.guard_records import CHAIN, KEY_HASH, hrs, record
 from tests.support.voters import first
 

@@ -3,11 +3,11 @@
 import pytest
 
 from cmkms.core.guard.observation import ChainObservation
+from cmkms.daemon.shared_links import LinkUser
 from cmkms.monitoring.unhandled import end_jobs
 from cmkms.nodes.rpc_observer import pack
-from cmkms.privval.framing import delimit
+from cmkms.privval.message_reader import delimit
 from cmkms.privval.messages import PingRequest, encode_request
-from cmkms.replica.daemon.shared_links import LinkUser
 from judge.wire import PubKeyRequest
 from tests.support.node_peers import Peer
 from tests.support.timeouts import eventually, within
@@ -18,14 +18,14 @@ from tests.unit.replica.served_replica import ServedReplica, use_signer
 
 @pytest.fixture
 async def served(tmp_path, monkeypatch):
-    monkeypatch.setattr("cmkms.nodes.reconnect.REDIAL_SECONDS", (0.005, 0.005))
+    monkeypatch.setattr("cmkms.nodes.link.REDIAL_SECONDS", (0.005, 0.005))
     async with ServedReplica(tmp_path) as served:
         yield served
 
 
 @pytest.mark.parametrize("end", [Peer.close, Peer.reset])
 async def test_lost_node_interrupts_the_guard_before_any_redial(served, end, monkeypatch):
-    monkeypatch.setattr("cmkms.nodes.reconnect.REDIAL_SECONDS", (60, 60))
+    monkeypatch.setattr("cmkms.nodes.link.REDIAL_SECONDS", (60, 60))
     end(served.node)
     await eventually(lambda: not served.is_verified, within(1))
 
@@ -41,14 +41,14 @@ async def test_every_reconnection_is_an_interruption(served):
 async def test_node_that_switches_to_another_chain_interrupts_the_guard(served):
     await served.node.ask(PubKeyRequest("another-chain"))
     await served.node.answer()
-    assert (served.is_verified, served.chain.is_served) == (False, False)
+    assert (served.is_verified, served.open_key.is_served) == (False, False)
 
 
 async def test_losing_one_of_two_nodes_is_no_interruption(served):
     await served.add_node()
     served.node.close()
     await served.listener.accept()
-    served.chain.step()
+    served.open_key.step()
     assert served.is_verified
 
 
@@ -57,7 +57,7 @@ async def test_node_that_has_sent_no_request_does_not_hide_the_loss_of_another(s
     await standby.meet()
     served.node.close()
     await served.listener.accept()
-    assert (served.is_verified, served.chain.is_served) == (False, False)
+    assert (served.is_verified, served.open_key.is_served) == (False, False)
 
 
 async def test_only_nodes_that_send_requests_are_reported_to_the_peers(served):
@@ -89,7 +89,7 @@ async def test_removing_one_of_two_nodes_is_no_interruption(served):
 
 async def test_pause_is_noticed_at_every_heartbeat_although_the_key_is_idle(served):
     for height in range(2, 8):
-        served.chain.step()
+        served.open_key.step()
         served.clock.advance(3)
         served.periodic.heartbeat()
         assert not served.is_verified
@@ -105,7 +105,7 @@ async def test_relay_reports_of_a_new_block_reach_the_guard(served):
         report = pack(ChainObservation(CHAIN, newest + 1, newest, served.clock.now))
         await relay.write(delimit(encode_request(PingRequest("node-0", report))))
         await relay.answer()
-        awaits_block.append(served.chain.filters.awaits_block)
+        awaits_block.append(served.open_key.filters.awaits_block)
     assert awaits_block == [True, False]
 
 
@@ -115,13 +115,13 @@ async def test_idle_guard_finds_its_node_again_within_a_second(served):
         served.node = await use_signer(served.listener)
         for _ in range(5):
             served.periodic.heartbeat()
-        assert served.chain.filters.awaits_block
+        assert served.open_key.filters.awaits_block
 
 
 async def test_wait_for_a_new_block_does_not_start_without_a_node(served):
     await served.reload(validator_addrs=())
-    served.chain.step()
-    assert not served.chain.filters.awaits_block
+    served.open_key.step()
+    assert not served.open_key.filters.awaits_block
 
 
 class TestSharedLink:
@@ -147,7 +147,7 @@ class TestSharedLink:
         assert not served.is_verified
         assert await served.node.gone()
         await use_signer(served.listener)
-        assert not served.chain.is_served
+        assert not served.open_key.is_served
 
     async def test_chain_that_stays_is_not_interrupted(self, served, fork):
         served.links.leave(fork.link, "fork-1")
@@ -161,4 +161,4 @@ async def test_node_counts_as_served_again_after_it_has_rejected_a_connection(se
     rejected = await served.listener.accept()
     rejected.close()
     await use_signer(served.listener)
-    assert served.chain.is_served
+    assert served.open_key.is_served

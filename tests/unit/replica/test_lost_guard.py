@@ -26,18 +26,18 @@ def activated(tmp_path):
 
 class TestMatchingMarker:
     def test_chain_is_served_without_its_lost_guard(self, activated):
-        chain = activated.start().replica.chains[CHAIN]
+        chain = activated.start().replica.keys[CHAIN]
         assert chain.guards.refusal.code == "guard-lost"
         assert chain.roster.members == activated.marker.members
         assert not activated.config.home.guard_file(CHAIN).exists()
 
     def test_requests_are_forwarded_without_a_local_guard(self, activated):
         lone = activated.start()
-        assert lone.replica.chains[CHAIN].guard.phase is GuardPhase.REFUSED
+        assert lone.replica.keys[CHAIN].guard.phase is GuardPhase.REFUSED
         lone.meet("node-1")
         lone.meet("node-2")
         lone.report_leader("node-1", by="node-1", able=(CHAIN,))
-        lone.replica.chains[CHAIN].signer.submit(
+        lone.replica.keys[CHAIN].signer.submit(
             PendingRequest(prevote(), lambda _answer: pytest.fail("nobody has signed"))
         )
         assert [(to, forward.target) for _, to, forward in lone.of_kind(Forward)] == [("node-1", "node-1")]

@@ -7,13 +7,13 @@ import pytest
 from cmkms.cluster.peers.messages import NodeInfo, Status
 from cmkms.common.reports import ListedNode, NodeSeen, SignEvent
 from cmkms.core.guard.trust_transitions import NodeFound
+from cmkms.daemon.chain_nodes import ChainNodes, NodeServices
+from cmkms.daemon.faults import Faults
+from cmkms.daemon.shared_links import SharedLinks
 from cmkms.keys.identity import Identity
 from cmkms.monitoring.events import ConnectionEvent
 from cmkms.monitoring.metrics import Metrics
-from cmkms.monitoring.request_log import Journal
-from cmkms.replica.daemon.chain_nodes import ChainNodes, NodeServices
-from cmkms.replica.daemon.fault_isolation import Faults
-from cmkms.replica.daemon.shared_links import SharedLinks
+from cmkms.monitoring.request_log import RequestLog
 from tests.support.votes import CHAIN
 from tests.unit.replica.homes import activated_home
 from tests.unit.replica.isolated_replica import IDS
@@ -27,7 +27,7 @@ def lone(tmp_path):
     lone = activated_home(tmp_path).start()
     lone.meet("node-1")
     report(lone, "node-1", "served")
-    lone.replica.chains[CHAIN].guard.verifier.apply(NodeFound())
+    lone.replica.keys[CHAIN].guard.verifier.apply(NodeFound())
     lone.sent.clear()
     return lone
 
@@ -42,9 +42,9 @@ def chain_nodes(lone):
     identity = Identity.from_seed(bytes(32))
     faults = Faults(log, pytest.fail)
     shared = SharedLinks("a", identity, faults, lambda _address: (CHAIN,))
-    services = NodeServices(identity, Journal(log, Metrics([CHAIN])), lone.ports.recent, log, faults, shared)
+    services = NodeServices(identity, RequestLog(log, Metrics([CHAIN])), lone.ports.recent, log, faults, shared)
     nodes = ChainNodes(CHAIN, lone.replica.key_rotation, services)
-    nodes.use([lone.replica.chains[CHAIN]])
+    nodes.use([lone.replica.keys[CHAIN]])
     return nodes
 
 
@@ -59,7 +59,7 @@ def listed(chain_id):
 
 
 def has_node(lone):
-    return lone.replica.chains[CHAIN].guard.verifier.trust.has_node
+    return lone.replica.keys[CHAIN].guard.verifier.trust.has_node
 
 
 @pytest.mark.parametrize(
@@ -99,7 +99,7 @@ def test_guard_is_interrupted_when_the_last_peer_loses_its_node(lone):
 
 
 def test_peer_that_gains_a_node_is_no_interruption_even_before_its_status_says_so(lone):
-    chain = lone.replica.chains[CHAIN]
+    chain = lone.replica.keys[CHAIN]
     lone.handlers.received("node-1", Status(3, "node-1", IDS, 0, (), ()))
     chain.step()
     chain.peer_nodes_changed(is_serving=True)

@@ -17,10 +17,10 @@ from cmkms.core.guard.activation_marker import GuardRefusedError
 from cmkms.core.guard.disk_operations import Disk
 from cmkms.core.guard.initial_watermark import NEVER_SIGNED
 from cmkms.core.guard.status import GuardPhase, GuardStatus
+from cmkms.daemon.reload_plan import Running, plan_reload
 from cmkms.keys.file import write_key_file
 from cmkms.keys.guard_files import GuardFiles
 from cmkms.keys.identity import create_identity
-from cmkms.replica.daemon.reload_plan import Running, plan_reload
 from cmkms.replica.home.guard_index import GuardIndex
 from cmkms.replica.membership.ballot_limit import CLOSED_SECONDS, MAX_BALLOTS, PREPARING_SECONDS, BallotLimit
 from cmkms.replica.replica import HEARTBEAT_SECONDS
@@ -138,9 +138,9 @@ def test_standalone_replica_may_exceed_the_limit_but_cannot_get_peers(tmp_path):
 def test_keys_of_a_chain_follow_its_removal_and_return(tmp_path):
     replica = activated_home(tmp_path).start().replica
     (chain,) = replica.keys_of(CHAIN)
-    replica.remove_chain(CHAIN)
+    replica.remove_key(CHAIN)
     assert replica.keys_of(CHAIN) == []
-    added = replica.add_chain(chain.loaded)
+    added = replica.add_key(chain.loaded)
     assert replica.keys_of(CHAIN) == [added]
 
 
@@ -172,7 +172,7 @@ def isolated_with(tmp_path, count):
 
 def test_activating_many_keys_sends_a_few_statuses(tmp_path):
     lone = isolated_with(tmp_path, 40)
-    for key_id in lone.replica.chains:
+    for key_id in lone.replica.keys:
         lone.replica.begin(key_id, NEVER_SIGNED, IDS)
         lone.clock.advance(0.005)
     lone.clock.advance(0.1)

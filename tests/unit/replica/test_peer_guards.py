@@ -17,13 +17,13 @@ class Reports:
     def __init__(self, folder):
         self._lone = activated_home(folder).start()
         self._lone.meet("node-1")
-        self.chain = self._lone.replica.chains[CHAIN]
+        self.open_key = self._lone.replica.keys[CHAIN]
         self.status(10)
-        self.chain.step()
+        self.open_key.step()
 
     def _claim(self, height, phase):
-        member = {"roster_id": self.chain.roster.id, "file_id": self.chain.roster.member("node-1").file_id}
-        return replace(self.chain.guards.claim, phase=phase, sequence=height, hrs=end_of(height), **member)
+        member = {"roster_id": self.open_key.roster.id, "file_id": self.open_key.roster.member("node-1").file_id}
+        return replace(self.open_key.guards.claim, phase=phase, sequence=height, hrs=end_of(height), **member)
 
     def status(self, height, phase=GuardPhase.ARMED):
         self._lone.handlers.received("node-1", Status(3, "node-1", IDS, 0, (), (self._claim(height, phase),)))
@@ -36,7 +36,7 @@ class Reports:
 
     @property
     def heights(self):
-        return [guard.claim.hrs.height for guard in self.chain.guards.peers.values()]
+        return [guard.claim.hrs.height for guard in self.open_key.guards.peers.values()]
 
 
 @pytest.fixture
@@ -63,9 +63,9 @@ def test_rolled_back_guard_is_shown_again_once_it_is_disabled(reports):
 
 
 def test_changed_report_is_acted_on_at_the_next_heartbeat(reports):
-    assert not reports.chain.tick(is_turn=False)
+    assert not reports.open_key.tick(is_turn=False)
     reports.status(11)
-    assert reports.chain.tick(is_turn=False)
+    assert reports.open_key.tick(is_turn=False)
 
 
 def test_guard_of_a_peer_that_has_closed_the_key_no_longer_counts(reports):

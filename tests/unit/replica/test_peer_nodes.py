@@ -28,7 +28,7 @@ class TestReceiving:
         lone.meet(peer)
         for message in messages:
             lone.handlers.received(peer, message)
-        return lone.replica.chains[CHAIN]
+        return lone.replica.keys[CHAIN]
 
     @pytest.mark.parametrize(
         ("messages", "is_served"),
@@ -59,7 +59,7 @@ class TestReceiving:
 class TestSending:
     @pytest.fixture
     async def served(self, tmp_path, monkeypatch):
-        monkeypatch.setattr("cmkms.nodes.reconnect.REDIAL_SECONDS", (60, 60))
+        monkeypatch.setattr("cmkms.nodes.link.REDIAL_SECONDS", (60, 60))
         async with ServedReplica(tmp_path) as served:
             served.meet("node-1")
             served.periodic.heartbeat()

@@ -8,7 +8,7 @@ from cmkms.cluster.peers.messages import Hello
 from cmkms.core.guard.initial_watermark import UNKNOWN
 from cmkms.core.guard.roster_id import RosterId
 from cmkms.core.guard.status import GuardPhase, GuardStatus
-from cmkms.replica.peers.peer_rollbacks import (
+from cmkms.replica.peers.rollback_detector import (
     CROSSED_SECONDS,
     MAX_TRACKED_FILES,
     Rollback,

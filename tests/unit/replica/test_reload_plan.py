@@ -10,7 +10,7 @@ from cmkms.config.home import Home
 from cmkms.config.key_reference import KeyReference
 from cmkms.config.model import ChainConfig, LogLevel, OnOutage
 from cmkms.config.syntax import parse_validator_addr
-from cmkms.replica.daemon.reload_plan import Running, plan_reload
+from cmkms.daemon.reload_plan import Running, plan_reload
 from tests.unit.replica.isolated_replica import config_of
 
 

@@ -9,8 +9,8 @@ import pytest
 
 from cmkms.core.guard.observation import ChainObservation, VoteObservation
 from cmkms.core.guard.trust_transitions import Interrupted
+from cmkms.daemon.rpc_polling import PolledNodes
 from cmkms.monitoring.on_chain import OnChain
-from cmkms.replica.daemon.rpc_polling import PolledNodes
 from cmkms.replica.ports import RpcListener
 from tests.support.ports import free_port
 from tests.support.timeouts import eventually, within
@@ -33,19 +33,19 @@ async def served(tmp_path, url):
 
 
 def require_proof(served):
-    served.chain.export_key()
-    served.chain.reclaim_key()
+    served.open_key.export_key()
+    served.open_key.reclaim_key()
 
 
 def show(served, observation):
-    served.chain.observe(served.chain.rpc.names[0], observation, served.clock.now)
+    served.open_key.observe(served.open_key.rpc.names[0], observation, served.clock.now)
 
 
 def show_new_block(served):
     for newest in (7, 8):
         served.clock.advance(0.5)
         show(served, ChainObservation(CHAIN, newest + 1, newest, served.clock.now))
-    assert not served.chain.filters.awaits_block
+    assert not served.open_key.filters.awaits_block
 
 
 async def test_new_block_from_a_removed_sentry_is_no_proof(served):
@@ -59,7 +59,7 @@ async def test_new_block_is_forgotten_when_rpc_is_emptied(served):
     require_proof(served)
     show_new_block(served)
     await served.reload(rpc=())
-    assert served.chain.filters.awaits_block
+    assert served.open_key.filters.awaits_block
 
 
 async def test_new_block_is_no_proof_once_only_the_path_of_the_url_has_changed(served, url):
@@ -79,16 +79,16 @@ async def test_new_block_remains_proof_when_a_sentry_is_added(served, url):
 async def test_new_block_is_forgotten_even_if_the_filters_claim_that_the_guard_is_verified(served, url):
     require_proof(served)
     show_new_block(served)
-    served.chain.filters = SimpleNamespace(is_verified=True)
+    served.open_key.filters = SimpleNamespace(is_verified=True)
     await served.reload(rpc=(f"{url}/other",))
     assert not served.accepts(9)
 
 
 async def test_interrupted_guard_without_a_doubt_starts_over_when_its_sentry_is_removed(served):
-    served.chain.guard.verifier.apply(Interrupted())
+    served.open_key.guard.verifier.apply(Interrupted())
     show_new_block(served)
     await served.reload(rpc=())
-    assert served.chain.guard.verifier.trust.watch.new_block is None
+    assert served.open_key.guard.verifier.trust.watch.new_block is None
 
 
 async def test_verified_guard_stays_verified_when_its_sentry_is_removed(served):
@@ -144,6 +144,6 @@ async def test_late_response_from_a_removed_sentry_is_dropped(is_queued):
 
 
 async def test_report_from_a_removed_sentry_is_forgotten(served):
-    served.chain.observe_report(served.chain.rpc.names[0], OnChain(height=500), ())
+    served.open_key.observe_report(served.open_key.rpc.names[0], OnChain(height=500), ())
     await served.reload(rpc=())
-    assert served.chain.on_chain.newest_report is None
+    assert served.open_key.on_chain.newest_report is None

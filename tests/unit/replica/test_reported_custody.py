@@ -19,7 +19,7 @@ async def served(tmp_path):
 
 def follows(served, custody, *, is_served=True, **changes):
     """Report a custody in the name of the roster's only member, and return True if the guard has it afterward."""
-    chain = served.chain
+    chain = served.open_key
     claim = replace(chain.guards.claim, initial=with_custody(UNKNOWN, custody, announces_reclaim=False))
     peer = ObservedGuard(chain.files.member_id, chain.files.identity, replace(claim, **changes))
     chain.custody.follow(chain.roster, {"peer": peer}, is_served=is_served)
@@ -49,20 +49,20 @@ async def test_reclaim_without_a_node_does_not_count_as_the_first(served):
 
 
 async def test_reclaim_of_an_exported_key_does_not_count_as_the_first(served):
-    served.chain.export_key()
+    served.open_key.export_key()
     assert follows(served, Custody(2))
     assert follows(served, Custody(4))
 
 
 async def test_stopped_guard_follows_a_second_reclaim(served):
     follows(served, Custody(2))
-    served.chain.export_key()
+    served.open_key.export_key()
     assert follows(served, Custody(4))
 
 
 @pytest.mark.parametrize("changes", [{"roster_id": NO_ROSTER}, {"file_id": bytes(16)}], ids=["roster", "guard file"])
 async def test_reclaim_by_a_guard_outside_the_roster_is_ignored(served, changes):
-    served.chain.export_key()
+    served.open_key.export_key()
     assert not follows(served, Custody(2), **changes)
 
 
@@ -70,26 +70,26 @@ async def test_only_a_change_of_the_holder_is_logged(served):
     served.log.clear()
     for counter in (1, 3, 5):
         assert follows(served, Custody(counter, Holder.EXPORTED), is_served=False)
-    served.chain.export_key()
-    served.chain.reclaim_key()
-    served.chain.export_key()
+    served.open_key.export_key()
+    served.open_key.reclaim_key()
+    served.open_key.export_key()
     exported = "the key was exported to another signer; signing has stopped"
     assert served.log == [exported, "the key was reclaimed", exported]
 
 
 async def test_reclaim_is_logged_even_if_this_guard_missed_the_export(served):
-    served.chain.custody.transfer(Holder.OURS)
+    served.open_key.custody.transfer(Holder.OURS)
     assert "the key was reclaimed" in served.log
 
 
 async def test_earlier_releases_reclaim_counts_once_it_has_followed_the_export(served):
     stopped = InitialWatermark(WatermarkKind.NEVER_SIGNED, end_of((1 << 61) - 1))
     reclaimed = InitialWatermark(WatermarkKind.STATE, end_of(7), accepted_at=1)
-    served.chain.export_key()
+    served.open_key.export_key()
     followed = [follows(served, Custody(2), initial=report) for report in (reclaimed, stopped, reclaimed)]
     assert followed == [False, False, True]
 
 
 async def test_disabled_guard_ignores_a_reclaim(served):
-    served.chain.guard.disable("the disk has failed")
+    served.open_key.guard.disable("the disk has failed")
     assert not follows(served, Custody(2), phase=GuardPhase.ARMED)

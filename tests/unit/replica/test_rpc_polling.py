@@ -8,8 +8,8 @@ from types import SimpleNamespace
 import pytest
 
 from cmkms.core.guard.observation import VoteObservation
+from cmkms.daemon.rpc_polling import PolledNodes
 from cmkms.nodes.rpc.schedule import IDLE_SECONDS
-from cmkms.replica.daemon.rpc_polling import PolledNodes
 from cmkms.replica.ports import RpcListener
 from tests.support.ports import free_port
 from tests.support.timeouts import eventually, within

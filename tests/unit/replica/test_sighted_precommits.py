@@ -14,7 +14,7 @@ from cmkms.core.guard.status import GuardPhase, GuardStatus, ObservedGuard, enco
 from cmkms.core.votes.hrs import HRS, Step, end_of
 from cmkms.core.votes.signbytes import vote_sign_bytes
 from cmkms.keys.state_file import SignState
-from cmkms.replica.chain.on_chain_signatures import SETTLED_SECONDS, OnChainSignatures
+from cmkms.replica.key.on_chain_signatures import SETTLED_SECONDS, OnChainSignatures
 from cmkms.replica.membership.guard_set import Membership
 from cmkms.replica.ports import Environment
 from cmkms.signing.last_signature import Signatures

@@ -9,7 +9,7 @@ from cmkms.core.guard.trust_transitions import Confirmed
 from cmkms.monitoring.health import Participant
 from cmkms.problems.guards import GuardAwaitsProof, Offline
 from cmkms.problems.signing import QuorumAwaitsBlock
-from cmkms.replica.chain.skipped_heights import SkippedHeights
+from cmkms.replica.key.skipped_heights import SkippedHeights
 from tests.support.votes import CHAIN
 
 

@@ -6,9 +6,9 @@ import pytest
 
 from cmkms.common.http import LimitError
 from cmkms.core.errors import CredentialError, RefusedError, UnavailableError
+from cmkms.daemon import key_loader, startup
 from cmkms.keys.stores.store import BusyError
 from cmkms.monitoring.logs import Log
-from cmkms.replica.daemon import key_loader, startup
 from tests.support.operator import CHAIN, Operator
 
 

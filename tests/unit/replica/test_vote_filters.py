@@ -47,7 +47,7 @@ def test_verified_guard_neither_waits_for_blocks_nor_collects_votes():
 def test_reset_discards_a_refusal_and_what_the_endpoints_were():
     scene = Scene(INTACT, VOTE, OWN)
     assert scene.ask() == "already-voted"
-    assert scene.then(WatermarkLowered()).filters.verdict is None
+    assert scene.then(WatermarkLowered()).filters.ruling is None
     assert scene.show(NO_VOTE).ask() == "awaiting-sentry"
 
 

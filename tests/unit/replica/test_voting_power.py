@@ -2,9 +2,9 @@
 
 import pytest
 
-from cmkms.nodes.rpc.client import NodeRpc
+from cmkms.nodes.rpc.node_rpc import NodeRpc
 from cmkms.nodes.rpc_observer import PowerReport, RpcObserver
-from cmkms.replica.chain.voting_power import RpcVotingPower
+from cmkms.replica.key.voting_power import RpcVotingPower
 from cmkms.signing.node_arbiter import Need
 from tests.support.sentry_rpc import HEIGHT, sentry
 from tests.support.standalone_replica import CHAIN, KEY

@@ -89,11 +89,11 @@ class MemoryGuard:
     def accept(self, asked):
         if self.disabled:
             return Refused(RefusedBecause.DISABLED, self.disabled)
-        verdict = decide(self.record, asked)
-        if isinstance(verdict, Accepted) and verdict.advances:
+        decision = decide(self.record, asked)
+        if isinstance(decision, Accepted) and decision.advances:
             self.accepted.append(asked.sign_bytes)
             self.record = self.record.advanced(asked.hrs, asked.sign_bytes, NOW)
-        return verdict
+        return decision
 
     def hold(self, sign_bytes):
         """Accept sign-bytes as if another leader had requested them."""
@@ -212,8 +212,8 @@ class QuorumHarness:
         assert isinstance(sent.message, Accept)
         return sent.message
 
-    def echo(self, name, question, verdict):
-        """Return a well-formed reply from `name` to a request, with the given verdict."""
+    def echo(self, name, question, decision):
+        """Return a well-formed reply from `name` to a request, with the given decision."""
         record = self.guards[name].record
         return Answered(
             question.rpc,
@@ -223,9 +223,9 @@ class QuorumHarness:
             digest_of(question.sign_bytes),
             record.file_id,
             record.sequence,
-            verdict,
+            decision,
         )
 
-    def say(self, name, verdict):
-        """Reply to a guard's oldest pending request with the given verdict."""
-        self.receive(name, self.echo(name, self.question(name), verdict))
+    def say(self, name, decision):
+        """Reply to a guard's oldest pending request with the given decision."""
+        self.receive(name, self.echo(name, self.question(name), decision))

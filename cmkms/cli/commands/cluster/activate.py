@@ -33,6 +33,7 @@ from cmkms.cli.commands.cluster.starting_point import (
     parse_above,
     starting_at,
 )
+from cmkms.cli.deadline import Deadline, NotYetError
 from cmkms.cli.height_confirmation import confirm_height
 from cmkms.cli.migration.sources import find_chains
 from cmkms.cli.open_chains import saved_config
@@ -41,7 +42,6 @@ from cmkms.cli.replica_client import ON_A_SECOND_REPLICA, ReplicaClient
 from cmkms.cli.tables import aligned, short_address
 from cmkms.cli.terminal import EXIT_FAILED, confirm_by_chain_id, printable
 from cmkms.cli.terminal import confirm as ask_operator
-from cmkms.cli.waiting import Deadline, NotYetError
 from cmkms.config.model import ChainConfig
 from cmkms.core.errors import OperatorError
 from cmkms.core.files import write_durably
@@ -51,8 +51,8 @@ from cmkms.core.votes.names import KeyId, chain_of, signs_for
 from cmkms.keys.state_file import SignState, render_state
 from cmkms.keys.types import address_of
 from cmkms.monitoring.summaries import group_by_text, name_some, summarize_problems
-from cmkms.nodes.rpc.client import NodeRpc
 from cmkms.nodes.rpc.endpoint import RpcError
+from cmkms.nodes.rpc.node_rpc import NodeRpc
 from cmkms.nodes.rpc.schedule import INACTIVE_SECONDS
 from cmkms.nodes.rpc_observer import RpcObserver
 from cmkms.problems.signing import UNSIGNED

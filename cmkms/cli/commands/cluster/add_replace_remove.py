@@ -18,12 +18,12 @@ from msgspec.structs import replace
 
 from cmkms.cli.commands.cluster.approval import approve
 from cmkms.cli.commands.cluster.relay_step import has_relay, print_relay_step
+from cmkms.cli.deadline import STEP_SECONDS, Deadline, NotYetError
 from cmkms.cli.home_setup import command_for_home
 from cmkms.cli.open_chains import require_active, require_open
 from cmkms.cli.options import HomeDir, Timeout, Yes, argument, parse_given
 from cmkms.cli.replica_client import ReplicaClient
 from cmkms.cli.terminal import confirm, printable
-from cmkms.cli.waiting import STEP_SECONDS, Deadline, NotYetError
 from cmkms.config.model import Peer
 from cmkms.config.syntax import parse_peer, parse_replica_id
 from cmkms.config.value_sources import SERVICE_HOME

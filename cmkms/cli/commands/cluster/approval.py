@@ -15,9 +15,9 @@ from typing import Final, NamedTuple
 import typer
 from msgspec.structs import replace
 
+from cmkms.cli.deadline import Deadline, NotYetError, WaitAbortedError
 from cmkms.cli.replica_client import ReplicaClient
 from cmkms.cli.terminal import printable
-from cmkms.cli.waiting import Deadline, NotYetError, WaitAbortedError
 from cmkms.core.errors import OperatorError
 from cmkms.core.votes.names import ChainId, KeyId
 from cmkms.replica.control.replies import (
@@ -103,7 +103,7 @@ class _ChainChange:
     def advance(self) -> None:
         """Advance every key and print the result, or raise NotYetError if a required key is still pending."""
         keys = [key for key in self._replica.served_keys() if key.is_active]
-        done: list[_Outcome] = []
+        done: list[_ChangeResult] = []
         waits: list[NotYetError] = []
         for key in keys:
             if (change := self._change_of(key)) is None:
@@ -116,7 +116,7 @@ class _ChainChange:
         if waits:
             raise waits[0]
         if done:
-            _report(keys[0].chain_id, next((outcome for outcome in done if outcome.has_effect), done[0]))
+            _report(keys[0].chain_id, next((result for result in done if result.has_effect), done[0]))
 
     def _change_of(self, key: ServedKey) -> _KeyChange | None:
         if key.id not in self._changes and (request := self._request(key)) is not None:
@@ -126,7 +126,7 @@ class _ChainChange:
         return self._changes.get(key.id)
 
 
-class _Outcome(NamedTuple):
+class _ChangeResult(NamedTuple):
     """A key's membership after the change, and whether the change altered anything."""
 
     progress: Progress
@@ -153,7 +153,7 @@ class _KeyChange:
         """
         return self._approved is not None and self._approved.lowers_to is not None
 
-    def advance(self) -> _Outcome:
+    def advance(self) -> _ChangeResult:
         """Approve the change if necessary, and check its progress.
 
         Raises:
@@ -167,7 +167,7 @@ class _KeyChange:
             raise NotYetError(error) from None  # The key has just been retired.
         if plan.has_effect:
             self._require_in_effect(plan, progress)
-        return _Outcome(progress, plan.has_effect)
+        return _ChangeResult(progress, plan.has_effect)
 
     def _require_in_effect(self, plan: PlanReply, progress: Progress) -> None:
         if progress.generation == plan.generation:
@@ -204,11 +204,11 @@ class _KeyChange:
         return plan
 
 
-def _report(chain_id: ChainId, outcome: _Outcome) -> None:
-    """Print the outcome of a completed change."""
-    done = outcome.progress
+def _report(chain_id: ChainId, result: _ChangeResult) -> None:
+    """Print the result of a completed change."""
+    done = result.progress
     signed = f"done: the members for chain {chain_id} are {', '.join(done.members)}"
-    if not outcome.has_effect:
+    if not result.has_effect:
         void = ". Earlier approvals on this replica have been revoked" if done.in_shares else ""
         typer.echo(f"{signed}, as before (quorum {done.quorum_size}){void}")
         return

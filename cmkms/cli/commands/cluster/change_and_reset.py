@@ -13,11 +13,11 @@ from msgspec.structs import replace
 from cmkms.cli.commands.cluster.approval import approve
 from cmkms.cli.commands.cluster.relay_step import has_relay, print_relay_step
 from cmkms.cli.commands.cluster.split_key import split_keys
-from cmkms.cli.open_chains import open_chain
+from cmkms.cli.deadline import Deadline
+from cmkms.cli.open_chains import open_key
 from cmkms.cli.options import ChainAgain, HomeDir, OnlyChain, Timeout, Yes, flag
 from cmkms.cli.replica_client import ReplicaClient
 from cmkms.cli.terminal import confirm, confirm_by_chain_id
-from cmkms.cli.waiting import Deadline
 from cmkms.config.ids import chain_named
 from cmkms.core.errors import OperatorError
 from cmkms.replica.control.replies import (
@@ -53,7 +53,7 @@ def change(
     if shares:
         split_keys(home, chain, deadline, yes=yes, plan_only=plan_only)
         return
-    replica = open_chain(home, chain)
+    replica = open_key(home, chain)
     in_use, *others = replica.served_keys()
     plan = replica.for_key(in_use).call(PlanChange(members=member, allow_no_effect=True))
 
@@ -101,7 +101,7 @@ def reset_watermark(
     approval.
     """
     deadline = Deadline(seconds)
-    replica = open_chain(home, chain)
+    replica = open_key(home, chain)
     plan = replica.call(PlanChange(lower_to=height))
     replica.chain = name = chain_named(plan.key_id)
     typer.echo(

@@ -21,6 +21,7 @@ from cmkms.cli.commands.cluster.history import history
 from cmkms.cli.commands.guard import retry_activation
 from cmkms.cli.commands.key import KeyTypeName, make_key
 from cmkms.cli.commands.status import can_sign_sentence, print_can_sign
+from cmkms.cli.deadline import Deadline, NotYetError
 from cmkms.cli.help import SectionedGroup
 from cmkms.cli.home_setup import (
     FROM_STATE,
@@ -35,7 +36,6 @@ from cmkms.cli.home_setup import (
 from cmkms.cli.migration.export import EXPORT_WARNING
 from cmkms.cli.options import HomeDir, MaybeChain, StatusAddr, Timeout, argument, flag, parse_given, takes_settings
 from cmkms.cli.replica_client import ReplicaClient, ask_status
-from cmkms.cli.waiting import Deadline, NotYetError
 from cmkms.common.hardening import harden_process
 from cmkms.config.files import is_missing
 from cmkms.config.ids import key_named
@@ -48,13 +48,13 @@ from cmkms.core.errors import ConfigError, OperatorError, UnavailableError
 from cmkms.core.files import read_bounded
 from cmkms.core.guard.roster_id import majority
 from cmkms.core.votes.hrs import HRS, NEVER, Step
+from cmkms.diagnosis.restart import restart_obstacles
+from cmkms.diagnosis.verdict import obstacles, one_line_each, verdicts
 from cmkms.keys.file import load_key_file
 from cmkms.keys.guard_files import state_at
 from cmkms.keys.state_file import MAX_STATE_FILE_BYTES, parse_state
 from cmkms.keys.types import ED25519, WholeKey, signed_by
-from cmkms.monitoring.restart import restart_obstacles
 from cmkms.monitoring.status import NodeStatus
-from cmkms.monitoring.verdict import obstacles, one_line_each, verdicts
 from cmkms.replica.control.requests import (
     HandOver,
 )

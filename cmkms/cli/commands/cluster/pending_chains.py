@@ -5,11 +5,11 @@ from __future__ import annotations
 from collections.abc import Callable, Sequence
 from typing import Final, TypeVar
 
+from cmkms.cli.deadline import Deadline, NotYetError
 from cmkms.cli.open_chains import unopened_keys
 from cmkms.cli.replica_client import ReplicaClient
 from cmkms.cli.tables import most_common
 from cmkms.cli.terminal import CommandClock
-from cmkms.cli.waiting import Deadline, NotYetError
 from cmkms.config.ids import key_named
 from cmkms.core.errors import OperatorError, UnavailableError
 from cmkms.core.votes.names import KeyId, chain_of

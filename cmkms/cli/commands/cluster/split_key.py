@@ -11,10 +11,10 @@ from typing import Final
 import typer
 
 from cmkms.cli.commands.cluster.approval import approve
-from cmkms.cli.open_chains import open_chain, saved_config
+from cmkms.cli.deadline import Deadline, NotYetError
+from cmkms.cli.open_chains import open_key, saved_config
 from cmkms.cli.replica_client import ReplicaClient, ask_status
 from cmkms.cli.terminal import confirm, printable
-from cmkms.cli.waiting import Deadline, NotYetError
 from cmkms.core.errors import OperatorError
 from cmkms.monitoring.status import NodeStatus
 from cmkms.replica.control.replies import (
@@ -34,7 +34,7 @@ _RESTART_SECONDS: Final = 10.0
 
 def split_keys(home: str | None, chain: str | None, deadline: Deadline, *, yes: bool, plan_only: bool) -> None:
     """Split the key in use and any whole key that may succeed it, then list the copies to delete."""
-    replica = open_chain(home, chain)
+    replica = open_key(home, chain)
     in_use, *others = replica.served_keys()
     chain = in_use.chain_id
     whole = [key for key in (in_use, *(key for key in others if key.is_current)) if not key.in_shares]

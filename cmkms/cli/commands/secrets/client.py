@@ -20,7 +20,7 @@ from cryptography.hazmat.primitives.serialization import load_pem_private_key
 from nacl.exceptions import CryptoError
 from nacl.signing import VerifyKey
 
-from cmkms.cli.commands.secrets.options import KeyServers, setting
+from cmkms.cli.commands.secrets.key_servers import KeyServers, setting
 from cmkms.cli.options import argument, flag, takes
 from cmkms.cli.terminal import printable
 from cmkms.config.files import read_text_file

@@ -17,15 +17,15 @@ from msgspec import Struct, to_builtins
 from msgspec.structs import asdict, replace
 from typer.core import TyperGroup
 
-from cmkms.cli.commands.secrets.options import CaFile, KeyServers, setting
+from cmkms.cli.commands.secrets.key_servers import CaFile, KeyServers, setting
 from cmkms.cli.options import Output, OutputFormat, argument, flag, takes
 from cmkms.cli.terminal import EXIT_FAILED, print_findings, print_json, printable
 from cmkms.config.home import Home
 from cmkms.core.errors import CmkmsError, ConfigError
+from cmkms.diagnosis.doctor import Finding
 from cmkms.keys.identity import load_identity
 from cmkms.monitoring.times import duration
 from cmkms.problems.key_server import CatchingUp
-from cmkms.replica.doctor import Finding
 from cmkms.secrets import KMSClient
 from cmkms.secrets.answers import ServerStatus, ShareState
 from cmkms.secrets.config import DEV_CHAIN, Service, http_address, read_service

@@ -8,8 +8,8 @@ from cmkms.core.guard.decide import Accepted, Refused, RefusedBecause, decide
 from cmkms.core.guard.guard import Guard
 from cmkms.core.guard.record_file import GuardFile
 from cmkms.core.votes.hrs import NEVER
-from cmkms.replica.chain.catch_up import CatchUp
 from cmkms.replica.home import guard_opening
+from cmkms.replica.key.catch_up import CatchUp
 from cmkms.replica.membership.activation import Activation
 from tests.sim.mutations.bug import seeds
 from tests.sim.mutations.bugs.guard_decisions import lax_file

@@ -33,9 +33,9 @@ def lax_file(product):
 def compare_height_only(product):
     """A guard accepts any round, step and block at its current height."""
 
-    def by_height(state, request, verdict):
+    def by_height(state, request, decision):
         same = request.hrs.height == state.hrs.height and request.sign_bytes != state.sign_bytes
-        return Accepted(advances=True) if same and isinstance(verdict, Regression | Conflict) else verdict
+        return Accepted(advances=True) if same and isinstance(decision, Regression | Conflict) else decision
 
     lax_file(product)
     decided_otherwise(product, by_height)
@@ -45,8 +45,8 @@ def compare_height_only(product):
 def answer_below(product):
     """A guard accepts votes below its watermark."""
 
-    def below(_state, _request, verdict):
-        return Accepted(advances=False) if isinstance(verdict, Regression) else verdict
+    def below(_state, _request, decision):
+        return Accepted(advances=False) if isinstance(decision, Regression) else decision
 
     decided_otherwise(product, below)
 
@@ -55,8 +55,8 @@ def answer_below(product):
 def accept_another_block(product):
     """A guard accepts different bytes at its watermark but keeps the original ones."""
 
-    def another(_state, _request, verdict):
-        return Accepted(advances=False) if isinstance(verdict, Conflict) else verdict
+    def another(_state, _request, decision):
+        return Accepted(advances=False) if isinstance(decision, Conflict) else decision
 
     decided_otherwise(product, another)
 
@@ -65,8 +65,8 @@ def accept_another_block(product):
 def overwrite_another_block(product):
     """A guard accepts different bytes at its watermark and overwrites the original ones."""
 
-    def another(_state, _request, verdict):
-        return Accepted(advances=True) if isinstance(verdict, Conflict) else verdict
+    def another(_state, _request, decision):
+        return Accepted(advances=True) if isinstance(decision, Conflict) else decision
 
     lax_file(product)
     decided_otherwise(product, another)

@@ -4,15 +4,15 @@ from itertools import cycle
 
 from msgspec.structs import replace
 
-from cmkms.cluster.peer_state import OtherReplicas
+from cmkms.cluster.other_replicas import OtherReplicas
 from cmkms.core.guard.decide import Accepted, AcceptRequest, decide
 from cmkms.core.guard.messages import Answered, digest_of
 from cmkms.core.share import GuardedShare
-from cmkms.signing.shares import nonces
+from cmkms.signing.shares import cosigner
 from cmkms.signing.shares.dkg import DealingSession
 from cmkms.signing.shares.frost import draw_nonces
 from cmkms.signing.shares.holdings import Holdings
-from cmkms.signing.shares.resharing import Sharing
+from cmkms.signing.shares.sharing import Sharing
 from tests.sim.mutations.bug import seeds
 from tests.sim.mutations.simulations import LIAR, SHARES, THIEF
 
@@ -25,7 +25,7 @@ def use_a_nonce_twice(product):
     def draw(secret_share):
         return draw_nonces(secret_share, lambda size: next(numbers).to_bytes(size, "little"))
 
-    product.setattr(nonces, "draw_nonces", draw)
+    product.setattr(cosigner, "draw_nonces", draw)
 
 
 @seeds("no signature share is released before the guard has synced the vote", SHARES)

@@ -54,8 +54,8 @@ def start_without_the_sign_bytes(product):
 def accept_at_a_blocked_hrs(product):
     """A blocked guard accepts the first message requested at the blocked HRS."""
 
-    def once_more(_state, _request, verdict):
-        return Accepted(advances=True) if isinstance(verdict, Blocked) else verdict
+    def once_more(_state, _request, decision):
+        return Accepted(advances=True) if isinstance(decision, Blocked) else decision
 
     lax_file(product)
     decided_otherwise(product, once_more)

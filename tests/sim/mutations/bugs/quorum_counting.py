@@ -6,9 +6,9 @@ from cmkms.core.guard import decide
 from cmkms.core.guard.decide import Accepted, AcceptRequest, Decision, TimestampDiffers
 from cmkms.core.guard.messages import Accept, Answered, Peek, digest_of
 from cmkms.core.guard.service import GuardService
-from cmkms.replica.chain.guard_transport import GuardTransport
-from cmkms.replica.peers.own_rollback import SignedSequences
-from cmkms.replica.peers.peer_rollbacks import RollbackDetector
+from cmkms.replica.key.guard_transport import GuardTransport
+from cmkms.replica.peers.rollback_detector import RollbackDetector
+from cmkms.replica.peers.signed_sequences import SignedSequences
 from cmkms.signing.pending_votes import Granted
 from cmkms.signing.quorum import MajorityQuorum
 from tests.sim.mutations.bug import seeds
@@ -126,8 +126,8 @@ def ignore_held(product):
     take = MajorityQuorum._handle_answer
 
     def obliging(quorum, member, answer):
-        if isinstance(answer.verdict, TimestampDiffers):
-            answer = replace(answer, verdict=Accepted(advances=False))
+        if isinstance(answer.decision, TimestampDiffers):
+            answer = replace(answer, decision=Accepted(advances=False))
         take(quorum, member, answer)
 
     product.setattr(MajorityQuorum, "_handle_answer", obliging)
@@ -189,13 +189,13 @@ def overlook_a_rolled_back_guard(product):
 
 @seeds(EXACTLY)
 def any_answer_counts(product):
-    """Every verdict is counted as ACCEPTED."""
+    """Every decision is counted as ACCEPTED."""
     take = MajorityQuorum._handle_answer
 
     def obliging(quorum, member, answer):
-        verdict = answer.verdict
-        if isinstance(verdict, Decision):
-            answer = replace(answer, verdict=Accepted(advances=False))
+        decision = answer.decision
+        if isinstance(decision, Decision):
+            answer = replace(answer, decision=Accepted(advances=False))
         take(quorum, member, answer)
 
     product.setattr(MajorityQuorum, "_handle_answer", obliging)

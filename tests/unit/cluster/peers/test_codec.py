@@ -73,7 +73,7 @@ from cmkms.core.guard.roster_id import RosterId
 from cmkms.core.guard.status import GuardPhase, GuardStatus
 from cmkms.core.votes.hrs import HRS, NEVER, Step
 from cmkms.keys.state_file import SignState
-from cmkms.privval.framing import MAX_REQUEST_BYTES
+from cmkms.privval.message_reader import MAX_REQUEST_BYTES
 from cmkms.privval.messages import SignRawBytesRequest
 from cmkms.signing.answers import Rejected, RejectedBecause, Signed
 from cmkms.signing.messages import Forward, Forwarded, ForwardFromNode, NotLeader
@@ -98,7 +98,7 @@ VIEW = bytes.fromhex(
     "00097369676e617475726500020000000000000005000000066e6f64652d300000000000000004000000066e6f64652d31"
 )
 """A view as encoded by the first release, which also included earlier leases."""
-VERDICTS = (
+DECISIONS = (
     *(Accepted(advances=True), Accepted(advances=False), TimestampDiffers(SIGN_BYTES), Conflict(SIGN_BYTES)),
     *(Blocked(PLACE), Regression(PLACE), Outranked(7), *(Refused(because, "why") for because in RefusedBecause)),
 )
@@ -132,7 +132,7 @@ MESSAGES = (
     ),
     Cosigned(15, CHAIN, (), (), None),
     *(RaftMessage(raft.encode(message)) for message in (*RAFT_MESSAGES, raft.ShareView(VIEW))),
-    *(Answered(11, CHAIN, ROSTER, PLACE, DIGEST, FILE_ID, 5, verdict) for verdict in VERDICTS),
+    *(Answered(11, CHAIN, ROSTER, PLACE, DIGEST, FILE_ID, 5, decision) for decision in DECISIONS),
     *(Forwarded(13, CHAIN, answer) for answer in ANSWERS),
     Report(0.0005, (SignEvent(CHAIN, "prevote", 9, 1, 2, DIGEST, "node", "refused", "conflict", "why not", 0.25),)),
     NodeInfo(

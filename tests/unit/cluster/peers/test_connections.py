@@ -10,7 +10,7 @@ import pytest
 from msgspec.structs import replace
 
 from cmkms.cluster.peers import network
-from cmkms.cluster.peers.link_status import LinkState
+from cmkms.cluster.peers.journal import LinkState
 from cmkms.cluster.peers.messages import Goodbye, RaftMessage
 from cmkms.config.syntax import parse_listen_addr
 from cmkms.core.errors import PeerError

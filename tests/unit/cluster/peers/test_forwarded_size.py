@@ -3,7 +3,7 @@
 import pytest
 
 from cmkms.cluster.peers.messages import MAX_FORWARDED_BYTES, decode, encode
-from cmkms.privval.framing import MAX_REQUEST_BYTES
+from cmkms.privval.message_reader import MAX_REQUEST_BYTES
 from cmkms.privval.messages import SignProposalRequest, SignVoteRequest, decode_request, encode_request
 from cmkms.privval.pb import privval_pb2, types_pb2
 from cmkms.signing.messages import Forward

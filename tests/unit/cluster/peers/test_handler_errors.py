@@ -5,7 +5,7 @@ from types import SimpleNamespace
 
 import pytest
 
-from cmkms.cluster.peers.link_status import PeerJournal
+from cmkms.cluster.peers.journal import PeerJournal
 from cmkms.core.errors import BrokenInvariantError, DiskError, GuardBugError, GuardInvariantError
 from cmkms.core.guard.messages import Peek
 from tests.support.peer_replica import cluster, meshed

@@ -3,7 +3,7 @@
 import pytest
 from msgspec.structs import replace
 
-from cmkms.cluster.peers.link_status import LinkState
+from cmkms.cluster.peers.journal import LinkState
 from cmkms.cluster.peers.messages import Declined
 from cmkms.common.binary import quoted
 from tests.support.peer_replica import cluster, meshed, running

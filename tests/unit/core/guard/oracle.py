@@ -36,7 +36,7 @@ class Oracle:
     accepted: dict[tuple[int, int, int], ModelRequest] = field(default_factory=dict)
 
     def expect(self, asked):
-        """Return the name of the verdict that the decision table requires."""
+        """Return the name of the decision that the decision table requires."""
         height, round_, step = self.point
         if asked.height < height:
             return "REGRESSION"  # height regression

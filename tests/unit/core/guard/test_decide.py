@@ -37,8 +37,8 @@ def asked_bytes(asked):
     return make(asked.height, asked.round, asked.block, asked.time)
 
 
-def name_of(verdict):
-    return "HELD" if isinstance(verdict, TimestampDiffers) else type(verdict).__name__.upper()
+def name_of(decision):
+    return "HELD" if isinstance(decision, TimestampDiffers) else type(decision).__name__.upper()
 
 
 class TestDecisionTable:
@@ -97,9 +97,9 @@ class TestRefusals:
     @pytest.mark.parametrize("asked", [STORED_BYTES, precommit(6), precommit(5, 1, 2), precommit(5, 1, at=7)])
     @pytest.mark.parametrize(("because", "refusing"), REFUSING)
     def test_mismatched_or_inactive_guard_refuses_every_request(self, because, refusing, asked):
-        verdict = decide(refusing, request(asked))
-        assert isinstance(verdict, Refused)
-        assert verdict.because is because
+        decision = decide(refusing, request(asked))
+        assert isinstance(decision, Refused)
+        assert decision.because is because
 
     def test_implausible_height_jump_requires_operator_approval(self):
         far = 5 + MAX_HEIGHT_JUMP
@@ -170,14 +170,14 @@ REQUESTS = {asked: request(data) for asked, data in BYTES.items()}
 def step(guard, oracle, asked):
     """Check that the guard and the oracle agree on a request, and return the guard's new state."""
     expected = oracle.expect(asked)
-    verdict = decide(guard, REQUESTS[asked])
-    assert name_of(verdict) == expected, (oracle, asked)
-    if not isinstance(verdict, Accepted):
-        if isinstance(verdict, TimestampDiffers | Conflict):
-            assert verdict.sign_bytes == guard.sign_bytes
+    decision = decide(guard, REQUESTS[asked])
+    assert name_of(decision) == expected, (oracle, asked)
+    if not isinstance(decision, Accepted):
+        if isinstance(decision, TimestampDiffers | Conflict):
+            assert decision.sign_bytes == guard.sign_bytes
         return guard
     oracle.take(asked)
-    return replace(guard, hrs=REQUESTS[asked].hrs, sign_bytes=BYTES[asked]) if verdict.advances else guard
+    return replace(guard, hrs=REQUESTS[asked].hrs, sign_bytes=BYTES[asked]) if decision.advances else guard
 
 
 class TestAgainstOracle:

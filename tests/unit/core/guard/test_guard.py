@@ -16,11 +16,11 @@ class TestDisabling:
         lives = GuardHarness(hrs(5, 0, 3), precommit(5))
         reasons = lives.host.reasons
         lives.disk.sync_error = disk_error()
-        verdict = lives.ask(precommit(6))
+        decision = lives.ask(precommit(6))
         lives.ask(precommit(6))
         lives.guard.disable("another reason")
-        assert isinstance(verdict, Refused)
-        assert verdict.because is RefusedBecause.DISABLED
+        assert isinstance(decision, Refused)
+        assert decision.because is RefusedBecause.DISABLED
         assert len(reasons) == 1
         assert "Input/output error" in reasons[0]
         assert lives.guard.phase is GuardPhase.DISABLED

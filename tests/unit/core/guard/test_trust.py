@@ -27,9 +27,9 @@ from cmkms.core.guard.trust_transitions import (
     Vouched,
     WatermarkLowered,
 )
-from cmkms.core.guard.verification import GuardVerifier
+from cmkms.core.guard.verifier import GuardVerifier
 from cmkms.core.votes.hrs import NEVER
-from cmkms.replica.filters.verdict import Outcome
+from cmkms.replica.filters.ruling import Action
 from cmkms.replica.home.offline_host import OFFLINE
 from tests.support.guard_records import CHAIN, CLOCKS, NOW, hrs, prevote, record
 from tests.support.markdown import repository
@@ -189,7 +189,7 @@ class TestInterruptions:
             scene.show(OWN, node).reconnect()
             assert (scene.ask(), scene.silent) == ("awaiting-sentry", ["1"])
 
-    @pytest.mark.parametrize(("node", "outcome", "height"), [(VOTE, Outcome.SKIP, 8), (SILENT, Outcome.WAIT, None)])
+    @pytest.mark.parametrize(("node", "outcome", "height"), [(VOTE, Action.SKIP, 8), (SILENT, Action.WAIT, None)])
     def test_refusal_is_still_shown_afterwards_but_a_hold_is_not(self, node, outcome, height):
         scene = Scene(INTACT, node)
         scene.ask()
@@ -292,7 +292,7 @@ class TestReport:
 
     def test_confirmation_ends_the_report_of_a_skipped_height(self):
         (scene := Scene(INTACT, mark=GAP)).ask()
-        assert (scene.then(Confirmed(8)).claim.skipped, scene.filters.verdict) == (0, None)
+        assert (scene.then(Confirmed(8)).claim.skipped, scene.filters.ruling) == (0, None)
 
     def test_no_proof_is_needed_once_the_only_endpoint_turns_out_to_be_the_own_node(self):
         scene = Scene(MAYBE_RESTORED, SILENT, mark=GAP)

@@ -18,7 +18,7 @@ from cmkms.core.guard.trust_transitions import (
 )
 from cmkms.core.votes.hrs import NEVER, end_of
 from cmkms.replica.filters.rules import RULES
-from cmkms.replica.filters.verdict import Outcome
+from cmkms.replica.filters.ruling import Action
 from cmkms.replica.filters.watermark_reset import WatermarkReset
 from tests.support.guard_records import NOW, hrs
 from tests.support.markdown import repository
@@ -68,7 +68,7 @@ class TestTable:
     def test_safety_page_lists_the_rows_in_order(self):
         page = (repository() / "docs/SAFETY_REVIEW.md").read_text()
         rows = re.findall(r"^\| `([a-z-]+)` \| (.+) \| (Verify|Wait|Skip) \| .+ \|$", page, re.MULTILINE)
-        assert rows == [(rule.name, rule.reason.capitalize(), rule.outcome.value.capitalize()) for rule in RULES]
+        assert rows == [(rule.name, rule.reason.capitalize(), rule.action.value.capitalize()) for rule in RULES]
 
     def test_outcome_determines_the_response(self):
         assert Scene(INTACT, NO_VOTE).check() is None
@@ -352,9 +352,9 @@ class TestSilentSentry:
     def test_vote_waits_three_seconds_for_every_sentry(self, silent):
         scene = Scene(MAYBE_RESTORED, OWN, NO_VOTE, silent).then(Confirmed(8))
         assert scene.ask() == scene.wait(2.75).ask() == "awaiting-sentry"
-        assert (scene.silent, scene.filters.height_of(Outcome.WAIT)) == (["2"], 8)
+        assert (scene.silent, scene.filters.height_of(Action.WAIT)) == (["2"], 8)
         assert scene.wait(0.25).ask() == "confirmed"
-        assert (scene.silent, scene.filters.height_of(Outcome.WAIT)) == ([], None)
+        assert (scene.silent, scene.filters.height_of(Action.WAIT)) == ([], None)
 
     def test_two_nodes_do_not_restart_each_others_wait(self):
         scene = Scene(INTACT, SILENT)

@@ -6,11 +6,11 @@ from cmkms.core.guard.liveness_marker import Mark
 from cmkms.core.guard.messages import digest_of
 from cmkms.core.guard.observation import ChainObservation, VoteObservation
 from cmkms.core.guard.status import GuardPhase, GuardStatus, ObservedGuard, encode_verification
-from cmkms.core.guard.verification import GuardClocks, GuardVerifier
+from cmkms.core.guard.verifier import GuardClocks, GuardVerifier
 from cmkms.core.votes.hrs import Step
-from cmkms.replica.chain.opening import filters_for
-from cmkms.replica.filters.verdict import Outcome, TrustState
+from cmkms.replica.filters.ruling import Action, TrustState
 from cmkms.replica.home.offline_host import OfflineHost
+from cmkms.replica.key.opening import filters_for
 from tests.support.guard_records import CHAIN, KEY_HASH, NOW, hrs, precommit, prevote, record, request
 from tests.support.voters import first, member
 
@@ -84,8 +84,8 @@ class Scene(OfflineHost):
     def ask_nodes(self, height):
         self.queries.append(height)
 
-    def decided(self, verdict):
-        self.logged.append((verdict.hrs.height, verdict.rule.name))
+    def decided(self, ruling):
+        self.logged.append((ruling.hrs.height, ruling.rule.name))
 
     def status_changed(self):
         self.announcements += 1
@@ -105,8 +105,8 @@ class Scene(OfflineHost):
 
     @property
     def silent(self):
-        case = self.filters.case(self.record, self.filters.verdict.hrs)
-        return sorted(case.silent) if self.filters.height_of(Outcome.WAIT) else []
+        case = self.filters.case(self.record, self.filters.ruling.hrs)
+        return sorted(case.silent) if self.filters.height_of(Action.WAIT) else []
 
     def peer(self, name, at, holds=None, *, is_sure=True, **more):
         initial = encode_verification(is_sure=is_sure)
@@ -155,7 +155,7 @@ class Scene(OfflineHost):
     def ask(self, asked=ASKED):
         """Request a vote, and return the name of the rule that decides it."""
         self.check(asked)
-        return self.filters.verdict.rule.name
+        return self.filters.ruling.rule.name
 
     def ask_patiently(self, asked=ASKED):
         self.ask(asked)

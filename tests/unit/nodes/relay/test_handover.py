@@ -7,7 +7,7 @@ from types import SimpleNamespace
 import pytest
 
 from cmkms.nodes.relay.handover import Succession
-from cmkms.privval.framing import delimit
+from cmkms.privval.message_reader import delimit
 from cmkms.privval.messages import PingRequest, encode_request
 from cmkms.privval.secret_connection import SecretConnection
 from cmkms.privval.session import ValidatorSession

@@ -10,7 +10,7 @@ import pytest
 from cmkms.nodes.relay import handover
 from cmkms.nodes.relay.listener import ReplicaProtocol
 from cmkms.privval.errors import RequestKind
-from cmkms.privval.framing import delimit
+from cmkms.privval.message_reader import delimit
 from cmkms.privval.messages import encode_error_response, encode_ping_response, encode_request
 from judge.secret_connection import SecretConnection
 from judge.wire import PingReply, PingRequest
@@ -24,7 +24,7 @@ ENDINGS = pytest.mark.parametrize("end", [Peer.close, Peer.reset])
 
 @pytest.fixture
 async def relays(tmp_path, monkeypatch):
-    monkeypatch.setattr("cmkms.nodes.reconnect.REDIAL_SECONDS", (0.02, 0.02))
+    monkeypatch.setattr("cmkms.nodes.link.REDIAL_SECONDS", (0.02, 0.02))
     async with Relays(tmp_path) as relays:
         yield relays
 

@@ -5,7 +5,7 @@ import pytest
 from cmkms.config.home import Home
 from cmkms.core.errors import OperatorError
 from cmkms.core.files import make_private_dir
-from cmkms.keys.loading import KeyStores, Owner
+from cmkms.keys.key_stores import KeyStores, Owner
 from cmkms.signing.shares.epoch import split_key
 from cmkms.signing.shares.group import ED25519
 from cmkms.signing.shares.store import KeyMarker, ShareStore

@@ -7,9 +7,9 @@ import pytest
 from nacl import bindings
 from nacl.signing import VerifyKey
 
+from cmkms.signing.shares.cosigner import DEALT, Cosigner
 from cmkms.signing.shares.frost import Commitment, Signatory, Signing, draw_nonces
 from cmkms.signing.shares.group import ED25519
-from cmkms.signing.shares.nonces import DEALT, Cosigner
 from tests.support.share_holders import Holders, verify
 
 MESSAGE = b"a vote"

@@ -1,0 +1,98 @@
+"""The status and logging of peer connections. Repeated events are rate limited, as we redial ten times a second."""
+
+from __future__ import annotations
+
+import time
+from collections import defaultdict
+from enum import StrEnum
+from traceback import walk_tb
+from typing import Final
+
+from msgspec import Struct
+
+from cmkms.monitoring.logs import Log
+from cmkms.monitoring.repeat_filter import RepeatFilter
+
+
+class LinkState(StrEnum):
+    """The state of the connection to one member."""
+
+    CONNECTED = "connected"
+    ENDED = "ended"
+    """The session ended."""
+    LEFT = "left"
+    """One side shut down gracefully."""
+    UNREACHABLE = "unreachable"
+    """The dial or the TLS handshake failed."""
+    REFUSED = "refused"
+    """The session was declined because the hellos disagree."""
+    MISUNDERSTOOD = "misunderstood"
+    """The peer sent an invalid message, which was ignored. The session continues."""
+    TWIN = "twin"
+    """Two running processes have this member's identity."""
+
+
+class PeerLinkStatus(Struct, frozen=True):
+    """The status of the connection to one peer.
+
+    Attributes:
+        since: When the state last changed (Unix time).
+        last_seen: Seconds since the last message, or None if there has been none.
+        detail: The reason the peer is not connected.
+        rejects_us: Whether the peer is running but rejects this replica.
+    """
+
+    id: str
+    address: str
+    connected: bool
+    since: float
+    last_seen: float | None
+    detail: str
+    release: str
+    rejects_us: bool = False
+    round_trip: float | None = None
+
+
+MAX_DETAIL_CHARS: Final = 500
+"""Upper bound on a logged detail, which may quote text from the peer."""
+
+
+class PeerJournal:
+    """Logs connection events, suppressing repeats."""
+
+    def __init__(self, log: Log) -> None:
+        self._log = log
+        self._links: defaultdict[str, RepeatFilter] = defaultdict(RepeatFilter)
+        self._strangers = RepeatFilter()
+        self._bugs = RepeatFilter()
+
+    def connection(self, member: str, state: str, detail: str) -> None:
+        if state == LinkState.CONNECTED:
+            if member not in self._links or self._links[member].resolve():
+                self._log.info("peer connected", peer=member, addr=detail)
+            self._links[member].resolve()
+            return
+        # Include the detail in the key, so that a refusal for a new reason is logged again.
+        times = self._links[member].should_log((state, detail), time.monotonic())
+        if not times:
+            return
+        write = self._log.warning
+        if state in {LinkState.REFUSED, LinkState.TWIN}:
+            write = self._log.error
+        elif state == LinkState.LEFT:
+            write = self._log.info
+        write(f"peer {state}", peer=member, times=times, detail=detail[:MAX_DETAIL_CHARS])
+
+    def stranger(self, address: str, why: str) -> None:
+        if times := self._strangers.should_log(why, time.monotonic()):
+            self._log.warning(
+                "rejected an unknown client on the peer port", addr=address, times=times, why=why[:MAX_DETAIL_CHARS]
+            )
+
+    def bug(self, member: str, error: Exception) -> None:
+        """Log that a message was dropped because of a bug. Rate limited, because every message may hit the same bug."""
+        *_, (frame, line) = walk_tb(error.__traceback__)
+        times = self._bugs.should_log((type(error), frame.f_code.co_filename, line), time.monotonic())
+        if times:
+            what = "dropped a message because of a bug in cmkms; please report it"
+            self._log.error(what, peer=member, times=times, exc_info=error)

@@ -1,0 +1,273 @@
+"""Manage the privval connections to one chain's nodes.
+
+All of the validator's keys share these connections, so a key rotation does not interrupt them. Nor does a reload,
+unless it changes a connection's own address or identity.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections import Counter
+from collections.abc import Callable, Sequence
+from functools import partial
+from itertools import product
+from typing import Final
+
+from msgspec import Struct
+from msgspec.structs import replace
+
+from cmkms.common.reports import SignEvent
+from cmkms.config.model import Scheme, ValidatorAddress
+from cmkms.core.votes.names import ChainId
+from cmkms.daemon.faults import Faults
+from cmkms.daemon.shared_links import LinkUser, SharedLinks
+from cmkms.keys.identity import Identity
+from cmkms.monitoring.events import ConnectionEvent
+from cmkms.monitoring.logs import Log
+from cmkms.monitoring.recent_activity import RecentActivity
+from cmkms.monitoring.request_log import RequestLog
+from cmkms.nodes.link import NodeLink
+from cmkms.nodes.relay.late_copies import REPORT_SECONDS, is_late_copy
+from cmkms.nodes.replacement import NodeReplacement, can_replace
+from cmkms.nodes.signer_endpoint import ChainKeys, SignerEndpoint, SigningContext
+from cmkms.problems import Problem, all_of, text_of
+from cmkms.problems.host import FormerNodesServed, NewNodeNotVoting, NoiseIdentityMissing
+from cmkms.replica.home.key_loading import noise_identity
+from cmkms.replica.key.open_key import OpenKey
+from cmkms.replica.rotation.rotation import KeyRotation
+from cmkms.signing.answers import RejectedBecause
+
+REACHED_SECONDS: Final = 5
+"""A node that holds a connection open this long without sending a request already has another signer."""
+
+
+class NodeServices(Struct, frozen=True):
+    """Services shared by the node connections of all chains."""
+
+    identity: Identity
+    request_log: RequestLog
+    recent: RecentActivity
+    log: Log
+    faults: Faults
+    links: SharedLinks
+
+
+class _RequestRecorder:
+    """The `RequestObserver` implementation for one key."""
+
+    def __init__(self, key: OpenKey, services: NodeServices, is_relay: Callable[[str], bool]) -> None:
+        self._key = key
+        self._is_relay = is_relay
+        self._request_log = services.request_log
+        self._recent = services.recent
+        self.raw_bytes = services.request_log.raw_bytes
+        self.refusals: Final = Counter[str]()
+
+    def signed(self, event: SignEvent) -> None:
+        if event.reason == "regression" and self._is_relay(event.who):
+            # The node has its response already. Only the record waits, until the peers have reported their signatures.
+            asyncio.get_running_loop().call_later(REPORT_SECONDS, self._record_unless_copy, event)
+        else:
+            self._record(event)
+
+    def _record_unless_copy(self, event: SignEvent) -> None:
+        if not is_late_copy(event, self._recent.requests.of(event.chain_id), self._recent.clock()):
+            self._record(event)
+
+    def _record(self, event: SignEvent) -> None:
+        if event.result == "refused":
+            self.refusals[event.label] += 1
+            if event.reason == RejectedBecause.SEALED.value and (sentries := all_of(self._key.rpc_problems)):
+                event = replace(event, detail=f"{event.detail}. Failing sentry: {sentries}")
+        elif event.result == "gone":
+            event = replace(event, reason="outage", detail=text_of(self._key.waiting_for))
+        self._request_log.signed(event)
+        self._recent.record_request(event)
+
+
+class ChainNodes:
+    """Maintains a chain's node connections, and acts as their `ConnectionObserver`."""
+
+    def __init__(self, chain_id: ChainId, rotation: KeyRotation, services: NodeServices) -> None:
+        self._chain_id = chain_id
+        self._rotation = rotation
+        self._services = services
+        self._keys = ChainKeys(services.log)
+        self.served: tuple[OpenKey, ...] = ()
+        """The chain's keys, oldest first."""
+        self._recorders: dict[OpenKey, _RequestRecorder] = {}
+        self._job: asyncio.Task[None] | None = None
+        self._noise: Identity | None = None
+        self._was_left_out = False
+        self._requeued_for = NodeReplacement()
+        self._served_links: list[NodeLink] = []
+        self.links: tuple[NodeLink, ...] = ()
+        self.why_no_noise: Problem | None = None
+        """The reason, if any, why the `noise://` nodes are not being dialed."""
+        self.changed: Final = asyncio.Event()
+        """Set when the keys, their settings, the membership or the Noise identity may have changed."""
+
+    def use(self, served: Sequence[OpenKey]) -> None:
+        """Replace the keys being served. `served` must be ordered oldest first."""
+        self.served = tuple(served)
+        self._recorders = {
+            key: self._recorders.get(key) or _RequestRecorder(key, self._services, self._is_relay) for key in served
+        }
+        self._keys.use([self._signing_context(key) for key in served], served[0].config.rpc if served else ())
+        self.changed.set()
+
+    def drop_requests(self, key: OpenKey) -> None:
+        """Make the nodes that are waiting for a key that is being reopened send their requests again."""
+        for link in self.links:
+            if isinstance(link.connection, SignerEndpoint) and link.connection.is_waiting_for(key.signer):
+                link.connection.hang_up()
+
+    def _is_relay(self, address: str) -> bool:
+        return any(status.relay and status.address == address for status in (link.status() for link in self.links))
+
+    def _signing_context(self, key: OpenKey) -> SigningContext:
+        standing = partial(self._rotation.retirement.standing, key)
+        return SigningContext(
+            self._recorders[key], key.consensus_key, key.signer, key.transport.raw_bytes, key.observe_relay, standing
+        )
+
+    def refusals(self, key: OpenKey) -> dict[str, int]:
+        """Return the number of requests that a key has refused, by reason."""
+        return dict(sorted(self._recorders[key].refusals.items()))
+
+    def connect(self) -> None:
+        """Start maintaining a connection to each node. Does nothing if already started."""
+        self._job = self._job or self._services.faults.start(self._chain_id, self._keep)
+
+    def disconnect(self) -> list[asyncio.Task[None]]:
+        """Leave all nodes, and return the jobs that the caller must pass to `end_jobs`."""
+        job = self._job
+        self._job = None
+        self.why_no_noise = None
+        return [*self._leave(self.links), *([] if job is None else [job])]
+
+    @property
+    def _is_left_out(self) -> bool:
+        """Whether the cluster signs without this replica, which may soon lose its peers and stall the nodes."""
+        return self._chain_id in self._rotation.ineligible or all(key.is_left_out for key in self.served)
+
+    async def _keep(self) -> None:
+        while True:
+            self.changed.clear()
+            self._update_links()
+            await self.changed.wait()
+
+    def _update_links(self) -> None:
+        """Link to each node, except while this replica could only mislead or stall them. Other links stay open."""
+        first = self.served[0]
+        log = self._services.log
+        is_left_out = self._is_left_out
+        if is_left_out and not self._was_left_out:
+            log.warning("this replica is not a member, so it serves no node", chain=self._chain_id)
+        self._was_left_out = is_left_out
+        may_dial = not is_left_out and self._chain_id not in self._rotation.unconfirmed
+        wanted = (*first.config.validator_addrs, *first.loaded.replacement.old) if may_dial else ()
+        noise = noise_identity(replace(first.config, validator_addrs=wanted), first.files.home, first.consensus_key)
+        if noise is not None or not (may_dial and first.config.has_noise_node):
+            self.why_no_noise = None
+        elif self.why_no_noise is None:
+            self.why_no_noise = NoiseIdentityMissing(self._chain_id, first.files.home.noise_key_file(first.key_id))
+            log.warning(str(self.why_no_noise))
+        for link, address in product(self.links, wanted):
+            is_renamed = link.address not in wanted and link.is_served_at(address)
+            if is_renamed and self._services.links.find(address) is None:
+                link.rename(address)
+        plain = {address for address in wanted if address.scheme is not Scheme.NOISE}
+        kept = wanted if noise is not None and noise == self._noise else plain
+        for job in self._leave([link for link in self.links if link.address not in kept]):
+            job.cancel()
+        self._noise = noise
+        user = LinkUser(self._chain_id, self._keys, self, noise)
+        dialable = (address for address in dict.fromkeys(wanted) if noise is not None or address in plain)
+        self.links = tuple(self._services.links.join(address, user) for address in dialable)
+        self._list_nodes()
+        self._check_serving()
+
+    def _leave(self, links: Sequence[NodeLink]) -> list[asyncio.Task[None]]:
+        """Stop using these links, and return the jobs that are no longer needed."""
+        self.links = tuple(link for link in self.links if link not in links)
+        return [job for link in links for job in self._services.links.leave(link, self._chain_id)]
+
+    def connection(self, event: ConnectionEvent) -> None:
+        """Implement `ConnectionObserver.connection`."""
+        self._services.request_log.connection(event)
+        self._list_nodes()
+        self._check_serving()
+
+    def _list_nodes(self) -> None:
+        if self.served:
+            self.served[0].list_nodes([link.listed(self._chain_id) for link in self.links])
+
+    def _check_serving(self) -> None:
+        """Record the nodes that this replica has just lost, and interrupt the guards if none is left."""
+        before = self._served_links
+        self._served_links = [link for link in self.links if link.is_served]
+        for link in before:
+            if link not in self._served_links:
+                self._services.recent.requests.node_disconnected(self._chain_id, str(link.address))
+        if before and not self._served_links:
+            for served in self.served:
+                served.node_disconnected()
+
+    @property
+    def problems(self) -> list[str]:
+        """The current errors on the node connections."""
+        links = (link.status() for link in self.links)
+        return [
+            f"{link.address}: {link.detail}" for link in links if link.state in {"dialling", "refused"} and link.detail
+        ]
+
+    @property
+    def rpc_problems(self) -> list[Problem]:
+        """The problems with the `rpc` endpoints, which all keys share."""
+        return list(dict.fromkeys(problem for served in self.served for problem in served.rpc_problems))
+
+    # --------------------------------------------------------------------------------------------------- replaced nodes
+
+    @property
+    def _replacement(self) -> NodeReplacement:
+        return self.served[0].loaded.replacement if self.served else NodeReplacement()
+
+    def _reached(self, addresses: Sequence[ValidatorAddress]) -> list[NodeLink]:
+        """Return the links that have reached their node. Waiting counts, because a node serves one signer at a time."""
+        seen = ((link, link.seen(self._chain_id)) for link in self.links if link.address in addresses)
+        return [
+            link
+            for link, node in seen
+            if node.state == "served" or (node.state == "waits" and node.seconds >= REACHED_SECONDS)
+        ]
+
+    @property
+    def why_former(self) -> Problem | None:
+        """The warning, if any, that we still serve nodes that were replaced in the configuration."""
+        if not (replacement := self._replacement).old:
+            return None
+        problem = NewNodeNotVoting if self._reached(replacement.new) else FormerNodesServed
+        return problem(self._chain_id, tuple(map(str, replacement.new)), tuple(map(str, replacement.old)))
+
+    def leave_former(self) -> None:
+        """Disconnect from the replaced nodes once a new one works."""
+        replacement = self._replacement
+        if not replacement.new or not (new := self._reached(replacement.new)):
+            return
+        old = [link for link in self.links if link.address in replacement.old]
+        if any(can_replace(link, old, self._chain_id, self._services.recent.requests) for link in new):
+            self._services.log.info("leaving the replaced nodes", chain=self._chain_id)
+            for served in self.served:
+                served.loaded = replace(served.loaded, replacement=NodeReplacement())
+            self.changed.set()
+        elif self._requeued_for is not replacement and not self._is_served_by_any_replica(new):
+            # The new address may lead to the same node, which accepts it only once we give up our place in its queue.
+            self._requeued_for = replacement
+            for connection in filter(None, (link.connection for link in old)):
+                if not connection.relay:
+                    connection.hang_up()
+
+    def _is_served_by_any_replica(self, links: Sequence[NodeLink]) -> bool:
+        served = {node.address for seen in self.served[0].nodes.values() for node in seen if node.state == "served"}
+        return any(link.is_served or str(link.address) in served for link in links)

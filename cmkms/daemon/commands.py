@@ -1,0 +1,107 @@
+"""Connect the control request handlers to the running daemon."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Mapping, Sequence
+
+from msgspec import Struct
+
+from cmkms.config.ids import chain_named
+from cmkms.config.model import NodeConfig
+from cmkms.core.errors import CmkmsError
+from cmkms.core.votes.names import ChainId, KeyId
+from cmkms.daemon.faults import Faults
+from cmkms.daemon.lifecycle import Lifecycle
+from cmkms.daemon.live_config import LiveConfig
+from cmkms.daemon.load_errors import LoadErrors
+from cmkms.daemon.node_connections import NodeConnections
+from cmkms.daemon.served_chains import ServedChains
+from cmkms.diagnosis.status.standby import running_instead, siblings_of
+from cmkms.monitoring.history import History
+from cmkms.monitoring.status import NodeStatus
+from cmkms.replica.assembly import Assembly
+from cmkms.replica.commands.context import Context, NodeProblems
+from cmkms.replica.commands.dispatch import dispatch
+from cmkms.replica.control.requests import AnyRequest
+from cmkms.replica.ports import Ports
+
+COMMANDS = "serving commands"
+
+
+class Commands:
+    """The daemon's `Process` implementation, which also supplies the control server's two callbacks."""
+
+    def __init__(  # noqa: PLR0913 - one argument per collaborator
+        self,
+        config: LiveConfig,
+        assembly: Assembly,
+        ports: Ports,
+        *,
+        chains: ServedChains,
+        nodes: NodeConnections,
+        errors: LoadErrors,
+        lifecycle: Lifecycle,
+        history: History,
+        faults: Faults,
+        status: Callable[[], NodeStatus],
+    ) -> None:
+        self.history = history
+        self._replica, self.network = assembly
+        self._live = config
+        self._log = ports.environment.log
+        self._recent = ports.recent
+        self._chains = chains
+        self._nodes = nodes.by_chain
+        self._errors = errors
+        self._lifecycle = lifecycle
+        self._faults = faults
+        self.status = status
+
+    @property
+    def config(self) -> NodeConfig:
+        return self._live.started
+
+    def answer(self, request: AnyRequest) -> Struct:
+        return dispatch(Context(self._replica, self), request)
+
+    def failed(self, request: AnyRequest, error: Exception) -> CmkmsError:
+        """Report an error against the chain named in the request, if any, and return a client-safe version."""
+        chain = chain_named(request.chain or "")
+        return self._faults.report(chain if chain in self._nodes else COMMANDS, error)
+
+    def keys_in_use(self) -> Mapping[ChainId, KeyId]:
+        return {served.chain_id: served.key_id for served in self._chains.in_use}
+
+    def load_errors(self) -> Mapping[KeyId, CmkmsError]:
+        return self._errors.refused
+
+    def node_problems(self, chain_id: ChainId) -> NodeProblems:
+        if (nodes := self._nodes.get(chain_id)) is None:
+            return NodeProblems()
+        connections = tuple(map(str, nodes.problems))
+        key = nodes.served[-1]
+        siblings = siblings_of(key, self._live.current, self._replica.key_rotation)
+        if running := running_instead(key, siblings, self._recent.requests):  # The sentries are expected to run it too.
+            return NodeProblems(connections, running_instead=running.chain_id)
+        return NodeProblems(connections, tuple(map(str, nodes.rpc_problems)))
+
+    def reload(self, removed: str | None) -> None:
+        if removed is not None:
+            self._live.removed.add(removed)
+        self._live.reload_wanted.set()
+
+    def restart_soon(self) -> None:
+        self._lifecycle.restart_soon()
+
+    def save_peers(self, lines: Sequence[str]) -> bool:
+        live = self._live
+        if not live.save_peer_lines([*lines]):
+            return False
+        self._log.warning("this replica is loading the new peer list", peers=", ".join(lines))
+        # A standalone replica opens its guards under different rules.
+        if must_restart := 1 in {len(live.started.peers), len(live.current.peers)}:
+            self._lifecycle.restart_soon()
+        else:
+            live.has_new_peers = True
+            live.reload_wanted.set()
+        return must_restart

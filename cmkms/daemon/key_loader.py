@@ -1,0 +1,165 @@
+"""Load a replica's keys and key shares concurrently, so that no chain waits for another chain's key store.
+
+A load that takes longer than a short grace period continues in the background, and a later reload collects it.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Container, Iterable, KeysView, Mapping
+from concurrent.futures import FIRST_COMPLETED, Future, wait
+from functools import partial
+from typing import Final, NamedTuple
+
+from cmkms.common.systemd import extend_startup
+from cmkms.config.key_reference import KeyReference
+from cmkms.config.model import ChainConfig, NodeConfig
+from cmkms.core.errors import CmkmsError, UnavailableError
+from cmkms.core.votes.names import KeyId
+from cmkms.daemon.faults import ChainErrors
+from cmkms.keys.stores.store import LoginSuspendedError
+from cmkms.monitoring.logs import Log
+from cmkms.replica.home.key_loading import KeyNotGeneratedError, LoadedKey, begin_loading, load_key, open_shares
+from cmkms.signing.shares.store import ShareStore
+
+GRACE_SECONDS: Final = 1.0
+"""How long the keys that are ready wait for the others. A healthy store needs less, so that all open together."""
+_EXTEND_SECONDS: Final = 5.0
+
+
+class StillLoadingError(UnavailableError):
+    """A key's store has not responded yet."""
+
+    def __init__(self) -> None:
+        super().__init__("the consensus key has not been loaded yet, because its key store is slow to respond")
+
+
+class Load(NamedTuple):
+    """The outcome of loading one key.
+
+    Attributes:
+        key: The key, or the reason why it could not be loaded.
+        shares: Its newly opened share store, which exists even before the key has been generated.
+        lacks_shares: Whether it was the share store that failed to open.
+        began_at_startup: Whether the replica would have waited for this load if it had had no other key.
+        never_signed: Whether the operator started the replica with `--never-signed` for this load.
+    """
+
+    key: LoadedKey | CmkmsError
+    shares: ShareStore | None
+    lacks_shares: bool
+    began_at_startup: bool
+    never_signed: bool
+
+    @property
+    def is_usable(self) -> bool:
+        """Whether the replica has something to do for this key: to sign with it, or to generate it."""
+        return isinstance(self.key, LoadedKey | KeyNotGeneratedError)
+
+
+class _Job(NamedTuple):
+    config: NodeConfig
+    chain: ChainConfig
+    outcome: Future[Load]
+
+    def is_for(self, config: NodeConfig, chain: ChainConfig) -> bool:
+        return (self.chain, self.config.key_stores, self.config.peers) == (chain, config.key_stores, config.peers)
+
+
+class KeyLoader:
+    """The loads of one run of a replica. Each key has at most one in progress with its current settings."""
+
+    def __init__(self, log: Log, never_signed: Container[str] = ()) -> None:
+        """`never_signed` holds the keys that, according to the operator, had never signed at startup."""
+        self.never_signed: Final = never_signed
+        self.log: Final = log
+        self._jobs: Mapping[KeyId, _Job] = {}
+        self._suspended: dict[KeyId, KeyReference] = {}
+        """The keys that a rejected credential has delayed since startup. Their retries continue the startup load."""
+
+    @property
+    def pending(self) -> KeysView[KeyId]:
+        """The keys whose loads have not been collected yet."""
+        return self._jobs.keys()
+
+    @property
+    def has_finished_loads(self) -> bool:
+        return any(job.outcome.done() for job in self._jobs.values())
+
+    def load_at_startup(self, config: NodeConfig, former: Mapping[KeyId, LoadedKey]) -> dict[KeyId, Load]:
+        """Load all keys, waiting for as long as there is none to serve. `former` is as for `load`."""
+        outcomes = self._begin(config, config.chains, former, (), at_startup=True)
+        finished, unfinished = wait(outcomes, 0)
+        while unfinished and not any(outcome.result().is_usable for outcome in finished):
+            extend_startup()
+            finished, unfinished = wait(unfinished, _EXTEND_SECONDS, FIRST_COMPLETED)
+        return self._collect(outcomes)
+
+    def load(
+        self,
+        config: NodeConfig,
+        chains: Iterable[ChainConfig],
+        former: Mapping[KeyId, LoadedKey],
+        open_already: Container[KeyId],
+    ) -> dict[KeyId, Load]:
+        """Load keys for a reload, and return those that have finished. Pending loads of other keys are abandoned.
+
+        `former` holds the keys that are being served, and `open_already` the keys whose shares must not be reopened.
+        """
+        return self._collect(self._begin(config, chains, former, open_already, at_startup=False))
+
+    def _begin(
+        self,
+        config: NodeConfig,
+        chains: Iterable[ChainConfig],
+        former: Mapping[KeyId, LoadedKey],
+        open_already: Container[KeyId],
+        *,
+        at_startup: bool,
+    ) -> list[Future[Load]]:
+        """Begin the loads that are not already pending, and return their outcomes."""
+        jobs = dict[KeyId, _Job]()
+        begun = list[Future[Load]]()
+        for chain in chains:
+            job = self._jobs.get(chain.id)
+            if job is None or not job.is_for(config, chain):
+                load = partial(self._load, config, chain, former.get(chain.id), open_already, at_startup=at_startup)
+                job = _Job(config, chain, begin_loading(config, chain, load))
+                begun.append(job.outcome)
+            jobs[chain.id] = job
+        self._jobs = jobs
+        return begun
+
+    def _collect(self, awaited: Iterable[Future[Load]]) -> dict[KeyId, Load]:
+        wait(awaited, GRACE_SECONDS)
+        finished = {key_id: job.outcome for key_id, job in self._jobs.items() if job.outcome.done()}
+        self._jobs = {key_id: job for key_id, job in self._jobs.items() if key_id not in finished}
+        loads = {key_id: outcome.result() for key_id, outcome in finished.items()}
+        for key_id, load in loads.items():
+            if load.is_usable:
+                self._suspended.pop(key_id, None)
+        return loads
+
+    def _load(
+        self,
+        config: NodeConfig,
+        chain: ChainConfig,
+        former: LoadedKey | None,
+        open_already: Container[KeyId],
+        *,
+        at_startup: bool,
+    ) -> Load:
+        errors = ChainErrors()
+        shares = None
+        lacks_shares = True
+        if at_startup:
+            extend_startup()
+        with errors.catching(chain.id):
+            shares = None if chain.id in open_already else open_shares(config, chain.id)
+            lacks_shares = False
+            key = load_key(config, chain, self.log, waits=at_startup, former=former)
+        if at_startup and isinstance(errors.get(chain.id), LoginSuspendedError):
+            self._suspended[chain.id] = chain.key
+        is_first = at_startup or self._suspended.get(chain.id) == chain.key
+        return Load(
+            errors.get(chain.id) or key, shares, lacks_shares, is_first, is_first and chain.id in self.never_signed
+        )

@@ -1,0 +1,72 @@
+"""Track chains that failed to load or to apply new settings, and schedule retries."""
+
+from __future__ import annotations
+
+import math
+import time
+from collections.abc import Container, Mapping
+from typing import Final
+
+from cmkms.core.errors import CmkmsError
+from cmkms.core.votes.names import ChainId, KeyId, keys_of
+from cmkms.daemon.faults import InternalError
+from cmkms.daemon.key_loader import StillLoadingError
+from cmkms.monitoring.logs import Log
+from cmkms.problems import Problem, problem_of
+from cmkms.replica.home.key_loading import KeyNotGeneratedError
+
+RETRY_SECONDS: Final = 5.0
+"""Retry delay for a chain that failed to load or to apply new settings. Each key store limits its own logins."""
+NOT_SERVED: Final = "cannot load this chain, so this replica does not sign for it"
+_FORMER_USED: Final = "cannot apply this chain's new settings; still signing with the previous ones"
+
+
+class LoadErrors:
+    """The errors from the last startup or reload.
+
+    Attributes:
+        refused: Errors for keys that are not being served.
+        outdated: Errors for keys that are still being served with their previous settings.
+    """
+
+    def __init__(self, log: Log) -> None:
+        self._log = log
+        self.refused: Mapping[KeyId, CmkmsError] = {}
+        self.outdated: Mapping[KeyId, CmkmsError] = {}
+        self._retry_at: dict[KeyId, float] = {}
+
+    def update(self, errors: Mapping[KeyId, CmkmsError], served: Container[KeyId]) -> None:
+        """Replace the recorded errors, and log any new ones."""
+        now = time.monotonic()
+        before = {**self.refused, **self.outdated}
+        self.refused = {key_id: error for key_id, error in errors.items() if key_id not in served}
+        self.outdated = {key_id: error for key_id, error in errors.items() if key_id in served}
+        self._retry_at = {
+            key_id: self._retry_at[key_id] if self._retry_at.get(key_id, 0.0) > now else now + RETRY_SECONDS
+            for key_id in errors
+        }
+        for key_id, error in errors.items():
+            if key_id not in before or before[key_id].args != error.args:
+                log = self._log.info if isinstance(error, KeyNotGeneratedError | StillLoadingError) else self._log.error
+                cause = error.__cause__ if isinstance(error, InternalError) else None
+                log(_FORMER_USED if key_id in served else NOT_SERVED, chain=key_id, reason=str(error), exc_info=cause)
+
+    def stop_retrying(self, key_id: KeyId) -> None:
+        """Stop retrying this key until the configuration changes."""
+        self._retry_at[key_id] = math.inf
+
+    def of_key(self, key_id: KeyId) -> CmkmsError | None:
+        return self.refused.get(key_id) or self.outdated.get(key_id)
+
+    def is_backing_off(self, key_id: KeyId) -> bool:
+        """Return True if a key has failed, and it is too early to retry."""
+        return self._retry_at.get(key_id, 0.0) > time.monotonic()
+
+    @property
+    def is_retry_due(self) -> bool:
+        return min(self._retry_at.values(), default=math.inf) <= time.monotonic()
+
+    def of_chain(self, chain: ChainId) -> Problem | None:
+        """Return the reason, if any, why one of a chain's keys cannot be loaded. Keys awaiting a DKG are ignored."""
+        errors = (self.refused[key_id] for key_id in keys_of(chain, self.refused))
+        return next((problem_of(error) for error in errors if not isinstance(error, KeyNotGeneratedError)), None)

@@ -1,0 +1,48 @@
+"""A view of the node connections across all chains."""
+
+from __future__ import annotations
+
+from typing import Final
+
+from cmkms.cluster.peers.messages import MAX_NODES, NodeInfo
+from cmkms.common.reports import NodeSeen
+from cmkms.config.model import HostPort, NodeConfig
+from cmkms.core.votes.names import ChainId
+from cmkms.daemon.chain_nodes import ChainNodes
+from cmkms.monitoring.history import History
+from cmkms.nodes.connection import NodeConnection
+
+
+class NodeConnections:
+    """The daemon's `NodeView` implementation."""
+
+    def __init__(self, config: NodeConfig, history: History) -> None:
+        self.by_chain: Final[dict[ChainId, ChainNodes]] = {}
+        self._history = history
+        address = config.http_addr
+        if address.is_every_interface:
+            address = HostPort(config.own_peer.addr.host, address.port)
+        self._page = "" if address.is_loopback else str(address)
+        """The address of the status page, or empty if other hosts cannot reach it."""
+
+    def count_served(self) -> int:
+        return len(self._served())
+
+    def relay_round_trips(self) -> list[float]:
+        return [connection.kernel_round_trip for connection in self._served() if connection.relay]
+
+    def _served(self) -> set[NodeConnection]:
+        links = (link for nodes in self.by_chain.values() for link in nodes.links)
+        return {link.connection for link in links if link.connection and link.is_served}
+
+    def seen(self, chain_id: ChainId) -> tuple[NodeSeen, ...]:
+        nodes = self.by_chain.get(chain_id)
+        return () if nodes is None else tuple(link.seen(chain_id) for link in nodes.links)
+
+    def node_info(self) -> NodeInfo:
+        nodes = tuple(node for chain_id in self.by_chain for node in self.seen(chain_id))
+        return NodeInfo(nodes=nodes[:MAX_NODES], page=self._page, maintenance=self._history.maintenance)
+
+    def membership_changed(self) -> None:
+        for nodes in self.by_chain.values():
+            nodes.changed.set()

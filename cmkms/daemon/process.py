@@ -1,0 +1,323 @@
+"""The daemon's entry point, which creates a replica's components, starts them and shuts them down.
+
+This module makes no signing decisions. `faults.py` isolates errors in chains, commands and background jobs. A
+bug in the machinery that all chains share, such as elections and timers, terminates the process so that its supervisor
+can restart it.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import gc
+import signal
+import time
+from collections.abc import Awaitable, Callable, Mapping
+from functools import partial
+from typing import TYPE_CHECKING, Final, NamedTuple
+from urllib.parse import urlsplit
+
+import uvloop
+
+from cmkms import __version__
+from cmkms.common.dns import FailedLookups
+from cmkms.common.hardening import harden_process
+from cmkms.common.systemd import notify, start_watchdog, suspend_watchdog
+from cmkms.config.home import HomeLock
+from cmkms.config.model import NodeConfig
+from cmkms.core.errors import CmkmsError, OperatorError, RefusedError
+from cmkms.core.files import make_private_dir
+from cmkms.core.guard.disk_operations import Disk
+from cmkms.core.guard.roster import Roster
+from cmkms.core.votes.names import ChainId, KeyId
+from cmkms.daemon.chain_nodes import NodeServices
+from cmkms.daemon.commands import COMMANDS, Commands
+from cmkms.daemon.faults import ChainErrors, Faults
+from cmkms.daemon.key_loader import KeyLoader
+from cmkms.daemon.lifecycle import Lifecycle
+from cmkms.daemon.live_config import LiveConfig
+from cmkms.daemon.load_errors import LoadErrors
+from cmkms.daemon.node_connections import NodeConnections
+from cmkms.daemon.reloader import Reloader
+from cmkms.daemon.rotated_key_writer import RotatedKeyWriter
+from cmkms.daemon.served_chains import ServedChains
+from cmkms.daemon.servers import Servers
+from cmkms.daemon.shared_links import SharedLinks
+from cmkms.daemon.startup import load_keys, remove_unfinished_writes, require_a_chain, starting
+from cmkms.daemon.status_reporter import StatusReporter
+from cmkms.daemon.system_ports import Schedule, boottime, system_ports
+from cmkms.diagnosis.doctor.home import check_home
+from cmkms.diagnosis.history_writer import HistoryWriter
+from cmkms.keys.stores.connections import CONNECTIONS
+from cmkms.monitoring.history import History
+from cmkms.monitoring.logs import ChainsLog, Log, configure_logging
+from cmkms.monitoring.metrics import Metrics
+from cmkms.monitoring.missed_blocks import MissRun
+from cmkms.monitoring.recent_activity import RecentActivity
+from cmkms.monitoring.request_log import RequestLog
+from cmkms.monitoring.retry import wait_until
+from cmkms.monitoring.unhandled import end_jobs, log_unraisable, loop_exception_handler
+from cmkms.replica.assembly import Keys, build_replica
+from cmkms.replica.control.server import ControlServer
+from cmkms.replica.home.guard_recovery import set_guard_aside
+from cmkms.replica.home.key_loading import LoadedKey
+
+if TYPE_CHECKING:
+    from cmkms.monitoring.http.server import HttpServer
+
+REMINDER_SECONDS: Final = 60.0
+REFUSED_SECONDS: Final = 15.0
+"""Delay before exiting after a key store has refused us.
+
+The supervisor restarts the process immediately, and the store may lock out a client that retries too often. This must
+stay below systemd's 30 s timeout.
+"""
+FINISH_SECONDS: Final = 0.3
+"""How long a graceful shutdown waits for pending signatures, which take about a millisecond."""
+HAND_OVER_SECONDS: Final = 0.5
+"""How long a shutdown waits for a new leader, which needs one election and the replicated state."""
+_POLL_SECONDS: Final = 0.002
+
+
+class _FinishedRun(NamedTuple):
+    """How a run ended, along with the configuration and keys for the next run."""
+
+    end: Lifecycle
+    config: NodeConfig
+    served: Mapping[KeyId, LoadedKey]
+
+
+def run(config: NodeConfig, never_signed: frozenset[str], load: Callable[[], NodeConfig]) -> int:
+    """Run the replica until SIGTERM, SIGINT or SIGHUP.
+
+    Args:
+        config: The initial configuration.
+        never_signed: The chains whose keys, according to the operator, have never signed.
+        load: Rereads the configuration.
+
+    Returns:
+        The exit code: 0 after a signal, 1 after a bug.
+
+    Raises:
+        OperatorError: If the operator must fix something before the replica can run.
+        UnavailableError, DiskError: If the failure may be transient.
+    """
+    harden_process()
+    CONNECTIONS.is_unattended = True
+    configure_logging(config.log_level, config.log_format)
+    log: Log = ChainsLog()
+    log_unraisable(log)
+    unknown = never_signed - {*config.chain_ids, *(key.id for key in config.chains)}
+    if unknown:
+        raise OperatorError(f"--never-signed {', '.join(sorted(unknown))}: no such chain in the configuration")
+    for warning in check_home(config):
+        log.warning(warning)
+    make_private_dir(config.home.data_dir)
+    lock = HomeLock(config.home, f"cmkms start --id {config.id}")
+    served: Mapping[KeyId, LoadedKey] = {}
+    handlers = {number: signal.getsignal(number) for number in (signal.SIGTERM, signal.SIGINT, signal.SIGHUP)}
+    try:
+        remove_unfinished_writes(config.home)
+        while True:
+            loader = KeyLoader(log, never_signed)
+            keys, errors = load_keys(config, loader, served)
+            live = LiveConfig(config, load)
+            with asyncio.Runner(loop_factory=uvloop.new_event_loop) as runner:
+                end, config, served = runner.run(_run_once(live, keys, errors, loader, log))
+            # asyncio has removed its signal handlers, and PID 1 in a container ignores signals that have none.
+            for number, handler in handlers.items():
+                signal.signal(number, handler)
+            if end.exit_code or not end.is_restarting:
+                return end.exit_code
+            suspend_watchdog()  # Loading the keys may wait for a key store.
+            never_signed |= live.generated
+            for key_id in end.lost_guards.keys() & served.keys():
+                _give_up_guard(served[key_id], end.lost_guards[key_id], log)
+    except RefusedError:
+        time.sleep(REFUSED_SECONDS)
+        raise
+    finally:
+        lock.close()
+
+
+def _give_up_guard(chain: LoadedKey, roster: Roster | None, log: Log) -> None:
+    """Set a lost guard aside at an operator's request. Its replacement joins at the next membership change."""
+    try:
+        what = f"set aside as {', '.join(map(str, set_guard_aside(chain.files, Disk(), roster)))}"
+    except CmkmsError as error:
+        what = f"cannot set it aside: {error}"
+    log.warning("replacing the lost guard at an operator's request", chain=chain.files.key_id, what=what)
+
+
+async def _run_once(config: LiveConfig, keys: Keys, errors: ChainErrors, loader: KeyLoader, log: Log) -> _FinishedRun:
+    return await _Daemon(config, keys, errors, loader, log).run()
+
+
+class _Daemon:
+    """One run of a replica on the event loop. Each component is fully built before it is passed to the next."""
+
+    def __init__(self, live: LiveConfig, keys: Keys, errors: ChainErrors, loader: KeyLoader, log: Log) -> None:
+        """Wire up the components. `errors` holds the chains that failed to load; those that fail to open are added."""
+        config = live.started
+        self._live = live
+        self._errors = errors
+        self._log = log
+        self._lifecycle = lifecycle = Lifecycle(log)
+        self._faults = faults = Faults(log, lifecycle.fatal)
+        self._history = history = History(config.home.history_file)
+        metrics = Metrics(config.chain_ids)
+        load_errors = LoadErrors(log)
+        recent = RecentActivity(config.id, config.chain_ids, history.request, boottime)
+        links = SharedLinks(live.started.id, keys.identity, faults, live.chains_at)
+        services = NodeServices(keys.identity, RequestLog(Log(), metrics), recent, log, faults, links)
+        nodes = NodeConnections(config, history)
+        key_home = RotatedKeyWriter(live, load_errors, log, history, faults)
+        self._schedule = Schedule()
+        self._ports = ports = system_ports(
+            live,
+            lifecycle,
+            services,
+            schedule=self._schedule,
+            keys=key_home,
+            nodes=nodes,
+            metrics=metrics,
+            history=history,
+        )
+
+        assembly = build_replica(config, keys, ports, partial(starting, errors))
+        self._replica, self._network = assembly
+        require_a_chain(assembly.replica.keys, errors)
+
+        self._chains = chains = ServedChains(live, assembly, ports, nodes, load_errors, services, self._missed)
+        self._reloader = reloader = Reloader(live, assembly.replica, chains, loader, load_errors, log)
+        self._servers = servers = Servers(config, lifecycle, log)
+        self._lookups = lookups = FailedLookups(self._host_names)
+        self._reporter = reporter = StatusReporter(
+            live,
+            assembly,
+            ports,
+            chains=chains,
+            nodes=nodes,
+            errors=load_errors,
+            history=history,
+            faults=faults,
+            machine_problems=lambda: [
+                *servers.problems,
+                *reloader.problems,
+                *self._history_keeper.problems,
+                *lookups.problems,
+            ],
+        )
+        self._history_keeper = HistoryWriter(history, assembly.replica, reporter.status, ports)
+        commands = Commands(
+            live,
+            assembly,
+            ports,
+            chains=chains,
+            nodes=nodes,
+            errors=load_errors,
+            lifecycle=lifecycle,
+            history=history,
+            faults=faults,
+            status=reporter.status,
+        )
+        self._control = ControlServer(config.home.control_socket, commands.answer, commands.failed)
+
+    async def run(self) -> _FinishedRun:
+        """Serve until a signal, a bug or a restart."""
+        loop = asyncio.get_running_loop()
+        lifecycle = self._lifecycle
+        loop.set_exception_handler(loop_exception_handler(self._log, lifecycle.fatal))
+        for number in (signal.SIGTERM, signal.SIGINT):
+            loop.add_signal_handler(number, lifecycle.stop)
+        # SIGHUP means that the terminal was closed. Under `nohup` it is ignored, and we leave it that way.
+        if signal.getsignal(signal.SIGHUP) != signal.SIG_IGN:
+            loop.add_signal_handler(signal.SIGHUP, lifecycle.stop)
+        await self._network.start()
+        self._schedule.start()
+        await self._chains.start(self._errors)
+        jobs: dict[str, Callable[[], Awaitable[None]]] = {
+            "saving the last signatures": self._chains.save_signatures,
+            "polling RPC endpoints": self._chains.keep_watching,
+            "logging reminders": self._remind,
+            "serving HTTP": partial(self._servers.serve_http, self._can_sign, self._create_http),
+            COMMANDS: partial(self._servers.serve_control, self._control),
+            "recording history": self._history_keeper.run,
+            "reloading config.toml": self._reloader.run,
+            "retrying DNS lookups": self._lookups.keep_retrying,
+        }
+        tasks = [self._faults.start(subject, job) for subject, job in jobs.items()]
+        await lifecycle.started.wait()
+        # These objects live until exit, so freeze them to keep garbage collection pauses from delaying votes.
+        gc.collect()
+        gc.freeze()
+        gc.enable()
+        keys = self._replica.keys
+        self._log.info(
+            "cmkms is up",
+            id=self._live.started.id,
+            version=__version__,
+            http=self._servers.http_state,
+            chains=", ".join(keys),
+        )
+        notify("READY=1")
+        start_watchdog(loop.call_later)
+        await lifecycle.ended.wait()
+        if lifecycle.exit_code or not lifecycle.is_restarting:  # systemd kills a process that lingers after this.
+            notify("STOPPING=1")
+        await self._shut_down(tasks)
+        return _FinishedRun(lifecycle, self._live.current, {key_id: key.loaded for key_id, key in keys.items()})
+
+    async def _shut_down(self, tasks: list[asyncio.Task[None]]) -> None:
+        self._log.info("stopping")
+        if not self._lifecycle.exit_code:
+            # Shut down gracefully only if there was no bug, since otherwise any component may be in a bad state.
+            await self._hand_over()
+        await end_jobs(tasks)
+        await self._chains.disconnect()
+        self._schedule.stop()
+        await self._network.stop()
+        for key in self._replica.keys.values():
+            key.close()
+        self._history_keeper.finish()
+        self._log.info("stopped")
+
+    async def _hand_over(self) -> None:
+        """Finish pending signatures and transfer leadership. The new leader serves any requests that remain."""
+        replica = self._replica
+        until = partial(wait_until, interval=_POLL_SECONDS)
+        replica.stop_accepting()
+        await until(lambda: not replica.busy, FINISH_SECONDS)
+        if replica.resign():
+            await until(lambda: replica.others.leader()[0] not in {"", replica.others.me}, HAND_OVER_SECONDS)
+        await until(lambda: not any(key.signer.waiting for key in replica.keys.values()), FINISH_SECONDS)
+
+    async def _remind(self) -> None:
+        while True:
+            await asyncio.sleep(REMINDER_SECONDS)
+            self._reporter.log_reminders()
+
+    def _missed(self, chain_id: ChainId, miss: MissRun) -> None:
+        self._ports.metrics.missed_block(chain_id, miss.cause)
+        self._history.missed(chain_id, miss)
+
+    def _host_names(self) -> set[str]:
+        started = self._live.started
+        current = self._live.current
+        return {
+            started.raft_addr.host,
+            started.http_addr.host,
+            *(peer.addr.host for peer in current.peers),
+            *(address.host for key in current.chains for address in key.validator_addrs),
+            *(urlsplit(url).hostname or "" for key in current.chains for url in key.rpc),
+        }
+
+    def _can_sign(self) -> bool:
+        return all(key.can_sign for key in self._replica.keys.values())
+
+    def _create_http(self) -> HttpServer:
+        from cmkms.diagnosis.views.routes import create_app  # noqa: PLC0415 - see `Servers.serve_http`
+        from cmkms.monitoring.http.server import HttpServer  # noqa: PLC0415
+
+        ports = self._ports
+        address = self._live.started.http_addr
+        return HttpServer(create_app(self._reporter.status, ports.metrics, ports.recent, self._history, address))

@@ -1,0 +1,84 @@
+"""Plan a config reload by comparing a running replica with a new `config.toml`.
+
+`ServedChains.apply` executes the plan. A working component stays in service until its replacement is ready: a chain
+keeps its settings until the new settings have loaded, and a chain that is missing from the file is served until an
+operator removes it.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Mapping
+from collections.abc import Set as AbstractSet
+from dataclasses import replace
+
+from msgspec import Struct
+
+from cmkms.config.chain_conflicts import within_key_limit, without_faulty
+from cmkms.config.model import ChainConfig, NodeConfig
+from cmkms.core.votes.names import KeyId
+from cmkms.daemon.live_config import with_chains
+
+
+class Running(Struct, frozen=True):
+    """A replica's state before a reload.
+
+    Attributes:
+        config: The configuration, including chains that failed to open.
+        served: The settings of each key being served.
+        removed: The chains and keys that an operator has removed.
+        ended: The keys that have been retired or deleted.
+        failing: The served keys that currently cannot sign.
+        stale: The served keys that were loaded with earlier key store settings.
+    """
+
+    config: NodeConfig
+    served: Mapping[KeyId, ChainConfig]
+    removed: AbstractSet[str] = frozenset()
+    ended: AbstractSet[KeyId] = frozenset()
+    failing: AbstractSet[KeyId] = frozenset()
+    stale: AbstractSet[KeyId] = frozenset()
+
+
+class ReloadPlan(Struct, frozen=True):
+    """The difference between a running replica and its new configuration.
+
+    Attributes:
+        old: The state before the reload.
+        config: The configuration with the chains to serve. Errors in the other chains are listed in `faulty`.
+        load: The keys to open, or to give new settings.
+        drop: The keys to close.
+        unlisted: The keys that stay open although they are no longer in the file.
+        needs_restart: Whether a setting that is read only at startup has changed.
+    """
+
+    old: Running
+    config: NodeConfig
+    load: tuple[ChainConfig, ...]
+    drop: frozenset[KeyId]
+    unlisted: tuple[KeyId, ...]
+    needs_restart: bool
+
+    def in_effect(self, working: Iterable[ChainConfig]) -> NodeConfig:
+        """Return the effective configuration, in which served keys not in `working` keep their old settings."""
+        served = self.old.served
+        settings = {chain.id: chain for chain in self.config.chains}
+        settings |= {key_id: served[key_id] for key_id in served.keys() - self.drop}
+        settings |= {chain.id: chain for chain in working}
+        order = dict.fromkeys([*served, *settings])
+        return replace(self.config, chains=tuple(settings[key_id] for key_id in order if key_id in settings))
+
+
+def plan_reload(old: Running, new: NodeConfig) -> ReloadPlan:
+    """Compare a running replica with a freshly read configuration. Has no side effects."""
+    listed = {chain.id for chain in new.chains}
+    served = old.served
+    missing = [key_id for key_id in served if key_id not in listed]
+    drop = frozenset(one for one in missing if one in old.ended or {one, served[one].chain_id} & old.removed)
+    unlisted = tuple(key_id for key_id in missing if key_id not in drop)
+    wanted = (*(served[key_id] for key_id in unlisted), *new.chains)
+    config = without_faulty(replace(with_chains(old.config, new), chains=wanted), dict(new.faulty))
+    config = within_key_limit(config, served.keys() - drop)
+    # New key store settings may fix a failing key, so retry it.
+    retry = old.failing if new.key_stores != old.config.key_stores else old.failing & old.stale
+    load = tuple(chain for chain in config.chains if served.get(chain.id) != chain or chain.id in retry)
+    return ReloadPlan(old, config, load, drop, unlisted, needs_restart=with_chains(new, old.config) != old.config)

@@ -1,0 +1,130 @@
+"""Config reload: watch `config.toml` so that chains can be added and removed without a restart.
+
+The file is polled for changes. SIGHUP does not trigger a reload: it stops the replica, unless the signal is ignored, as
+it is under `nohup`. An invalid file leaves the running configuration unchanged. A reload never restarts the replica,
+because the same edit may reach all hosts at once.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import time
+from typing import Final
+
+from cmkms.config.files import file_version
+from cmkms.config.model import ChainConfig, NodeConfig
+from cmkms.core.errors import CmkmsError
+from cmkms.core.votes.names import KeyId
+from cmkms.daemon.key_loader import KeyLoader, Load
+from cmkms.daemon.live_config import LiveConfig
+from cmkms.daemon.load_errors import LoadErrors
+from cmkms.daemon.reload_plan import ReloadPlan, plan_reload
+from cmkms.daemon.served_chains import ServedChains
+from cmkms.keys.consensus import ConsensusKey, key_problem
+from cmkms.monitoring.logs import Log
+from cmkms.monitoring.repeat_filter import RepeatFilter
+from cmkms.problems import Problem, problem_of
+from cmkms.problems.host import ConfigUnreadable, RestartNeeded
+from cmkms.replica.replica import Replica
+
+CONFIG_SECONDS: Final = 2.0
+"""How often `config.toml` is polled for changes. Commands that edit it trigger a reload immediately."""
+_LOADING_SECONDS: Final = 0.1
+"""How often to poll while a key is loading in the background."""
+
+
+class Reloader:
+    """Reloads the configuration when the file changes, a command requests it or a key has to be opened or retried."""
+
+    def __init__(
+        self,
+        config: LiveConfig,
+        replica: Replica,
+        chains: ServedChains,
+        loader: KeyLoader,
+        errors: LoadErrors,
+        log: Log,
+    ) -> None:
+        self._config = config
+        self._open = replica.keys
+        self._sharings = replica.sharings
+        self._loader = loader
+        self._chains = chains
+        self._errors = errors
+        self._log = log
+        self._error: CmkmsError | None = None
+        self._needs_restart = False
+        self._stale: dict[KeyId, ConsensusKey] = {}
+        """The keys that were loaded with earlier key store settings, and keep them for as long as they work."""
+
+    @property
+    def problems(self) -> list[Problem]:
+        """The reasons why the file on disk is not fully in effect."""
+        found: list[Problem] = [RestartNeeded()] if self._needs_restart else []
+        return found if self._error is None else [*found, ConfigUnreadable(problem_of(self._error))]
+
+    async def run(self) -> None:
+        file = self._config.started.home.config_file
+        wanted = self._config.reload_wanted
+        reported = RepeatFilter()
+        seen: object = None
+        while True:
+            is_loading = self._loader.pending and self._error is None
+            with contextlib.suppress(TimeoutError):
+                async with asyncio.timeout(_LOADING_SECONDS if is_loading else CONFIG_SECONDS):
+                    await wanted.wait()
+            is_asked = wanted.is_set()
+            wanted.clear()
+            if self._config.has_new_peers:
+                self._config.has_new_peers = False
+                await self._chains.apply_peer_list()
+            now = await asyncio.to_thread(file_version, file)
+            is_new = now != seen or is_asked
+            if not is_new and not self._has_keys_to_open():
+                continue
+            seen = now
+            try:
+                config = await asyncio.to_thread(self._config.read)
+            except CmkmsError as error:
+                self._error = error
+                if reported.should_log(str(error), time.monotonic()):
+                    self._log.error("config.toml is invalid; the previous settings remain in effect", reason=str(error))
+                continue
+            self._error = None
+            await self._reload(config, is_new=is_new)
+
+    def _has_keys_to_open(self) -> bool:
+        """Return True if a retry is due, a load has finished, or a key fails that has newer settings to try."""
+        untried = (
+            key for one, key in self._stale.items() if not (one in self._loader.pending or self._errors.of_key(one))
+        )
+        return self._errors.is_retry_due or self._loader.has_finished_loads or any(map(key_problem, untried))
+
+    async def _reload(self, config: NodeConfig, *, is_new: bool) -> None:
+        plan = plan_reload(self._chains.running(self._config.removed, self._stale), config)
+        before = self._in_use()
+        self._config.removed.clear()
+        self._needs_restart = plan.needs_restart and (is_new or self._needs_restart)
+        if plan.needs_restart and is_new:
+            self._log.warning("config.toml has changes that require a restart; restart one replica at a time")
+        if config.key_stores != plan.old.config.key_stores:
+            self._stale = {key_id: key for key_id, (_, key) in before.items()}
+        await self._chains.apply(plan, await self._load(plan, retry_all=is_new))
+        self._stale = {
+            key_id: open_key.consensus_key
+            for key_id, open_key in self._open.items()
+            if open_key.consensus_key is self._stale.get(key_id)
+        }
+        if before != self._in_use():
+            self._log.info("config.toml has changed", chains=", ".join(self._open))
+
+    def _in_use(self) -> dict[KeyId, tuple[ChainConfig, ConsensusKey]]:
+        return {key_id: (key.config, key.consensus_key) for key_id, key in self._open.items()}
+
+    async def _load(self, plan: ReloadPlan, *, retry_all: bool) -> dict[KeyId, Load]:
+        """Load the plan's keys while their previous versions keep signing, and return the loads that have finished."""
+        pending = self._loader.pending
+        served = {key_id: key.loaded for key_id, key in self._open.items()}
+        due = [one for one in plan.load if retry_all or one.id in pending or not self._errors.is_backing_off(one.id)]
+        return await asyncio.to_thread(self._loader.load, plan.config, due, served, {*self._sharings})

@@ -1,0 +1,337 @@
+"""Poll the endpoints in the `rpc` setting from background threads, and pass the results to the event loop.
+
+Each endpoint gets two threads, so that a query for a vote never queues behind a status poll. A third reads the voting
+power, and starts only if the validator has several nodes. Nothing ever blocks on these threads or joins them.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import math
+import threading
+import time
+from collections import deque
+from collections.abc import Callable, Collection, Mapping, Sequence
+from contextlib import suppress
+from typing import Final
+
+from cmkms.core.guard.observation import VoteObservation
+from cmkms.core.votes.names import KeyId
+from cmkms.monitoring.on_chain import Block, OnChain
+from cmkms.monitoring.times import duration
+from cmkms.nodes.backends import Backends
+from cmkms.nodes.rpc.endpoint import MAX_PAUSE_SECONDS, RpcError
+from cmkms.nodes.rpc.node_rpc import NodeRpc
+from cmkms.nodes.rpc.schedule import IDLE_SECONDS, INACTIVE_SECONDS, Poll
+from cmkms.nodes.rpc.validator import ValidatorReader
+from cmkms.nodes.rpc_observer import PowerReport, RpcObserver, Standstill
+from cmkms.problems import Problem, Verbatim
+from cmkms.problems.network import ClockAheadOfChain
+from cmkms.replica.home.key_loading import LoadedKey
+from cmkms.replica.ports import RpcListener
+
+_PAUSE_SECONDS: Final = 0.1
+"""Minimum delay between two rounds of requests."""
+_MAX_BACKOFF_SECONDS: Final = 0.8
+"""Cap on the exponential backoff. It is low because a vote waits only 3 s for a sentry."""
+_PROMPT_QUERIES: Final = 50
+"""How often one height is queried before the queries back off. On a halted chain, a vote may be held for hours."""
+_WATCH_SECONDS: Final = 0.8
+"""Minimum delay between two queries for the tip. An idle chain asks once a second."""
+_THROTTLED_POLL_SECONDS: Final = 10.0
+"""Delay between polls of a rate-limited endpoint, which saves its quota for vote queries."""
+
+
+class _Worker:
+    """A daemon thread that runs `job` repeatedly until stopped. The job is responsible for waiting on `wanted`."""
+
+    def __init__(self, job: Callable[[], None], node: NodeRpc) -> None:
+        self.wanted: Final = threading.Event()
+        self._job = job
+        self._node = node
+        self._thread: threading.Thread | None = None
+        self.is_stopped = False
+
+    def start(self) -> None:
+        """Start the thread, or restart it if an unexpected error killed it."""
+        if not self.is_stopped and not (self._thread and self._thread.is_alive()):
+            self._thread = threading.Thread(target=self._run, name="rpc", daemon=True)
+            self._thread.start()
+
+    def wake(self) -> None:
+        self.wanted.set()
+        self.start()
+
+    def stop(self) -> None:
+        self.is_stopped = True
+        self.wanted.set()
+
+    def _run(self) -> None:
+        with suppress(RuntimeError):  # The replica has stopped and closed its event loop.
+            while not self.is_stopped:
+                self._job()
+        self._node.endpoint.disconnect()
+
+
+def _by_name(urls: Sequence[str]) -> dict[str, str]:
+    # The number distinguishes two endpoints on the same host, since the URL path is never shown.
+    return {f"rpc {number} ({NodeRpc(url).name})": url for number, url in enumerate(urls, 1)}
+
+
+class PolledNodes:
+    """The daemon's `RpcNodes` implementation. `addresses` holds the addresses of all the validator's keys."""
+
+    def __init__(self, key: LoadedKey, addresses: Collection[str], clock: Callable[[], float]) -> None:
+        self._clock = clock
+        self._key_id = key.config.id
+        self._address = key.key.address
+        self._addresses = addresses
+        self._urls = _by_name(key.config.rpc)
+        self._polled: list[_PolledNode] = []
+
+    @property
+    def names(self) -> Sequence[str]:
+        return tuple(self._urls)
+
+    def start(self, listener: RpcListener) -> None:
+        self._listener = listener
+        self.use(tuple(self._urls.values()))
+
+    def use(self, urls: Sequence[str], /) -> Sequence[str]:
+        wanted = _by_name(urls)
+        kept = {node.name: node for node in self._polled if wanted.get(node.name) == self._urls[node.name]}
+        removed = [node for node in self._polled if node.name not in kept]
+        self._polled = [kept.get(name) or self._start_node(name, url) for name, url in wanted.items()]
+        self._urls = wanted
+        for node in removed:
+            node.end()
+        return [node.name for node in removed]
+
+    def _start_node(self, name: str, url: str) -> _PolledNode:
+        return _PolledNode(name, url, self._key_id, self._address, self._addresses, self._listener, self._clock)
+
+    def ask(self, height: int, /) -> None:
+        for node in self._polled:
+            node.ask(height)
+
+    def poll(self, poll: Poll, voted: int, /) -> None:
+        for node in self._polled:
+            node.poll(poll, voted)
+
+    def skip(self, height: int, /) -> None:
+        for node in self._polled:
+            node.reader.blocks.read_by_peers.append(height)
+
+    def watch(self) -> None:
+        for node in self._polled:
+            node.watch()
+
+    def query_power(self, height: int, /) -> None:
+        for node in self._polled:
+            node.query_power(height)
+
+    @property
+    def powers(self) -> Sequence[PowerReport]:
+        return [node.power for node in self._polled if node.power is not None]
+
+    def problems(self, *, is_awaited: bool) -> Sequence[Problem]:
+        return [problem for node in self._polled if (problem := node.problem(is_awaited=is_awaited))]
+
+    @property
+    def are_all_own(self) -> bool:
+        return bool(self._polled) and all(node.is_own for node in self._polled)
+
+    @property
+    def identifying(self) -> Sequence[str]:
+        return [node.name for node in self._polled if node.is_identifying]
+
+    @property
+    def reports(self) -> Mapping[str, OnChain]:
+        return {node.name: node.report for node in self._polled if node.report is not None}
+
+    @property
+    def blocks(self) -> Mapping[str, Mapping[int, Block]]:
+        return {node.name: node.blocks for node in self._polled}
+
+    @property
+    def standstills(self) -> Mapping[str, Standstill]:
+        return {node.name: standstill for node in self._polled if (standstill := node.standstill)}
+
+    def close(self) -> None:
+        for node in self._polled:
+            node.end()
+
+
+class _PolledNode:
+    """Polls one RPC endpoint for one key."""
+
+    def __init__(
+        self,
+        name: str,
+        url: str,
+        key_id: KeyId,
+        address: str,
+        addresses: Collection[str],
+        listener: RpcListener,
+        clock: Callable[[], float],
+    ) -> None:
+        self._clock = clock
+        self.name: Final = name
+        self._node = node = NodeRpc(url, 2 * MAX_PAUSE_SECONDS)
+        self._persistent = NodeRpc(url, 2 * MAX_PAUSE_SECONDS, keep_alive=True)
+        self._url = url
+        self._addresses = addresses
+        self._listener = listener
+        self.reader: Final = ValidatorReader(self._persistent, key_id, address)
+        self._witness = RpcObserver(node, key_id, address, addresses)
+        self._loop = asyncio.get_running_loop()
+        self._height = self._voted = 0
+        self._wanted_at = -math.inf
+        self._recent_heights = deque[int](maxlen=_PROMPT_QUERIES)
+        self.report: OnChain | None = None
+        self.blocks: Mapping[int, Block] = {}
+        """The blocks from the last poll, or none if it failed."""
+        self.standstill: Standstill | None = None
+        self.is_own = False
+        """Whether the endpoint was last seen to lead only to the validator's own node. This is only for monitoring."""
+        self._classify_at = self._recheck_at = 0.0
+        self._polls: set[Poll] = set()
+        self._backoff = _PAUSE_SECONDS
+        self._survey_at = 0.0
+        self._is_surveyed = False
+        self._poller = _Worker(self._poll, self._persistent)
+        self._observer = _Worker(self._observe, node)
+        self.power: PowerReport | None = None
+        self._power_height = 0
+        self._power_reader = _Worker(self._read_power, node)
+        self.poll(Poll.THOROUGH)
+        self._observer.start()
+
+    @property
+    def is_identifying(self) -> bool:
+        return self._witness.is_identifying
+
+    def problem(self, *, is_awaited: bool) -> Problem | None:
+        """Return the reason, if any, why the endpoint is currently unusable."""
+        report = self.report or OnChain()
+        trouble: Problem | None = Verbatim(report.trouble) if report.trouble else None
+        if report.clock_ahead:
+            trouble = ClockAheadOfChain(self._node.name, duration(report.clock_ahead))
+        endpoint = self._node.endpoint
+        awaited = self._witness.problem if is_awaited else None
+        return endpoint.host.delay or endpoint.throttled or trouble or awaited or self._witness.unreadable
+
+    def ask(self, height: int) -> None:
+        """Query the endpoint for the votes at `height`, or for its latest blocks if `height` is 0."""
+        if height:
+            self._height = height
+            self._wanted_at = self._clock()
+            self._observer.wake()
+        else:
+            self.poll(Poll.THOROUGH)
+
+    def poll(self, poll: Poll, voted: int = 0) -> None:
+        self._voted = voted
+        self._polls.add(poll)
+        self._poller.wake()
+
+    def watch(self) -> None:
+        """Query the endpoint for its tip, unless a vote is doing so or the endpoint needs a rest."""
+        interval = _THROTTLED_POLL_SECONDS if self._node.endpoint.was_throttled else _WATCH_SECONDS
+        if (now := self._clock()) >= self._wanted_at + interval:
+            self._height = 0
+            self._wanted_at = now
+            self._observer.wake()
+
+    def query_power(self, height: int) -> None:
+        self._power_height = height
+        self._power_reader.wake()
+
+    def end(self) -> None:
+        """Stop polling, because the key is being closed or the endpoint has been removed."""
+        self._poller.stop()
+        self._observer.stop()
+        self._power_reader.stop()
+
+    def _read_power(self) -> None:
+        self._power_reader.wanted.wait()
+        self._power_reader.wanted.clear()
+        if not self._power_reader.is_stopped:
+            self.power = self._witness.query_power(self._power_height)
+            time.sleep(_PAUSE_SECONDS)
+
+    def _poll(self) -> None:
+        self._poller.wanted.wait()
+        self._poller.wanted.clear()
+        poll = Poll(0)
+        while self._polls:
+            poll |= self._polls.pop()
+        if self._poller.is_stopped or not poll:
+            return
+        report, precommits = self.reader.read(poll, self._voted)
+        (self.blocks, included) = self.reader.read_blocks(report)
+        self.report = report
+        is_responding = report.is_behind or not report.trouble
+        if self.standstill and not (is_responding and self.standstill.tip == report.height):
+            self.standstill = None
+        self._deliver(self._listener.report, self.name, report, precommits)
+        self._deliver(self._listener.included, self.name, included)
+        if Poll.STANDSTILL in poll and is_responding:
+            self.standstill = self._witness.explain_standstill(report.height)
+        if is_responding:
+            self._classify()
+            self._recheck_format()
+        time.sleep(_THROTTLED_POLL_SECONDS if self._node.endpoint.was_throttled else _PAUSE_SECONDS)
+
+    def _recheck_format(self) -> None:
+        """Request unreadable votes again now and then, so that the warning ends once the endpoint is repaired."""
+        if self._witness.unreadable and (now := self._clock()) >= self._recheck_at:
+            self._recheck_at = now + IDLE_SECONDS
+            self._witness.check_format()
+
+    def _classify(self) -> None:
+        """Update `is_own` after a poll. The observer remembers every former sentry, but a restored replica will not."""
+        if self.reader.node_address not in self._addresses:
+            self.is_own = False
+            self._classify_at = 0.0
+        elif self._witness.backends.is_own_node:
+            self.is_own = True
+        elif (now := time.monotonic()) >= self._classify_at:
+            self._classify_at = now + IDLE_SECONDS
+            backends = Backends(NodeRpc(self._url, patience=0), self._addresses)
+            with suppress(RpcError):
+                backends.classify()
+                self.is_own = backends.is_own_node
+
+    def _observe(self) -> None:
+        if not self._observer.wanted.wait(max(0.0, self._survey_at - time.monotonic())):
+            self._survey()
+        elif not self._observer.is_stopped:
+            self._observer.wanted.clear()
+            self._query(height := self._height)
+            if height:
+                self._recent_heights.append(height)
+                is_futile = self._witness.problem or self._recent_heights.count(height) == _PROMPT_QUERIES
+                self._backoff = min(2 * self._backoff, _MAX_BACKOFF_SECONDS) if is_futile else _PAUSE_SECONDS
+                time.sleep(self._backoff)
+
+    def _query(self, height: int) -> None:
+        began = resumed = self._clock()
+        for shown in self._witness.show(height) if height else self._witness.show_tip():
+            # Each view of the votes is a new response, but the blocks all come from the first.
+            queried_at = resumed if isinstance(shown, VoteObservation) else began
+            self._deliver(self._listener.observe, self.name, shown, queried_at)
+            resumed = self._clock()
+
+    def _survey(self) -> None:
+        """Discover the backends behind the endpoint before a vote depends on them. A vote interrupts the survey."""
+        self._survey_at = time.monotonic() + (IDLE_SECONDS if self._listener.is_active() else INACTIVE_SECONDS)
+        if not self._is_surveyed or not self._witness.backends.has_sentry:
+            self._is_surveyed = not any(self._observer.wanted.wait(_PAUSE_SECONDS) for _ in self._witness.survey())
+
+    def _deliver(self, receive: Callable[..., object], *answer: object) -> None:
+        def deliver() -> None:
+            if not self._poller.is_stopped:  # The workers stop together, on the event loop.
+                receive(*answer)
+
+        self._loop.call_soon_threadsafe(deliver)

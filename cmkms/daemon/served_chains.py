@@ -1,0 +1,276 @@
+"""Serve a running replica's chains to their nodes, opening, updating and closing chains on config reload.
+
+An error in one chain never affects another.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Callable, Iterable, Mapping, Sequence
+from typing import Final
+
+from cmkms.core.errors import CmkmsError, OperatorError, UnavailableError
+from cmkms.core.guard.status import GuardPhase
+from cmkms.core.votes.names import ChainId, KeyId, number_of
+from cmkms.daemon.chain_nodes import ChainNodes, NodeServices
+from cmkms.daemon.faults import ChainErrors
+from cmkms.daemon.key_loader import Load
+from cmkms.daemon.live_config import LiveConfig, with_chains
+from cmkms.daemon.load_errors import LoadErrors
+from cmkms.daemon.node_connections import NodeConnections
+from cmkms.daemon.reload_plan import ReloadPlan, Running
+from cmkms.diagnosis.chain_watch import ChainWatch
+from cmkms.keys.consensus import ConsensusKey, is_async, key_problem
+from cmkms.monitoring.missed_blocks import MissRun
+from cmkms.monitoring.timeline import STALL_SECONDS, Period
+from cmkms.monitoring.unhandled import end_jobs
+from cmkms.nodes.rpc.schedule import TICK_SECONDS
+from cmkms.replica.assembly import Assembly, authorities_of, build_sharing, peer_list
+from cmkms.replica.home.guard_opening import key_objection
+from cmkms.replica.home.key_loading import LoadedKey, noise_identity, with_peer_list
+from cmkms.replica.key.open_key import OpenKey
+from cmkms.replica.ports import Ports
+from cmkms.replica.rotation.validator_keys import ValidatorKeys
+
+SAVE_EVERY_SECONDS: Final = 1.0
+"""Interval for saving last signatures. This is off the signing path, and a stale file is harmless."""
+_SAVED_AT_ONCE: Final = 2
+"""Files saved per interval, with chains taking turns. Each write costs as much disk time as several votes."""
+_MAX_TICKS: Final = 3
+"""Many chains are watched less often, but still often enough for each stall to be seen as continuous."""
+
+
+class ServedChains:
+    """Connects each of a replica's open chains to its nodes."""
+
+    def __init__(
+        self,
+        config: LiveConfig,
+        assembly: Assembly,
+        ports: Ports,
+        nodes: NodeConnections,
+        errors: LoadErrors,
+        services: NodeServices,
+        on_miss: Callable[[ChainId, MissRun], None],
+    ) -> None:
+        self._config = config
+        self._replica, self._network = assembly
+        self._ports = ports
+        self._nodes = nodes.by_chain
+        self._errors = errors
+        self._services = services
+        self._on_miss = on_miss
+        self._watches: dict[ChainId, ChainWatch] = {}
+        self.unlisted: Sequence[KeyId] = ()
+        """Keys that are still being served although they are no longer in `config.toml`."""
+
+    # -------------------------------------------------------------------------------------------------------- lifecycle
+
+    async def start(self, errors: ChainErrors) -> None:
+        """Serve the chains that were opened at startup. `errors` holds the chains that failed to open."""
+        for key in tuple(self._replica.keys.values()):
+            with errors.catching(key.key_id):
+                await self._serve(key)
+        self._errors.update(errors, self._replica.keys)
+
+    async def _serve(self, opened: OpenKey) -> None:
+        """Connect an open chain to its nodes. The chain is closed if this raises."""
+        chain_id = opened.chain_id
+        rotation = self._replica.key_rotation
+        try:
+            if is_async(opened.consensus_key):
+                opened.consensus_key.begin()
+            if chain_id not in self._nodes:
+                self._watches[chain_id] = ChainWatch(
+                    chain_id, self._services.recent, rotation.retirement, self._on_miss
+                )
+                self._nodes[chain_id] = ChainNodes(chain_id, rotation, self._services)
+            keys = (*self._nodes[chain_id].served, opened)
+            self._nodes[chain_id].use(sorted(keys, key=lambda key: number_of(key.key_id)))
+            self._nodes[chain_id].connect()
+        except Exception:
+            await self._close(opened)
+            raise
+
+    async def _close(self, closing: OpenKey, next_key: ConsensusKey | None = None) -> None:
+        """Close a chain, even if `_serve` failed partway. `next_key` is the key that is about to replace it, if any."""
+        if (nodes := self._nodes.get(closing.chain_id)) is not None:
+            others = [key for key in nodes.served if key is not closing]
+            if next_key is not None:
+                nodes.drop_requests(closing)
+            elif not others:
+                await end_jobs(nodes.disconnect())
+            nodes.use(others)
+        self._replica.remove_key(closing.key_id)
+        if is_async(closing.consensus_key) and closing.consensus_key is not next_key:
+            closing.consensus_key.end()
+
+    async def disconnect(self) -> None:
+        """Disconnect from all nodes."""
+        await end_jobs([job for nodes in self._nodes.values() for job in nodes.disconnect()])
+
+    def keys_of(self, chain_id: ChainId) -> tuple[OpenKey, ...]:
+        """Return the keys being served for a chain, oldest first."""
+        nodes = self._nodes.get(chain_id)
+        return () if nodes is None else nodes.served
+
+    @property
+    def in_use(self) -> tuple[OpenKey, ...]:
+        """Each chain's current key, meaning the key that signed most recently."""
+        return tuple(self._key_in_use(nodes.served) for nodes in self._nodes.values() if nodes.served)
+
+    def _key_in_use(self, keys: Sequence[OpenKey]) -> OpenKey:
+        # Fast path: every status and command calls this for every chain, and most chains have only one key.
+        return keys[0] if len(keys) == 1 else ValidatorKeys(keys, self._ports.keys.stored).in_use
+
+    async def save_signatures(self) -> None:
+        """Periodically save the last signatures to disk, until canceled."""
+        while True:
+            await asyncio.sleep(SAVE_EVERY_SECONDS)
+            for nodes in self._nodes.values():
+                nodes.leave_former()
+            outdated = [key.saved_signature for key in self._replica.keys.values() if key.saved_signature.is_outdated]
+            for file in sorted(outdated, key=lambda file: file.attempted_at)[:_SAVED_AT_ONCE]:
+                await asyncio.to_thread(file.save)
+
+    async def keep_watching(self) -> None:
+        """Keep the on-chain statistics and the missed blocks up to date, until canceled."""
+        recent = self._ports.recent
+        while True:
+            seconds = TICK_SECONDS * min(_MAX_TICKS, self._replica.slowdown)
+            due_at = recent.clock() + seconds
+            await asyncio.sleep(seconds)
+            if recent.clock() - due_at >= STALL_SECONDS:
+                recent.pause = Period(due_at, recent.clock())
+            for chain_id, watch in self._watches.items():
+                if keys := self._nodes[chain_id].served:
+                    try:
+                        links = self._nodes[chain_id].links
+                        watch.tick(recent.clock(), self._key_in_use(keys), keys, links, len(self._watches))
+                    except Exception as error:  # noqa: BLE001 - keep watching the other chains
+                        self._services.faults.report(chain_id, error)
+
+    # ----------------------------------------------------------------------------------------------------------- reload
+
+    def running(self, removed: Iterable[str], stale: Iterable[KeyId]) -> Running:
+        """Return the state that a reload starts from. The arguments are as in `Running`."""
+        keys = self._replica.keys
+        return Running(
+            self._config.current,
+            {key_id: key.config for key_id, key in keys.items()},
+            frozenset(removed),
+            ended={key_id for key_id, entry in self._ports.keys.stored.items() if entry.has_ended},
+            failing={key_id for key_id, key in keys.items() if key_problem(key.consensus_key)},
+            stale=frozenset(stale),
+        )
+
+    async def apply_peer_list(self) -> None:
+        """Switch to the saved peer list. An active guard follows its roster instead, so its key keeps signing."""
+        config = self._config.current
+        errors = ChainErrors({**self._errors.refused, **self._errors.outdated})
+        self._replica.set_peer_list(peer_list(config))
+        for key in tuple(self._replica.keys.values()):
+            key.loaded = with_peer_list(key.loaded, config)
+            if key.guard.phase in {GuardPhase.UNBOUND, GuardPhase.BOUND, GuardPhase.REFUSED}:
+                await self._replace(key.loaded, errors)
+        self._errors.update(errors, self._replica.keys)
+        await self._network.set_peers(config.peers, config.removed, authorities_of(config, self._replica))
+        self._config.started = with_chains(config, self._config.started)
+
+    async def apply(self, plan: ReloadPlan, loads: Mapping[KeyId, Load]) -> None:
+        """Apply a reload plan. A key that is not among the finished `loads` stays as it is."""
+        keys = self._replica.keys
+        sharings = self._replica.sharings
+        self.unlisted = plan.unlisted
+        errors = ChainErrors({key_id: OperatorError(why) for key_id, why in plan.config.faulty.items()})
+        loaded = self._usable(plan, loads, errors)
+        self._config.use_chains(plan.in_effect(key.config for key in loaded))
+        for key_id in plan.drop:
+            await self._close(keys[key_id])
+        for key_id in sharings.keys() - keys.keys() - {key.id for key in plan.config.chains}:
+            del sharings[key_id]
+        for key in loaded:
+            await asyncio.sleep(0)  # Yield to the other chains' votes.
+            if (served := keys.get(key.config.id)) is not None and served.can_adopt(key):
+                with errors.catching(served.key_id):
+                    self._update(served, key)
+            else:
+                await self._replace(key, errors, is_unused=loads[key.config.id].never_signed)
+        self._config.use_chains(
+            plan.in_effect([*(key.config for key in loaded), *(one.config for one in keys.values())])
+        )
+        if any(load.began_at_startup for load in loads.values()):
+            # Peers without a fingerprint recognize each other by their consensus keys.
+            self._network.set_authorities(authorities_of(self._config.current, self._replica))
+        self._errors.update(errors, keys)
+        # Do not keep closing a working guard just to see whether it opens with the new settings.
+        for key_id in {key.config.id for key in loaded} & errors.keys() & plan.old.served.keys():
+            self._errors.stop_retrying(key_id)
+
+    def _usable(self, plan: ReloadPlan, loads: Mapping[KeyId, Load], errors: ChainErrors) -> list[LoadedKey]:
+        """Start managing the shares that were opened, and return the keys to serve. Record the others' errors."""
+        usable: list[LoadedKey] = []
+        for chain in plan.load:
+            if (load := loads.get(chain.id)) is None:
+                if (error := self._errors.of_key(chain.id)) is not None:
+                    errors[chain.id] = error
+                continue
+            with errors.catching(chain.id):
+                if load.shares is not None and chain.id not in self._replica.sharings:
+                    current = self._config.current  # Its peer list may have changed in the meantime.
+                    sharing = build_sharing(current, chain.id, load.shares, self._ports, self._network.send)
+                    self._replica.add_sharing(sharing)
+                usable.append(self._replacement(load.key))
+        return usable
+
+    def _replacement(self, loaded: LoadedKey | CmkmsError) -> LoadedKey:
+        """Return a key that should be served. Raises if it failed to load, or is no better than the served version."""
+        if isinstance(loaded, CmkmsError):
+            raise loaded
+        served = self._replica.keys.get(loaded.config.id)
+        problem = key_problem(loaded.key)
+        if served is not None and problem and (served.config == loaded.config or not key_problem(served.consensus_key)):
+            raise UnavailableError(problem)
+        is_other_key = served is not None and served.is_active and served.pub_key != loaded.key.pub_key
+        if is_other_key and not loaded.config.is_rotated:  # A pending key can be replaced by a peer's.
+            raise OperatorError(key_objection(loaded.files))  # As the guard would, but without closing it first.
+        return loaded
+
+    def _update(self, key: OpenKey, loaded: LoadedKey) -> None:
+        """Apply new settings to a key that keeps its guard open and its nodes connected."""
+        noise_identity(loaded.config, loaded.files.home, loaded.key)  # If this fails, nothing has changed.
+        former = key.consensus_key
+        nodes = self._nodes[key.chain_id]
+        if is_async(loaded.key):
+            loaded.key.begin()
+        key.adopt(loaded)
+        nodes.use(nodes.served)
+        if is_async(former) and former is not key.consensus_key:
+            former.end()
+
+    async def _replace(self, loaded: LoadedKey, errors: ChainErrors, *, is_unused: bool = False) -> None:
+        """Open a key, closing any served version first. On failure, record the error and restore the previous version.
+
+        `is_unused` means that, according to the operator, the key has never signed.
+        """
+        key_id = loaded.config.id
+        chain_id = loaded.config.chain_id
+        served = self._replica.keys.get(key_id)
+        if served is not None:
+            await self._close(served, loaded.key)
+        else:
+            self._ports.metrics.begin_at_zero(chain_id)
+            self._ports.recent.add_chain(chain_id)
+        is_unused |= key_id in self._config.generated
+        never_signed = served.never_signed and not served.is_active if served else is_unused
+        for version in (loaded, *([served.loaded] if served is not None else [])):
+            with errors.catching(key_id):
+                # Not run in a thread, because a restart in the meantime would leave the guard open and locked.
+                await self._serve(self._replica.add_key(version, never_signed=never_signed))
+                break
+        if self.keys_of(chain_id):
+            self._nodes[chain_id].connect()
+            if loaded.config.is_rotated:
+                self._replica.key_rotation.synchronise(chain_id)
+        elif chain_id in self._nodes:
+            await end_jobs(self._nodes[chain_id].disconnect())

@@ -1,0 +1,214 @@
+"""Build the running replica's status for `/status`, the metrics and `cmkms status`."""
+
+from __future__ import annotations
+
+import time
+from collections.abc import Callable, Sequence
+
+from msgspec.structs import replace
+
+from cmkms import __version__
+from cmkms.common.binary import quoted
+from cmkms.common.reports import KeyState
+from cmkms.core.errors import CmkmsError
+from cmkms.core.votes.names import ChainId, KeyId, chain_of, key_id_of
+from cmkms.daemon.faults import Faults
+from cmkms.daemon.live_config import LiveConfig
+from cmkms.daemon.load_errors import LoadErrors
+from cmkms.daemon.node_connections import NodeConnections
+from cmkms.daemon.served_chains import ServedChains
+from cmkms.diagnosis.chain_watch import validator_report
+from cmkms.diagnosis.status.chain import ChainStatuses, rpc_statuses
+from cmkms.diagnosis.status.nodes import with_relay_rejections
+from cmkms.diagnosis.status.peers import own_stall, peer_statuses
+from cmkms.diagnosis.status.rotation import key_statuses, missing_key, rotation_note
+from cmkms.diagnosis.status.standby import on_standby, running_instead, siblings_of
+from cmkms.monitoring.chain_status import ChainStatus, OwnGuardStatus, PubKey
+from cmkms.monitoring.health import explained_by
+from cmkms.monitoring.history import History
+from cmkms.monitoring.status import LeaseStatus, NodeStatus, PeerStatus, ProblemStatus
+from cmkms.problems import Problem, problem_of, text_of
+from cmkms.problems.container import adapt_remedy
+from cmkms.problems.host import ChainUnlisted, SettingsNotApplied, Unreachable
+from cmkms.problems.membership import Starting
+from cmkms.problems.signing import NotReady
+from cmkms.replica.assembly import Assembly
+from cmkms.replica.key.open_key import OpenKey
+from cmkms.replica.ports import Ports
+from cmkms.replica.rotation.validator_keys import ValidatorKeys
+
+
+class StatusReporter:
+    """Takes status snapshots of a replica. `machine_problems` reports on the process's servers and jobs."""
+
+    def __init__(  # noqa: PLR0913 - one argument per collaborator
+        self,
+        config: LiveConfig,
+        assembly: Assembly,
+        ports: Ports,
+        *,
+        chains: ServedChains,
+        nodes: NodeConnections,
+        errors: LoadErrors,
+        history: History,
+        faults: Faults,
+        machine_problems: Callable[[], Sequence[Problem]],
+    ) -> None:
+        self._config = config
+        self._replica, self._network = assembly
+        self._ports = ports
+        self._chains = chains
+        self._nodes = nodes.by_chain
+        self._errors = errors
+        self._history = history
+        self._faults = faults
+        self._machine_problems = machine_problems
+        self._statuses = ChainStatuses(ports.recent, ports.environment)
+        self._started = time.monotonic()
+
+    def status(self) -> NodeStatus:
+        """Return this replica's state and its view of the peers. A standalone replica is its own leader."""
+        config = self._config.started
+        replica = self._replica
+        stall = own_stall(replica.others, self._ports.recent)
+        problems = [*filter(None, (stall, *self._local_problems()))]
+        standalone = NodeStatus(
+            id=config.id,
+            version=__version__,
+            uptime_seconds=round(time.monotonic() - self._started, 3),
+            is_leader=True,
+            leader_id=config.id,
+            leader_addr=str(config.own_peer.addr),
+            chains=self._chain_statuses(),
+            maintenance=self._history.maintained_until,
+            troubles=tuple(map(str, problems)),
+            problems=tuple(
+                ProblemStatus(one.code, adapt_remedy(one.remedy), one.diagnosis, one.instruction) for one in problems
+            ),
+        )
+        if len(config.peers) == 1:
+            return standalone
+        links = self._network.statuses()
+        lease = self._lease()
+        leader_id = "" if lease is None else lease.leader
+        # The leader is not necessarily in the peer list.
+        addresses = {link.id: link.address for link in links} | {peer.id: str(peer.addr) for peer in config.peers}
+        # A removed replica may still be in the peer list.
+        members = replica.others.identities
+        shown = [link for link in links if link.connected or link.id in members or not members]
+        peers = peer_statuses(shown, replica.others)
+        if stall:  # A peer that gives up on a stalled handshake seems to reject it.
+            peers = tuple(replace(peer, rejects_us=False, detail="") if peer.rejects_us else peer for peer in peers)
+        return replace(
+            standalone,
+            is_leader=replica.leadership.leads,
+            leader_id=leader_id,
+            leader_addr=addresses.get(leader_id, ""),
+            term=replica.leadership.term,
+            lease=lease,
+            handover=replica.placement.handover,
+            peers=tuple(map(self._by_chain, peers)),
+            advice="" if stall else text_of(replica.latency_problem),  # A stall inflates every round trip.
+        )
+
+    def log_reminders(self) -> None:
+        """Log the reasons why chains cannot sign again, because an old log line is easily missed."""
+        log = self._ports.environment.log
+        for key in self._chains.in_use:
+            verdict = self._statuses.evaluate(key, key.on_chain.monitored_report)
+            if why := verdict.waiting_for:
+                log.warning("still waiting", chain=key.chain_id, code=verdict.code, waiting_for=why)
+        if why := text_of(self._network.trouble):
+            log.warning("the other replicas cannot connect to this one", reason=why)
+        for key_id, error in self._errors.refused.items():
+            log.warning("still waiting", chain=self._shown_name(key_id), waiting_for=str(error))
+
+    def _local_problems(self) -> list[Problem]:
+        """Return the problems on this host, which the peers cannot see."""
+        deaf = self._network.trouble
+        return [
+            *([Unreachable(self._config.started.id, deaf)] if deaf else []),
+            *self._machine_problems(),
+            *filter(None, (nodes.why_no_noise for nodes in self._nodes.values())),
+            *filter(None, (nodes.why_former for nodes in self._nodes.values())),
+            *(ChainUnlisted(key_id) for key_id in self._chains.unlisted if key_id not in self._errors.outdated),
+            *(SettingsNotApplied(key_id, problem_of(error)) for key_id, error in self._errors.outdated.items()),
+            *self._faults.problems,
+        ]
+
+    def _lease(self) -> LeaseStatus | None:
+        leader, term = self._replica.others.leader()
+        if not leader:
+            return None
+        known = self._replica.leadership.lease
+        now = self._ports.environment.clock()
+        remaining = known.until - now if known is not None and known.leader == leader else 0.0
+        return LeaseStatus(leader, term, round(max(0.0, remaining), 3))
+
+    def _chain_statuses(self) -> tuple[ChainStatus, ...]:
+        """Return the status of every chain in configuration order, followed by any misconfigured chains."""
+        shown: dict[str, ChainStatus] = {key.chain_id: self._status_or_error(key) for key in self._chains.in_use}
+        refused = [(key_id, error) for key_id, error in self._errors.refused.items() if chain_of(key_id) not in shown]
+        shown |= {self._shown_name(key_id): self._error_status(key_id, error) for key_id, error in refused}
+        order = dict.fromkeys([*self._config.current.chain_ids, *shown])
+        return tuple(shown[name] for name in order if name in shown)
+
+    def _status_or_error(self, key: OpenKey) -> ChainStatus:
+        try:
+            return self._chain_status(key)
+        except Exception as error:  # noqa: BLE001 - keep showing the other chains
+            return self._error_status(key_id_of(key.chain_id, 1), self._faults.report(key.chain_id, error))
+
+    def _error_status(self, key_id: KeyId, error: CmkmsError) -> ChainStatus:
+        guard = OwnGuardStatus("refused", str(self._config.started.home.guard_file(key_id)))
+        status = ChainStatus(self._shown_name(key_id), "", PubKey("", ""), guard)
+        problem = problem_of(error)
+        return replace(status, waiting_for=str(error), diagnosis=problem.diagnosis, instruction=problem.instruction)
+
+    def _shown_name(self, key_id: KeyId) -> ChainId:
+        """Return the display name of an unserved key. A key from `config.toml` keeps its name, including any suffix."""
+        is_rotated = any(key.id == key_id and key.is_rotated for key in self._config.current.chains)
+        return chain_of(key_id) if is_rotated else ChainId(key_id)
+
+    def _chain_status(self, key: OpenKey) -> ChainStatus:
+        """Return the status of a chain's current key. For its other keys, show only the rotation progress."""
+        nodes = self._nodes[key.chain_id]
+        rotation = self._replica.key_rotation
+        keys = ValidatorKeys(nodes.served, self._ports.keys.stored)
+        status = replace(
+            self._statuses.status(key, validator_report(key, nodes.served, rotation.retirement)),
+            rpc=rpc_statuses(key),
+            refusals=nodes.refusals(key),
+            connections=tuple(link.status() for link in nodes.links),
+            rotation=rotation_note(rotation, keys, self._replica.keys.values()),
+            keys=key_statuses(keys),
+        )
+        status = with_relay_rejections(status, nodes.links)
+        if running := running_instead(
+            key, siblings_of(key, self._config.current, rotation), self._ports.recent.requests
+        ):
+            self._statuses.excuse(key)
+            status = on_standby(status, key, running)
+        if any(report.state is KeyState.SIGNING for report in rotation.exchange.missing(keys)):
+            reason = missing_key(rotation, keys)
+        elif keys.states[key.key_id] is not KeyState.SIGNING:
+            reason = self._errors.of_chain(key.chain_id)
+        else:
+            return status
+        status = replace(status, can_sign=False, spare=0, waiting_for=text_of(reason))
+        return explained_by(status, NotReady(reason or Starting()))
+
+    def _by_chain(self, peer: PeerStatus) -> PeerStatus:
+        """Return a peer's status with only the current key's guard for each chain.
+
+        The name of a chain that is not configured here is untrusted input from the peer, so it is quoted.
+        """
+        names = {key.key_id: key.chain_id for key in self._chains.in_use}
+        known = {key_id: self._shown_name(key_id) for key_id in self._errors.refused} | names
+        served = {*names.values()}
+        guards = (
+            replace(guard, chain_id=known.get(key_id) or quoted(key_id))
+            for guard in peer.guards
+            if (key_id := KeyId(guard.chain_id)) in names or chain_of(key_id) not in served
+        )
+        return replace(peer, guards=tuple(guards))

@@ -1,0 +1,1 @@
+"""Explain a replica's state to its operator. Signing depends on nothing in this package."""

@@ -1,0 +1,164 @@
+"""Diagnose the cluster from the running replica's status, or the local guards if no replica is running."""
+
+from __future__ import annotations
+
+import time
+from collections.abc import Iterator
+from typing import Final
+
+from msgspec.structs import replace
+
+from cmkms.core.votes.hrs import MAX_HEIGHT
+from cmkms.core.votes.names import signs_for
+from cmkms.diagnosis.doctor import Finding
+from cmkms.diagnosis.verdict import summary, verdicts
+from cmkms.diagnosis.views.tables import replica_rows
+from cmkms.monitoring.health import Code, exclusion
+from cmkms.monitoring.status import NodeStatus, PeerStatus
+from cmkms.monitoring.times import to_minute
+from cmkms.nodes.rpc.agreement import combine
+from cmkms.nodes.rpc.endpoint import RpcError
+from cmkms.nodes.rpc.node_rpc import NodeRpc
+from cmkms.nodes.rpc.validator import ValidatorReader
+from cmkms.nodes.rpc_observer import RpcObserver
+from cmkms.problems.host import (
+    KeyNeeded,
+    LoadBalancer,
+    NoSentry,
+    NoSlashingFigures,
+    RpcCatchingUp,
+    RpcOfOtherChain,
+    SentriesUnusable,
+)
+from cmkms.problems.inclusion import LockNotKept
+from cmkms.problems.problem import Several, text_of
+from cmkms.replica.home.guard_opening import inspect_guard, recovery_hint
+from cmkms.replica.home.guard_recovery import may_have_been_active
+from cmkms.replica.home.key_loading import LoadedKey
+from cmkms.replica.rotation.files import retired_addresses
+
+_SURVEY_SECONDS: Final = 3.0
+"""Time limit for probing a slow endpoint for additional backends."""
+
+
+def diagnose_cluster(status: NodeStatus) -> Iterator[Finding]:
+    overall = summary(status)
+    headline = overall.headline.replace(overall.outcome.upper(), overall.outcome.lower(), 1)
+    yield Finding(overall.tone, "signing", "; ".join(filter(None, (headline, overall.evidence))), overall.code)
+    if status.maintenance:
+        yield Finding("doubt", "signing", f"maintenance until {to_minute(status.maintenance)} UTC")
+    for chain, verdict in verdicts(status):
+        if verdict.reasons and verdict.code != Code.NO_SPARE:  # Each replica has a finding of its own below.
+            yield Finding(verdict.tone, "signing", f"{chain.chain_id}: {verdict.explanation}", verdict.code)
+        yield from (Finding("doubt", "signing", f"{chain.chain_id}: {other}") for other in verdict.others)
+        for member in chain.participants if chain.is_ready or chain.code == Code.TOO_FEW else ():
+            # The advice for a replica without a node is to run doctor there. Here, its connections follow instead.
+            no_node = member.diagnosis if member.replica == status.id else member.node
+            if (why := member.trouble or no_node) and not member.is_offline:
+                yield Finding("bad", "signing", f"{member.replica}: {why}")
+        if chain.lock_notice:
+            yield Finding("doubt", "nodes", f"{chain.chain_id}: {chain.lock_notice}", LockNotKept.code)
+        for node in chain.connections:
+            tone, text = status.describe(node, chain)
+            yield Finding(tone, node.address, text)
+    notes = {row.id: "; ".join(row.notes) for row in replica_rows(status)}
+    yield from (_diagnose_peer(peer, notes[peer.id], status.version) for peer in status.peers)
+
+
+def diagnose_guard(loaded: LoadedKey) -> Finding:
+    report = inspect_guard(loaded.files)
+    chain = report.chain_id
+    if not report.problems:
+        return Finding("good", chain, "the guard is active")
+    problem = Several(report.problems)
+    code = report.problems[0].code
+    if report.disabled is None and not may_have_been_active(loaded.files):
+        return Finding("doubt", chain, f"guard: {problem}", code)
+    if report.successors:
+        return Finding("doubt", chain, f"{problem}; stop it and remove its key", code)
+    hint = recovery_hint(loaded.files)
+    has_hint = any(hint in one.causes for one in report.problems)
+    return Finding("bad", chain, f"guard: {problem}" + f". What to do: {hint}" * (not has_hint), code)
+
+
+def _diagnose_peer(peer: PeerStatus, notes: str, release: str) -> Finding:
+    if not peer.connected:
+        return Finding("bad", peer.id, peer.absence)
+    notes += "; upgrade the older one" * (peer.release not in {"", release})
+    return Finding("doubt" if notes else "good", peer.id, notes or f"connected, cmkms {peer.release}")
+
+
+def diagnose_validators(rpc: str, chains: list[LoadedKey]) -> Iterator[Finding]:
+    """Check that our key for the node's chain is in that chain's validator set."""
+    node = NodeRpc(rpc)
+    try:
+        status = node.status()
+        network = status.node_info.network
+        keys = [chain for chain in chains if signs_for(chain.config.id, network)]
+        if not keys:
+            ours = ", ".join(dict.fromkeys(key.config.chain_id for key in chains))
+            ours = ours or "no chain, because none of the keys is ready"
+            other = node.endpoint.quote(network)
+            yield Finding.of("bad", "validator", RpcOfOtherChain(node.name, other, ours))
+            return
+        if status.sync_info.catching_up:
+            yield Finding.of("doubt", "validator", RpcCatchingUp(node.name))
+        yield from _diagnose_validator_set(node, keys)
+    except RpcError as error:
+        yield Finding("bad", "validator", str(error))
+
+
+def diagnose_witnesses(chain: LoadedKey) -> Iterator[Finding]:
+    """Query each `rpc` endpoint as a guard does to verify its watermark, and warn about load balancers."""
+    sentries = []
+    problems = []
+    name = chain.config.chain_id
+    is_needed = False
+    addresses = {chain.key.address, *retired_addresses(chain.files.home, name)}
+    for node in map(NodeRpc, chain.config.rpc):
+        witness = RpcObserver(node, chain.config.id, chain.key.address, addresses)
+        node.endpoint.host.wait()
+        deadline = time.monotonic() + _SURVEY_SECONDS
+        for _ in witness.survey():
+            if time.monotonic() > deadline:
+                break
+        blocks, problem = witness.inspect(MAX_HEIGHT)
+        if blocks is None:
+            problems.append(text_of(problem))
+        elif not signs_for(chain.config.id, blocks.chain_id):
+            problems.append(f"{node.name} is on chain {node.endpoint.quote(blocks.chain_id)}")
+        elif problem and not blocks.is_own:
+            problems.append(f"{node.name} does not report votes: {str(problem).removeprefix(f'{node.name}: ')}")
+        elif not blocks.is_own:
+            sentries.append(node.name)
+        is_needed |= bool(blocks and blocks.needs_key)
+        if (count := len(witness.backends.ids)) > 1:
+            yield Finding.of("doubt", "rpc", LoadBalancer(node.name, count, witness.backends.has_own_node, name))
+    yield _summarize_sentries(name, sentries, problems)
+    if is_needed and (sentries or problems):
+        yield Finding.of("doubt", "rpc", KeyNeeded(name))
+
+
+def _summarize_sentries(name: str, sentries: list[str], problems: list[str]) -> Finding:
+    if problems:
+        return Finding.of("doubt", "rpc", SentriesUnusable(". ".join(problems), name))
+    if sentries:
+        shows = f"{' and '.join(sentries)} report{'s' * (len(sentries) == 1)}"
+        return Finding("good", "rpc", f"{shows} what the {name} key has signed")
+    return Finding.of("doubt", "rpc", NoSentry(name))
+
+
+def _diagnose_validator_set(node: NodeRpc, keys: list[LoadedKey]) -> Iterator[Finding]:
+    powers = node.powers()
+    chain = next((chain for chain in keys if chain.key.address.upper() in powers), keys[0])
+    name = chain.config.chain_id
+    address = chain.key.address
+    power = powers.get(chain.key.address.upper())
+    report = combine([ValidatorReader(node, key.config.id, key.key.address).read().report for key in keys])
+    if excluded := exclusion(replace(report, is_outside=power is None)):
+        yield Finding("bad", "validator", f"{name}: {excluded}", excluded.code)
+    else:
+        text = f"{address} is in the validator set of {name} with voting power {power}, according to {node.name}"
+        yield Finding("good", "validator", text)
+    if report.incomplete:
+        yield Finding.of("doubt", "validator", NoSlashingFigures(report.incomplete))

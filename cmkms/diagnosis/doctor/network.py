@@ -1,0 +1,96 @@
+"""Diagnose network connectivity: the replica's listening ports, its peers and its nodes.
+
+The checks only open and close connections; they never send any data.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Iterable
+from typing import Final
+
+from cmkms.cluster.peers import sockets
+from cmkms.cluster.peers.dialing import explain_dial_error
+from cmkms.cluster.peers.links import PeerLink
+from cmkms.common.dns import host_named
+from cmkms.common.tcp import connect, dial, listen, loopback_problem
+from cmkms.config.model import HostPort, NodeConfig, Peer, Scheme, ValidatorAddress
+from cmkms.core.errors import UnavailableError
+from cmkms.diagnosis.doctor import Finding
+from cmkms.nodes.connection_errors import from_lost_connection, from_os_error
+from cmkms.privval.secret_connection import EPHEMERAL_PREFIX
+from cmkms.problems.host import NodeSendsNothing, NotANode, WrongScheme
+from cmkms.replica.home.stored_members import stored_members
+
+_DIAL_SECONDS: Final = 3.0
+_FIRST_BYTES_SECONDS: Final = 1.0
+"""How long to wait for a node's handshake, which starts immediately if the node has no signer."""
+
+
+async def diagnose_network(config: NodeConfig) -> list[Finding]:
+    """Run all network checks concurrently. The replica must be stopped."""
+    others = [peer for peer in stored_members(config).values() if peer is not None and peer.id != config.id]
+    nodes = dict.fromkeys(address for key in config.chains for address in key.validator_addrs)
+    return await asyncio.gather(
+        _check_port("http_addr", config.http_addr),
+        *([_check_port("raft_addr", config.raft_addr, others)] if others else []),
+        *map(_check_peer, others),
+        *map(_check_node, nodes),
+    )
+
+
+async def _check_port(name: str, address: HostPort, others: Iterable[Peer] = ()) -> Finding:
+    """Check that this replica can listen on `address`, and that `others` could reach it there."""
+    try:
+        sock = await listen(address)
+    except UnavailableError as error:
+        return Finding("bad", name, str(error))
+    with sock:
+        resolved = await asyncio.gather(
+            *(host_named(other.addr.host).get() for other in others), return_exceptions=True
+        )
+        why = loopback_problem(address, sock, [() if isinstance(ips, BaseException) else ips for ips in resolved])
+    return Finding("bad", name, str(why)) if why else Finding("good", name, f"{address} is free")
+
+
+async def _check_peer(peer: Peer) -> Finding:
+    link = PeerLink(peer, dials=False)
+    try:
+        (await sockets.dial(link.host, peer.addr.port)).close()
+    except OSError as error:
+        return Finding("bad", peer.id, explain_dial_error(error, link))
+    return Finding("good", peer.id, f"{peer.addr} accepts connections")
+
+
+async def _check_node(address: ValidatorAddress) -> Finding:
+    about = str(address)
+    try:
+        reader, writer = await _connect(address)
+    except OSError as error:
+        return Finding("bad", about, from_os_error(error, address).detail)
+    try:
+        async with asyncio.timeout(_FIRST_BYTES_SECONDS):
+            received = b"" if address.scheme is Scheme.UNIX else await reader.read(len(EPHEMERAL_PREFIX))
+    except TimeoutError:
+        if address.scheme is Scheme.NOISE:
+            return Finding("good", about, "the port accepts connections, as expected of a noise:// node")
+        return Finding.of("doubt", about, NodeSendsNothing())
+    except OSError as error:
+        return Finding("bad", about, from_lost_connection(error, has_sent=False).detail)
+    finally:
+        writer.transport.abort()
+    if address.scheme is Scheme.NOISE and received == EPHEMERAL_PREFIX:
+        return Finding.of("bad", about, WrongScheme())
+    if address.scheme is Scheme.UNIX or received == EPHEMERAL_PREFIX:
+        return Finding("good", about, "a node is listening and waiting for a signer")
+    if not received:
+        return Finding("bad", about, from_lost_connection(None, has_sent=False).detail)
+    return Finding.of("bad", about, NotANode())
+
+
+async def _connect(address: ValidatorAddress) -> tuple[asyncio.StreamReader, asyncio.StreamWriter]:
+    if address.scheme is Scheme.UNIX:
+        async with asyncio.timeout(_DIAL_SECONDS):
+            return await asyncio.open_unix_connection(address.path)
+    sock = await dial(host_named(address.host), lambda host: connect(host, address.port, _DIAL_SECONDS))
+    return await asyncio.open_connection(sock=sock)

@@ -1,0 +1,105 @@
+"""Record changes in a replica's status, write them to the history file, and notice when the disk cannot take them."""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import os
+import time
+from collections.abc import Callable
+from pathlib import Path
+from typing import Final
+
+from cmkms import __version__
+from cmkms.monitoring.history import History
+from cmkms.monitoring.repeat_filter import RepeatFilter
+from cmkms.monitoring.status import NodeStatus
+from cmkms.problems import Problem
+from cmkms.problems.host import DiskFull, DiskUnwritable
+from cmkms.replica.ports import Ports
+from cmkms.replica.replica import Replica
+
+HISTORY_SECONDS: Final = 2.0
+"""How often the status is sampled for changes."""
+STEADY_HISTORY_SECONDS: Final = 10.0
+"""The sampling interval while nothing is changing."""
+_MIN_FREE_BYTES: Final = 8 * 1024 * 1024
+"""The free space below which a disk counts as full. Rewriting the largest history takes half of this."""
+
+
+class HistoryWriter:
+    """Records status changes in the history during one run of the replica."""
+
+    def __init__(self, history: History, replica: Replica, status: Callable[[], NodeStatus], ports: Ports) -> None:
+        self._history = history
+        self._replica = replica
+        self._status = status
+        self._recent = ports.recent
+        self._log = ports.environment.log
+        self._is_loaded = False
+        self._recorded: object = None
+        self._steady_until = 0.0
+        self.problems: tuple[Problem, ...] = ()
+        """The problem with the disk, if there is one."""
+
+    async def run(self) -> None:
+        """Record changes until canceled. Disk I/O runs in a thread, so a hung disk delays nothing else."""
+        history = self._history
+        reported = RepeatFilter()
+        if not self._is_loaded:
+            self._is_loaded = True  # Do not load the file again if this job restarts after a failure.
+            await asyncio.to_thread(history.load)
+            history.note("note", f"{self._replica.others.me} started (cmkms {__version__})")
+        while True:
+            self.sample(time.monotonic())
+            full, error = await asyncio.to_thread(self._write)
+            if error is not None and reported.should_log(str(error), time.monotonic()):
+                self._log.warning("cannot write the history to disk", reason=str(error))
+            problem = full or (error and DiskUnwritable(history.path.parent, str(error.strerror)))
+            self.problems = (problem,) if problem else ()
+            await asyncio.sleep(HISTORY_SECONDS * self._replica.slowdown)
+
+    def _write(self) -> tuple[DiskFull | None, OSError | None]:
+        """Check the free space and write any new entries. This call blocks."""
+        full = None
+        try:
+            full = _check_space(self._history.path.parent)
+            if not self._history.is_written:
+                self._history.write()
+        except OSError as error:
+            return full, error
+        return full, None
+
+    def sample(self, now: float) -> None:
+        """Pass the status to the history. Building it is expensive, so skip that while nothing is changing."""
+        history = self._history
+        replica = self._replica
+        for other in replica.others:
+            if other.node_info is not None:
+                history.maintain(other.node_info.maintenance)
+        if history.maintained_until:
+            for blocks in self._recent.blocks.values():
+                blocks.note_maintenance()
+        chains = [(key.on_chain.penalties, key.is_served) for key in replica.keys.values()]
+        changes = replica.changes, chains
+        if changes != self._recorded or not history.is_written or now >= self._steady_until:
+            status = self._status()
+            self._recorded = changes
+            history.record_changes(status, self._recent.writes.sync_seconds)
+            self._steady_until = now + STEADY_HISTORY_SECONDS * replica.slowdown if history.is_steady else now
+        elif not all(is_served for _, is_served in chains):
+            history.check_disks(self._recent.writes.sync_seconds)
+
+    def finish(self) -> None:
+        self._history.note("note", f"{self._replica.others.me} stopped")
+        with contextlib.suppress(OSError):
+            self._history.write()
+
+
+def _check_space(directory: Path) -> DiskFull | None:
+    usage = os.statvfs(directory)
+    if usage.f_files and not usage.f_favail:  # Some file systems do not count inodes.
+        return DiskFull(directory, "inodes")
+    return (
+        DiskFull(directory, "space") if usage.f_blocks and usage.f_bavail * usage.f_frsize < _MIN_FREE_BYTES else None
+    )

@@ -1,0 +1,84 @@
+"""Find out why a chain's votes are not being signed right now, from what this replica can see.
+
+Only the leader knows what a vote is waiting for. Other replicas report what they can, and a timeline prefers the most
+specific stage.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Container, Mapping
+
+from cmkms.common.reports import LinkReport, NodeSeen, Stage, Stall
+from cmkms.monitoring.health import ChainView, Health, evaluate
+from cmkms.problems import all_of, text_of
+from cmkms.problems.guards import Silent
+from cmkms.problems.signing import QuorumAwaitsBlock
+from cmkms.replica.key.open_key import OpenKey
+from cmkms.signing.pending_votes import PendingRequest
+
+
+def why_held(key: OpenKey, pending: PendingRequest, failed_disks: Container[str]) -> Stall:
+    """Return why a request is still pending. `failed_disks` names the replicas on which a guard's write has failed."""
+    view = key.situation
+    vote = pending.vote
+    health = evaluate(view)
+    if (stopped := key.custody.problem or key.rivals.why_stopped) or key.on_chain.is_confirming:
+        return Stall(Stage.CUSTODY, stopped.diagnosis if stopped else "another signer may be using this key")
+    if key.guards.is_closed:
+        return Stall(Stage.MEMBERSHIP, text_of(view.precondition))
+    if pending.stage is Stage.KEY_STORE:
+        return Stall(Stage.KEY_STORE, text_of(key.key_notice))
+    if stall := (vote is not None and _held_by_guards(key)) or _why_unable(view, health, failed_disks):
+        return stall
+    if vote is not None:
+        silent = ", ".join(member.replica for member in view.participants if member.replica not in vote.accepted)
+        return Stall(Stage.GUARDS, f"the leader was waiting for {silent or 'the key shares'}")
+    return Stall(pending.stage or Stage.PROCESSING)
+
+
+def why_unserved(key: OpenKey, failed_disks: Container[str], links: Collection[LinkReport]) -> Stall | None:
+    """Return why no replica is serving a node, or None if the node accepts connections but sends nothing."""
+    if not key.is_active or not key.custody.own.is_ours:
+        return Stall(Stage.PROCESSING, "this cluster was not the key's signer, so the node may have used another")
+    view = key.situation
+    nodes = key.nodes
+    if sum(member.is_offline for member in view.participants) >= view.needed:
+        return _why_unable(view, evaluate(view), failed_disks)  # The node may be connected to one of the others.
+    if complaint := max((link.complaint for link in links), default=""):
+        return Stall(Stage.CHAIN_ID, complaint)
+    if not any(node.state == "waits" for seen in nodes.values() for node in seen):
+        return Stall(Stage.CONNECTION, f"no replica could reach {_addresses(nodes)}")
+    lost = ", ".join(
+        member.replica for member in view.participants if member.just_disconnected or isinstance(member.guard, Silent)
+    )
+    return Stall(Stage.CONNECTION, f"the node had yet to switch from {lost} to another replica") if lost else None
+
+
+def _addresses(nodes: Mapping[str, tuple[NodeSeen, ...]]) -> str:
+    return ", ".join(dict.fromkeys(node.address for seen in nodes.values() for node in seen)) or "a node"
+
+
+def _held_by_guards(key: OpenKey) -> Stall | None:
+    """Return a stall if there would be a quorum but for the guards that are verifying their watermarks."""
+    quorum = key.transport.quorum
+    if quorum is None or not quorum.is_held:
+        return None
+    holding = quorum.not_ready
+    if (silent := key.skipped_heights.waiting) is not None:
+        return Stall(Stage.VERIFICATION, f"the guards were waiting for {', '.join(silent.nodes)}")
+    guards = f"{', '.join(sorted(holding))} {next(iter(holding.values()))}"
+    return Stall(Stage.VERIFICATION, "; ".join(filter(None, (guards, text_of(all_of(key.rpc_problems))))))
+
+
+def _why_unable(view: ChainView, health: Health, failed_disks: Container[str]) -> Stall | None:
+    online = [member for member in view.participants if not member.is_offline]
+    if not view.shared and all(member.key for member in online):
+        return Stall(Stage.KEY_STORE, text_of(next((member.key for member in online), None)))
+    if health.obstacle is None:
+        return None
+    if view.key:
+        return Stall(Stage.KEY_STORE, health.obstacle.diagnosis)
+    if isinstance(view.precondition, QuorumAwaitsBlock):
+        return Stall(Stage.VERIFICATION, "the guards were waiting for a new block")
+    is_disk = sum(member.replica not in failed_disks for member in view.participants) < view.needed
+    return Stall(Stage.FAILED_DISK if is_disk else Stage.QUORUM, health.obstacle.diagnosis)

@@ -1,0 +1,66 @@
+"""The status of a chain that shares its nodes with another one, as the two sides of a hard fork do."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+
+from msgspec.structs import replace
+
+from cmkms.config.model import NodeConfig
+from cmkms.diagnosis.status.restart import restart_risks
+from cmkms.monitoring.chain_status import ChainStatus, Inclusion
+from cmkms.monitoring.health import evaluate_chain
+from cmkms.monitoring.recent_requests import RecentRequests
+from cmkms.problems.inclusion import ForkHasOtherKey
+from cmkms.replica.key.open_key import OpenKey
+from cmkms.replica.rotation.rotation import KeyRotation
+
+
+def siblings_of(key: OpenKey, config: NodeConfig, rotation: KeyRotation) -> list[OpenKey]:
+    """Return the current keys of the other chains that list all of this chain's nodes."""
+    listing = [{*config.chains_at(address)} for address in key.config.validator_addrs]
+    others = set.intersection(*listing) - {key.chain_id} if listing else set()
+    return [keys.in_use for other in sorted(others) if (keys := rotation.keys(other))]
+
+
+def running_instead(key: OpenKey, siblings: Iterable[OpenKey], recent: RecentRequests) -> OpenKey | None:
+    """Return the chain that this chain's nodes are running instead, if there is evidence of one.
+
+    That is the chain for which they last requested a vote or, if they have requested none, the one that `rpc` shows. A
+    chain that `rpc` shows to be producing blocks is never on standby, because the nodes may have missed the fork.
+    """
+    if (report := key.on_chain.monitored_report) is not None and not report.trouble:
+        return None
+
+    def evidence(candidate: OpenKey) -> tuple[float, bool]:
+        shown = candidate.on_chain.monitored_report
+        return -recent.quiet_seconds(candidate.chain_id), shown is not None and (shown.is_behind or not shown.trouble)
+
+    running = max((key, *siblings), key=evidence)
+    return None if running is key else running
+
+
+def on_standby(status: ChainStatus, key: OpenKey, running: OpenKey) -> ChainStatus:
+    """Reduce a status to whether the chain could sign, because no vote is due and no endpoint can show it."""
+    health = evaluate_chain(key.situation)
+    problem = None if key.address == running.address else ForkHasOtherKey(running.chain_id)
+    return replace(
+        status,
+        can_sign=health.can_sign,
+        waiting_for=health.waiting_for,
+        spare=health.spare,
+        code=health.code,
+        cause=health.cause,
+        remedy=health.remedy,
+        diagnosis=health.diagnosis,
+        instruction=health.instruction,
+        notice="",
+        missing=None,
+        on_chain=None,
+        rpc=(),
+        rpc_problems=(),
+        awaits_block=False,
+        restart_risks=restart_risks(key, (), is_on_standby=True),
+        inclusion=Inclusion("standby", f"on standby, because its node is running {running.chain_id}"),
+        warnings={} if problem is None else {problem.code: str(problem)},
+    )

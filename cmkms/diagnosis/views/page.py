@@ -1,0 +1,123 @@
+"""Render the status page at `/` from the `page.html` template.
+
+The template escapes all text, and a Content Security Policy restricts the page to its own content.
+"""
+
+from __future__ import annotations
+
+from collections import Counter
+from math import log10
+from pathlib import Path
+from statistics import median
+from time import time
+from typing import Any, Final
+
+from cmkms.diagnosis.verdict import summary
+from cmkms.diagnosis.views.tables import Row, chain_facts, chain_rows, replica_rows, without_node_ids
+from cmkms.monitoring.chain_status import ChainStatus
+from cmkms.monitoring.history import History
+from cmkms.monitoring.http.template import load_template
+from cmkms.monitoring.missed_blocks import BlockState, StripBlock
+from cmkms.monitoring.recent_activity import RecentActivity
+from cmkms.monitoring.recent_writes import SLOW_SYNC_SECONDS
+from cmkms.monitoring.status import NodeStatus
+from cmkms.monitoring.timeline import CompletedRequest
+from cmkms.monitoring.times import duration, rfc3339, short_duration, to_minute, unix
+from cmkms.problems.container import adapt_advice
+from cmkms.problems.manual import sections
+
+_DASH: Final = "\u2013"
+
+_BLOCK_STYLES: Final = {
+    "signed": "signed",
+    "unconfirmed": "signed, inclusion not checked",
+    "missed": "missed",
+    "not-due": "no vote due",
+    "unchecked": "not yet checked",
+}
+"""The legend of the block strip, by CSS class."""
+
+_BARS: Final = 60
+_BAR_WIDTH: Final = 10
+_DECADES: Final = 4
+"""The latency plot spans four decades, from 0.1 ms to 1 s."""
+
+
+class Page:
+    """Renders the status page."""
+
+    def __init__(self, recent: RecentActivity, history: History) -> None:
+        self._recent = recent
+        self._history = history
+        sections()  # Warm the cache, because an upgrade may remove this package's files while the replica is running.
+        self._template, self.headers = load_template(Path(__file__).with_name("page.html"))
+
+    def render(self, status: NodeStatus) -> str:
+        now = rfc3339(time())
+        verdict = summary(status)
+        pages = {peer.id: peer.page for peer in status.peers}
+        return self._template.render(
+            id=status.id,
+            version=status.version,
+            uptime=duration(status.uptime_seconds),
+            day=now[:10],
+            time=now[11:19],
+            verdict=verdict,
+            title=f"{verdict.outcome} {verdict.count}".strip(),
+            brief=lambda text: without_node_ids(adapt_advice(text)),
+            lasts="" if (since := unix(verdict.since)) is None else duration(max(0.0, time() - since)),
+            maintenance=to_minute(status.maintenance),
+            replicas=[self._replica(row, pages.get(row.id, "")) for row in replica_rows(status)],
+            # With several chains, show only one row each, because the page is rendered on the event loop that signs.
+            chain=self._chain(status.chains[0], status) if len(status.chains) == 1 else None,
+            rows=chain_rows(status, time()) if len(status.chains) > 1 else [],
+            events=self._history.latest,
+        )
+
+    def _replica(self, row: Row, page: str) -> dict[str, Any]:
+        sync = self._recent.writes.sync_seconds.get(row.id, 0.0) if row.node else 0.0
+        disk = short_duration(sync) if sync else _DASH
+        return {"row": row, "page": page, "disk": disk, "slow": sync >= SLOW_SYNC_SECONDS}
+
+    def _chain(self, chain: ChainStatus, status: NodeStatus) -> dict[str, Any]:
+        requests = self._recent.requests.of(chain.chain_id)[-_BARS:]
+        times = [request.event.seconds for request in requests if request.event.is_signed]
+        known = self._recent.blocks.get(chain.chain_id)
+        blocks = [(block, _style(block)) for block in (known.strip() if known else ())]
+        counts = Counter(style for _, style in blocks)
+        return {
+            "id": chain.chain_id,
+            "blocks": [(block, style, _BLOCK_STYLES[style]) for block, style in blocks],
+            "legend": [(style, counts[style], text) for style, text in _BLOCK_STYLES.items() if counts[style]],
+            "misses": chain.misses[::-1],
+            "facts": [*chain_facts(status, chain, time())],
+            "latency": times and f"median {short_duration(median(times))}, maximum {short_duration(max(times))}",
+            "plot": _plot(requests),
+        }
+
+
+def _style(block: StripBlock) -> str:
+    return "unconfirmed" if block.state is BlockState.SIGNED and not block.is_confirmed else block.state
+
+
+def _plot(requests: tuple[CompletedRequest, ...]) -> dict[str, Any]:
+    """Return a bar for each request, newest on the right, with its latency on a logarithmic scale.
+
+    All normal bars are drawn as a single SVG path, which renders faster.
+    """
+    path = ""
+    odd = list[dict[str, Any]]()
+    x = _BAR_WIDTH * (_BARS - len(requests))
+    for request in requests:
+        event = request.event
+        lost = event.result in {"refused", "gone"}
+        size = 100.0 if lost else 100 * (1 + log10(max(event.seconds, 1e-9)) / _DECADES)
+        if size < 100:  # noqa: PLR2004 - full height, in percent
+            path += f"M{x + 2} 100V{100 - max(size, 2):.0f}h6V100z"
+        else:
+            what = f"{event.kind} {event.height}/{event.round}"
+            why = event.detail or event.reason if lost else short_duration(event.seconds)
+            tone = "bad" if lost and not event.is_routine_refusal else "doubt"
+            odd.append({"x": x + 2, "tone": tone, "text": f"{what}: {why}"})
+        x += _BAR_WIDTH
+    return {"width": _BAR_WIDTH * _BARS, "path": path, "odd": odd}

@@ -1,0 +1,58 @@
+"""A replica's HTTP routes: the status page, readiness, the JSON status and the metrics."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+
+from fastapi import FastAPI, Request, Response
+from fastapi.responses import HTMLResponse, PlainTextResponse
+from prometheus_client import CONTENT_TYPE_PLAIN_0_0_4
+from starlette.exceptions import HTTPException
+
+from cmkms.config.model import HostPort
+from cmkms.core.errors import OperatorError
+from cmkms.diagnosis.restart import restart_obstacles
+from cmkms.diagnosis.verdict import obstacles
+from cmkms.diagnosis.views.gauges import status_gauges
+from cmkms.diagnosis.views.page import Page
+from cmkms.monitoring.history import History
+from cmkms.monitoring.http.app import serve_pages
+from cmkms.monitoring.metrics import Metrics
+from cmkms.monitoring.recent_activity import RecentActivity
+from cmkms.monitoring.status import NodeStatus, status_json
+from cmkms.problems.container import adapt_advice, adapt_json
+
+
+def create_app(
+    snapshot: Callable[[], NodeStatus], metrics: Metrics, recent: RecentActivity, history: History, address: HostPort
+) -> FastAPI:
+    """Create a replica's HTTP application. `snapshot` returns the current status; `address` is where it listens."""
+    # Load the template up front, because an upgrade may replace the package while the replica is running.
+    page = Page(recent, history)
+
+    def status_of(request: Request) -> NodeStatus:
+        try:
+            return snapshot().only(request.query_params.get("chain"))
+        except OperatorError as error:
+            raise HTTPException(404, str(error)) from None
+
+    def readyz(request: Request) -> Response:
+        # A readiness probe for load balancers and, with `?all`, for rolling restarts. Never use it to trigger a
+        # restart.
+        status = status_of(request)
+        reasons = restart_obstacles(status) if "all" in request.query_params else obstacles(status)
+        return PlainTextResponse("\n".join(map(adapt_advice, reasons)) or "ok", 503 if reasons else 200)
+
+    return serve_pages(
+        address,
+        {
+            "/": lambda request: HTMLResponse(page.render(status_of(request)), headers=page.headers),
+            "/readyz": readyz,
+            "/status": lambda request: Response(
+                adapt_json(status_json(status_of(request))), media_type="application/json"
+            ),
+            "/metrics": lambda _: Response(
+                metrics.expose(status_gauges(snapshot())), media_type=CONTENT_TYPE_PLAIN_0_0_4
+            ),
+        },
+    )

@@ -1,0 +1,225 @@
+"""Build the tables below the verdict, for the status page and `cmkms status`. They state facts, and give no remedy."""
+
+from __future__ import annotations
+
+import re
+from collections import Counter
+from collections.abc import Iterator
+from enum import IntEnum
+from operator import attrgetter
+from typing import Final, Literal, NamedTuple
+
+from msgspec import Struct
+
+from cmkms.common.reports import KeyState
+from cmkms.core.votes.names import ChainId
+from cmkms.diagnosis.verdict import Outcome, Verdict, verdicts
+from cmkms.monitoring.chain_status import ChainStatus
+from cmkms.monitoring.status import NodeStatus, PeerGuardStatus, PeerStatus, Tone, describe_guard
+from cmkms.monitoring.timeline import describe_stages
+from cmkms.monitoring.times import duration, short_duration, unix
+
+_TRANSIENT_STATES: Final = frozenset({"unborn", "bound", "moved", "missing", "unverified"})
+"""Guard states that need no repair. "missing" means that the replica does not sign for a chain, or not yet."""
+
+
+def without_node_ids(text: str) -> str:
+    return re.sub(r"(?<=://)\w{40,}@", "", text)
+
+
+class Priority(IntEnum):
+    """How readily a line is left out if the screen is full."""
+
+    DETAIL, LOW, NORMAL, HIGH, ESSENTIAL = range(5)
+
+
+class Fact(NamedTuple):
+    """A row of one chain's table. A row without a label continues the previous one."""
+
+    label: str
+    text: str
+    priority: Priority = Priority.DETAIL
+    tone: Literal["", "doubt"] = ""
+
+
+def chain_facts(status: NodeStatus, chain: ChainStatus, now: float) -> Iterator[Fact]:
+    """Yield the details of one chain. `now` is the Unix time."""
+    yield Fact("chain", f"{chain.chain_id}, validator {chain.address or 'unknown'}", Priority.ESSENTIAL)
+    if len(kept := [key for key in chain.keys if key.state is not KeyState.DELETED]) > 1:
+        yield Fact("keys", ", ".join(f"{key.address or 'a new key'} {key.state}" for key in kept), Priority.NORMAL)
+    if chain.rotation not in {"", chain.waiting_for}:
+        yield Fact("rotation", chain.rotation, Priority.NORMAL)
+    vote = f"{last.height}/{last.round} {last.kind}" if (last := chain.last_signed) else "nothing"
+    yield Fact("last signed", ", ".join(filter(None, (vote, _age(chain, now)))), Priority.HIGH)
+    if (check := chain.guard.verification) and check.outcome in {"wait", "skip"}:
+        action = "holding" if check.outcome == "wait" else "skipping"
+        yield Fact("unverified", f"{action} height {check.height}: {check.reason} ({check.rule})", Priority.LOW)
+    yield from (
+        Fact("" if index else "nodes", text, Priority.NORMAL) for index, text in enumerate(_nodes(status, chain))
+    )
+    yield from _on_chain(chain, now)
+    if chain.timeline:
+        yield Fact("latency", describe_stages(chain.timeline))
+    if (roster := chain.roster) is not None:
+        yield Fact(
+            "members", f"{', '.join(roster.members)}; quorum {roster.together}, membership version {roster.number}"
+        )
+
+
+def _nodes(status: NodeStatus, chain: ChainStatus) -> Iterator[str]:
+    for node in chain.nodes:
+        served = "served" if node.served_by else "not served"
+        voting = "" if not chain.node_advice else "voting, " if node.is_voting else "not voting, "
+        yield f"{node.address}: {served}, {voting}{node.activity}"
+    for link in () if chain.nodes else chain.connections:  # Earlier releases report only their own connections.
+        yield f"{link.address}: {status.describe(link, chain)[1]}"
+    if chain.node_advice:
+        yield chain.node_advice
+
+
+def _on_chain(chain: ChainStatus, now: float) -> Iterator[Fact]:
+    if (report := chain.on_chain) is not None and not report.trouble:
+        signature = f"last signature at {report.signed}" if report.signed else "no recent signature"
+        yield Fact(
+            "on chain", ", ".join(filter(None, (f"at height {report.height}", signature, report.describe_age(now))))
+        )
+        if text := report.incomplete or report.describe_missed():
+            is_jail_near = report.missed > report.may_miss / 2
+            yield Fact("slashing", text, Priority.LOW, "doubt" if report.incomplete or is_jail_near else "")
+    if chain.heights_missed and not (report and report.window):
+        yield Fact("missed", f"{chain.heights_missed} of the last {chain.heights_counted} heights", Priority.LOW)
+
+
+def _age(chain: ChainStatus, now: float) -> str:
+    return "" if (signed_at := unix(chain.signed_at)) is None else f"{duration(max(0.0, now - signed_at))} ago"
+
+
+# --------------------------------------------------------------------------------------------------------------- chains
+
+
+class ChainRow(Struct, frozen=True):
+    """A row of the chain table. `state` is "signs", "standby", or the problem with its `Code`."""
+
+    id: str
+    tone: Tone
+    state: str
+    height: str
+    ago: str
+    nodes: str
+    missed: str
+
+
+def chain_rows(status: NodeStatus, now: float) -> list[ChainRow]:
+    """Return a row for every chain, worst first. `now` is the Unix time."""
+    return [_chain_row(chain, verdict, now) for chain, verdict in verdicts(status)]
+
+
+def _chain_row(chain: ChainStatus, verdict: Verdict, now: float) -> ChainRow:
+    missed = f"{chain.heights_missed}/{chain.heights_counted}" if chain.heights_missed else ""
+    if (on_chain := chain.on_chain) is not None and on_chain.missed:
+        missed = f"{on_chain.missed}/{on_chain.window}"
+    able = "standby" if chain.is_on_standby else "signs"
+    state = {Outcome.CAN_SIGN: able, Outcome.NO_NODE: "NO NODE"}.get(verdict.outcome, verdict.outcome.upper())
+    code = "" if verdict.code == state.lower().replace(" ", "-") else verdict.code.removeprefix("missed-")
+    return ChainRow(
+        chain.chain_id,
+        verdict.tone,
+        f"{state}, {code}" if code else state,
+        str(chain.last_signed.height) if chain.last_signed else "nothing",
+        _age(chain, now),
+        "?" if chain.served is None else str(chain.served),
+        missed,
+    )
+
+
+# ------------------------------------------------------------------------------------------------------------- replicas
+
+
+class Row(Struct, frozen=True):
+    """A row of the replica table. `tone` is empty if the guard is ready."""
+
+    id: str
+    is_leader: bool
+    guard: str
+    tone: Literal["", "soft", "bad"]
+    node: str
+    notes: tuple[str, ...] = ()
+    round_trip: str = ""
+
+
+def replica_rows(status: NodeStatus) -> tuple[Row, ...]:
+    """Return a row for every replica in the cluster, sorted by ID."""
+    isolated = {member.replica for chain in status.chains for member in chain.participants if member.node}
+    return tuple(
+        _row(status, replica, reaches_node=replica.id not in isolated)
+        for replica in sorted(status.replicas, key=attrgetter("id"))
+    )
+
+
+def _row(status: NodeStatus, replica: PeerStatus, *, reaches_node: bool) -> Row:
+    is_leader = replica.id == status.leader_id and bool(status.peers)
+    if not replica.connected and not replica.reported_by:
+        seen = replica.last_seen_seconds
+        state = "NOT CONNECTED, never seen" if seen is None else f"NOT CONNECTED for {duration(seen)}"
+        # Without their addresses, replicas that have the same problem share one note.
+        why = replica.detail.replace(replica.address, "its address") if replica.address else replica.detail
+        return Row(replica.id, is_leader, state, "bad", "", (why,) if why else ())
+    # A guard that needs no proof is normally verified by the next vote, so mention that only if the chain is suffering.
+    suspect = {one.chain_id for one in status.chains if one.missing or not one.can_sign or one.needs_proof(replica.id)}
+    idle = {
+        one.chain_id
+        for one in status.chains
+        for member in one.participants
+        if member.replica == replica.id and member.guard
+    }
+    states = [_guard_state(guard, suspect, idle) for guard in replica.guards]
+    states += ["missing"] * (len(status.chains) - len(states)) if states else []
+    troubles = {*states} - {"armed"}
+    notes = [f"took over {status.handover}"] if is_leader and status.handover else []
+    if replica.connected and replica.detail:
+        notes.append(replica.detail)
+    if replica.release not in {"", status.version}:
+        notes.append(f"runs cmkms {replica.release}, while {status.id} runs {status.version}")
+    if replica.reported_by:
+        notes.append(f"reported by {replica.reported_by}")
+    return Row(
+        replica.id,
+        is_leader,
+        _describe_guards(states)
+        + (f" at {height}" if len(states) == 1 and (height := _height(status, replica)) else ""),
+        "bad" if troubles - _TRANSIENT_STATES else "soft" if troubles else "",
+        _describe_nodes(status, replica) if reaches_node else "cannot reach a node",
+        tuple(notes),
+        "" if replica.round_trip_seconds is None else short_duration(replica.round_trip_seconds),
+    )
+
+
+def _guard_state(guard: PeerGuardStatus, suspect: set[ChainId], idle: set[ChainId]) -> str:
+    if guard.may_have_lost_votes and guard.chain_id in suspect:
+        return "unverified"
+    return "not voting" if guard.state == "armed" and guard.chain_id in idle else guard.state
+
+
+def _height(status: NodeStatus, replica: PeerStatus) -> int:
+    """Return the height of a replica's only guard. An active one may hold a later vote that was never signed."""
+    guard = replica.guards[0]
+    signed = (chain.signed_height for chain in status.chains if chain.chain_id == guard.chain_id)
+    return min(guard.height, next(signed, guard.height)) if guard.state == "armed" else guard.height
+
+
+def _describe_guards(states: list[str]) -> str:
+    counts = Counter("ready" if state == "armed" else describe_guard(state) for state in states)
+    return ", ".join(f"{count} {text}" if len(counts) > 1 else text for text, count in counts.most_common())
+
+
+def _describe_nodes(status: NodeStatus, replica: PeerStatus) -> str:
+    """Describe how many nodes a replica serves. A relay connects to all replicas, but prefers one of them."""
+    preferred = {link.relay for chain in status.chains for link in chain.connections if link.relay}
+    if not preferred or not replica.nodes:
+        return _serves(replica.nodes)
+    is_known = any(other.id in preferred for other in status.replicas)
+    return f"{_serves(replica.nodes)} through a relay" if replica.id in preferred or not is_known else _serves(0)
+
+
+def _serves(nodes: int) -> str:
+    return f"serves {nodes} node{'s' if nodes > 1 else ''}" if nodes else "standby"

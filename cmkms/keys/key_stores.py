@@ -1,0 +1,386 @@
+"""Load consensus keys from any key store, with retries and an optional fallback, and write them for `cmkms key move`.
+
+A store's module is imported only when a key reference names it. We never overwrite a key or return one whose public
+key differs from the reference's.
+"""
+
+from __future__ import annotations
+
+import json
+import secrets
+import threading
+import time
+from collections.abc import Mapping
+from contextlib import suppress
+from functools import partial
+from pathlib import Path
+from typing import TYPE_CHECKING, Final
+
+from msgspec import Struct
+from msgspec.structs import replace
+
+from cmkms.config.files import is_missing
+from cmkms.config.home import Home, read_secret
+from cmkms.config.key_reference import FILE, KeyReference, parse_key_reference
+from cmkms.config.secret_sources import FORMS, read_source
+from cmkms.config.settings import KEY_STORE_ALIASES, KEY_STORES, STORES_WITHOUT_TABLE
+from cmkms.core.errors import (
+    AlreadyThereError,
+    CmkmsError,
+    ConfigError,
+    CredentialError,
+    OperatorError,
+    RefusedError,
+    UnavailableError,
+)
+from cmkms.core.files import create_durably, make_private_dir, remove_durably, write_durably
+from cmkms.core.votes.names import KeyId
+from cmkms.keys.amino_json import MAX_KEY_FILE_BYTES
+from cmkms.keys.consensus import ConsensusKey
+from cmkms.keys.file import parse_key, write_key_file
+from cmkms.keys.stores.connections import CONNECTIONS
+from cmkms.keys.stores.store import (
+    PROBE,
+    SILENT,
+    KeyLog,
+    LockoutError,
+    LoginSuspendedError,
+    MissingKeyError,
+    SigningStore,
+    StoreTable,
+    TextStore,
+    read_cache,
+    size_limit,
+)
+from cmkms.keys.types import WholeKey, signed_by
+
+if TYPE_CHECKING:
+    from cmkms.keys.encrypted_file import OwnSealer
+
+_RETRY_SECONDS: Final = 0.5
+"""The delay between attempts to read a key at startup."""
+_STORE_RESTART_SECONDS: Final = 2.0
+"""How long to retry before using the fallback copy. A key store rarely takes longer to restart."""
+_REPLICATION_SECONDS: Final = 15.0
+"""How long a write may take to become readable. OpenBao's standbys need up to one second, and AWS KMS a few."""
+_CONCURRENT_WRITE_SECONDS: Final = 3.0
+"""How long to wait for another replica's write of the same key after ours has failed."""
+_PASSPHRASE_BYTES: Final = 32
+"""The entropy of a generated passphrase, which makes it as strong as the derived key."""
+_START_TIMEOUT_SECONDS: Final = 15.0
+"""How long to retry at startup if the public key is unknown. Then cmkms exits, within systemd's 30 s timeout."""
+_CACHING: Final = threading.Lock()
+"""Keys are loaded concurrently, and their public keys are cached in one file."""
+
+
+class Owner(Struct, frozen=True):
+    """The replica that holds a key, and that key's ID."""
+
+    replica: str
+    key_id: KeyId
+
+
+class KeyStores:
+    """Reads and writes keys in any store.
+
+    `tables` holds the stores' tables from `config.toml`. Relative paths are resolved against `home`.
+    """
+
+    def __init__(self, home: Path, tables: Mapping[str, Mapping[str, str]], log: KeyLog = SILENT) -> None:
+        self._home = home
+        self._tables = tables
+        self._log = log
+        self._public_keys_file = Home(home).public_keys_file
+        self._opened: dict[tuple[str, Owner], TextStore | SigningStore] = {}
+
+    def load(self, reference: KeyReference, owner: Owner) -> ConsensusKey:
+        """Read a key and check it against its reference. Raises `OperatorError` or `UnavailableError`."""
+        began = time.monotonic()
+        key = self._read(reference, owner)
+        if reference.pub_key not in {"", key.pub_key.hex()}:
+            raise OperatorError(
+                f"{reference.place} holds the wrong key: its public key is {key.pub_key.hex()}, but this replica "
+                f"signs with {reference.pub_key}; correct the name, or store the right key there"
+            )
+        seconds = round(time.monotonic() - began, 3)
+        self._log.info(
+            "loaded the consensus key", chain=owner.key_id, source=reference.place, address=key.address, seconds=seconds
+        )
+        return key
+
+    def load_for_service(self, reference: KeyReference, owner: Owner, *, waits: bool) -> tuple[ConsensusKey, str]:
+        """Read a key for a running replica, and return it with a notice for the operator.
+
+        If the store is unreachable, the fallback copy is used if there is one. Otherwise, provided that the public key
+        is known, the replica runs without the key until the store recovers. So it does if the store has lost a key that
+        the replica read from there before. Unless `waits` is set, the store is tried only once, because the caller
+        retries. Raises `OperatorError` or `UnavailableError`.
+        """
+        copy = self.fallback(reference, owner)
+        last_read = self._last_read(reference, owner)
+        cached = last_read or reference
+        has_copy = copy is not None and copy.path is not None and not is_missing(copy.path)
+        timeout = _STORE_RESTART_SECONDS if has_copy else 0.0 if cached.pub_key else _START_TIMEOUT_SECONDS
+        try:
+            key = self._retry_while_unavailable(reference, owner, timeout if waits else 0.0)
+        except MissingKeyError:
+            if last_read is None:
+                raise
+            return self.defer(last_read, owner), ""
+        except UnavailableError as error:
+            # Do not fall back if the store denied access, because the key may have been revoked.
+            if copy is not None and has_copy and not isinstance(error, RefusedError):
+                notice = (
+                    f"FALL-BACK: {reference.place} was unreachable at startup, so the key was loaded from "
+                    f"{copy.place}. Restart this replica once `cmkms key check` can reach it"
+                )
+                try:
+                    key = self.load(copy, owner)
+                except CmkmsError as why:
+                    self._log.warning(
+                        "cannot read the fallback copy of the consensus key", chain=owner.key_id, reason=str(why)
+                    )
+                else:
+                    self._log.warning(notice, chain=owner.key_id)
+                    return key, notice
+            if not cached.pub_key or (isinstance(error, LoginSuspendedError) and not waits):
+                raise
+            return self.defer(cached, owner), ""
+        if reference.store != FILE:
+            self._cache_pub_key(replace(reference, pub_key=key.pub_key.hex()), owner)
+        if copy is not None:
+            self._write_fallback(copy, owner, key)
+        return key, ""
+
+    def _last_read(self, reference: KeyReference, owner: Owner) -> KeyReference | None:
+        """Return the reference with its public key if a running replica has read it before, otherwise None."""
+        with suppress(ValueError):
+            cached = parse_key_reference(read_cache(self._public_keys_file).get(owner.key_id, ""), self._home)
+            if reference in (cached, replace(cached, pub_key="")):
+                return cached
+        return None
+
+    def _cache_pub_key(self, reference: KeyReference, owner: Owner) -> None:
+        """Cache the public key, so that the replica can start while the store is unreachable."""
+        try:
+            with _CACHING:
+                cached = read_cache(self._public_keys_file)
+                if cached.get(owner.key_id) != (written := reference.written(self._home)):
+                    make_private_dir(self._public_keys_file.parent)
+                    write_durably(self._public_keys_file, json.dumps(cached | {owner.key_id: written}).encode())
+        except CmkmsError as error:
+            self._log.warning("cannot cache the public key", chain=owner.key_id, reason=str(error))
+
+    def _retry_while_unavailable(self, reference: KeyReference, owner: Owner, seconds: float) -> ConsensusKey:
+        """Load a key as `load` does, retrying for up to `seconds` while its store is unreachable."""
+        until = time.monotonic() + seconds
+        while True:
+            try:
+                return self.load(reference, owner)
+            except LoginSuspendedError:
+                raise
+            except UnavailableError as error:
+                self._log.warning("the consensus key cannot be read yet", chain=owner.key_id, reason=str(error))
+                if isinstance(error, LockoutError) or time.monotonic() >= until:
+                    raise
+                time.sleep(_RETRY_SECONDS)
+
+    def check(self, reference: KeyReference, owner: Owner) -> ConsensusKey:
+        """Load a key for `cmkms doctor`, also checking for faults that would surface only during a store outage."""
+        passphrase = self._tables.get("encrypted-file", {}).get("passphrase", "")
+        store = passphrase.partition(":")[0]
+        if self.fallback(reference, owner) and KEY_STORE_ALIASES.get(store, store) == reference.store:
+            why = f"the fallback copy's passphrase is in {passphrase}, so it is unavailable whenever the key is"
+            raise ConfigError(f"[{reference.store}] fallback: {why}; keep it somewhere else: {FORMS}")
+        return self.load(reference, owner)
+
+    def fallback(self, reference: KeyReference, owner: Owner) -> KeyReference | None:
+        """Return the reference to a key's fallback copy in the home, or None if no fallback is configured."""
+        chosen = self._tables.get(reference.store, {}).get("fallback", "none")
+        if chosen == "none":
+            return None
+        if chosen != "encrypted-file":
+            raise ConfigError(f'[{reference.store}] fallback: expected "encrypted-file" or "none", not {chosen!r}')
+        home = Home(self._home)
+        name = home.priv_dir / "fallback" / f"{home.chain_dir(owner.key_id).name}.key"
+        return KeyReference("encrypted-file", str(name), reference.pub_key)
+
+    def _write_fallback(self, copy: KeyReference, owner: Owner, key: ConsensusKey) -> None:
+        """Write the fallback copy, replacing any copy of a different key."""
+        from cmkms.keys.encrypted_file import MAX_SEALED_BYTES, sealed_for  # noqa: PLC0415 - imported only if used
+
+        path = Path(copy.name)
+        try:
+            if not is_missing(path):
+                if sealed_for(read_secret(path, MAX_SEALED_BYTES), path).get("cluster") == key.pub_key.hex():
+                    return
+                remove_durably(path)
+            make_private_dir(path.parent)
+            if isinstance(key, WholeKey):
+                self.create(copy, owner, key)
+        except CmkmsError as error:
+            self._log.warning(
+                "cannot store the fallback copy of the consensus key", chain=owner.key_id, reason=str(error)
+            )
+
+    def defer(self, reference: KeyReference, owner: Owner) -> ConsensusKey:
+        """Return a key that is read on first use.
+
+        A plain file, or a key with no known public key, is read immediately.
+        """
+        if reference.store == FILE or not reference.pub_key:
+            return self.load(reference, owner)
+        from cmkms.keys.stores.deferred_key import UnloadedKey  # noqa: PLC0415 - imported only if used
+
+        pub_key = bytes.fromhex(reference.pub_key)
+        limit = self.size_limit(reference)
+        return UnloadedKey(pub_key, partial(self.load, reference, owner), self._log, limit=limit)
+
+    def size_limit(self, reference: KeyReference) -> int | None:
+        """Return the size in bytes above which this key's store signs nothing, if it is known to have such a limit."""
+        return size_limit(self._table(reference.store))
+
+    def create(self, reference: KeyReference, owner: Owner, key: WholeKey) -> None:
+        """Write and read back a key, unless a different key exists. Raises the same errors as `load`."""
+        write_error: AlreadyThereError | UnavailableError | None = None
+        try:
+            self._open(reference.store, owner).create(reference.name, key)
+            self._log.info("stored the consensus key", chain=owner.key_id, to=reference.place, address=key.address)
+        except (AlreadyThereError, UnavailableError) as error:
+            # Another replica may have written the same key concurrently, which can cause various errors.
+            write_error = error
+        if not signed_by(key.pub_key, PROBE, self._read_back(reference, owner, write_error)):
+            raise write_error or OperatorError(
+                f"{reference.place} contains a different key than the one that was written; nothing else was changed"
+            )
+
+    def _read_back(self, reference: KeyReference, owner: Owner, write_error: CmkmsError | None) -> bytes:
+        """Sign `PROBE` with the key at `reference`, allowing time for a write to reach all of the store's servers."""
+        patience = _CONCURRENT_WRITE_SECONDS if write_error else _REPLICATION_SECONDS
+        until = time.monotonic() + (0.0 if reference.path else patience)
+        while True:
+            try:
+                return self._read(reference, owner).sign(PROBE)
+            except (OperatorError, UnavailableError) as error:
+                if isinstance(error, CredentialError) or (write_error and isinstance(error, UnavailableError)):
+                    raise
+                if time.monotonic() < until:
+                    time.sleep(_RETRY_SECONDS)
+                elif write_error is None and isinstance(error, MissingKeyError):
+                    raise UnavailableError(
+                        f"{reference.place} was written, but the store does not show it yet; run the same command "
+                        "again in a minute"
+                    ) from None
+                else:
+                    # Prefer the write error: whatever is stored there could be anything, so its error would not help.
+                    raise write_error or error from None
+
+    def share_sealer(self, owner: Owner, sealed_by: str = "") -> OwnSealer | None:
+        """Return the sealer that encrypts this home's key shares, or None if no passphrase is configured.
+
+        The passphrase comes from `sealed_by` and defaults to the passphrase for other encrypted files.
+        """
+        source = sealed_by or self._tables.get("encrypted-file", {}).get("passphrase", "")
+        if not source:
+            return None
+        from cmkms.keys.encrypted_file import OwnSealer  # noqa: PLC0415 - imported only if used
+
+        return OwnSealer("share", owner.replica, owner.key_id, partial(self._passphrase, source, owner))
+
+    def retry_share_passphrase(self, owner: Owner, sealed_by: str) -> None:
+        """Read the shares' passphrase if its store has rejected the replica, so that a success ends the wait."""
+        source = sealed_by or self._tables.get("encrypted-file", {}).get("passphrase", "")
+        store = source.partition(":")[0]
+        if not is_missing(Home(self._home).rejected_logins_file(KEY_STORE_ALIASES.get(store, store))):
+            self._passphrase(source, owner, again=False)
+
+    def make_passphrase(self, source: str, owner: Owner) -> bool:
+        """Generate a passphrase if `source` names a store that has none yet, and return True if one was created."""
+        store, name = self._store_of(source, owner)
+        if store is None:
+            return False
+        try:
+            store.create_secret(name, secrets.token_urlsafe(_PASSPHRASE_BYTES))
+        except AlreadyThereError:
+            return False
+        return True
+
+    def _read(self, reference: KeyReference, owner: Owner) -> ConsensusKey:
+        store = self._open(reference.store, owner)
+        if isinstance(store, TextStore):
+            return parse_key(store.read(reference.name), Path(reference.place))
+        return store.load(reference.name, reference.pub_key, self._log)
+
+    def _open(self, store: str, owner: Owner) -> TextStore | SigningStore:
+        """Open a store and cache it, because opening an encrypted file derives its key."""
+        if (store, owner) not in self._opened:
+            self._opened[store, owner] = self._make(store, owner)
+        return self._opened[store, owner]
+
+    def _table(self, store: str) -> StoreTable:
+        name = STORES_WITHOUT_TABLE.get(store, store)
+        return StoreTable(name, self._home, self._tables.get(name, {}))
+
+    def _make(self, store: str, owner: Owner) -> TextStore | SigningStore:
+        if store == FILE:
+            return _PlainFile()
+        table = self._table(store)
+        match store:
+            case "vault":
+                from cmkms.keys.stores.vault import Vault  # noqa: PLC0415 - imported only if used
+
+                return Vault(table)
+            case "vault-transit":
+                from cmkms.keys.stores.vault_transit import Transit  # noqa: PLC0415 - as above
+
+                return Transit(table)
+            case "infisical":
+                from cmkms.keys.stores.infisical import Infisical  # noqa: PLC0415 - as above
+
+                return Infisical(table)
+            case "pkcs11":
+                from cmkms.keys.stores.pkcs11_device import Device  # noqa: PLC0415 - as above
+
+                return CONNECTIONS.get(table, Device)
+            case "aws-kms":
+                from cmkms.keys.stores.aws_kms import AwsKms  # noqa: PLC0415 - as above
+
+                return CONNECTIONS.get(table, AwsKms)
+            case _:
+                from cmkms.keys.encrypted_file import OwnSealer, SealedFile  # noqa: PLC0415 - as above
+
+                passphrase = partial(self._passphrase, table.needed("passphrase"), owner)
+                return SealedFile(OwnSealer("consensus key", owner.replica, owner.key_id, passphrase))
+
+    def _passphrase(self, source: str, owner: Owner, *, again: bool) -> bytes:
+        """Read the passphrase for encrypted files, possibly from another store. It is never stored in `config.toml`."""
+        store, name = self._store_of(source, owner)
+        if store is not None:
+            return store.read(name).strip()
+        passphrase = read_source(source, self._home, "passphrase of encrypted-file", again=again)
+        if passphrase is None:
+            raise ConfigError(
+                f"[encrypted-file] passphrase: expected a source for the passphrase: {FORMS}, or a key store"
+            )
+        return passphrase
+
+    def _store_of(self, source: str, owner: Owner) -> tuple[TextStore | None, str]:
+        """Return the store that holds a passphrase and its name there, or `(None, "")` for any other source."""
+        store, _, name = source.partition(":")
+        store = KEY_STORE_ALIASES.get(store, store)
+        if store in KEY_STORES and name and isinstance(found := self._open(store, owner), TextStore):
+            return found, name
+        return None, ""
+
+
+class _PlainFile(TextStore):
+    """A plain CometBFT key file. Names are paths."""
+
+    def create_secret(self, name: str, secret: str) -> None:
+        create_durably(Path(name), secret.encode())
+
+    def read(self, name: str) -> bytes:
+        return read_secret(Path(name), MAX_KEY_FILE_BYTES)
+
+    def create(self, name: str, key: WholeKey) -> None:
+        write_key_file(Path(name), key)

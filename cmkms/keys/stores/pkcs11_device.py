@@ -1,0 +1,199 @@
+"""Keys in a PKCS#11 device, such as an HSM or SoftHSM, which signs (`CKM_EDDSA`, PKCS#11 3.0) but never reveals them.
+
+Requires the `cmkms[pkcs11]` extra.
+"""
+
+from __future__ import annotations
+
+import threading
+from collections.abc import Sequence
+from contextlib import suppress
+from functools import partial
+from typing import Any, Final
+from urllib.parse import unquote_to_bytes
+
+from cmkms.common.background import in_background
+from cmkms.core.errors import AlreadyThereError, OperatorError
+from cmkms.keys.ed25519 import SEED_BYTES
+from cmkms.keys.stores.deferred_key import DeferredKey, Sign
+from cmkms.keys.stores.store import (
+    PROBE,
+    KeyLog,
+    MissingKeyError,
+    SigningStore,
+    StoreTable,
+    seed_of,
+    size_limit,
+)
+from cmkms.keys.types import WholeKey, signed_by
+
+try:
+    import pkcs11
+    from pkcs11 import Attribute, KeyType, Mechanism, ObjectClass
+
+    from cmkms.keys.stores.pkcs11_token import DEADLINE_SECONDS, Token
+except ImportError:
+    raise OperatorError(
+        "a key in a PKCS#11 device requires an optional dependency: pip install 'cmkms[pkcs11]'"
+    ) from None
+
+_ED25519: Final = (bytes.fromhex("06032b6570"), b"\x13\x0cedwards25519")
+"""The DER values of `CKA_EC_PARAMS` for Ed25519: OID 1.3.101.112 (RFC 8410), or the curve name for a YubiHSM 2."""
+_POINT_FORMS: Final = (b"\x04\x20", b"", b"\x03\x21\x00")
+"""The prefixes that may precede the 32-byte public key in `CKA_EC_POINT`.
+
+They are a DER OCTET STRING header (PKCS#11 2.40, SoftHSM, OpenSC up to 0.26), nothing (PKCS#11 3.1, section 6.3.5) and
+a DER BIT STRING header (PKCS#11 3.0, section 2.3.5).
+"""
+_BY_ID: Final = "id="
+"""The prefix that marks a key name as an ID rather than a label."""
+
+
+class Device(SigningStore):
+    """The keys in one PKCS#11 token. Names are key labels."""
+
+    def __init__(self, table: StoreTable) -> None:
+        self._token = Token(table)
+        self._limit = size_limit(table)
+        self._loading = threading.Lock()
+        """Lets one key load at a time, so that a vote never queues behind all of them."""
+
+    def close(self) -> None:
+        self._token.close()
+
+    def load(self, name: str, pub_key: str, log: KeyLog) -> DeferredKey:
+        """Open a key on another thread, so that a hung device cannot keep the replica from starting."""
+        with self._loading:
+            try:
+                return in_background("PKCS#11 load", partial(self._load, name, pub_key, log)).result(DEADLINE_SECONDS)
+            except TimeoutError:
+                raise self._token.hung(name) from None
+
+    def _load(self, name: str, pub_key: str, log: KeyLog) -> DeferredKey:
+        with self._token.session(name) as session:
+            privates, publics = _find_key_objects(session, name)
+            found = {_public_key(bytes(half[Attribute.EC_POINT])): _id_of(half) for half in publics}
+            if not found and pub_key:
+                # Some tokens store only the private key. Every signature is verified against the given public key.
+                found = {bytes.fromhex(pub_key): _id_of(privates[0])}
+        if not found:
+            raise OperatorError(
+                f"pkcs11:{name}: the token has the private key but not its public key. Append the public key, as "
+                f"shown by `cmkms key show` on a replica that has the key: pkcs11:{name}#PUBLIC_KEY"
+            )
+        if len(found) > 1 and bytes.fromhex(pub_key) not in found:
+            raise OperatorError(
+                f"pkcs11:{name}: several keys have this label; select one with pkcs11:{name}#PUBLIC_KEY"
+            )
+        public = bytes.fromhex(pub_key) if len(found) > 1 else next(iter(found))
+        if len(public) != SEED_BYTES:
+            raise OperatorError(
+                f"pkcs11:{name} is not an Ed25519 key, which is the only type that this release supports in a device"
+            )
+        sign = self._signer(name, found[public])
+        if not publics and not signed_by(public, PROBE, sign(PROBE)):
+            raise OperatorError(
+                f"pkcs11:{name}: the token's private key does not match the public key {public.hex()}; correct one of "
+                "them"
+            )
+        return DeferredKey(public, sign, log, limit=self._limit)
+
+    def _signer(self, name: str, key_id: bytes) -> Sign:
+        """Return a signing function that looks up the private key once for each session."""
+        private: Any = None
+        found_in: Any = None
+
+        def find(session: Any) -> Any:
+            nonlocal private, found_in
+            if session is not found_in:
+                keys, _ = _find_key_objects(session, name)
+                # Both halves of a pair should have the same ID, but if there is only one pair it does not matter.
+                private = next((half for half in keys if _id_of(half) == key_id), keys[0])
+                found_in = session
+            return private
+
+        def sign(sign_bytes: bytes) -> bytes:
+            with self._token.session(name) as session:
+                return bytes(find(session).sign(sign_bytes, mechanism=Mechanism.EDDSA))
+
+        with self._token.session(name) as session:
+            find(session)
+        return sign
+
+    def create(self, name: str, key: WholeKey) -> None:
+        seed = seed_of(key, f"pkcs11:{name}")
+        if name.startswith(_BY_ID):
+            raise OperatorError(
+                f"pkcs11:{name}: an ID can refer only to an existing key; use a label to name a new one"
+            )
+        common = {Attribute.KEY_TYPE: KeyType.EC_EDWARDS, Attribute.TOKEN: True, Attribute.LABEL: name}
+        common |= {Attribute.ID: key.pub_key[:8]}
+        private = {Attribute.CLASS: ObjectClass.PRIVATE_KEY, Attribute.VALUE: seed}
+        private |= {Attribute.SIGN: True, Attribute.PRIVATE: True}
+        private |= {Attribute.SENSITIVE: True, Attribute.EXTRACTABLE: False}
+        public = {Attribute.CLASS: ObjectClass.PUBLIC_KEY, Attribute.VERIFY: True}
+        points = [header + key.pub_key for header in _POINT_FORMS]
+        # The shared session is read-only, but its login applies to this one too.
+        with self._token.session(name) as shared, shared.token.open(rw=True) as session:
+            if list(session.get_objects({Attribute.LABEL: name})):
+                raise AlreadyThereError(f"pkcs11:{name}")
+            curve, written = _create(session, common | private, Attribute.EC_PARAMS, _ED25519)
+            try:
+                # Some devices create the public key object automatically.
+                if not list(session.get_objects({Attribute.LABEL: name, Attribute.CLASS: ObjectClass.PUBLIC_KEY})):
+                    _create(session, common | public | {Attribute.EC_PARAMS: curve}, Attribute.EC_POINT, points)
+            except pkcs11.PKCS11Error:
+                written.destroy()
+                raise
+
+
+def _find_key_objects(session: Any, name: str) -> tuple[list[Any], list[Any]]:
+    """Return the private and public key objects with this name. There may be no public ones.
+
+    The name is a label, or an ID written as in a PKCS#11 URI (`id=%00%01`, RFC 7512). If the two objects have different
+    labels, the other one is found by their shared ID. There may be two of each if two replicas wrote the same key
+    concurrently.
+    """
+    by_id = name.startswith(_BY_ID)
+    wanted = {Attribute.ID: unquote_to_bytes(name.removeprefix(_BY_ID))} if by_id else {Attribute.LABEL: name}
+    privates = list(session.get_objects({Attribute.CLASS: ObjectClass.PRIVATE_KEY, **wanted}))
+    publics = list(session.get_objects({Attribute.CLASS: ObjectClass.PUBLIC_KEY, **wanted}))
+    privates = privates or _with_ids_of(publics, session, ObjectClass.PRIVATE_KEY)
+    publics = publics or _with_ids_of(privates, session, ObjectClass.PUBLIC_KEY)
+    if publics and not privates:
+        raise MissingKeyError(
+            f"pkcs11:{name}: the token has the public key, but its private key is missing or not visible with this "
+            "PIN; write the key to the token again from its copy with: cmkms key move"
+        )
+    if not privates:
+        raise pkcs11.NoSuchKey
+    return privates, publics
+
+
+def _with_ids_of(halves: list[Any], session: Any, kind: ObjectClass) -> list[Any]:
+    ids = {key_id for half in halves if (key_id := _id_of(half))}
+    return [half for key_id in ids for half in session.get_objects({Attribute.CLASS: kind, Attribute.ID: key_id})]
+
+
+def _id_of(key: Any) -> bytes:
+    """Return the `CKA_ID` that links the two halves of a key pair, or empty bytes if the token has none."""
+    try:
+        return bytes(key[Attribute.ID])
+    except (KeyError, pkcs11.PKCS11Error):
+        return b""
+
+
+def _public_key(point: bytes) -> bytes:
+    """Extract the public key from a `CKA_EC_POINT`. The length matters, because a key may start like a DER header."""
+    return point[-SEED_BYTES:] if point[:-SEED_BYTES] in _POINT_FORMS else point
+
+
+def _create(session: Any, given: dict[Attribute, Any], name: Attribute, forms: Sequence[bytes]) -> tuple[bytes, Any]:
+    """Create an object, setting `name` to the first of `forms` that the device accepts.
+
+    Return that form and the object.
+    """
+    for form in forms[:-1]:
+        with suppress(pkcs11.PKCS11Error):
+            return form, session.create_object(given | {name: form})
+    return forms[-1], session.create_object(given | {name: forms[-1]})

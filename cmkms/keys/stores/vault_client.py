@@ -1,0 +1,81 @@
+"""A client for a Vault or OpenBao cluster, in which only the active server's refusal is conclusive.
+
+A standby may answer from its own copy of the storage, which can lack a new secret ID, role, token, policy or key. We
+look for the active server only among the configured addresses, and ignore the address that a standby reports for it.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Mapping, Sequence
+from contextlib import suppress
+from http import HTTPStatus
+from typing import Any, Final
+
+from cmkms.core.errors import CmkmsError, RefusedError, UnavailableError
+from cmkms.keys.stores.connections import CONNECTIONS
+from cmkms.keys.stores.rejections import Standby
+from cmkms.keys.stores.store import MissingKeyError
+from cmkms.keys.stores.store_client import Reply, StoreClient
+
+MAY_LAG: Final = "The active server was not found in addr, so the response may be from a lagging standby"
+_PROBE_SECONDS: Final = 1.0
+"""The timeout for querying a server's role. Several silent servers must fit into the deadline for one login."""
+_PROBES: Final = 3
+"""How many times in a row an address must report that it is active, because a load balancer may rotate its servers."""
+
+
+class VaultClient(StoreClient):
+    """Repeats a request at the active server if another one refuses it."""
+
+    def call(
+        self,
+        method: str,
+        path: str,
+        *,
+        headers: Mapping[str, str],
+        query: Mapping[str, str] | None = None,
+        body: Any = None,
+        timeout: float | None = None,
+    ) -> tuple[int, dict[str, Any]]:
+        def send(urls: Sequence[str]) -> Reply:
+            return self.call_at(urls, method, path, headers=headers, query=query, body=body, timeout=timeout)
+
+        reply = send(self.urls)
+        self.prefer(reply.url)
+        if reply.status >= HTTPStatus.BAD_REQUEST and len(self.urls) > 1:
+            url, standby = next(iter(rank_servers(self).items()))
+            if standby is None and url != reply.url:
+                reply = send([url])
+                self.prefer(reply.url)
+        return reply.status, reply.answer
+
+    def missing_key(self, reason: str) -> CmkmsError:
+        """Return the error for a key that was not found. A replica does not stop if only a standby has been asked."""
+        if CONNECTIONS.is_unattended and all(rank_servers(self).values()):
+            # This counts as a refusal, so that a fallback copy cannot replace a key that was deleted on purpose.
+            return RefusedError(f"{reason}. {MAY_LAG}")
+        return MissingKeyError(reason)
+
+
+def rank_servers(client: StoreClient) -> dict[str, Standby | None]:
+    """Return all addresses, starting with the active server's, which maps to None, or else with those that respond."""
+    found: dict[str, Standby | None] = {}
+    for url in client.urls:
+        with suppress(UnavailableError):
+            if (standby := _probe(client, url)) is None:
+                found = {url: None, **found}
+                break
+            found[url] = standby
+    return found | {url: Standby() for url in client.urls if url not in found}
+
+
+def _probe(client: StoreClient, url: str) -> Standby | None:
+    """Return the standby at `url`, or None if the server is active or not part of a cluster."""
+    for _ in range(_PROBES):
+        reply = client.call_at([url], "GET", "/sys/leader", headers={"X-Vault-Request": "true"}, timeout=_PROBE_SECONDS)
+        if not reply.answer.get("ha_enabled"):
+            break
+        if not reply.answer.get("is_self"):
+            position = reply.answer.get("raft_applied_index")
+            return Standby(position if isinstance(position, int) and position > 0 else None)
+    return None

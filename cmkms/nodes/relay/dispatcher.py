@@ -1,0 +1,431 @@
+"""The relay's core logic, without I/O: send a node's requests to the replicas, with hedging, and pick a response.
+
+A request goes first to the replica that responded last, and `HEDGE_SECONDS` later to all the others, which bounds the
+delay caused by a host losing power. The node receives the first valid response.
+
+A node never retries a refused request. The relay therefore holds a single refusal for `LONE_REFUSAL_SECONDS` in case
+another replica signs, but forwards a refusal immediately if a majority agrees. A request with no response stays open
+until the node retries it.
+
+The validator's key may be rotated (`cmkms key rotate`), so the configured key is not necessarily the node's. The relay
+establishes the node's key before it forwards a request (`node_key.py`), and verifies the signature against it. It adds
+the key's address to every proposal, because not every replica was asked for the key.
+
+A replica responds in order, so a hung request also delays the next one. The relay therefore disconnects a replica that
+is still holding a request long after the node got a response, and the replica reconnects. That interrupts its guards,
+so the limit grows with the measured delays, up to `HELD_SECONDS`. A ping, or a response that is still needed, always
+gets that long.
+"""
+
+from __future__ import annotations
+
+from collections import deque
+from collections.abc import Callable
+from dataclasses import dataclass, field
+from functools import partial
+from typing import Final, Protocol
+
+from msgspec import Struct
+from msgspec.structs import replace
+
+from cmkms.common.timer import Handle, Timer
+from cmkms.core.errors import PeerError
+from cmkms.core.guard.roster_id import majority
+from cmkms.nodes.key_choice import named_key
+from cmkms.nodes.node_progress import NodeProgress
+from cmkms.nodes.relay.answers import ReplicaRefusal, ValidatorKey, encode_refusal, read_answer, read_pub_key
+from cmkms.nodes.relay.node_key import KeyReports, NodeKey
+from cmkms.privval.errors import RequestKind
+from cmkms.privval.messages import (
+    PingRequest,
+    PubKeyRequest,
+    Request,
+    SignProposalRequest,
+    SignRawBytesRequest,
+    SignVoteRequest,
+    decode_response,
+    encode_request,
+)
+
+HEDGE_SECONDS: Final = 0.01
+"""How long to wait for the first replica before asking all of them.
+
+A signature takes 1 ms within one site. Over longer distances every replica is asked, and those that already have the
+signature simply repeat it.
+"""
+LONE_REFUSAL_SECONDS: Final = 3.0
+"""How long to hold a refusal from a minority of replicas. A node waits 5 s for a response."""
+STUCK_SECONDS: Final = 1.0
+"""The minimum timeout for a request that was already answered elsewhere."""
+_SLOWER: Final = 2
+"""How often a request's duration or a replica's round trip is added to that timeout. A follower needs two hops."""
+KEY_SECONDS: Final = 1.0
+"""How long to wait for the replicas to agree on a key before assuming that it has not changed."""
+HELD_SECONDS: Final = 5.0
+"""CometBFT's signer timeout. Replicas rely on it to detect a vote that is not being signed."""
+
+_SILENT: Final = "it did not respond in time"
+_UNCONFIRMED: Final = ReplicaRefusal("too few replicas agree on the validator's key; check `cmkms status` on each")
+_PING: Final = PingRequest()
+
+Respond = Callable[[bytes], None]
+"""A callback that receives the response for the node."""
+_SignRequest = SignVoteRequest | SignProposalRequest | SignRawBytesRequest
+
+
+class ReplicaConnection(Protocol):
+    """A connection from an authenticated replica."""
+
+    @property
+    def name(self) -> str:
+        """The replica's unique name."""
+
+    def send(self, message: bytes, /) -> None:
+        """Send a request. The response is delivered later to `Dispatcher.handle_answer`."""
+
+    def hang_up(self, why: str, /) -> None:
+        """Close the connection."""
+
+
+class DispatchObserver(Protocol):
+    """Receives the outcomes of the node's requests."""
+
+    def answered(self, replica: str, seconds: float) -> None:
+        """Record that the node received this replica's response."""
+
+    def refused(self, replica: str, refusal: ReplicaRefusal) -> None:
+        """Record that a replica refused a request."""
+
+    def refusal_sent(self, refusal: ReplicaRefusal) -> None:
+        """Record that a refusal was sent to the node."""
+
+
+class NodeState(Struct, frozen=True):
+    """What the relay has learned from the node's requests: its `NodeProgress`, and its public key if that is known."""
+
+    height: int = 0
+    unvoted: int = 0
+    pub_key: bytes | None = None
+
+
+@dataclass(eq=False, slots=True)
+class _Call:
+    """A request from the node. `respond` is None while the node is disconnected; it may still retry the request."""
+
+    request: Request
+    message: bytes
+    since: float
+    respond: Respond | None
+    answer: bytes = b""
+    seconds: float = 0.0
+    """How long the node waited for the response."""
+    asked: set[ReplicaConnection] = field(default_factory=set)
+    refusals: dict[str, ReplicaRefusal] = field(default_factory=dict)
+    reports: KeyReports = field(default_factory=dict)
+    timers: list[Handle] = field(default_factory=list)
+
+    def cancel_timers(self) -> None:
+        for timer in self.timers:
+            timer.cancel()
+
+
+@dataclass(eq=False, slots=True)
+class _PendingAnswer:
+    """A response that the relay is waiting for. `call` is None for a ping."""
+
+    call: _Call | None
+    since: float
+
+
+class Dispatcher:
+    """Serves one node from several replicas."""
+
+    def __init__(
+        self,
+        key: ValidatorKey,
+        replicas: int,
+        clock: Callable[[], float],
+        timer: Timer,
+        observer: DispatchObserver,
+        refresh_chain_state: Callable[[], None],
+    ) -> None:
+        """Create a dispatcher. `replicas` is the number of configured replicas, whether or not they are connected."""
+        self._node_key = NodeKey(key, majority(replicas))
+        self._progress = NodeProgress()
+        self._clock = clock
+        self._timer = timer
+        self._observer = observer
+        self._connections: dict[ReplicaConnection, deque[_PendingAnswer]] = {}
+        """The connections and their pending responses. The replica that responded last comes first."""
+        self._round_trips: dict[str, float] = {}
+        """How long each replica took to respond to its latest ping."""
+        self._call: _Call | None = None
+        self._chain_state = b""
+        self._refresh_chain_state = refresh_chain_state
+        """Called when a guard may be looking for a new block: a replica connects, or a request is slow or refused."""
+
+    @property
+    def order(self) -> list[str]:
+        """The connected replicas, in the order in which they are tried."""
+        return [connection.name for connection in self._connections]
+
+    @property
+    def owed(self) -> dict[str, int]:
+        """How many responses each connected replica has yet to send, in the same order."""
+        return {connection.name: len(pending) for connection, pending in self._connections.items()}
+
+    @property
+    def key(self) -> ValidatorKey:
+        """The key that the node was last known to use, or else the configured one."""
+        return self._node_key.latest
+
+    # --------------------------------------------------------------------------------------------------------- the node
+
+    def ask(self, request: Request, respond: Respond) -> None:
+        """Handle any request except a ping. `respond` receives the response, possibly before this method returns."""
+        self._progress.follow(request)
+        if isinstance(request, PubKeyRequest):
+            self._dispatch(self._key_request(request.chain_id), respond)
+        elif not isinstance(request, PingRequest):
+            named = named_key(request) if isinstance(request, SignVoteRequest) else None
+            if self._node_key.recognize(named) or self._is_retry(request):
+                self._forward(request, respond)
+            else:
+                self._dispatch(self._key_request(request.chain_id, named), partial(self._continue, request, respond))
+
+    def _key_request(self, chain_id: str, named: bytes | None = None) -> PubKeyRequest:
+        """Return a request for the key that a vote names or, by default, for the key at the node's height."""
+        if named is not None:
+            return PubKeyRequest(chain_id, named, self._progress.height, unvoted=0)
+        return PubKeyRequest(chain_id, self._node_key.address, self._progress.height, max(1, self._progress.unvoted))
+
+    def _continue(self, request: _SignRequest, respond: Respond, key_answer: bytes) -> None:
+        """Continue with a request that had to wait for the node's key."""
+        if (reason := decode_response(RequestKind.PUB_KEY, key_answer).error) is None:
+            self._forward(request, respond)
+        else:
+            respond(encode_refusal(request, ReplicaRefusal(reason)))
+
+    def _forward(self, request: _SignRequest, respond: Respond) -> None:
+        self._dispatch(self._addressed(request), respond)
+
+    def _addressed(self, request: _SignRequest) -> _SignRequest:
+        return replace(request, validator=self.key.address) if isinstance(request, SignProposalRequest) else request
+
+    def _is_retry(self, request: _SignRequest) -> bool:
+        return self._call is not None and self._call.request == self._addressed(request)
+
+    def _dispatch(self, request: Request, respond: Respond) -> None:
+        call = self._call
+        if call is not None and call.request == request:
+            # The node disconnected before the response arrived and is retrying the request.
+            call.respond = respond
+            if call.answer:
+                respond(call.answer)
+            return
+        if call is not None:
+            call.cancel_timers()
+        self._call = call = _Call(request, encode_request(request), self._clock(), respond)
+        # Ask the first replica that is not stuck.
+        if any(self._ask(call, connection) for connection in tuple(self._connections)):
+            call.timers.append(self._timer(HEDGE_SECONDS, lambda: self._hedge(call)))
+        if isinstance(request, PubKeyRequest) and self._node_key.address:
+            call.timers.append(self._timer(KEY_SECONDS, lambda: self._keep_key(call)))
+
+    def _keep_key(self, call: _Call) -> None:
+        """Assume that the key is unchanged because the replicas have not settled on one, if that is plausible."""
+        if self._is_open(call) and self._node_key.keep(call.request, call.reports):
+            call.answer = self.key.message
+            self._finish(call, call.answer)
+
+    def export(self) -> NodeState:
+        key = self._node_key.current
+        return NodeState(self._progress.height, self._progress.unvoted, None if key is None else key.pub_key)
+
+    def resume(self, node: NodeState) -> None:
+        """Continue where the previous relay stopped, which matters if the key is about to be rotated."""
+        self._progress.height = node.height
+        self._progress.unvoted = node.unvoted
+        if node.pub_key is not None:
+            self._node_key.use(ValidatorKey.of(node.pub_key))
+
+    def withdraw(self) -> None:
+        """Record that the node has disconnected. Its request stays open, because the node may reconnect and retry."""
+        self._progress = NodeProgress()
+        self._node_key.node_disconnected()
+        if self._call is not None:
+            self._call.respond = None
+
+    # ----------------------------------------------------------------------------------------------------- the replicas
+
+    def resize(self, replicas: int) -> None:
+        """Change the number of configured replicas."""
+        self._node_key.majority = majority(replicas)
+
+    def connected(self, connection: ReplicaConnection, owed: int = 0) -> None:
+        """Register a replica's new connection, closing any earlier one.
+
+        On an inherited connection, the first `owed` responses are for the previous relay, and are discarded.
+        """
+        for old in [other for other in self._connections if other.name == connection.name]:
+            self._hang_up(old, "the replica has reconnected")
+        finished = _Call(_PING, b"", self._clock(), None, seconds=HELD_SECONDS)
+        self._connections[connection] = deque(_PendingAnswer(finished, self._clock()) for _ in range(owed))
+        self._ping(connection)  # This tells the replica that it has a relay, whose requests may be late copies.
+        self._refresh_chain_state()
+        if self._call is not None and self._is_open(self._call):
+            self._ask(self._call, connection)
+
+    def disconnected(self, connection: ReplicaConnection) -> None:
+        if self._connections.pop(connection, None) is not None and self._call is not None:
+            self._ask_all(self._call)
+
+    def handle_answer(self, connection: ReplicaConnection, message: bytes) -> None:
+        pending = self._connections.get(connection)
+        if pending is None:
+            return
+        if not pending:
+            self._hang_up(connection, "it sent an unsolicited response")
+            return
+        oldest = pending.popleft()
+        if (call := oldest.call) is None:
+            self._round_trips[connection.name] = self._clock() - oldest.since
+        elif not self._is_open(call):
+            return
+        try:
+            if call is not None and self._awaits_confirmation(call, connection, message):
+                return
+            answer = read_answer(_PING if call is None else call.request, message, self.key)
+        except PeerError as error:
+            self._hang_up(connection, str(error))
+            return
+        if call is None:
+            return
+        if isinstance(answer, ReplicaRefusal):
+            self._refused(call, connection, answer)
+        else:
+            self._answered(call, connection, answer)
+
+    def _awaits_confirmation(self, call: _Call, connection: ReplicaConnection, message: bytes) -> bool:
+        """Count the key in a replica's response, if any, and return True if more replicas must report it."""
+        if not isinstance(call.request, PubKeyRequest) or (key := read_pub_key(message)) is None:
+            return False
+        is_first = not call.reports
+        call.reports.setdefault(key.address, set()).add(connection.name)
+        if self._node_key.accept(key, call.request, call.reports, self.order, is_voting=not self._progress.skipped):
+            return False
+        if is_first:
+            call.timers.append(self._timer(KEY_SECONDS, lambda: self._keep_key(call)))
+            # Holding the request indefinitely would stall the node, whose next vote will reveal its key.
+            call.timers.append(self._timer(LONE_REFUSAL_SECONDS, lambda: self._refuse(call)))
+        self._ask_all(call)
+        return True
+
+    def ping(self) -> None:
+        """Ping idle replicas and disconnect stuck ones. Call this every second."""
+        for connection, pending in tuple(self._connections.items()):
+            if self._is_stuck(connection):
+                self._hang_up(connection, _SILENT)
+            elif not pending:
+                self._ping(connection)
+
+    def announce(self, packed: bytes) -> None:
+        """Send the chain state to all connected replicas, and to any that connect later."""
+        self._chain_state = packed
+        for connection in tuple(self._connections):
+            self._ping(connection)
+
+    def hang_up(self, why: str) -> None:
+        for connection in tuple(self._connections):
+            self._hang_up(connection, why)
+
+    # --------------------------------------------------------------------------------------------------------- one call
+
+    def _ask_all(self, call: _Call) -> None:
+        if self._is_open(call):
+            for connection in tuple(self._connections):
+                self._ask(call, connection)
+
+    def _hedge(self, call: _Call) -> None:
+        if self._is_open(call):
+            self._ask_all(call)
+            self._refresh_chain_state()
+
+    def _ask(self, call: _Call, connection: ReplicaConnection) -> bool:
+        """Send a call to a replica unless already sent. Return False if the replica is stuck or disconnected."""
+        if connection in call.asked:
+            return True
+        if self._is_stuck(connection):
+            self._hang_up(connection, _SILENT)
+        if connection not in self._connections:
+            return False
+        call.asked.add(connection)
+        self._connections[connection].append(_PendingAnswer(call, self._clock()))
+        connection.send(call.message)
+        return True
+
+    def _answered(self, call: _Call, connection: ReplicaConnection, answer: bytes) -> None:
+        if next(iter(self._connections)) is not connection:
+            self._connections = {connection: self._connections.pop(connection)} | self._connections
+        self._observer.answered(connection.name, self._clock() - call.since)
+        call.answer = answer
+        self._finish(call, answer)
+
+    def _refused(self, call: _Call, connection: ReplicaConnection, refusal: ReplicaRefusal) -> None:
+        call.refusals[connection.name] = refusal
+        self._observer.refused(connection.name, refusal)
+        if len(call.refusals) >= self._node_key.majority:
+            self._refuse(call)
+            return
+        if len(call.refusals) == 1:
+            call.timers.append(self._timer(LONE_REFUSAL_SECONDS, lambda: self._refuse(call)))
+        self._ask_all(call)
+
+    def _refuse(self, call: _Call) -> None:
+        if self._is_open(call):
+            # Forget the request, because a retry may succeed.
+            self._call = None
+            refusal = next(iter(call.refusals.values()), _UNCONFIRMED)
+            self._observer.refusal_sent(refusal)
+            if not refusal.is_routine:
+                self._refresh_chain_state()
+            self._finish(call, encode_refusal(call.request, refusal))
+
+    def _is_open(self, call: _Call) -> bool:
+        return call is self._call and not call.answer
+
+    def _finish(self, call: _Call, answer: bytes) -> None:
+        call.cancel_timers()
+        call.seconds = self._clock() - call.since
+        if len(call.asked) > 1 and not isinstance(call.request, PubKeyRequest):
+            self._restart_timeouts(call)
+        if call.respond is not None:
+            call.respond(answer)
+
+    def _restart_timeouts(self, call: _Call) -> None:
+        """Give the other replicas time to answer a held vote too. Disconnecting them would interrupt their guards."""
+        for queue in self._connections.values():
+            if queue and queue[0].since >= call.since:
+                for pending in queue:
+                    pending.since = self._clock()
+
+    # ------------------------------------------------------------------------------------------------------ connections
+
+    def _ping(self, connection: ReplicaConnection) -> None:
+        if connection in self._connections:
+            self._connections[connection].append(_PendingAnswer(None, self._clock()))
+            connection.send(encode_request(PingRequest(self.order[0], self._chain_state, self._node_key.majority)))
+
+    def _is_stuck(self, connection: ReplicaConnection) -> bool:
+        oldest = next(iter(self._connections.get(connection, ())), None)
+        if oldest is None:
+            return False
+        limit = HELD_SECONDS
+        if oldest.call is not None and not self._is_open(oldest.call):
+            delay = max(oldest.call.seconds, self._round_trips.get(connection.name, 0.0))
+            limit = min(limit, STUCK_SECONDS + _SLOWER * delay)
+        return self._clock() - oldest.since >= limit
+
+    def _hang_up(self, connection: ReplicaConnection, why: str) -> None:
+        connection.hang_up(why)
+        self.disconnected(connection)

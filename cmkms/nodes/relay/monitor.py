@@ -1,0 +1,157 @@
+"""The relay's logging, Prometheus metrics and `/status` endpoint."""
+
+from __future__ import annotations
+
+import json
+import time
+from collections.abc import Callable, Iterable
+from typing import Final
+
+from prometheus_client import Counter, Gauge, Histogram, generate_latest
+
+from cmkms import __version__
+from cmkms.common.binary import inert
+from cmkms.monitoring.events import ConnectionEvent
+from cmkms.monitoring.logs import Log
+from cmkms.monitoring.metrics import new_registry
+from cmkms.monitoring.repeat_filter import RepeatFilter
+from cmkms.monitoring.timeline import LATE_SECONDS
+from cmkms.nodes.relay.answers import ReplicaRefusal
+from cmkms.problems import Problem
+
+_BUCKETS: Final = (0.0005, 0.001, 0.0025, 0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 0.5, 1.0, 2.5, 5.0)
+"""Latency histogram buckets in seconds, from a signature within one site up to the node's timeout."""
+_MAX_SHOWN: Final = 300
+"""Maximum number of characters logged from a replica's message."""
+
+
+class RelayMonitor:
+    """Reports the relay's state. `order` returns the connected replicas, starting with the one that is responding."""
+
+    def __init__(
+        self,
+        log: Log,
+        node: str,
+        replicas: Iterable[str],
+        order: Callable[[], list[str]],
+        name_problems: Callable[[], list[Problem]],
+    ) -> None:
+        self._log = log
+        self._node = node
+        self._replicas: list[str] = []
+        self._order = order
+        self._name_problems = name_problems
+        self.node_state = "dialling"
+        self._detail = ""
+        self._first = ""
+        self.trouble = ""
+        """The reason replicas cannot connect to this host, or empty if there is none."""
+        self.config_error: str | None = None
+        """Why `config.toml` could not be reloaded, if it could not."""
+        self._repeats = {name: RepeatFilter() for name in ("node", "callers", "refusals")}
+        self._registry = registry = new_registry()
+        self._requests = Counter(
+            "cmkms_relay_requests", "Requests from the node, by result.", ["result"], registry=registry
+        )
+        self._answers = Counter(
+            "cmkms_relay_answers", "Responses forwarded to the node, by replica.", ["replica"], registry=registry
+        )
+        self._refusals = Counter(
+            "cmkms_relay_refusals", "Refused requests, by replica.", ["replica"], registry=registry
+        )
+        self._seconds = Histogram(
+            "cmkms_relay_duration_seconds",
+            "Time from a node's request to its signature.",
+            buckets=_BUCKETS,
+            registry=registry,
+        )
+        self._connected = Gauge(
+            "cmkms_relay_replica_connected", "1 if this replica is connected.", ["replica"], registry=registry
+        )
+        self._node_connected = Gauge("cmkms_relay_node_connected", "1 if the node is connected.", registry=registry)
+        for result in ("signed", "refused"):
+            self._requests.labels(result)
+        self.use_replicas(replicas)
+
+    def use_replicas(self, replicas: Iterable[str]) -> None:
+        self._replicas = sorted(replicas)
+        self._connected.clear()  # A removed replica must not be reported as disconnected.
+        for replica in self._replicas:
+            self._repeats.setdefault(replica, RepeatFilter())
+            self._answers.labels(replica)
+            self._refusals.labels(replica)
+
+    # ----------------------------------------------------------------------------------------------------------- events
+
+    def answered(self, replica: str, seconds: float) -> None:
+        self._requests.labels("signed").inc()
+        self._answers.labels(replica).inc()
+        self._seconds.observe(seconds)
+        if replica != self._first:
+            if self._first:
+                self._log.info("switched to another replica", replica=replica, before=self._first)
+            self._first = replica
+        if seconds >= LATE_SECONDS:
+            self._log.warning("a replica responded late", replica=replica, seconds=round(seconds, 3))
+
+    def refused(self, replica: str, refusal: ReplicaRefusal) -> None:
+        self._refusals.labels(replica).inc()
+        if refusal.is_routine:
+            return
+        why = refusal.description
+        if times := self._repeats["refusals"].should_log((replica, why), time.monotonic()):
+            self._log.warning("replica refused a request", replica=replica, reason=inert(why[:_MAX_SHOWN]), times=times)
+
+    def refusal_sent(self, refusal: ReplicaRefusal) -> None:
+        self._requests.labels("refused").inc()
+        write = self._log.info if refusal.is_routine else self._log.warning
+        write("no replica signed the node's request", reason=inert(refusal.description[:_MAX_SHOWN]))
+
+    def connection(self, event: ConnectionEvent) -> None:
+        self.node_state = event.state
+        self._detail = event.detail
+        repeats = self._repeats["node"]
+        if event.reason:
+            if times := repeats.should_log(event.reason, time.monotonic()):
+                self._log.warning(f"node: {event.reason}", addr=self._node, detail=event.detail, times=times)
+        elif event.state == "connected":
+            repeats.resolve()
+            self._log.info("node connected", addr=self._node)
+
+    def replica_connected(self, replica: str) -> None:
+        if self._repeats[replica].should_log("connected", time.monotonic()):
+            self._log.info("replica connected", replica=replica)
+
+    def hung_up(self, who: str, why: str) -> None:
+        """Log the reason for a disconnection. `who` is a replica name or an unknown caller's address."""
+        if times := self._repeats.get(who, self._repeats["callers"]).should_log(why, time.monotonic()):
+            self._log.warning("connection closed", to=who, reason=why, times=times)
+
+    # ---------------------------------------------------------------------------------------------------------- reports
+
+    def problems(self) -> list[str]:
+        problems: list[str] = []
+        if self.node_state != "connected":
+            problems.append(f"the node at {self._node}: {self._detail or 'no request yet'}")
+        if not self._order():
+            why = self.trouble or "check the replicas' validator_addr and the firewall"
+            problems.append(f"no replica is connected: {why}")
+        return problems
+
+    def status(self) -> str:
+        """Return the body of `GET /status`."""
+        order = self._order()
+        replicas = [{"id": name, "connected": name in order, "answers": order[:1] == [name]} for name in self._replicas]
+        node = {"address": self._node, "state": self.node_state, "detail": self._detail}
+        body = {"version": __version__, "can_answer": not self.problems(), "node": node, "replicas": replicas}
+        if troubles := self._name_problems():
+            body["troubles"] = [*map(str, troubles)]
+        return json.dumps(body if self.config_error is None else body | {"config_error": self.config_error})
+
+    def expose(self) -> bytes:
+        """Return the body of `GET /metrics`."""
+        order = self._order()
+        self._node_connected.set(self.node_state == "connected")
+        for replica in self._replicas:
+            self._connected.labels(replica).set(replica in order)
+        return generate_latest(self._registry)

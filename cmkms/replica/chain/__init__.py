@@ -1,1 +1,0 @@
-"""A replica's per-chain state: guards, signer and membership. `chain.py` assembles the parts."""

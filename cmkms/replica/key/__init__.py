@@ -1,0 +1,1 @@
+"""A replica's state for one key: guards, signer and membership. `open_key.py` assembles the parts."""

@@ -1,0 +1,210 @@
+"""Determine which replicas are available to sign for a chain, and why the others are not."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Mapping
+
+from msgspec.structs import replace
+
+from cmkms.cluster.other_replicas import OtherReplica
+from cmkms.core.guard.custody import Holder
+from cmkms.core.guard.roster import Roster
+from cmkms.core.guard.roster_id import majority
+from cmkms.core.guard.status import GuardPhase, GuardStatus
+from cmkms.keys.consensus import ConsensusKey, key_problem
+from cmkms.monitoring.health import ELSEWHERE_SECONDS, Participant
+from cmkms.monitoring.logs import Log
+from cmkms.monitoring.repeat_filter import RepeatFilter
+from cmkms.problems import Problem, Verbatim
+from cmkms.problems.guards import (
+    ChainNotServed,
+    GuardAwaitsProof,
+    GuardExported,
+    GuardIsNew,
+    GuardTaken,
+    HomeIsNew,
+    NoShare,
+    Offline,
+    PeerGuardDisabled,
+    PeerGuardRolledBack,
+    PeerHasOtherRoster,
+    PeerHomeOutdated,
+    Silent,
+)
+from cmkms.problems.membership import Inactive
+from cmkms.replica.membership.guard_set import GuardSet
+from cmkms.signing.shares.sharing import Sharing
+
+
+class Availability:
+    """Evaluates the reports of the members or, before activation, of the replicas in the peer list."""
+
+    def __init__(
+        self,
+        guards: GuardSet,
+        key: ConsensusKey,
+        sharing: Sharing | None,
+        unanswered: Callable[[], Mapping[str, str]],
+        log: Log,
+    ) -> None:
+        """Initialize the evaluator. On the leader, `unanswered` returns why each failing guard is not responding."""
+        self._guards = guards
+        self.key = key
+        self._sharing = sharing
+        self._unanswered = unanswered
+        self._others = guards.others
+        self._log = log
+        self._logged: dict[str, Problem | None] = {}
+        self._flaps: dict[str, RepeatFilter] = {}
+        self._seen: dict[str, OtherReplica] = {}
+        """The last report of every peer that has ever connected."""
+
+    @property
+    def suffices(self) -> bool:
+        """Whether enough replicas are available to sign."""
+        roster = self._guards.roster
+        reported = self._unanswered()
+        if roster is None:
+            return False
+        ids = [member.id for member in roster.members if not (self._problem(member.id) or reported.get(member.id))]
+        there = (
+            ids if self._sharing is None else [member_id for member_id in ids if not self._why_unavailable(member_id)]
+        )
+        return len(there) >= self.needed
+
+    @property
+    def needed(self) -> int:
+        """The number of members needed to sign. Just after a key split, the threshold may exceed the quorum size."""
+        roster = self._guards.roster
+        sharing = self._sharing
+        if roster is None:
+            return majority(len(self._others.members))
+        return max(roster.needed, 0 if sharing is None or sharing.current is None else sharing.current.threshold)
+
+    @property
+    def participants(self) -> tuple[Participant, ...]:
+        """The state of each replica, including anything that keeps it from signing."""
+        return self._participants(self._unanswered())
+
+    @property
+    def shown(self) -> tuple[Participant, ...]:
+        """Like `participants`, but for display: it uses relayed reports, and flags the guards that await proof."""
+        return self._for_display(self.participants)
+
+    @property
+    def self_reported(self) -> tuple[Participant, ...]:
+        """Like `shown`, but without the latest refusals, which only the leader knows and only another vote clears."""
+        return self._for_display(self._participants({}))
+
+    def _participants(self, reported: Mapping[str, str]) -> tuple[Participant, ...]:
+        roster = self._guards.roster
+        ids = self._others.members if roster is None else [member.id for member in roster.members]
+        return tuple(
+            Participant(
+                member_id,
+                self._problem(member_id) or _verbatim(reported.get(member_id)),
+                self._why_unavailable(member_id),
+                just_disconnected=self._just_disconnected(member_id),
+                is_offline=member_id != self._others.me and self._others.get(member_id) is None,
+            )
+            for member_id in ids
+        )
+
+    def _for_display(self, participants: tuple[Participant, ...]) -> tuple[Participant, ...]:
+        unproven = {
+            member: GuardAwaitsProof(guard.claim.skipped)
+            for member, guard in self._guards.all.items()
+            if guard.claim.awaits_proof and not self._problem(member)
+        }
+        return tuple(
+            replace(member, guard=unproven[member.replica]) if member.replica in unproven else self._as_relayed(member)
+            for member in participants
+        )
+
+    def log_change_of(self, other: OtherReplica) -> None:
+        """Log when a connected peer's guard drops out of or rejoins the quorum, which changes the fault tolerance."""
+        self._seen[other.member] = other
+        claim = other.guards.get(self._guards.key_id)
+        if self._guards.roster is None or claim is None:
+            return  # Activation and configuration mismatches are reported elsewhere.
+        changes = claim.phase in {GuardPhase.BOUND, GuardPhase.ARMED} and not claim.reason
+        member = other.member
+        why = None if changes else self._problem(other.member)
+        if why == self._logged.get(member):
+            return
+        self._logged[member] = why
+        if not self._flaps.setdefault(member, RepeatFilter()).should_log(why, self._others.clock()):
+            return
+        if why:
+            self._log.warning(
+                "a replica's guard is excluded from the quorum", chain=self._guards.key_id, peer=member, why=str(why)
+            )
+        else:
+            self._log.info("a replica's guard has rejoined the quorum", chain=self._guards.key_id, peer=member)
+
+    def _just_disconnected(self, member: str) -> bool:
+        """Return True if the replica disconnected only a moment ago."""
+        seen = None if self._others.get(member) else self._seen.get(member)
+        return seen is not None and self._others.clock() - seen.heard < ELSEWHERE_SECONDS
+
+    def _why_unavailable(self, member: str) -> Problem | None:
+        """Return the problem, if any, with a replica's key or key share."""
+        if self._sharing is not None:
+            return NoShare() if self._sharing.lacks(member) else None
+        if member == self._others.me:
+            return key_problem(self.key)
+        other = self._others.get(member)
+        failing = () if other is None or other.node_info is None else other.node_info.silent
+        return _verbatim(next((key.why for key in failing if key.chain_id == self._guards.key_id), None))
+
+    def _problem(self, member: str) -> Problem | None:
+        """Return the reason, if any, why a replica's guard does not count toward the quorum."""
+        others = self._others
+        key_id = self._guards.key_id
+        if member == others.me:
+            return self._guards.refusal or self._objection(member, self._guards.claim)
+        if (other := others.get(member)) is None:
+            return Offline()
+        if (claim := other.guards.get(key_id)) is None:
+            return ChainNotServed()
+        if others.is_silent(other):
+            return Silent()
+        return (
+            self._objection(member, claim)
+            if others.trusts(member, key_id, claim.file_id)
+            else PeerGuardRolledBack(member)
+        )
+
+    def _as_relayed(self, member: Participant) -> Participant:
+        found = self._others.reported(member.replica)
+        claim = found[1].guards.get(self._guards.key_id) if found else None
+        return (
+            member if claim is None else replace(member, guard=self._objection(member.replica, claim), is_offline=False)
+        )
+
+    def _objection(self, member: str, claim: GuardStatus) -> Problem | None:
+        roster = self._guards.roster
+        if claim.phase is GuardPhase.ARMED and (roster is None or claim.roster_id == roster.id):
+            if claim.is_ours:
+                return None
+            return GuardTaken() if claim.custody and claim.custody.holder is Holder.TAKEN else GuardExported()
+        if claim.phase is GuardPhase.UNBOUND:
+            return Inactive() if roster is None else self._why_not_admitted(member, roster)
+        if claim.phase is GuardPhase.DISABLED:
+            return PeerGuardDisabled(member, claim.reason)
+        # The cluster may have moved on to a roster that lists a different guard file for this replica.
+        is_outside = roster is not None and all(member.file_id != claim.file_id for member in roster.members)
+        if not claim.reason and (is_outside or claim.phase is GuardPhase.ARMED):
+            return PeerHomeOutdated(member)
+        return _verbatim(claim.reason) or PeerHasOtherRoster(claim.roster_id.number)
+
+    def _why_not_admitted(self, member: str, roster: Roster) -> Problem:
+        """Describe a new guard. A replica can renew its own only if the roster still lists its identity."""
+        guard = self._guards.all.get(member)
+        is_stranger = guard is not None and all(listed.identity != guard.identity for listed in roster.members)
+        return HomeIsNew(member) if is_stranger else GuardIsNew(member)
+
+
+def _verbatim(reported: str | None) -> Problem | None:
+    """Wrap a peer's error text in a `Problem`."""
+    return Verbatim(reported) if reported else None

@@ -1,0 +1,73 @@
+"""Detect split brain: peers that sign with the same key as part of a different cluster.
+
+Each roster descends from its predecessor. If a peer's guard has a roster outside our lineage, the two clusters could
+sign conflicting votes, so both report the problem. A standalone replica also stops signing, because it has no other
+guard to prevent a double-sign.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from typing import Final
+
+from cmkms.core.guard.status import GuardPhase, GuardStatus, ObservedGuard
+from cmkms.problems import Problem
+from cmkms.problems.guards import RivalSigns
+from cmkms.replica.membership.change import RosterChange
+from cmkms.replica.membership.guard_set import GuardSet
+
+PATIENCE_SECONDS: Final = 3.0
+"""Grace period for a replica that missed a membership change to receive the new roster."""
+
+
+class ConflictingCluster:
+    """Tracks connected peers that belong to a different cluster."""
+
+    def __init__(self, guards: GuardSet, change: RosterChange) -> None:
+        self._guards = guards
+        self._others = guards.others
+        self._change = change
+        self._since: float | None = None
+        self.names: tuple[str, ...] = ()
+
+    @property
+    def why_stopped(self) -> Problem | None:
+        """The conflict, if any, that currently keeps this replica from signing."""
+        roster = self._guards.membership.roster
+        is_alone = roster is not None and roster.needed == 1 and roster.member(self._others.me) is not None
+        return RivalSigns(tuple(heard)) if is_alone and (heard := self._foreign_among(self._guards.peers)) else None
+
+    def recheck(self, peers: Mapping[str, ObservedGuard]) -> bool:
+        """Update `names`, and return True if this is a standalone replica that must stop for a conflicting signer.
+
+        That stop must be durable, because the replica may not reach that signer again after a restart.
+        """
+        heard = self._foreign_among(peers)
+        if not heard:
+            self._since = None
+            self.names = ()
+            return False
+        now = self._others.clock()
+        self._since = now if self._since is None else self._since
+        if now < self._since + PATIENCE_SECONDS:
+            return False
+        self.names = tuple(heard)
+        return self.why_stopped is not None
+
+    def _foreign_among(self, peers: Mapping[str, ObservedGuard]) -> list[str]:
+        return sorted(member for member, guard in peers.items() if self._is_foreign(member, guard.claim))
+
+    def _is_foreign(self, member: str, claim: GuardStatus) -> bool:
+        roster = self._guards.membership.roster
+        change = self._change
+        if roster is None or claim.roster_id == roster.id or claim.key_hash != self._guards.files.key_hash:
+            return False
+        if self._guards.is_closed or change.under_way:
+            return False
+        if change.is_followed_by(member, roster):
+            return False  # A membership change removed its guard, which still reports the old roster.
+        before = {(proof.before.number, proof.before.id.hash) for proof in change.proofs}
+        known = {*before, *((proof.roster.number, proof.roster.id.hash) for proof in change.proofs)}
+        known |= {(roster.number, roster.id.hash), (roster.number - 1, roster.previous)}
+        reported = claim.roster_id.number, claim.roster_id.hash
+        return claim.phase is GuardPhase.ARMED and claim.is_ours and reported not in known

@@ -1,0 +1,212 @@
+"""Apply the custody rules of `core/guard/custody.py` to one key's local guard and to the members' reports.
+
+An operator exports or reclaims a key or imports a state file on one replica, or a replica detects another signer. The
+others follow.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+
+from cmkms.cluster.compat import UncountedCustody, may_lack_custody_counter
+from cmkms.core.errors import DiskError, OperatorError
+from cmkms.core.guard.custody import NEVER_TRANSFERRED, Custody, Holder, next_custody
+from cmkms.core.guard.roster import Roster, Watermark
+from cmkms.core.guard.status import GuardPhase, GuardStatus, ObservedGuard
+from cmkms.monitoring.logs import Log
+from cmkms.problems import Problem
+from cmkms.problems.guards import KeyExported, KeyTaken
+from cmkms.replica.key.imported_vote import ImportedVote, reports_needed
+from cmkms.replica.membership.guard_set import GuardSet
+
+
+class KeyCustody:
+    """One replica's view of who holds a key. Only `OpenKey` calls the methods that write to the guard."""
+
+    def __init__(self, guards: GuardSet, log: Log) -> None:
+        self._guards = guards
+        self._log = log
+        self._uncounted = UncountedCustody()
+        self._imported = ImportedVote(guards.local.record)
+        self._has_state_file = False
+        """Whether the home has had a state file at the guard's watermark since the last `follow`."""
+        self._has_interrupted = False
+        """Whether a peer's reclaim has made the guard unproven since the node connected."""
+
+    @property
+    def own(self) -> Custody:
+        """The custody in the local guard's record."""
+        record = self._guards.local.record
+        return record.custody if record is not None and record.armed else NEVER_TRANSFERRED
+
+    @property
+    def problem(self) -> Problem | None:
+        """Why the local guard has stopped signing, or None if the key is ours."""
+        own = self.own
+        if own.is_ours:
+            return None
+        return KeyTaken() if own.holder is Holder.TAKEN else KeyExported()
+
+    @property
+    def cluster_problem(self) -> Problem | None:
+        """Why any member's guard has stopped signing, or None if the key is ours on all of them."""
+        if not self.stopped:
+            return None
+        return KeyTaken() if self.is_taken else KeyExported()
+
+    @property
+    def stopped(self) -> int:
+        """The number of members whose guards have stopped signing because another signer has the key."""
+        return (not self.own.is_ours) + sum(not claim.is_ours for claim in self._claims.values())
+
+    @property
+    def is_taken(self) -> bool:
+        """Whether any member has stopped signing because another signer was detected."""
+        known = (self.own, *(claim.custody for claim in self._claims.values()))
+        return any(custody is not None and custody.holder is Holder.TAKEN for custody in known)
+
+    @property
+    def may_still_sign(self) -> bool:
+        """Whether the members that have not stopped, or are about to resume, could still form a quorum."""
+        roster = self._guards.roster
+        if roster is None:
+            return False
+        known = [self.own, *self._uncounted.interpret(self.own, self._claims)]
+        reclaims = [custody for custody in known if custody.is_ours]
+        settled = (
+            next_custody(custody, reclaims, min_reports=roster.min_reports, is_served=False) for custody in known
+        )
+        return len(roster.members) - sum(not custody.is_ours for custody in settled) >= roster.needed
+
+    @property
+    def needs_second_reclaim(self) -> bool:
+        """Whether an operator must reclaim the key on a second replica before the peers resume signing."""
+        roster = self._guards.roster
+        own = self.own
+        confirmed = own.is_ours + sum(
+            claim.is_ours and (claim.announces_reclaim or (claim.custody or NEVER_TRANSFERRED) >= own)
+            for claim in self._claims.values()
+        )
+        return roster is not None and self.stopped > 0 and confirmed < roster.min_reports
+
+    @property
+    def would_export_be_undone(self) -> bool:
+        """Whether a peer that runs an earlier release is still announcing the last reclaim."""
+        claims = self._claims.values()
+        return self.own.is_ours and any(claim.announces_reclaim and claim.custody is None for claim in claims)
+
+    def is_reclaimed_by(self, member: str) -> bool:
+        """Return True if a peer reports a reclaim that the local guard has not adopted."""
+        peer = self._guards.others.get(member)
+        claim = None if peer is None else peer.guards.get(self._guards.key_id)
+        return claim is not None and claim.is_ours and (claim.custody or NEVER_TRANSFERRED) > self.own
+
+    @property
+    def _claims(self) -> dict[str, GuardStatus]:
+        roster = self._guards.roster
+        return {} if roster is None else _claims_of_members(roster, self._guards.peers)
+
+    def transfer(self, holder: Holder) -> None:
+        """Record an export, takeover or reclaim that happened on this replica.
+
+        Raises:
+            OperatorError: If this replica has no guard or the write fails.
+        """
+        guard = self._guards.local
+        before = self.own
+        claims = self._claims
+        if guard.refused:
+            raise OperatorError("this replica has no guard")
+        try:
+            guard.transfer_custody(holder, self._uncounted.interpret(before, claims))
+        except DiskError as error:
+            raise OperatorError(str(error)) from error
+        if holder is Holder.OURS or holder is not before.holder:
+            self._changed_hands()
+        self._announce(claims)
+
+    def node_disconnected(self) -> None:
+        """Follow the next reclaim again, even if the node is back before `follow` can notice its absence."""
+        self._has_interrupted = False
+
+    def follow(self, roster: Roster, peers: Mapping[str, ObservedGuard], *, is_served: bool) -> None:
+        """Adopt a later custody that the peers report. Raises `DiskError` if the write fails."""
+        guard = self._guards.local
+        before = self.own
+        self._has_interrupted &= is_served
+        has_state_file = self._has_state_file
+        self._has_state_file = False
+        if before == NEVER_TRANSFERRED and not [peer for peer in peers.values() if peer.claim.reports_transfer]:
+            return  # Most keys never change hands, and this runs every second for each of them.
+        claims = _claims_of_members(roster, peers)
+        reported = self._uncounted.interpret(before, claims)
+        min_reports = reports_needed(before, roster, claims.values(), has_state_file=has_state_file)
+        custody = next_custody(before, reported, min_reports=min_reports, is_served=is_served)
+        # Each reclaim costs a block, so a lying peer could otherwise keep a validator from signing for good.
+        is_interruption = is_served and before.is_ours
+        if custody != before and guard.phase is GuardPhase.ARMED and not (is_interruption and self._has_interrupted):
+            guard.adopt_custody(custody)
+            self._has_interrupted |= is_interruption
+            if custody.holder is not before.holder:
+                self._changed_hands()
+        self._announce(claims)
+
+    # ------------------------------------------------------------------------------------------------------ state files
+
+    @property
+    def has_unshared_import(self) -> bool:
+        """Whether the key has yet to be reclaimed on account of an imported vote."""
+        return self._imported.needs_reclaim
+
+    def note_import(self, vote: Watermark) -> None:
+        """Take note of the vote in a state file. Call this before the peers can learn its signature."""
+        self._has_state_file = vote.hrs == self._guards.claim.hrs
+        self._imported.note(vote)
+        self.compare_import()
+
+    def compare_import(self) -> None:
+        """Check whether a peer lacks the imported vote. Call this as soon as one connects, before it can catch up."""
+        if self._imported.is_open and (record := self._guards.local.record) is not None:
+            self._imported.compare(record, self._claims.values())
+
+    def share_import(self, roster: Roster) -> bool:
+        """Reclaim the key if an import requires it, and return True if so. Raises `DiskError` if the write fails."""
+        self.compare_import()
+        if not self._imported.needs_reclaim:
+            return False
+        return self._imported.reclaim(self._guards.local, roster, self._claims.values())
+
+    def has_followed(self, guard: ObservedGuard) -> bool:
+        """Return True unless a member's guard can be expected to adopt the local guard's custody, and has not yet."""
+        peer = self._guards.others.get(guard.member_id)
+        if peer is not None and may_lack_custody_counter(peer):
+            return True
+        return (guard.claim.custody or NEVER_TRANSFERRED) >= self.own
+
+    # -------------------------------------------------------------------------------------------------------- reporting
+
+    def _changed_hands(self) -> None:
+        key_id = self._guards.key_id
+        roster = self._guards.roster
+        me = self._guards.files.member_id
+        match self.own.holder:
+            case Holder.OURS:
+                self._uncounted.reclaimed(member.id for member in (roster.members if roster else ()) if member.id != me)
+                self._log.warning("the key was reclaimed", chain=key_id)
+            case Holder.EXPORTED:
+                self._log.warning("the key was exported to another signer; signing has stopped", chain=key_id)
+            case Holder.TAKEN:
+                self._log.critical("the key was taken by another signer; signing has stopped", chain=key_id)
+
+    def _announce(self, claims: Mapping[str, GuardStatus]) -> None:
+        self._guards.announcement.announces_reclaim = self._uncounted.update(self.own, claims)
+
+
+def _claims_of_members(roster: Roster, peers: Mapping[str, ObservedGuard]) -> dict[str, GuardStatus]:
+    """Return the reports of the peers whose guards are active members of `roster`."""
+    roster_id = roster.id
+    return {
+        member: guard.claim
+        for member, guard in peers.items()
+        if guard.claim.is_active_under(roster_id) and roster.has(guard.member)
+    }

@@ -1,0 +1,140 @@
+"""Deliver the leader's requests to a chain's guards and respond on behalf of the local guard.
+
+With key shares, each request also asks for a FROST signature share, which the response carries. See
+`signing/shares/shared_key.py`.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from typing import Final
+
+from cmkms.core.guard.messages import Accept, Answered, Peek, Peeked
+from cmkms.core.guard.service import GuardService
+from cmkms.core.votes.names import key_id_of
+from cmkms.replica.home.key_loading import LoadedKey
+from cmkms.replica.membership.guard_set import GuardSet
+from cmkms.replica.ports import Environment, Send
+from cmkms.signing.quorum import MajorityQuorum
+from cmkms.signing.raw_bytes import RawBytes
+from cmkms.signing.shares.cosigning import Cosign, Cosigned, CosigningGuard
+from cmkms.signing.shares.shared_key import SharedKey
+from cmkms.signing.shares.sharing import Sharing
+from cmkms.signing.signing_key import SigningKey, UnsharedKey
+
+
+class GuardTransport:
+    """Carries requests and responses between one key's quorum and its guards."""
+
+    def __init__(
+        self,
+        loaded: LoadedKey,
+        guards: GuardSet,
+        own: GuardService,
+        sharing: Sharing | None,
+        environment: Environment,
+        send: Send,
+    ) -> None:
+        config = loaded.config
+        files = loaded.files
+        self._me = files.member_id
+        self._identity = files.identity
+        self._key_id = files.key_id
+        self._environment = environment
+        self._send_to = send
+        self._own = own
+        self._queued_for_own_guard = 0
+        self.quorum: MajorityQuorum | None = None
+        """Counts the current members' responses. None until the key is active."""
+        self._shared: SharedKey | None = None
+        if sharing is not None:
+            self._shared = SharedKey(
+                self._me, sharing, files.verify, self._send, self._order, environment.timer, self._blame
+            )
+        self.key: Final[SigningKey] = self._shared or UnsharedKey(loaded.key)
+        """Produces the signature once a quorum of guards has accepted the vote."""
+        key_id = key_id_of(config.chain_id, 1) if config.is_rotated else config.id
+        self.raw_bytes: Final = RawBytes(key_id, config.raw_bytes, self.key)
+        self._cosigning: CosigningGuard | None = None
+        if sharing is not None:
+            objection = self.raw_bytes.refuses
+            self._cosigning = CosigningGuard(own, sharing, files.verify, environment.timer, objection, guards.local)
+
+    def _blame(self, member: str) -> None:
+        self._environment.log.error("a replica sent an invalid signature share", chain=self._key_id, peer=member)
+
+    def _order(self) -> tuple[str, ...]:
+        return () if self.quorum is None else self.quorum.order
+
+    def unanswered(self) -> Mapping[str, str]:
+        """Return the reason why each failing guard is not responding. Empty unless this replica is the leader."""
+        return {} if self.quorum is None or self.quorum.term is None else self.quorum.problems
+
+    def ask(self, member: str, question: Accept | Peek) -> bool:
+        """Send a request to a member's guard, which may be the local one. The response is never synchronous."""
+        return self._send(member, question if self._shared is None else self._shared.question(member, question))
+
+    def _send(self, member: str, question: Accept | Peek | Cosign) -> bool:
+        """Send a request to a guard, preserving the order of local and remote requests.
+
+        The local guard's disk write is the slowest step, so it runs only after the earlier messages have gone out.
+        Later messages wait until that write is done, since the quorum does not need them.
+        """
+        if member == self._me:
+            self._queued_for_own_guard += 1
+            self._environment.call_soon(lambda: self._ask_own_guard(question))
+            return True
+        if not self._queued_for_own_guard:
+            return self._send_to(member, question)
+
+        def send() -> None:
+            self._send_to(member, question)
+
+        self._environment.call_soon(send)
+        return True
+
+    def _ask_own_guard(self, question: Accept | Peek | Cosign) -> None:
+        self._queued_for_own_guard -= 1
+        answer = self.answer(self._me, question)
+        if answer is not None:
+            self.answered(self._me, self._identity, answer)
+
+    def answer(self, leader: str, question: Accept | Peek | Cosign) -> Answered | Peeked | Cosigned | None:
+        """Return the local guard's response to a leader's request.
+
+        Raises:
+            SignBytesError: If the sign-bytes are not a vote or a proposal.
+        """
+        if self._cosigning is not None:
+            return self._cosigning.answer(leader, question)
+        match question:
+            case Accept():
+                return self._own.accept(question)
+            case Peek():
+                return self._own.peek(question)
+            case Cosign():
+                return None  # This replica holds the whole key.
+
+    def answered(self, member: str, identity: bytes, answer: Answered | Peeked | Cosigned) -> None:
+        """Pass a guard's response to the quorum. The connection has authenticated `member` and `identity`."""
+        if isinstance(answer, Cosigned):
+            reported = None if self._shared is None else self._shared.take(member, answer)
+        else:
+            reported = answer
+        if self.quorum is not None and reported is not None:
+            self.quorum.answered(member, identity, reported)
+
+    def peer_up(self, member: str) -> None:
+        if self._shared is not None:
+            self._shared.peer_up(member)
+        if self.quorum is not None:
+            self.quorum.peer_up(member)
+
+    def peer_down(self, member: str) -> None:
+        """Handle a peer's disconnection by dropping its requests and letting other members take its place."""
+        if self.quorum is not None:
+            self.quorum.peer_down(member)
+        if self._cosigning is not None:
+            self._cosigning.peer_down(member)
+        if self._shared is not None:
+            self._shared.peer_down(member)

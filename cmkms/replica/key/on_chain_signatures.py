@@ -1,0 +1,373 @@
+"""Detect a conflicting signer by comparing this key's on-chain signatures with those the cluster issued.
+
+Every signature is verified, no matter which replica reports it. If the cluster did not issue it, the guard's watermark
+must be raised. We conclude that another signer is using the key if the cluster signed something different at that HRS,
+or if a majority of guards are verified and confirm that they are still below it. After two such heights, the key counts
+as taken. The warning ends early if the key is reclaimed and a later block has a precommit that the cluster issued.
+
+This module only reports its findings. `OpenKey` applies them to the guard.
+"""
+
+from __future__ import annotations
+
+import math
+from collections import deque
+from collections.abc import Callable, Iterable, Mapping
+from typing import Final, NamedTuple
+
+from msgspec.structs import replace
+
+from cmkms.cluster.peers.messages import IncludedPrecommit, ObservedPrecommit
+from cmkms.core.guard.custody import NEVER_TRANSFERRED, Custody, Holder
+from cmkms.core.guard.messages import Peek, Peeked
+from cmkms.core.guard.roster import Roster, Watermark
+from cmkms.core.guard.roster_id import majority
+from cmkms.core.guard.status import GuardStatus
+from cmkms.core.votes.errors import SignBytesError
+from cmkms.core.votes.hrs import HRS, chain_and_hrs_of
+from cmkms.core.votes.names import signs_for
+from cmkms.core.votes.signbytes import parse_sign_bytes
+from cmkms.monitoring.on_chain import OnChain, Tip, is_reset
+from cmkms.monitoring.times import duration, unix
+from cmkms.nodes.rpc.validator import MAX_LAG_BLOCKS
+from cmkms.problems import Problem
+from cmkms.problems.network import ClockAheadOfChain, NodeContradicted, NodeStuck
+from cmkms.replica.home.key_lifecycle import voted_height
+from cmkms.replica.membership.guard_set import GuardSet
+from cmkms.replica.ports import Environment, Send
+from cmkms.signing.last_signature import Signatures
+
+WARNING_SECONDS: Final = 600.0
+"""How long the conflicting-signer warning lasts after the last sighting. RPC is polled at least once a minute."""
+SETTLED_SECONDS: Final = 1.0
+"""Time for every replica to ask the others for their watermarks, before any of them raises its own."""
+NO_TERM: Final = 0
+"""The term of a `Peek` that does not come from a leader, and therefore outranks nobody."""
+CONFIRMING_SECONDS: Final = 10
+"""How long votes are held after the first conflicting height, while we check the next blocks."""
+_AGAIN_SECONDS: Final = 2
+_MAX_UNCHECKED: Final = 64
+_JAIL_DELAY: Final = 2
+"""A jailed validator stays in the set for one more block, so only a later vote proves it was unjailed."""
+_STUCK_BLOCKS: Final = 10
+CONFLICTING_HEIGHTS_TO_STOP: Final = 2
+"""Conflicting heights before we stop signing. Two tolerates a false alarm; a real signer soon conflicts again."""
+
+
+class _Sighting(NamedTuple):
+    """A precommit found in a block, with the time we saw it and the roster in effect at that time."""
+
+    hrs: HRS
+    sign_bytes: bytes
+    seen_at: float
+    roster: Roster | None
+
+
+class Findings(NamedTuple):
+    """What the chain has shown since the last `OnChainSignatures.recheck`.
+
+    Attributes:
+        unknown_vote: A precommit by this key that the cluster is not known to have issued.
+        is_taken: Whether another signer has conflicted with the cluster often enough for signing to stop.
+    """
+
+    unknown_vote: Watermark | None = None
+    is_taken: bool = False
+
+
+_NOTHING: Final = Findings()
+
+
+def _as_behind(node: str, report: OnChain) -> OnChain:
+    return OnChain(report.height, trouble=str(ClockAheadOfChain(node, duration(report.clock_ahead))), is_behind=True)
+
+
+def _request_id(time: float) -> int:
+    """Return the ID for a `Peek` that is sent at `time`. The response echoes it, and so tells when it was requested."""
+    return int(time * 1e6)
+
+
+class OnChainSignatures:
+    """One replica's view of this key's on-chain signatures."""
+
+    def __init__(
+        self,
+        guards: GuardSet,
+        signatures: Signatures,
+        ask_nodes: Callable[[int], None],
+        environment: Environment,
+        send: Send,
+        *,
+        in_shares: bool,
+    ) -> None:
+        """Initialize the tracker. See `RpcNodes.ask` for the meaning of `ask_nodes`."""
+        self._guards = guards
+        self._signatures = signatures
+        self._ask_nodes = ask_nodes
+        self._others = guards.others
+        self._environment = environment
+        self._send_to = send
+        self._in_shares = in_shares
+        self._reports: dict[str, OnChain] = {}
+        self._tips: dict[str, Tip] = {}
+        """Each node's tip in its last good report."""
+        self._voted_then: dict[str, int] = {}
+        """The height of our last vote when each node first reported its current height."""
+        self._stuck_nodes: dict[str, Problem] = {}
+        """The nodes whose height stayed the same while we voted on many more blocks. This is only for display."""
+        self.read_by_peer = 0
+        """The last block in which a peer has found our precommit. It affects only when monitoring polls."""
+        self._contradicted: Mapping[str, str] = {}
+        """The nodes that monitoring does not follow, each with one that contradicts it. Decisions ignore this."""
+        self._last_record = OnChain()
+        """The report with the highest block among those that included the validator's jail status."""
+        self._unchecked: deque[_Sighting] = deque(maxlen=_MAX_UNCHECKED)
+        """This key's on-chain precommits that have yet to be compared with the guards, lowest first."""
+        self._peeked: dict[str, Peeked] = {}
+        """Each peer's latest response when asked for its watermark."""
+        self._foreign_heights: set[int] = set()
+        """Heights signed by another signer."""
+        self._last_elsewhere = self._resolved = (0, 0)
+        """The roster number and height of its last vote, and of the last one whose warning a reclaim has ended."""
+        self._custody_at_warning = NEVER_TRANSFERRED
+        self._seen_at = 0.0
+        self._stopped_at = 0
+        self._confirming_until = 0.0
+
+    @property
+    def newest_report(self) -> OnChain | None:
+        """Like `monitored_report`, but for decisions: a node with old blocks is behind even if its height rises."""
+        return self._newest(
+            _as_behind(node, report) if report.clock_ahead else report for node, report in self._reports.items()
+        )
+
+    @property
+    def monitored_report(self) -> OnChain | None:
+        """The report from the node with the highest uncontradicted block, or None if no node has been polled."""
+        return self._newest(report for node, report in self._reports.items() if node not in self._contradicted)
+
+    @property
+    def unreliable(self) -> dict[str, Problem]:
+        """The nodes that respond, but are stuck or contradicted."""
+        return self._stuck_nodes | {node: NodeContradicted(node, other) for node, other in self._contradicted.items()}
+
+    @property
+    def _voted_height(self) -> int:
+        return voted_height(self._guards.local.record, self._signatures.last)
+
+    @property
+    def _custody(self) -> Custody:
+        return self._guards.claim.custody or NEVER_TRANSFERRED
+
+    def _newest(self, reports: Iterable[OnChain]) -> OnChain | None:
+        newest = max(reports, key=lambda reported: (not reported.trouble, reported.height), default=None)
+        if newest is None:
+            return None
+        if newest.is_outside and self._voted_height > newest.height:
+            newest = replace(newest, is_outside=False)  # We have voted since, so the key is in the set.
+        last = self._last_record
+        if (newest.has_record and newest.height >= last.height) or not (last.is_jailed or newest.is_jailed):
+            return newest
+        # A report that is older or has no jail status must not clear the last known one. Only a return to the set does.
+        is_in_set = newest.shows_set and not newest.is_outside and newest.height > last.height
+        if last.is_outside and (is_in_set or self._voted_height >= last.height + _JAIL_DELAY):
+            last = OnChain()
+        return replace(
+            newest, is_jailed=last.is_jailed, jailed_until=last.jailed_until, is_tombstoned=last.is_tombstoned
+        )
+
+    @property
+    def penalties(self) -> tuple[bool, bool]:
+        """The last known `(is_jailed, is_tombstoned)` status. Cheaper to compute than `newest_report`."""
+        return self._last_record.is_jailed, self._last_record.is_tombstoned
+
+    def observe_node(self, node: str, reported: OnChain, precommits: Iterable[tuple[bytes, bytes]]) -> None:
+        """Record a node's report and this key's recent precommits, given as `(sign_bytes, signature)` pairs."""
+        if reported.clock_ahead and self._voted_height > reported.height + MAX_LAG_BLOCKS:
+            reported = _as_behind(node, reported)  # Our own votes show that the node is at fault, not the clock.
+        self._reports[node] = reported
+        self._stuck_nodes.pop(node, None)
+        if not reported.trouble:
+            before = self._tips.get(node)
+            tip = Tip(reported.height, unix(reported.block_time))
+            # The first vote may be at any height, since a chain reports a tip of 0 until its first block.
+            if before is None or tip.height != before.height or not self._voted_then[node]:
+                self._voted_then[node] = self._voted_height
+            elif self._voted_height > max(self._voted_then[node], reported.height) + _STUCK_BLOCKS:
+                self._stuck_nodes[node] = NodeStuck(node, reported.height)
+            if before is not None and is_reset(before, tip):
+                self._last_record = OnChain()
+            self._tips[node] = tip
+        if reported.has_record and reported.height >= self._last_record.height and node not in self._contradicted:
+            self._last_record = reported
+        for sign_bytes, signature in precommits:
+            if self._guards.files.verify(sign_bytes, signature):
+                self._observe_verified(sign_bytes)
+                for other in self._others:
+                    self._send_to(other.member, ObservedPrecommit(self._guards.key_id, sign_bytes, signature))
+
+    def forget(self, node: str) -> None:
+        """Discard the reports of a node that is no longer in `rpc`, including any jail status that came from it."""
+        for by_node in (self._reports, self._tips, self._voted_then, self._stuck_nodes):
+            by_node.pop(node, None)
+        self._contradicted = {one: other for one, other in self._contradicted.items() if node not in {one, other}}
+        self._last_record = OnChain()
+
+    def disregard(self, contradicted: Mapping[str, str]) -> None:
+        """Stop following these nodes in the status. The last known jail status may have come from one of them."""
+        if contradicted.keys() - self._contradicted.keys():
+            self._last_record = OnChain()
+        self._contradicted = contradicted
+
+    def share_included(self, node: str, included: Mapping[int, bytes]) -> None:
+        """Tell the peers which final commits have this key's precommit, so that they need not read them too."""
+        for height, sign_bytes in () if node in self._contradicted else sorted(included.items()):
+            if self._signatures.has_first_round_precommit(height, sign_bytes):
+                for other in self._others:
+                    self._send_to(other.member, IncludedPrecommit(self._guards.key_id, height, sign_bytes))
+
+    def observe(self, sign_bytes: bytes, signature: bytes) -> None:
+        """Handle an on-chain precommit reported by a peer."""
+        if self._guards.files.verify(sign_bytes, signature):
+            self._observe_verified(sign_bytes)
+
+    def observe_watermark(self, member: str, peeked: Peeked) -> None:
+        """Handle a peer's response to `_ask_lagging_guards`."""
+        self._peeked[member] = peeked
+
+    def _observe_verified(self, sign_bytes: bytes) -> None:
+        try:
+            chain_id, hrs = chain_and_hrs_of(sign_bytes)
+        except SignBytesError:
+            return
+        if not signs_for(self._guards.key_id, chain_id):
+            return
+        ours = self._signatures.precommits.get(hrs)
+        if self._is_from_before(hrs) or self._was_reset(sign_bytes):
+            return
+        if ours == sign_bytes:
+            # Without a reclaim, our vote may merely have been quicker than the other signer's.
+            is_later = self.signed_elsewhere and (self._signatures.roster_number, hrs.height) > self._last_elsewhere
+            if is_later and self._custody.is_ours and self._custody > self._custody_at_warning:
+                self._resolved = self._last_elsewhere
+        elif ours is not None:
+            self._found_elsewhere(hrs)
+        elif not self._unchecked or hrs > self._unchecked[-1].hrs:
+            self._unchecked.append(_Sighting(hrs, sign_bytes, self._others.clock(), self._guards.roster))
+            self._ask_lagging_guards(self._unchecked[-1])
+
+    def _is_from_before(self, hrs: HRS) -> bool:
+        """Return True if `hrs` predates the current roster, which may follow a reset that this home has no record of.
+
+        After a known reset, the new chain reuses those heights, so `_was_reset` decides by time instead.
+        """
+        last = self._signatures.last
+        is_reset = self._guards.membership.reset is not None
+        if is_reset or last is None:
+            return False
+        return last.hrs >= hrs and last.roster_number < self._signatures.roster_number
+
+    def _was_reset(self, sign_bytes: bytes) -> bool:
+        """Return True if the precommit predates a watermark reset.
+
+        If only an upper bound on its time is known, that bound is fixed, so an active signer is noticed all the same.
+        """
+        reset = self._guards.membership.reset
+        return reset is not None and reset.is_after(parse_sign_bytes(sign_bytes).timestamp.seconds)
+
+    def recheck(self) -> Findings:
+        """Evaluate the precommits that have been observed. Each finding is returned only once."""
+        if not self._unchecked and not self._foreign_heights:
+            return _NOTHING
+        unknown_vote = self._compare_with_guards()
+        is_taken = self._is_conclusive
+        if is_taken:
+            self._stopped_at = max(self._foreign_heights)
+            self._confirming_until = 0.0
+        return Findings(unknown_vote, is_taken)
+
+    def _compare_with_guards(self) -> Watermark | None:
+        """Return the newest precommit that has had time to settle, unless a majority of guards have reached it."""
+        guards = self._guards
+        roster = self._guards.roster
+        now = self._others.clock()
+        if not self._unchecked or roster is None:
+            return None
+        self._ask_lagging_guards(self._unchecked[-1])
+        settled = [sighting for sighting in self._unchecked if now >= sighting.seen_at + SETTLED_SECONDS]
+        if not settled:
+            return None
+        hrs, sign_bytes, _, seen_under = sighting = settled[-1]
+        current = (self._since(sighting, member, guard.claim) for member, guard in guards.peers.items())
+        claims = [claim for claim in (guards.claim, *current) if claim is not None and claim.is_active_under(roster.id)]
+        sure = [claim for claim in claims if claim.is_sure]
+        needed = majority(len(roster.members))
+        # If this many guards have not accepted the vote, the rest cannot form a quorum. With key shares, allow for one
+        # that lies.
+        denying = len(roster.members) - roster.needed + (2 if self._in_shares else 1)
+        if len(claims) < needed:
+            return None
+        for _ in settled:
+            self._unchecked.popleft()
+        was_reset_since = roster.lowered and roster != seen_under
+        if was_reset_since or sum(claim.hrs >= hrs for claim in sure) >= needed or self._is_from_before(hrs):
+            return None
+        # A peer that was quicker to detect the other signer has raised its watermark since, but still denies the vote.
+        own = self._custody
+        reported = filter(None, (claim.custody for claim in claims))
+        stopped = sum(custody > own and custody.holder is Holder.TAKEN for custody in reported)
+        if stopped + sum(claim.hrs < hrs for claim in sure) >= denying:
+            self._found_elsewhere(hrs)
+        return Watermark(hrs, sign_bytes)
+
+    def _since(self, sighting: _Sighting, member: str, claim: GuardStatus) -> GuardStatus | None:
+        """Return a peer's report if it tells whether the guard has accepted the sighted vote, and otherwise None.
+
+        A report of a lower watermark may predate the vote, however recently it arrived, because a slow link or disk can
+        delay it by seconds. Only the response to a later request proves that the guard was still below the vote.
+        """
+        if claim.hrs >= sighting.hrs:
+            return claim
+        peeked = self._peeked.get(member)
+        if peeked is None or peeked.rpc < _request_id(sighting.seen_at):
+            return None
+        is_same_guard = peeked.usable and (peeked.roster_id, peeked.file_id) == (claim.roster_id, claim.file_id)
+        return replace(claim, hrs=peeked.hrs) if is_same_guard else None
+
+    def _ask_lagging_guards(self, sighting: _Sighting) -> None:
+        for member, guard in self._guards.peers.items():
+            if self._since(sighting, member, guard.claim) is None:
+                self._send_to(member, Peek(_request_id(self._others.clock()), NO_TERM, self._guards.key_id))
+
+    def _found_elsewhere(self, hrs: HRS) -> None:
+        now = self._others.clock()
+        position = (self._signatures.roster_number, hrs.height)
+        if hrs.height not in self._foreign_heights:
+            self._environment.log.critical(
+                "another signer uses this key", chain=self._guards.key_id, signed_at=str(hrs)
+            )
+        if not self.signed_elsewhere and position > self._resolved:
+            self._custody_at_warning = self._custody
+            self._confirming_until = now + CONFIRMING_SECONDS
+            for seconds in range(_AGAIN_SECONDS, CONFIRMING_SECONDS, _AGAIN_SECONDS):
+                self._environment.timer(seconds, lambda: self._ask_nodes(0))
+        self._foreign_heights.add(hrs.height)
+        self._seen_at = now
+        self._last_elsewhere = max(self._last_elsewhere, position)
+        if self._is_conclusive:
+            self._confirming_until = math.inf  # Hold every vote until the finding has been applied.
+
+    @property
+    def _is_conclusive(self) -> bool:
+        return sum(height > self._stopped_at for height in self._foreign_heights) >= CONFLICTING_HEIGHTS_TO_STOP
+
+    @property
+    def is_confirming(self) -> bool:
+        """Whether votes are being held while we check the next blocks for a second conflicting signature."""
+        return self._confirming_until > 0 and self._others.clock() < self._confirming_until
+
+    @property
+    def signed_elsewhere(self) -> int:
+        """The last height signed by another signer, or 0 if none was seen recently or a reclaim has succeeded."""
+        is_recent = self._others.clock() < self._seen_at + WARNING_SECONDS
+        return self._last_elsewhere[1] if is_recent and self._last_elsewhere > self._resolved else 0

@@ -1,0 +1,817 @@
+"""A replica's components for one key of a chain: guards, signer, membership and RPC observers.
+
+The signer queries the guards of only one roster at a time: either the active local guard's roster, or one whose proof
+is stored in the home directory.
+
+Apart from votes, activation and membership changes, the guard changes only through `OpenKey`: in `step`, or in a method
+that handles one event. The components report their findings to it. Properties never write or change any state.
+"""
+
+from __future__ import annotations
+
+import os
+from collections.abc import Callable, Iterable, Mapping, Sequence
+from contextlib import suppress
+from functools import partial
+from typing import Final
+
+from msgspec import Struct, field
+from msgspec.structs import replace
+
+from cmkms.cluster.other_replicas import OtherReplicas
+from cmkms.cluster.peers.messages import ActivationProgress
+from cmkms.common.reports import ListedNode, NodeSeen
+from cmkms.config.model import OnOutage
+from cmkms.core.errors import BrokenInvariantError, DiskError, OperatorError
+from cmkms.core.guard.activation_marker import ExpectedGuard
+from cmkms.core.guard.custody import Holder
+from cmkms.core.guard.decide import Refused, RefusedBecause
+from cmkms.core.guard.guard import Guard
+from cmkms.core.guard.initial_watermark import UNKNOWN
+from cmkms.core.guard.observation import ChainObservation, Observation, VoteObservation
+from cmkms.core.guard.record_format import GuardRecord
+from cmkms.core.guard.roster import IN_SHARES, Roster
+from cmkms.core.guard.roster_id import NO_ROSTER, majority
+from cmkms.core.guard.service import GuardService
+from cmkms.core.guard.status import GuardPhase, ObservedGuard
+from cmkms.core.guard.trust_transitions import Interrupted, NodeFound, NodeLost, Observed
+from cmkms.core.membership.files import roster_of
+from cmkms.core.membership.signed_statements import Sign
+from cmkms.core.votes.hrs import HRS, NEVER
+from cmkms.core.votes.names import ChainId, KeyId, signs_for
+from cmkms.keys.consensus import KeyInShares, is_async, key_problem
+from cmkms.keys.guard_files import GuardFiles, home_state, roster_to_join
+from cmkms.keys.state_file import SignState, initial_watermark
+from cmkms.monitoring.health import ChainView, evaluate
+from cmkms.monitoring.on_chain import OnChain
+from cmkms.monitoring.times import unix
+from cmkms.problems import Problem, Verbatim
+from cmkms.problems.guards import LocalGuardIsNew, OnlyGuardDisabled
+from cmkms.problems.membership import ChangeWaits, Changing, Inactive
+from cmkms.replica.filters.ruling import Action
+from cmkms.replica.home.guard_index import GuardIndex
+from cmkms.replica.home.key_loading import LoadedKey
+from cmkms.replica.key.availability import Availability
+from cmkms.replica.key.catch_up import CatchUp
+from cmkms.replica.key.conflicting_cluster import ConflictingCluster
+from cmkms.replica.key.custody import KeyCustody
+from cmkms.replica.key.guard_transport import GuardTransport
+from cmkms.replica.key.on_chain_signatures import OnChainSignatures
+from cmkms.replica.key.opening import OpenedGuard, ReplicaHost, open_for_replica
+from cmkms.replica.key.proof_forecast import ProofForecast
+from cmkms.replica.key.saved_signature import SavedSignature
+from cmkms.replica.key.skipped_heights import SkippedHeights
+from cmkms.replica.key.voting_power import RpcVotingPower
+from cmkms.replica.membership.activation import Activation, HighestRequest
+from cmkms.replica.membership.ballot_limit import BallotLimit
+from cmkms.replica.membership.change import RosterChange
+from cmkms.replica.membership.guard_set import GuardSet, Membership
+from cmkms.replica.membership.history import last_reset
+from cmkms.replica.ports import Ports, ReplicaInfo, RpcListener, RpcNodes, Send
+from cmkms.signing.last_signature import Signatures
+from cmkms.signing.node_arbiter import NodeArbiter
+from cmkms.signing.quorum import MajorityQuorum
+from cmkms.signing.route_types import LocalLeader, NoLeader, Routing, ViaPeer
+from cmkms.signing.shares.sharing import Sharing
+from cmkms.signing.signer import REFUSE_AFTER_SECONDS, Signer
+from cmkms.signing.signing_key import UnsharedKey
+
+_RPC_RANGE: Final = 1 << 40
+"""Request IDs reserved per roster. No quorum can exhaust them, so responses for two rosters never collide."""
+
+_CONFIRMING: Final = Refused(
+    RefusedBecause.NOT_READY, "another signer may be using this key; waiting for the next blocks to confirm"
+)
+_REFUSE_AFTER: Final = {OnOutage.HOLD: None, OnOutage.REFUSE: REFUSE_AFTER_SECONDS}
+_CHANGING: Final = "a membership change is in progress"
+
+FIRST_BLOCK_SECONDS: Final = 20.0
+"""How long a rolling restart waits for a restarted guard's first vote, in case the chain is halted."""
+
+
+class KeyContext(Struct, frozen=True, kw_only=True):
+    """State and collaborators shared by all of a replica's chains.
+
+    Attributes:
+        info: The replica's identity and peer list.
+        ports: The replica's I/O.
+        send: Sends a message to a peer.
+        sign: Signs a statement with the identity key.
+        others: The connected peers.
+        first_rpc: The first request ID, chosen at random for each process.
+        announce: Broadcasts the status of all local guards.
+        announce_lost_node: Broadcasts the state of the nodes.
+        announce_node_list: Broadcasts their addresses and IDs.
+        on_roster: Called when a chain gets a new roster.
+        on_disabled: Called when a guard is disabled, with the key ID, the reason and whether the disk failed.
+        keys_of: Returns the open keys of a chain.
+        ballots: Limits the number of keys whose membership changes at once.
+        guard_index: Used to find a chain's existing guards when a new one is created.
+    """
+
+    info: ReplicaInfo
+    ports: Ports
+    send: Send
+    sign: Sign
+    others: OtherReplicas
+    first_rpc: int
+    announce: Callable[[], None]
+    announce_lost_node: Callable[[], None]
+    announce_node_list: Callable[[], None]
+    on_roster: Callable[[], None]
+    on_disabled: Callable[[KeyId, str, bool], None]
+    keys_of: Callable[[ChainId], Iterable[OpenKey]]
+    ballots: BallotLimit
+    guard_index: GuardIndex = field(default_factory=GuardIndex)
+
+
+def open_key(loaded: LoadedKey, context: KeyContext, sharing: Sharing | None, *, never_signed: bool) -> OpenKey:
+    """Open a key's guard and start signing with the key. Nothing is left open if this raises.
+
+    Args:
+        loaded: The key.
+        context: The state shared by the replica's chains.
+        sharing: The key share manager, if the key is split into shares.
+        never_signed: Whether the operator has declared that the key has never signed.
+    """
+    ports = context.ports
+    rpc = context.ports.rpc(loaded)
+    host = ReplicaHost(
+        loaded.config.id,
+        context.others,
+        Membership(),
+        Signatures(),
+        rpc,
+        context.announce,
+        partial(ports.synced, loaded.config.chain_id),
+        context.on_disabled,
+        ports.environment.log,
+        ports.environment.clock,
+    )
+    opened = open_for_replica(loaded, host, ports, context.guard_index, never_signed=never_signed)
+    try:
+        key = OpenKey(loaded, context, host, opened, rpc, sharing, never_signed=never_signed)
+        rpc.start(RpcListener(key.observe_report, key.observe, lambda: key.is_active, key.on_chain.share_included))
+    except BaseException:
+        rpc.close()
+        opened.guard.close()
+        raise
+    return key
+
+
+class OpenKey:
+    """The runtime state of one key of a chain, from `open_key` until `close`."""
+
+    def __init__(
+        self,
+        loaded: LoadedKey,
+        context: KeyContext,
+        host: ReplicaHost,
+        opened: OpenedGuard,
+        rpc: RpcNodes,
+        sharing: Sharing | None,
+        *,
+        never_signed: bool,
+    ) -> None:
+        ports = context.ports
+        send = context.send
+        others = context.others
+        environment = ports.environment
+        log = ports.environment.log
+        config = loaded.config
+        self._context = context
+        self.loaded = loaded
+        self.config = config
+        self.key_id: Final = config.id
+        self.chain_id: Final = config.chain_id
+        self.consensus_key = loaded.key
+        self.sharing: Final = sharing
+        self.rpc: Final = rpc
+        self.never_signed: Final = never_signed
+        self.opened_at: Final = environment.clock()
+        self.guard: Final = opened.guard
+        self.filters: Final = host.filters
+        self.guards: Final = GuardSet(loaded.files, opened.guard, others, host.membership)
+        self.signatures: Final = host.signatures
+        if opened.last_issued is not None:
+            self.signatures.keep(opened.last_issued)
+        self._rosters = 0
+        self._is_due = True
+        """Whether an event needs a step at the next heartbeat."""
+        self._stepped_at: tuple[GuardRecord | None, SignState | None] = None, None
+        self._sees_state_file = False
+
+        guards = self.guards
+        signatures = self.signatures
+        in_shares = sharing is not None
+        self.saved_signature: Final = SavedSignature(guards, signatures, ports.disk, environment)
+        self.custody: Final = KeyCustody(guards, log)
+        self._catch_up = CatchUp(guards, self.custody, ports.disk, signatures, log)
+        self.on_chain: Final = OnChainSignatures(guards, signatures, rpc.ask, environment, send, in_shares=in_shares)
+        self.proof: Final = ProofForecast(
+            guards, self.filters, rpc, environment, partial(ports.recent.block_seconds, self.chain_id), opened.reason
+        )
+        self.skipped_heights: Final = SkippedHeights(guards, self.filters, self.proof, send)
+        self.asked: Final = HighestRequest(environment.clock)
+        self.roster_change: Final = RosterChange(
+            guards,
+            signatures=signatures,
+            sharing=sharing,
+            disk=ports.disk,
+            info=context.info,
+            environment=environment,
+            send=send,
+            sign=context.sign,
+            on_closed=lambda: self.signer.pause(_CHANGING),
+            on_roster=self._follow,
+            ballots=context.ballots,
+        )
+        self.rivals: Final = ConflictingCluster(guards, self.roster_change)
+        self.service: Final = GuardService(self.key_id, self.guard, lambda: others.leadership.term, self._objection)
+        self.transport: Final = GuardTransport(loaded, guards, self.service, sharing, environment, send)
+        self.availability: Final = Availability(guards, self.consensus_key, sharing, self.transport.unanswered, log)
+        self._directory = directory = ports.recent.directory
+        self.power: Final = RpcVotingPower(rpc, environment.clock)
+        self._arbiter = NodeArbiter(lambda: directory.ids(self.chain_id).values(), self.power, signatures)
+        self.signer: Final[Signer] = Signer(
+            self.key_id,
+            self.transport.key,
+            signatures,
+            environment.timer,
+            Routing(others, send, self.files.verify, self._others_would_reject, directory.is_reporting),
+            arbiter=self._arbiter,
+            clock=environment.clock,
+            on_repeat=self.skipped_heights.asked_again,
+            on_forwarded=partial(ports.metrics.forwarded, self.chain_id),
+            custody_problem=lambda: self.custody.cluster_problem,
+            refuse_after=_REFUSE_AFTER[config.on_outage],
+            first_rpc=context.first_rpc,
+            is_rotated=config.is_rotated,
+        )
+        self._pause(guards.refusal or Inactive())
+        self.activation: Final = Activation(
+            guards,
+            log,
+            self._pause,
+            self._activated,
+            never_signed=never_signed,
+            is_rotated=config.is_rotated,
+            in_shares=in_shares,
+        )
+        self._restore_roster(opened.marker)
+        self.report()
+
+    def close(self) -> None:
+        """Stop signing, save the last signature and close the guard."""
+        self.signer.close()
+        self.rpc.close()
+        self.saved_signature.save()
+        self.guard.close()
+
+    # ----------------------------------------------------------------------------------------------------------- reload
+
+    def can_adopt(self, loaded: LoadedKey) -> bool:
+        """Return True if `loaded` is this active key, stored in the same form, so that its guard can stay open."""
+        is_same_form = isinstance(loaded.key, KeyInShares) == (self.sharing is not None)
+        is_same_key = (loaded.key.pub_key, loaded.config.is_rotated) == (self.pub_key, self.config.is_rotated)
+        return self.is_active and is_same_key and is_same_form
+
+    def adopt(self, loaded: LoadedKey) -> None:
+        """Switch to new settings. Reopening the guard would be an interruption, which can cost a block."""
+        self.loaded = loaded
+        self.config = loaded.config
+        self._is_due = True
+        self.guards.files = replace(
+            self.files, state_file=loaded.files.state_file, needs_state=loaded.files.needs_state
+        )
+        self.signer.refuse_after = _REFUSE_AFTER[loaded.config.on_outage]
+        self.transport.raw_bytes.ids = loaded.config.raw_bytes
+        for name in self.rpc.use(loaded.config.rpc):
+            self._forget_endpoint(name)
+        if isinstance(signing := self.transport.key, UnsharedKey) and loaded.key is not self.consensus_key:
+            self.consensus_key = self.availability.key = loaded.key
+            signing.use(loaded.key)
+            self.signer.restart_pending()  # The previous key store may never respond.
+
+    def _forget_endpoint(self, name: str) -> None:
+        """Discard what an endpoint has shown. It may have been removed for being on another chain, or for lying."""
+        self.on_chain.forget(name)
+        self.proof.forget(name)
+        verifier = self.guard.verifier
+        for nothing in (ChainObservation(self.chain_id, 0), VoteObservation()):
+            verifier.apply(Observed(name, nothing))
+        # A verified guard depends on no evidence, and interrupting it could cost a block.
+        if verifier.trust.has_doubt or not self.filters.is_verified:
+            verifier.apply(Interrupted())
+
+    # ----------------------------------------------------------------------------------------------------------- status
+
+    @property
+    def pub_key(self) -> bytes:
+        return self.consensus_key.pub_key
+
+    @property
+    def address(self) -> str:
+        return self.consensus_key.address
+
+    @property
+    def files(self) -> GuardFiles:
+        return self.guards.files
+
+    @property
+    def roster(self) -> Roster | None:
+        """The current roster, or None while the key is inactive."""
+        return self.guards.membership.roster
+
+    @property
+    def is_active(self) -> bool:
+        return self.guards.membership.roster is not None
+
+    @property
+    def rpc_problems(self) -> tuple[Problem, ...]:
+        ruling = self.filters.ruling
+        is_awaited = ruling is not None and ruling.rule.action in {Action.WAIT, Action.SKIP}
+        return tuple(dict.fromkeys((*self.rpc.problems(is_awaited=is_awaited), *self.on_chain.unreliable.values())))
+
+    @property
+    def key_notice(self) -> Problem | None:
+        """Any problem with the consensus key. It does not necessarily prevent signing."""
+        warning = self.consensus_key.warning if is_async(self.consensus_key) else None
+        return (
+            key_problem(self.consensus_key) or warning or (Verbatim(self.loaded.notice) if self.loaded.notice else None)
+        )
+
+    @property
+    def key_silent_since(self) -> float | None:
+        """The Unix time at which the consensus key stopped working on this replica, or None if it works."""
+        return self.consensus_key.problem_since if is_async(self.consensus_key) and self.consensus_key.problem else None
+
+    @property
+    def activation_progress(self) -> ActivationProgress | None:
+        """The guards being activated and the HRS that a node is requesting, or None once the key is active."""
+        if self.is_active:
+            return None
+        return ActivationProgress(self.key_id, self.activation.members, self.asked_now)
+
+    def handle_activation_progress(self, reported: ActivationProgress) -> None:
+        """Handle a peer's report of its activation progress."""
+        self.activation.begin_with(reported.members)
+        self.asked.note(reported.asked.height)
+
+    @property
+    def asked_now(self) -> HRS:
+        """The highest HRS that local nodes have requested, or `NEVER` if no request is pending."""
+        return self.signer.asked if self.signer.waiting else NEVER
+
+    @property
+    def situation(self) -> ChainView:
+        """This replica's view of whether the cluster can sign for the chain, regardless of node requests."""
+        availability = self.availability
+        now = ChainView(
+            availability.shown,
+            availability.needed,
+            shared=self.sharing is not None,
+            precondition=(precondition := self._precondition) or self.skipped_heights.waiting,
+            hears=self.guards.others.hears,
+            passed=self._passed,
+        )
+        if precondition is None and (unproven := self.skipped_heights.lost_quorum(now.participants, now.needed)):
+            return replace(now, precondition=unproven, is_able=False)
+        match self.guards.others.route():
+            case LocalLeader():
+                able = self.is_able and self.signer.majority is not None
+                return replace(now, is_able=able, key=key_problem(self.consensus_key))
+            case ViaPeer(member=member, leader=leader):
+                # What matters is which replicas the leader can reach. If the leader has not reported that, fall back on
+                # our own view or that of the peer that forwards our requests.
+                reported = self.guards.others.is_able(leader, self.key_id)
+                able = (
+                    (self.is_able or bool(self.guards.others.is_able(member, self.key_id)))
+                    if reported is None
+                    else reported
+                )
+                key = next((one.key for one in now.participants if one.replica == leader and not now.shared), None)
+                return replace(now, leader=leader, is_able=able, key=key)
+            case NoLeader(why=why):
+                return replace(now, why_no_leader=why)
+
+    @property
+    def _precondition(self) -> Problem | None:
+        """The condition, if any, that must be resolved before anything can be signed."""
+        if self.guards.is_closed:
+            return ChangeWaits(why) if (why := self.roster_change.why) else Changing()
+        if not self.is_active:
+            return self.activation.waiting
+        if self.files.alone and self.guard.disabled:
+            return OnlyGuardDisabled(self.guard.disabled.reason)
+        return self.custody.problem
+
+    @property
+    def nodes(self) -> dict[str, tuple[NodeSeen, ...]]:
+        """Each replica's view of this chain's nodes. Empty if an earlier release does not report them."""
+        seen = self.guards.others.nodes(self.chain_id, self._context.ports.nodes.seen(self.chain_id))
+        return {
+            member: self._directory.with_our_addresses(self.chain_id, member, views) for member, views in seen.items()
+        }
+
+    @property
+    def has_several_nodes(self) -> bool:
+        return self._directory.count(self.chain_id) > 1
+
+    @property
+    def serving(self) -> list[str]:
+        """The replicas that are connected to one of this chain's nodes."""
+        others = self.guards.others
+        here = [others.me] if self._is_served_here else []
+        return [*here, *others.serving(self.chain_id)]
+
+    @property
+    def is_served(self) -> bool:
+        """Whether any replica is connected to one of this chain's nodes."""
+        return self._is_served_here or bool(self.guards.others.serving(self.chain_id))
+
+    @property
+    def is_guard_starting(self) -> bool:
+        """Whether the guard was just opened, and would have to wait for a sentry before accepting a vote."""
+        if self.filters.is_verified or not self.rpc.names or self.guard.phase is not GuardPhase.ARMED:
+            return False
+        return self._context.ports.environment.clock() < self.opened_at + FIRST_BLOCK_SECONDS
+
+    @property
+    def _is_served_here(self) -> bool:
+        return any(node.state == "served" for node in self._context.ports.nodes.seen(self.chain_id))
+
+    @property
+    def _passed(self) -> HRS:
+        """The highest HRS that a quorum of guards has reached, below which nothing can be signed anymore."""
+        if self.roster is None:
+            return NEVER
+        stand = sorted(
+            guard.claim.hrs for guard in self.guards.all.values() if guard.claim.is_active_under(self.roster.id)
+        )
+        needed = self.roster.needed
+        return stand[needed - 1] if len(stand) >= needed else max(stand, default=NEVER)
+
+    @property
+    def waiting_for(self) -> Problem | None:
+        """Why the cluster cannot sign for this chain, as far as this replica can tell."""
+        return evaluate(self.situation).obstacle
+
+    @property
+    def is_able(self) -> bool:
+        """Whether this replica has a working key or key share and can reach a quorum of guards."""
+        return self._has_key and self.availability.suffices and self.custody.own.is_ours
+
+    @property
+    def is_held(self) -> bool:
+        """Whether this replica leads with a working key, and lacks a quorum only because guards are holding a vote."""
+        quorum = self.transport.quorum
+        return self._has_key and quorum is not None and quorum.term is not None and quorum.is_held
+
+    @property
+    def _has_key(self) -> bool:
+        return not key_problem(self.consensus_key) and (self.sharing is None or self.sharing.current is not None)
+
+    @property
+    def can_sign(self) -> bool:
+        """Whether the cluster can currently sign for this chain, as far as this replica can tell."""
+        return self.waiting_for is None
+
+    @property
+    def healthy(self) -> bool:
+        """Whether the local guard is usable, which makes this replica eligible to lead."""
+        return self.guard.phase is not GuardPhase.REFUSED and self.guard.phase is not GuardPhase.DISABLED
+
+    @property
+    def is_left_out(self) -> bool:
+        """Whether the membership excludes this replica's identity, so that the members would sign nothing for it.
+
+        A new replica has no roster of its own yet, and goes by those that its peers report.
+        """
+        rosters = self.roster_change.peer_rosters if self.roster is None else [self.roster]
+        identities = {member.identity for roster in rosters for member in roster.members}
+        return bool(identities) and self.files.identity not in identities
+
+    @property
+    def has_lost_its_guard(self) -> bool:
+        """Whether the local guard is permanently unusable: missing, disabled or superseded."""
+        if self.guard.refused:
+            return not self.files.path.exists()
+        if self.guard.phase is GuardPhase.DISABLED:
+            return True
+        # The guard is superseded if a membership change gave this replica a different guard file.
+        roster = self.roster
+        former = None if roster is None else roster.member(self.files.member_id)
+        return former is not None and former.file_id != self.guards.own.claim.file_id
+
+    # ------------------------------------------------------------------------------------------------------- activation
+
+    def continue_activation(self, predecessor: Guard | None) -> bool:
+        """Advance the activation as far as the peers' reports allow. Return True if the local status changed."""
+        return not self.is_active and self.activation.step(predecessor)
+
+    def _activated(self) -> None:
+        """Start querying the members' guards, now that the local guard is active."""
+        guard = self.guard
+        if self.is_active or guard.record is None:
+            raise BrokenInvariantError(f"the guards of {self.key_id} were activated twice, or without the local guard")
+        roster_id = guard.record.roster_id
+        self._apply_roster(roster_of(self.files, ExpectedGuard(roster_id, NO_ROSTER.hash, guard.members), ()))
+        # The guard may have been activated above a new state file that the peers do not have, so tell them.
+        self._catch_up.raise_guard()
+
+    def _restore_roster(self, marker: ExpectedGuard | None) -> None:
+        """Determine from the files in the home directory which guards to query.
+
+        The first matching case applies:
+
+        1. The home records a membership. We query those members even if the local guard is unusable or has been
+           replaced, so that requests arriving here are still served.
+        2. The guard is new and replaces one that may have signed. It must not take part in an activation, because it
+           would start below those signatures, so it waits for a roster that includes it.
+        3. The guard has not been activated yet, and is activated together with the others.
+        """
+        guard = self.guard
+        record = guard.record
+        proofs = self.roster_change.proofs
+        newest = proofs[-1].roster if proofs else None
+        if marker is None and record is not None and record.armed and guard.members:
+            marker = ExpectedGuard(record.roster_id, NO_ROSTER.hash, guard.members)
+        if marker is not None:
+            known = roster_of(self.files, marker, proofs)
+            # The marker holds the local guard's last roster. The cluster may have moved on to one that excludes it.
+            self._apply_roster(known if newest is None or newest.number < known.number else newest)
+            if record is not None and record.armed:
+                # Peers may not have finished this activation yet, and would otherwise start below this guard's height.
+                with suppress(OperatorError):
+                    state = home_state(self.files)
+                    self.guards.announcement.beyond = UNKNOWN if state is None else initial_watermark(state)
+            if guard.closed is not None:
+                self.signer.pause(_CHANGING)
+        elif guard.joins:
+            if (newest := newest or roster_to_join(self.files)) is not None:
+                self._apply_roster(newest)
+            self.activation.report(LocalGuardIsNew(self.files.member_id), progress=False)
+        else:
+            # Do this before sending any report, because the next guard to be activated depends on it.
+            self.activation.read_home(guard)
+
+    # --------------------------------------------------------------------------------------------------------- stepping
+
+    def start(self) -> None:
+        """Let a guard that was restored from a backup catch up, so that the peers never see it lagging."""
+        self._advance_guard(self.guards.peers)
+        self.report()
+
+    def tick(self, *, is_turn: bool) -> bool:
+        """Handle a heartbeat, and return True if the chain was stepped.
+
+        An idle chain is stepped only when it is its turn. Some conditions, such as a silent peer, depend only on time.
+        """
+        guard = self.guard
+        saw_state_file = self._sees_state_file
+        guard.verifier.check_clocks()
+        # This is only a cheap hint. Every step reads the file, and reports it if it is unreadable.
+        self._sees_state_file = os.access(self.files.state_file, os.F_OK)
+        is_idle = (
+            not (is_turn or self._is_due)
+            and (guard.record, self.signatures.last) == self._stepped_at
+            and self._sees_state_file == saw_state_file
+            and not (saw_state_file and self.is_active)  # An inactive key's file may be there for days.
+            and self.filters.height_of(Action.WAIT) is None
+            and guard.closed is None
+            and not (self.sharing is not None and self.roster_change.why)  # No event announces the end of a resharing.
+            and (self.is_active or self.asked_now.height <= self.asked.height)
+        )
+        if not is_idle:
+            self.step()
+        return not is_idle
+
+    def step(self) -> None:
+        """Advance everything that depends on time or on the peers' reports, and update `reported` and `was_able`."""
+        self._is_due = False
+        if not self.is_active:
+            self.asked.note(self.asked_now.height)
+        peers = self.guards.peers
+        self._advance_guard(peers)
+        self.roster_change.step()
+        self.report()
+        self.skipped_heights.recheck(self.reported, peers)
+        self.proof.step()
+        if self.has_several_nodes:
+            self.power.refresh()
+        self._stepped_at = self.guard.record, self.signatures.last
+
+    def report(self) -> None:
+        """Snapshot the guard's status and this replica's ability to sign, for the next report to the peers."""
+        self.reported = self.guards.claim
+        self.was_able = self.is_able
+        self.was_held = not self.was_able and self.is_held
+        self.proof.update()
+
+    def _advance_guard(self, peers: Mapping[str, ObservedGuard]) -> None:
+        """Update the guard's watermark, then its custody, then its verification. Each depends on those before it."""
+        guard = self.guard
+        roster = self.guards.membership.roster
+        if roster is None or guard.refused or self.guards.is_closed:
+            return
+        is_served = self.is_served
+        self._catch_up.raise_guard()
+        vote, is_taken = self.on_chain.recheck()
+        has_rival = self.rivals.recheck(peers)
+        with suppress(DiskError, OperatorError):  # A failed write disables the guard, which reports the error.
+            if vote is not None and (record := guard.record) is not None and record.armed and vote.hrs > record.hrs:
+                guard.raise_to(vote.hrs, vote.sign_bytes, elsewhere=True)
+                self.proof.saw_unknown_vote()
+            if (is_taken or has_rival) and self.custody.own.is_ours:
+                self.custody.transfer(Holder.TAKEN)
+            self.custody.follow(roster, peers, is_served=is_served)
+            if self.custody.share_import(roster):
+                self._context.announce()
+        guard.tick(is_served=is_served)
+        if is_served and self.filters.awaits_block:
+            self.rpc.watch()
+
+    # ---------------------------------------------------------------------------------------------- nodes and operators
+
+    def list_nodes(self, nodes: Sequence[ListedNode]) -> None:
+        """Record which nodes this replica dials for the chain, and tell the peers if that has changed."""
+        if self._directory.set_own(self.chain_id, nodes):
+            self._context.announce_node_list()
+
+    def node_disconnected(self) -> None:
+        """Handle the loss of the last node that this replica was serving, which may now use another signer.
+
+        This cannot wait for the next step, because the node may be back by then. Nor does it consult the peers: behind
+        a relay, they have lost the node too, but have yet to report it.
+        """
+        self.guard.verifier.apply(NodeLost())
+        self.custody.node_disconnected()
+        self._context.announce_lost_node()
+
+    def observe(self, node: str, shown: Observation, queried_at: float) -> None:
+        """Handle an endpoint's response about this key. Its tip also serves the chain's other keys."""
+        self.guard.verifier.observe(node, shown, queried_at)
+        if isinstance(shown, ChainObservation):
+            self._note_tip(node, shown)
+            for key in self._context.keys_of(self.chain_id):
+                if key is not self:
+                    key.guard.verifier.observe_tip(node, shown, queried_at)
+
+    def observe_relay(self, node: str, shown: ChainObservation) -> None:
+        """Handle a relay's report about its node, which it sends as soon as it has it."""
+        verifier = self.guard.verifier
+        verifier.apply(NodeFound())  # A relay talks to the replicas only while it has a node.
+        verifier.observe(node, shown, self._context.ports.environment.clock())
+        self._note_tip(node, shown)
+
+    def _note_tip(self, node: str, shown: ChainObservation) -> None:
+        if signs_for(self.key_id, shown.chain_id):
+            self.proof.saw_tip(node, shown.newest, None if shown.is_lagging else shown.newest_at)
+
+    def observe_report(self, node: str, reported: OnChain, precommits: Iterable[tuple[bytes, bytes]]) -> None:
+        """Handle the result of polling a node (see `OnChainSignatures.observe_node`)."""
+        self.on_chain.observe_node(node, reported, precommits)
+        if reported.is_behind or not reported.trouble:
+            self.proof.saw_tip(node, reported.height, None if reported.is_behind else unix(reported.block_time))
+        if self.on_chain.is_confirming:
+            self._is_due = True
+
+    def observe_precommit(self, sign_bytes: bytes, signature: bytes) -> None:
+        """Handle an on-chain precommit that a peer reports."""
+        self.on_chain.observe(sign_bytes, signature)
+        if self.on_chain.is_confirming:
+            self._is_due = True
+
+    def observe_included(self, height: int, sign_bytes: bytes) -> None:
+        """Handle a peer's report of a final commit, which counts only if it has a precommit that the cluster issued."""
+        if self.signatures.has_first_round_precommit(height, sign_bytes):
+            self.rpc.skip(height)
+            self.on_chain.read_by_peer = height
+
+    def export_key(self) -> None:
+        """Stop signing, so that another signer can take over. No replica may be `serving` a node.
+
+        Raises:
+            OperatorError: If this replica has no guard or the write fails.
+        """
+        self.custody.transfer(Holder.EXPORTED)
+
+    def reclaim_key(self) -> None:
+        """Resume signing, even if so far only other members have stopped. Does nothing if none has.
+
+        Raises:
+            OperatorError: If this replica has no guard or the write fails.
+        """
+        if self.custody.stopped:
+            self.custody.transfer(Holder.OURS)
+
+    # ---------------------------------------------------------------------------------------------------------- signing
+
+    def _others_would_reject(self, hrs: HRS, sign_bytes: bytes, leader: str) -> bool:
+        """Return True if a leader's rejection of this vote is corroborated by another source.
+
+        Any of the following is sufficient: a later signature, the local guard, a majority of guards (counting the
+        leader's), or enough guards skipping this height that the rest cannot form a quorum.
+        """
+        record = self.guard.record
+        if self.roster is None or self.signatures.is_past(hrs):
+            return True
+        is_refused_here = hrs.height == self.filters.height_of(Action.SKIP) or self.guards.claim.would_reject(
+            hrs, sign_bytes
+        )
+        if self.healthy and record is not None and is_refused_here:
+            return True
+        others = {member: guard.claim for member, guard in self.guards.peers.items()}
+        barred = {member: claim for member, claim in others.items() if claim.would_reject(hrs, sign_bytes)}
+        too_few = 1 + len(others) - len(barred) < self.roster.needed
+        is_skipped = too_few and any(hrs.height <= claim.skipped for claim in barred.values())
+        return is_skipped or len({*barred, leader}) >= majority(len(self.roster.members))
+
+    def _completed(self, roster: Roster) -> Roster:
+        """Fill in the key share threshold, which the hash of a first roster does not cover."""
+        if self.sharing is None or roster.begins is not None or roster.epoch:
+            return roster
+        needed = self.sharing.needed_at_first(tuple(member.id for member in roster.members))
+        return replace(roster, needed=needed, epoch=IN_SHARES)
+
+    def _apply_roster(self, roster: Roster) -> None:
+        context = self._context
+        transport = self.transport
+        self.guards.membership.roster = roster = self._completed(roster)
+        self.guards.membership.reset = last_reset(self.roster_change.proofs, self.guard.record)
+        if self.sharing is not None:
+            self.sharing.serve(roster)
+        if transport.quorum is not None:
+            transport.quorum.step_down()
+        self._rosters += 1
+        quorum = transport.quorum = self.signer.majority = MajorityQuorum(
+            context.info.me,
+            roster,
+            transport.ask,
+            context.ports.environment.timer,
+            first_rpc=context.first_rpc + self._rosters * _RPC_RANGE,
+            clock=context.ports.environment.clock,
+            on_granted=partial(context.ports.metrics.quorum, self.chain_id),
+            on_blocked=self.signer.prefer_conflicting,
+        )
+        self.signatures.follow(roster.number)
+        for other in context.others:
+            quorum.peer_up(other.member)
+        if (term := context.others.leadership.led_term) is not None:
+            self._arbiter.lead(term)
+            quorum.lead(term)
+        self.signer.restart_pending()
+
+    def lead(self, term: int | None) -> None:
+        """Query the guards as the leader of `term`, or step down if `term` is None."""
+        quorum = self.transport.quorum
+        if quorum is not None and term is not None and quorum.term != term:
+            self._arbiter.lead(term)
+            quorum.lead(term)
+        self.signer.route_changed()
+        if quorum is not None and term is None:
+            quorum.step_down()
+
+    def _pause(self, reason: Problem) -> None:
+        self.signer.pause(str(reason))
+
+    def _follow(self, roster: Roster) -> None:
+        """Switch to a new roster after a membership change."""
+        self.activation.cancel()
+        self._apply_roster(roster)
+        self._context.on_roster()
+
+    def _objection(self) -> Refused | None:
+        if why := self.rivals.why_stopped:
+            return Refused(RefusedBecause.NOT_READY, str(why))
+        return _CONFIRMING if self.on_chain.is_confirming else None
+
+    # ------------------------------------------------------------------------------------------------------------ peers
+
+    def peer_nodes_changed(self, *, is_serving: bool) -> None:
+        """Handle a peer that has started or stopped serving one of this chain's nodes."""
+        self._is_due = True
+        if not self.is_served and not is_serving:
+            self.guard.verifier.apply(NodeLost())
+
+    def claim_changed(self, member: str) -> None:
+        """Handle a change in a peer's guard status, retrying the guard at once if it was failing."""
+        self._is_due = True
+        self.custody.compare_import()
+        if self.custody.is_reclaimed_by(member) or self.custody.has_unshared_import:
+            self._advance_guard(self.guards.peers)  # The operator may start the node as soon as a reclaim returns.
+        if self.transport.quorum is not None and member in self.transport.quorum.problems:
+            self.transport.quorum.peer_up(member)
+
+    def peer_up(self, member: str, *, has_missed_news: bool = False) -> None:
+        self._is_due = True
+        self.custody.compare_import()
+        self.transport.peer_up(member)
+        self.roster_change.peer_up(member, has_missed_news=has_missed_news)
+
+    def peer_down(self, member: str) -> None:
+        self._is_due = True
+        self.transport.peer_down(member)
+        self.signer.peer_down(member)
+        self.roster_change.peer_down(member)

@@ -1,0 +1,200 @@
+"""Predict whether the guards would hold the next vote for lack of proof, and whether only an operator can supply it.
+
+The prediction is only for display.
+"""
+
+from __future__ import annotations
+
+import math
+from collections.abc import Callable
+from typing import NamedTuple
+
+from cmkms.cluster.peers.messages import MAX_UNIX_TIME
+from cmkms.common.reports import ProofReason, UnverifiedGuard
+from cmkms.core.guard.record_format import GuardRecord
+from cmkms.core.guard.status import GuardPhase, GuardStatus
+from cmkms.core.votes.errors import SignBytesError
+from cmkms.core.votes.hrs import HRS, MAX_HEIGHT, Step
+from cmkms.core.votes.signbytes import parse_sign_bytes
+from cmkms.replica.filters.ruling import Action
+from cmkms.replica.filters.vote_case import Case
+from cmkms.replica.filters.vote_filters import VoteFilters
+from cmkms.replica.membership.guard_set import GuardSet
+from cmkms.replica.ports import Environment, RpcNodes
+
+_HALT_BLOCKS = 4
+_HALT_SECONDS = 4.0
+"""How long a chain may go without a block and still count as advancing. A block's timestamp is one block old."""
+_OVERDUE_BLOCKS = 10
+_OVERDUE_SECONDS = 30.0
+"""How long an advancing chain may fail to supply the proof, as it does while this host's clock is ahead."""
+_MIN_PROBE_SECONDS = 1.0
+_MAX_PROBE_SECONDS = 15.0
+"""Bounds on the interval between two queries for the votes, which doubles because their response can be large."""
+
+
+class _Tip(NamedTuple):
+    """An endpoint's latest block, and the monotonic time since which it has had no other."""
+
+    height: int
+    since: float
+
+
+class ProofForecast:
+    """Follows one key's guards and the progress of its chain.
+
+    Args:
+        guards: The key's guards.
+        filters: The local guard's filters.
+        rpc: The chain's endpoints.
+        environment: The clocks.
+        block_seconds: Returns the chain's usual block time.
+        reason: Why the local guard may have lost votes when it was opened.
+    """
+
+    def __init__(
+        self,
+        guards: GuardSet,
+        filters: VoteFilters,
+        rpc: RpcNodes,
+        environment: Environment,
+        block_seconds: Callable[[], float],
+        reason: ProofReason,
+    ) -> None:
+        self._guards = guards
+        self._verifier = guards.local.verifier
+        self._filters = filters
+        self._rpc = rpc
+        self._clock = environment.clock
+        self._wall = environment.wall
+        self._block_seconds = block_seconds
+        self._reason = reason
+        self._tips: dict[str, _Tip] = {}
+        self._probed_at = -math.inf
+        self._withheld_since = math.inf
+        self.reported: UnverifiedGuard | None = None
+        """The local guard as of the last `update`, or None if it has lost no votes."""
+
+    # ----------------------------------------------------------------------------------------------------------- events
+
+    def saw_tip(self, node: str, height: int, block_time: float | None) -> None:
+        """Note an endpoint's latest block. `block_time` is None if it is unknown, or if the endpoint is behind."""
+        before = self._tips.get(node)
+        now = self._clock()
+        if before is not None and height == before.height:
+            return
+        if block_time is None:
+            since = -math.inf
+        else:
+            since = now if before is not None and height > before.height else now - max(0.0, self._wall() - block_time)
+        self._tips[node] = _Tip(height, since)
+
+    def forget(self, node: str) -> None:
+        self._tips.pop(node, None)
+
+    def saw_unknown_vote(self) -> None:
+        self._reason = ProofReason.UNKNOWN_VOTE
+
+    def update(self) -> None:
+        """Bring `reported` up to date."""
+        trust = self._verifier.trust
+        record = self._guards.local.record
+        if not trust.has_doubt:
+            # Only that can make it lose votes from now on.
+            self.reported = None
+            self._reason = ProofReason.MEMBERSHIP
+            return
+        if record is None or self._guards.local.phase is not GuardPhase.ARMED or not record.custody.is_ours:
+            self.reported = None
+            return
+        is_handed_over = trust.had_other_signer and self._reason is not ProofReason.UNKNOWN_VOTE
+        case = self._next_case(record)
+        self.reported = UnverifiedGuard(
+            self._guards.key_id,
+            ProofReason.HANDED_OVER if is_handed_over else self._reason,
+            last_vote_time(record),
+            case.asked.height if _would_need_proof(case) else 0,
+            is_confirmed=case.needs_proof and case.is_confirmed,
+        )
+
+    def step(self) -> None:
+        """Time the wait for proof, and ask the sentries what the key has signed past the local guard's watermark.
+
+        Without that query, an operator could be invited to confirm a height at which a sentry shows a lost vote.
+        """
+        now = self._clock()
+        trust = self._verifier.trust
+        record = self._guards.local.record
+        is_withheld = any(guard.claim.awaits_proof for guard in self._guards.all.values())
+        self._withheld_since = min(self._withheld_since, now) if is_withheld else math.inf
+        if self.reported is None or not trust.has_doubt or record is None:
+            return
+        tips = [tip.height for tip in self._tips.values()]
+        # After a reset, an endpoint that is ahead may be on the old chain, whose votes would block the new one.
+        latest = record.hrs.height if self._guards.membership.reset else max([record.hrs.height, *tips])
+        interval = min(max(self._probed_at - trust.watch.since, _MIN_PROBE_SECONDS), _MAX_PROBE_SECONDS)
+        is_open = min(tips, default=0) <= (latest if self.needs_operator else record.hrs.height)
+        is_idle = self._filters.height_of(Action.WAIT) is None  # A held vote makes its own queries.
+        if self.reported.needs_proof_at and is_open and is_idle and now >= self._probed_at + interval:
+            self._probed_at = now
+            self._rpc.ask(min(latest + 1, MAX_HEIGHT))
+
+    # ---------------------------------------------------------------------------------------------------------- queries
+
+    @property
+    def is_advancing(self) -> bool:
+        """Whether an endpoint has shown a recent block."""
+        since = max((tip.since for tip in self._tips.values()), default=-math.inf)
+        return self._clock() - since <= max(_HALT_BLOCKS * self._block_seconds(), _HALT_SECONDS)
+
+    @property
+    def needs_operator(self) -> bool:
+        """Whether guards that need proof cannot expect it from the chain."""
+        overdue_at = self._withheld_since + max(_OVERDUE_BLOCKS * self._block_seconds(), _OVERDUE_SECONDS)
+        return not self.is_advancing or self._clock() >= overdue_at
+
+    @property
+    def unverified(self) -> dict[str, UnverifiedGuard]:
+        """The guards that may have lost votes, by replica."""
+        found = {member: self._of_peer(member, guard.claim) for member, guard in self._guards.peers.items()}
+        found[self._guards.others.me] = self.reported
+        return {member: guard for member, guard in found.items() if guard is not None}
+
+    def _of_peer(self, member: str, claim: GuardStatus) -> UnverifiedGuard | None:
+        other = self._guards.others.get(member)
+        if other is None or claim.phase is not GuardPhase.ARMED or claim.is_sure:
+            return None
+        if other.proof_report is None:
+            return self.reported  # An earlier release does not tell, but has usually seen what this replica has.
+        return next((guard for guard in other.proof_report.guards if guard.key_id == claim.chain_id), None)
+
+    def _next_case(self, record: GuardRecord) -> Case:
+        """Return the facts about the vote that a node would request next, above any lost vote that a sentry shows."""
+        last = record.hrs
+        tip = max((tip.height for tip in self._tips.values()), default=None)
+        is_finished = last.step is Step.PRECOMMIT and tip != last.height - 1
+        height = min(max(last.height + is_finished, (tip or 0) + 1), MAX_HEIGHT)
+        case = self._filters.case(record, HRS(height, 0, Step.PREVOTE))
+        if case.inquiry.seen is None or not case.has_unknown_vote:
+            return case
+        return self._filters.case(record, HRS(min(case.inquiry.seen.height + 1, MAX_HEIGHT), 0, Step.PREVOTE))
+
+
+def last_vote_time(record: GuardRecord) -> int:
+    """Return the Unix time in a guard's last vote, or 0 if the guard does not have that vote's sign-bytes.
+
+    The record's own time will not do. A guard that catches up after a restore records an old vote at that later time.
+    """
+    if record.sign_bytes is None:
+        return 0
+    try:
+        seconds = parse_sign_bytes(record.sign_bytes).timestamp.seconds
+    except SignBytesError:
+        return 0  # A guard reads only the chain ID and the HRS of what a leader sends it.
+    return seconds if 0 < seconds <= MAX_UNIX_TIME else 0
+
+
+def _would_need_proof(case: Case) -> bool:
+    """Return True unless the guard has proof, or the chain needs its key and every sentry is showing the votes."""
+    showing = {name for name, position in case.inquiry.positions if position is not None}
+    return case.needs_proof and not case.is_confirmed and not (case.needs_key and case.sentries <= showing)

@@ -1,0 +1,175 @@
+"""Track heights that unverified guards skip or hold, and confirmations that nothing was signed there.
+
+`core/guard/proof_rule.py` and `replica/filters/` decide which votes are skipped or held.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Mapping, Sequence
+from typing import Final, NamedTuple
+
+from cmkms.cluster.peers.messages import UnsignedHeight
+from cmkms.core.guard.custody import Custody
+from cmkms.core.guard.decide import MAX_HEIGHT_JUMP
+from cmkms.core.guard.roster_id import RosterId
+from cmkms.core.guard.status import GuardPhase, GuardStatus, ObservedGuard
+from cmkms.core.guard.trust_transitions import Confirmed
+from cmkms.core.votes.hrs import MAX_ROUND
+from cmkms.monitoring.health import Participant
+from cmkms.problems.guards import GuardAwaitsProof, SentriesSilent
+from cmkms.problems.signing import ConfirmationNeeded, QuorumAwaitsBlock, QuorumAwaitsProof
+from cmkms.replica.filters.ruling import Action
+from cmkms.replica.filters.vote_filters import VoteFilters
+from cmkms.replica.key.proof_forecast import ProofForecast
+from cmkms.replica.membership.guard_set import GuardSet
+from cmkms.replica.ports import Send
+
+STANDING_SECONDS: Final = 15.0
+"""How long before we assume a chain is halted. A live chain requests the next, signable height sooner."""
+SECOND_CONFIRMATION_SECONDS: Final = 600.0
+"""How long an operator's confirmation waits for a second one, where the roster requires two."""
+
+
+class _Confirmation(NamedTuple):
+    """An operator's confirmation. It lapses at `expires`, or when the guard's roster or custody (`scope`) changes."""
+
+    height: int
+    expires: float
+    scope: tuple[RosterId, Custody | None]
+
+
+class SkippedHeights:
+    """Collects confirmations that a height is unsigned, and reports when an operator's confirmation is needed."""
+
+    def __init__(self, guards: GuardSet, filters: VoteFilters, proof: ProofForecast, send: Send) -> None:
+        self._guards = guards
+        self._filters = filters
+        self._proof = proof
+        self._others = guards.others
+        self._send_to = send
+        self._verifier = guards.local.verifier
+        self._standing: tuple[int, float] = (0, 0.0)
+        self._repeats: dict[str, int] = {}
+        self._confirmations: dict[str, _Confirmation] = {}
+        """The confirmations that are waiting for a second one, by replica."""
+        self.confirmed: int | None = None
+        """The last height that took effect, for display. The guards may have discarded it since."""
+
+    # ---------------------------------------------------------------------------------------------------- confirmations
+
+    @property
+    def is_confirmable(self) -> bool:
+        """Whether any guard has a use for an operator's confirmation."""
+        return bool(self.last) or any(claim.is_ours and not claim.is_sure for claim in self._active_claims)
+
+    def is_plausible(self, height: int) -> bool:
+        """Return False if every guard has voted above `height`, or if it is too far ahead to be signed."""
+        lowest = min((claim.hrs.height for claim in self._active_claims), default=0)
+        return max(lowest, 1) <= height and (not lowest or height <= max(lowest, self.last) + MAX_HEIGHT_JUMP)
+
+    @property
+    def _active_claims(self) -> list[GuardStatus]:
+        return [guard.claim for guard in self._guards.all.values() if guard.claim.phase is GuardPhase.ARMED]
+
+    def open(self, height: int) -> None:
+        """Allow signing at `height` and above, which the local operator has confirmed are unsigned."""
+        self._count(self._others.me, height)
+        self._confirm(height)
+        self._broadcast(UnsignedHeight(self._guards.key_id, height, by_operator=True))
+
+    @property
+    def needs_second_opening(self) -> bool:
+        """Whether an operator must confirm on a second replica before the peers will sign."""
+        return self._others.me in self._confirmations
+
+    def asked_again(self, height: int) -> None:
+        """Handle a node that repeats its last request, which was already signed at `height`."""
+        if not all(guard.claim.is_sure for guard in self._guards.all.values()):
+            self._filters.note_repeat(height)
+            self._broadcast(UnsignedHeight(self._guards.key_id, height + 1))
+
+    def _broadcast(self, unsigned: UnsignedHeight) -> None:
+        for other in self._others:
+            self._send_to(other.member, unsigned)
+
+    def observe_remote(self, member: str, unsigned: UnsignedHeight) -> None:
+        """Record a peer's report. It takes effect once the reporting replicas must include an honest one."""
+        if unsigned.by_operator:
+            self._count(member, unsigned.height)
+        elif unsigned.round == MAX_ROUND:
+            self._repeats[member] = unsigned.height
+            if self._suffice(list(self._repeats.values()).count(unsigned.height)):
+                self._filters.note_repeat(unsigned.height - 1)
+
+    def _count(self, member: str, height: int) -> None:
+        """Apply the confirmations once there are enough. Each is used only once, so that a voided one stays void."""
+        now = self._others.clock()
+        claim = self._guards.claim
+        scope = claim.roster_id, claim.custody
+        self._confirmations[member] = _Confirmation(height, now + SECOND_CONFIRMATION_SECONDS, scope)
+        valid = [one.height for one in self._confirmations.values() if now < one.expires and one.scope == scope]
+        if self._suffice(len(valid)):
+            self._confirmations.clear()
+            self._confirm(max(valid))
+
+    def _confirm(self, height: int) -> None:
+        self.confirmed = height
+        self._verifier.apply(Confirmed(height))
+        self._proof.update()
+
+    def _suffice(self, reports: int) -> bool:
+        roster = self._guards.roster
+        return roster is not None and reports >= roster.min_reports
+
+    # ----------------------------------------------------------------------------------------------------------- status
+
+    def lost_quorum(self, participants: Sequence[Participant], needed: int) -> QuorumAwaitsBlock | None:
+        """Return a problem if there would be a quorum but for the guards that are waiting for proof."""
+        heights = [member.guard.height for member in participants if isinstance(member.guard, GuardAwaitsProof)]
+        if not 0 < needed - sum(not member.guard for member in participants) <= len(heights):
+            return None
+        if not self._proof.needs_operator:
+            return QuorumAwaitsBlock()
+        return QuorumAwaitsProof(self._guards.chain_id, max(heights))
+
+    def forecast(self, available: Collection[str], needed: int) -> ConfirmationNeeded | None:
+        """Return a problem if the `available` members would hold the next vote until an operator confirms it."""
+        unverified = self._proof.unverified
+        heights = [height for one in available if one in unverified and (height := unverified[one].needs_proof_at)]
+        if not heights or len(available) - len(heights) >= needed or not self._proof.needs_operator:
+            return None
+        return ConfirmationNeeded(self._guards.chain_id, max(heights))
+
+    @property
+    def waiting(self) -> SentriesSilent | None:
+        """The problem that names the unresponsive sentries for which a vote is being held, if any."""
+        record = self._guards.local.record
+        ruling = self._filters.ruling
+        if record is None or ruling is None or ruling.rule.action is not Action.WAIT:
+            return None
+        case = self._filters.case(record, ruling.hrs)
+        return SentriesSilent(tuple(sorted(case.silent)), ruling.hrs.height) if case.silent else None
+
+    @property
+    def last(self) -> int:
+        """The highest height that a member's guard is skipping or holding but could still sign, or 0."""
+        held = self._filters.height_of(Action.WAIT) or 0
+        return max([held, *[claim.skipped for claim in self._active_claims if claim.is_ours]])
+
+    def recheck(self, own: GuardStatus, peers: Mapping[str, ObservedGuard]) -> None:
+        """Record when the guards started to skip their current height."""
+        if (given_up := _given_up(own, peers)) != self._standing[0]:
+            self._standing = given_up, self._others.clock()
+
+    @property
+    def blocking_height(self) -> int:
+        """The skipped height if the chain appears to be halted there, otherwise 0."""
+        height, since = self._standing
+        is_halted = height and self._others.clock() >= since + STANDING_SECONDS
+        return height if is_halted and height == _given_up(self._guards.claim, self._guards.peers) else 0
+
+
+def _given_up(own: GuardStatus, peers: Mapping[str, ObservedGuard]) -> int:
+    """Return the highest height that a guard has given up in order to sign the next one, or 0."""
+    claims = [own, *[guard.claim for guard in peers.values()]]
+    return max([0, *[claim.skipped for claim in claims if claim.skipped and claim.is_ours and not claim.awaits_proof]])

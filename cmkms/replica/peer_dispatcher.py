@@ -1,0 +1,304 @@
+"""Dispatch the peer network's events to the components of a replica.
+
+This module makes no safety decisions: each guard accepts or refuses each request, and the quorum counts the guards'
+responses.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+from typing import Final
+
+from msgspec.structs import replace
+
+from cmkms.cluster.other_replicas import OtherReplica
+from cmkms.cluster.peers.messages import (
+    ActivationProgress,
+    DelayReport,
+    DisableGuard,
+    GiveUpGuard,
+    Goodbye,
+    Hello,
+    IncludedPrecommit,
+    KeyRequest,
+    KeyTable,
+    LatencyWarning,
+    Message,
+    NewKey,
+    NodeInfo,
+    NodeList,
+    NoiseKey,
+    ObservedPrecommit,
+    PeerList,
+    ProofReport,
+    RaftMessage,
+    RelayedStatus,
+    Report,
+    RosterMessage,
+    Shares,
+    SignedSequence,
+    SigningTime,
+    StartingGuards,
+    Status,
+    TimingReport,
+    UnsignedHeight,
+    VitalsReport,
+    WatermarkUpdate,
+)
+from cmkms.core.errors import PeerError
+from cmkms.core.guard.messages import Accept, Answered, Peek, Peeked
+from cmkms.core.guard.status import GuardStatus
+from cmkms.monitoring.repeat_filter import RepeatFilter
+from cmkms.replica.key.open_key import OpenKey
+from cmkms.replica.ports import Ports
+from cmkms.replica.replica import Replica
+from cmkms.replica.signing_messages import SigningMessages
+from cmkms.signing.messages import Forward, Forwarded, NotLeader
+from cmkms.signing.shares.cosigning import Cosign, Cosigned
+
+PROTOCOL_VERSION: Final = 1
+_MEMBERS_ONLY: Final = (
+    Accept,
+    Peek,
+    Cosign,
+    Forward,
+    RaftMessage,
+    UnsignedHeight,
+    ObservedPrecommit,
+    IncludedPrecommit,
+)
+"""Messages that obtain a signature, move a guard or elect a leader. Keys and shares have stricter checks."""
+_Activity = NodeList | TimingReport | DelayReport | Report | VitalsReport
+_Report = _Activity | NodeInfo | PeerList | ProofReport | StartingGuards | RelayedStatus | DisableGuard
+
+
+class PeerDispatcher:
+    """Implements `PeerHandlers` for a replica."""
+
+    def __init__(self, replica: Replica, signing: SigningMessages, ports: Ports) -> None:
+        self._replica = replica
+        self._signing = signing
+        self._keys = replica.keys
+        self._others = replica.others
+        self._send = replica.links.send
+        self._recent = ports.recent
+        self._clock = ports.environment.clock
+        self._log = ports.environment.log
+        self._differences: dict[str, RepeatFilter] = {}
+
+    def hello(self) -> Hello:
+        info = self._replica.info
+        claims = tuple(key.guards.claim for key in self._keys.values())
+        ttl_ms = round(info.ttl_seconds * 1000)
+        return Hello(PROTOCOL_VERSION, PROTOCOL_VERSION, info.release, info.me, info.boot, ttl_ms, info.members, claims)
+
+    def peer_up(self, member: str, identity: bytes, hello: Hello) -> None:
+        replica = self._replica
+        replica.voters.stopping.discard(member)
+        other = self._others.up(member, identity, replica.rollback_detector.fresh(hello))
+        replica.compare_keys(other)
+        reported = self._differences.setdefault(member, RepeatFilter())
+        for difference in other.differences:
+            if reported.should_log(difference, self._clock()):
+                self._log.warning("replicas are configured differently", peer=member, difference=difference)
+        self._check_claims(other, self._keys.values())
+        replica.rollbacks.peer_up(member)
+        replica.voters.follow_connections()
+        for key in self._keys.values():
+            key.peer_up(member)
+        for sharing in replica.sharings.values():
+            sharing.peer_up(member, identity)
+        self._send(member, WatermarkUpdate())
+        self._send(member, PeerList(replica.info.members))
+        self._send(member, replica.broadcast.proof_report)
+        self._send(member, replica.broadcast.starting_guards)
+        self._send(member, replica.broadcast.node_list)
+        self._send(member, replica.meter.high)
+        if slow_write := self._recent.writes.stall_seconds(self._others.me):  # The next write may end this connection.
+            self._send(member, VitalsReport(slow_write))
+        replica.key_rotation.exchange.peer_up(member)
+        replica.reevaluate(self._keys.values())
+        replica.broadcast.repeat_activations()
+        replica.broadcast.announce()
+
+    def peer_down(self, member: str, why: str) -> None:  # noqa: ARG002 - the peer network logs it
+        replica = self._replica
+        self._others.down(member)
+        self._recent.peer_down(member)
+        for key in self._keys.values():
+            key.peer_down(member)
+        for sharing in replica.sharings.values():
+            sharing.peer_down(member)
+        replica.voters.follow_connections()
+        replica.reevaluate(self._keys.values())
+        # The peers need to know which replicas we can reach, to decide whether we may lead.
+        replica.broadcast.announce()
+
+    def peer_refused(self, member: str) -> None:
+        self._replica.leadership.peer_refused(member)
+
+    def twin(self, member: str, boot: bytes) -> Iterable[Message]:
+        return self._replica.rollbacks.twin(member, boot)
+
+    def status(self) -> Status:
+        return self._replica.broadcast.status()
+
+    def received(self, member: str, message: Message) -> None:
+        """Implement `PeerHandlers.received`. Raises `PeerError` for a message that no honest replica would send."""
+        other = self._others.get(member)
+        if other is None:
+            if isinstance(message, SignedSequence):
+                # That peer is connected to a newer process with our identity, and is ignoring this one.
+                self._replica.sequences.store(member, b"", message)
+            return
+        other.heard = self._clock()
+        if not self._others.is_member(other) and isinstance(message, _MEMBERS_ONLY):
+            if isinstance(message, Forward):  # It may have just joined, and must retry once we have that roster.
+                self._send(member, Forwarded(message.rpc, message.chain_id, NotLeader("", 0)))
+            return
+        match message:
+            case Accept() | Peek() | Cosign():
+                self._signing.serve_guard(member, message)
+            case Answered() | Peeked() | Cosigned():
+                self._signing.handle_guard_answer(other, message)
+            case Forward() | Forwarded():
+                self._signing.handle_forward(member, message)
+            case _ if isinstance(message, _Report):
+                self._handle_report(other, message)
+            case NewKey() | KeyTable() | KeyRequest() | NoiseKey():
+                self._replica.key_rotation.received(other, message)
+            case _:
+                self._handle_control_message(other, message)
+
+    def _handle_report(self, other: OtherReplica, message: _Report) -> None:
+        """Store a peer's report about its nodes, or other information meant for an operator."""
+        match message:
+            case NodeInfo():
+                self._apply_node_info(other, message)
+            case PeerList(members=members):
+                other.listed = {line.id: line.identity for line in members}
+            case ProofReport():
+                other.proof_report = message
+            case StartingGuards(key_ids=key_ids):
+                other.starting_guards = frozenset(key_ids)
+            case _ if isinstance(message, _Activity):
+                self._record_activity(other.member, message)
+            case RelayedStatus():
+                self._others.report(other.member, message)
+            case DisableGuard() if message.chain_id in self._keys:
+                other.distrusts[message.chain_id] = message.file_id  # A peer is not allowed to disable our guard.
+
+    def _record_activity(self, member: str, message: _Activity) -> None:
+        match message:
+            case NodeList(nodes=nodes):
+                self._recent.directory.receive(member, nodes)
+            case TimingReport(timings=timings):
+                self._recent.receive_timings(member, timings)
+            case DelayReport(delays=delays):
+                self._recent.receive_delays(member, delays)
+            case Report():
+                self._recent.receive_requests(member, message.sync_seconds, message.events)
+            case VitalsReport():
+                self._recent.receive_vitals(member, message.slow_write, message.reaches)
+
+    def _apply_node_info(self, other: OtherReplica, info: NodeInfo) -> None:
+        for chain_id in other.update_node_info(info):
+            for key in self._replica.keys_of(chain_id):
+                key.peer_nodes_changed(is_serving=chain_id in other.served)
+
+    def _handle_control_message(self, other: OtherReplica, message: Message) -> None:
+        replica = self._replica
+        member = other.member
+        match message:
+            case WatermarkUpdate(guards=guards):
+                other.accepts_watermark_updates = True
+                self._apply_watermark_updates(other, guards)
+            case RaftMessage(data=data):
+                replica.leadership.received(member, data)
+            case Status():
+                self._apply_status(other, message)
+            case SignedSequence():
+                replica.sequences.store(member, other.identity, message)
+            case GiveUpGuard() | LatencyWarning():
+                pass  # Only earlier releases send these. A peer is not allowed to replace our guard.
+            case ActivationProgress():
+                self._apply_activation_progress(other, message)
+            case Shares() | RosterMessage() | UnsignedHeight() | ObservedPrecommit() | IncludedPrecommit():
+                self._dispatch_to_key(other, message)
+            case SigningTime():
+                replica.meter.received(other, message)
+            case Goodbye():
+                replica.voters.stopping.add(member)
+            case _:
+                raise PeerError(f"{member} sent an unexpected {type(message).__name__} message")
+
+    def _apply_activation_progress(self, other: OtherReplica, progress: ActivationProgress) -> None:
+        if (key := self._keys.get(progress.chain_id)) is not None:
+            other.asked[progress.chain_id] = progress.asked
+            # Once any chain is active, a shorter peer list is merely out of date, and must not exclude anyone from an
+            # activation.
+            is_peer_list = self._replica.voters.has_roster and other.listed.keys() == {*progress.members}
+            key.handle_activation_progress(replace(progress, members=()) if is_peer_list else progress)
+
+    def _dispatch_to_key(
+        self,
+        other: OtherReplica,
+        message: Shares | RosterMessage | UnsignedHeight | ObservedPrecommit | IncludedPrecommit,
+    ) -> None:
+        """Pass a per-chain message to the component that handles it."""
+        member = other.member
+        key = self._keys.get(message.chain_id)
+        match message:
+            case Shares(data=data):
+                other.share_reports.note(message.chain_id, data)
+                if (sharing := self._replica.sharings.get(message.chain_id)) is not None:
+                    sharing.received(member, data)
+            case RosterMessage(data=data) if key is not None:
+                key.roster_change.received(member, data)
+            case UnsignedHeight() if key is not None:
+                key.skipped_heights.observe_remote(member, message)
+            case ObservedPrecommit() if key is not None:
+                key.observe_precommit(message.sign_bytes, message.signature)
+            case IncludedPrecommit() if key is not None:
+                key.observe_included(message.height, message.sign_bytes)
+            case _:
+                pass  # Only other replicas serve this chain.
+
+    def _apply_status(self, other: OtherReplica, status: Status) -> None:
+        replica = self._replica
+        before = other.status
+        if status == before:
+            return
+        other.status = status
+        self._others.status_changes += 1
+        former = other.guards
+        other.guards = {claim.chain_id: claim for claim in status.guards}
+        if other.guards.keys() != former.keys():
+            replica.compare_keys(other)
+        changed = [key for key_id, key in self._keys.items() if other.guards.get(key_id) != former.get(key_id)]
+        if changed:
+            self._check_claims(other, changed)
+        for key in changed:
+            if before is not None and key.key_id not in former:
+                key.transport.peer_up(other.member)  # It dropped our requests until it had opened the key.
+            key.claim_changed(other.member)
+        if before is None:
+            replica.key_rotation.confirm_keys()
+        if before is None or _routing(before) != _routing(status):
+            replica.reevaluate(self._keys.values())
+        elif changed or before.able != status.able:
+            replica.reevaluate(changed)
+
+    def _apply_watermark_updates(self, other: OtherReplica, guards: tuple[GuardStatus, ...]) -> None:
+        known = [claim for claim in guards if claim.chain_id in other.guards]
+        other.guards |= {claim.chain_id: claim for claim in known}
+        self._replica.rollbacks.check_statuses(other, known)
+
+    def _check_claims(self, other: OtherReplica, keys: Iterable[OpenKey]) -> None:
+        self._replica.rollbacks.check_statuses(other, other.guards.values())
+        for key in keys:
+            key.availability.log_change_of(other)
+
+
+def _routing(status: Status) -> tuple[int, str, tuple[str, ...]]:
+    return status.term, status.leader, status.hears

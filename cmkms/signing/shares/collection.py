@@ -1,0 +1,170 @@
+"""The leader's collection and aggregation of FROST signature shares.
+
+The leader asks only as many replicas as the threshold requires, fastest first, and replaces unresponsive replicas in a
+new attempt with fresh commitments. It verifies the aggregate signature and, only if verification fails, checks the
+individual shares to identify the faulty replica. This module performs no I/O.
+"""
+
+from __future__ import annotations
+
+from collections import deque
+from collections.abc import Callable, Iterable, Sequence
+from typing import Final
+
+from msgspec import Struct, field
+
+from cmkms.signing.shares.cosigner import DEALT
+from cmkms.signing.shares.epoch import Epoch
+from cmkms.signing.shares.frost import Commitment, Signatories, Signatory, Signing, check_ahead, signing_of
+from cmkms.signing.shares.group import ED25519, Scalar
+
+
+class CommitmentStock:
+    """The leader's stock of unused nonce commitments from each replica, including itself."""
+
+    def __init__(self, me: str = "") -> None:
+        self._me = me
+        self._by_member: dict[str, deque[Commitment]] = {}
+        self.liars: set[str] = set()
+        """The replicas that have sent an invalid share during their current session. They are asked last."""
+
+    def add(self, member: str, commitments: Iterable[Commitment]) -> None:
+        """Add commitments from a replica."""
+        self._by_member.setdefault(member, deque(maxlen=DEALT)).extend(commitments)
+
+    def check(self) -> None:
+        """Validate the commitments ahead of time, to keep that work off the signing path."""
+        for member, commitments in self._by_member.items():
+            if member != self._me:
+                for commitment in commitments:
+                    check_ahead(commitment)
+
+    def forget(self, member: str) -> None:
+        """Discard a replica's commitments because it no longer has their nonces."""
+        self._by_member.pop(member, None)
+
+    def end(self, member: str) -> None:
+        """Discard all state for a replica whose session has ended."""
+        self.forget(member)
+        self.liars.discard(member)
+
+    def has(self, member: str, count: int) -> bool:
+        """Return True if there are enough commitments to ask this replica for `count` shares."""
+        return len(self._by_member.get(member, ())) >= count
+
+    def take(self, member: str) -> Commitment:
+        """Remove and return an unused commitment, so that it is never used again."""
+        return self._by_member[member].popleft()
+
+
+class Attempt(Struct, eq=False):
+    """One signing attempt by exactly a threshold of replicas, with fixed messages and commitments."""
+
+    members: tuple[str, ...]
+    signatories: tuple[Signatories, ...]
+    """The signers and their commitments for each message."""
+    messages: tuple[bytes, ...]
+    group_key: bytes
+    roster: bytes
+    shares: dict[str, tuple[Scalar, ...]] = field(default_factory=dict)
+    failed: bool = False
+    """Whether the attempt can no longer succeed."""
+
+    @property
+    def signings(self) -> tuple[Signing, ...]:
+        """One `Signing` per message, computed after the requests are sent and cached by `signing_of`."""
+        each = zip(self.messages, self.signatories, strict=True)
+        return tuple(signing_of(self.group_key, message, signatories, self.roster) for message, signatories in each)
+
+    @property
+    def silent(self) -> set[str]:
+        """The replicas that have not sent their shares yet."""
+        return {*self.members} - self.shares.keys()
+
+
+class ShareCollection:
+    """Collects the signature shares for messages that are signed together."""
+
+    def __init__(
+        self,
+        epoch: Epoch,
+        messages: Sequence[bytes],
+        stock: CommitmentStock,
+        verify: Callable[[bytes, bytes], bool],
+        roster: bytes = b"",
+    ) -> None:
+        """Start a collection. `verify(message, signature)` checks a signature against the group key."""
+        self.epoch: Final = epoch
+        self.messages: Final = tuple(messages)
+        self._stock = stock
+        self._verify = verify
+        self._roster = roster
+        self._late: set[str] = set()
+        self._latest: Attempt | None = None
+        self.signatures: tuple[bytes, ...] = ()
+        """One signature per message, once enough shares have arrived."""
+
+    def ask(self, members: Iterable[str]) -> Attempt | None:
+        """Start an attempt with the fastest of `members`, or return None if too few members have commitments.
+
+        While another attempt is in progress, this also returns None unless a silent replica can be replaced.
+        """
+        latest = self._latest
+        holders = self.epoch.holders
+        threshold = self.epoch.threshold
+        silent: set[str] = set() if latest is None else latest.silent
+        self._late |= silent
+        able = [member for member in members if member in holders and self._stock.has(member, len(self.messages))]
+        chosen = sorted(able, key=lambda member: (member in self._stock.liars, member in self._late))[:threshold]
+        if len(chosen) < threshold:
+            return None
+        if latest is not None and not latest.failed and len(self._late.intersection(chosen)) >= len(silent):
+            return None
+        in_order = sorted((holders[member], member) for member in chosen)
+        signatories = tuple(
+            tuple(Signatory(at, self._stock.take(member)) for at, member in in_order) for _ in self.messages
+        )
+        self._latest = Attempt(tuple(chosen), signatories, self.messages, self.epoch.group_key, self._roster)
+        return self._latest
+
+    def take(self, attempt: Attempt, member: str, shares: tuple[bytes, ...]) -> tuple[str, ...]:
+        """Add a replica's shares, which may be empty. Return the replicas whose shares or commitments were invalid."""
+        if member not in attempt.silent or attempt.failed:
+            return ()
+        try:
+            decoded = tuple(map(ED25519.decode_scalar, shares))
+        except ValueError:
+            return self._fail(attempt, (member,))
+        if len(decoded) == len(self.messages):
+            attempt.shares[member] = decoded
+            if attempt.silent or self.signatures:
+                return ()
+            self.signatures = self._combine(attempt)
+            if self.signatures:
+                return ()
+        # Check everyone, because an honest replica withholds its share if another's commitment is invalid.
+        return self._fail(attempt, tuple(member for member in attempt.members if not self._is_right(attempt, member)))
+
+    def _fail(self, attempt: Attempt, wrong: tuple[str, ...]) -> tuple[str, ...]:
+        attempt.failed = True
+        self._stock.liars.update(wrong)
+        return wrong
+
+    def _combine(self, attempt: Attempt) -> tuple[bytes, ...]:
+        try:
+            signatures = tuple(
+                signing.signature([shares[number] for shares in attempt.shares.values()])
+                for number, signing in enumerate(attempt.signings)
+            )
+        except ValueError:
+            return ()
+        return signatures if all(map(self._verify, self.messages, signatures)) else ()
+
+    def _is_right(self, attempt: Attempt, member: str) -> bool:
+        index = self.epoch.holders[member]
+        # For an imported key, only the local public share is known until the first resharing.
+        public = self.epoch.public_shares.get(index)
+        shares = attempt.shares.get(member)
+        if public is None or shares is None:
+            return all(signing.is_committed(index) for signing in attempt.signings)
+        return all(map(Signing.is_share, attempt.signings, [index] * len(shares), shares, [public] * len(shares)))

@@ -1,0 +1,318 @@
+"""The leader side of FROST threshold signing, which piggybacks share requests on its requests to the guards.
+
+The shares are usually complete by the time a majority has accepted, so a signature takes one round trip. Otherwise the
+leader retries or asks other replicas. The quorum decides whether a vote may be signed, and each guard decides about its
+own share. This module performs no I/O.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable
+from dataclasses import dataclass, field
+from functools import partial
+from typing import Final
+
+from msgspec.structs import replace
+
+from cmkms.common.timer import Handle, Timer
+from cmkms.core.errors import BrokenInvariantError
+from cmkms.core.guard.decide import Accepted
+from cmkms.core.guard.messages import Accept, Answered, Peek, Peeked
+from cmkms.core.key import Granted, OnSignature
+from cmkms.core.votes.hrs import HRS, NEVER, chain_and_hrs_of
+from cmkms.privval.messages import SignRawBytesRequest, SignVoteRequest, raw_sign_bytes
+from cmkms.signing.shares.collection import Attempt, CommitmentStock, ShareCollection
+from cmkms.signing.shares.cosigning import Cosign, Cosigned, CosignRawBytes, Epochs, SignedPrecommit, extension_of
+from cmkms.signing.shares.epoch import Epoch
+from cmkms.signing.signing_key import SigningKey, SignRequest
+from cmkms.signing.vote_extensions import wants_extension
+
+OTHERS_AFTER_SECONDS: Final = 0.03
+"""How long to wait before asking other replicas. It doubles if the unresponsive replicas were only slow."""
+_MAX_WAIT_SECONDS: Final = 0.5
+"""Upper bound on the wait before asking other replicas, well below a node's timeout."""
+_AT_ONCE: Final = 3
+"""Maximum number of back-to-back attempts when the responses show that an attempt has failed."""
+_RAW_BYTES_SECONDS: Final = 3.0
+"""The timeout for signing raw bytes. A node waits 5 s."""
+_MAX_STORED: Final = 16
+"""Upper bound on cached extension signatures, and on concurrent sessions that do not involve the guards."""
+_PER_PRECOMMIT: Final = 2
+"""The number of commitments that a precommit with an extension uses."""
+_CHECK_AFTER_SECONDS: Final = 0.002
+"""The delay before validating new commitments, so that the current signature can finish first."""
+_FOR_SHARES: Final = 0
+"""The request ID of an `Accept` that is sent only to get shares. The quorum does not wait for it."""
+
+
+@dataclass(eq=False, slots=True)
+class _SigningSession:
+    """Signatures that are produced together: a vote or proposal with any extension, or a single other message."""
+
+    hrs: HRS
+    about: Accept | SignedPrecommit | SignRawBytesRequest
+    extension: bytes | None
+    messages: tuple[bytes, ...]
+    collection: ShareCollection | None = None
+    question: Cosign | None = None
+    """The current request to `members`."""
+    members: tuple[str, ...] = ()
+    tries: int = 0
+    waited: float = 0.0
+    """The growing interval in seconds between requests for shares over raw bytes."""
+    timer: Handle | None = None
+    """The timer after which other replicas are asked."""
+    signatures: tuple[bytes, ...] = ()
+    takes: list[OnSignature] = field(default_factory=list)
+
+
+class SharedKey(SigningKey):
+    """Signs for one chain by collecting signature shares from its replicas."""
+
+    def __init__(
+        self,
+        me: str,
+        epochs: Epochs,
+        verify: Callable[[bytes, bytes], bool],
+        ask: Callable[[str, Cosign], bool],
+        order: Callable[[], Iterable[str]],
+        timer: Timer,
+        blame: Callable[[str], None],
+    ) -> None:
+        """Create the key.
+
+        `ask` sends a request to any guard, `order` returns the guards fastest first, and `blame` reports a replica that
+        sent an invalid share.
+        """
+        self._epochs = epochs
+        self._verify = verify
+        self._ask = ask
+        self._order = order
+        self._timer = timer
+        self._blame = blame
+        self._stock = CommitmentStock(me)
+        self._check_scheduled = False
+        self._connected = {me}
+        self._restocking: set[str] = set()
+        self._expected: dict[HRS, bytes] = {}
+        self._extended: dict[bytes, bytes] = {}
+        self._sessions: dict[bytes, _SigningSession] = {}
+        self._attempts: dict[int, tuple[_SigningSession, ShareCollection, Attempt]] = {}
+        self._attempt_number = 0
+        self._others_after = OTHERS_AFTER_SECONDS
+
+    # --------------------------------------------------------------------------------------------- called by the signer
+
+    def expect(self, hrs: HRS, request: SignRequest) -> None:
+        if isinstance(request, SignVoteRequest) and wants_extension(request):
+            self._expected[hrs] = request.vote.extension
+
+    def sign(self, granted: Granted, take: OnSignature) -> None:
+        # The session started when the guards were asked, and ends together with the vote.
+        if (session := self._sessions.get(granted.sign_bytes)) is not None:
+            session.takes.append(take)
+            self._finish(session)
+
+    def sign_extension(self, request: SignVoteRequest, granted: bytes, signature: bytes, take: OnSignature) -> None:
+        extension = request.vote.extension
+        message = extension_of(granted, extension)
+        if message is None:
+            raise BrokenInvariantError("only a precommit for a block can have an extension")
+        if message in self._extended:
+            take(self._extended[message])
+            return
+        session = self._sessions.get(message)
+        if session is None:
+            _, hrs = chain_and_hrs_of(granted)
+            precommit = SignedPrecommit(self._epochs.key_id, granted, signature)
+            session = self._begin(_SigningSession(hrs, precommit, extension, (message,)))
+        session.takes.append(take)
+        self._request_shares(session)
+
+    def sign_raw_bytes(self, request: SignRawBytesRequest, take: OnSignature) -> None:
+        """Sign raw bytes. This replica collects the shares itself, even if it is not the leader."""
+        message = raw_sign_bytes(request)
+        session = self._sessions.get(message) or self._begin(_SigningSession(NEVER, request, None, (message,)))
+        session.takes.append(take)
+        self._request_shares(session)
+
+    def forget(self, hrs: HRS) -> None:
+        self._expected.pop(hrs, None)
+        for session in [
+            session for session in self._sessions.values() if session.hrs == hrs and isinstance(session.about, Accept)
+        ]:
+            self._end(session)
+
+    # -------------------------------------------------------------------------------- between the quorum and the guards
+
+    def question(self, member: str, message: Accept | Peek) -> Accept | Peek | Cosign:
+        """Return the message to send to a guard for a quorum request, adding a request for shares if needed."""
+        epoch = self._epochs.for_signing
+        if isinstance(message, Accept):
+            session = self._sessions.get(message.sign_bytes) or self._begin(self._session_for(message))
+            if session.question is None:
+                self._attempt(session)
+            if session.question is not None and member in session.members:
+                return replace(session.question, about=message)
+        if epoch is not None and self._lacks(member, epoch):
+            self._restocking.add(member)
+            return Cosign(0, epoch.number, (), None, message)
+        return message
+
+    def take(self, member: str, answer: Cosigned) -> Answered | Peeked | None:
+        """Process a guard's shares and commitments, and return the response that is meant for the quorum."""
+        answer_to_quorum = answer.answer
+        self._restocking.discard(member)
+        self._stock.add(member, answer.commitments)
+        if answer.commitments and not self._check_scheduled:
+            self._check_scheduled = True
+            self._timer(_CHECK_AFTER_SECONDS, self._check_stock)
+        session, collection, attempt = self._attempts.get(answer.attempt, (None, None, None))
+        if session is not None and collection is not None and attempt is not None:
+            may = answer_to_quorum is None or (
+                isinstance(answer_to_quorum, Answered) and isinstance(answer_to_quorum.decision, Accepted)
+            )
+            if may and not answer.shares and not isinstance(session.about, SignRawBytesRequest):
+                # The replica has lost the nonces for its commitments.
+                self._stock.forget(member)
+            for liar in collection.take(attempt, member, answer.shares):
+                self._blame(liar)
+            if collection.signatures and not session.signatures:
+                session.signatures = collection.signatures
+                self._adapt_timeout(session, answer.attempt)
+            if attempt.failed and may:
+                self._request_shares(session)
+            self._finish(session)
+        elif answer.commitments:
+            for waiting in [session for session in self._sessions.values() if session.question is None]:
+                self._request_shares(waiting)
+        return None if answer_to_quorum is None or answer_to_quorum.rpc == _FOR_SHARES else answer_to_quorum
+
+    def peer_up(self, member: str) -> None:
+        self._connected.add(member)
+        self._restocking.discard(member)
+        for session in [session for session in self._sessions.values() if not session.signatures]:
+            self._request_shares(session)
+
+    def peer_down(self, member: str) -> None:
+        """Discard a disconnected replica's commitments, and ask other replicas in its place."""
+        self._connected.discard(member)
+        self._stock.end(member)
+        self._restocking.discard(member)
+        for session, _, attempt in tuple(self._attempts.values()):
+            if member in attempt.silent and not attempt.failed:
+                attempt.failed = True
+                self._request_shares(session)
+
+    # -------------------------------------------------------------------------------------------------------- internals
+
+    def _check_stock(self) -> None:
+        self._check_scheduled = False
+        self._stock.check()
+
+    def _session_for(self, accept: Accept) -> _SigningSession:
+        _, hrs = chain_and_hrs_of(accept.sign_bytes)
+        extension = self._expected.get(hrs)
+        message = None if extension is None else extension_of(accept.sign_bytes, extension)
+        messages = (accept.sign_bytes,) if message is None else (accept.sign_bytes, message)
+        return _SigningSession(hrs, replace(accept, rpc=_FOR_SHARES), extension if message else None, messages)
+
+    def _begin(self, session: _SigningSession) -> _SigningSession:
+        self._sessions[session.messages[0]] = session
+        self._start_timer(session)
+        without_guards = [session for session in self._sessions.values() if not isinstance(session.about, Accept)]
+        if len(without_guards) > _MAX_STORED:
+            self._end(without_guards[0])
+        return session
+
+    def _end(self, session: _SigningSession) -> None:
+        self._sessions.pop(session.messages[0], None)
+        if session.timer is not None:
+            session.timer.cancel()
+        for number in [number for number, (other, _, _) in self._attempts.items() if other is session]:
+            del self._attempts[number]
+
+    def _finish(self, session: _SigningSession) -> None:
+        """Deliver the signatures once they are complete and the vote has been granted."""
+        if not session.signatures or not session.takes:
+            return
+        self._end(session)
+        if session.extension is not None:
+            self._extended[session.messages[-1]] = session.signatures[-1]
+            if len(self._extended) > _MAX_STORED:
+                del self._extended[next(iter(self._extended))]
+        for take in session.takes:
+            take(session.signatures[0])
+
+    def _attempt(self, session: _SigningSession) -> bool:
+        """Start an attempt unless one is already running and no other replica would be faster."""
+        epoch = self._epochs.for_signing
+        if epoch is None:
+            return False
+        if session.collection is None or session.collection.epoch.number != epoch.number:
+            session.collection = ShareCollection(
+                epoch, session.messages, self._stock, self._verify, self._epochs.roster
+            )
+        attempt = session.collection.ask(self._order())
+        if attempt is None:
+            return False
+        self._attempt_number += 1
+        self._attempts[self._attempt_number] = session, session.collection, attempt
+        session.members = attempt.members
+        kind = CosignRawBytes if isinstance(session.about, SignRawBytesRequest) else Cosign
+        session.question = kind(
+            self._attempt_number, epoch.number, attempt.signatories, session.extension, session.about
+        )
+        return True
+
+    def _request_shares(self, session: _SigningSession) -> None:
+        """Request shares directly, without piggybacking on a quorum request."""
+        if session.signatures:
+            return
+        self._start_timer(session)
+        if session.tries == _AT_ONCE:
+            return
+        session.tries += 1
+        if self._attempt(session) and session.question is not None:
+            for member in session.members:
+                self._ask(member, session.question)
+            return
+        if (epoch := self._epochs.for_signing) is not None:
+            about = session.about
+            if isinstance(about, SignRawBytesRequest):
+                restock: Cosign = CosignRawBytes(0, epoch.number, (), None, replace(about, raw_bytes=b""))
+            else:
+                restock = Cosign(0, epoch.number, (), None, about)
+            lacking = [member for member in self._order() if self._lacks(member, epoch)]
+            self._restocking |= {member for member in lacking if self._ask(member, restock)}
+
+    def _lacks(self, member: str, epoch: Epoch) -> bool:
+        """Return True if we need to ask this replica for new commitments."""
+        is_there = member in self._connected and member in epoch.holders
+        return is_there and member not in self._restocking and not self._stock.has(member, _PER_PRECOMMIT)
+
+    def _start_timer(self, session: _SigningSession) -> None:
+        if session.timer is None:
+            session.timer = self._timer(max(self._others_after, session.waited), partial(self._replace_silent, session))
+
+    def _replace_silent(self, session: _SigningSession) -> None:
+        """Ask other replicas in place of the silent ones."""
+        session.timer = None
+        session.tries = 0
+        if isinstance(session.about, SignRawBytesRequest):
+            # Other replicas may not allow or support raw bytes. That must not disrupt votes, so keep the epoch.
+            session.waited += max(self._others_after, session.waited)
+            if session.waited >= _RAW_BYTES_SECONDS:
+                self._end(session)
+            else:
+                self._request_shares(session)
+            return
+        epoch = self._epochs.for_signing
+        if epoch is not None and session.question is not None and session.question.epoch == epoch.number:
+            self._epochs.doubt(epoch.number)
+        self._request_shares(session)
+
+    def _adapt_timeout(self, session: _SigningSession, attempt: int) -> None:
+        """Wait longer next time if the silent replicas were merely slow."""
+        if session.question is not None and session.question.attempt != attempt:
+            self._others_after = min(2 * self._others_after, _MAX_WAIT_SECONDS)

@@ -1,0 +1,676 @@
+"""The lifecycle of one key's shares on one replica: DKG, scheduled or manual resharing, and deleting old shares.
+
+`dealing_policy.py` decides who receives shares, and `holdings.py` decides which epochs are used and deleted. The caller
+provides the transport: the peer connections for consensus keys, or HTTP between the key servers for application secrets
+(`cmkms/secrets/server/master_key.py`).
+"""
+
+from __future__ import annotations
+
+import dataclasses
+from collections import deque
+from collections.abc import Iterable, Mapping, Sequence
+from functools import partial
+from typing import Final
+
+from msgspec.structs import replace
+from nacl.public import PublicKey, SealedBox
+
+from cmkms.common.allowance import Allowance
+from cmkms.common.binary import quoted
+from cmkms.core.errors import OperatorError
+from cmkms.core.guard.roster import Roster
+from cmkms.core.guard.roster_id import majority
+from cmkms.core.votes.names import KeyId
+from cmkms.monitoring.repeat_filter import REPEAT_SECONDS, RepeatFilter
+from cmkms.problems import Problem, Verbatim
+from cmkms.problems.shares import (
+    DealingUnderWay,
+    FormerMembersListed,
+    HoldersOffline,
+    ListChanged,
+    ListOutdated,
+    MembersNotListed,
+    PartiesTimedOut,
+    PartyRefused,
+    PartyReplaced,
+    PartyReportsFailure,
+)
+from cmkms.signing.shares.dealing_policy import DealingPolicy, SharingPorts
+from cmkms.signing.shares.dkg import DealingPlan, DealingSession, Failed, Made
+from cmkms.signing.shares.epoch import Epoch, encode_epoch
+from cmkms.signing.shares.messages import (
+    BUSY,
+    FINISHED,
+    MESSAGES,
+    Asked,
+    EncryptedShare,
+    Line,
+    Listed,
+    Message,
+    Open,
+    SessionMessage,
+    SessionRefused,
+    State,
+    ThresholdAnnouncement,
+)
+from cmkms.signing.shares.saved_peers import SavedPeers
+from cmkms.signing.shares.shamir import usual_threshold
+from cmkms.signing.shares.status import SharesStatus
+from cmkms.signing.shares.store import ShareStore
+
+RETRY_SECONDS: Final = 2.0
+"""The initial backoff after a failed session. It doubles with each further failure, up to `MAX_BACKOFF_SECONDS`."""
+MAX_BACKOFF_SECONDS: Final = 300.0
+CHANGE_SECONDS: Final = 300.0
+"""How long the shares dealt for a planned membership change are exempt from scheduled resharing."""
+LOOK_SECONDS: Final = 0.5
+"""How often the schedule is checked."""
+SETTLE_SECONDS: Final = 30.0
+"""How long to wait for all holders to confirm a new epoch before starting another session."""
+WIPE_SECONDS: Final = 5.0
+"""How long an old epoch is kept after its successor is complete, for requests that are still using it."""
+_TRANSIENT_REFUSALS: Final = {quoted(BUSY), quoted(FINISHED)}
+"""The transient refusal reasons in their decoded form, since decoding adds quotes around the text."""
+
+
+class Sharing(DealingPolicy):
+    """Manages one key's shares. Signatures use `for_signing`, or the epoch whose number the leader specifies."""
+
+    session_seconds = 10.0
+    """The timeout for a session, which needs three round trips."""
+    change_seconds = CHANGE_SECONDS
+
+    def __init__(
+        self, key_id: KeyId, listed: SavedPeers, store: ShareStore, ports: SharingPorts, renew_seconds: float
+    ) -> None:
+        """Load the shares. A `renew_seconds` of 0 disables scheduled resharing."""
+        for epoch in store.epochs:
+            if epoch.number and not epoch.is_of(store.group, listed.me):
+                store.disown(epoch)
+        for damage in store.damage:
+            ports.log.error("a key share is lost; the next renewal will replace it", chain=key_id, reason=damage)
+        super().__init__(key_id, listed, store, ports)
+        self.renew_seconds = renew_seconds
+        self.recovery_key = b""
+        """The public key to which each share is encrypted for backup on the peers, or empty for no backup."""
+        self._session: DealingSession | None = None
+        self._connected: dict[str, None] = {}
+        """The connected replicas, in the order in which they connected."""
+        self._sent: dict[str, int] = {}
+        self._times_out_at = 0.0
+        self._next_try = 0.0
+        self._settled_at = ports.clock()
+        """The last time at which no guard had a staged epoch."""
+        self._made_at = ports.clock() - RETRY_SECONDS
+        """When the last session succeeded. Sessions from before this process started are not known."""
+        self._staged_here = b""
+        """The ID of the last epoch that this process stored at the end of a session."""
+        self._refused_at = -RETRY_SECONDS
+        self._refusal: Problem | None = None
+        """The reason a replica refused the last session, if the refusal is permanent."""
+        self._backoff = RETRY_SECONDS
+        self._finished_sessions = deque[bytes](maxlen=64)
+        self._wipes_at: float | None = None
+        self._warned: Problem | None = None
+        self._started_by = ("", b"", "")
+        """The replica that started the latest session, the session ID and the reason."""
+        self._backups = Allowance(burst=8, per_second=1)
+        self._dealings = RepeatFilter()
+        self._dealt_at = 0.0
+        self.current: Epoch | None = self._holdings.current
+        """The current epoch, on which all status reports and decisions are based."""
+        self.for_signing: Epoch | None = self.current
+        """See `Holdings.for_signing`."""
+        self.roster = b""
+        """See `Epochs.roster`."""
+        self.why: Problem | None = None
+        """The problem that is delaying the next epoch."""
+
+    # ----------------------------------------------------------------------------------------------------------- status
+
+    @property
+    def is_new(self) -> bool:
+        """Whether the key was generated by DKG, so that it has never existed as a whole."""
+        was_split = any(epoch.number == 0 for epoch in self._store.epochs)
+        return self.current is not None and self.current.number == 1 and self.current.since > 0 and not was_split
+
+    @property
+    def is_whole(self) -> bool:
+        return self.current is not None and self.current.number == 0
+
+    def get(self, number: int) -> Epoch | None:
+        return next(
+            (epoch for epoch in self._store.epochs if epoch.number == number and self._holdings.serves(epoch)), None
+        )
+
+    def serve(self, roster: Roster) -> None:
+        """Sign for this roster from now on. The roster does not determine who receives shares."""
+        self.roster = b"" if roster.begins is None else roster.id.hash
+        members = tuple(sorted(member.id for member in roster.members))
+        needed = roster.needed if roster.epoch else self.needed_at_first(members)
+        self._holdings.serve(roster, members, needed)
+        self._choose_epoch()
+
+    def needed_at_first(self, members: tuple[str, ...]) -> int:
+        """Return the threshold for these members under a roster that names no epoch."""
+        dealt = self._holdings.thresholds(members)
+        return dealt[0] if dealt else self.listed.threshold(len(members))
+
+    def doubt(self, number: int) -> None:
+        self._holdings.doubt(number)
+        self._choose_epoch()
+
+    @property
+    def under_way(self) -> bool:
+        return self._session is not None and self._session.outcome is None
+
+    def lacks(self, member: str) -> bool:
+        """Return True if a replica has no share of the current epoch."""
+        if self.current is None or member not in self._holdings.connected:
+            return member == self._me
+        return not self._holdings.has(member, self.current)
+
+    def holders_outside(self, guards: Iterable[str]) -> list[str]:
+        """Return the replicas outside `guards` that still hold a share. They should run until it has been deleted."""
+        members = {*guards}
+        return [member for member in self._holdings.connected if member not in members and self._holdings.of(member)]
+
+    def status(self) -> SharesStatus:
+        current = self.current
+        marker = self._store.marker
+        guards = self._holdings.guards
+        holders = {} if current is None else current.holders
+        since = 0 if current is None else current.since
+        overdue = self._due_since(since) if holders and not self.is_whole else 0
+        return SharesStatus(
+            key_id=self.key_id,
+            pub_key=self.key.hex() if current is None else current.group_key.hex(),
+            is_whole=self.is_whole,
+            epoch=0 if current is None else current.number,
+            dealt_at=since,
+            overdue_since=overdue,
+            threshold=0 if current is None else current.threshold,
+            share_count=len(holders),
+            next_threshold=self.listed.threshold(len(guards)),
+            threshold_reason=marker.why if marker.threshold else "",
+            renew_seconds=self.renew_seconds,
+            keeps_old=self._holdings.kept is not None,
+            is_splitting=self.leaves_whole_key and self.is_whole,
+            is_under_way=self.under_way or bool(self._store.staged),
+            # Only the replica that starts the next session knows the reason.
+            waiting_for=str(self.why or (overdue and self._absent(guards)) or ""),
+            holders={
+                member: self._describe_holder(member) for member in sorted({*guards, *holders, *self.listed.members})
+            },
+        )
+
+    def _describe_holder(self, member: str) -> str:
+        if member not in self._holdings.connected:
+            return "away"
+        stored = sorted(self._holdings.of(member), key=lambda epoch: epoch.number)
+        numbers = [
+            (f"{epoch.number} (not all holders have it yet)") if epoch.staged else f"{epoch.number}" for epoch in stored
+        ]
+        return f"set {', '.join(numbers)}" if numbers else "no share"
+
+    # -------------------------------------------------------------------------------------------- called on peer events
+
+    def peer_up(self, member: str, identity: bytes = b"") -> None:
+        """Send our state and the current session's messages to a newly connected replica with this identity hash."""
+        expected = self.listed.proven.get(member) or self.listed.typed.get(member) or identity
+        if expected != identity and self.under_way and member in self._sent:
+            self._abandon(PartyReplaced(member))
+        self.listed.proven[member] = identity
+        self._connected[member] = None
+        self._send(member, self._state())
+        self._send_list([member])
+        self._send_sealed([member])
+        if self._session is not None and member in self._sent:
+            self._sent[member] = 0
+            self._flush()
+
+    def peer_down(self, member: str) -> None:
+        self._connected.pop(member, None)
+        for reports in (self._holdings.reported, self._keys, self.listed.lists, self.listed.numbers):
+            reports.pop(member, None)
+        self._choose_epoch()
+
+    def received(self, member: str, data: bytes) -> None:
+        """Handle a message. Raises `PeerProtocolError` if it is invalid."""
+        match MESSAGES.unpack(data):
+            case State(key=key, stored=stored):
+                self._keys[member] = key
+                self._holdings.reported[member] = stored
+                self._use_complete()
+                self._choose_epoch()
+            case Listed(members=lines):
+                self.listed.lists[member] = {line.id: line.identity for line in lines}
+            case ThresholdAnnouncement(number=threshold):
+                self.listed.numbers[member] = threshold
+            case Asked(session=name, why=why) if not self.under_way or name == self._started_by[1]:
+                self._started_by = member, name, why
+            case Open(plan=plan):
+                self._join(member, plan)
+            case SessionMessage(session=name, data=payload) if self._session is not None and self._session.id == name:
+                self._session.receive(member, payload)
+                self._flush()
+            case SessionRefused(session=name, why=why) if self._session is not None and self._session.id == name:
+                self._handle_refusal(member, why)
+            case EncryptedShare(number=number, data=sealed) if self._takes_backup(member, number):
+                self._write(lambda: self._store.keep_sealed(member, number, sealed))
+            case _:
+                pass  # possibly from a newer release
+
+    def _takes_backup(self, member: str, number: int) -> bool:
+        """Accept backups only from the holders of a known epoch, which bounds their disk space, and limit rewrites."""
+        is_holder = any(epoch.number == number and member in epoch.holders for epoch in self._store.epochs)
+        return is_holder and self._backups.take((member, number), self._ports.clock())
+
+    def _handle_refusal(self, member: str, why: str) -> None:
+        if not self.under_way or member not in self._sent:
+            return
+        reason = PartyRefused(member, quoted(why))
+        if why in _TRANSIENT_REFUSALS:
+            self._abandon(reason)
+        else:  # no need to notify the others: every party receives a permanent refusal directly
+            self._fail(reason)
+            self._refused_at = self._ports.clock()
+            self._refusal = reason
+
+    # ---------------------------------------------------------------------------------------------- called periodically
+
+    def run_periodic(self, guards: Iterable[str], *, changing: bool = False) -> None:
+        """Handle timeouts and scheduled resharing. Call this a few times per second.
+
+        `guards` lists the roster's members, if there is a roster. `changing` is True during a membership change.
+        """
+        guards = tuple(sorted(guards)) or self.listed.members
+        if guards != self._holdings.guards:
+            self._holdings.guards = guards
+            self._choose_epoch()
+        now = self._ports.clock()
+        if self.under_way and now > self._times_out_at:
+            self._time_out()
+        self._wipe(now)
+        if not any(stored.staged for guard in guards for stored in self._holdings.of(guard)):
+            self._settled_at = now
+        if not self.under_way and not changing and now >= self._next_try:
+            plan = self._plan_due()
+            if isinstance(plan, DealingPlan):
+                self._begin(plan, "on schedule")
+                return
+            self._next_try = now + LOOK_SECONDS
+            self.why = plan
+            if plan and plan != self._warned:
+                self._log.warning("resharing is waiting", chain=self.key_id, reason=str(plan))
+                self._warned = plan
+
+    # ------------------------------------------------------------------------------------------------ operator commands
+
+    def renew(self) -> None:
+        """Start a resharing. Raises `OperatorError` if it cannot start."""
+        self._make_room()
+        if self.under_way:
+            raise OperatorError(DealingUnderWay())
+        plan = self._plan_next(self.listed.members)
+        if isinstance(plan, Problem):
+            raise OperatorError(plan)
+        self._begin(plan, "with `cmkms shares renew`")
+
+    def put_into_shares(self) -> None:
+        """Split the whole key that every replica holds into shares. The command must be run on each host.
+
+        Raises:
+            OperatorError: If the session cannot start yet. The request remains in effect and is retried periodically.
+        """
+        self.leaves_whole_key = True
+        self._backoff = RETRY_SECONDS
+        self.renew()
+
+    def hand_to(self, machines: Mapping[str, bytes], needed: int) -> None:
+        """Change the intended holders as `DealingPolicy.hand_to` does, and send the new list to the peers."""
+        before = self.listed.typed, self.listed.needed
+        super().hand_to(machines, needed)
+        if (self.listed.typed, self.listed.needed) != before:
+            self._list_changed()
+
+    def set_list(self, typed: Mapping[str, bytes]) -> None:
+        """Follow a peer list that a command on this host has already saved."""
+        self.listed.change(typed)
+        self._list_changed()
+
+    def _list_changed(self) -> None:
+        self._send_list(self._connected)
+        if self._session is not None and self.under_way and self.objection(self._session.plan):
+            self._abandon(ListChanged())  # a removed replica must not delay the change
+
+    def set_threshold(self, threshold: int, why: str) -> None:
+        """Set the threshold for future epochs, or 0 for the default. Raises `OperatorError` on failure."""
+        count = len(self.listed.members)
+        if threshold and not count // 2 < threshold <= count:
+            raise OperatorError(
+                f"expected {majority(count)} to {count}: the threshold must be at least a majority of the {count} "
+                "replicas"
+            )
+        failure = self._write(lambda: self._store.mark(replace(self._store.marker, threshold=threshold, why=why)))
+        self._send_list(self._connected)
+        if failure:
+            raise OperatorError(failure)
+
+    def delete_old(self) -> None:
+        """Delete the old epoch that rule 4 in `holdings.py` retains. Raises `OperatorError` on failure."""
+        kept = self._holdings.kept
+        if kept is None:
+            raise OperatorError("this replica has no old shares to delete")
+        failure = self._write(lambda: self._store.wipe(kept.id))
+        self._choose_epoch()
+        self._announce()
+        if failure:
+            raise OperatorError(failure)
+
+    def _send_list(self, members: Iterable[str]) -> None:
+        listed = Listed(tuple(Line(member, self.listed.typed[member]) for member in self.listed.members))
+        for member in members:
+            self._send(member, listed)
+            self._send(member, ThresholdAnnouncement(self.listed.needed))
+
+    def dealt_to(self, members: tuple[str, ...], needed: int) -> bytes:
+        """Return the ID of the newest stored epoch that was dealt to these replicas, or empty bytes."""
+        takers = self._takers() if members == self.listed.members else members
+        return self._holdings.dealt_to(members, needed, takers)
+
+    def deal_to_list(self) -> Problem | None:
+        """Reshare to exactly the local peer list. Call this repeatedly until it returns None.
+
+        Until then, it returns the problem that is blocking the resharing.
+        """
+        takers = self._takers()
+        if self.dealt_to(self.listed.members, self.listed.needed):
+            return None
+        if self.under_way or self._ports.clock() < self._made_at + RETRY_SECONDS:
+            return self._refusal or DealingUnderWay()  # or the last shares are not confirmed yet
+        plan = self._plan_next(takers)
+        if isinstance(plan, Problem):
+            return plan
+        # Several replicas run the same command, so randomize which one starts.
+        if self._ports.clock() >= self._refused_at + RETRY_SECONDS and not self._ports.random(1)[0] % len(takers):
+            self._begin(plan, "with `cmkms cluster change`")
+        return self._refusal or DealingUnderWay()
+
+    # --------------------------------------------------------------------------------------------------------- schedule
+
+    def _plan_due(self) -> DealingPlan | Problem | None:
+        """Return the plan for a session that is due, the problem delaying it, or None if there is nothing to do."""
+        if self.is_whole:
+            # Normally the last replica to get the command starts the split. If two got it at once, the first replica in
+            # the list retries.
+            begins = self.leaves_whole_key and self._me == self.listed.members[0]
+            return self._plan_next(self.listed.members) if begins else None
+        if not self.key and not self._store.epochs:
+            return self._plan_first()
+        if not self.key and not any(self._keys.values()):
+            return self._forget_unused_key()
+        source = self._holdings.source
+        guards = self._holdings.guards
+        holders = [] if source is None else self._holdings.having(source)
+        if source is None or len(holders) < source.threshold:
+            having = {holder for epoch in self._store.epochs for holder in epoch.holders}
+            missing = self._offline(tuple(sorted(having)))
+            return HoldersOffline(missing) if missing else None
+        now = self._ports.wall()
+        later = [
+            epoch for epoch in self._store.epochs if epoch.number > source.number and self._holdings.is_used(epoch)
+        ]
+        if any(0 <= now - epoch.since <= self.change_seconds and {*epoch.holders} != {*guards} for epoch in later):
+            return None  # these shares are for a membership change that is about to start
+        if guards != self.listed.members:
+            return self._differs_from(guards)
+        # One of the remaining holders starts the session, and all replicas pick the same one.
+        willing = [holder for holder in holders if self.listed.agrees(holder)]
+        if self._me != min(willing or holders, key=lambda member: (member not in guards, member)):
+            return None
+        fits = {*source.holders} == {*guards} == {*holders}
+        is_settled = self._ports.clock() < self._settled_at + SETTLE_SECONDS
+        if fits and is_settled and source.since and not self._due_since(source.since):
+            return None
+        return self._plan_next(guards)
+
+    def _differs_from(self, guards: tuple[str, ...]) -> Problem:
+        """Describe how the local peer list differs from the roster's members."""
+        differences: list[Problem] = []
+        if added := sorted({*guards} - {*self.listed.members}):
+            differences.append(MembersNotListed(tuple(added), self._me))
+        if gone := sorted({*self.listed.members} - {*guards}):
+            differences.append(FormerMembersListed(tuple(gone), self._me))
+        return ListOutdated(tuple(differences))
+
+    def _due_since(self, since: int) -> int:
+        """Return when the first resharing after `since` became due, or 0 if none is due. All replicas agree on this."""
+        now = self._ports.wall()
+        every = self.renew_seconds
+        if not every or now // every * every <= since <= now + every:
+            return 0
+        return int(min(now, since + every) // every * every)
+
+    def _plan_first(self) -> DealingPlan | Problem | None:
+        """Adopt a public key that an operator has entered since startup, or else plan a DKG."""
+        if not self._store.look_for_key():
+            return self.plan_first_shares()
+        self._announce()
+        self._ports.on_key(False)  # noqa: FBT003 - a `Callable` has no parameter names
+        return None
+
+    def _forget_unused_key(self) -> Problem | None:
+        """Delete a newly generated key that not all holders have stored, so that the DKG can run again."""
+        if problem := self._absent_founders():
+            return problem
+        if self._ports.clock() >= self._made_at + SETTLE_SECONDS:
+            for epoch in self._store.epochs:
+                self._write(partial(self._store.wipe, epoch.id))
+            self._announce()
+        return None
+
+    # ------------------------------------------------------------------------------------------------------ the session
+
+    def _join(self, member: str, plan: DealingPlan) -> None:
+        name = plan.session
+        if member not in plan.parties:
+            return
+        done = any(epoch.id == name for epoch in self._store.epochs)
+        if done or (self._session is not None and self._session.id == name):
+            return
+        if name in self._finished_sessions:
+            self._send(member, SessionRefused(name, FINISHED))
+            return
+        if objection := Verbatim(BUSY) if self.under_way else self.objection(plan):
+            self._send(member, SessionRefused(name, str(objection)))
+            return
+        if self._started_by[1] != name:
+            # We do not know who started it: that replica runs an older release, or chose not to tell us.
+            self._started_by = "somebody", name, f"according to {member}"
+        self._open(plan)
+
+    def _begin(self, plan: DealingPlan, why: str) -> None:
+        self._started_by = self._me, plan.session, why
+        for member in plan.parties:
+            if member != self._me:
+                self._send(member, Asked(plan.session, why))
+        self._open(plan)
+
+    def _open(self, plan: DealingPlan) -> None:
+        self._session = DealingSession(self._store.group, plan, self._me, self._dealt_from(plan))
+        self._times_out_at = self._ports.clock() + self.session_seconds
+        self._sent = dict.fromkeys([party for party in plan.parties if party != self._me], 0)
+        self._flush()
+
+    def _flush(self) -> None:
+        session = self._session
+        if session is None:
+            return
+        if session.has_dealt:
+            session.has_dealt = False
+            self._report_dealing(session.plan)
+        for member, sent in self._sent.items():
+            outbox = session.outbox.get(member, [])
+            if not sent:
+                self._send(member, Open(session.plan))
+            for data in outbox[max(0, sent - 1) :]:
+                self._send(member, SessionMessage(session.id, data))
+            self._sent[member] = 1 + len(outbox)
+        if session.outcome is not None and self._times_out_at:
+            self._times_out_at = 0.0
+            self._finish(session.outcome)
+
+    def _report_dealing(self, plan: DealingPlan) -> None:
+        who, _, why = self._started_by
+        asked = f"{who}, {why}"
+        holders = ", ".join(member.id for member in plan.members)
+        now = self._ports.clock()
+        if now > self._dealt_at + REPEAT_SECONDS:
+            self._dealings.resolve()
+        self._dealt_at = now
+        # Rate limit this, so that a replica that keeps requesting sessions cannot fill the disk.
+        if self._dealings.should_log((who, holders, plan.threshold), now):
+            needed = f"{plan.threshold} of {len(plan.members)}"
+            self._log.info("renewing the key shares", chain=self.key_id, holders=holders, needed=needed, asked=asked)
+            self._ports.on_dealt(
+                f"{holders} are receiving new shares of the key for {self.key_id} (threshold {needed}), requested by "
+                f"{asked}"
+            )
+
+    def _finish(self, outcome: Made | Failed) -> None:
+        if isinstance(outcome, Failed):
+            why = f"{outcome.who}: {outcome.why}" if outcome.who else outcome.why
+            self._fail(Verbatim(why) if outcome.by == self._me else PartyReportsFailure(outcome.by, quoted(why)))
+            return
+        self._backoff = RETRY_SECONDS
+        self.why = None
+        self._warned = None
+        self._refusal = None
+        self._made_at = self._ports.clock()
+        self._next_try = self._made_at + RETRY_SECONDS  # allow time for confirmations
+        if outcome.epoch is None:
+            return
+        # Date the epoch by the local clock, which determines when the next resharing is due.
+        new = dataclasses.replace(outcome.epoch, since=int(self._ports.wall()))
+        if failure := self._write(lambda: self._store.stage(new)):
+            self._fail(failure)
+            return
+        self._staged_here = new.id
+        self._announce()
+        self._use_complete()
+
+    def _time_out(self) -> None:
+        if self._session is not None:
+            problem = PartiesTimedOut(tuple(self._session.missing))
+            self._abandon(problem, notice=str(problem))
+
+    def _abandon(self, why: Problem, notice: str = FINISHED) -> None:
+        """Leave the session and notify the other parties, which would otherwise stay busy until it times out."""
+        if self._session is not None:
+            for member in self._sent:
+                self._send(member, SessionRefused(self._session.id, notice))
+        self._fail(why)
+
+    def _fail(self, why: Problem) -> None:
+        if self._session is not None:
+            # Other parties may still be running the session, and must not be able to reopen it here.
+            self._finished_sessions.append(self._session.id)
+        self._session = None
+        self.why = why
+        self._next_try = self._ports.clock() + self._backoff
+        self._backoff = min(2 * self._backoff, MAX_BACKOFF_SECONDS)
+        self._log.warning("resharing failed", chain=self.key_id, reason=str(why))
+
+    # ----------------------------------------------------------------------------------------------------------- epochs
+
+    def _choose_epoch(self) -> None:
+        self.current = self._holdings.current
+        self.for_signing = self._holdings.for_signing
+
+    def _use_complete(self) -> None:
+        for epoch in self._store.epochs:
+            if not self._holdings.is_used(epoch) and self._holdings.is_complete(epoch):
+                self._use(epoch)
+
+    def _use(self, epoch: Epoch) -> None:
+        is_first = not self.key
+        if self._write(lambda: self._store.use(epoch.id)):
+            return
+        self._log.info(
+            "switched to the new shares",
+            chain=self.key_id,
+            epoch=epoch.number,
+            needed=f"{epoch.threshold} of {len(epoch.holders)}",
+            holders=", ".join(epoch.holders),
+        )
+        if not self.under_way:
+            self._session = None
+        self._choose_epoch()
+        self._announce()
+        self._send_sealed(self._connected)
+        if is_first:
+            # Shares that were found on disk may come from a snapshot, and the key may have signed since.
+            self._ports.on_key(self.is_new and epoch.id == self._staged_here)
+
+    def _send_sealed(self, members: Iterable[str]) -> None:
+        """Send this replica's share, encrypted to the recovery key, for the peers to store."""
+        current = self.current
+        if self.recovery_key and current is not None and not self.is_whole:
+            sealed = SealedBox(PublicKey(self.recovery_key)).encrypt(encode_epoch(current))
+            for member in members:
+                self._send(member, EncryptedShare(current.number, sealed))
+
+    def _wipe(self, now: float) -> None:
+        """Delete outdated epochs after a grace period."""
+        outdated = self._holdings.outdated
+        if not outdated:
+            self._wipes_at = None
+            return
+        if self._wipes_at is None:
+            self._wipes_at = now + WIPE_SECONDS
+        # A replica that has left the roster gets no more requests and may be shut down at any time, so do not wait.
+        if now >= self._wipes_at or self._me not in self._holdings.guards:
+            self._wipes_at = None
+            for epoch in outdated:
+                self._write(partial(self._store.wipe, epoch.id))
+            if not self._store.epochs:
+                self._log.info("no longer a share holder; the local share was wiped", chain=self.key_id)
+            self._write(lambda: self._store.drop_sealed(outdated[-1].number + 1))
+            self._choose_epoch()
+            self._announce()
+
+    # ---------------------------------------------------------------------------------------------------------- sending
+
+    def _state(self) -> State:
+        return State(self.key, self._holdings.to_announce(self.for_signing))
+
+    def _announce(self) -> None:
+        for member in self._connected:
+            self._send(member, self._state())
+
+    def _send(self, member: str, message: Message) -> None:
+        self._ports.send(member, MESSAGES.write(message))
+
+
+def whole_key_status(key_id: KeyId, pub_key: bytes, members: Sequence[str]) -> SharesStatus:
+    """Return the status of a whole key that has no `Sharing` yet."""
+    return SharesStatus(
+        key_id=key_id,
+        pub_key=pub_key.hex(),
+        is_whole=True,
+        epoch=0,
+        dealt_at=0,
+        overdue_since=0,
+        threshold=1,
+        share_count=len(members),
+        next_threshold=usual_threshold(len(members)),
+        threshold_reason="",
+        renew_seconds=0.0,
+        keeps_old=False,
+        is_splitting=False,
+        is_under_way=False,
+        waiting_for="",
+        holders=dict.fromkeys(members, "no share"),
+    )

@@ -1,0 +1,95 @@
+"""A chain has one verdict, which puts the most urgent problem first and blames only on evidence."""
+
+import pytest
+from msgspec.structs import replace
+
+from cmkms.diagnosis.verdict import Outcome, obstacles, summary
+from cmkms.diagnosis.views.gauges import status_gauges
+from cmkms.monitoring.chain_status import OwnGuardStatus
+from cmkms.monitoring.metrics import Metrics
+from cmkms.problems import Verbatim, guards, host, inclusion
+from tests.support.states import ALL_STATES, CHAIN, HEIGHT, HOME, Cluster
+
+
+def verdict_in(state, change=lambda cluster: cluster):
+    return summary(change(ALL_STATES[state](Cluster())).status())
+
+
+@pytest.mark.parametrize("state", ALL_STATES)
+def test_readiness_and_metrics_render_the_verdict(state):
+    status = ALL_STATES[state](Cluster()).status()
+    verdict = summary(status)
+    metrics = Metrics([]).expose(status_gauges(status)).decode()
+    assert obstacles(status) == ([] if status.chains[0].is_ready else [f"{CHAIN}: {verdict.explanation}"])
+    outcome = verdict.outcome.name.lower().replace("_", "-")
+    assert f'cmkms_verdict{{chain_id="{CHAIN}",code="{verdict.code}",outcome="{outcome}"}} 1.0' in metrics
+    assert not (verdict.tone == "bad" and verdict.passes_check)
+
+
+@pytest.mark.parametrize("state", ALL_STATES)
+def test_healthy_second_chain_does_not_change_the_advice(state):
+    status = ALL_STATES[state](Cluster()).status()
+    other = replace(Cluster().status().chains[0], chain_id="other-1")
+    both = summary(replace(status, chains=(other, *status.chains)))
+    alone = summary(status)
+    assert (both.advice, both.tone) == (alone.advice, alone.tone)
+
+
+@pytest.mark.parametrize(
+    ("change", "outcome", "passes"),
+    [
+        (lambda c: c.lose_sentries(), Outcome.UNCONFIRMED, True),
+        (lambda c: c.lose_sentries().chain(signed_at=""), Outcome.UNCONFIRMED, False),
+        (lambda c: c.lose_sentries().stall(inclusion.ChainUnseen()), Outcome.NOT_SIGNING, False),
+        (lambda c: c.lose_sentries().node("away"), Outcome.NO_NODE, False),
+        (
+            lambda c: c.on_chain(height=HEIGHT - 2).unconfirmed(inclusion.SentryBehindNode(1, 2)),
+            Outcome.UNCONFIRMED,
+            True,
+        ),
+        (lambda c: c.unconfirmed(inclusion.HaltUnproven(HEIGHT - 1, Verbatim("403"))), Outcome.UNCONFIRMED, False),
+        (lambda c: c.without_rpc(95), Outcome.NOT_SIGNING, True),
+    ],
+    ids=["voting", "no vote yet", "stalled", "no node", "sentry behind", "node at the sentry's height", "no rpc"],
+)
+def test_check_passes_without_a_sentry_only_while_the_node_advances(change, outcome, passes):
+    verdict = verdict_in("Healthy", change)
+    assert (verdict.outcome, verdict.passes_check) == (outcome, passes)
+
+
+@pytest.mark.parametrize(("lead", "is_start_advised"), [(1, True), (2, False)])
+def test_peers_are_not_blamed_once_a_later_block_shows_them_signing(lead, is_start_advised):
+    verdict = verdict_in("No quorum", lambda cluster: cluster.included(HEIGHT + lead))
+    assert ("systemctl start" in verdict.advice, verdict.passes_check) == (is_start_advised, False)
+
+
+@pytest.mark.parametrize("state", ["No quorum", "A stopped replica", "A stopped node", "A hung node", "Jailed"])
+@pytest.mark.parametrize("problem", [host.RestartNeeded(), host.DiskFull(HOME, "space"), host.NoStatusPage("in use")])
+def test_unrelated_local_problem_does_not_displace_the_advice(state, problem):
+    verdict = verdict_in(state, lambda cluster: cluster.local(problem))
+    assert (verdict.advice, verdict.others) == (verdict_in(state).advice, (problem.diagnosis,))
+
+
+@pytest.mark.parametrize("state", ["A halted chain", "Every validator misses blocks"])
+def test_news_that_needs_no_action_does_not_hide_a_task(state):
+    assert verdict_in(state, lambda cluster: cluster.local(host.DiskFull(HOME, "space"))).code == "disk-full"
+
+
+def test_problem_that_replicas_share_appears_once():
+    cluster = Cluster(5)
+    for name in ("kms-3", "kms-4"):
+        cluster.part(name, guard=guards.GuardIsNew(name))
+    verdict = summary(cluster.status())
+    assert verdict.reasons == ("kms-3, kms-4: its guard is new and not yet a member",)
+    assert verdict.advice == "Run `cmkms cluster renew-guard kms-3` on kms-3."
+
+
+def test_starting_the_node_is_not_advised_before_a_state_file_is_applied():
+    guard = OwnGuardStatus("armed", "", reason=str(guards.StateUnknownToMost()))
+    verdict = verdict_in("A stopped node", lambda cluster: cluster.chain(guard=guard))
+    assert ("do not start a node" in verdict.why, "Start the node" in verdict.advice) == (True, False)
+
+
+def test_command_that_changes_the_cluster_is_advised_on_one_replica():
+    cluster = Cluster(5).view(shared=True).part("kms-3", "kms-4", key=guards.NoShare())
+    assert summary(cluster.status()).advice == "Run `cmkms shares renew` on kms-3."
