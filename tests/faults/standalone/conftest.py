@@ -48,7 +48,7 @@ def replica(tmp_path, node):
 def listener(replica):
     """A listener that the replica dials instead of the node."""
     with Listener() as listener:
-        replica.keys = {CHAIN: [str(listener.where)]}
+        replica.chains = {CHAIN: [str(listener.where)]}
         replica.configure()
         yield listener
 
@@ -67,7 +67,7 @@ def relay(replica, node):
     relay = Relay(replica.folder / "relay", node.address)
     relay.initialise({"node-0": replica.home}, replica.key_file(CHAIN))
     relay.start()
-    replica.keys = {CHAIN: [relay.address]}
+    replica.chains = {CHAIN: [relay.address]}
     replica.configure()
     yield relay
     relay.kill_9()

@@ -134,7 +134,7 @@ async def test_chain_waits_flag_resumes_signing_at_current_height(replica, node,
 def node_rpc(replica, node):
     """Return a factory for an RPC server on the default port of a node with its own loopback address."""
     host = f"127.{os.getpid() >> 16 & 255 | 128}.{os.getpid() >> 8 & 255}.{os.getpid() & 255 or 1}"
-    replica.keys = {CHAIN: [node.address, f"tcp://{host}:{free_port()}"]}
+    replica.chains = {CHAIN: [node.address, f"tcp://{host}:{free_port()}"]}
     replica.configure()
     return partial(rpc_of_a_node, chain=CHAIN, at=(host, 26657))
 

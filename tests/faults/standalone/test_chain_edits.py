@@ -34,8 +34,8 @@ async def edit(replica, text):
 
 async def list_nodes(replica, *addresses):
     text = (replica.home / "config.toml").read_text()
-    await edit(replica, text.replace(json.dumps(replica.keys[CHAIN]), json.dumps(addresses)))
-    replica.keys[CHAIN] = addresses
+    await edit(replica, text.replace(json.dumps(replica.chains[CHAIN]), json.dumps(addresses)))
+    replica.chains[CHAIN] = addresses
 
 
 async def shows(replica, holds):
@@ -196,7 +196,7 @@ async def test_another_address_of_the_same_node_takes_over(request, replica, nod
         request.getfixturevalue("relay")
     await replica.start(never_signed=True)
     assert await signs(node, vote(1))
-    (address,) = replica.keys[CHAIN]
+    (address,) = replica.chains[CHAIN]
     await list_nodes(replica, renamed := address.replace("127.0.0.1", "localhost"))
     async with asyncio.timeout(4 * PATIENCE):
         while not replica.events("leaving the replaced nodes"):

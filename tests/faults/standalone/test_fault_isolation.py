@@ -119,14 +119,14 @@ async def test_runtime_errors_are_reported_and_do_not_stop_another_chain(replica
     heights = iter(range(1, 100))
     for stage in LOADING:
         triggers[stage].touch()
-        if OTHER not in replica.keys:
+        if OTHER not in replica.chains:
             replica.add_key(OTHER, other.address)
         await reload_until(replica, lambda status: "internal error" in problem_of(status))
         assert await signs(node, vote(next(heights))), stage
         triggers[stage].unlink()
         await reload_until(replica, lambda status: "not been activated" in problem_of(status))
         await replica.invoke("chain", "remove", OTHER, "--yes")
-        del replica.keys[OTHER]
+        del replica.chains[OTHER]
         replica.key_file(OTHER).unlink()
     replica.add_key(OTHER, other.address)
     await reload_until(replica, lambda status: "not been activated" in problem_of(status))

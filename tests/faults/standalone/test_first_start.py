@@ -27,7 +27,7 @@ def settings(replica, **changes):
         "id": "node-1",
         "peer": f"node-1={replica.raft_addr}",
         "chain_id": CHAIN,
-        "validator_addr": replica.keys[CHAIN][0],
+        "validator_addr": replica.chains[CHAIN][0],
         "http_addr": "127.0.0.1:0",
         "log_format": "json",
     } | changes
@@ -121,7 +121,7 @@ async def test_new_homes_form_a_cluster_whose_activation_lists_each_unused_state
         "none": None,
     }
     with ExitStack() as stack:
-        members = {name: stack.enter_context(closing(Replica(tmp_path / name, replica.keys))) for name in states}
+        members = {name: stack.enter_context(closing(Replica(tmp_path / name, replica.chains))) for name in states}
         peers = ",".join(f"{name}={member.raft_addr}" for name, member in members.items())
         for name, member in members.items():
             home = with_only_a_key(member)

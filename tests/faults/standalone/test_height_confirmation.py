@@ -131,7 +131,7 @@ async def test_confirmation_says_that_a_node_that_gave_up_needs_a_restart(replic
 
 
 async def test_only_the_halted_one_of_two_chains_needs_a_confirmation(replica, node, other, halted):
-    replica.keys = {OTHER: [other.address]} | replica.keys
+    replica.chains = {OTHER: [other.address]} | replica.chains
     replica.make_key(OTHER)
     replica.configure()
     await stop_at_the_halt(replica, node, halted[0])

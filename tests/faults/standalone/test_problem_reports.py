@@ -52,7 +52,7 @@ async def test_node_far_ahead_is_reported_and_served_once_its_height_is_allowed(
 
 async def test_node_of_wrong_chain_is_reported_by_every_command(replica, node):
     """The node already has the public key and keeps requesting votes."""
-    replica.keys = {"other-1": replica.keys[CHAIN]}
+    replica.chains = {"other-1": replica.chains[CHAIN]}
     replica.make_key("other-1")
     replica.configure()
     await replica.start()

@@ -50,7 +50,7 @@ async def test_new_key_uses_the_store_that_current_key_was_just_moved_to(replica
 @pytest.mark.parametrize(("chain", "other"), [("net#2", "net"), ("net", "net#2")])
 async def test_configured_id_with_key_number_signs_for_the_chain_its_node_runs(replica, chain, other):
     async with SimulatedNode("tcp://127.0.0.1:0", chain) as node:
-        replica.keys = {}
+        replica.chains = {}
         replica.add_key("net#2", node.address)
         await replica.start(never_signed=True)
         assert await node.boot() == KEY.pub_key

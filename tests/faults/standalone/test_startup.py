@@ -85,7 +85,7 @@ class TestStartupErrors:
 
     async def test_second_process_on_the_same_home_is_refused(self, replica, node):
         await replica.start(never_signed=True)
-        second = Replica(replica.folder, replica.keys)
+        second = Replica(replica.folder, replica.chains)
         first_pid = replica.process.pid
         second.spawn()
         assert await second.ended() == MAY_PASS
@@ -98,7 +98,7 @@ class TestStartupErrors:
         if not untrusted_file_system(MEMORY):
             pytest.skip(f"{MEMORY} is no memory file system here")
         with tempfile.TemporaryDirectory(dir=MEMORY) as folder:
-            on_memory = Replica(Path(folder), replica.keys)
+            on_memory = Replica(Path(folder), replica.chains)
             on_memory.make()
             on_memory.spawn(never_signed=True)
             assert await on_memory.ended() == OPERATOR_ERROR
