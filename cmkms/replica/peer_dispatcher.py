@@ -214,6 +214,7 @@ class PeerDispatcher:
                 other.accepts_watermark_updates = True
                 self._apply_watermark_updates(other, guards)
             case RaftMessage(data=data):
+                replica.placement.log_ignored_offer(data)
                 replica.leadership.received(member, data)
             case Status():
                 self._apply_status(other, message)

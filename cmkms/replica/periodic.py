@@ -81,7 +81,7 @@ class PeriodicWork:
             replica.reevaluate(stepped)
         if self._is_turn() or replica.changes != self._placed_at:
             self._placed_at = replica.changes
-            replica.placement.yield_leadership()
+            replica.placement.update_successor()
         self._ports.metrics.leader(replica.others.leader()[0])
         replica.meter.update(HEARTBEAT_SECONDS, repeat=self._is_turn())
         replica.offer_leadership()

@@ -182,6 +182,7 @@ class StatusBroadcast:
             self._send(other.member, update if update is not None and other.accepts_watermark_updates else status)
 
     def send_node_info(self) -> None:
+        self._placement.update_willingness()
         silent = [(key_id, key_problem(key.consensus_key)) for key_id, key in self._keys.items()]
         reported = replace(
             self._node_view.node_info(),

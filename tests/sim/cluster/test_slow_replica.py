@@ -7,7 +7,7 @@ import pytest
 
 from cmkms.cluster.peers.messages import Echo, SigningTime
 from cmkms.cluster.peers.session import Session
-from cmkms.replica.peers.leader_placement import HOLD_DOWN_SECONDS
+from cmkms.replica.peers.speed_comparison import HOLD_DOWN_SECONDS
 from tests.sim.cluster.control import operate
 from tests.sim.cluster.operators import change, renew_guard
 from tests.sim.cluster.slowdowns import (
@@ -227,7 +227,7 @@ def downgrade(cluster, monkeypatch, name):
 
     monkeypatch.setattr(Session, "send", without_echoes)
     rewrite_times(cluster, monkeypatch, name, lambda _time: None)
-    process.replica.placement._faster_replica = lambda: None
+    process.replica.placement._speed.faster_replica = lambda: None
     for peer in cluster.others_than(name):
         cluster.links.end(frozenset((name, peer)))
         cluster.run(1)

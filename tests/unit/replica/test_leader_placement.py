@@ -7,7 +7,7 @@ import pytest
 
 from cmkms.cluster.peers.messages import SigningTime
 from cmkms.core.guard.status import GuardPhase
-from cmkms.replica.peers.leader_placement import LeaderPlacement
+from cmkms.replica.peers.leader_ranking import LeaderRanking
 from cmkms.replica.peers.signing_time import is_much_lower
 
 
@@ -30,12 +30,9 @@ def fitter(own, *others, healthy=True, unserved=()):
         def is_silent(self, _other):
             return False
 
-        def clock(self):
-            return 0.0
-
-    chains = {one: SimpleNamespace(key_id=one, was_able=True, healthy=healthy) for one in own}
+    keys = {key_id: SimpleNamespace(key_id=key_id, was_able=True, healthy=healthy) for key_id in own}
     meter = SimpleNamespace(low=SigningTime(0.0, 0.0, 0.1, 0.0))
-    return LeaderPlacement(chains, Known(others), lambda: 0, unserved, meter).fitter_leader()
+    return LeaderRanking(keys, Known(others), unserved, meter).fitter_peer()
 
 
 def test_leader_stays_among_equals():

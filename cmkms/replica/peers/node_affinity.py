@@ -1,0 +1,167 @@
+"""Find the peer through which the node's requests arrive, and which would save a round trip by leading.
+
+The signers count their requests by the replica that received them. Each check consumes those counts.
+"""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import Callable, Mapping
+from typing import Final, NamedTuple
+
+from msgspec.structs import replace
+
+from cmkms.cluster.other_replicas import OtherReplica, OtherReplicas
+from cmkms.core.votes.hrs import Step
+from cmkms.core.votes.names import KeyId
+from cmkms.replica.key.open_key import OpenKey
+from cmkms.replica.peers.declined_transfers import Candidate, Reason
+from cmkms.replica.peers.leader_ranking import Fitness, LeaderRanking, Standings, is_willing
+from cmkms.replica.peers.signing_time import MARGIN_SECONDS, SigningTimeMeter
+from cmkms.replica.peers.speed_comparison import SpeedComparison
+
+_CHECK_SECONDS: Final = 0.4
+"""How often a leader without a node checks where requests come from."""
+_CHECK_WITH_NODE_SECONDS: Final = 10.0
+"""The check interval for a leader with a node. It is longer because one of two voting nodes may pause briefly."""
+_POSTPONE_SECONDS: Final = 2.0
+"""How long the check is delayed after an operator has chosen the leader."""
+_MIN_FORWARDED: Final = 4
+"""Requests via a single peer, with none from the local node, after which we assume that our node is not voting."""
+_VOTING_STRETCHES: Final = 2
+"""How long a transfer waits for a precommit, in units of `Timing.stretch`. That covers three forwarded requests."""
+_MIN_FITNESS: Final = Fitness(signable_keys=1, has_working_guards=True)
+
+
+class RequestCounts(NamedTuple):
+    """The requests that were signed for this replica's own nodes, and for each peer."""
+
+    local: int
+    forwarded: Counter[str]
+
+
+class NodeAffinity:
+    """Periodically checks where the requests come from. `count_nodes` counts the locally served nodes."""
+
+    def __init__(
+        self,
+        keys: Mapping[KeyId, OpenKey],
+        others: OtherReplicas,
+        count_nodes: Callable[[], int],
+        ranking: LeaderRanking,
+        speed: SpeedComparison,
+        meter: SigningTimeMeter,
+    ) -> None:
+        self._keys = keys
+        self._others = others
+        self._clock = others.clock
+        self._count_nodes = count_nodes
+        self._ranking = ranking
+        self._speed = speed
+        self._meter = meter
+        self._interval_start = others.clock()
+
+    def postpone(self) -> None:
+        self._interval_start = self._clock() + _POSTPONE_SECONDS
+
+    @property
+    def is_postponed(self) -> bool:
+        return self._clock() <= self._interval_start
+
+    @property
+    def is_due(self) -> bool:
+        now = self._clock()
+        if now < self._interval_start + _CHECK_SECONDS:
+            return False
+        interval = _CHECK_WITH_NODE_SECONDS if self._count_nodes() else _CHECK_SECONDS
+        overdue = now - self._interval_start - interval
+        if overdue < 0:
+            return False
+        leadership = self._others.leadership
+        if not leadership.leads:
+            return True
+        if overdue >= _VOTING_STRETCHES * leadership.election.timing.stretch:
+            return True
+        # A transfer takes several round trips, which fit between blocks.
+        return not any(_is_voting(key) for key in self._keys.values())
+
+    def take_counts(self) -> RequestCounts:
+        """Return the requests since the last call, and start the next interval."""
+        self._interval_start = self._clock()
+        counts = Counter[str]()
+        for key in self._keys.values():
+            key.signer.move_signed_counts(counts)
+        local = counts.pop("", 0)  # A request that was not forwarded names no replica.
+        return RequestCounts(local, forwarded=counts)
+
+    def candidate(self, counts: RequestCounts) -> Candidate | None:
+        """Return the busiest forwarder that should lead or, failing that, the busiest one with its objection."""
+        forwarders = self._forwarders(counts)
+        if not forwarders:
+            return None
+        if any(key.is_held for key in self._keys.values()):
+            # The node tries another replica every five seconds, and none of them would do better.
+            return Candidate(forwarders[0], Reason.VOTE_HELD)
+        standings = self._ranking.standings()
+        candidates = [Candidate(member, self._objection_to(member, standings)) for member in forwarders]
+        for candidate in candidates:
+            if candidate.objection is None:
+                return candidate
+        return candidates[0]
+
+    def _forwarders(self, counts: RequestCounts) -> list[str]:
+        """Return the peers that are closer to the voting node than this replica, with the most requests first."""
+        has_node = self._count_nodes() > 0
+        if has_node and counts.local:
+            return []
+        minimum = _MIN_FORWARDED if has_node else 1
+        forwarders = [member for member in sorted(self._peers_near_a_node()) if counts.forwarded[member] >= minimum]
+        return sorted(forwarders, key=lambda member: counts.forwarded[member], reverse=True)
+
+    def _peers_near_a_node(self) -> set[str]:
+        # A slow request is also sent through a third replica, which is no closer to the node.
+        serving = {other.member for other in self._others if other.status is not None and other.status.nodes}
+        if serving:
+            return serving
+        # That is, unless the node's replica can be reached only through it.
+        intermediaries = set[str]()
+        for member in self._others.leadership.members:
+            if relayed := self._others.reported(member):
+                intermediary, distant = relayed
+                if is_willing(distant):
+                    intermediaries.add(intermediary)
+        return intermediaries
+
+    def _objection_to(self, member: str, standings: Standings) -> Reason | None:
+        peer = self._others.get(member)
+        rank = standings.peers.get(member)
+        if peer is None or rank is None:
+            return Reason.SILENT
+        if rank.fitness < max(standings.own, _MIN_FITNESS):
+            return Reason.UNFIT
+        if not rank.is_willing:
+            return Reason.UNWILLING
+        if self._speed.was_just_replaced(member):
+            return Reason.WAS_SLOW
+        if not self._saves_time(peer):
+            return Reason.SLOWER
+        return None
+
+    def _saves_time(self, peer: OtherReplica) -> bool:
+        """Return True if a peer would sign its own node's requests no slower than by forwarding them here."""
+        time = peer.signing_time
+        if time is None:
+            return True  # An earlier release publishes no time.
+        # Its own slow writes lengthen the round trip to it.
+        hop = min(self._meter.round_trip(peer.member), time.quorum)
+        if_leading = replace(time, hop=0.0).seconds
+        if_forwarding = replace(self._meter.low, hop=hop).seconds
+        return if_leading <= if_forwarding + MARGIN_SECONDS
+
+
+def _is_voting(key: OpenKey) -> bool:
+    """Return True if the key is signing now, or has yet to sign the precommit that ends its round."""
+    if key.signer.signing > 0:
+        return True
+    last = key.signatures.last
+    return last is not None and last.hrs.step is not Step.PRECOMMIT

@@ -1,0 +1,136 @@
+"""Decide when another replica has been much faster than the leader for long enough to take over.
+
+Followers compare too, so that a slow replica that wins an election can give way at once.
+"""
+
+from __future__ import annotations
+
+from math import inf
+from typing import Final, NamedTuple
+
+from cmkms.cluster.other_replicas import OtherReplicas
+from cmkms.replica.peers.declined_transfers import Candidate, Reason
+from cmkms.replica.peers.leader_ranking import LeaderRanking, published_seconds
+from cmkms.replica.peers.signing_time import SigningTimeMeter, is_much_lower
+
+HOLD_DOWN_SECONDS: Final = 30.0
+"""How long after giving way to a faster peer a replica neither does so again nor has leadership follow its node."""
+_CONFIRM_SECONDS: Final = 0.5
+"""How long a peer must stay faster, plus the transit time of its report. If all slow down, it reports that by then."""
+
+
+class SlowLeader(NamedTuple):
+    """A leader that a much faster one has replaced, with the signing times of both."""
+
+    member: str
+    seconds: float
+    successor_seconds: float
+    replaced_at: float
+
+
+class SpeedComparison:
+    """Tracks for how long a replica has been much faster than another."""
+
+    def __init__(self, others: OtherReplicas, ranking: LeaderRanking, meter: SigningTimeMeter) -> None:
+        self._others = others
+        self._clock = others.clock
+        self._ranking = ranking
+        self._meter = meter
+        self.candidate: Candidate | None = None
+        """A peer that was much faster than this replica at the last `update`, however briefly."""
+        self._peer_faster_since = inf
+        """When an acceptable peer became much faster than this replica, or infinity if none is."""
+        self._leader_slower_since = inf
+        """When a leader that compares no times became much slower than this replica, or infinity if it is not."""
+        self.slow_leader: SlowLeader | None = None
+        """The previous leader, if it was much slower than the current one."""
+
+    def update(self, leader: str | None) -> None:
+        """Compare the latest times, and start or stop the waits that confirm a difference."""
+        now = self._clock()
+        self.candidate = self._find_candidate()
+        if self.candidate is not None and self.candidate.objection is None:
+            self._peer_faster_since = min(self._peer_faster_since, now)
+            self._leader_slower_since = inf
+        elif leader is not None and self._outpaces_outdated_leader(leader):
+            self._peer_faster_since = inf
+            self._leader_slower_since = min(self._leader_slower_since, now)
+        else:
+            self.restart_waits()
+
+    def restart_waits(self) -> None:
+        self._peer_faster_since = inf
+        self._leader_slower_since = inf
+
+    def note_succession(self, former: str, leader: str) -> None:
+        """Update `slow_leader` after a change of leader."""
+        former_seconds = self._seconds_of(former)
+        seconds = self._seconds_of(leader)
+        if is_much_lower(seconds, than=former_seconds):
+            self.slow_leader = SlowLeader(former, former_seconds, seconds, replaced_at=self._clock())
+        else:
+            self.slow_leader = None
+
+    def was_just_replaced(self, member: str) -> bool:
+        """Return True if a replica has lost the leadership to a much faster one within the hold-down time."""
+        if self.slow_leader is None or self.slow_leader.member != member:
+            return False
+        return self._clock() < self.slow_leader.replaced_at + HOLD_DOWN_SECONDS
+
+    def faster_replica(self) -> str | None:
+        """Return the replica whose advantage has lasted long enough, if any. It may be this replica itself."""
+        wait = _CONFIRM_SECONDS + self._meter.low.quorum / 2
+        if self._clock() > self._leader_slower_since + wait:
+            return self._others.me
+        if self.candidate is None:
+            return None
+        peer = self._others.get(self.candidate.member)
+        # Silence confirms nothing, so the peer must have been heard from after the wait.
+        if peer is not None and peer.heard > self._peer_faster_since + wait:
+            return peer.member
+        return None
+
+    def _find_candidate(self) -> Candidate | None:
+        """Return a much faster voter, if any. It is acceptable only if it also ranks first, and is as fit as we are."""
+        times = self._published_times()
+        own_seconds = self._meter.low.seconds
+        faster = [member for member, seconds in times.items() if is_much_lower(seconds, than=own_seconds)]
+        if not faster:
+            return None
+        standings = self._ranking.standings()
+        best = standings.best(among=faster)
+        if best is None:
+            return Candidate(faster[0], Reason.SILENT)
+        if standings.peers[best].fitness < standings.own:
+            return Candidate(best, Reason.UNFIT)
+        if best != standings.best(among=times):
+            return Candidate(best, Reason.OUTRANKED)
+        return Candidate(best)
+
+    def _published_times(self) -> dict[str, float]:
+        times = {voter.member: published_seconds(voter) for voter in self._others.voters}
+        return {member: seconds for member, seconds in times.items() if seconds is not None}
+
+    def _outpaces_outdated_leader(self, leader: str) -> bool:
+        """Return True if this replica should ask for the leadership, because the leader's release compares no times."""
+        peer = self._others.get(leader)
+        if peer is None:
+            return False
+        if peer.signing_time is not None:
+            return False
+        if peer.status is None:
+            return False  # It has only just connected. A current release sends its time before its first status.
+        if self._others.leadership.stands_aside:
+            return False
+        return is_much_lower(self._meter.high.seconds, than=self._seconds_of(leader))
+
+    def _seconds_of(self, member: str) -> float:
+        """Return a replica's signing time, or infinity if it is unknown."""
+        if member == self._others.me:
+            return self._meter.high.seconds
+        peer = self._others.get(member)
+        if peer is None:
+            return inf
+        if peer.signing_time is None:
+            return self._meter.round_trip(member)  # For an earlier release, we know only how far away it is.
+        return peer.signing_time.seconds
