@@ -77,8 +77,10 @@ class _RequestRecorder:
     def _record(self, event: SignEvent) -> None:
         if event.result == "refused":
             self.refusals[event.label] += 1
-            if event.reason == RejectedBecause.SEALED.value and (sentries := all_of(self._key.rpc_problems)):
-                event = replace(event, detail=f"{event.detail}. Failing sentry: {sentries}")
+            is_blocked = event.reason == RejectedBecause.SEALED.value
+            sentry_problem = all_of(self._key.rpc_problems) if is_blocked else None
+            if sentry_problem:
+                event = replace(event, detail=f"{event.detail}. Failing sentry: {sentry_problem}")
         elif event.result == "gone":
             event = replace(event, reason="outage", detail=text_of(self._key.waiting_for))
         self._request_log.signed(event)
@@ -100,6 +102,7 @@ class ChainNodes:
         self._noise: Identity | None = None
         self._was_left_out = False
         self._requeued_for = NodeReplacement()
+        """The last replacement for which we hung up on the old nodes. That is done only once for each."""
         self._served_links: list[NodeLink] = []
         self.links: tuple[NodeLink, ...] = ()
         self.why_no_noise: Problem | None = None
@@ -123,7 +126,8 @@ class ChainNodes:
                 link.connection.hang_up()
 
     def _is_relay(self, address: str) -> bool:
-        return any(status.relay and status.address == address for status in (link.status() for link in self.links))
+        statuses = (link.status() for link in self.links)
+        return any(status.relay and status.address == address for status in statuses)
 
     def _signing_context(self, key: OpenKey) -> SigningContext:
         standing = partial(self._rotation.retirement.standing, key)
@@ -137,21 +141,23 @@ class ChainNodes:
 
     def connect(self) -> None:
         """Start maintaining a connection to each node. Does nothing if already started."""
-        self._job = self._job or self._services.faults.start(self._chain_id, self._keep)
+        if self._job is None:
+            self._job = self._services.faults.start(self._chain_id, self._maintain_links)
 
     def disconnect(self) -> list[asyncio.Task[None]]:
         """Leave all nodes, and return the jobs that the caller must pass to `end_jobs`."""
         job = self._job
         self._job = None
         self.why_no_noise = None
-        return [*self._leave(self.links), *([] if job is None else [job])]
+        link_jobs = self._leave(self.links)
+        return link_jobs if job is None else [*link_jobs, job]
 
     @property
     def _is_left_out(self) -> bool:
         """Whether the cluster signs without this replica, which may soon lose its peers and stall the nodes."""
         return self._chain_id in self._rotation.ineligible or all(key.is_left_out for key in self.served)
 
-    async def _keep(self) -> None:
+    async def _maintain_links(self) -> None:
         while True:
             self.changed.clear()
             self._update_links()
@@ -159,24 +165,21 @@ class ChainNodes:
 
     def _update_links(self) -> None:
         """Link to each node, except while this replica could only mislead or stall them. Other links stay open."""
-        first = self.served[0]
-        log = self._services.log
+        oldest_key = self.served[0]
         is_left_out = self._is_left_out
         if is_left_out and not self._was_left_out:
-            log.warning("this replica is not a member, so it serves no node", chain=self._chain_id)
+            self._services.log.warning("this replica is not a member, so it serves no node", chain=self._chain_id)
         self._was_left_out = is_left_out
         may_dial = not is_left_out and self._chain_id not in self._rotation.unconfirmed
-        wanted = (*first.config.validator_addrs, *first.loaded.replacement.old) if may_dial else ()
-        noise = noise_identity(replace(first.config, validator_addrs=wanted), first.files.home, first.consensus_key)
-        if noise is not None or not (may_dial and first.config.has_noise_node):
-            self.why_no_noise = None
-        elif self.why_no_noise is None:
-            self.why_no_noise = NoiseIdentityMissing(self._chain_id, first.files.home.noise_key_file(first.key_id))
-            log.warning(str(self.why_no_noise))
-        for link, address in product(self.links, wanted):
-            is_renamed = link.address not in wanted and link.is_served_at(address)
-            if is_renamed and self._services.links.find(address) is None:
-                link.rename(address)
+        wanted = (*oldest_key.config.validator_addrs, *oldest_key.loaded.replacement.old) if may_dial else ()
+        noise = noise_identity(
+            replace(oldest_key.config, validator_addrs=wanted), oldest_key.files.home, oldest_key.consensus_key
+        )
+        needs_noise = may_dial and oldest_key.config.has_noise_node
+        self._update_noise_problem(oldest_key, is_missing=needs_noise and noise is None)
+        self._rename_links(wanted)
+
+        # A Noise link can stay open only if its identity is unchanged.
         plain = {address for address in wanted if address.scheme is not Scheme.NOISE}
         kept = wanted if noise is not None and noise == self._noise else plain
         for job in self._leave([link for link in self.links if link.address not in kept]):
@@ -187,6 +190,20 @@ class ChainNodes:
         self.links = tuple(self._services.links.join(address, user) for address in dialable)
         self._list_nodes()
         self._check_serving()
+
+    def _update_noise_problem(self, key: OpenKey, *, is_missing: bool) -> None:
+        if not is_missing:
+            self.why_no_noise = None
+        elif self.why_no_noise is None:
+            self.why_no_noise = NoiseIdentityMissing(self._chain_id, key.files.home.noise_key_file(key.key_id))
+            self._services.log.warning(str(self.why_no_noise))
+
+    def _rename_links(self, wanted: Sequence[ValidatorAddress]) -> None:
+        """Keep the links whose nodes are now listed under another address, so that they need not reconnect."""
+        for link, address in product(self.links, wanted):
+            is_renamed = link.address not in wanted and link.is_served_at(address)
+            if is_renamed and self._services.links.find(address) is None:
+                link.rename(address)
 
     def _leave(self, links: Sequence[NodeLink]) -> list[asyncio.Task[None]]:
         """Stop using these links, and return the jobs that are no longer needed."""
@@ -211,8 +228,8 @@ class ChainNodes:
             if link not in self._served_links:
                 self._services.recent.requests.node_disconnected(self._chain_id, str(link.address))
         if before and not self._served_links:
-            for served in self.served:
-                served.node_disconnected()
+            for key in self.served:
+                key.node_disconnected()
 
     @property
     def problems(self) -> list[str]:
@@ -225,7 +242,7 @@ class ChainNodes:
     @property
     def rpc_problems(self) -> list[Problem]:
         """The problems with the `rpc` endpoints, which all keys share."""
-        return list(dict.fromkeys(problem for served in self.served for problem in served.rpc_problems))
+        return list(dict.fromkeys(problem for key in self.served for problem in key.rpc_problems))
 
     # --------------------------------------------------------------------------------------------------- replaced nodes
 
@@ -235,39 +252,46 @@ class ChainNodes:
 
     def _reached(self, addresses: Sequence[ValidatorAddress]) -> list[NodeLink]:
         """Return the links that have reached their node. Waiting counts, because a node serves one signer at a time."""
-        seen = ((link, link.seen(self._chain_id)) for link in self.links if link.address in addresses)
-        return [
-            link
-            for link, node in seen
-            if node.state == "served" or (node.state == "waits" and node.seconds >= REACHED_SECONDS)
-        ]
+        reached: list[NodeLink] = []
+        for link in self.links:
+            if link.address not in addresses:
+                continue
+            node = link.seen(self._chain_id)
+            is_queued = node.state == "waits" and node.seconds >= REACHED_SECONDS
+            if node.state == "served" or is_queued:
+                reached.append(link)
+        return reached
 
     @property
     def why_former(self) -> Problem | None:
         """The warning, if any, that we still serve nodes that were replaced in the configuration."""
-        if not (replacement := self._replacement).old:
+        replacement = self._replacement
+        if not replacement.old:
             return None
         problem = NewNodeNotVoting if self._reached(replacement.new) else FormerNodesServed
         return problem(self._chain_id, tuple(map(str, replacement.new)), tuple(map(str, replacement.old)))
 
-    def leave_former(self) -> None:
+    def leave_replaced_nodes(self) -> None:
         """Disconnect from the replaced nodes once a new one works."""
         replacement = self._replacement
-        if not replacement.new or not (new := self._reached(replacement.new)):
+        new = self._reached(replacement.new)
+        if not new:
             return
         old = [link for link in self.links if link.address in replacement.old]
         if any(can_replace(link, old, self._chain_id, self._services.recent.requests) for link in new):
             self._services.log.info("leaving the replaced nodes", chain=self._chain_id)
-            for served in self.served:
-                served.loaded = replace(served.loaded, replacement=NodeReplacement())
+            for key in self.served:
+                key.loaded = replace(key.loaded, replacement=NodeReplacement())
             self.changed.set()
         elif self._requeued_for is not replacement and not self._is_served_by_any_replica(new):
             # The new address may lead to the same node, which accepts it only once we give up our place in its queue.
             self._requeued_for = replacement
-            for connection in filter(None, (link.connection for link in old)):
-                if not connection.relay:
-                    connection.hang_up()
+            for link in old:
+                if link.connection and not link.connection.relay:
+                    link.connection.hang_up()
 
     def _is_served_by_any_replica(self, links: Sequence[NodeLink]) -> bool:
-        served = {node.address for seen in self.served[0].nodes.values() for node in seen if node.state == "served"}
-        return any(link.is_served or str(link.address) in served for link in links)
+        served_addresses = set[str]()
+        for nodes in self.served[0].nodes.values():
+            served_addresses.update(node.address for node in nodes if node.state == "served")
+        return any(link.is_served or str(link.address) in served_addresses for link in links)

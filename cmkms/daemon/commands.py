@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Mapping, Sequence
+from typing import Final
 
 from msgspec import Struct
 
@@ -25,7 +26,8 @@ from cmkms.replica.commands.dispatch import dispatch
 from cmkms.replica.control.requests import AnyRequest
 from cmkms.replica.ports import Ports
 
-COMMANDS = "serving commands"
+COMMANDS: Final = "serving commands"
+"""The subject under which `Faults` reports an error in the control server."""
 
 
 class Commands:
@@ -70,7 +72,7 @@ class Commands:
         return self._faults.report(chain if chain in self._nodes else COMMANDS, error)
 
     def keys_in_use(self) -> Mapping[ChainId, KeyId]:
-        return {served.chain_id: served.key_id for served in self._chains.in_use}
+        return {key.chain_id: key.key_id for key in self._chains.in_use}
 
     def load_errors(self) -> Mapping[KeyId, CmkmsError]:
         return self._errors.refused
@@ -99,7 +101,8 @@ class Commands:
             return False
         self._log.warning("this replica is loading the new peer list", peers=", ".join(lines))
         # A standalone replica opens its guards under different rules.
-        if must_restart := 1 in {len(live.started.peers), len(live.current.peers)}:
+        must_restart = len(live.started.peers) == 1 or len(live.current.peers) == 1
+        if must_restart:
             self._lifecycle.restart_soon()
         else:
             live.has_new_peers = True

@@ -24,6 +24,7 @@ from cmkms.signing.shares.store import ShareStore
 GRACE_SECONDS: Final = 1.0
 """How long the keys that are ready wait for the others. A healthy store needs less, so that all open together."""
 _EXTEND_SECONDS: Final = 5.0
+"""How often systemd's startup timeout is extended while no key has loaded."""
 
 
 class StillLoadingError(UnavailableError):
@@ -34,7 +35,7 @@ class StillLoadingError(UnavailableError):
 
 
 class Load(NamedTuple):
-    """The outcome of loading one key.
+    """The result of loading one key.
 
     Attributes:
         key: The key, or the reason why it could not be loaded.
@@ -59,7 +60,7 @@ class Load(NamedTuple):
 class _Job(NamedTuple):
     config: NodeConfig
     chain: ChainConfig
-    outcome: Future[Load]
+    future: Future[Load]
 
     def is_for(self, config: NodeConfig, chain: ChainConfig) -> bool:
         return (self.chain, self.config.key_stores, self.config.peers) == (chain, config.key_stores, config.peers)
@@ -83,16 +84,16 @@ class KeyLoader:
 
     @property
     def has_finished_loads(self) -> bool:
-        return any(job.outcome.done() for job in self._jobs.values())
+        return any(job.future.done() for job in self._jobs.values())
 
     def load_at_startup(self, config: NodeConfig, former: Mapping[KeyId, LoadedKey]) -> dict[KeyId, Load]:
         """Load all keys, waiting for as long as there is none to serve. `former` is as for `load`."""
-        outcomes = self._begin(config, config.chains, former, (), at_startup=True)
-        finished, unfinished = wait(outcomes, 0)
-        while unfinished and not any(outcome.result().is_usable for outcome in finished):
+        futures = self._begin(config, config.chains, former, open_already=(), at_startup=True)
+        finished, unfinished = wait(futures, timeout=0)
+        while unfinished and not any(future.result().is_usable for future in finished):
             extend_startup()
             finished, unfinished = wait(unfinished, _EXTEND_SECONDS, FIRST_COMPLETED)
-        return self._collect(outcomes)
+        return self._collect(futures)
 
     def load(
         self,
@@ -116,7 +117,7 @@ class KeyLoader:
         *,
         at_startup: bool,
     ) -> list[Future[Load]]:
-        """Begin the loads that are not already pending, and return their outcomes."""
+        """Begin the loads that are not already pending, and return their futures."""
         jobs = dict[KeyId, _Job]()
         begun = list[Future[Load]]()
         for chain in chains:
@@ -124,16 +125,17 @@ class KeyLoader:
             if job is None or not job.is_for(config, chain):
                 load = partial(self._load, config, chain, former.get(chain.id), open_already, at_startup=at_startup)
                 job = _Job(config, chain, begin_loading(config, chain, load))
-                begun.append(job.outcome)
+                begun.append(job.future)
             jobs[chain.id] = job
         self._jobs = jobs
         return begun
 
     def _collect(self, awaited: Iterable[Future[Load]]) -> dict[KeyId, Load]:
+        """Give the `awaited` loads a grace period, then remove and return all loads that have finished."""
         wait(awaited, GRACE_SECONDS)
-        finished = {key_id: job.outcome for key_id, job in self._jobs.items() if job.outcome.done()}
+        finished = {key_id: job.future for key_id, job in self._jobs.items() if job.future.done()}
         self._jobs = {key_id: job for key_id, job in self._jobs.items() if key_id not in finished}
-        loads = {key_id: outcome.result() for key_id, outcome in finished.items()}
+        loads = {key_id: future.result() for key_id, future in finished.items()}
         for key_id, load in loads.items():
             if load.is_usable:
                 self._suspended.pop(key_id, None)
@@ -159,7 +161,11 @@ class KeyLoader:
             key = load_key(config, chain, self.log, waits=at_startup, former=former)
         if at_startup and isinstance(errors.get(chain.id), LoginSuspendedError):
             self._suspended[chain.id] = chain.key
-        is_first = at_startup or self._suspended.get(chain.id) == chain.key
+        began_at_startup = at_startup or self._suspended.get(chain.id) == chain.key
         return Load(
-            errors.get(chain.id) or key, shares, lacks_shares, is_first, is_first and chain.id in self.never_signed
+            key=errors.get(chain.id) or key,  # `key` is unbound after an error.
+            shares=shares,
+            lacks_shares=lacks_shares,
+            began_at_startup=began_at_startup,
+            never_signed=began_at_startup and chain.id in self.never_signed,
         )

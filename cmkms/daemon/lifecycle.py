@@ -38,7 +38,8 @@ class Lifecycle:
         self._end()
 
     def restart(self) -> None:
-        self.is_restarting |= not self.ended.is_set()
+        if not self.ended.is_set():  # A stop that is under way takes precedence.
+            self.is_restarting = True
         self._end()
 
     def restart_soon(self) -> None:
@@ -47,8 +48,8 @@ class Lifecycle:
 
     def fatal(self, error: BaseException) -> None:
         """Terminate the process because of a bug. The next process recovers from the state on disk."""
-        if why := explain_limit(error):
-            self._log.critical("exiting because of a limit or disk fault", reason=f"{error}{why}")
+        if explanation := explain_limit(error):
+            self._log.critical("exiting because of a limit or disk fault", reason=f"{error}{explanation}")
         else:
             self._log.critical("exiting because of a bug; please report it", exc_info=error)
         self.exit_code = 1

@@ -57,7 +57,8 @@ class LiveConfig:
     def save_members(self, members: tuple[str, ...]) -> None:
         """Save `members` as the peer list, using the addresses entered on this host. May raise `CmkmsError`."""
         config = self.current
-        lines = {peer.id: str(peer) for peer in (*config.peer_setting, *self.started.peers, *config.peers)}
+        known_peers = (*config.peer_setting, *self.started.peers, *config.peers)
+        lines = {peer.id: str(peer) for peer in known_peers}  # The latest address wins.
         wanted = [lines[member] for member in sorted({*members, config.id}) if member in lines]
         if wanted != [str(peer) for peer in config.peers]:
             self.save_peer_lines(wanted)

@@ -1,4 +1,4 @@
-"""Track chains that failed to load or to apply new settings, and schedule retries."""
+"""Track keys that failed to load or to apply new settings, and schedule retries."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ from cmkms.problems import Problem, problem_of
 from cmkms.replica.home.key_loading import KeyNotGeneratedError
 
 RETRY_SECONDS: Final = 5.0
-"""Retry delay for a chain that failed to load or to apply new settings. Each key store limits its own logins."""
+"""Retry delay for a key that failed to load or to apply new settings. Each key store limits its own logins."""
 NOT_SERVED: Final = "cannot load this chain, so this replica does not sign for it"
 _FORMER_USED: Final = "cannot apply this chain's new settings; still signing with the previous ones"
 
@@ -41,15 +41,17 @@ class LoadErrors:
         before = {**self.refused, **self.outdated}
         self.refused = {key_id: error for key_id, error in errors.items() if key_id not in served}
         self.outdated = {key_id: error for key_id, error in errors.items() if key_id in served}
-        self._retry_at = {
-            key_id: self._retry_at[key_id] if self._retry_at.get(key_id, 0.0) > now else now + RETRY_SECONDS
-            for key_id in errors
-        }
+        scheduled = {key_id: retry_at for key_id, retry_at in self._retry_at.items() if retry_at > now}
+        self._retry_at = {key_id: scheduled.get(key_id, now + RETRY_SECONDS) for key_id in errors}
         for key_id, error in errors.items():
             if key_id not in before or before[key_id].args != error.args:
-                log = self._log.info if isinstance(error, KeyNotGeneratedError | StillLoadingError) else self._log.error
-                cause = error.__cause__ if isinstance(error, InternalError) else None
-                log(_FORMER_USED if key_id in served else NOT_SERVED, chain=key_id, reason=str(error), exc_info=cause)
+                self._log_error(key_id, error, is_served=key_id in served)
+
+    def _log_error(self, key_id: KeyId, error: CmkmsError, *, is_served: bool) -> None:
+        is_routine = isinstance(error, KeyNotGeneratedError | StillLoadingError)
+        log = self._log.info if is_routine else self._log.error
+        cause = error.__cause__ if isinstance(error, InternalError) else None
+        log(_FORMER_USED if is_served else NOT_SERVED, chain=key_id, reason=str(error), exc_info=cause)
 
     def stop_retrying(self, key_id: KeyId) -> None:
         """Stop retrying this key until the configuration changes."""
@@ -68,5 +70,8 @@ class LoadErrors:
 
     def of_chain(self, chain: ChainId) -> Problem | None:
         """Return the reason, if any, why one of a chain's keys cannot be loaded. Keys awaiting a DKG are ignored."""
-        errors = (self.refused[key_id] for key_id in keys_of(chain, self.refused))
-        return next((problem_of(error) for error in errors if not isinstance(error, KeyNotGeneratedError)), None)
+        for key_id in keys_of(chain, self.refused):
+            error = self.refused[key_id]
+            if not isinstance(error, KeyNotGeneratedError):
+                return problem_of(error)
+        return None

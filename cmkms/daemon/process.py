@@ -81,7 +81,7 @@ _POLL_SECONDS: Final = 0.002
 class _FinishedRun(NamedTuple):
     """How a run ended, along with the configuration and keys for the next run."""
 
-    end: Lifecycle
+    lifecycle: Lifecycle
     config: NodeConfig
     served: Mapping[KeyId, LoadedKey]
 
@@ -122,16 +122,16 @@ def run(config: NodeConfig, never_signed: frozenset[str], load: Callable[[], Nod
             keys, errors = load_keys(config, loader, served)
             live = LiveConfig(config, load)
             with asyncio.Runner(loop_factory=uvloop.new_event_loop) as runner:
-                end, config, served = runner.run(_run_once(live, keys, errors, loader, log))
+                lifecycle, config, served = runner.run(_run_once(live, keys, errors, loader, log))
             # asyncio has removed its signal handlers, and PID 1 in a container ignores signals that have none.
             for number, handler in handlers.items():
                 signal.signal(number, handler)
-            if end.exit_code or not end.is_restarting:
-                return end.exit_code
+            if lifecycle.exit_code or not lifecycle.is_restarting:
+                return lifecycle.exit_code
             suspend_watchdog()  # Loading the keys may wait for a key store.
             never_signed |= live.generated
-            for key_id in end.lost_guards.keys() & served.keys():
-                _give_up_guard(served[key_id], end.lost_guards[key_id], log)
+            for key_id in lifecycle.lost_guards.keys() & served.keys():
+                _give_up_guard(served[key_id], lifecycle.lost_guards[key_id], log)
     except RefusedError:
         time.sleep(REFUSED_SECONDS)
         raise
@@ -139,13 +139,13 @@ def run(config: NodeConfig, never_signed: frozenset[str], load: Callable[[], Nod
         lock.close()
 
 
-def _give_up_guard(chain: LoadedKey, roster: Roster | None, log: Log) -> None:
+def _give_up_guard(loaded: LoadedKey, roster: Roster | None, log: Log) -> None:
     """Set a lost guard aside at an operator's request. Its replacement joins at the next membership change."""
     try:
-        what = f"set aside as {', '.join(map(str, set_guard_aside(chain.files, Disk(), roster)))}"
+        result = f"set aside as {', '.join(map(str, set_guard_aside(loaded.files, Disk(), roster)))}"
     except CmkmsError as error:
-        what = f"cannot set it aside: {error}"
-    log.warning("replacing the lost guard at an operator's request", chain=chain.files.key_id, what=what)
+        result = f"cannot set it aside: {error}"
+    log.warning("replacing the lost guard at an operator's request", chain=loaded.files.key_id, what=result)
 
 
 async def _run_once(config: LiveConfig, keys: Keys, errors: ChainErrors, loader: KeyLoader, log: Log) -> _FinishedRun:
@@ -156,7 +156,7 @@ class _Daemon:
     """One run of a replica on the event loop. Each component is fully built before it is passed to the next."""
 
     def __init__(self, live: LiveConfig, keys: Keys, errors: ChainErrors, loader: KeyLoader, log: Log) -> None:
-        """Wire up the components. `errors` holds the chains that failed to load; those that fail to open are added."""
+        """Wire up the components. `errors` holds the keys that failed to load; those that fail to open are added."""
         config = live.started
         self._live = live
         self._errors = errors
@@ -170,14 +170,14 @@ class _Daemon:
         links = SharedLinks(live.started.id, keys.identity, faults, live.chains_at)
         services = NodeServices(keys.identity, RequestLog(Log(), metrics), recent, log, faults, links)
         nodes = NodeConnections(config, history)
-        key_home = RotatedKeyWriter(live, load_errors, log, history, faults)
+        key_writer = RotatedKeyWriter(live, load_errors, log, history, faults)
         self._schedule = Schedule()
         self._ports = ports = system_ports(
             live,
             lifecycle,
             services,
             schedule=self._schedule,
-            keys=key_home,
+            keys=key_writer,
             nodes=nodes,
             metrics=metrics,
             history=history,
@@ -203,11 +203,11 @@ class _Daemon:
             machine_problems=lambda: [
                 *servers.problems,
                 *reloader.problems,
-                *self._history_keeper.problems,
+                *self._history_writer.problems,
                 *lookups.problems,
             ],
         )
-        self._history_keeper = HistoryWriter(history, assembly.replica, reporter.status, ports)
+        self._history_writer = HistoryWriter(history, assembly.replica, reporter.status, ports)
         commands = Commands(
             live,
             assembly,
@@ -236,12 +236,12 @@ class _Daemon:
         self._schedule.start()
         await self._chains.start(self._errors)
         jobs: dict[str, Callable[[], Awaitable[None]]] = {
-            "saving the last signatures": self._chains.save_signatures,
+            "saving the last signatures": self._chains.run_housekeeping,
             "polling RPC endpoints": self._chains.keep_watching,
             "logging reminders": self._remind,
             "serving HTTP": partial(self._servers.serve_http, self._can_sign, self._create_http),
             COMMANDS: partial(self._servers.serve_control, self._control),
-            "recording history": self._history_keeper.run,
+            "recording history": self._history_writer.run,
             "reloading config.toml": self._reloader.run,
             "retrying DNS lookups": self._lookups.keep_retrying,
         }
@@ -278,7 +278,7 @@ class _Daemon:
         await self._network.stop()
         for key in self._replica.keys.values():
             key.close()
-        self._history_keeper.finish()
+        self._history_writer.finish()
         self._log.info("stopped")
 
     async def _hand_over(self) -> None:
@@ -288,8 +288,12 @@ class _Daemon:
         replica.stop_accepting()
         await until(lambda: not replica.busy, FINISH_SECONDS)
         if replica.resign():
-            await until(lambda: replica.others.leader()[0] not in {"", replica.others.me}, HAND_OVER_SECONDS)
+            await until(self._has_other_leader, HAND_OVER_SECONDS)
         await until(lambda: not any(key.signer.waiting for key in replica.keys.values()), FINISH_SECONDS)
+
+    def _has_other_leader(self) -> bool:
+        leader, _ = self._replica.others.leader()
+        return bool(leader) and leader != self._replica.others.me
 
     async def _remind(self) -> None:
         while True:
@@ -303,13 +307,12 @@ class _Daemon:
     def _host_names(self) -> set[str]:
         started = self._live.started
         current = self._live.current
-        return {
-            started.raft_addr.host,
-            started.http_addr.host,
-            *(peer.addr.host for peer in current.peers),
-            *(address.host for key in current.chains for address in key.validator_addrs),
-            *(urlsplit(url).hostname or "" for key in current.chains for url in key.rpc),
-        }
+        hosts = {started.raft_addr.host, started.http_addr.host}
+        hosts.update(peer.addr.host for peer in current.peers)
+        for settings in current.chains:
+            hosts.update(address.host for address in settings.validator_addrs)
+            hosts.update(urlsplit(url).hostname or "" for url in settings.rpc)
+        return hosts
 
     def _can_sign(self) -> bool:
         return all(key.can_sign for key in self._replica.keys.values())

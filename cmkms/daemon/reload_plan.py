@@ -38,6 +38,12 @@ class Running(Struct, frozen=True):
     failing: AbstractSet[KeyId] = frozenset()
     stale: AbstractSet[KeyId] = frozenset()
 
+    def may_drop(self, key_id: KeyId) -> bool:
+        """Return True if a served key has ended, or an operator has removed it or its chain."""
+        if key_id in self.ended:
+            return True
+        return key_id in self.removed or self.served[key_id].chain_id in self.removed
+
 
 class ReloadPlan(Struct, frozen=True):
     """The difference between a running replica and its new configuration.
@@ -61,24 +67,29 @@ class ReloadPlan(Struct, frozen=True):
     def in_effect(self, working: Iterable[ChainConfig]) -> NodeConfig:
         """Return the effective configuration, in which served keys not in `working` keep their old settings."""
         served = self.old.served
-        settings = {chain.id: chain for chain in self.config.chains}
+        settings = {key.id: key for key in self.config.chains}
         settings |= {key_id: served[key_id] for key_id in served.keys() - self.drop}
-        settings |= {chain.id: chain for chain in working}
+        settings |= {key.id: key for key in working}
+        # The served keys keep their order, and new ones follow.
         order = dict.fromkeys([*served, *settings])
         return replace(self.config, chains=tuple(settings[key_id] for key_id in order if key_id in settings))
 
 
 def plan_reload(old: Running, new: NodeConfig) -> ReloadPlan:
     """Compare a running replica with a freshly read configuration. Has no side effects."""
-    listed = {chain.id for chain in new.chains}
+    listed = {key.id for key in new.chains}
     served = old.served
     missing = [key_id for key_id in served if key_id not in listed]
-    drop = frozenset(one for one in missing if one in old.ended or {one, served[one].chain_id} & old.removed)
+    drop = frozenset(key_id for key_id in missing if old.may_drop(key_id))
     unlisted = tuple(key_id for key_id in missing if key_id not in drop)
     wanted = (*(served[key_id] for key_id in unlisted), *new.chains)
-    config = without_faulty(replace(with_chains(old.config, new), chains=wanted), dict(new.faulty))
+
+    config = replace(with_chains(old.config, new), chains=wanted)
+    config = without_faulty(config, dict(new.faulty))
     config = within_key_limit(config, served.keys() - drop)
     # New key store settings may fix a failing key, so retry it.
     retry = old.failing if new.key_stores != old.config.key_stores else old.failing & old.stale
-    load = tuple(chain for chain in config.chains if served.get(chain.id) != chain or chain.id in retry)
-    return ReloadPlan(old, config, load, drop, unlisted, needs_restart=with_chains(new, old.config) != old.config)
+    load = tuple(key for key in config.chains if served.get(key.id) != key or key.id in retry)
+    # Any difference other than in the chains and key stores needs a restart.
+    needs_restart = with_chains(new, old.config) != old.config
+    return ReloadPlan(old, config, load, drop, unlisted, needs_restart)

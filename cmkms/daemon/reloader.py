@@ -47,7 +47,7 @@ class Reloader:
         log: Log,
     ) -> None:
         self._config = config
-        self._open = replica.keys
+        self._keys = replica.keys
         self._sharings = replica.sharings
         self._loader = loader
         self._chains = chains
@@ -61,34 +61,38 @@ class Reloader:
     @property
     def problems(self) -> list[Problem]:
         """The reasons why the file on disk is not fully in effect."""
-        found: list[Problem] = [RestartNeeded()] if self._needs_restart else []
-        return found if self._error is None else [*found, ConfigUnreadable(problem_of(self._error))]
+        problems: list[Problem] = []
+        if self._needs_restart:
+            problems.append(RestartNeeded())
+        if self._error is not None:
+            problems.append(ConfigUnreadable(problem_of(self._error)))
+        return problems
 
     async def run(self) -> None:
         file = self._config.started.home.config_file
         wanted = self._config.reload_wanted
-        reported = RepeatFilter()
-        seen: object = None
+        repeats = RepeatFilter()
+        last_version: object = None
         while True:
-            is_loading = self._loader.pending and self._error is None
+            is_loading = bool(self._loader.pending) and self._error is None
             with contextlib.suppress(TimeoutError):
                 async with asyncio.timeout(_LOADING_SECONDS if is_loading else CONFIG_SECONDS):
                     await wanted.wait()
-            is_asked = wanted.is_set()
+            is_requested = wanted.is_set()
             wanted.clear()
             if self._config.has_new_peers:
                 self._config.has_new_peers = False
                 await self._chains.apply_peer_list()
-            now = await asyncio.to_thread(file_version, file)
-            is_new = now != seen or is_asked
+            version = await asyncio.to_thread(file_version, file)
+            is_new = version != last_version or is_requested
             if not is_new and not self._has_keys_to_open():
                 continue
-            seen = now
+            last_version = version
             try:
                 config = await asyncio.to_thread(self._config.read)
             except CmkmsError as error:
                 self._error = error
-                if reported.should_log(str(error), time.monotonic()):
+                if repeats.should_log(str(error), time.monotonic()):
                     self._log.error("config.toml is invalid; the previous settings remain in effect", reason=str(error))
                 continue
             self._error = None
@@ -96,35 +100,46 @@ class Reloader:
 
     def _has_keys_to_open(self) -> bool:
         """Return True if a retry is due, a load has finished, or a key fails that has newer settings to try."""
-        untried = (
-            key for one, key in self._stale.items() if not (one in self._loader.pending or self._errors.of_key(one))
-        )
-        return self._errors.is_retry_due or self._loader.has_finished_loads or any(map(key_problem, untried))
+        if self._errors.is_retry_due or self._loader.has_finished_loads:
+            return True
+        for key_id, key in self._stale.items():
+            was_tried = key_id in self._loader.pending or self._errors.of_key(key_id) is not None
+            if not was_tried and key_problem(key):
+                return True
+        return False
 
     async def _reload(self, config: NodeConfig, *, is_new: bool) -> None:
+        """Apply `config`. `is_new` is False if this only retries or collects keys, with the file unchanged."""
         plan = plan_reload(self._chains.running(self._config.removed, self._stale), config)
         before = self._in_use()
         self._config.removed.clear()
-        self._needs_restart = plan.needs_restart and (is_new or self._needs_restart)
-        if plan.needs_restart and is_new:
+        if not plan.needs_restart:
+            self._needs_restart = False
+        elif is_new:
+            self._needs_restart = True
             self._log.warning("config.toml has changes that require a restart; restart one replica at a time")
         if config.key_stores != plan.old.config.key_stores:
             self._stale = {key_id: key for key_id, (_, key) in before.items()}
-        await self._chains.apply(plan, await self._load(plan, retry_all=is_new))
+        loads = await self._load(plan, retry_all=is_new)
+        await self._chains.apply(plan, loads)
+        # A key that has been loaded again is no longer stale.
         self._stale = {
             key_id: open_key.consensus_key
-            for key_id, open_key in self._open.items()
+            for key_id, open_key in self._keys.items()
             if open_key.consensus_key is self._stale.get(key_id)
         }
         if before != self._in_use():
-            self._log.info("config.toml has changed", chains=", ".join(self._open))
+            self._log.info("config.toml has changed", chains=", ".join(self._keys))
 
     def _in_use(self) -> dict[KeyId, tuple[ChainConfig, ConsensusKey]]:
-        return {key_id: (key.config, key.consensus_key) for key_id, key in self._open.items()}
+        return {key_id: (key.config, key.consensus_key) for key_id, key in self._keys.items()}
 
     async def _load(self, plan: ReloadPlan, *, retry_all: bool) -> dict[KeyId, Load]:
         """Load the plan's keys while their previous versions keep signing, and return the loads that have finished."""
-        pending = self._loader.pending
-        served = {key_id: key.loaded for key_id, key in self._open.items()}
-        due = [one for one in plan.load if retry_all or one.id in pending or not self._errors.is_backing_off(one.id)]
+        served = {key_id: key.loaded for key_id, key in self._keys.items()}
+        due = [key for key in plan.load if retry_all or self._is_due(key.id)]
         return await asyncio.to_thread(self._loader.load, plan.config, due, served, {*self._sharings})
+
+    def _is_due(self, key_id: KeyId) -> bool:
+        # The loader would abandon a pending load that is not requested again.
+        return key_id in self._loader.pending or not self._errors.is_backing_off(key_id)

@@ -28,6 +28,7 @@ from cmkms.replica.rotation.files import store_key, store_renamed_key, store_ret
 
 _RETRY_SECONDS: Final = 2.0
 _LOAD_SECONDS: Final = 5.0
+"""How long a stored key has to be loaded before it is written again."""
 _SHOWN_SECONDS: Final = 5.0
 """How long a failure is reported past its retry time. By then the write has failed again or is not needed."""
 
@@ -49,7 +50,7 @@ class RotatedKeyWriter:
         self._stored: Mapping[KeyId, RotatedKey] = {}
         self._file_version: object = None
         self._writes: dict[KeyId, asyncio.Task[None]] = {}
-        self._added: dict[KeyId, float] = {}
+        self._added_at: dict[KeyId, float] = {}
         self._failures: dict[KeyId, _Failure] = {}
 
     @property
@@ -62,14 +63,22 @@ class RotatedKeyWriter:
         return self._stored
 
     def add(self, key_id: KeyId, key: NewKeyMaterial, entry: RotatedKey) -> None:
-        known = self.stored.get(key_id)
         now = time.monotonic()
+        if not self._needs_write(key_id, key, now):
+            return
+        self._added_at[key_id] = now
+        event = f"the validator has a new key: {key.address}" if key else "generating a new key as shares"
+        self._start_write(key_id, event, partial(self._store, key_id, key, entry))
+
+    def _needs_write(self, key_id: KeyId, key: NewKeyMaterial, now: float) -> bool:
+        entry = self.stored.get(key_id)
+        if entry is None or entry.has_ended:
+            return True
+        if key is None:
+            return False  # It is listed, and there is nothing more to store until the DKG has run.
         # Rewrite a listed key that is still not being served, since its file may have been lost or its shares may be
         # missing their public key.
-        if known is None or known.has_ended or (key is not None and now > self._added.get(key_id, 0) + _LOAD_SECONDS):
-            self._added[key_id] = now
-            event = f"the validator has a new key: {key.address}" if key else "generating a new key as shares"
-            self._write(key_id, event, partial(self._store, key_id, key, entry))
+        return now > self._added_at.get(key_id, 0) + _LOAD_SECONDS
 
     def _store(self, key_id: KeyId, key: NewKeyMaterial, entry: RotatedKey) -> None:
         # Until a `key move` has been picked up by a reload, the running configuration would put the new key in a plain
@@ -80,30 +89,35 @@ class RotatedKeyWriter:
         store_key(config, key_id, key, entry)
 
     def discard(self, key_id: KeyId, reason: Problem, *, is_foreign: bool = False) -> None:
-        changes = {"is_discarded": True} | ({"is_foreign": True} if is_foreign else {})
+        changes = {"is_discarded": True}
+        if is_foreign:  # Never clear an earlier finding.
+            changes["is_foreign"] = True
         write = partial(update_rotated_key, self._config.started.home, key_id, **changes)
-        self._write(key_id, f"the pending key is discarded: {reason}", write)
+        self._start_write(key_id, f"the pending key is discarded: {reason}", write)
 
-    def retire(self, key: LoadedKey, last_height: int, successor: KeyId) -> None:
-        write = partial(store_retirement, key.files.home, key.config, key.key.pub_key, last_height, successor)
-        self._write(key.config.id, f"this key is retired; it last signed at height {last_height}", write)
+    def retire(self, loaded: LoadedKey, last_height: int, successor: KeyId) -> None:
+        write = partial(store_retirement, loaded.files.home, loaded.config, loaded.key.pub_key, last_height, successor)
+        self._start_write(loaded.config.id, f"this key is retired; it last signed at height {last_height}", write)
 
-    def rename(self, key: LoadedKey, key_id: KeyId) -> None:
-        write = partial(store_renamed_key, key.files.home, key.config, key_id)
-        self._write(key_id, f"the configured key {key.key.address} is a rotated key", write)
+    def rename(self, loaded: LoadedKey, key_id: KeyId) -> None:
+        write = partial(store_renamed_key, loaded.files.home, loaded.config, key_id)
+        self._start_write(key_id, f"the configured key {loaded.key.address} is a rotated key", write)
 
     def problem(self, chain: ChainId) -> Problem | None:
         now = time.monotonic()
-        recent = (key_id for key_id, failure in self._failures.items() if now < failure.retry_at + _SHOWN_SECONDS)
-        failed = next((key_id for key_id in recent if chain_of(key_id) == chain), None)
-        if failed is None:
-            return self._load_errors.of_chain(chain)
-        return KeyNotStored(self._failures[failed].reason)
+        for key_id, failure in self._failures.items():
+            if chain_of(key_id) == chain and now < failure.retry_at + _SHOWN_SECONDS:
+                return KeyNotStored(failure.reason)
+        return self._load_errors.of_chain(chain)
 
-    def _write(self, key_id: KeyId, event: str, write: Callable[[], None]) -> None:
+    def _start_write(self, key_id: KeyId, event: str, write: Callable[[], None]) -> None:
+        """Run `write` in the background, unless the key is being written or is waiting for a retry."""
+        if key_id in self._writes:
+            return
         failure = self._failures.get(key_id)
-        if key_id not in self._writes and (failure is None or failure.retry_at <= time.monotonic()):
-            self._writes[key_id] = begin_job(self._run(key_id, event, write), self._faults.reporter(chain_of(key_id)))
+        if failure is not None and time.monotonic() < failure.retry_at:
+            return
+        self._writes[key_id] = begin_job(self._run(key_id, event, write), self._faults.reporter(chain_of(key_id)))
 
     async def _run(self, key_id: KeyId, event: str, write: Callable[[], None]) -> None:
         before = self.stored.get(key_id)

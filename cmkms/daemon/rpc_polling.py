@@ -54,7 +54,8 @@ class _Worker:
 
     def start(self) -> None:
         """Start the thread, or restart it if an unexpected error killed it."""
-        if not self.is_stopped and not (self._thread and self._thread.is_alive()):
+        is_running = self._thread is not None and self._thread.is_alive()
+        if not self.is_stopped and not is_running:
             self._thread = threading.Thread(target=self._run, name="rpc", daemon=True)
             self._thread.start()
 
@@ -81,12 +82,12 @@ def _by_name(urls: Sequence[str]) -> dict[str, str]:
 class PolledNodes:
     """The daemon's `RpcNodes` implementation. `addresses` holds the addresses of all the validator's keys."""
 
-    def __init__(self, key: LoadedKey, addresses: Collection[str], clock: Callable[[], float]) -> None:
+    def __init__(self, loaded: LoadedKey, addresses: Collection[str], clock: Callable[[], float]) -> None:
         self._clock = clock
-        self._key_id = key.config.id
-        self._address = key.key.address
+        self._key_id = loaded.config.id
+        self._address = loaded.key.address
         self._addresses = addresses
-        self._urls = _by_name(key.config.rpc)
+        self._urls = _by_name(loaded.config.rpc)
         self._polled: list[_PolledNode] = []
 
     @property
@@ -99,6 +100,7 @@ class PolledNodes:
 
     def use(self, urls: Sequence[str], /) -> Sequence[str]:
         wanted = _by_name(urls)
+        # A name omits the URL's path, so the URLs must be compared too.
         kept = {node.name: node for node in self._polled if wanted.get(node.name) == self._urls[node.name]}
         removed = [node for node in self._polled if node.name not in kept]
         self._polled = [kept.get(name) or self._start_node(name, url) for name, url in wanted.items()]
@@ -183,9 +185,12 @@ class _PolledNode:
         self._addresses = addresses
         self._listener = listener
         self.reader: Final = ValidatorReader(self._persistent, key_id, address)
-        self._witness = RpcObserver(node, key_id, address, addresses)
+        self._observer = RpcObserver(node, key_id, address, addresses)
         self._loop = asyncio.get_running_loop()
-        self._height = self._voted = 0
+        self._height = 0
+        """The height whose votes are wanted, or 0 if only the tip is."""
+        self._voted = 0
+        """The height of our last vote, or 0 if it is unknown."""
         self._wanted_at = -math.inf
         self._recent_heights = deque[int](maxlen=_PROMPT_QUERIES)
         self.report: OnChain | None = None
@@ -199,41 +204,48 @@ class _PolledNode:
         self._backoff = _PAUSE_SECONDS
         self._survey_at = 0.0
         self._is_surveyed = False
-        self._poller = _Worker(self._poll, self._persistent)
-        self._observer = _Worker(self._observe, node)
+        self._poll_worker = _Worker(self._poll, self._persistent)
+        self._vote_worker = _Worker(self._observe, node)
         self.power: PowerReport | None = None
         self._power_height = 0
-        self._power_reader = _Worker(self._read_power, node)
+        self._power_worker = _Worker(self._read_power, node)
         self.poll(Poll.THOROUGH)
-        self._observer.start()
+        self._vote_worker.start()
 
     @property
     def is_identifying(self) -> bool:
-        return self._witness.is_identifying
+        return self._observer.is_identifying
 
     def problem(self, *, is_awaited: bool) -> Problem | None:
         """Return the reason, if any, why the endpoint is currently unusable."""
-        report = self.report or OnChain()
-        trouble: Problem | None = Verbatim(report.trouble) if report.trouble else None
-        if report.clock_ahead:
-            trouble = ClockAheadOfChain(self._node.name, duration(report.clock_ahead))
         endpoint = self._node.endpoint
-        awaited = self._witness.problem if is_awaited else None
-        return endpoint.host.delay or endpoint.throttled or trouble or awaited or self._witness.unreadable
+        if dns_delay := endpoint.host.delay:
+            return dns_delay
+        if throttled := endpoint.throttled:
+            return throttled
+        report = self.report or OnChain()
+        if report.clock_ahead:
+            return ClockAheadOfChain(self._node.name, duration(report.clock_ahead))
+        if report.trouble:
+            return Verbatim(report.trouble)
+        query_problem = self._observer.problem
+        if is_awaited and query_problem:  # A failed query for the votes matters only while a vote depends on it.
+            return query_problem
+        return self._observer.unreadable
 
     def ask(self, height: int) -> None:
         """Query the endpoint for the votes at `height`, or for its latest blocks if `height` is 0."""
         if height:
             self._height = height
             self._wanted_at = self._clock()
-            self._observer.wake()
+            self._vote_worker.wake()
         else:
             self.poll(Poll.THOROUGH)
 
     def poll(self, poll: Poll, voted: int = 0) -> None:
         self._voted = voted
         self._polls.add(poll)
-        self._poller.wake()
+        self._poll_worker.wake()
 
     def watch(self) -> None:
         """Query the endpoint for its tip, unless a vote is doing so or the endpoint needs a rest."""
@@ -241,43 +253,44 @@ class _PolledNode:
         if (now := self._clock()) >= self._wanted_at + interval:
             self._height = 0
             self._wanted_at = now
-            self._observer.wake()
+            self._vote_worker.wake()
 
     def query_power(self, height: int) -> None:
         self._power_height = height
-        self._power_reader.wake()
+        self._power_worker.wake()
 
     def end(self) -> None:
         """Stop polling, because the key is being closed or the endpoint has been removed."""
-        self._poller.stop()
-        self._observer.stop()
-        self._power_reader.stop()
+        self._poll_worker.stop()
+        self._vote_worker.stop()
+        self._power_worker.stop()
 
     def _read_power(self) -> None:
-        self._power_reader.wanted.wait()
-        self._power_reader.wanted.clear()
-        if not self._power_reader.is_stopped:
-            self.power = self._witness.query_power(self._power_height)
+        self._power_worker.wanted.wait()
+        self._power_worker.wanted.clear()
+        if not self._power_worker.is_stopped:
+            self.power = self._observer.query_power(self._power_height)
             time.sleep(_PAUSE_SECONDS)
 
     def _poll(self) -> None:
-        self._poller.wanted.wait()
-        self._poller.wanted.clear()
-        poll = Poll(0)
+        self._poll_worker.wanted.wait()
+        self._poll_worker.wanted.clear()
+        poll = Poll(0)  # Merge the flags of all polls that were requested in the meantime.
         while self._polls:
             poll |= self._polls.pop()
-        if self._poller.is_stopped or not poll:
+        if self._poll_worker.is_stopped or not poll:
             return
         report, precommits = self.reader.read(poll, self._voted)
-        (self.blocks, included) = self.reader.read_blocks(report)
+        self.blocks, included = self.reader.read_blocks(report)
         self.report = report
         is_responding = report.is_behind or not report.trouble
-        if self.standstill and not (is_responding and self.standstill.tip == report.height):
+        has_moved_on = self.standstill is not None and self.standstill.tip != report.height
+        if has_moved_on or not is_responding:
             self.standstill = None
         self._deliver(self._listener.report, self.name, report, precommits)
         self._deliver(self._listener.included, self.name, included)
         if Poll.STANDSTILL in poll and is_responding:
-            self.standstill = self._witness.explain_standstill(report.height)
+            self.standstill = self._observer.explain_standstill(report.height)
         if is_responding:
             self._classify()
             self._recheck_format()
@@ -285,16 +298,17 @@ class _PolledNode:
 
     def _recheck_format(self) -> None:
         """Request unreadable votes again now and then, so that the warning ends once the endpoint is repaired."""
-        if self._witness.unreadable and (now := self._clock()) >= self._recheck_at:
+        now = self._clock()
+        if self._observer.unreadable and now >= self._recheck_at:
             self._recheck_at = now + IDLE_SECONDS
-            self._witness.check_format()
+            self._observer.check_format()
 
     def _classify(self) -> None:
         """Update `is_own` after a poll. The observer remembers every former sentry, but a restored replica will not."""
         if self.reader.node_address not in self._addresses:
             self.is_own = False
             self._classify_at = 0.0
-        elif self._witness.backends.is_own_node:
+        elif self._observer.backends.is_own_node:
             self.is_own = True
         elif (now := time.monotonic()) >= self._classify_at:
             self._classify_at = now + IDLE_SECONDS
@@ -304,34 +318,54 @@ class _PolledNode:
                 self.is_own = backends.is_own_node
 
     def _observe(self) -> None:
-        if not self._observer.wanted.wait(max(0.0, self._survey_at - time.monotonic())):
+        """Wait for a query and run it, or survey the endpoint if that is due first."""
+        until_survey = max(0.0, self._survey_at - time.monotonic())
+        is_wanted = self._vote_worker.wanted.wait(until_survey)
+        if not is_wanted:
             self._survey()
-        elif not self._observer.is_stopped:
-            self._observer.wanted.clear()
-            self._query(height := self._height)
-            if height:
-                self._recent_heights.append(height)
-                is_futile = self._witness.problem or self._recent_heights.count(height) == _PROMPT_QUERIES
-                self._backoff = min(2 * self._backoff, _MAX_BACKOFF_SECONDS) if is_futile else _PAUSE_SECONDS
-                time.sleep(self._backoff)
+            return
+        if self._vote_worker.is_stopped:
+            return
+        self._vote_worker.wanted.clear()
+        height = self._height
+        self._query(height)
+        if height:
+            self._pause_after_query(height)
+
+    def _pause_after_query(self, height: int) -> None:
+        self._recent_heights.append(height)
+        is_halted = self._recent_heights.count(height) == _PROMPT_QUERIES
+        if self._observer.problem or is_halted:
+            self._backoff = min(2 * self._backoff, _MAX_BACKOFF_SECONDS)
+        else:
+            self._backoff = _PAUSE_SECONDS
+        time.sleep(self._backoff)
 
     def _query(self, height: int) -> None:
         began = resumed = self._clock()
-        for shown in self._witness.show(height) if height else self._witness.show_tip():
+        observations = self._observer.show(height) if height else self._observer.show_tip()
+        for observation in observations:
             # Each view of the votes is a new response, but the blocks all come from the first.
-            queried_at = resumed if isinstance(shown, VoteObservation) else began
-            self._deliver(self._listener.observe, self.name, shown, queried_at)
+            queried_at = resumed if isinstance(observation, VoteObservation) else began
+            self._deliver(self._listener.observe, self.name, observation, queried_at)
             resumed = self._clock()
 
     def _survey(self) -> None:
         """Discover the backends behind the endpoint before a vote depends on them. A vote interrupts the survey."""
         self._survey_at = time.monotonic() + (IDLE_SECONDS if self._listener.is_active() else INACTIVE_SECONDS)
-        if not self._is_surveyed or not self._witness.backends.has_sentry:
-            self._is_surveyed = not any(self._observer.wanted.wait(_PAUSE_SECONDS) for _ in self._witness.survey())
+        if self._is_surveyed and self._observer.backends.has_sentry:
+            return
+        for _ in self._observer.survey():
+            if self._vote_worker.wanted.wait(_PAUSE_SECONDS):
+                self._is_surveyed = False
+                return
+        self._is_surveyed = True
 
     def _deliver(self, receive: Callable[..., object], *answer: object) -> None:
+        """Call `receive` on the event loop, unless polling has stopped by then."""
+
         def deliver() -> None:
-            if not self._poller.is_stopped:  # The workers stop together, on the event loop.
+            if not self._poll_worker.is_stopped:  # The workers stop together, on the event loop.
                 receive(*answer)
 
         self._loop.call_soon_threadsafe(deliver)

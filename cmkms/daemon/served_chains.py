@@ -1,4 +1,4 @@
-"""Serve a running replica's chains to their nodes, opening, updating and closing chains on config reload.
+"""Serve a running replica's chains to their nodes, opening, updating and closing keys on config reload.
 
 An error in one chain never affects another.
 """
@@ -35,13 +35,13 @@ from cmkms.replica.rotation.validator_keys import ValidatorKeys
 SAVE_EVERY_SECONDS: Final = 1.0
 """Interval for saving last signatures. This is off the signing path, and a stale file is harmless."""
 _SAVED_AT_ONCE: Final = 2
-"""Files saved per interval, with chains taking turns. Each write costs as much disk time as several votes."""
+"""Files saved per interval, with keys taking turns. Each write costs as much disk time as several votes."""
 _MAX_TICKS: Final = 3
 """Many chains are watched less often, but still often enough for each stall to be seen as continuous."""
 
 
 class ServedChains:
-    """Connects each of a replica's open chains to its nodes."""
+    """Connects each of a replica's open keys to its chain's nodes."""
 
     def __init__(
         self,
@@ -67,14 +67,14 @@ class ServedChains:
     # -------------------------------------------------------------------------------------------------------- lifecycle
 
     async def start(self, errors: ChainErrors) -> None:
-        """Serve the chains that were opened at startup. `errors` holds the chains that failed to open."""
+        """Serve the keys that were opened at startup. `errors` holds the keys that failed to open."""
         for key in tuple(self._replica.keys.values()):
             with errors.catching(key.key_id):
                 await self._serve(key)
         self._errors.update(errors, self._replica.keys)
 
     async def _serve(self, opened: OpenKey) -> None:
-        """Connect an open chain to its nodes. The chain is closed if this raises."""
+        """Connect an open key to its chain's nodes. The key is closed if this raises."""
         chain_id = opened.chain_id
         rotation = self._replica.key_rotation
         try:
@@ -93,7 +93,7 @@ class ServedChains:
             raise
 
     async def _close(self, closing: OpenKey, next_key: ConsensusKey | None = None) -> None:
-        """Close a chain, even if `_serve` failed partway. `next_key` is the key that is about to replace it, if any."""
+        """Close a key, even if `_serve` failed partway. `next_key` is the key that is about to replace it, if any."""
         if (nodes := self._nodes.get(closing.chain_id)) is not None:
             others = [key for key in nodes.served if key is not closing]
             if next_key is not None:
@@ -123,15 +123,19 @@ class ServedChains:
         # Fast path: every status and command calls this for every chain, and most chains have only one key.
         return keys[0] if len(keys) == 1 else ValidatorKeys(keys, self._ports.keys.stored).in_use
 
-    async def save_signatures(self) -> None:
-        """Periodically save the last signatures to disk, until canceled."""
+    async def run_housekeeping(self) -> None:
+        """Periodically leave replaced nodes and save the last signatures, until canceled."""
         while True:
             await asyncio.sleep(SAVE_EVERY_SECONDS)
             for nodes in self._nodes.values():
-                nodes.leave_former()
-            outdated = [key.saved_signature for key in self._replica.keys.values() if key.saved_signature.is_outdated]
-            for file in sorted(outdated, key=lambda file: file.attempted_at)[:_SAVED_AT_ONCE]:
-                await asyncio.to_thread(file.save)
+                nodes.leave_replaced_nodes()
+            await self._save_signatures()
+
+    async def _save_signatures(self) -> None:
+        outdated = [key.saved_signature for key in self._replica.keys.values() if key.saved_signature.is_outdated]
+        outdated.sort(key=lambda file: file.attempted_at)
+        for file in outdated[:_SAVED_AT_ONCE]:
+            await asyncio.to_thread(file.save)
 
     async def keep_watching(self) -> None:
         """Keep the on-chain statistics and the missed blocks up to date, until canceled."""
@@ -140,7 +144,7 @@ class ServedChains:
             seconds = TICK_SECONDS * min(_MAX_TICKS, self._replica.slowdown)
             due_at = recent.clock() + seconds
             await asyncio.sleep(seconds)
-            if recent.clock() - due_at >= STALL_SECONDS:
+            if recent.clock() - due_at >= STALL_SECONDS:  # The event loop was blocked or the process was paused.
                 recent.pause = Period(due_at, recent.clock())
             for chain_id, watch in self._watches.items():
                 if keys := self._nodes[chain_id].served:
@@ -180,58 +184,72 @@ class ServedChains:
     async def apply(self, plan: ReloadPlan, loads: Mapping[KeyId, Load]) -> None:
         """Apply a reload plan. A key that is not among the finished `loads` stays as it is."""
         keys = self._replica.keys
-        sharings = self._replica.sharings
         self.unlisted = plan.unlisted
-        errors = ChainErrors({key_id: OperatorError(why) for key_id, why in plan.config.faulty.items()})
-        loaded = self._usable(plan, loads, errors)
-        self._config.use_chains(plan.in_effect(key.config for key in loaded))
-        for key_id in plan.drop:
-            await self._close(keys[key_id])
-        for key_id in sharings.keys() - keys.keys() - {key.id for key in plan.config.chains}:
-            del sharings[key_id]
-        for key in loaded:
+        errors = ChainErrors({key_id: OperatorError(reason) for key_id, reason in plan.config.faulty.items()})
+        usable = self._accept_loads(plan, loads, errors)
+        new_settings = [loaded.config for loaded in usable]
+        self._config.use_chains(plan.in_effect(new_settings))
+        await self._drop_removed(plan)
+        for loaded in usable:
             await asyncio.sleep(0)  # Yield to the other chains' votes.
-            if (served := keys.get(key.config.id)) is not None and served.can_adopt(key):
+            served = keys.get(loaded.config.id)
+            if served is not None and served.can_adopt(loaded):
                 with errors.catching(served.key_id):
-                    self._update(served, key)
+                    self._update(served, loaded)
             else:
-                await self._replace(key, errors, is_unused=loads[key.config.id].never_signed)
-        self._config.use_chains(
-            plan.in_effect([*(key.config for key in loaded), *(one.config for one in keys.values())])
-        )
+                await self._replace(loaded, errors, is_unused=loads[loaded.config.id].never_signed)
+
+        # A key that failed to take its new settings is still open with the old ones, which take precedence.
+        open_settings = [key.config for key in keys.values()]
+        self._config.use_chains(plan.in_effect([*new_settings, *open_settings]))
         if any(load.began_at_startup for load in loads.values()):
             # Peers without a fingerprint recognize each other by their consensus keys.
             self._network.set_authorities(authorities_of(self._config.current, self._replica))
         self._errors.update(errors, keys)
         # Do not keep closing a working guard just to see whether it opens with the new settings.
-        for key_id in {key.config.id for key in loaded} & errors.keys() & plan.old.served.keys():
-            self._errors.stop_retrying(key_id)
+        for settings in new_settings:
+            if settings.id in errors and settings.id in plan.old.served:
+                self._errors.stop_retrying(settings.id)
 
-    def _usable(self, plan: ReloadPlan, loads: Mapping[KeyId, Load], errors: ChainErrors) -> list[LoadedKey]:
+    async def _drop_removed(self, plan: ReloadPlan) -> None:
+        """Close the dropped keys, and stop managing the shares of keys that are neither open nor configured."""
+        replica = self._replica
+        for key_id in plan.drop:
+            await self._close(replica.keys[key_id])
+        configured = {key.id for key in plan.config.chains}
+        for key_id in replica.sharings.keys() - replica.keys.keys() - configured:
+            del replica.sharings[key_id]
+
+    def _accept_loads(self, plan: ReloadPlan, loads: Mapping[KeyId, Load], errors: ChainErrors) -> list[LoadedKey]:
         """Start managing the shares that were opened, and return the keys to serve. Record the others' errors."""
         usable: list[LoadedKey] = []
-        for chain in plan.load:
-            if (load := loads.get(chain.id)) is None:
-                if (error := self._errors.of_key(chain.id)) is not None:
-                    errors[chain.id] = error
+        for key in plan.load:
+            if (load := loads.get(key.id)) is None:
+                # It is still loading or waiting for a retry, so its last error stands.
+                if (error := self._errors.of_key(key.id)) is not None:
+                    errors[key.id] = error
                 continue
-            with errors.catching(chain.id):
-                if load.shares is not None and chain.id not in self._replica.sharings:
+            with errors.catching(key.id):
+                if load.shares is not None and key.id not in self._replica.sharings:
                     current = self._config.current  # Its peer list may have changed in the meantime.
-                    sharing = build_sharing(current, chain.id, load.shares, self._ports, self._network.send)
+                    sharing = build_sharing(current, key.id, load.shares, self._ports, self._network.send)
                     self._replica.add_sharing(sharing)
-                usable.append(self._replacement(load.key))
+                usable.append(self._require_improvement(load.key))
         return usable
 
-    def _replacement(self, loaded: LoadedKey | CmkmsError) -> LoadedKey:
+    def _require_improvement(self, loaded: LoadedKey | CmkmsError) -> LoadedKey:
         """Return a key that should be served. Raises if it failed to load, or is no better than the served version."""
         if isinstance(loaded, CmkmsError):
             raise loaded
         served = self._replica.keys.get(loaded.config.id)
-        problem = key_problem(loaded.key)
-        if served is not None and problem and (served.config == loaded.config or not key_problem(served.consensus_key)):
-            raise UnavailableError(problem)
-        is_other_key = served is not None and served.is_active and served.pub_key != loaded.key.pub_key
+        if served is None:
+            return loaded
+        if problem := key_problem(loaded.key):
+            # A failing key may replace only one that fails too, and only to bring in new settings.
+            is_unchanged = served.config == loaded.config
+            if is_unchanged or not key_problem(served.consensus_key):
+                raise UnavailableError(problem)
+        is_other_key = served.is_active and served.pub_key != loaded.key.pub_key
         if is_other_key and not loaded.config.is_rotated:  # A pending key can be replaced by a peer's.
             raise OperatorError(key_objection(loaded.files))  # As the guard would, but without closing it first.
         return loaded
@@ -257,20 +275,22 @@ class ServedChains:
         chain_id = loaded.config.chain_id
         served = self._replica.keys.get(key_id)
         if served is not None:
-            await self._close(served, loaded.key)
+            await self._close(served, next_key=loaded.key)
+            never_signed = served.never_signed and not served.is_active
+            versions = [loaded, served.loaded]
         else:
             self._ports.metrics.begin_at_zero(chain_id)
             self._ports.recent.add_chain(chain_id)
-        is_unused |= key_id in self._config.generated
-        never_signed = served.never_signed and not served.is_active if served else is_unused
-        for version in (loaded, *([served.loaded] if served is not None else [])):
+            never_signed = is_unused or key_id in self._config.generated
+            versions = [loaded]
+        for version in versions:
             with errors.catching(key_id):
                 # Not run in a thread, because a restart in the meantime would leave the guard open and locked.
                 await self._serve(self._replica.add_key(version, never_signed=never_signed))
-                break
+                break  # Not reached after an error, so the previous version is tried next.
         if self.keys_of(chain_id):
             self._nodes[chain_id].connect()
             if loaded.config.is_rotated:
-                self._replica.key_rotation.synchronise(chain_id)
+                self._replica.key_rotation.synchronize(chain_id)
         elif chain_id in self._nodes:
             await end_jobs(self._nodes[chain_id].disconnect())

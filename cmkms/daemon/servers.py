@@ -45,8 +45,8 @@ class Servers:
 
     @property
     def problems(self) -> list[Problem]:
-        stuck = self._follower.problem if self._follower else None
-        http_problem = NoStatusPage(str(stuck)) if stuck else self._http_problem
+        rebind_problem = self._follower.problem if self._follower else None
+        http_problem = NoStatusPage(str(rebind_problem)) if rebind_problem else self._http_problem
         return [problem for problem in (http_problem, self._control_problem) if problem]
 
     async def serve_http(self, can_sign: Callable[[], bool], create: Callable[[], HttpServer]) -> None:
@@ -69,35 +69,35 @@ class Servers:
             await http.stop()
 
     async def _bind_http(self) -> socket.socket:
-        def failed(why: str, times: int) -> None:
+        def failed(reason: str, count_to_log: int) -> None:
             self.http_state = "not served"
-            self._http_problem = NoStatusPage(why)
-            if times:
+            self._http_problem = NoStatusPage(reason)
+            if count_to_log:
                 self._log.error(
-                    "cannot serve the status page and metrics; retrying every few seconds", reason=f"http_addr {why}"
+                    "cannot serve the status page and metrics; retrying every few seconds", reason=f"http_addr {reason}"
                 )
             self._lifecycle.started.set()
 
         return await retry(partial(listen, self._config.http_addr), failed, RETRY_SECONDS)
 
     async def _serve_on(self, http: HttpServer, sock: socket.socket) -> None:
-        why = loopback_problem(self._config.http_addr, sock)
-        self._http_problem = None if why is None else NoStatusPage(str(why))
+        problem = loopback_problem(self._config.http_addr, sock)
+        self._http_problem = None if problem is None else NoStatusPage(str(problem))
         self.http_state = str(await http.start(sock))
 
     async def serve_control(self, server: ControlServer) -> None:
         """Serve operator commands on the control socket."""
         path = self._config.home.control_socket
 
-        def failed(why: str, times: int) -> None:
-            self._control_problem = NoControlSocket(path, why)
-            reason = f"{path}: {why}"
-            if times:
+        def failed(error: str, count_to_log: int) -> None:
+            self._control_problem = NoControlSocket(path, error)
+            reason = f"{path}: {error}"
+            if count_to_log:
                 self._log.error("cannot open the control socket, so commands cannot reach this replica", reason=reason)
 
         await retry(server.start, failed, RETRY_SECONDS)
         self._control_problem = None
         try:
-            await asyncio.Future[None]()
+            await asyncio.Future[None]()  # Serve until canceled.
         finally:
             await server.stop(is_restarting=self._lifecycle.is_restarting)

@@ -99,7 +99,9 @@ class SharedLinks:
     def _context(self, address: ValidatorAddress, users: _Users) -> ConnectionContext:
         """Return the settings for new connections. A node admits one Noise identity, which is the oldest chain's."""
         listed = partial(self._chains_at, address)
-        first = next(users.by_chain[chain] for chain in (*listed(), *users.by_chain) if chain in users.by_chain)
+        in_listed_order = [users.by_chain[chain] for chain in listed() if chain in users.by_chain]
+        # A replaced node is still served although no chain lists it.
+        first = in_listed_order[0] if in_listed_order else next(iter(users.by_chain.values()))
         report = self._faults.reporter(first.chain_id)
         return ConnectionContext(
             first.chain_id, users, self._identity.seed, first.noise, report, users.keys, listed, self._replica_id

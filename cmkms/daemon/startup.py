@@ -47,13 +47,13 @@ def load_keys(config: NodeConfig, loader: KeyLoader, former: Mapping[KeyId, Load
             if (unsplit := unsplit_shares(config, load.key)) is not None:
                 shares[key_id] = unsplit
             loaded.append(load.key)
-    errors.update({name: OperatorError(why) for name, why in config.faulty.items()})
+    errors.update({name: OperatorError(reason) for name, reason in config.faulty.items()})
     require_a_chain(loaded, errors)
     return Keys(load_identity(config.home.identity_file), loaded, shares, loader.never_signed), errors
 
 
 def starting(errors: ChainErrors, key_id: KeyId) -> AbstractContextManager[None]:
-    """Return a context manager for one step of a chain's startup that records errors. Extends systemd's timeout."""
+    """Return a context manager for one step of a key's startup that records errors. Extends systemd's timeout."""
     extend_startup()
     return errors.catching(key_id)
 
@@ -94,6 +94,10 @@ def _combined(errors: list[CmkmsError]) -> BaseException:
     for error in errors:
         if isinstance(error, InternalError):
             return error.__cause__ or error  # Show the traceback.
-    transient = RefusedError if any(isinstance(error, RefusedError) for error in errors) else UnavailableError
-    kind = OperatorError if all(map(needs_operator, errors)) else transient
-    return kind("\n".join(dict.fromkeys(map(str, errors))) or "no chains are configured")
+    distinct_messages = dict.fromkeys(str(error) for error in errors)
+    message = "\n".join(distinct_messages) or "no chains are configured"
+    if all(needs_operator(error) for error in errors):
+        return OperatorError(message)
+    if any(isinstance(error, RefusedError) for error in errors):
+        return RefusedError(message)
+    return UnavailableError(message)

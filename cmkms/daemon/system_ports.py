@@ -56,12 +56,13 @@ class Schedule:
             timer.cancel()
 
     def _arm(self, number: int) -> None:
-        self._timers[number] = self._loop.call_later(
-            until_next(self._jobs[number][0], self._loop.time()), self._run, number
-        )
+        seconds, _ = self._jobs[number]
+        delay = until_next(seconds, self._loop.time())
+        self._timers[number] = self._loop.call_later(delay, self._run, number)
 
     def _run(self, number: int) -> None:
-        self._jobs[number][1]()
+        _, job = self._jobs[number]
+        job()
         self._arm(number)
 
 
@@ -123,12 +124,13 @@ def system_ports(  # noqa: PLR0913 - one argument per collaborator
             config.removed,
         )
 
-    def rpc(key: LoadedKey) -> PolledNodes:
+    def rpc(loaded: LoadedKey) -> PolledNodes:
         # All of a validator's keys share one address set, so that an older key recognizes a node that has a newer one.
-        if (chain_id := key.config.chain_id) not in addresses:
+        chain_id = loaded.config.chain_id
+        if chain_id not in addresses:
             addresses[chain_id] = retired_addresses(config.home, chain_id)
-        addresses[chain_id].add(key.key.address)
-        return PolledNodes(key, addresses[chain_id], boottime)
+        addresses[chain_id].add(loaded.key.address)
+        return PolledNodes(loaded, addresses[chain_id], boottime)
 
     def synced(chain_id: ChainId, seconds: float) -> None:
         services.recent.record_write(chain_id, seconds)
@@ -141,7 +143,7 @@ def system_ports(  # noqa: PLR0913 - one argument per collaborator
         disk=Disk(),
         terms=FileTermStore(
             config.home.data_dir / "@term",
-            lambda why: log.warning("cannot read or write the election term file", trouble=why),
+            lambda reason: log.warning("cannot read or write the election term file", trouble=reason),
         ),
         liveness=partial(open_marker, config.home, config.id),
         keys=keys,

@@ -40,9 +40,10 @@ class ActivationQueue:
         self._broadcast = broadcast
         self._environment = environment
         self._queued: dict[KeyId, None] = {}
+        """An ordered set. While it is not empty, a call to `_advance` is scheduled."""
 
     def add(self, keys: Iterable[OpenKey]) -> None:
-        """Queue the inactive keys among `chains`, and advance the first batch unless one is already scheduled."""
+        """Queue those of `keys` that are inactive, and advance the first batch unless one is already scheduled."""
         is_scheduled = bool(self._queued)
         self._queued |= {key.key_id: None for key in keys if not key.is_active}
         if not is_scheduled:

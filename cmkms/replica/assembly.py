@@ -73,7 +73,7 @@ def build_replica(
 ) -> Assembly:
     """Build a replica, open its guards and schedule its timers.
 
-    Each key is opened inside `isolate(key_id)`, which may suppress an error so that the other chains can still start.
+    Each key is opened inside `isolate(key_id)`, which may suppress an error so that the other keys can still start.
     """
     identity = hashlib.sha256(keys.identity.public_key).digest()
     boot = ports.random.randbytes(BOOT_ID_BYTES)
@@ -92,12 +92,15 @@ def build_replica(
         with isolate(key_id):
             replica.add_sharing(build_sharing(config, key_id, store, ports, send))
     for loaded in keys.loaded:
-        if (key_id := loaded.config.id) in replica.sharings or key_id not in keys.shares:
+        key_id = loaded.config.id
+        have_shares_failed = key_id in keys.shares and key_id not in replica.sharings
+        if not have_shares_failed:
             with isolate(key_id):
                 replica.open_key(loaded, never_signed=key_id in keys.never_signed)
-        if key_id not in replica.keys and key_id in replica.sharings and replica.sharings[key_id].is_whole:
+        is_splittable = key_id in replica.sharings and replica.sharings[key_id].is_whole
+        if is_splittable and key_id not in replica.keys:
             del replica.sharings[key_id]  # Only a key that is being served can be split.
-    replica.start(chain.id for chain in config.chains)
+    replica.start(key.id for key in config.chains)
 
     signing = SigningMessages(replica.keys, replica.key_rotation, replica.rollbacks, send)
     dispatcher = PeerDispatcher(replica, signing, ports)
@@ -117,7 +120,7 @@ def peer_list(config: NodeConfig) -> tuple[HelloMember, ...]:
 
 def build_sharing(config: NodeConfig, key_id: KeyId, store: ShareStore, ports: Ports, send: Send) -> Sharing:
     """Build the key share manager for one key, using the peer list in `config`."""
-    is_whole = any(epoch.number == 0 for epoch in store.epochs)
+    is_whole = any(epoch.number == 0 for epoch in store.epochs)  # Epoch 0 is the unsplit key.
 
     def on_key(is_new: bool) -> None:
         if is_whole:
@@ -143,8 +146,10 @@ def build_sharing(config: NodeConfig, key_id: KeyId, store: ShareStore, ports: P
 
 def authorities_of(config: NodeConfig, replica: Replica) -> tuple[Identity, ...]:
     # A newly added host has only the current key, so that key's authority must come first and certify this replica.
-    in_use = [keys.in_use for key in config.chain_ids if (keys := replica.key_rotation.keys(key))]
-    authorities = (authority_of(key.consensus_key) for key in dict.fromkeys([*in_use, *replica.keys.values()]))
+    chains = (replica.key_rotation.keys(chain_id) for chain_id in config.chain_ids)
+    in_use = [chain.in_use for chain in chains if chain is not None]
+    ordered_keys = dict.fromkeys([*in_use, *replica.keys.values()])
+    authorities = (authority_of(key.consensus_key) for key in ordered_keys)
     return tuple(authority for authority in authorities if authority is not None)
 
 
@@ -162,14 +167,16 @@ def _report_requests(replica: Replica, network: PeerNetwork, ports: Ports) -> No
     network.settle_contacts()
     events, delays, timings = ports.recent.unsent.take_report()
     vitals = VitalsReport(ports.recent.writes.stall_seconds(replica.others.me), ports.recent.unsent.take_reaches())
-    messages = (
-        TimingReport(timings) if timings != Timings() else None,
-        DelayReport(delays) if delays != Delays() else None,
-        Report(ports.recent.writes.sync_seconds[replica.others.me], events),
-        vitals if vitals.slow_write or vitals.reaches else None,
-    )
-    for message in filter(None, messages):
+    messages: list[Message] = []
+    if timings != Timings():
+        messages.append(TimingReport(timings))
+    if delays != Delays():
+        messages.append(DelayReport(delays))
+    messages.append(Report(ports.recent.writes.sync_seconds[replica.others.me], events))
+    if vitals.slow_write or vitals.reaches:
+        messages.append(vitals)
+    for message in messages:
         for member in replica.others.names:
             network.send(member, message)
-    if ports.recent.unsent.has_requests:
+    if ports.recent.unsent.has_requests:  # They did not all fit in one report.
         ports.environment.call_soon(partial(_report_requests, replica, network, ports))

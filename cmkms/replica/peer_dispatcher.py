@@ -95,11 +95,11 @@ class PeerDispatcher:
     def peer_up(self, member: str, identity: bytes, hello: Hello) -> None:
         replica = self._replica
         replica.voters.stopping.discard(member)
-        other = self._others.up(member, identity, replica.rollback_detector.fresh(hello))
+        other = self._others.up(member, identity, replica.rollback_detector.accept_hello(hello))
         replica.compare_keys(other)
-        reported = self._differences.setdefault(member, RepeatFilter())
+        repeats = self._differences.setdefault(member, RepeatFilter())
         for difference in other.differences:
-            if reported.should_log(difference, self._clock()):
+            if repeats.should_log(difference, self._clock()):
                 self._log.warning("replicas are configured differently", peer=member, difference=difference)
         self._check_claims(other, self._keys.values())
         replica.rollbacks.peer_up(member)
@@ -108,7 +108,7 @@ class PeerDispatcher:
             key.peer_up(member)
         for sharing in replica.sharings.values():
             sharing.peer_up(member, identity)
-        self._send(member, WatermarkUpdate())
+        self._send(member, WatermarkUpdate())  # An empty update tells the peer that we accept them.
         self._send(member, PeerList(replica.info.members))
         self._send(member, replica.broadcast.proof_report)
         self._send(member, replica.broadcast.starting_guards)
@@ -246,7 +246,7 @@ class PeerDispatcher:
         other: OtherReplica,
         message: Shares | RosterMessage | UnsignedHeight | ObservedPrecommit | IncludedPrecommit,
     ) -> None:
-        """Pass a per-chain message to the component that handles it."""
+        """Pass a per-key message to the component that handles it."""
         member = other.member
         key = self._keys.get(message.chain_id)
         match message:
@@ -263,37 +263,37 @@ class PeerDispatcher:
             case IncludedPrecommit() if key is not None:
                 key.observe_included(message.height, message.sign_bytes)
             case _:
-                pass  # Only other replicas serve this chain.
+                pass  # Only other replicas serve this key.
 
     def _apply_status(self, other: OtherReplica, status: Status) -> None:
         replica = self._replica
-        before = other.status
-        if status == before:
+        former_status = other.status
+        if status == former_status:
             return
         other.status = status
         self._others.status_changes += 1
-        former = other.guards
+        former_guards = other.guards
         other.guards = {claim.chain_id: claim for claim in status.guards}
-        if other.guards.keys() != former.keys():
+        if other.guards.keys() != former_guards.keys():
             replica.compare_keys(other)
-        changed = [key for key_id, key in self._keys.items() if other.guards.get(key_id) != former.get(key_id)]
+        changed = [key for key_id, key in self._keys.items() if other.guards.get(key_id) != former_guards.get(key_id)]
         if changed:
             self._check_claims(other, changed)
         for key in changed:
-            if before is not None and key.key_id not in former:
+            if former_status is not None and key.key_id not in former_guards:
                 key.transport.peer_up(other.member)  # It dropped our requests until it had opened the key.
             key.claim_changed(other.member)
-        if before is None:
+        if former_status is None:
             replica.key_rotation.confirm_keys()
-        if before is None or _routing(before) != _routing(status):
+        if former_status is None or _has_routing_changed(former_status, status):
             replica.reevaluate(self._keys.values())
-        elif changed or before.able != status.able:
+        elif changed or former_status.able != status.able:
             replica.reevaluate(changed)
 
     def _apply_watermark_updates(self, other: OtherReplica, guards: tuple[GuardStatus, ...]) -> None:
-        known = [claim for claim in guards if claim.chain_id in other.guards]
-        other.guards |= {claim.chain_id: claim for claim in known}
-        self._replica.rollbacks.check_statuses(other, known)
+        updates = [claim for claim in guards if claim.chain_id in other.guards]
+        other.guards |= {claim.chain_id: claim for claim in updates}
+        self._replica.rollbacks.check_statuses(other, updates)
 
     def _check_claims(self, other: OtherReplica, keys: Iterable[OpenKey]) -> None:
         self._replica.rollbacks.check_statuses(other, other.guards.values())
@@ -301,5 +301,5 @@ class PeerDispatcher:
             key.availability.log_change_of(other)
 
 
-def _routing(status: Status) -> tuple[int, str, tuple[str, ...]]:
-    return status.term, status.leader, status.hears
+def _has_routing_changed(before: Status, after: Status) -> bool:
+    return (before.term, before.leader, before.hears) != (after.term, after.leader, after.hears)

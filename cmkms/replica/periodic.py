@@ -17,13 +17,13 @@ _HEARTBEATS_PER_SECOND: Final = 5
 
 
 class PeriodicWork:
-    """Drives a replica's election, chains and key shares, and its updates to the peers."""
+    """Drives a replica's election, keys and key shares, and its updates to the peers."""
 
     def __init__(self, replica: Replica, ports: Ports) -> None:
         self._replica = replica
         self._ports = ports
         self._heartbeats = 0
-        self._placed_at = 0
+        self._changes_at_placement = 0
         """The value of `Replica.changes` when the leader's placement was last checked."""
         self._unjoined: set[KeyId] = set()
         """The keys that are inactive here, and that the peers sign without this replica."""
@@ -33,18 +33,20 @@ class PeriodicWork:
         replica = self._replica
         election = replica.leadership.election
         ttl = replica.info.ttl_seconds
-        limit = inf
+        max_stretch = inf
         if isinstance(election.role, Follower) and (leader := replica.others.get(election.role.leader)):
             ttl = max(ttl, min(leader.ttl, STANDARD_TTL_SECONDS))  # It determines how often heartbeats arrive.
-            if (needs := leader.signing_time) is not None:
-                limit = Timing.of(ttl, needs.quorum, needs.host).stretch
+            if (leader_time := leader.signing_time) is not None:
+                max_stretch = Timing.of(ttl, leader_time.quorum, leader_time.host).stretch
         replica.meter.sessions = sessions
         round_trips = {member: session.round_trip or 0.0 for member, session in sessions.items()}
         for member in election.followers:  # Acknowledgments show a slowdown first.
             round_trips[member] = max(round_trips.get(member, 0.0), election.delays.get(member, 0.0))
         round_trip = replica.others.majority_round_trip(round_trips)
         write = self._ports.recent.writes.local.high
-        election.timing = Timing.of(ttl, round_trip, write if write < inf else 0.0, limit)
+        if write == inf:  # No write has been measured yet.
+            write = 0.0
+        election.timing = Timing.of(ttl, round_trip, write, max_stretch)
         return election.timing
 
     def tick(self) -> None:
@@ -56,43 +58,48 @@ class PeriodicWork:
         """Advance any work in progress, and send updates to the peers. Called every `HEARTBEAT_SECONDS`."""
         replica = self._replica
         self._heartbeats += 1
-        has_other_nodes = replica.broadcast.count_nodes()
+        have_nodes_changed = replica.broadcast.recount_nodes()
         slowdown = replica.slowdown
-        stepped = [
-            key
-            for number, key in enumerate(replica.keys.values())
-            if key.tick(is_turn=self._is_turn(number, 1 if key.is_active else slowdown))
-        ]
+        stepped = []
+        for number, key in enumerate(replica.keys.values()):
+            turn_seconds = 1 if key.is_active else slowdown
+            if key.tick(is_turn=self._is_turn(number, turn_seconds)):
+                stepped.append(key)
         replica.broadcast.send_changes()
-        unjoined = {key_id for key_id, key in replica.keys.items() if not key.is_active and key.is_left_out}
-        if unjoined != self._unjoined:
-            self._unjoined = unjoined
-            self._ports.nodes.membership_changed()
+        self._update_unjoined()
         if self._is_turn(seconds=slowdown):
             replica.broadcast.repeat_activations()  # A peer ignores them until it has opened the key.
         if self._is_turn():
             replica.key_rotation.run_periodic()
         if self._is_turn(seconds=slowdown) or replica.key_rotation.unconfirmed:
             replica.key_rotation.confirm_keys()
-        if self._is_turn() or has_other_nodes:
+        if self._is_turn() or have_nodes_changed:
             replica.broadcast.send_node_info()
         self._step_sharings()
         if stepped:
             replica.reevaluate(stepped)
-        if self._is_turn() or replica.changes != self._placed_at:
-            self._placed_at = replica.changes
+        if self._is_turn() or replica.changes != self._changes_at_placement:
+            self._changes_at_placement = replica.changes
             replica.placement.update_successor()
-        self._ports.metrics.leader(replica.others.leader()[0])
+        leader, _ = replica.others.leader()
+        self._ports.metrics.leader(leader)
         replica.meter.update(HEARTBEAT_SECONDS, repeat=self._is_turn())
         replica.offer_leadership()
+
+    def _update_unjoined(self) -> None:
+        unjoined = {key_id for key_id, key in self._replica.keys.items() if not key.is_active and key.is_left_out}
+        if unjoined != self._unjoined:
+            self._unjoined = unjoined
+            self._ports.nodes.membership_changed()
 
     def _step_sharings(self) -> None:
         for number, (key_id, sharing) in enumerate(self._replica.sharings.items()):
             if not sharing.is_whole or self._is_turn(number):
-                served = self._replica.keys.get(key_id)
-                guards = served.roster.members if served is not None and served.roster is not None else ()
-                changing = served is not None and served.roster_change.under_way
-                sharing.run_periodic([guard.id for guard in guards], changing=changing)
+                key = self._replica.keys.get(key_id)
+                members = key.roster.members if key is not None and key.roster is not None else ()
+                changing = key is not None and key.roster_change.under_way
+                sharing.run_periodic([member.id for member in members], changing=changing)
 
     def _is_turn(self, number: int = 0, seconds: int = 1) -> bool:
+        """Return True at one heartbeat in every `seconds`. Consecutive `number`s get different heartbeats."""
         return (number + self._heartbeats) % (seconds * _HEARTBEATS_PER_SECOND) == 1

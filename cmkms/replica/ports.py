@@ -224,10 +224,10 @@ class KeyHome(Protocol):
     def discard(self, key_id: KeyId, reason: Problem, *, is_foreign: bool = False) -> None:
         """Record that a key must never be offered again."""
 
-    def retire(self, key: LoadedKey, last_height: int, successor: KeyId) -> None:
+    def retire(self, loaded: LoadedKey, last_height: int, successor: KeyId) -> None:
         """Stop serving a key."""
 
-    def rename(self, key: LoadedKey, key_id: KeyId) -> None:
+    def rename(self, loaded: LoadedKey, key_id: KeyId) -> None:
         """Move a never-activated key to the key ID that the members use for it."""
 
     def problem(self, chain: ChainId) -> Problem | None:

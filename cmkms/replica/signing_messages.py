@@ -33,12 +33,12 @@ class SigningMessages:
         self._send = send
 
     def serve_guard(self, member: str, message: Accept | Peek | Cosign) -> None:
-        about = message.about if isinstance(message, Cosign) else message
-        if isinstance(about, SignRawBytesRequest):  # It carries the node's chain ID, not a key ID.
-            keys = self._key_rotation.keys(chain_named(about.chain_id))
+        request = message.about if isinstance(message, Cosign) else message
+        if isinstance(request, SignRawBytesRequest):  # It carries the node's chain ID, not a key ID.
+            keys = self._key_rotation.keys(chain_named(request.chain_id))
             key = None if keys is None else keys.in_use
         else:
-            key = self._keys.get(about.chain_id)
+            key = self._keys.get(request.chain_id)
         if key is None:
             return
         try:
@@ -52,8 +52,8 @@ class SigningMessages:
         key = self._keys.get(answer.chain_id)
         if key is None:
             return
-        reported = answer.answer if isinstance(answer, Cosigned) else answer
-        if reported is not None and not self._rollbacks.counts(other.member, key, reported):
+        guard_response = answer.answer if isinstance(answer, Cosigned) else answer
+        if guard_response is not None and not self._rollbacks.check_response(other.member, key, guard_response):
             return
         if isinstance(answer, Peeked) and answer.term == NO_TERM:
             key.on_chain.observe_watermark(other.member, answer)

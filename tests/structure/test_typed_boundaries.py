@@ -30,6 +30,7 @@ FORMATTERS = {
     "cmkms/problems/manual.py: remedy_for",
     "cmkms/problems/problem.py: instruction",
     "cmkms/problems/problem.py: text_of",
+    "cmkms/replica/peers/leader_placement.py: handover",
 }
 """Functions that build part of a message and return an empty string if they have nothing to add."""
 EMPTY_VALUES = {

@@ -41,8 +41,8 @@ def activate(context: Context, request: Activate) -> KeyHistory:
         raise OperatorError(f"chain {key.key_id} is already active")
     if initial.kind is not WatermarkKind.STATE and initial != NEVER_SIGNED:
         raise OperatorError("expected a sign state, or a declaration that the key has never signed")
-    if why := watermark_defect(initial, key.key_id):
-        raise OperatorError(f"invalid sign state for chain {key.key_id}: {why}")
+    if defect := watermark_defect(initial, key.key_id):
+        raise OperatorError(f"invalid sign state for chain {key.key_id}: {defect}")
     for member, guard in key.guards.all.items():
         if guard.claim.beyond.hrs > initial.hrs:
             raise OperatorError(
@@ -56,14 +56,17 @@ def activate(context: Context, request: Activate) -> KeyHistory:
 def _key_history(context: Context, open_key: OpenKey) -> KeyHistory:
     replica = context.replica
     others = replica.others
-    on_chain = open_key.on_chain.newest_report or OnChain(trouble=("no RPC endpoint has been queried"))
+    on_chain = open_key.on_chain.newest_report or OnChain(trouble="no RPC endpoint has been queried")
     guards = open_key.guards.all
     current = current_keys(replica, open_key)
     requested = (open_key.asked_now.height, *(other.asked.get(open_key.key_id, NEVER).height for other in others))
     outdated = [] if open_key.is_active else outdated_lists(replica)
     problems = context.process.node_problems(open_key.chain_id)
     nodes = open_key.nodes
-    foreign_node = node_served_elsewhere(nodes, 0)
+    foreign_node = node_served_elsewhere(nodes, 0)  # However briefly.
+    peer_node_count = sum(other.status.nodes for other in others if other.status is not None)
+    # An on-chain signature implies that the node has moved on to the next height.
+    after_signed = on_chain.signed + 1 if on_chain.signed else 0
     return KeyHistory(
         key_id=open_key.key_id,
         is_active=open_key.is_active or any(guard.claim.phase is GuardPhase.ARMED for guard in guards.values()),
@@ -73,14 +76,11 @@ def _key_history(context: Context, open_key: OpenKey) -> KeyHistory:
         members=tuple(others.members),
         peer_list_error=explain_outdated(outdated) if outdated else "",
         absent=absent(others, open_key.key_id),
-        node_count=sum(other.status.nodes for other in others if other.status is not None) + replica.count_nodes(),
+        node_count=peer_node_count + replica.count_nodes(),
         chain_node_count=sum(node.state == "served" for seen in nodes.values() for node in seen),
         foreign_node=foreign_node or "",
         may_be_retrying=bool(foreign_node) and not node_served_elsewhere(nodes),
-        # An on-chain signature implies that the node has moved on to the next height.
-        requested_height=max(
-            open_key.asked.height, open_key.asked_now.height, on_chain.signed + 1 if on_chain.signed else 0
-        ),
+        requested_height=max(open_key.asked.height, open_key.asked_now.height, after_signed),
         is_requesting=any(requested),
         latest_block=on_chain.height,
         rpc_responds=not on_chain.trouble or on_chain.is_behind,

@@ -53,10 +53,14 @@ class ListDifference(Struct, frozen=True):
     lines: tuple[str, ...]
 
     def __str__(self) -> str:
-        problems = {"has not approved": self.unapproved, "still lists": self.surplus}
-        found = " and ".join(f"{problem} {', '.join(map(quoted, ids))}" for problem, ids in problems.items() if ids)
+        problems: list[str] = []
+        if self.unapproved:
+            problems.append(f"has not approved {', '.join(map(quoted, self.unapproved))}")
+        if self.surplus:
+            problems.append(f"still lists {', '.join(map(quoted, self.surplus))}")
+        summary = " and ".join(problems)
         where = f"this replica, {self.replica}" if self.is_local else self.replica
-        return f"{self.replica} {found}. Run `cmkms cluster add {' '.join(self.lines)}` on {where}"
+        return f"{self.replica} {summary}. Run `cmkms cluster add {' '.join(self.lines)}` on {where}"
 
 
 def list_differences(replica: Replica, key: OpenKey) -> list[ListDifference]:
@@ -76,11 +80,15 @@ def list_differences(replica: Replica, key: OpenKey) -> list[ListDifference]:
         lists |= {me: key.sharing.listed.typed, **key.sharing.listed.lists}
     lines = {member.id: _line_of(member, replica.links.contacts()) for member in members}
     differences: list[ListDifference] = []
-    for owner, approved in sorted(lists.items(), key=lambda item: (item[0] != me, item[0])):
+    for owner in sorted(lists, key=lambda owner: (owner != me, owner)):
         others = [member for member in members if member.id != owner]
+        is_member = owner in lines
+        if not is_member or not others:
+            continue
+        approved = lists[owner]
         unapproved = tuple(member.id for member in others if approved.get(member.id) != member.identity)
         surplus = tuple(sorted(approved.keys() - lines.keys()))
-        if owner in lines and others and (unapproved or surplus):
+        if unapproved or surplus:
             remedy = tuple(lines[member.id] for member in others)
             differences.append(ListDifference(owner, owner == me, unapproved, surplus, remedy))
     return differences
@@ -106,8 +114,10 @@ def outdated_lists(replica: Replica) -> list[ListDifference]:
         return []
     members = frozenset(member.id for member in active.roster.members)
     lists = {owner: frozenset(listed) for owner, listed in _peer_lists(replica).items() if owner in members}
-    outdated = [found for found in list_differences(replica, active) if lists.get(found.replica) != members]
-    return outdated if len({*lists.values()}) > 1 else []
+    have_diverged = len(set(lists.values())) > 1
+    if not have_diverged:
+        return []
+    return [difference for difference in list_differences(replica, active) if lists.get(difference.replica) != members]
 
 
 def _peer_lists(replica: Replica) -> dict[str, Mapping[str, bytes]]:

@@ -77,13 +77,14 @@ class Context(Struct, frozen=True):
             OperatorError: If this replica does not serve that key.
         """
         keys = self.replica.keys
-        named = request.chain
-        if named is None and len(keys) == 1:
-            (named,) = keys
-        key = None if named is None else keys.get(key_named(named))
+        name = request.chain
+        if name is None:
+            if len(keys) != 1:
+                raise OperatorError(f"specify a chain; this replica serves {list_chains(keys)}")
+            (name,) = keys
+        key = keys.get(key_named(name))
         if key is None:
-            problem = "specify a chain;" if named is None else f"unknown chain {quote_value(named)};"
-            raise OperatorError(f"{problem} this replica serves {list_chains(keys)}")
+            raise OperatorError(f"unknown chain {quote_value(name)}; this replica serves {list_chains(keys)}")
         return key
 
 

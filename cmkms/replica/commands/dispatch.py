@@ -43,7 +43,7 @@ ROUTES: Final = (
     _route(requests.Activate, activation.activate),
     _route(requests.ExportKey, export.export_key),
     _route(requests.ReclaimKey, export.reclaim_key),
-    _route(requests.OpenHeight, export.open_height),
+    _route(requests.OpenHeight, export.allow_height),
     _route(requests.GetMachines, membership.get_machines),
     _route(requests.GetProgress, membership.get_progress),
     _route(requests.RenewGuard, membership.renew_guard),
@@ -73,9 +73,9 @@ def dispatch(context: Context, request: Request[_Reply]) -> _Reply:
     return cast("_Reply", _HANDLERS[type(request)](context, request))
 
 
-def _key_in_use(context: Context, named: str | None) -> str | None:
+def _key_in_use(context: Context, name: str | None) -> str | None:
     """Map a chain ID to the ID of its current key. Any other name is left for the handler to resolve."""
     in_use = context.process.keys_in_use()
-    if named is None:
+    if name is None:
         return next(iter(in_use.values())) if len(in_use) == 1 else None
-    return in_use.get(chain_named(named), named)
+    return in_use.get(chain_named(name), name)

@@ -1,4 +1,4 @@
-"""Handlers that export a chain's keys to another signer and reclaim them. Each handler acts on all of the keys."""
+"""Handlers that export a chain's keys, reclaim them and allow a skipped height. Each acts on all of the keys."""
 
 from __future__ import annotations
 
@@ -28,8 +28,10 @@ def export_key(context: Context, request: ExportKey) -> ExportReply:
         return ExportReply(stopped=keys.in_use.custody.stopped, serving=", ".join(serving))
     if any(key.custody.would_export_be_undone for key in keys.usable):
         return ExportReply(stopped=0, is_returning=True)
-    if not all(key.healthy for key in keys.current[1:]):
+    _, *successors = keys.current
+    if not all(key.healthy for key in successors):
         raise OperatorError("the guard of a new key is unusable on this replica; run this command on another replica")
+    # A retry only waits for the peers, and must not record a second export of the same key.
     keys.apply([key for key in keys.usable if key.custody.own.is_ours or not request.is_retry], OpenKey.export_key)
     return ExportReply(**asdict(keys.state()))
 
@@ -43,15 +45,16 @@ def reclaim_key(context: Context, request: ReclaimKey) -> SigningState:
     return keys.state(needs_second_replica=any(key.custody.needs_second_reclaim for key in keys.current))
 
 
-def open_height(context: Context, request: OpenHeight) -> SigningState:
+def allow_height(context: Context, request: OpenHeight) -> SigningState:
     keys = _ChainKeys(context.replica, context.key(request))
     height = request.height
     unverified = [key for key in keys.usable if key.skipped_heights.is_confirmable]
     if not unverified or not keys.in_use.skipped_heights.is_plausible(height):
-        why = f"the last vote is at height {keys.in_use.guards.highest_vote.height}"
+        last_vote = keys.in_use.guards.highest_vote.height
+        reason = f"the last vote is at height {last_vote}" if unverified else "the guards are skipping no height"
         raise OperatorError(
-            f"cannot open height {height}: {why if unverified else 'the guards are skipping no height'}. To allow a "
-            "jump of more than ten million heights, stop the replica first"
+            f"cannot open height {height}: {reason}. To allow a jump of more than ten million heights, stop the "
+            "replica first"
         )
     keys.apply(unverified, lambda key: key.skipped_heights.open(height))
     return keys.state(needs_second_replica=any(key.skipped_heights.needs_second_opening for key in unverified))

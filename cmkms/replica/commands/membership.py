@@ -77,7 +77,9 @@ def renew_guard(context: Context, request: RenewGuard) -> RenewGuardReply:
 def check_approvals(context: Context, request: CheckApprovals) -> Done:
     differences = list_differences(context.replica, context.key(request))
     if request.changing is not None:
-        differences = [found for found in differences if found.is_local and {*found.unapproved} - {*request.changing}]
+        changing = set(request.changing)
+        local = [difference for difference in differences if difference.is_local]
+        differences = [difference for difference in local if not changing.issuperset(difference.unapproved)]
     if differences:
         raise OperatorError(explain_differences(differences))
     return Done()
@@ -110,23 +112,23 @@ def _progress(key: OpenKey) -> Progress:
     members = [] if roster is None else [member.id for member in roster.members]
     ready = {member for member, guard in guards.items() if roster and guard.claim.is_active_under(roster.id)}
     sharing = key.sharing
-    keeping = [] if sharing is None or sharing.is_whole else sharing.holders_outside(members)
-    wanted = roster_change.approvals.wanted
+    former_holders = [] if sharing is None or sharing.is_whole else sharing.holders_outside(members)
+    approval = roster_change.approvals.wanted
     return Progress(
         key_id=key.key_id,
-        is_under_way=wanted is not None or key.guards.is_closed,
+        is_under_way=approval is not None or key.guards.is_closed,
         waiting_for=text_of(roster_change.why),
         generation=0 if roster is None else roster.number,
         members=members,
         quorum_size=0 if roster is None else roster.needed,
-        lagging=[*(member for member in members if member not in ready), *keeping],
+        lagging=[*(member for member in members if member not in ready), *former_holders],
         in_shares=sharing is not None,
         guards={member: _describe_guard(guard.claim) for member, guard in guards.items()},
-        lower_to=None if wanted is None or wanted.lowers_to is None else wanted.lowers_to.height,
-        approved_by=[] if wanted is None else roster_change.approvals.approved_by(wanted),
+        lower_to=None if approval is None or approval.lowers_to is None else approval.lowers_to.height,
+        approved_by=[] if approval is None else roster_change.approvals.approved_by(approval),
     )
 
 
 def _describe_guard(claim: GuardStatus) -> str:
-    why = f"; {claim.reason}" if claim.reason else ""
-    return f"{guard_state_name(claim.phase, claim.roster_id)}, at {claim.hrs}{why}"
+    detail = f"; {claim.reason}" if claim.reason else ""
+    return f"{guard_state_name(claim.phase, claim.roster_id)}, at {claim.hrs}{detail}"

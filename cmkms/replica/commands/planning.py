@@ -60,30 +60,22 @@ def plan_change(replica: Replica, key: OpenKey, request: PlanChange) -> PlannedC
     machines = _machines(replica, key, roster, request)
     approvals = key.roster_change.approvals
     needed = request.threshold or approvals.needed_for(machines)
-    if not len(machines) // 2 < needed <= len(machines):
+    if not majority(len(machines)) <= needed <= len(machines):
         raise OperatorError(f"the quorum size must be between {majority(len(machines))} and {len(machines)}")
     roles = _roles(replica, key, roster, machines)
-    new, unavailable = (
-        [member for member in roles if roles[member] is role] for role in (_Role.NEW, _Role.UNAVAILABLE)
-    )
+    new = [member for member, role in roles.items() if role is _Role.NEW]
+    unavailable = [member for member, role in roles.items() if role is _Role.UNAVAILABLE]
     dropped = [member.id for member in roster.members if member.id not in roles]
-    has_effect = bool(new or dropped or needed != roster.needed or lowers_to is not None)
+    changes_membership = bool(new or dropped) or needed != roster.needed
+    has_effect = changes_membership or lowers_to is not None
     # With key shares, the command also updates this host's approved list, even if the peers have already completed the
     # change.
-    if not has_effect and key.sharing is None and not request.allow_no_effect:
-        consequence = f"; {', '.join(unavailable)} would remain unusable or unreachable" if unavailable else ""
-        unlisted = " ".join(member for member in unavailable if member not in replica.listed)
-        hint = f". Editing `peer` does not remove a member; run `cmkms cluster remove {unlisted}`" if unlisted else ""
-        raise OperatorError(
-            f"nothing to change: these replicas already sign for chain {key.chain_id}{consequence}{hint}"
-        )
+    must_have_effect = key.sharing is None and not request.allow_no_effect
+    if must_have_effect and not has_effect:
+        raise OperatorError(_explain_no_effect(replica, key, unavailable))
     highest = key.guards.highest_vote
-    if lowers_to is not None and unavailable:
-        raise OperatorError(
-            f"a watermark reset needs every member online; start {', '.join(unavailable)} and try again"
-        )
-    if lowers_to is not None and highest <= lowers_to:
-        raise OperatorError(f"nothing to reset: the highest watermark is {highest}, which is not above {lowers_to}")
+    if lowers_to is not None:
+        _check_reset(lowers_to, highest, unavailable)
     summary = PlanReply(
         key_id=key.key_id,
         has_effect=has_effect,
@@ -100,6 +92,24 @@ def plan_change(replica: Replica, key: OpenKey, request: PlanChange) -> PlannedC
         watermark=str(highest),
     )
     return PlannedChange(machines, lowers_to, summary)
+
+
+def _explain_no_effect(replica: Replica, key: OpenKey, unavailable: list[str]) -> str:
+    message = f"nothing to change: these replicas already sign for chain {key.chain_id}"
+    if unavailable:
+        message += f"; {', '.join(unavailable)} would remain unusable or unreachable"
+    if unlisted := [member for member in unavailable if member not in replica.listed]:
+        message += f". Editing `peer` does not remove a member; run `cmkms cluster remove {' '.join(unlisted)}`"
+    return message
+
+
+def _check_reset(lowers_to: HRS, highest: HRS, unavailable: list[str]) -> None:
+    if unavailable:
+        raise OperatorError(
+            f"a watermark reset needs every member online; start {', '.join(unavailable)} and try again"
+        )
+    if highest <= lowers_to:
+        raise OperatorError(f"nothing to reset: the highest watermark is {highest}, which is not above {lowers_to}")
 
 
 def _current_roster(key: OpenKey) -> Roster:
@@ -128,13 +138,13 @@ def _roles(replica: Replica, key: OpenKey, roster: Roster, machines: Iterable[Ma
     """Return each replica's role, or raise an `OperatorError` that lists all replicas that cannot take part."""
     connected = {Machine(other.member, other.identity) for other in replica.others}
     roles: dict[str, _Role] = {}
-    unfit: list[str] = []
+    errors: list[str] = []
     for machine in machines:
         try:
             roles[machine.id] = _role(machine, key, roster, is_connected=machine in connected)
         except OperatorError as error:
-            unfit.append(str(error))
-    unfit += [
+            errors.append(str(error))
+    errors += [
         (
             f"{member} has a guard that belongs, or belonged, to another cluster; if that cluster no longer "
             f"signs, stop the replica, run `cmkms guard replace {quote(key.chain_id)}` there, restart it and "
@@ -143,20 +153,22 @@ def _roles(replica: Replica, key: OpenKey, roster: Roster, machines: Iterable[Ma
         for member, role in roles.items()
         if role is _Role.NEW and key.roster_change.is_foreign(member)
     ]
-    if unfit:
-        raise OperatorError("; ".join(unfit))
+    if errors:
+        raise OperatorError("; ".join(errors))
     return roles
 
 
 def _role(machine: Machine, key: OpenKey, roster: Roster, *, is_connected: bool) -> _Role:
-    former = next((member for member in roster.members if Machine(member.id, member.identity) == machine), None)
+    """Return a replica's role. A current member may stay although it is unavailable, but a new one raises."""
+    current_member = next((member for member in roster.members if Machine(member.id, member.identity) == machine), None)
     guard = key.guards.all.get(machine.id)
-    if guard is None and former is None and is_connected:
+    is_joining = current_member is None and is_connected
+    if is_joining and guard is None:
         if key.sharing is None:
             raise OperatorError(f"{machine.id} is connected but does not have the key {key.address}")
         return _Role.NEW  # With key shares, it creates its guard only after receiving a share.
     if guard is None or guard.identity != machine.identity:
-        if former:
+        if current_member:
             return _Role.UNAVAILABLE
         raise OperatorError(
             f"{machine.id} is not connected; start it or, if it is already running, run this command on a replica "
@@ -164,10 +176,10 @@ def _role(machine: Machine, key: OpenKey, roster: Roster, *, is_connected: bool)
         )
     claim = guard.claim
     if claim.phase in {GuardPhase.REFUSED, GuardPhase.DISABLED} or claim.file_id == NO_FILE_ID:
-        if former:
+        if current_member:
             return _Role.UNAVAILABLE
         raise OperatorError(f"{machine.id} has an unusable guard: {claim.reason or claim.phase.name.lower()}")
-    return _Role.KEPT if guard.member == former else _Role.NEW
+    return _Role.KEPT if guard.member == current_member else _Role.NEW
 
 
 def _machines(replica: Replica, key: OpenKey, roster: Roster, request: PlanChange) -> tuple[Machine, ...]:
@@ -179,21 +191,25 @@ def _machines(replica: Replica, key: OpenKey, roster: Roster, request: PlanChang
     Raises:
         OperatorError: If an identity is unknown.
     """
-    present = {member.id: member.identity for member in roster.members}
-    wanted = _member_ids(replica, key, present, request)
-    typed = _identities(request)
+    current = {member.id: member.identity for member in roster.members}
+    wanted = _member_ids(replica, key, current, request)
+    requested = _identities(request)
     listed = replica.listed
     guards = key.guards.all
 
     def identity(member: str) -> bytes:
-        if given := typed.get(member):
+        if given := requested.get(member):
             return given
         if key.sharing is not None:
             # The member will receive a share, so trust only an identity that was entered on this host.
             return key.sharing.listed.identity_of(member) or listed.get(member, b"")
         connected = guards[member].identity if member in guards else b""
-        is_listed = bool(connected) and member in listed and listed[member] in {connected, b""}
-        return connected if is_listed else present.get(member) or listed.get(member) or connected
+        # An empty identity is unknown. A peer entry without a fingerprint admits whichever host has connected.
+        if connected and listed.get(member) in {connected, b""}:
+            return connected
+        if member in current:
+            return current[member]
+        return listed.get(member) or connected
 
     machines = [Machine(member, identity(member)) for member in wanted]
     if unknown := sorted(machine.id for machine in machines if not machine.identity):
@@ -202,24 +218,26 @@ def _machines(replica: Replica, key: OpenKey, roster: Roster, request: PlanChang
             raise OperatorError(
                 f"{names}: fingerprint has not been approved on {replica.others.me}; run `cmkms cluster add LINE`"
             )
-        raise OperatorError(f"{names}: not in the peer list ({', '.join(sorted({**listed, **present}))})")
+        raise OperatorError(f"{names}: not in the peer list ({', '.join(sorted({**listed, **current}))})")
     return tuple(sorted(machines, key=lambda machine: machine.id))
 
 
-def _member_ids(replica: Replica, key: OpenKey, present: Iterable[str], request: PlanChange) -> set[str]:
+def _member_ids(replica: Replica, key: OpenKey, current: Iterable[str], request: PlanChange) -> set[str]:
     """Resolve `PlanChange.members` to a set of replica IDs."""
-    named = request.members
+    entries = request.members
     if request.lower_to is not None:
-        return {*present}
-    if named is None:
+        return {*current}
+    if entries is None:
         former = {member.id for proof in key.roster_change.proofs for member in proof.before.members}
-        return {*present, *(replica.listed.keys() - former)}
-    if not 0 < len(named) <= MAX_MEMBERS or len({*named}) != len(named):
+        return {*current, *(replica.listed.keys() - former)}
+    has_duplicates = len(set(entries)) != len(entries)
+    if has_duplicates or not 0 < len(entries) <= MAX_MEMBERS:
         raise OperatorError(_MALFORMED_MEMBERS)
-    if all(entry.startswith(("+", "!")) for entry in named):
-        joining, leaving = ({entry[1:] for entry in named if entry[0] == sign} for sign in "+!")
-        return ({*present} | joining) - leaving
-    return {*named}
+    if all(entry.startswith(("+", "!")) for entry in entries):
+        joining = {entry.removeprefix("+") for entry in entries if entry.startswith("+")}
+        leaving = {entry.removeprefix("!") for entry in entries if entry.startswith("!")}
+        return ({*current} | joining) - leaving
+    return {*entries}
 
 
 def _identities(request: PlanChange) -> dict[str, bytes]:

@@ -33,7 +33,8 @@ def served_keys(replica: Replica, in_use: OpenKey) -> list[ServedKey]:
 
 def current_keys(replica: Replica, in_use: OpenKey) -> list[OpenKey]:
     """Return the current key and any activated keys that may succeed it."""
-    return [in_use, *(replica.keys[key.id] for key in served_keys(replica, in_use)[1:] if key.is_current)]
+    _, *others = served_keys(replica, in_use)
+    return [in_use, *(replica.keys[key.id] for key in others if key.is_current)]
 
 
 def _is_abandoned(key: OpenKey) -> bool:
@@ -41,5 +42,5 @@ def _is_abandoned(key: OpenKey) -> bool:
     if key.roster is None:
         return False
     peers = (key.guards.others.get(member.id) for member in key.roster.members)
-    without = sum(peer is not None and key.key_id not in peer.guards for peer in peers)
-    return len(key.roster.members) - without < key.roster.needed
+    members_without_key = sum(peer is not None and key.key_id not in peer.guards for peer in peers)
+    return len(key.roster.members) - members_without_key < key.roster.needed

@@ -29,23 +29,23 @@ _IS_WHOLE: Final = "every replica holds the whole key; run `cmkms cluster change
 
 
 def get_shares(context: Context, request: GetShares) -> SharesReply:
-    found = _find(context.replica, request)
-    if isinstance(found, Sharing):
-        return _status(found)
-    members = [member.replica for member in found.availability.participants]
-    status = whole_key_status(found.key_id, found.pub_key, members)
-    has_copy = isinstance(found.consensus_key, WholeKey)
+    sharing_or_key = _find(context.replica, request)
+    if isinstance(sharing_or_key, Sharing):
+        return _status(sharing_or_key)
+    members = [member.replica for member in sharing_or_key.availability.participants]
+    status = whole_key_status(sharing_or_key.key_id, sharing_or_key.pub_key, members)
+    has_copy = isinstance(sharing_or_key.consensus_key, WholeKey)
     return SharesReply(**asdict(status), needs_reopening=has_copy, is_external=not has_copy)
 
 
 def renew_shares(context: Context, request: RenewShares) -> SharesReply:
-    sharing = _in_shares(context.replica, request)
+    sharing = _require_shares(context.replica, request)
     sharing.renew()
     return _status(sharing)
 
 
 def set_threshold(context: Context, request: SetThreshold) -> SharesReply:
-    sharing = _in_shares(context.replica, request)
+    sharing = _require_shares(context.replica, request)
     served = context.replica.keys.get(sharing.key_id)
     roster = None if served is None else served.roster
     if roster is not None and roster.needed != request.threshold:
@@ -57,19 +57,19 @@ def set_threshold(context: Context, request: SetThreshold) -> SharesReply:
 
 
 def delete_old_shares(context: Context, request: DeleteOldShares) -> SharesReply:
-    sharing = _in_shares(context.replica, request)
+    sharing = _require_shares(context.replica, request)
     sharing.delete_old()
     return _status(sharing)
 
 
 def split_key(context: Context, request: SplitKey) -> SharesReply:
-    found = _find(context.replica, request)
-    if not isinstance(found, Sharing):
+    sharing_or_key = _find(context.replica, request)
+    if not isinstance(sharing_or_key, Sharing):
         raise OperatorError(_IS_WHOLE)
-    if not found.is_whole:
+    if not sharing_or_key.is_whole:
         raise OperatorError("the key is already split into shares")
-    found.put_into_shares()
-    return _status(found)
+    sharing_or_key.put_into_shares()
+    return _status(sharing_or_key)
 
 
 def _find(replica: Replica, request: AnyRequest) -> Sharing | OpenKey:
@@ -78,13 +78,13 @@ def _find(replica: Replica, request: AnyRequest) -> Sharing | OpenKey:
     Raises:
         OperatorError: If the key is unknown or can never be split.
     """
-    named = request.chain
-    known = [*replica.keys, *replica.sharings]
-    key_id = known[0] if named is None and len({*known}) == 1 else key_named(named or "")
+    key_ids = list(dict.fromkeys([*replica.keys, *replica.sharings]))
+    is_implied = request.chain is None and len(key_ids) == 1
+    key_id = key_ids[0] if is_implied else key_named(request.chain or "")
     if (sharing := replica.sharings.get(key_id)) is not None:
         return sharing
     if (key := replica.keys.get(key_id)) is None:
-        raise OperatorError(f"specify a chain; this replica serves {list_chains(known)}")
+        raise OperatorError(f"specify a chain; this replica serves {list_chains(key_ids)}")
     if reason := KEY_TYPES[key.consensus_key.type_name].why_not_in_shares:
         raise OperatorError(reason)
     if key.files.alone:
@@ -92,11 +92,11 @@ def _find(replica: Replica, request: AnyRequest) -> Sharing | OpenKey:
     return key
 
 
-def _in_shares(replica: Replica, request: AnyRequest) -> Sharing:
-    found = _find(replica, request)
-    if not isinstance(found, Sharing) or found.is_whole:
+def _require_shares(replica: Replica, request: AnyRequest) -> Sharing:
+    sharing_or_key = _find(replica, request)
+    if not isinstance(sharing_or_key, Sharing) or sharing_or_key.is_whole:
         raise OperatorError(_IS_WHOLE)
-    return found
+    return sharing_or_key
 
 
 def _status(sharing: Sharing) -> SharesReply:

@@ -37,24 +37,26 @@ def _connect(sock: socket.socket, name: str) -> None:
     try:
         sock.connect(name)
     except ConnectionRefusedError:
-        if not 0 <= time.time() - Path(name).stat().st_mtime < TIMEOUT_SECONDS:
+        # A replica touches the file just before it restarts; see `ControlServer.stop`.
+        age = time.time() - Path(name).stat().st_mtime
+        if not 0 <= age < TIMEOUT_SECONDS:
             raise
         deadline = time.monotonic() + TIMEOUT_SECONDS
-        while sock.connect_ex(name):
+        while sock.connect_ex(name) != 0:
             if time.monotonic() > deadline:
                 raise
             time.sleep(_RETRY_SECONDS)
 
 
 def _exchange(path: Path, request: AnyRequest) -> bytes:
-    answer = b""
+    reply = b""
     with short_name(path) as name, socket.socket(socket.AF_UNIX, socket.SOCK_STREAM) as sock:
         sock.settimeout(TIMEOUT_SECONDS)
         _connect(sock, name)
         sock.sendall(encode_request(request))
-        while len(answer) <= MAX_ANSWER_BYTES and (more := sock.recv(_CHUNK)):
-            answer += more
-    return answer
+        while len(reply) <= MAX_ANSWER_BYTES and (chunk := sock.recv(_CHUNK)):
+            reply += chunk
+    return reply
 
 
 def call(path: Path, request: Request[_Reply]) -> _Reply:
@@ -66,9 +68,9 @@ def call(path: Path, request: Request[_Reply]) -> _Reply:
     """
     try:
         try:
-            answer = _exchange(path, request)
+            reply = _exchange(path, request)
         except (ConnectionResetError, BrokenPipeError):
-            answer = _exchange(path, request)  # The replica hung up without reading, as in a restart.
+            reply = _exchange(path, request)  # The replica hung up without reading, as in a restart.
     except (FileNotFoundError, ConnectionRefusedError):
         raise NotRunningError(
             f"no replica is running in this home directory, or its release is too old (cannot connect to {path}); run "
@@ -84,7 +86,7 @@ def call(path: Path, request: Request[_Reply]) -> _Reply:
             "effect, so check the replica's log before retrying"
         ) from None
     try:
-        return decode_reply(answer, request.reply_type())
+        return decode_reply(reply, request.reply_type())
     except ValueError:
         raise UnavailableError(
             f"{path}: the reply is not compatible with this release of cmkms; use the release that started the replica"

@@ -31,10 +31,10 @@ def encode_line(document: Mapping[str, object]) -> bytes:
 def parse_line(line: bytes) -> Mapping[str, object] | None:
     """Parse a line as a JSON object, or return None if it is not one."""
     try:
-        found: object = read_json(line)
+        document: object = read_json(line)
     except ValueError:
         return None
-    return cast("Mapping[str, object]", found) if isinstance(found, dict) else None
+    return cast("Mapping[str, object]", document) if isinstance(document, dict) else None
 
 
 def quote_value(value: object) -> str:

@@ -172,8 +172,8 @@ class KeyHistory(Struct, frozen=True, kw_only=True):
     @property
     def states(self) -> dict[str, InitialWatermark]:
         """The initial watermarks that come from state files, by replica."""
-        found = self.initial_watermarks.items()
-        return {member: state for member, state in found if state.kind is WatermarkKind.STATE}
+        watermarks = self.initial_watermarks.items()
+        return {member: state for member, state in watermarks if state.kind is WatermarkKind.STATE}
 
     @property
     def unused_states(self) -> list[str]:

@@ -67,7 +67,7 @@ class ControlServer:
         self._handle = handle
         self._report = report
         self._server: asyncio.Server | None = None
-        self._open = 0
+        self._connection_count = 0
 
     async def start(self) -> None:
         """Start listening. We hold the home directory's lock, so any existing socket file is stale and is replaced.
@@ -100,15 +100,15 @@ class ControlServer:
             self._server.close()
 
     async def _serve(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
-        self._open += 1
+        self._connection_count += 1
         try:
-            if self._open <= MAX_CONNECTIONS and _is_owner(writer.get_extra_info("socket")):
+            if self._connection_count <= MAX_CONNECTIONS and _is_owner(writer.get_extra_info("socket")):
                 async with asyncio.timeout(EXCHANGE_SECONDS):
                     await self._exchange(reader, writer)
         except (OSError, TimeoutError, ValueError):
             return
         finally:
-            self._open -= 1
+            self._connection_count -= 1
             writer.close()
 
     async def _exchange(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:

@@ -38,23 +38,28 @@ class LocalKnowledge(Struct, frozen=True):
 class Case:
     """A request for a vote at `asked`, with everything that bears on it at the monotonic time `now`."""
 
-    def __init__(self, trust: Trust, inquiry: Inquiry, known: LocalKnowledge, asked: HRS, now: float) -> None:
-        self._known = known
+    def __init__(self, trust: Trust, inquiry: Inquiry, local: LocalKnowledge, asked: HRS, now: float) -> None:
+        self._local = local
         self.trust: Final = trust
         self.now: Final = now
         self.asked: Final = asked
         self.inquiry: Final = inquiry
         self.is_intact: Final = not trust.has_doubt
-        self.is_allowed: Final = may_accept(trust, asked.height, known.endpoints)
+        self.is_allowed: Final = may_accept(trust, asked.height, local.endpoints)
         self.waited: Final = now - dict(self.inquiry.requested).get(asked.height, now)
         self._nodes = {
             name: node
-            for name, node in known.nodes
-            if known.reset is None or not known.reset.may_be_on_old_chain(node, asked.height)
+            for name, node in local.nodes
+            if local.reset is None or not local.reset.may_be_on_old_chain(node, asked.height)
         }
-        self.sentries: Final = frozenset(known.endpoints) - {name for name, node in known.nodes if node.is_own}
+        self.sentries: Final = frozenset(local.endpoints) - {name for name, node in local.nodes if node.is_own}
         """The validator's own node is blocked on this very request, so no vote waits for it."""
-        rounds = {name: at[1] for name, at in self.inquiry.positions if at is not None and at[0] == asked.height}
+        # A position is a height and a round.
+        rounds = {
+            name: position[1]
+            for name, position in self.inquiry.positions
+            if position is not None and position[0] == asked.height
+        }
         self.may_be_halted: Final = bool(rounds)
         """Whether a sentry shows the chain at this height."""
         self.silent: Final = self.sentries - {name for name, reached in rounds.items() if reached >= asked.round}
@@ -76,7 +81,9 @@ class Case:
     def has_unknown_vote(self) -> bool:
         """Whether the key has just cast a vote that suggests another signer, in which case new blocks prove nothing."""
         seen = self.inquiry.seen
-        return seen is not None and seen > self._last_vote and self.asked.height <= seen.height + 1
+        if seen is None or seen <= self._last_vote:
+            return False
+        return self.asked.height <= seen.height + 1
 
     @property
     def is_committed(self) -> bool:
@@ -87,7 +94,7 @@ class Case:
     @property
     def is_confirmed(self) -> bool:
         """Whether an operator has vouched for this height, directly or by resetting the watermark."""
-        is_reset = self.is_intact and self._known.is_freshly_reset
+        is_reset = self.is_intact and self._local.is_freshly_reset
         return is_reset or self.trust.is_confirmed(self.asked.height)
 
     # ------------------------------------------------------------------------------------------------------- the record
@@ -95,13 +102,14 @@ class Case:
     @property
     def may_need_key(self) -> bool:
         """Whether the nodes that know the voting power agree that the chain cannot advance without this key."""
-        return {node.needs_key for node in self._nodes.values()} - {None} == {True}
+        reports = {node.needs_key for node in self._nodes.values() if node.needs_key is not None}
+        return reports == {True}
 
     @property
     def is_identifying(self) -> bool:
         """Whether an endpoint may yet turn out to be the validator's own node, or show that the chain needs the key."""
-        identified = {name for name, node in self._known.nodes if node.is_own or node.needs_key is not None}
-        return bool(self._known.identifying - identified)
+        identified = {name for name, node in self._local.nodes if node.is_own or node.needs_key is not None}
+        return bool(self._local.identifying - identified)
 
     @property
     def needs_key(self) -> bool:
@@ -111,9 +119,9 @@ class Case:
     @property
     def _last_vote(self) -> HRS:
         """The key's last known vote. A guard that may have lost votes does not rely on the other guards for it."""
-        mark = self._known.watermark
-        reached = self._known.reached
-        return max(mark, reached) if reached is not None and self.is_intact else mark
+        watermark = self._local.watermark
+        reached = self._local.reached
+        return max(watermark, reached) if reached is not None and self.is_intact else watermark
 
     @property
     def is_next(self) -> bool:
@@ -126,6 +134,9 @@ class Case:
         height = self.asked.height
         if height <= last or height == self.inquiry.opened:
             return True
-        is_launch = not last and all(node.needs_key is not False for node in self._nodes.values())
-        is_last_known = not self.trust.had_other_signer or self.inquiry.repeated == last or is_launch
-        return is_last_known and last in {height - 1, NEVER.height}
+        if last not in {height - 1, NEVER.height}:
+            return False
+        if not self.trust.had_other_signer or self.inquiry.repeated == last:
+            return True
+        is_launch = last == NEVER.height
+        return is_launch and all(node.needs_key is not False for node in self._nodes.values())

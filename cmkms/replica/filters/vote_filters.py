@@ -111,6 +111,7 @@ class VoteFilters:
                 self._nodes = ()
 
     def _restart(self, inquiry: Inquiry) -> None:
+        """Make the guard unverified again, keeping only `inquiry` and what outlasts an interruption."""
         self.is_verified = False
         self._inquiry = inquiry
         # Remember that the chain needed the key, so that a vote is held rather than refused if the sentries are down.
@@ -122,6 +123,7 @@ class VoteFilters:
             self.ruling = None  # A refusal stays in the status, because the chain may be halted by it.
 
     def _note_evidence(self, event: Event) -> None:
+        """Update the inquiry. Once there is proof, no height is `withheld` for an operator to confirm."""
         inquiry = self._inquiry
         match event:
             case Observed(node=name, observation=VoteObservation() as shown):
@@ -162,7 +164,8 @@ class VoteFilters:
         self._inquiry = Inquiry() if self.is_verified else _after_objection(case, ruling)
         if rule.action is Action.WAIT:
             return Objection(rule.name, is_final=False)
-        if before is None or (before.rule, before.hrs.height) != (rule, asked.height):
+        is_repeat = before is not None and (before.rule, before.hrs.height) == (rule, asked.height)
+        if not is_repeat:
             self._host.decided(ruling)
         self._host.status_changed()
         return None if self.is_verified else Objection(rule.name, is_final=True)
@@ -195,16 +198,16 @@ class VoteFilters:
         """Whether the nodes should be watched for a new block, so that the proof is there before a vote needs it."""
         return not self.is_verified and self._trust.has_node and self._trust.watch.new_block is None
 
-    def height_of(self, outcome: Action) -> int | None:
-        """Return the height of the last ruling, or None if it had a different outcome."""
+    def height_of(self, action: Action) -> int | None:
+        """Return the height of the last ruling, or None if it had a different action."""
         ruling = self.ruling
-        return ruling.hrs.height if ruling is not None and ruling.rule.action is outcome else None
+        return ruling.hrs.height if ruling is not None and ruling.rule.action is action else None
 
     def case(self, record: GuardRecord, asked: HRS) -> Case:
         """Return the facts on which an unverified guard would decide a vote at `asked` now."""
         view = self._host.view()
         roster = view.roster
-        known = LocalKnowledge(
+        local = LocalKnowledge(
             watermark=record.hrs,
             endpoints=view.endpoints,
             identifying=view.identifying,
@@ -213,7 +216,7 @@ class VoteFilters:
             reset=view.reset,
             is_freshly_reset=roster is not None and roster.lowered and roster.begins == Watermark(record.hrs),
         )
-        return Case(self._trust, self._inquiry, known, asked, self._host.clock())
+        return Case(self._trust, self._inquiry, local, asked, self._host.clock())
 
 
 def _reached_by(peers: tuple[ObservedGuard, ...], roster: Roster) -> HRS | None:
@@ -230,6 +233,7 @@ def _after_objection(case: Case, ruling: Ruling) -> Inquiry:
     if height not in dict(requested):
         requested = (*requested, (height, case.now))
     has_expired = case.waited >= PATIENCE_SECONDS and not case.is_committed
+    # A sentry stays timed out only for as long as it is silent.
     timed_out = case.silent if has_expired else before.timed_out & case.silent
     inquiry = replace(before, requested=requested[-_MAX_REQUESTED:], timed_out=timed_out)
     if ruling.rule is LAST_RESORT:

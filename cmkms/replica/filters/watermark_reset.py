@@ -30,6 +30,6 @@ class WatermarkReset(Struct, frozen=True):
         """Return True if the node has committed `height`, and is not known to have done so after the reset."""
         # The old chain may have kept going, so the latest block is a last resort. An upper bound needs it, because the
         # block before `height` can be older than our last vote.
-        began = node.made if node.dated < height else None
-        timestamp = began if self.is_exact else node.newest_at
+        earlier_block_time = node.made if node.dated < height else None
+        timestamp = earlier_block_time if self.is_exact else node.newest_at
         return node.newest >= height and (timestamp is None or timestamp < self.at + 1)

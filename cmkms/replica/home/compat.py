@@ -17,6 +17,7 @@ def open_marker(home: Home, member_id: str, file_id: bytes) -> LivenessMarker:
     """Open a liveness marker. An earlier release's has no time, so date it by the stop in that release's history."""
     marker = LivenessMarker(file_id)
     if marker.found is not None and marker.found.at is None and (stopped := _stopped_at(home, member_id)):
+        # Convert the Unix time of the stop to the monotonic clock.
         marker.found = marker.found._replace(at=SYSTEM_CLOCKS.monotonic() - (time.time() - stopped))
     return marker
 

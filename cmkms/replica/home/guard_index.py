@@ -32,9 +32,13 @@ class GuardIndex:
         except (FileNotFoundError, NotADirectoryError, PermissionError):
             return
         chain_ids = (key_id, chain_of(key_id))
-        for name in sorted((names - self._indexed).union(*(self._by_chain[chain_id] for chain_id in chain_ids))):
+        candidates = names - self._indexed
+        for chain_id in chain_ids:
+            candidates |= self._by_chain[chain_id]
+        for name in sorted(candidates):
             path = home.data_dir / name / "guard"
-            if not os.path.lexists(path) or (record := readable_record(path)) is None:
+            record = readable_record(path) if os.path.lexists(path) else None
+            if record is None:
                 continue
             if path == home.guard_file(record.chain_id):
                 self._indexed.add(name)

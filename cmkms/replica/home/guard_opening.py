@@ -112,11 +112,7 @@ def open_guard(
     try:
         file = GuardFile.open(disk, files.path)
     except FileNotFoundError:
-        if (
-            objection := _peer_list_objection(files, proofs)
-            or _why_lost(files, marker)
-            or _under_another_name(files, index or GuardIndex())
-        ):
+        if objection := _creation_objection(files, marker, proofs, index or GuardIndex()):
             raise GuardRefusedError(objection) from None
         disk.make_dir(files.path.parent)
         GuardFile.create(disk, files.path, new_record(files, random))
@@ -132,10 +128,10 @@ def open_guard(
         raise
 
 
-def refused_guard(files: GuardFiles, disk: Disk, host: GuardHost, why: GuardRefusedError) -> VotingGuard:
+def refused_guard(files: GuardFiles, disk: Disk, host: GuardHost, error: GuardRefusedError) -> VotingGuard:
     """Return a placeholder for a refused guard, so that its replica can keep running. It opens no guard file."""
     disabled_state = DisabledState(disk, files.home.disabled_file(files.key_id))
-    return VotingGuard(files, None, disabled_state, SYSTEM_CLOCKS, host, refused=why)
+    return VotingGuard(files, None, disabled_state, SYSTEM_CLOCKS, host, refused=error)
 
 
 def new_record(files: GuardFiles, random: Callable[[int], bytes] = random_bytes) -> GuardRecord:
@@ -167,11 +163,14 @@ def _repaired_marker(
     Raises:
         GuardRefusedError: If the guard must not sign.
     """
-    for why in file.damage:
-        tell(f"repaired a damaged copy of the guard record from the intact one ({why})")
+    for damage in file.damage:
+        tell(f"repaired a damaged copy of the guard record from the intact one ({damage})")
     if objections := _objections(files, file.record, marker, proofs):
         raise GuardRefusedError(objections[0])
-    if marker is None and (marker := reconstruct_marker(files, file.record, proofs)) is not None:
+    if marker is not None:
+        return marker
+    marker = reconstruct_marker(files, file.record, proofs)
+    if marker is not None:
         write_expected_guard(files, disk, file.record, marker.link, marker.members)
         tell(f"{files.marker_file} was missing and has been recreated")
     return marker
@@ -222,7 +221,10 @@ def _finish_installing(guard: VotingGuard, record: GuardRecord, proofs: tuple[Me
     Returns:
         True if a roster was installed.
     """
-    if not proofs or (record.armed and proofs[-1].roster.id == record.roster_id):
+    if not proofs:
+        return False
+    is_installed = record.armed and proofs[-1].roster.id == record.roster_id
+    if is_installed:
         return False
     try:
         guard.install(None, proofs)
@@ -237,14 +239,16 @@ def reconstruct_marker(
     """Rebuild an active guard's marker from other files in the home, or return None if that is impossible."""
     if not record.armed:
         return None
-    rosters = (proof.roster for proof in proofs if proof.roster.id == record.roster_id)
-    if (roster := next(rosters, None)) is not None:
-        return ExpectedGuard(roster.id, roster.link, roster.members)
+    for proof in proofs:
+        roster = proof.roster
+        if roster.id == record.roster_id:
+            return ExpectedGuard(roster.id, roster.link, roster.members)
     change = read_legacy_change(files)
     if change is not None and change.after == record.roster_id and files.member(record) in change.members:
         return ExpectedGuard(change.after, change.link, change.members)
-    alone = ExpectedGuard(record.roster_id, NO_ROSTER.hash, (files.member(record),))
-    return None if alone.mismatch(record) else alone
+    # A standalone replica's first roster follows from the record itself.
+    standalone = ExpectedGuard(record.roster_id, NO_ROSTER.hash, (files.member(record),))
+    return None if standalone.mismatch(record) else standalone
 
 
 # ----------------------------------------------------------------------------------------------------------- objections
@@ -254,37 +258,44 @@ def _objections(
     files: GuardFiles, record: GuardRecord, marker: ExpectedGuard | None, proofs: tuple[MembershipProof, ...]
 ) -> tuple[Problem, ...]:
     """Return every reason to refuse a readable guard file, most serious first. If there are none, it is usable."""
-    found: list[Problem | None] = [
-        ForeignGuard(files.path, what, actual, expected, recovery_hint(files))
-        for what, actual, expected in (
-            ("chain", record.chain_id, files.key_id),
-            ("replica", record.member_id, files.member_id),
-        )
-        if actual != expected
-    ]
+    objections: list[Problem | None] = []
+    if record.chain_id != files.key_id:
+        objections.append(ForeignGuard(files.path, "chain", record.chain_id, files.key_id, recovery_hint(files)))
+    if record.member_id != files.member_id:
+        objections.append(ForeignGuard(files.path, "replica", record.member_id, files.member_id, recovery_hint(files)))
     if record.key_hash != files.key_hash:
-        found.append(key_objection(files))
-    if marker is None and record.armed and reconstruct_marker(files, record, proofs) is None:
-        found.append(MarkerLost(files.path, files.marker_file, files.home.identity_file, recovery_hint(files)))
-    elif marker is not None:
-        found.append(_marker_objection(files, record, marker))
-    found.append(_peer_list_objection(files, proofs))
+        objections.append(key_objection(files))
+    if marker is not None:
+        objections.append(_marker_objection(files, record, marker))
+    elif record.armed and reconstruct_marker(files, record, proofs) is None:
+        objections.append(MarkerLost(files.path, files.marker_file, files.home.identity_file, recovery_hint(files)))
+    objections.append(_peer_list_objection(files, proofs))
     if record.armed and files.alone:
         # In a cluster, a guard may legitimately lag behind signatures that peers reported, and it catches up on its
         # own.
-        found.append(_rollback_objection(files, record))
+        objections.append(_rollback_objection(files, record))
     if record.armed or marker is not None:
         # Any other guard keeps rereading the state file while it waits for its peers to activate.
         try:
-            found.append(state_objection(files, record))
+            objections.append(state_objection(files, record))
         except CmkmsError as error:
-            found.append(StateUnreadable(str(error)))
-    return tuple(reason for reason in found if reason)
+            objections.append(StateUnreadable(str(error)))
+    return tuple(reason for reason in objections if reason)
 
 
 def _why_lost(files: GuardFiles, marker: ExpectedGuard | None) -> Problem | None:
     """Return why a missing guard must not be recreated, or None if no guard was ever activated."""
     return None if marker is None else GuardLost(files.key_id, files.marker_file, files.path, recovery_hint(files))
+
+
+def _creation_objection(
+    files: GuardFiles, marker: ExpectedGuard | None, proofs: tuple[MembershipProof, ...], index: GuardIndex
+) -> Problem | None:
+    if objection := _peer_list_objection(files, proofs):
+        return objection
+    if objection := _why_lost(files, marker):
+        return objection
+    return _under_another_name(files, index)
 
 
 def _under_another_name(files: GuardFiles, index: GuardIndex) -> Problem | None:
@@ -297,8 +308,8 @@ def _under_another_name(files: GuardFiles, index: GuardIndex) -> Problem | None:
 
 def key_objection(files: GuardFiles) -> Problem:
     """Refuse a guard that belongs to another key. It keeps its watermark in case the old key is used again."""
-    new = "cmkms init --standalone" if files.alone else "cmkms cluster init --key FILE"
-    return OtherConsensusKey(files.key_id, files.path, new)
+    init_command = "cmkms init --standalone" if files.alone else "cmkms cluster init --key FILE"
+    return OtherConsensusKey(files.key_id, files.path, init_command)
 
 
 def _marker_objection(files: GuardFiles, record: GuardRecord, marker: ExpectedGuard) -> Problem | None:
@@ -308,10 +319,10 @@ def _marker_objection(files: GuardFiles, record: GuardRecord, marker: ExpectedGu
     # A guard that has left the marker's roster for a later one, but is not yet active in it, differs only in its roster
     # ID.
     is_between_rosters = not record.armed and record.roster_id.number > marker.roster_id.number
-    why = marker.mismatch(replace(record, roster_id=marker.roster_id) if is_between_rosters else record)
-    if not why:
+    mismatch = marker.mismatch(replace(record, roster_id=marker.roster_id) if is_between_rosters else record)
+    if not mismatch:
         return None
-    return MarkerMismatch(files.path, files.marker_file, str(why), recovery_hint(files))
+    return MarkerMismatch(files.path, files.marker_file, str(mismatch), recovery_hint(files))
 
 
 def _peer_list_objection(files: GuardFiles, proofs: tuple[MembershipProof, ...]) -> Problem | None:
@@ -330,7 +341,8 @@ def _peer_list_objection(files: GuardFiles, proofs: tuple[MembershipProof, ...])
 
 def _unlisted_founders(files: GuardFiles) -> Problem | None:
     record = readable_record(files.path)
-    if files.marker_file.exists() or files.joins_file.exists() or (record is not None and record.armed):
+    was_activated = files.marker_file.exists() or (record is not None and record.armed)
+    if was_activated or files.joins_file.exists():
         return None  # No activation will follow, so these names do not matter.
     if number_of(files.key_id) > 1 and record is not None:
         return None  # A rotated key is activated with its predecessor's members, not the peer list.
@@ -342,8 +354,10 @@ def _unlisted_founders(files: GuardFiles) -> Problem | None:
 
 def _rollback_objection(files: GuardFiles, record: GuardRecord) -> Problem | None:
     issued = load_last_issued(files)
-    if issued is None or issued.hrs <= record.hrs or is_forgotten(issued, record.roster_id.number):
+    if issued is None or issued.hrs <= record.hrs:
         return None
+    if is_forgotten(issued, record.roster_id.number):
+        return None  # The signature may predate a watermark reset.
     file = files.home.last_issued_file(files.key_id)
     return GuardRestored(files.key_id, record.hrs, file, issued.hrs, recovery_hint(files))
 
@@ -358,12 +372,16 @@ def state_objection(files: GuardFiles, record: GuardRecord) -> Problem | None:
     Raises the same errors as `home_state`.
     """
     state = home_state(files)
-    why = None if state is None or not record.armed else knows_more(state, record)
-    if state is None or not why or (state.signature is not None and state.hrs > record.hrs):
+    if state is None or not record.armed:
+        return None
+    discrepancy = knows_more(state, record)
+    if not discrepancy:
+        return None
+    if state.signature is not None and state.hrs > record.hrs:
         return None
     # The peers are unaware of that signature and would sign the same heights again.
-    ahead = StateAhead if files.alone else StateAheadOfCluster
-    return ahead(files.state_file, state.hrs, str(why), files.home.path, files.chain_id)
+    problem_type = StateAhead if files.alone else StateAheadOfCluster
+    return problem_type(files.state_file, state.hrs, str(discrepancy), files.home.path, files.chain_id)
 
 
 def recovery_hint(files: GuardFiles) -> Problem:
@@ -393,24 +411,32 @@ def _others_that_sign(files: GuardFiles, proofs: tuple[MembershipProof, ...]) ->
     record = readable_record(files.path)
     if marker is None and record is not None:
         marker = reconstruct_marker(files, record, proofs)
-    activated = 0 if marker is None else marker.roster_id.number
+    last_active_number = 0 if marker is None else marker.roster_id.number
     members = members_in(files.founders_file, None) if marker is None else marker.members
-    members += _members_since(files, activated, proofs)
+    members += _members_since(files, last_active_number, proofs)
     if others := {member.id for member in members} - {files.member_id}:
         return tuple(sorted(others))
     # The guard may have joined, or been activated with, other members that no file in this home names anymore.
-    with_others = record is not None and record.roster_id.number > activated
-    if with_others and record is not None:
-        with_others = record.roster_id != first_roster(files.key_id, files.key_hash, files.member(record))
-    return UNNAMED if with_others or (marker is None and files.joins_file.exists()) else ()
+    if record is not None and record.roster_id.number > last_active_number:
+        standalone_roster = first_roster(files.key_id, files.key_hash, files.member(record))
+        if record.roster_id != standalone_roster:
+            return UNNAMED
+    if marker is None and files.joins_file.exists():
+        return UNNAMED
+    return ()
 
 
 def _members_since(files: GuardFiles, number: int, proofs: tuple[MembershipProof, ...]) -> tuple[Member, ...]:
     """Return the members of all known rosters after `number`, whether installed or only voted for."""
     rosters = (*(proof.roster for proof in proofs), *voted_for(files))
-    members = tuple(member for roster in rosters if roster.number > number for member in roster.members)
+    members: list[Member] = []
+    for roster in rosters:
+        if roster.number > number:
+            members += roster.members
     change = read_legacy_change(files)
-    return members if change is None or change.number < number else members + change.members
+    if change is not None and change.number >= number:
+        members += change.members
+    return tuple(members)
 
 
 # ----------------------------------------------------------------------------------------------------------- inspection
@@ -447,7 +473,9 @@ class GuardReport(Struct, frozen=True):
             return "missing"
         if self.record.armed:
             return "armed"
-        return ("unbound", "bound", "moved")[min(self.record.roster_id.number, 2)]
+        if self.record.roster_id.number > FIRST_ROSTER:
+            return "moved"
+        return "bound" if self.record.roster_id.number == FIRST_ROSTER else "unbound"
 
 
 def inspect_guard(files: GuardFiles) -> GuardReport:
@@ -468,15 +496,16 @@ def inspect_guard(files: GuardFiles) -> GuardReport:
     except ExpectedGuardError as error:
         problems.append(problem_of(error))
     try:
-        found = survey(read_bounded(files.path, MAX_READ_BYTES))
-        record = found.highest
-        damage = found.damage
+        copies = survey(read_bounded(files.path, MAX_READ_BYTES))
+        record = copies.highest
+        damage = copies.damage
         if record is not None:
             proofs = _read_proofs(files)
             successors = _successors(files, record, proofs)
             problems.append(_why_not_armed(files, record, successors))
             problems += _objections(files, record, marker, proofs)
-        problems.append(GuardCorrupt(str(found.corruption)) if found.corruption else None)
+        if copies.corruption:
+            problems.append(GuardCorrupt(str(copies.corruption)))
     except FileNotFoundError:
         problems.append(_why_lost(files, marker) or Inactive())
     except CmkmsError as error:

@@ -86,7 +86,7 @@ def import_state(files: GuardFiles, disk: Disk, path: Path) -> WatermarkChange:
         after = _record_of(guard)
         if state.signature is not None and state.hrs == after.hrs:
             store_last_issued(files, disk, replace(state, roster_number=after.roster_id.number))
-    return WatermarkChange(before, after.hrs, after.sign_bytes is None, moved)
+    return WatermarkChange(before, after.hrs, sealed=after.sign_bytes is None, moved=moved)
 
 
 def allow_height(files: GuardFiles, disk: Disk, height: int) -> int | None:
@@ -133,11 +133,21 @@ def export_state(files: GuardFiles, key: ConsensusKey) -> SignState:
             f"chain {files.key_id} has no usable guard to export from: {report.problems[0]}. The last signature "
             f"cannot be determined from this home directory. What to do: {recovery_hint(files)}"
         )
-    lowered = issued is not None and issued.hrs > record.hrs and is_forgotten(issued, record.roster_id.number)
-    states = (None if lowered else issued, home_state(files))
+    if issued is not None and _predates_reset(issued, record):
+        issued = None
+    states = (issued, home_state(files))
     if later := [state for state in states if state is not None and state.hrs >= record.hrs]:
         # A signature can be ahead of the guard if the peers signed without it or a state file has not been applied yet.
         return max(later, key=lambda state: state.hrs)
+    return _state_from_record(files, record, key)
+
+
+def _predates_reset(issued: SignState, record: GuardRecord) -> bool:
+    return issued.hrs > record.hrs and is_forgotten(issued, record.roster_id.number)
+
+
+def _state_from_record(files: GuardFiles, record: GuardRecord, key: ConsensusKey) -> SignState:
+    """Return the guard's watermark as a sign state. Only a standalone replica includes the signature."""
     proofs = read_rosters(files)
     marker = readable_expected_guard(files.marker_file) or reconstruct_marker(files, record, proofs)
     if record.sign_bytes is None or not files.alone or marker is None:
@@ -171,8 +181,8 @@ def _opened(files: GuardFiles, disk: Disk, command: str) -> Generator[Guard]:
         guard = open_guard(without_state, disk, OFFLINE, lambda _note: None)
         try:
             if guard.disabled:
-                why = f"the guard for {files.key_id} is disabled ({guard.disabled.reason})"
-                raise GuardRefusedError(f"{why}. What to do: {recovery_hint(files)}")
+                problem = f"the guard for {files.key_id} is disabled ({guard.disabled.reason})"
+                raise GuardRefusedError(f"{problem}. What to do: {recovery_hint(files)}")
             if guard.phase is not GuardPhase.ARMED:
                 raise GuardRefusedError(_not_activated(files))
             yield guard
@@ -222,7 +232,9 @@ def may_have_been_active(files: GuardFiles) -> bool:
     note behind.
     """
     marker = files.marker_file
-    if marker.exists() or marker.is_symlink() or files.joins_file.exists() or load_last_issued(files) is not None:
+    if marker.exists() or marker.is_symlink():
+        return True
+    if files.joins_file.exists() or load_last_issued(files) is not None:
         return True
     record = readable_record(files.path)
     return record is not None and (record.armed or record.roster_id.number > FIRST_ROSTER)
@@ -249,11 +261,11 @@ def set_guard_aside(files: GuardFiles, disk: Disk, roster: Roster | None = None)
         DiskError: If a file cannot be written or renamed.
     """
     _refuse_if_busy(files, disk)
-    answered = may_have_been_active(files)
-    if files.alone and (answered or others_that_sign(files)):
+    may_have_signed = may_have_been_active(files)
+    if files.alone and (may_have_signed or others_that_sign(files)):
         _require_standalone(files)
         raise GuardRefusedError(f"there are no other guards to join; run {recovery_hint(files)}")
-    if answered:
+    if may_have_signed:
         write_joins_note(files, disk, roster)
     # Rename the rosters last. If the marker describes a standalone replica, they are the only evidence that others may
     # be signing.
@@ -287,8 +299,8 @@ def restart_activation(files: GuardFiles, disk: Disk) -> Path:
         return _set_aside(disk, files.path, "restarted")
 
 
-def _set_aside(disk: Disk, path: Path, why: str) -> Path:
-    aside = path.with_name(f"{path.name}.{why}-at-{int(time.time())}")
+def _set_aside(disk: Disk, path: Path, label: str) -> Path:
+    aside = path.with_name(f"{path.name}.{label}-at-{int(time.time())}")
     disk.rename(path, aside)
     return aside
 
@@ -388,11 +400,11 @@ def replace_guard(files: GuardFiles, disk: Disk, plan: Replacement, sign: Sign) 
             # The key may have signed past the file or the given height.
             record = record.unproven_if_ours()
         write_expected_guard(files, disk, record, roster.link, roster.members)
-        issued = files.home.last_issued_file(files.key_id)
+        issued_file = files.home.last_issued_file(files.key_id)
         disabled_file = files.home.disabled_file(files.key_id)
-        if plan.lowers and issued.exists():
+        if plan.lowers and issued_file.exists():
             # Left in place, this file would rule out every lower height, both now and at the next replacement.
-            _set_aside(disk, issued, "replaced")
+            _set_aside(disk, issued_file, "replaced")
         if plan.state is not None and plan.state.signature is not None:
             store_last_issued(files, disk, replace(plan.state, roster_number=roster.number))
         disk.make_dir(files.path.parent)
@@ -417,15 +429,25 @@ def _successor(
     elif proofs:
         before = max((proof.roster for proof in proofs), key=lambda roster: roster.number)
     else:
+        # No file describes the lost roster, so build a stand-in from whatever the old record still shows.
         lost = plan.readable.roster_id if plan.readable else NO_ROSTER
-        before = Roster(files.key_id, files.key_hash, lost.number, lost.hash, (member,), 1)
+        before = Roster(files.key_id, files.key_hash, lost.number, lost.hash, members=(member,), needed=1)
     begins = Watermark(plan.seal)
-    chain = files.key_id
-    key = files.key_hash
-    roster = Roster(chain, key, before.number + 1, before.id.hash, (member,), 1, begins, lowered=plan.lowers)
+    roster = Roster(
+        files.key_id,
+        files.key_hash,
+        number=before.number + 1,
+        previous=before.id.hash,
+        members=(member,),
+        needed=1,
+        begins=begins,
+        lowered=plan.lowers,
+    )
     vote = sign(MembershipVote(before.id.hash, FIRST_BALLOT, roster.id.hash))
     # As in a cluster, the approval records the time of the reset.
-    approval = Approval(before.id.hash, (Machine(member.id, member.identity),), 1, int(time.time()), plan.seal)
+    approval = Approval(
+        before.id.hash, (Machine(member.id, member.identity),), needed=1, at=int(time.time()), lowers_to=plan.seal
+    )
     return MembershipProof(before, roster, FIRST_BALLOT, (vote,), (sign(approval),) if plan.lowers else ())
 
 
@@ -448,12 +470,13 @@ def _require_standalone(files: GuardFiles) -> None:
     others = others_that_sign(files) or tuple(member for member in files.members if member != files.member_id)
     if not others:
         return
-    listed = f"restore the peer list that includes {', '.join(others)}, and " if files.alone else ""
+    first_step = f"restore the peer list that includes {', '.join(others)}, and " if files.alone else ""
+    hint = recovery_hint(replace(files, members=(files.member_id, *others)))
     raise GuardRefusedError(
         f"a height or state file can be used only for a standalone replica, but {', '.join(others)} may also be "
         f"signing for chain {files.key_id}, so a guard recreated here could double-sign. What to do: "
-        f"{listed}{recovery_hint(replace(files, members=(files.member_id, *others)))}. If none of them can ever sign "
-        "again, the only option is to create new home directories and activate them above the last signed height"
+        f"{first_step}{hint}. If none of them can ever sign again, the only option is to create new home directories "
+        "and activate them above the last signed height"
     )
 
 
@@ -461,6 +484,10 @@ def set_unused_guards_aside(files: GuardFiles, disk: Disk) -> None:
     """Set aside the never-activated guard left under a renamed key's old ID, since a key has only one guard."""
     entries = read_rotated_keys(files.home)
     for key_id in keys_of(files.chain_id, entries):
-        record = readable_record(files.home.guard_file(key_id)) if entries[key_id].is_deleted else None
-        if record is not None and record.key_hash == files.key_hash and record.roster_id == NO_ROSTER:
+        if not entries[key_id].is_deleted:
+            continue
+        record = readable_record(files.home.guard_file(key_id))
+        if record is None:
+            continue
+        if record.key_hash == files.key_hash and record.roster_id == NO_ROSTER:
             set_guard_aside(replace(files, key_id=key_id), disk)

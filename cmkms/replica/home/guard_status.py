@@ -31,10 +31,10 @@ def guard_status(guard: Guard, filters: VoteFilters) -> OwnGuardStatus:
     """Return a local guard's state for display."""
     record = guard.record
     disabled = guard.disabled_state.disabled
-    fuse = None if disabled is None else DisabledStatus(disabled.reason, rfc3339(disabled.since))
+    disabled_status = None if disabled is None else DisabledStatus(disabled.reason, rfc3339(disabled.since))
     state = guard_state_name(guard.phase, NO_ROSTER if record is None else record.roster_id)
     if record is None:
-        return OwnGuardStatus(state, str(guard.path), fuse=fuse)
+        return OwnGuardStatus(state, str(guard.path), fuse=disabled_status)
     return OwnGuardStatus(
         state=state,
         path=str(guard.path),
@@ -45,7 +45,7 @@ def guard_status(guard: Guard, filters: VoteFilters) -> OwnGuardStatus:
         round=record.hrs.round,
         step=int(record.hrs.step),
         sealed=record.sign_bytes is None,
-        fuse=fuse,
+        fuse=disabled_status,
         members=tuple(member.id for member in guard.members),
         verification=_verification(filters) if guard.phase is GuardPhase.ARMED else None,
     )

@@ -64,8 +64,8 @@ def delete_key(
                 "and its backups until you have rotated that chain's key too, or removed the chain"
             )
         stored = read_rotated_keys(config.home)
-        ended = [name for name, key in stored.items() if key.pub_key == pub_key.hex() or name == discarded]
-        shares = [file for name in ended for file in share_files(config.home, name)]
+        key_ids = [key_id for key_id, entry in stored.items() if entry.pub_key == pub_key.hex() or key_id == discarded]
+        shares = [file for key_id in key_ids for file in share_files(config.home, key_id)]
         files = [*_copies_of(pub_key, config.home), *shares]
         delete = overwrite
     confirm(files)
@@ -84,11 +84,12 @@ def is_key_file_in_use(config: NodeConfig, path: Path) -> bool:
     stores = KeyStores(config.home.path, config.key_stores)
     used = list[KeyReference | None]()
     for chain in config.chains:
-        if is_missing(config.home.shares_marker(chain.id)):
+        if is_missing(config.home.shares_marker(chain.id)):  # A key in shares has no key file.
             used.append(chain.key)
             with suppress(ConfigError):  # An invalid `fallback` is reported when the chain loads.
                 used.append(stores.fallback(chain.key, Owner(config.id, chain.id)))
-    return os.path.realpath(path) in {os.path.realpath(key.path) for key in used if key and key.path}
+    used_paths = {os.path.realpath(reference.path) for reference in used if reference and reference.path}
+    return os.path.realpath(path) in used_paths
 
 
 def _chains_using(config: NodeConfig, pub_key: bytes, discarded: KeyId | None) -> set[str]:
@@ -123,5 +124,6 @@ def _contains_key(path: Path, pub_key: bytes) -> bool:
         content = read_secret(path, MAX_SEALED_BYTES)
         with suppress(CmkmsError):
             return parse_key(content, path).pub_key == pub_key
+        # It is not a plain key file. An encrypted one names its public key in the clear.
         return sealed_for(content, path).get("cluster") == pub_key.hex()
     return False

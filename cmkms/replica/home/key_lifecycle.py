@@ -40,7 +40,9 @@ def voted_height(record: GuardRecord | None, last_signed: SignState | None) -> i
         return 0
     if record.sign_bytes is not None:
         return record.hrs.height
-    if last_signed is None or last_signed.signature is None or last_signed.hrs > record.hrs:
+    if last_signed is None or last_signed.signature is None:
+        return 0
+    if last_signed.hrs > record.hrs:
         return 0
     return last_signed.hrs.height
 
@@ -56,13 +58,15 @@ def key_states(
         stored: The contents of `keys.json`.
     """
     entries = {key_id: stored.get(key_id, RotatedKey()) for key_id in keys_of(chain, {*heights, *stored})}
-    incumbent = next((key_id for key_id, entry in entries.items() if not (entry.has_ended or entry.is_discarded)), None)
+    eligible = [key_id for key_id, entry in entries.items() if not entry.has_ended and not entry.is_discarded]
+    incumbent = eligible[0] if eligible else None
     last_vote = 0 if incumbent is None else heights.get(incumbent, 0)
     states: dict[KeyId, KeyState] = {}
     for key_id, entry in entries.items():
+        has_taken_over = heights.get(key_id, 0) > last_vote and not entry.is_foreign
         if entry.has_ended:
             states[key_id] = KeyState.DELETED if entry.is_deleted else KeyState.RETIRED
-        elif key_id == incumbent or (heights.get(key_id, 0) > last_vote and not entry.is_foreign):
+        elif key_id == incumbent or has_taken_over:
             states[key_id] = KeyState.SIGNING
         else:
             states[key_id] = KeyState.DISCARDED if entry.is_discarded else KeyState.PENDING

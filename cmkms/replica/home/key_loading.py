@@ -78,15 +78,15 @@ def open_shares(config: NodeConfig, key_id: KeyId) -> ShareStore | None:
         return None
     open_store = partial(ShareStore, config.home, key_id, marker)
     source = config.shares_sealed_by or str(config.key_stores.get("encrypted-file"))
-    place = (config.home.path, config.id, key_id, source)
-    if place in _SEALERS:
+    cache_key = (config.home.path, config.id, key_id, source)
+    if cache_key in _SEALERS:
         with suppress(OperatorError):  # The file may have changed since we cached the passphrase.
-            return open_store(sealer=_SEALERS[place])
+            return open_store(sealer=_SEALERS[cache_key])
     sealer = _share_sealer(config, key_id)
     store = open_store(sealer=sealer)
     if sealer is not None:
         sealer.prepare()  # Do this up front, because new shares arrive while we are signing.
-        _SEALERS[place] = sealer
+        _SEALERS[cache_key] = sealer
     return store
 
 
@@ -94,7 +94,9 @@ def unsplit_shares(config: NodeConfig, loaded: LoadedKey) -> ShareStore | None:
     """Return a store from which a whole key can be split into shares, or None if the key cannot be split."""
     key = loaded.key
     members = [peer.id for peer in config.peers]
-    if not isinstance(key, WholeKey) or KEY_TYPES[key.type_name].why_not_in_shares or len(members) == 1:
+    if len(members) == 1:
+        return None
+    if not isinstance(key, WholeKey) or KEY_TYPES[key.type_name].why_not_in_shares:
         return None
     whole = whole_key(key.pub_key, key.scalar(), members, config.id)
     return ShareStore(config.home, loaded.config.id, KeyMarker(), whole, _share_sealer(config, loaded.config.id))
@@ -133,7 +135,7 @@ def load_key(
     May raise `OperatorError`, `UnavailableError` or `KeyNotGeneratedError`.
     """
     key, notice = _load_key(config, chain, log, ask=ask, waits=waits, former=former)
-    usual = default_state_file(config.home, chain.key, chain.id if len(config.chain_ids) > 1 else None)
+    default_state = default_state_file(config.home, chain.key, chain.id if len(config.chain_ids) > 1 else None)
     identity = load_identity(config.home.identity_file)
     files = GuardFiles(
         home=config.home,
@@ -146,13 +148,15 @@ def load_key(
         pub_key=key.pub_key,
         state_file=chain.state_file,
         members=tuple(peer.id for peer in config.peers),
-        needs_state=chain.names_state and chain.state_file != usual,
+        needs_state=chain.names_state and chain.state_file != default_state,
         typed=_pinned_identities(config),
     )
     if former is None:
         return LoadedKey(chain, key, files, notice)
-    nodes = former.replacement.after_edit(former.config.validator_addrs, chain.validator_addrs, config.has_node_at)
-    return LoadedKey(chain, key, files, notice, nodes)
+    replacement = former.replacement.after_edit(
+        former.config.validator_addrs, chain.validator_addrs, config.has_node_at
+    )
+    return LoadedKey(chain, key, files, notice, replacement)
 
 
 def begin_loading(config: NodeConfig, chain: ChainConfig, load: Callable[[], _Result]) -> Future[_Result]:
@@ -163,10 +167,17 @@ def begin_loading(config: NodeConfig, chain: ChainConfig, load: Callable[[], _Re
     passphrase = config.key_stores.get("encrypted-file", {}).get("passphrase", "")
     if os.path.lexists(config.home.shares_marker(chain.id)):
         source = config.shares_sealed_by or passphrase
+    elif chain.key.store == FILE:
+        return in_foreground(load)
+    elif chain.key.store == "encrypted-file":
+        source = passphrase
     else:
-        source = {FILE: "", "encrypted-file": passphrase}.get(chain.key.store, chain.key.place)
+        source = chain.key.place
+    is_in_store = bool(source) and not is_source(source)
     may_prompt = any("prompt" in table.values() for table in config.key_stores.values())
-    return in_background("key load", load) if source and not (is_source(source) or may_prompt) else in_foreground(load)
+    if is_in_store and not may_prompt:
+        return in_background("key load", load)
+    return in_foreground(load)
 
 
 def load_all_keys(config: NodeConfig) -> list[tuple[ChainConfig, Future[LoadedKey]]]:
@@ -207,7 +218,10 @@ def noise_identity(chain: ChainConfig, home: Home, key: ConsensusKey) -> Identit
     A derived identity is saved to disk, because nodes must recognize this replica even if the key is later rotated or
     split, or its key store is offline. May raise `OperatorError` or `DiskError`.
     """
-    if not chain.has_noise_node or (identity := identity_for_nodes(home, chain.id, key)) is None:
+    if not chain.has_noise_node:
+        return None
+    identity = identity_for_nodes(home, chain.id, key)
+    if identity is None:
         return None
     file = home.provisional_noise_key_file(chain.id)
     if is_missing(file) and is_missing(home.noise_key_file(chain.id)):
@@ -219,6 +233,7 @@ def noise_identity(chain: ChainConfig, home: Home, key: ConsensusKey) -> Identit
 def _load_key(
     config: NodeConfig, chain: ChainConfig, log: KeyLog | None, *, ask: bool, waits: bool, former: LoadedKey | None
 ) -> tuple[ConsensusKey, str]:
+    """Return the key and its `LoadedKey.notice`, which is empty if there is nothing to warn about."""
     if (marker := read_key_marker(config.home, chain.id)) is not None:
         if not marker.key:
             raise KeyNotGeneratedError(
@@ -229,19 +244,27 @@ def _load_key(
     if former is not None and former.config.key == chain.key and not key_problem(former.key):
         return former.key, former.notice
     if chain.key.path is not None and is_missing(chain.key.path):
-        markers = {*config.home.shares_marker(chain.id).parent.glob("*.shares")}
-        if markers and (others := sorted(markers - {config.home.shares_marker(key.id) for key in config.chains})):
-            raise SecretFileError(
-                f"this replica has no key for chain {chain.id}, but has key shares for {others[0].stem}; if that is "
-                f"the chain's former ID, stop this replica and run `cmkms shares rename {quote(others[0].stem)} "
-                f"{quote(chain.id)}`"
-            )
-        raise SecretFileError(
-            f"{chain.key.path}: no such file; put the key for chain {chain.id} there (mode 0600), or correct the path "
-            f"in the configuration{hint_if_hidden(str(chain.key.path)) if is_service() else ''}"
-        )
+        raise SecretFileError(_explain_missing_file(config, chain))
     stores = KeyStores(config.home.path, config.key_stores, log or SILENT)
     owner = Owner(config.id, chain.id)
     if log is not None:
         return stores.load_for_service(chain.key, owner, waits=waits)
-    return stores.check(chain.key, owner) if ask else stores.defer(chain.key, owner), ""
+    key = stores.check(chain.key, owner) if ask else stores.defer(chain.key, owner)
+    return key, ""
+
+
+def _explain_missing_file(config: NodeConfig, chain: ChainConfig) -> str:
+    stray_markers = set(config.home.shares_marker(chain.id).parent.glob("*.shares"))
+    if stray_markers:
+        stray_markers -= {config.home.shares_marker(key.id) for key in config.chains}
+    if stray_markers:
+        former_id = min(stray_markers).stem
+        return (
+            f"this replica has no key for chain {chain.id}, but has key shares for {former_id}; if that is the "
+            f"chain's former ID, stop this replica and run `cmkms shares rename {quote(former_id)} {quote(chain.id)}`"
+        )
+    hint = hint_if_hidden(str(chain.key.path)) if is_service() else ""
+    return (
+        f"{chain.key.path}: no such file; put the key for chain {chain.id} there (mode 0600), or correct the path "
+        f"in the configuration{hint}"
+    )

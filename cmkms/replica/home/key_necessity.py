@@ -33,7 +33,11 @@ def check_with_chains(config: NodeConfig, key_id: KeyId, pub_key: bytes) -> str 
         KeyInUseError: If any chain needs the key.
     """
     stored = read_rotated_keys(config.home)
-    entries = {chain_of(one): entry for one, entry in stored.items() if one == key_id or entry.pub_key == pub_key.hex()}
+    entries = {
+        chain_of(stored_id): entry
+        for stored_id, entry in stored.items()
+        if stored_id == key_id or entry.pub_key == pub_key.hex()
+    }
     reports = _query(config, pub_key)
     for chain, usages in reports.items():
         _refuse_if_needed(chain, pub_key, usages, entries.get(chain, RotatedKey()))
@@ -54,30 +58,38 @@ def _query(config: NodeConfig, pub_key: bytes) -> dict[ChainId, list[KeyUsage]]:
 
 def _refuse_if_needed(chain: ChainId, pub_key: bytes, usages: list[KeyUsage], entry: RotatedKey) -> None:
     # A lagging node still shows a retired key at the heights that it signed, which a current node can overrule.
-    outdated = entry.last_height if any(isinstance(usage, Unused) for usage in usages) else 0
-    if found := next((usage for usage in usages if isinstance(usage, Needed) and usage.height > outdated), None):
-        remedy = (
+    is_reported_unused = any(isinstance(usage, Unused) for usage in usages)
+    ignored_up_to = entry.last_height if is_reported_unused else 0
+    for usage in usages:
+        if isinstance(usage, Needed) and usage.height > ignored_up_to:
+            raise KeyInUseError(
+                f"key {address_of(pub_key)} was not deleted because it {usage.finding} on {chain}, according to "
+                f"{usage.node} at height {usage.height}. {_remedy(entry)}"
+            )
+
+
+def _remedy(entry: RotatedKey) -> str:
+    is_own_discarded_key = entry.is_discarded and not entry.is_foreign
+    if is_own_discarded_key and not entry.pub_key:
+        return (
             "Its rotation transaction has reached the chain, so keep the key and its backups, start the node if it is "
             "stopped, and follow the rotation with `cmkms status`"
-            if entry.is_discarded and not (entry.is_foreign or entry.pub_key)
-            else "Keep the key and its backups while the chain needs it. If that node is behind, let it catch up"
         )
-        raise KeyInUseError(
-            f"key {address_of(pub_key)} was not deleted because it {found.finding} on {chain}, according to "
-            f"{found.node} at height {found.height}. {remedy}"
-        )
+    return "Keep the key and its backups while the chain needs it. If that node is behind, let it catch up"
 
 
 def _doubt(config: NodeConfig, chain: ChainId, entry: RotatedKey, usages: list[KeyUsage]) -> str | None:
+    """Return why a chain cannot confirm that the key is unused, or None if it does confirm that."""
     if not usages:
         return f"{chain} has no `rpc` setting on this host"
-    sets = [usage.validators for usage in usages if isinstance(usage, Unused)]
-    if not sets:
+    validator_sets = [usage.validators for usage in usages if isinstance(usage, Unused)]
+    if not validator_sets:
         reasons = "; ".join(usage.reason for usage in usages if isinstance(usage, Unknown))
         return f"no endpoint in `rpc` can report whether {chain} needs it: {reasons}"
     if entry.is_discarded:
         # An inactive validator's key is not in the set either, so the set must show which key the validator has.
-        own = {address_of(key) for one in config.keys_of(chain) if (key := public_key_of(config, one))}
-        if all(own.isdisjoint(validators) for validators in sets):
+        pub_keys = [public_key_of(config, key) for key in config.keys_of(chain)]
+        own_addresses = {address_of(pub_key) for pub_key in pub_keys if pub_key}
+        if all(own_addresses.isdisjoint(validators) for validators in validator_sets):
             return f"none of this validator's keys is in the validator set of {chain}, so it may have this one"
     return None

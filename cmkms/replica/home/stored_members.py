@@ -16,17 +16,18 @@ def stored_members(config: NodeConfig) -> dict[str, Peer | None]:
 
     For a chain that is not active yet, the peer list supplies the prospective members.
     """
-    found: dict[str, Peer | None] = {}
+    members: dict[str, Peer | None] = {}
     for chain in config.chain_ids:
-        marker = readable_expected_guard(config.home.activation_marker(stored_key_in_use(config, chain).id))
+        key_id = stored_key_in_use(config, chain).id
+        marker = readable_expected_guard(config.home.activation_marker(key_id))
         if marker is None:
-            found |= {peer.id: peer for peer in config.peers if peer.id not in found}
+            members |= {peer.id: peer for peer in config.peers if peer.id not in members}
         else:
-            found |= {member.id: _line_of(member, config) for member in marker.members}
-    return found
+            members |= {member.id: _peer_entry(member, config) for member in marker.members}
+    return members
 
 
-def _line_of(member: Member, config: NodeConfig) -> Peer | None:
+def _peer_entry(member: Member, config: NodeConfig) -> Peer | None:
     """Return a member's peer entry. The peer list may omit the member, or describe the host that it replaced."""
     listed = next((peer for peer in config.peers if peer.id == member.id), None)
     if listed is not None and listed.identity == member.identity:

@@ -1,4 +1,4 @@
-"""Determine which replicas are available to sign for a chain, and why the others are not."""
+"""Determine which replicas are available to sign with a key, and why the others are not."""
 
 from __future__ import annotations
 
@@ -63,14 +63,14 @@ class Availability:
     def suffices(self) -> bool:
         """Whether enough replicas are available to sign."""
         roster = self._guards.roster
-        reported = self._unanswered()
+        unanswered = self._unanswered()
         if roster is None:
             return False
-        ids = [member.id for member in roster.members if not (self._problem(member.id) or reported.get(member.id))]
-        there = (
-            ids if self._sharing is None else [member_id for member_id in ids if not self._why_unavailable(member_id)]
-        )
-        return len(there) >= self.needed
+        responding = [member.id for member in roster.members if not unanswered.get(member.id)]
+        available = [member for member in responding if not self._guard_problem(member)]
+        if self._sharing is not None:  # With a whole key, only the leader's copy has to work.
+            available = [member for member in available if not self._key_problem(member)]
+        return len(available) >= self.needed
 
     @property
     def needed(self) -> int:
@@ -79,7 +79,9 @@ class Availability:
         sharing = self._sharing
         if roster is None:
             return majority(len(self._others.members))
-        return max(roster.needed, 0 if sharing is None or sharing.current is None else sharing.current.threshold)
+        if sharing is None or sharing.current is None:
+            return roster.needed
+        return max(roster.needed, sharing.current.threshold)
 
     @property
     def participants(self) -> tuple[Participant, ...]:
@@ -96,14 +98,14 @@ class Availability:
         """Like `shown`, but without the latest refusals, which only the leader knows and only another vote clears."""
         return self._for_display(self._participants({}))
 
-    def _participants(self, reported: Mapping[str, str]) -> tuple[Participant, ...]:
+    def _participants(self, unanswered: Mapping[str, str]) -> tuple[Participant, ...]:
         roster = self._guards.roster
         ids = self._others.members if roster is None else [member.id for member in roster.members]
         return tuple(
             Participant(
                 member_id,
-                self._problem(member_id) or _verbatim(reported.get(member_id)),
-                self._why_unavailable(member_id),
+                self._guard_problem(member_id) or _verbatim(unanswered.get(member_id)),
+                self._key_problem(member_id),
                 just_disconnected=self._just_disconnected(member_id),
                 is_offline=member_id != self._others.me and self._others.get(member_id) is None,
             )
@@ -114,7 +116,7 @@ class Availability:
         unproven = {
             member: GuardAwaitsProof(guard.claim.skipped)
             for member, guard in self._guards.all.items()
-            if guard.claim.awaits_proof and not self._problem(member)
+            if guard.claim.awaits_proof and not self._guard_problem(member)
         }
         return tuple(
             replace(member, guard=unproven[member.replica]) if member.replica in unproven else self._as_relayed(member)
@@ -127,37 +129,47 @@ class Availability:
         claim = other.guards.get(self._guards.key_id)
         if self._guards.roster is None or claim is None:
             return  # Activation and configuration mismatches are reported elsewhere.
-        changes = claim.phase in {GuardPhase.BOUND, GuardPhase.ARMED} and not claim.reason
+        # A working guard may briefly have another roster during a membership change, which is not worth a warning.
+        is_working = claim.phase in {GuardPhase.BOUND, GuardPhase.ARMED} and not claim.reason
         member = other.member
-        why = None if changes else self._problem(other.member)
-        if why == self._logged.get(member):
+        problem = None if is_working else self._guard_problem(other.member)
+        if problem == self._logged.get(member):
             return
-        self._logged[member] = why
-        if not self._flaps.setdefault(member, RepeatFilter()).should_log(why, self._others.clock()):
+        self._logged[member] = problem
+        if not self._flaps.setdefault(member, RepeatFilter()).should_log(problem, self._others.clock()):
             return
-        if why:
+        if problem:
             self._log.warning(
-                "a replica's guard is excluded from the quorum", chain=self._guards.key_id, peer=member, why=str(why)
+                "a replica's guard is excluded from the quorum",
+                chain=self._guards.key_id,
+                peer=member,
+                why=str(problem),
             )
         else:
             self._log.info("a replica's guard has rejoined the quorum", chain=self._guards.key_id, peer=member)
 
     def _just_disconnected(self, member: str) -> bool:
         """Return True if the replica disconnected only a moment ago."""
-        seen = None if self._others.get(member) else self._seen.get(member)
+        if self._others.get(member):
+            return False
+        seen = self._seen.get(member)
         return seen is not None and self._others.clock() - seen.heard < ELSEWHERE_SECONDS
 
-    def _why_unavailable(self, member: str) -> Problem | None:
+    def _key_problem(self, member: str) -> Problem | None:
         """Return the problem, if any, with a replica's key or key share."""
         if self._sharing is not None:
             return NoShare() if self._sharing.lacks(member) else None
         if member == self._others.me:
             return key_problem(self.key)
         other = self._others.get(member)
-        failing = () if other is None or other.node_info is None else other.node_info.silent
-        return _verbatim(next((key.why for key in failing if key.chain_id == self._guards.key_id), None))
+        if other is None or other.node_info is None:
+            return None
+        for failing_key in other.node_info.silent:
+            if failing_key.chain_id == self._guards.key_id:
+                return _verbatim(failing_key.why)
+        return None
 
-    def _problem(self, member: str) -> Problem | None:
+    def _guard_problem(self, member: str) -> Problem | None:
         """Return the reason, if any, why a replica's guard does not count toward the quorum."""
         others = self._others
         key_id = self._guards.key_id
@@ -169,22 +181,26 @@ class Availability:
             return ChainNotServed()
         if others.is_silent(other):
             return Silent()
-        return (
-            self._objection(member, claim)
-            if others.trusts(member, key_id, claim.file_id)
-            else PeerGuardRolledBack(member)
-        )
+        if not others.trusts(member, key_id, claim.file_id):
+            return PeerGuardRolledBack(member)
+        return self._objection(member, claim)
 
     def _as_relayed(self, member: Participant) -> Participant:
-        found = self._others.reported(member.replica)
-        claim = found[1].guards.get(self._guards.key_id) if found else None
-        return (
-            member if claim is None else replace(member, guard=self._objection(member.replica, claim), is_offline=False)
-        )
+        """Describe a disconnected replica by the report that another peer has relayed, if there is one."""
+        relayed = self._others.reported(member.replica)
+        if relayed is None:
+            return member
+        _, distant = relayed
+        claim = distant.guards.get(self._guards.key_id)
+        if claim is None:
+            return member
+        return replace(member, guard=self._objection(member.replica, claim), is_offline=False)
 
     def _objection(self, member: str, claim: GuardStatus) -> Problem | None:
+        """Return the reason, if any, why a guard's own report excludes it from the quorum."""
         roster = self._guards.roster
-        if claim.phase is GuardPhase.ARMED and (roster is None or claim.roster_id == roster.id):
+        has_our_roster = roster is None or claim.roster_id == roster.id
+        if claim.phase is GuardPhase.ARMED and has_our_roster:
             if claim.is_ours:
                 return None
             return GuardTaken() if claim.custody and claim.custody.holder is Holder.TAKEN else GuardExported()
@@ -192,11 +208,13 @@ class Availability:
             return Inactive() if roster is None else self._why_not_admitted(member, roster)
         if claim.phase is GuardPhase.DISABLED:
             return PeerGuardDisabled(member, claim.reason)
+        if claim.reason:
+            return Verbatim(claim.reason)
         # The cluster may have moved on to a roster that lists a different guard file for this replica.
-        is_outside = roster is not None and all(member.file_id != claim.file_id for member in roster.members)
-        if not claim.reason and (is_outside or claim.phase is GuardPhase.ARMED):
+        is_outside = roster is not None and all(listed.file_id != claim.file_id for listed in roster.members)
+        if is_outside or claim.phase is GuardPhase.ARMED:
             return PeerHomeOutdated(member)
-        return _verbatim(claim.reason) or PeerHasOtherRoster(claim.roster_id.number)
+        return PeerHasOtherRoster(claim.roster_id.number)
 
     def _why_not_admitted(self, member: str, roster: Roster) -> Problem:
         """Describe a new guard. A replica can renew its own only if the roster still lists its identity."""

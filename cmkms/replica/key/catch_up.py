@@ -7,6 +7,8 @@ stopping any replica.
 
 from __future__ import annotations
 
+from contextlib import suppress
+
 from msgspec.structs import replace
 
 from cmkms.core.errors import DiskError, OperatorError
@@ -37,56 +39,69 @@ class CatchUp:
         self._disk = disk
         self._signatures = signatures
         self._log = log
-        self._logged = ""
+        self._last_warning = ""
 
     def raise_guard(self) -> None:
         """Raise an active guard to the last known signature. On a disk failure, the guard disables itself."""
         guard = self._guards.local
-        record = guard.record
+        record = self._current_record()
+        with suppress(DiskError):
+            self._look_for_a_state_file(guard, record)
+            if record is not None:
+                self._raise_to_last_signature(guard)
+
+    def _current_record(self) -> GuardRecord | None:
+        """Return the guard's record if it is active under the roster that the signatures belong to."""
+        guard = self._guards.local
+        if guard.record is None or guard.phase is not GuardPhase.ARMED:
+            return None
         # Signatures from another roster may predate a watermark reset, and applying them would undo it.
-        signs = guard.phase is GuardPhase.ARMED and record and record.roster_id.number == self._signatures.roster_number
-        try:
-            self._look_for_a_state_file(guard, record if signs else None)
-            issued = self._signatures.last
-            record = guard.record
-            if not signs or issued is None or record is None or issued.hrs < record.hrs:
-                return
-            if (issued.hrs, issued.sign_bytes) == (record.hrs, record.sign_bytes):
-                return
-            if issued.roster_number == record.roster_id.number:
-                # If the guard holds a different, never-signed vote at this HRS, the HRS becomes blocked.
-                guard.raise_to(issued.hrs, issued.sign_bytes)
-        except DiskError:
+        if guard.record.roster_id.number != self._signatures.roster_number:
+            return None
+        return guard.record
+
+    def _raise_to_last_signature(self, guard: Guard) -> None:
+        issued = self._signatures.last
+        record = guard.record
+        if issued is None or record is None:
             return
+        if issued.hrs < record.hrs:
+            return
+        if (issued.hrs, issued.sign_bytes) == (record.hrs, record.sign_bytes):
+            return
+        if issued.roster_number == record.roster_id.number:
+            # If the guard holds a different, never-signed vote at this HRS, the HRS becomes blocked.
+            guard.raise_to(issued.hrs, issued.sign_bytes)
 
     def _look_for_a_state_file(self, guard: Guard, record: GuardRecord | None) -> None:
-        """Apply the state file and rename it once a majority of guards reflect it, or report why we cannot."""
+        """Apply the state file and rename it once a majority of guards reflect it, or report why we cannot.
+
+        `record` is None unless the guard is active under the current roster.
+        """
         event = "found a state file"
         self._guards.announcement.unapplied_state = None
-        why: Problem | None = None
+        problem: Problem | None = None
         try:
             state = home_state(self._guards.files)
             if state is None:
                 return
             if record is None:
                 event = "cannot apply the state file, because this replica has no active guard"
-                why = StateAtNonMember()
-            elif why := state_objection(self._guards.files, record):
+                problem = StateAtNonMember()
+            elif problem := state_objection(self._guards.files, record):
                 event = "the state file in this home was not applied to the guard"
             elif not self._take_state(state, guard, record):
-                why = StateUnknownToMost()
-            else:
-                self._warn(
-                    event, str(set_state_file_aside(self._guards.files, self._disk, guard.record or record) or "")
-                )
+                problem = StateUnknownToMost()
+            elif imported := set_state_file_aside(self._guards.files, self._disk, guard.record or record):
+                self._warn(event, str(imported))
         except OperatorError as error:
             # The file may be incomplete because it is still being copied.
             event = "the state file in this home cannot be used"
-            why = problem_of(error)
-        if why:
+            problem = problem_of(error)
+        if problem:
             # Announce this to the peers too, since an operator may check any replica before starting a node.
-            self._guards.announcement.unapplied_state = StateUnapplied(why)
-            self._warn(event, str(why))
+            self._guards.announcement.unapplied_state = StateUnapplied(problem)
+            self._warn(event, str(problem))
 
     def _take_state(self, state: SignState, guard: Guard, record: GuardRecord) -> bool:
         """Raise the local guard to `state`, tell the peers, and return True once a majority of guards reflect it."""
@@ -116,7 +131,7 @@ class CatchUp:
             return True
         return guard.claim.knows(state.hrs, state.sign_bytes) and self._custody.has_followed(guard)
 
-    def _warn(self, event: str, why: str) -> None:
-        if why and why != self._logged:
-            self._logged = why
-            self._log.warning(event, chain=self._guards.files.key_id, why=why)
+    def _warn(self, event: str, reason: str) -> None:
+        if reason and reason != self._last_warning:
+            self._last_warning = reason
+            self._log.warning(event, chain=self._guards.files.key_id, why=reason)

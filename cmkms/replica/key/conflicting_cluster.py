@@ -10,6 +10,7 @@ from __future__ import annotations
 from collections.abc import Mapping
 from typing import Final
 
+from cmkms.core.guard.roster import Roster
 from cmkms.core.guard.status import GuardPhase, GuardStatus, ObservedGuard
 from cmkms.problems import Problem
 from cmkms.problems.guards import RivalSigns
@@ -34,24 +35,30 @@ class ConflictingCluster:
     def why_stopped(self) -> Problem | None:
         """The conflict, if any, that currently keeps this replica from signing."""
         roster = self._guards.membership.roster
-        is_alone = roster is not None and roster.needed == 1 and roster.member(self._others.me) is not None
-        return RivalSigns(tuple(heard)) if is_alone and (heard := self._foreign_among(self._guards.peers)) else None
+        if roster is None:
+            return None
+        is_standalone = roster.needed == 1 and roster.member(self._others.me) is not None
+        if not is_standalone:
+            return None
+        foreign = self._foreign_among(self._guards.peers)
+        return RivalSigns(tuple(foreign)) if foreign else None
 
     def recheck(self, peers: Mapping[str, ObservedGuard]) -> bool:
         """Update `names`, and return True if this is a standalone replica that must stop for a conflicting signer.
 
         That stop must be durable, because the replica may not reach that signer again after a restart.
         """
-        heard = self._foreign_among(peers)
-        if not heard:
+        foreign = self._foreign_among(peers)
+        if not foreign:
             self._since = None
             self.names = ()
             return False
         now = self._others.clock()
-        self._since = now if self._since is None else self._since
+        if self._since is None:
+            self._since = now
         if now < self._since + PATIENCE_SECONDS:
             return False
-        self.names = tuple(heard)
+        self.names = tuple(foreign)
         return self.why_stopped is not None
 
     def _foreign_among(self, peers: Mapping[str, ObservedGuard]) -> list[str]:
@@ -60,14 +67,22 @@ class ConflictingCluster:
     def _is_foreign(self, member: str, claim: GuardStatus) -> bool:
         roster = self._guards.membership.roster
         change = self._change
-        if roster is None or claim.roster_id == roster.id or claim.key_hash != self._guards.files.key_hash:
+        if roster is None or claim.roster_id == roster.id:
+            return False
+        if claim.key_hash != self._guards.files.key_hash:
             return False
         if self._guards.is_closed or change.under_way:
             return False
         if change.is_followed_by(member, roster):
             return False  # A membership change removed its guard, which still reports the old roster.
-        before = {(proof.before.number, proof.before.id.hash) for proof in change.proofs}
-        known = {*before, *((proof.roster.number, proof.roster.id.hash) for proof in change.proofs)}
-        known |= {(roster.number, roster.id.hash), (roster.number - 1, roster.previous)}
-        reported = claim.roster_id.number, claim.roster_id.hash
-        return claim.phase is GuardPhase.ARMED and claim.is_ours and reported not in known
+        if claim.phase is not GuardPhase.ARMED or not claim.is_ours:
+            return False
+        return (claim.roster_id.number, claim.roster_id.hash) not in self._lineage(roster)
+
+    def _lineage(self, roster: Roster) -> set[tuple[int, bytes]]:
+        """Return the number and hash of every roster that this cluster is known to have had."""
+        lineage = {(roster.number, roster.id.hash), (roster.number - 1, roster.previous)}
+        for proof in self._change.proofs:
+            lineage.add((proof.before.number, proof.before.id.hash))
+            lineage.add((proof.roster.number, proof.roster.id.hash))
+        return lineage

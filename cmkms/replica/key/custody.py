@@ -57,13 +57,14 @@ class KeyCustody:
     @property
     def stopped(self) -> int:
         """The number of members whose guards have stopped signing because another signer has the key."""
-        return (not self.own.is_ours) + sum(not claim.is_ours for claim in self._claims.values())
+        stopped_peers = sum(not claim.is_ours for claim in self._claims.values())
+        return stopped_peers if self.own.is_ours else stopped_peers + 1
 
     @property
     def is_taken(self) -> bool:
         """Whether any member has stopped signing because another signer was detected."""
-        known = (self.own, *(claim.custody for claim in self._claims.values()))
-        return any(custody is not None and custody.holder is Holder.TAKEN for custody in known)
+        custodies = (self.own, *(claim.custody for claim in self._claims.values()))
+        return any(custody is not None and custody.holder is Holder.TAKEN for custody in custodies)
 
     @property
     def may_still_sign(self) -> bool:
@@ -71,23 +72,32 @@ class KeyCustody:
         roster = self._guards.roster
         if roster is None:
             return False
-        known = [self.own, *self._uncounted.interpret(self.own, self._claims)]
-        reclaims = [custody for custody in known if custody.is_ours]
-        settled = (
-            next_custody(custody, reclaims, min_reports=roster.min_reports, is_served=False) for custody in known
-        )
-        return len(roster.members) - sum(not custody.is_ours for custody in settled) >= roster.needed
+        custodies = [self.own, *self._uncounted.interpret(self.own, self._claims)]
+        reclaims = [custody for custody in custodies if custody.is_ours]
+        # Count down from all members, because one that has not reported may still be signing.
+        possible_signers = len(roster.members)
+        for custody in custodies:
+            after_reclaims = next_custody(custody, reclaims, min_reports=roster.min_reports, is_served=False)
+            if not after_reclaims.is_ours:
+                possible_signers -= 1
+        return possible_signers >= roster.needed
 
     @property
     def needs_second_reclaim(self) -> bool:
         """Whether an operator must reclaim the key on a second replica before the peers resume signing."""
         roster = self._guards.roster
-        own = self.own
-        confirmed = own.is_ours + sum(
-            claim.is_ours and (claim.announces_reclaim or (claim.custody or NEVER_TRANSFERRED) >= own)
-            for claim in self._claims.values()
-        )
-        return roster is not None and self.stopped > 0 and confirmed < roster.min_reports
+        if roster is None or not self.stopped:
+            return False
+        confirmations = sum(self._confirms_reclaim(claim) for claim in self._claims.values())
+        if self.own.is_ours:
+            confirmations += 1
+        return confirmations < roster.min_reports
+
+    def _confirms_reclaim(self, claim: GuardStatus) -> bool:
+        if not claim.is_ours:
+            return False
+        custody = claim.custody or NEVER_TRANSFERRED
+        return claim.announces_reclaim or custody >= self.own
 
     @property
     def would_export_be_undone(self) -> bool:
@@ -133,10 +143,11 @@ class KeyCustody:
         """Adopt a later custody that the peers report. Raises `DiskError` if the write fails."""
         guard = self._guards.local
         before = self.own
-        self._has_interrupted &= is_served
+        if not is_served:
+            self._has_interrupted = False
         has_state_file = self._has_state_file
         self._has_state_file = False
-        if before == NEVER_TRANSFERRED and not [peer for peer in peers.values() if peer.claim.reports_transfer]:
+        if before == NEVER_TRANSFERRED and not any(peer.claim.reports_transfer for peer in peers.values()):
             return  # Most keys never change hands, and this runs every second for each of them.
         claims = _claims_of_members(roster, peers)
         reported = self._uncounted.interpret(before, claims)
@@ -144,9 +155,12 @@ class KeyCustody:
         custody = next_custody(before, reported, min_reports=min_reports, is_served=is_served)
         # Each reclaim costs a block, so a lying peer could otherwise keep a validator from signing for good.
         is_interruption = is_served and before.is_ours
-        if custody != before and guard.phase is GuardPhase.ARMED and not (is_interruption and self._has_interrupted):
+        is_repeated_interruption = is_interruption and self._has_interrupted
+        may_adopt = guard.phase is GuardPhase.ARMED and not is_repeated_interruption
+        if custody != before and may_adopt:
             guard.adopt_custody(custody)
-            self._has_interrupted |= is_interruption
+            if is_interruption:
+                self._has_interrupted = True
             if custody.holder is not before.holder:
                 self._changed_hands()
         self._announce(claims)
@@ -191,7 +205,8 @@ class KeyCustody:
         me = self._guards.files.member_id
         match self.own.holder:
             case Holder.OURS:
-                self._uncounted.reclaimed(member.id for member in (roster.members if roster else ()) if member.id != me)
+                members = roster.members if roster else ()
+                self._uncounted.reclaimed(member.id for member in members if member.id != me)
                 self._log.warning("the key was reclaimed", chain=key_id)
             case Holder.EXPORTED:
                 self._log.warning("the key was exported to another signer; signing has stopped", chain=key_id)

@@ -1,4 +1,4 @@
-"""Deliver the leader's requests to a chain's guards and respond on behalf of the local guard.
+"""Deliver the leader's requests to a key's guards and respond on behalf of the local guard.
 
 With key shares, each request also asks for a FROST signature share, which the response carries. See
 `signing/shares/shared_key.py`.
@@ -53,6 +53,7 @@ class GuardTransport:
             )
         self.key: Final[SigningKey] = self._shared or UnsharedKey(loaded.key)
         """Produces the signature once a quorum of guards has accepted the vote."""
+        # A request for raw bytes carries the node's chain ID, which is the ID of the chain's first key.
         key_id = key_id_of(config.chain_id, 1) if config.is_rotated else config.id
         self.raw_bytes: Final = RawBytes(key_id, config.raw_bytes, self.key)
         self._cosigning: CosigningGuard | None = None
@@ -70,11 +71,11 @@ class GuardTransport:
         """Return the reason why each failing guard is not responding. Empty unless this replica is the leader."""
         return {} if self.quorum is None or self.quorum.term is None else self.quorum.problems
 
-    def ask(self, member: str, question: Accept | Peek) -> bool:
+    def ask(self, member: str, request: Accept | Peek) -> bool:
         """Send a request to a member's guard, which may be the local one. The response is never synchronous."""
-        return self._send(member, question if self._shared is None else self._shared.question(member, question))
+        return self._send(member, request if self._shared is None else self._shared.question(member, request))
 
-    def _send(self, member: str, question: Accept | Peek | Cosign) -> bool:
+    def _send(self, member: str, request: Accept | Peek | Cosign) -> bool:
         """Send a request to a guard, preserving the order of local and remote requests.
 
         The local guard's disk write is the slowest step, so it runs only after the earlier messages have gone out.
@@ -82,47 +83,47 @@ class GuardTransport:
         """
         if member == self._me:
             self._queued_for_own_guard += 1
-            self._environment.call_soon(lambda: self._ask_own_guard(question))
+            self._environment.call_soon(lambda: self._ask_own_guard(request))
             return True
         if not self._queued_for_own_guard:
-            return self._send_to(member, question)
+            return self._send_to(member, request)
 
         def send() -> None:
-            self._send_to(member, question)
+            self._send_to(member, request)
 
         self._environment.call_soon(send)
         return True
 
-    def _ask_own_guard(self, question: Accept | Peek | Cosign) -> None:
+    def _ask_own_guard(self, request: Accept | Peek | Cosign) -> None:
         self._queued_for_own_guard -= 1
-        answer = self.answer(self._me, question)
+        answer = self.answer(self._me, request)
         if answer is not None:
             self.answered(self._me, self._identity, answer)
 
-    def answer(self, leader: str, question: Accept | Peek | Cosign) -> Answered | Peeked | Cosigned | None:
+    def answer(self, leader: str, request: Accept | Peek | Cosign) -> Answered | Peeked | Cosigned | None:
         """Return the local guard's response to a leader's request.
 
         Raises:
             SignBytesError: If the sign-bytes are not a vote or a proposal.
         """
         if self._cosigning is not None:
-            return self._cosigning.answer(leader, question)
-        match question:
+            return self._cosigning.answer(leader, request)
+        match request:
             case Accept():
-                return self._own.accept(question)
+                return self._own.accept(request)
             case Peek():
-                return self._own.peek(question)
+                return self._own.peek(request)
             case Cosign():
                 return None  # This replica holds the whole key.
 
     def answered(self, member: str, identity: bytes, answer: Answered | Peeked | Cosigned) -> None:
         """Pass a guard's response to the quorum. The connection has authenticated `member` and `identity`."""
         if isinstance(answer, Cosigned):
-            reported = None if self._shared is None else self._shared.take(member, answer)
+            guard_response = None if self._shared is None else self._shared.take(member, answer)
         else:
-            reported = answer
-        if self.quorum is not None and reported is not None:
-            self.quorum.answered(member, identity, reported)
+            guard_response = answer
+        if self.quorum is not None and guard_response is not None:
+            self.quorum.answered(member, identity, guard_response)
 
     def peer_up(self, member: str) -> None:
         if self._shared is not None:

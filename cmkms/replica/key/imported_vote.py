@@ -79,8 +79,8 @@ def reports_needed(own: Custody, roster: Roster, peers: Collection[GuardStatus],
         return roster.min_reports
     # If every member has reached our counter, any export from now on gets at least the next one, and wins a tie.
     is_everyone_connected = 1 + len(peers) == len(roster.members)
-    leads = {(peer.custody or NEVER_TRANSFERRED).counter - own.counter for peer in peers}
-    loses_to_any_export = is_everyone_connected and leads <= {0, 1}
+    counter_leads = {(peer.custody or NEVER_TRANSFERRED).counter - own.counter for peer in peers}
+    loses_to_any_export = is_everyone_connected and counter_leads <= {0, 1}
     return 1 if loses_to_any_export or has_state_file else roster.min_reports
 
 

@@ -46,10 +46,12 @@ NO_TERM: Final = 0
 CONFIRMING_SECONDS: Final = 10
 """How long votes are held after the first conflicting height, while we check the next blocks."""
 _AGAIN_SECONDS: Final = 2
+"""How often the nodes are polled during that time."""
 _MAX_UNCHECKED: Final = 64
 _JAIL_DELAY: Final = 2
 """A jailed validator stays in the set for one more block, so only a later vote proves it was unjailed."""
 _STUCK_BLOCKS: Final = 10
+"""How many blocks we may vote on while a node's height stays the same, before it counts as stuck."""
 CONFLICTING_HEIGHTS_TO_STOP: Final = 2
 """Conflicting heights before we stop signing. Two tolerates a false alarm; a real signer soon conflicts again."""
 
@@ -61,6 +63,13 @@ class _Sighting(NamedTuple):
     sign_bytes: bytes
     seen_at: float
     roster: Roster | None
+
+
+class _Position(NamedTuple):
+    """Orders votes even across a watermark reset, after which heights repeat."""
+
+    roster_number: int
+    height: int
 
 
 class Findings(NamedTuple):
@@ -111,7 +120,7 @@ class OnChainSignatures:
         self._reports: dict[str, OnChain] = {}
         self._tips: dict[str, Tip] = {}
         """Each node's tip in its last good report."""
-        self._voted_then: dict[str, int] = {}
+        self._voted_at_tip: dict[str, int] = {}
         """The height of our last vote when each node first reported its current height."""
         self._stuck_nodes: dict[str, Problem] = {}
         """The nodes whose height stayed the same while we voted on many more blocks. This is only for display."""
@@ -119,7 +128,7 @@ class OnChainSignatures:
         """The last block in which a peer has found our precommit. It affects only when monitoring polls."""
         self._contradicted: Mapping[str, str] = {}
         """The nodes that monitoring does not follow, each with one that contradicts it. Decisions ignore this."""
-        self._last_record = OnChain()
+        self._jail_report = OnChain()
         """The report with the highest block among those that included the validator's jail status."""
         self._unchecked: deque[_Sighting] = deque(maxlen=_MAX_UNCHECKED)
         """This key's on-chain precommits that have yet to be compared with the guards, lowest first."""
@@ -127,11 +136,14 @@ class OnChainSignatures:
         """Each peer's latest response when asked for its watermark."""
         self._foreign_heights: set[int] = set()
         """Heights signed by another signer."""
-        self._last_elsewhere = self._resolved = (0, 0)
-        """The roster number and height of its last vote, and of the last one whose warning a reclaim has ended."""
+        self._last_elsewhere = _Position(0, 0)
+        """The other signer's last vote."""
+        self._resolved = _Position(0, 0)
+        """Its last vote whose warning a reclaim has ended."""
         self._custody_at_warning = NEVER_TRANSFERRED
         self._seen_at = 0.0
         self._stopped_at = 0
+        """The conflicting height at which signing was last stopped. Only later ones count toward another stop."""
         self._confirming_until = 0.0
 
     @property
@@ -160,26 +172,40 @@ class OnChainSignatures:
         return self._guards.claim.custody or NEVER_TRANSFERRED
 
     def _newest(self, reports: Iterable[OnChain]) -> OnChain | None:
+        """Return the highest report, preferring those without errors, and corrected by what else is known."""
         newest = max(reports, key=lambda reported: (not reported.trouble, reported.height), default=None)
         if newest is None:
             return None
         if newest.is_outside and self._voted_height > newest.height:
             newest = replace(newest, is_outside=False)  # We have voted since, so the key is in the set.
-        last = self._last_record
-        if (newest.has_record and newest.height >= last.height) or not (last.is_jailed or newest.is_jailed):
-            return newest
+        return self._with_jail_status(newest)
+
+    def _with_jail_status(self, report: OnChain) -> OnChain:
+        last = self._jail_report
+        if report.has_record and report.height >= last.height:
+            return report
+        if not last.is_jailed and not report.is_jailed:
+            return report
         # A report that is older or has no jail status must not clear the last known one. Only a return to the set does.
-        is_in_set = newest.shows_set and not newest.is_outside and newest.height > last.height
-        if last.is_outside and (is_in_set or self._voted_height >= last.height + _JAIL_DELAY):
+        if self._has_returned_to_set(report):
             last = OnChain()
         return replace(
-            newest, is_jailed=last.is_jailed, jailed_until=last.jailed_until, is_tombstoned=last.is_tombstoned
+            report, is_jailed=last.is_jailed, jailed_until=last.jailed_until, is_tombstoned=last.is_tombstoned
         )
+
+    def _has_returned_to_set(self, report: OnChain) -> bool:
+        last = self._jail_report
+        if not last.is_outside:
+            return False
+        is_in_set = report.shows_set and not report.is_outside
+        if is_in_set and report.height > last.height:
+            return True
+        return self._voted_height >= last.height + _JAIL_DELAY
 
     @property
     def penalties(self) -> tuple[bool, bool]:
         """The last known `(is_jailed, is_tombstoned)` status. Cheaper to compute than `newest_report`."""
-        return self._last_record.is_jailed, self._last_record.is_tombstoned
+        return self._jail_report.is_jailed, self._jail_report.is_tombstoned
 
     def observe_node(self, node: str, reported: OnChain, precommits: Iterable[tuple[bytes, bytes]]) -> None:
         """Record a node's report and this key's recent precommits, given as `(sign_bytes, signature)` pairs."""
@@ -188,40 +214,47 @@ class OnChainSignatures:
         self._reports[node] = reported
         self._stuck_nodes.pop(node, None)
         if not reported.trouble:
-            before = self._tips.get(node)
-            tip = Tip(reported.height, unix(reported.block_time))
-            # The first vote may be at any height, since a chain reports a tip of 0 until its first block.
-            if before is None or tip.height != before.height or not self._voted_then[node]:
-                self._voted_then[node] = self._voted_height
-            elif self._voted_height > max(self._voted_then[node], reported.height) + _STUCK_BLOCKS:
-                self._stuck_nodes[node] = NodeStuck(node, reported.height)
-            if before is not None and is_reset(before, tip):
-                self._last_record = OnChain()
-            self._tips[node] = tip
-        if reported.has_record and reported.height >= self._last_record.height and node not in self._contradicted:
-            self._last_record = reported
+            self._track_tip(node, Tip(reported.height, unix(reported.block_time)))
+        has_latest_jail_status = reported.has_record and reported.height >= self._jail_report.height
+        if has_latest_jail_status and node not in self._contradicted:
+            self._jail_report = reported
         for sign_bytes, signature in precommits:
             if self._guards.files.verify(sign_bytes, signature):
                 self._observe_verified(sign_bytes)
                 for other in self._others:
                     self._send_to(other.member, ObservedPrecommit(self._guards.key_id, sign_bytes, signature))
 
+    def _track_tip(self, node: str, tip: Tip) -> None:
+        """Notice a node that is stuck, or whose chain has been reset."""
+        before = self._tips.get(node)
+        has_moved = before is None or tip.height != before.height
+        # The first vote may be at any height, since a chain reports a tip of 0 until its first block.
+        if has_moved or not self._voted_at_tip[node]:
+            self._voted_at_tip[node] = self._voted_height
+        elif self._voted_height > max(self._voted_at_tip[node], tip.height) + _STUCK_BLOCKS:
+            self._stuck_nodes[node] = NodeStuck(node, tip.height)
+        if before is not None and is_reset(before, tip):
+            self._jail_report = OnChain()
+        self._tips[node] = tip
+
     def forget(self, node: str) -> None:
         """Discard the reports of a node that is no longer in `rpc`, including any jail status that came from it."""
-        for by_node in (self._reports, self._tips, self._voted_then, self._stuck_nodes):
+        for by_node in (self._reports, self._tips, self._voted_at_tip, self._stuck_nodes):
             by_node.pop(node, None)
-        self._contradicted = {one: other for one, other in self._contradicted.items() if node not in {one, other}}
-        self._last_record = OnChain()
+        self._contradicted = {name: other for name, other in self._contradicted.items() if node not in {name, other}}
+        self._jail_report = OnChain()
 
     def disregard(self, contradicted: Mapping[str, str]) -> None:
         """Stop following these nodes in the status. The last known jail status may have come from one of them."""
         if contradicted.keys() - self._contradicted.keys():
-            self._last_record = OnChain()
+            self._jail_report = OnChain()
         self._contradicted = contradicted
 
     def share_included(self, node: str, included: Mapping[int, bytes]) -> None:
         """Tell the peers which final commits have this key's precommit, so that they need not read them too."""
-        for height, sign_bytes in () if node in self._contradicted else sorted(included.items()):
+        if node in self._contradicted:
+            return
+        for height, sign_bytes in sorted(included.items()):
             if self._signatures.has_first_round_precommit(height, sign_bytes):
                 for other in self._others:
                     self._send_to(other.member, IncludedPrecommit(self._guards.key_id, height, sign_bytes))
@@ -242,24 +275,31 @@ class OnChainSignatures:
             return
         if not signs_for(self._guards.key_id, chain_id):
             return
-        ours = self._signatures.precommits.get(hrs)
-        if self._is_from_before(hrs) or self._was_reset(sign_bytes):
+        issued_bytes = self._signatures.precommits.get(hrs)
+        if self._predates_roster(hrs) or self._predates_reset(sign_bytes):
             return
-        if ours == sign_bytes:
-            # Without a reclaim, our vote may merely have been quicker than the other signer's.
-            is_later = self.signed_elsewhere and (self._signatures.roster_number, hrs.height) > self._last_elsewhere
-            if is_later and self._custody.is_ours and self._custody > self._custody_at_warning:
-                self._resolved = self._last_elsewhere
-        elif ours is not None:
+        if issued_bytes == sign_bytes:
+            self._resolve_warning(hrs)
+        elif issued_bytes is not None:
             self._found_elsewhere(hrs)
         elif not self._unchecked or hrs > self._unchecked[-1].hrs:
             self._unchecked.append(_Sighting(hrs, sign_bytes, self._others.clock(), self._guards.roster))
             self._ask_lagging_guards(self._unchecked[-1])
 
-    def _is_from_before(self, hrs: HRS) -> bool:
+    def _resolve_warning(self, hrs: HRS) -> None:
+        """End the warning if our own precommit at `hrs` follows both the other signer's last vote and a reclaim."""
+        if not self.signed_elsewhere:
+            return
+        if _Position(self._signatures.roster_number, hrs.height) <= self._last_elsewhere:
+            return
+        # Without a reclaim, our vote may merely have been quicker than the other signer's.
+        if self._custody.is_ours and self._custody > self._custody_at_warning:
+            self._resolved = self._last_elsewhere
+
+    def _predates_roster(self, hrs: HRS) -> bool:
         """Return True if `hrs` predates the current roster, which may follow a reset that this home has no record of.
 
-        After a known reset, the new chain reuses those heights, so `_was_reset` decides by time instead.
+        After a known reset, the new chain reuses those heights, so `_predates_reset` decides by time instead.
         """
         last = self._signatures.last
         is_reset = self._guards.membership.reset is not None
@@ -267,7 +307,7 @@ class OnChainSignatures:
             return False
         return last.hrs >= hrs and last.roster_number < self._signatures.roster_number
 
-    def _was_reset(self, sign_bytes: bytes) -> bool:
+    def _predates_reset(self, sign_bytes: bytes) -> bool:
         """Return True if the precommit predates a watermark reset.
 
         If only an upper bound on its time is known, that bound is fixed, so an active signer is noticed all the same.
@@ -288,7 +328,6 @@ class OnChainSignatures:
 
     def _compare_with_guards(self) -> Watermark | None:
         """Return the newest precommit that has had time to settle, unless a majority of guards have reached it."""
-        guards = self._guards
         roster = self._guards.roster
         now = self._others.clock()
         if not self._unchecked or roster is None:
@@ -297,30 +336,41 @@ class OnChainSignatures:
         settled = [sighting for sighting in self._unchecked if now >= sighting.seen_at + SETTLED_SECONDS]
         if not settled:
             return None
-        hrs, sign_bytes, _, seen_under = sighting = settled[-1]
-        current = (self._since(sighting, member, guard.claim) for member, guard in guards.peers.items())
-        claims = [claim for claim in (guards.claim, *current) if claim is not None and claim.is_active_under(roster.id)]
-        sure = [claim for claim in claims if claim.is_sure]
+        sighting = settled[-1]
+        claims = self._conclusive_reports(sighting, roster)
         needed = majority(len(roster.members))
-        # If this many guards have not accepted the vote, the rest cannot form a quorum. With key shares, allow for one
-        # that lies.
-        denying = len(roster.members) - roster.needed + (2 if self._in_shares else 1)
         if len(claims) < needed:
-            return None
+            return None  # Try again once more guards have responded.
         for _ in settled:
             self._unchecked.popleft()
-        was_reset_since = roster.lowered and roster != seen_under
-        if was_reset_since or sum(claim.hrs >= hrs for claim in sure) >= needed or self._is_from_before(hrs):
-            return None
-        # A peer that was quicker to detect the other signer has raised its watermark since, but still denies the vote.
-        own = self._custody
-        reported = filter(None, (claim.custody for claim in claims))
-        stopped = sum(custody > own and custody.holder is Holder.TAKEN for custody in reported)
-        if stopped + sum(claim.hrs < hrs for claim in sure) >= denying:
-            self._found_elsewhere(hrs)
-        return Watermark(hrs, sign_bytes)
 
-    def _since(self, sighting: _Sighting, member: str, claim: GuardStatus) -> GuardStatus | None:
+        was_reset_since = roster.lowered and roster != sighting.roster
+        if was_reset_since or self._predates_roster(sighting.hrs):
+            return None
+        reached = [claim for claim in claims if claim.is_sure and claim.hrs >= sighting.hrs]
+        if len(reached) >= needed:
+            return None
+        if self._is_denied(sighting.hrs, claims, roster):
+            self._found_elsewhere(sighting.hrs)
+        return Watermark(sighting.hrs, sighting.sign_bytes)
+
+    def _conclusive_reports(self, sighting: _Sighting, roster: Roster) -> list[GuardStatus]:
+        guards = self._guards
+        of_peers = [self._conclusive_report(sighting, member, guard.claim) for member, guard in guards.peers.items()]
+        return [claim for claim in (guards.claim, *of_peers) if claim is not None and claim.is_active_under(roster.id)]
+
+    def _is_denied(self, hrs: HRS, claims: list[GuardStatus], roster: Roster) -> bool:
+        """Return True if so many guards have not accepted a vote that the rest cannot have formed a quorum."""
+        below = [claim for claim in claims if claim.is_sure and claim.hrs < hrs]
+        # A peer that was quicker to detect the other signer has raised its watermark since, but still denies the vote.
+        custodies = [claim.custody for claim in claims if claim.custody]
+        stopped = [custody for custody in custodies if custody > self._custody and custody.holder is Holder.TAKEN]
+        denials_needed = len(roster.members) - roster.needed + 1
+        if self._in_shares:
+            denials_needed += 1  # Allow for one that lies.
+        return len(below) + len(stopped) >= denials_needed
+
+    def _conclusive_report(self, sighting: _Sighting, member: str, claim: GuardStatus) -> GuardStatus | None:
         """Return a peer's report if it tells whether the guard has accepted the sighted vote, and otherwise None.
 
         A report of a lower watermark may predate the vote, however recently it arrived, because a slow link or disk can
@@ -336,12 +386,13 @@ class OnChainSignatures:
 
     def _ask_lagging_guards(self, sighting: _Sighting) -> None:
         for member, guard in self._guards.peers.items():
-            if self._since(sighting, member, guard.claim) is None:
+            if self._conclusive_report(sighting, member, guard.claim) is None:
                 self._send_to(member, Peek(_request_id(self._others.clock()), NO_TERM, self._guards.key_id))
 
     def _found_elsewhere(self, hrs: HRS) -> None:
+        """Record another signer's vote. The first one holds our votes while the next blocks are checked."""
         now = self._others.clock()
-        position = (self._signatures.roster_number, hrs.height)
+        position = _Position(self._signatures.roster_number, hrs.height)
         if hrs.height not in self._foreign_heights:
             self._environment.log.critical(
                 "another signer uses this key", chain=self._guards.key_id, signed_at=str(hrs)
@@ -350,7 +401,7 @@ class OnChainSignatures:
             self._custody_at_warning = self._custody
             self._confirming_until = now + CONFIRMING_SECONDS
             for seconds in range(_AGAIN_SECONDS, CONFIRMING_SECONDS, _AGAIN_SECONDS):
-                self._environment.timer(seconds, lambda: self._ask_nodes(0))
+                self._environment.timer(seconds, lambda: self._ask_nodes(0))  # 0 asks for the latest blocks.
         self._foreign_heights.add(hrs.height)
         self._seen_at = now
         self._last_elsewhere = max(self._last_elsewhere, position)
@@ -370,4 +421,4 @@ class OnChainSignatures:
     def signed_elsewhere(self) -> int:
         """The last height signed by another signer, or 0 if none was seen recently or a reclaim has succeeded."""
         is_recent = self._others.clock() < self._seen_at + WARNING_SECONDS
-        return self._last_elsewhere[1] if is_recent and self._last_elsewhere > self._resolved else 0
+        return self._last_elsewhere.height if is_recent and self._last_elsewhere > self._resolved else 0

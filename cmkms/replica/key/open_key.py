@@ -90,7 +90,7 @@ FIRST_BLOCK_SECONDS: Final = 20.0
 
 
 class KeyContext(Struct, frozen=True, kw_only=True):
-    """State and collaborators shared by all of a replica's chains.
+    """State and collaborators shared by all of a replica's keys.
 
     Attributes:
         info: The replica's identity and peer list.
@@ -102,7 +102,7 @@ class KeyContext(Struct, frozen=True, kw_only=True):
         announce: Broadcasts the status of all local guards.
         announce_lost_node: Broadcasts the state of the nodes.
         announce_node_list: Broadcasts their addresses and IDs.
-        on_roster: Called when a chain gets a new roster.
+        on_roster: Called when a key gets a new roster.
         on_disabled: Called when a guard is disabled, with the key ID, the reason and whether the disk failed.
         keys_of: Returns the open keys of a chain.
         ballots: Limits the number of keys whose membership changes at once.
@@ -130,7 +130,7 @@ def open_key(loaded: LoadedKey, context: KeyContext, sharing: Sharing | None, *,
 
     Args:
         loaded: The key.
-        context: The state shared by the replica's chains.
+        context: The state shared by the replica's keys.
         sharing: The key share manager, if the key is split into shares.
         never_signed: Whether the operator has declared that the key has never signed.
     """
@@ -195,10 +195,10 @@ class OpenKey:
         self.signatures: Final = host.signatures
         if opened.last_issued is not None:
             self.signatures.keep(opened.last_issued)
-        self._rosters = 0
+        self._rosters_applied = 0
         self._is_due = True
         """Whether an event needs a step at the next heartbeat."""
-        self._stepped_at: tuple[GuardRecord | None, SignState | None] = None, None
+        self._state_at_last_step: tuple[GuardRecord | None, SignState | None] = None, None
         self._sees_state_file = False
 
         guards = self.guards
@@ -288,9 +288,10 @@ class OpenKey:
         self.transport.raw_bytes.ids = loaded.config.raw_bytes
         for name in self.rpc.use(loaded.config.rpc):
             self._forget_endpoint(name)
-        if isinstance(signing := self.transport.key, UnsharedKey) and loaded.key is not self.consensus_key:
+        signing_key = self.transport.key
+        if isinstance(signing_key, UnsharedKey) and loaded.key is not self.consensus_key:
             self.consensus_key = self.availability.key = loaded.key
-            signing.use(loaded.key)
+            signing_key.use(loaded.key)
             self.signer.restart_pending()  # The previous key store may never respond.
 
     def _forget_endpoint(self, name: str) -> None:
@@ -298,8 +299,8 @@ class OpenKey:
         self.on_chain.forget(name)
         self.proof.forget(name)
         verifier = self.guard.verifier
-        for nothing in (ChainObservation(self.chain_id, 0), VoteObservation()):
-            verifier.apply(Observed(name, nothing))
+        for empty_observation in (ChainObservation(self.chain_id, 0), VoteObservation()):
+            verifier.apply(Observed(name, empty_observation))
         # A verified guard depends on no evidence, and interrupting it could cost a block.
         if verifier.trust.has_doubt or not self.filters.is_verified:
             verifier.apply(Interrupted())
@@ -331,15 +332,18 @@ class OpenKey:
     def rpc_problems(self) -> tuple[Problem, ...]:
         ruling = self.filters.ruling
         is_awaited = ruling is not None and ruling.rule.action in {Action.WAIT, Action.SKIP}
-        return tuple(dict.fromkeys((*self.rpc.problems(is_awaited=is_awaited), *self.on_chain.unreliable.values())))
+        problems = [*self.rpc.problems(is_awaited=is_awaited), *self.on_chain.unreliable.values()]
+        return tuple(dict.fromkeys(problems))
 
     @property
     def key_notice(self) -> Problem | None:
         """Any problem with the consensus key. It does not necessarily prevent signing."""
-        warning = self.consensus_key.warning if is_async(self.consensus_key) else None
-        return (
-            key_problem(self.consensus_key) or warning or (Verbatim(self.loaded.notice) if self.loaded.notice else None)
-        )
+        key = self.consensus_key
+        if problem := key_problem(key):
+            return problem
+        if is_async(key) and key.warning:
+            return key.warning
+        return Verbatim(self.loaded.notice) if self.loaded.notice else None
 
     @property
     def key_silent_since(self) -> float | None:
@@ -399,7 +403,8 @@ class OpenKey:
     def _precondition(self) -> Problem | None:
         """The condition, if any, that must be resolved before anything can be signed."""
         if self.guards.is_closed:
-            return ChangeWaits(why) if (why := self.roster_change.why) else Changing()
+            obstacle = self.roster_change.why
+            return ChangeWaits(obstacle) if obstacle else Changing()
         if not self.is_active:
             return self.activation.waiting
         if self.files.alone and self.guard.disabled:
@@ -433,7 +438,9 @@ class OpenKey:
     @property
     def is_guard_starting(self) -> bool:
         """Whether the guard was just opened, and would have to wait for a sentry before accepting a vote."""
-        if self.filters.is_verified or not self.rpc.names or self.guard.phase is not GuardPhase.ARMED:
+        if self.guard.phase is not GuardPhase.ARMED:
+            return False
+        if self.filters.is_verified or not self.rpc.names:
             return False
         return self._context.ports.environment.clock() < self.opened_at + FIRST_BLOCK_SECONDS
 
@@ -446,15 +453,15 @@ class OpenKey:
         """The highest HRS that a quorum of guards has reached, below which nothing can be signed anymore."""
         if self.roster is None:
             return NEVER
-        stand = sorted(
+        watermarks = sorted(
             guard.claim.hrs for guard in self.guards.all.values() if guard.claim.is_active_under(self.roster.id)
         )
         needed = self.roster.needed
-        return stand[needed - 1] if len(stand) >= needed else max(stand, default=NEVER)
+        return watermarks[needed - 1] if len(watermarks) >= needed else max(watermarks, default=NEVER)
 
     @property
     def waiting_for(self) -> Problem | None:
-        """Why the cluster cannot sign for this chain, as far as this replica can tell."""
+        """Why the cluster cannot sign with this key, as far as this replica can tell."""
         return evaluate(self.situation).obstacle
 
     @property
@@ -466,7 +473,9 @@ class OpenKey:
     def is_held(self) -> bool:
         """Whether this replica leads with a working key, and lacks a quorum only because guards are holding a vote."""
         quorum = self.transport.quorum
-        return self._has_key and quorum is not None and quorum.term is not None and quorum.is_held
+        if quorum is None or quorum.term is None:
+            return False
+        return self._has_key and quorum.is_held
 
     @property
     def _has_key(self) -> bool:
@@ -474,7 +483,7 @@ class OpenKey:
 
     @property
     def can_sign(self) -> bool:
-        """Whether the cluster can currently sign for this chain, as far as this replica can tell."""
+        """Whether the cluster can currently sign with this key, as far as this replica can tell."""
         return self.waiting_for is None
 
     @property
@@ -501,8 +510,8 @@ class OpenKey:
             return True
         # The guard is superseded if a membership change gave this replica a different guard file.
         roster = self.roster
-        former = None if roster is None else roster.member(self.files.member_id)
-        return former is not None and former.file_id != self.guards.own.claim.file_id
+        listed = None if roster is None else roster.member(self.files.member_id)
+        return listed is not None and listed.file_id != self.guards.own.claim.file_id
 
     # ------------------------------------------------------------------------------------------------------- activation
 
@@ -535,12 +544,12 @@ class OpenKey:
         record = guard.record
         proofs = self.roster_change.proofs
         newest = proofs[-1].roster if proofs else None
-        if marker is None and record is not None and record.armed and guard.members:
-            marker = ExpectedGuard(record.roster_id, NO_ROSTER.hash, guard.members)
+        if marker is None:
+            marker = self._marker_from_guard()
         if marker is not None:
-            known = roster_of(self.files, marker, proofs)
+            marked = roster_of(self.files, marker, proofs)
             # The marker holds the local guard's last roster. The cluster may have moved on to one that excludes it.
-            self._apply_roster(known if newest is None or newest.number < known.number else newest)
+            self._apply_roster(marked if newest is None or newest.number < marked.number else newest)
             if record is not None and record.armed:
                 # Peers may not have finished this activation yet, and would otherwise start below this guard's height.
                 with suppress(OperatorError):
@@ -549,12 +558,20 @@ class OpenKey:
             if guard.closed is not None:
                 self.signer.pause(_CHANGING)
         elif guard.joins:
-            if (newest := newest or roster_to_join(self.files)) is not None:
-                self._apply_roster(newest)
-            self.activation.report(LocalGuardIsNew(self.files.member_id), progress=False)
+            to_join = newest or roster_to_join(self.files)
+            if to_join is not None:
+                self._apply_roster(to_join)
+            self.activation.report(LocalGuardIsNew(self.files.member_id), is_routine=False)
         else:
             # Do this before sending any report, because the next guard to be activated depends on it.
             self.activation.read_home(guard)
+
+    def _marker_from_guard(self) -> ExpectedGuard | None:
+        """Return a stand-in for a missing marker, if the guard is active and knows its members."""
+        record = self.guard.record
+        if record is None or not record.armed:
+            return None
+        return ExpectedGuard(record.roster_id, NO_ROSTER.hash, self.guard.members) if self.guard.members else None
 
     # --------------------------------------------------------------------------------------------------------- stepping
 
@@ -564,28 +581,35 @@ class OpenKey:
         self.report()
 
     def tick(self, *, is_turn: bool) -> bool:
-        """Handle a heartbeat, and return True if the chain was stepped.
+        """Handle a heartbeat, and return True if the key was stepped.
 
-        An idle chain is stepped only when it is its turn. Some conditions, such as a silent peer, depend only on time.
+        An idle key is stepped only when it is its turn. Some conditions, such as a silent peer, depend only on time.
         """
-        guard = self.guard
+        self.guard.verifier.check_clocks()
         saw_state_file = self._sees_state_file
-        guard.verifier.check_clocks()
         # This is only a cheap hint. Every step reads the file, and reports it if it is unreadable.
         self._sees_state_file = os.access(self.files.state_file, os.F_OK)
-        is_idle = (
-            not (is_turn or self._is_due)
-            and (guard.record, self.signatures.last) == self._stepped_at
-            and self._sees_state_file == saw_state_file
-            and not (saw_state_file and self.is_active)  # An inactive key's file may be there for days.
-            and self.filters.height_of(Action.WAIT) is None
-            and guard.closed is None
-            and not (self.sharing is not None and self.roster_change.why)  # No event announces the end of a resharing.
-            and (self.is_active or self.asked_now.height <= self.asked.height)
-        )
-        if not is_idle:
+        needs_step = is_turn or self._has_work(saw_state_file=saw_state_file)
+        if needs_step:
             self.step()
-        return not is_idle
+        return needs_step
+
+    def _has_work(self, *, saw_state_file: bool) -> bool:
+        if self._is_due:
+            return True
+        if (self.guard.record, self.signatures.last) != self._state_at_last_step:
+            return True
+        if self._sees_state_file != saw_state_file:
+            return True
+        if self._sees_state_file and self.is_active:  # An inactive key's file may be there for days.
+            return True
+        is_holding_vote = self.filters.height_of(Action.WAIT) is not None
+        if is_holding_vote or self.guard.closed is not None:
+            return True
+        if self.sharing is not None and self.roster_change.why:  # No event announces the end of a resharing.
+            return True
+        # An activation must know the highest height that a node has requested.
+        return not self.is_active and self.asked_now.height > self.asked.height
 
     def step(self) -> None:
         """Advance everything that depends on time or on the peers' reports, and update `reported` and `was_able`."""
@@ -600,7 +624,7 @@ class OpenKey:
         self.proof.step()
         if self.has_several_nodes:
             self.power.refresh()
-        self._stepped_at = self.guard.record, self.signatures.last
+        self._state_at_last_step = self.guard.record, self.signatures.last
 
     def report(self) -> None:
         """Snapshot the guard's status and this replica's ability to sign, for the next report to the peers."""
@@ -617,13 +641,13 @@ class OpenKey:
             return
         is_served = self.is_served
         self._catch_up.raise_guard()
-        vote, is_taken = self.on_chain.recheck()
-        has_rival = self.rivals.recheck(peers)
+        unknown_vote, is_taken = self.on_chain.recheck()
+        is_split_brain = self.rivals.recheck(peers)
         with suppress(DiskError, OperatorError):  # A failed write disables the guard, which reports the error.
-            if vote is not None and (record := guard.record) is not None and record.armed and vote.hrs > record.hrs:
-                guard.raise_to(vote.hrs, vote.sign_bytes, elsewhere=True)
+            if unknown_vote is not None and self._is_guard_below(unknown_vote.hrs):
+                guard.raise_to(unknown_vote.hrs, unknown_vote.sign_bytes, elsewhere=True)
                 self.proof.saw_unknown_vote()
-            if (is_taken or has_rival) and self.custody.own.is_ours:
+            if (is_taken or is_split_brain) and self.custody.own.is_ours:
                 self.custody.transfer(Holder.TAKEN)
             self.custody.follow(roster, peers, is_served=is_served)
             if self.custody.share_import(roster):
@@ -631,6 +655,10 @@ class OpenKey:
         guard.tick(is_served=is_served)
         if is_served and self.filters.awaits_block:
             self.rpc.watch()
+
+    def _is_guard_below(self, hrs: HRS) -> bool:
+        record = self.guard.record
+        return record is not None and record.armed and hrs > record.hrs
 
     # ---------------------------------------------------------------------------------------------- nodes and operators
 
@@ -714,47 +742,55 @@ class OpenKey:
         Any of the following is sufficient: a later signature, the local guard, a majority of guards (counting the
         leader's), or enough guards skipping this height that the rest cannot form a quorum.
         """
-        record = self.guard.record
         if self.roster is None or self.signatures.is_past(hrs):
             return True
-        is_refused_here = hrs.height == self.filters.height_of(Action.SKIP) or self.guards.claim.would_reject(
-            hrs, sign_bytes
-        )
-        if self.healthy and record is not None and is_refused_here:
+        if self._local_guard_would_reject(hrs, sign_bytes):
             return True
-        others = {member: guard.claim for member, guard in self.guards.peers.items()}
-        barred = {member: claim for member, claim in others.items() if claim.would_reject(hrs, sign_bytes)}
-        too_few = 1 + len(others) - len(barred) < self.roster.needed
-        is_skipped = too_few and any(hrs.height <= claim.skipped for claim in barred.values())
-        return is_skipped or len({*barred, leader}) >= majority(len(self.roster.members))
+        peers = {member: guard.claim for member, guard in self.guards.peers.items()}
+        rejecting = {member: claim for member, claim in peers.items() if claim.would_reject(hrs, sign_bytes)}
+        if len({*rejecting, leader}) >= majority(len(self.roster.members)):
+            return True
+        accepting_count = 1 + len(peers) - len(rejecting)  # This includes the local guard.
+        is_skipped = any(hrs.height <= claim.skipped for claim in rejecting.values())
+        return is_skipped and accepting_count < self.roster.needed
 
-    def _completed(self, roster: Roster) -> Roster:
+    def _local_guard_would_reject(self, hrs: HRS, sign_bytes: bytes) -> bool:
+        if not self.healthy or self.guard.record is None:
+            return False
+        return hrs.height == self.filters.height_of(Action.SKIP) or self.guards.claim.would_reject(hrs, sign_bytes)
+
+    def _with_threshold(self, roster: Roster) -> Roster:
         """Fill in the key share threshold, which the hash of a first roster does not cover."""
-        if self.sharing is None or roster.begins is not None or roster.epoch:
+        lacks_threshold = roster.begins is None and not roster.epoch
+        if self.sharing is None or not lacks_threshold:
             return roster
         needed = self.sharing.needed_at_first(tuple(member.id for member in roster.members))
         return replace(roster, needed=needed, epoch=IN_SHARES)
 
     def _apply_roster(self, roster: Roster) -> None:
+        """Replace the quorum with one that queries this roster's guards, and resend the pending requests."""
         context = self._context
         transport = self.transport
-        self.guards.membership.roster = roster = self._completed(roster)
+        roster = self._with_threshold(roster)
+        self.guards.membership.roster = roster
         self.guards.membership.reset = last_reset(self.roster_change.proofs, self.guard.record)
         if self.sharing is not None:
             self.sharing.serve(roster)
         if transport.quorum is not None:
             transport.quorum.step_down()
-        self._rosters += 1
-        quorum = transport.quorum = self.signer.majority = MajorityQuorum(
+        self._rosters_applied += 1
+        quorum = MajorityQuorum(
             context.info.me,
             roster,
             transport.ask,
             context.ports.environment.timer,
-            first_rpc=context.first_rpc + self._rosters * _RPC_RANGE,
+            first_rpc=context.first_rpc + self._rosters_applied * _RPC_RANGE,
             clock=context.ports.environment.clock,
             on_granted=partial(context.ports.metrics.quorum, self.chain_id),
             on_blocked=self.signer.prefer_conflicting,
         )
+        transport.quorum = quorum
+        self.signer.majority = quorum
         self.signatures.follow(roster.number)
         for other in context.others:
             quorum.peer_up(other.member)
@@ -766,12 +802,16 @@ class OpenKey:
     def lead(self, term: int | None) -> None:
         """Query the guards as the leader of `term`, or step down if `term` is None."""
         quorum = self.transport.quorum
-        if quorum is not None and term is not None and quorum.term != term:
-            self._arbiter.lead(term)
-            quorum.lead(term)
-        self.signer.route_changed()
-        if quorum is not None and term is None:
+        if quorum is None:
+            self.signer.route_changed()
+        elif term is None:
+            self.signer.route_changed()
             quorum.step_down()
+        else:
+            if quorum.term != term:
+                self._arbiter.lead(term)
+                quorum.lead(term)
+            self.signer.route_changed()
 
     def _pause(self, reason: Problem) -> None:
         self.signer.pause(str(reason))
@@ -783,8 +823,8 @@ class OpenKey:
         self._context.on_roster()
 
     def _objection(self) -> Refused | None:
-        if why := self.rivals.why_stopped:
-            return Refused(RefusedBecause.NOT_READY, str(why))
+        if conflict := self.rivals.why_stopped:
+            return Refused(RefusedBecause.NOT_READY, str(conflict))
         return _CONFIRMING if self.on_chain.is_confirming else None
 
     # ------------------------------------------------------------------------------------------------------------ peers

@@ -166,6 +166,7 @@ def open_for_replica(
 
 
 def _reason(guard: Guard, mark: Mark | None) -> ProofReason:
+    """Return why the guard would need proof, judging by the liveness `mark` that the last process left."""
     if guard.phase is GuardPhase.UNBOUND:
         return ProofReason.MEMBERSHIP
     if mark is None:
@@ -174,9 +175,9 @@ def _reason(guard: Guard, mark: Mark | None) -> ProofReason:
 
 
 def log_disabled_guard(guard: Guard, files: GuardFiles, reason: str, log: Log) -> None:
-    at = _position(guard)
+    watermark = _position(guard)
     hint = str(recovery_hint(files))
-    fields = {"chain": files.key_id, "reason": reason, "last_readable": at, "what_to_do": hint}
+    fields = {"chain": files.key_id, "reason": reason, "last_readable": watermark, "what_to_do": hint}
     standalone = "GUARD DISABLED: this standalone replica cannot sign"
     clustered = "GUARD DISABLED: this replica no longer accepts votes; the other replicas sign without it"
     log.critical(standalone if files.alone else clustered, **fields)
@@ -188,12 +189,12 @@ def _position(guard: Guard) -> str:
 
 def _log_guard(guard: Guard, filters: VoteFilters, files: GuardFiles, log: Log) -> None:
     status = guard_status(guard, filters)
-    at = _position(guard)
+    watermark = _position(guard)
     if status.fuse is not None:
         log_disabled_guard(guard, files, status.fuse.reason, log)
         return
     trust = status.verification.trust if status.verification else ""
-    fields = {"watermark": at, "trust": trust, "generation": status.generation, "nonce": status.file_id[:8]}
+    fields = {"watermark": watermark, "trust": trust, "generation": status.generation, "nonce": status.file_id[:8]}
     log.info("the guard is ready", chain=files.key_id, **fields)
 
 
@@ -203,7 +204,8 @@ def _log_members(guard: Guard, files: GuardFiles, log: Log) -> None:
     Members missing from the peer list do not trigger the warning, since they were added from another replica.
     """
     members = tuple(member.id for member in guard.members)
-    if members and {*files.members} - {*members}:
+    non_members = set(files.members) - set(members)
+    if members and non_members:
         log.warning(
             "the peer list does not match the membership",
             chain=files.key_id,

@@ -7,7 +7,7 @@ from __future__ import annotations
 
 import math
 from collections.abc import Callable
-from typing import NamedTuple
+from typing import Final, NamedTuple
 
 from cmkms.cluster.peers.messages import MAX_UNIX_TIME
 from cmkms.common.reports import ProofReason, UnverifiedGuard
@@ -22,15 +22,18 @@ from cmkms.replica.filters.vote_filters import VoteFilters
 from cmkms.replica.membership.guard_set import GuardSet
 from cmkms.replica.ports import Environment, RpcNodes
 
-_HALT_BLOCKS = 4
-_HALT_SECONDS = 4.0
-"""How long a chain may go without a block and still count as advancing. A block's timestamp is one block old."""
-_OVERDUE_BLOCKS = 10
-_OVERDUE_SECONDS = 30.0
-"""How long an advancing chain may fail to supply the proof, as it does while this host's clock is ahead."""
-_MIN_PROBE_SECONDS = 1.0
-_MAX_PROBE_SECONDS = 15.0
-"""Bounds on the interval between two queries for the votes, which doubles because their response can be large."""
+_HALT_BLOCKS: Final = 4
+"""How many block times may pass while a chain still counts as advancing. A block's timestamp is one block old."""
+_HALT_SECONDS: Final = 4.0
+"""The lower bound on that time, for fast chains."""
+_OVERDUE_BLOCKS: Final = 10
+"""For how many blocks an advancing chain may fail to supply the proof, as it does while this host's clock is ahead."""
+_OVERDUE_SECONDS: Final = 30.0
+"""The lower bound on that time, for fast chains."""
+_MIN_PROBE_SECONDS: Final = 1.0
+"""The first interval between two queries for the votes. It doubles, because their response can be large."""
+_MAX_PROBE_SECONDS: Final = 15.0
+"""The interval at which the doubling stops."""
 
 
 class _Tip(NamedTuple):
@@ -85,8 +88,11 @@ class ProofForecast:
             return
         if block_time is None:
             since = -math.inf
+        elif before is not None and height > before.height:
+            since = now  # We have seen the chain advance, so the block's timestamp is not needed.
         else:
-            since = now if before is not None and height > before.height else now - max(0.0, self._wall() - block_time)
+            block_age = max(0.0, self._wall() - block_time)
+            since = now - block_age
         self._tips[node] = _Tip(height, since)
 
     def forget(self, node: str) -> None:
@@ -100,9 +106,8 @@ class ProofForecast:
         trust = self._verifier.trust
         record = self._guards.local.record
         if not trust.has_doubt:
-            # Only that can make it lose votes from now on.
             self.reported = None
-            self._reason = ProofReason.MEMBERSHIP
+            self._reason = ProofReason.MEMBERSHIP  # Only a membership change can make it lose votes from now on.
             return
         if record is None or self._guards.local.phase is not GuardPhase.ARMED or not record.custody.is_ours:
             self.reported = None
@@ -113,7 +118,7 @@ class ProofForecast:
             self._guards.key_id,
             ProofReason.HANDED_OVER if is_handed_over else self._reason,
             last_vote_time(record),
-            case.asked.height if _would_need_proof(case) else 0,
+            needs_proof_at=case.asked.height if _would_need_proof(case) else 0,
             is_confirmed=case.needs_proof and case.is_confirmed,
         )
 
@@ -123,21 +128,31 @@ class ProofForecast:
         Without that query, an operator could be invited to confirm a height at which a sentry shows a lost vote.
         """
         now = self._clock()
-        trust = self._verifier.trust
-        record = self._guards.local.record
         is_withheld = any(guard.claim.awaits_proof for guard in self._guards.all.values())
         self._withheld_since = min(self._withheld_since, now) if is_withheld else math.inf
-        if self.reported is None or not trust.has_doubt or record is None:
+        record = self._guards.local.record
+        if record is None or not self._is_probe_due(now):
             return
         tips = [tip.height for tip in self._tips.values()]
         # After a reset, an endpoint that is ahead may be on the old chain, whose votes would block the new one.
         latest = record.hrs.height if self._guards.membership.reset else max([record.hrs.height, *tips])
-        interval = min(max(self._probed_at - trust.watch.since, _MIN_PROBE_SECONDS), _MAX_PROBE_SECONDS)
-        is_open = min(tips, default=0) <= (latest if self.needs_operator else record.hrs.height)
-        is_idle = self._filters.height_of(Action.WAIT) is None  # A held vote makes its own queries.
-        if self.reported.needs_proof_at and is_open and is_idle and now >= self._probed_at + interval:
+        # An endpoint shows the votes at a height only until it has committed that height.
+        highest_useful_tip = latest if self.needs_operator else record.hrs.height
+        if min(tips, default=0) <= highest_useful_tip:
             self._probed_at = now
             self._rpc.ask(min(latest + 1, MAX_HEIGHT))
+
+    def _is_probe_due(self, now: float) -> bool:
+        trust = self._verifier.trust
+        if not trust.has_doubt:
+            return False
+        if self.reported is None or not self.reported.needs_proof_at:
+            return False
+        if self._filters.height_of(Action.WAIT) is not None:
+            return False  # A held vote makes its own queries.
+        waited = self._probed_at - trust.watch.since  # Waiting as long again doubles the interval.
+        interval = min(max(waited, _MIN_PROBE_SECONDS), _MAX_PROBE_SECONDS)
+        return now >= self._probed_at + interval
 
     # ---------------------------------------------------------------------------------------------------------- queries
 
@@ -156,9 +171,9 @@ class ProofForecast:
     @property
     def unverified(self) -> dict[str, UnverifiedGuard]:
         """The guards that may have lost votes, by replica."""
-        found = {member: self._of_peer(member, guard.claim) for member, guard in self._guards.peers.items()}
-        found[self._guards.others.me] = self.reported
-        return {member: guard for member, guard in found.items() if guard is not None}
+        guards = {member: self._of_peer(member, guard.claim) for member, guard in self._guards.peers.items()}
+        guards[self._guards.others.me] = self.reported
+        return {member: guard for member, guard in guards.items() if guard is not None}
 
     def _of_peer(self, member: str, claim: GuardStatus) -> UnverifiedGuard | None:
         other = self._guards.others.get(member)
@@ -172,8 +187,11 @@ class ProofForecast:
         """Return the facts about the vote that a node would request next, above any lost vote that a sentry shows."""
         last = record.hrs
         tip = max((tip.height for tip in self._tips.values()), default=None)
+        # A height that the chain has not committed may need another round, even after our precommit.
         is_finished = last.step is Step.PRECOMMIT and tip != last.height - 1
-        height = min(max(last.height + is_finished, (tip or 0) + 1), MAX_HEIGHT)
+        next_for_guard = last.height + 1 if is_finished else last.height
+        next_for_chain = 1 if tip is None else tip + 1
+        height = min(max(next_for_guard, next_for_chain), MAX_HEIGHT)
         case = self._filters.case(record, HRS(height, 0, Step.PREVOTE))
         if case.inquiry.seen is None or not case.has_unknown_vote:
             return case
@@ -196,5 +214,8 @@ def last_vote_time(record: GuardRecord) -> int:
 
 def _would_need_proof(case: Case) -> bool:
     """Return True unless the guard has proof, or the chain needs its key and every sentry is showing the votes."""
+    if not case.needs_proof or case.is_confirmed:
+        return False
     showing = {name for name, position in case.inquiry.positions if position is not None}
-    return case.needs_proof and not case.is_confirmed and not (case.needs_key and case.sentries <= showing)
+    is_exempt = case.needs_key and case.sentries <= showing
+    return not is_exempt

@@ -22,7 +22,7 @@ class SavedSignature:
         self._environment = environment
         self._on_disk = signatures.last
         self.attempted_at = 0.0
-        """When `save` was last called, so that chains can take turns."""
+        """When `save` was last called, so that keys can take turns."""
         self._failures = RepeatFilter()
         """Rate-limits the warning, because a disk can stay full for hours and may also hold the log."""
 

@@ -48,7 +48,9 @@ class SkippedHeights:
         self._others = guards.others
         self._send_to = send
         self._verifier = guards.local.verifier
-        self._standing: tuple[int, float] = (0, 0.0)
+        self._given_up_height = 0
+        """The height that the guards have been skipping since `_given_up_at`, or 0 if there is none."""
+        self._given_up_at = 0.0
         self._repeats: dict[str, int] = {}
         self._confirmations: dict[str, _Confirmation] = {}
         """The confirmations that are waiting for a second one, by replica."""
@@ -65,7 +67,10 @@ class SkippedHeights:
     def is_plausible(self, height: int) -> bool:
         """Return False if every guard has voted above `height`, or if it is too far ahead to be signed."""
         lowest = min((claim.hrs.height for claim in self._active_claims), default=0)
-        return max(lowest, 1) <= height and (not lowest or height <= max(lowest, self.last) + MAX_HEIGHT_JUMP)
+        if not lowest:
+            return height >= 1  # A key that has never signed can start anywhere.
+        highest = max(lowest, self.last) + MAX_HEIGHT_JUMP
+        return lowest <= height <= highest
 
     @property
     def _active_claims(self) -> list[GuardStatus]:
@@ -96,9 +101,10 @@ class SkippedHeights:
         """Record a peer's report. It takes effect once the reporting replicas must include an honest one."""
         if unsigned.by_operator:
             self._count(member, unsigned.height)
-        elif unsigned.round == MAX_ROUND:
+        elif unsigned.round == MAX_ROUND:  # The peer's node has repeated its last request; see `asked_again`.
             self._repeats[member] = unsigned.height
-            if self._suffice(list(self._repeats.values()).count(unsigned.height)):
+            matching_reports = list(self._repeats.values()).count(unsigned.height)
+            if self._suffice(matching_reports):
                 self._filters.note_repeat(unsigned.height - 1)
 
     def _count(self, member: str, height: int) -> None:
@@ -107,10 +113,14 @@ class SkippedHeights:
         claim = self._guards.claim
         scope = claim.roster_id, claim.custody
         self._confirmations[member] = _Confirmation(height, now + SECOND_CONFIRMATION_SECONDS, scope)
-        valid = [one.height for one in self._confirmations.values() if now < one.expires and one.scope == scope]
-        if self._suffice(len(valid)):
+        valid_heights = [
+            confirmation.height
+            for confirmation in self._confirmations.values()
+            if now < confirmation.expires and confirmation.scope == scope
+        ]
+        if self._suffice(len(valid_heights)):
             self._confirmations.clear()
-            self._confirm(max(valid))
+            self._confirm(max(valid_heights))
 
     def _confirm(self, height: int) -> None:
         self.confirmed = height
@@ -126,7 +136,9 @@ class SkippedHeights:
     def lost_quorum(self, participants: Sequence[Participant], needed: int) -> QuorumAwaitsBlock | None:
         """Return a problem if there would be a quorum but for the guards that are waiting for proof."""
         heights = [member.guard.height for member in participants if isinstance(member.guard, GuardAwaitsProof)]
-        if not 0 < needed - sum(not member.guard for member in participants) <= len(heights):
+        usable = [member for member in participants if not member.guard]  # `guard` is the guard's problem.
+        shortfall = needed - len(usable)
+        if shortfall <= 0 or shortfall > len(heights):
             return None
         if not self._proof.needs_operator:
             return QuorumAwaitsBlock()
@@ -135,8 +147,12 @@ class SkippedHeights:
     def forecast(self, available: Collection[str], needed: int) -> ConfirmationNeeded | None:
         """Return a problem if the `available` members would hold the next vote until an operator confirms it."""
         unverified = self._proof.unverified
-        heights = [height for one in available if one in unverified and (height := unverified[one].needs_proof_at)]
-        if not heights or len(available) - len(heights) >= needed or not self._proof.needs_operator:
+        guards = [unverified[member] for member in available if member in unverified]
+        heights = [guard.needs_proof_at for guard in guards if guard.needs_proof_at]
+        if not heights:
+            return None
+        has_quorum_without_them = len(available) - len(heights) >= needed
+        if has_quorum_without_them or not self._proof.needs_operator:
             return None
         return ConfirmationNeeded(self._guards.chain_id, max(heights))
 
@@ -154,22 +170,28 @@ class SkippedHeights:
     def last(self) -> int:
         """The highest height that a member's guard is skipping or holding but could still sign, or 0."""
         held = self._filters.height_of(Action.WAIT) or 0
-        return max([held, *[claim.skipped for claim in self._active_claims if claim.is_ours]])
+        skipped = [claim.skipped for claim in self._active_claims if claim.is_ours]
+        return max([held, *skipped])
 
     def recheck(self, own: GuardStatus, peers: Mapping[str, ObservedGuard]) -> None:
         """Record when the guards started to skip their current height."""
-        if (given_up := _given_up(own, peers)) != self._standing[0]:
-            self._standing = given_up, self._others.clock()
+        height = _given_up(own, peers)
+        if height != self._given_up_height:
+            self._given_up_height = height
+            self._given_up_at = self._others.clock()
 
     @property
     def blocking_height(self) -> int:
         """The skipped height if the chain appears to be halted there, otherwise 0."""
-        height, since = self._standing
-        is_halted = height and self._others.clock() >= since + STANDING_SECONDS
-        return height if is_halted and height == _given_up(self._guards.claim, self._guards.peers) else 0
+        height = self._given_up_height
+        if not height or self._others.clock() < self._given_up_at + STANDING_SECONDS:
+            return 0
+        is_still_skipped = height == _given_up(self._guards.claim, self._guards.peers)
+        return height if is_still_skipped else 0
 
 
 def _given_up(own: GuardStatus, peers: Mapping[str, ObservedGuard]) -> int:
     """Return the highest height that a guard has given up in order to sign the next one, or 0."""
     claims = [own, *[guard.claim for guard in peers.values()]]
-    return max([0, *[claim.skipped for claim in claims if claim.skipped and claim.is_ours and not claim.awaits_proof]])
+    heights = [claim.skipped for claim in claims if claim.is_ours and not claim.awaits_proof]
+    return max(heights, default=0)

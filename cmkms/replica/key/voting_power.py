@@ -28,13 +28,14 @@ class RpcVotingPower:
     @property
     def is_needed(self) -> bool | None:
         # If the endpoints disagree, assume that the key is needed.
-        return max((one.is_needed for one in self._rpc.powers if one.is_needed is not None), default=None)
+        results = [report.is_needed for report in self._rpc.powers if report.is_needed is not None]
+        return any(results) if results else None
 
     def request_need(self, height: int) -> Need:
         if self.is_needed:
             return Need.POSSIBLE
-        results = [one.is_needed for one in self._rpc.powers if one.height == height]
-        if False in results:
+        results = [report.is_needed for report in self._rpc.powers if report.height == height]
+        if any(is_needed is False for is_needed in results):  # None means that the query failed.
             return Need.RULED_OUT
         if len(results) == len(self._rpc.names):
             return Need.POSSIBLE  # Every endpoint has failed, or there is none.
@@ -45,7 +46,7 @@ class RpcVotingPower:
         """Query the current voting power if that is due."""
         interval = _RETRY_SECONDS if self.is_needed is None else _REFRESH_SECONDS
         if self._clock() >= self._queried_at + interval:
-            self._query(0)
+            self._query(0)  # 0 asks for the current height.
 
     def _query(self, height: int) -> None:
         self._queried_at = self._clock()

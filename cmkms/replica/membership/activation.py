@@ -6,6 +6,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable
+from copy import copy
 from typing import Final
 
 from cmkms.cluster.other_replicas import OtherReplicas
@@ -33,8 +34,8 @@ def absent(others: OtherReplicas, key_id: KeyId) -> dict[str, str]:
     for other in others:
         if key_id not in other.guards:
             chain_id = chain_of(key_id)
-            which = " with this key" if keys_of(chain_id, other.guards) else ""
-            reasons[other.member] = f"connected, but does not serve chain {chain_id}{which}"
+            qualifier = " with this key" if keys_of(chain_id, other.guards) else ""
+            reasons[other.member] = f"connected, but does not serve chain {chain_id}{qualifier}"
     return reasons
 
 
@@ -113,11 +114,10 @@ class Activation:
             OperatorError: If the local guard cannot take part, or `members` is not a majority that includes it.
         """
         guard = self._guards.local
-        if self._announcement.refused or guard.phase is not GuardPhase.UNBOUND or not self._takes_part:
-            raise OperatorError(
-                self._announcement.refused
-                or (f"this replica's guard cannot take part in the activation: {self.waiting}")
-            )
+        if self._announcement.refused:
+            raise OperatorError(self._announcement.refused)
+        if guard.phase is not GuardPhase.UNBOUND or not self._takes_part:
+            raise OperatorError(f"this replica's guard cannot take part in the activation: {self.waiting}")
         if not self._is_majority_with_me(members):
             raise OperatorError(
                 f"the members ({', '.join(members)}) must be a majority of the replicas and include this one"
@@ -130,9 +130,11 @@ class Activation:
 
         With key shares, every operator must confirm this separately, because the excluded replicas also hold shares.
         """
-        together = tuple(member for member in self.members if member in members)
-        if not self._in_shares and not self._is_rotated and self._is_majority_with_me(together):
-            self.members = together
+        if self._in_shares or self._is_rotated:
+            return
+        remaining = tuple(member for member in self.members if member in members)
+        if self._is_majority_with_me(remaining):
+            self.members = remaining
 
     def follow_peer_list(self) -> None:
         """Adopt a new peer list, so that the peers do not mistake the old one for an operator's choice of members."""
@@ -145,8 +147,9 @@ class Activation:
         Any two majorities share a guard, and a guard binds only once, so two activations can never both finish.
         """
         configured = self._others.members if self._predecessor is None else self.members
-        own = self._others.me in members
-        return own and set(members) <= set(configured) and len(members) >= majority(len(configured))
+        if self._others.me not in members:
+            return False
+        return set(members) <= set(configured) and len(members) >= majority(len(configured))
 
     def step(self, predecessor: Guard | None) -> bool:
         """Advance as far as the peers' reports allow. Return True if the local status changed."""
@@ -157,32 +160,34 @@ class Activation:
         if predecessor is not None and guard.phase is GuardPhase.UNBOUND:
             self.members = tuple(sorted(member for member, _ in predecessor.founders))
             if not self.members:
-                return self._wait(PredecessorInactive(), b"")
+                return self._wait(PredecessorInactive())
         changed = self.read_home(guard)
         for _ in range(_MAX_STEPS):
-            if self._announcement.refused or self._guards.is_active or not self._execute(guard, self._next_step(guard)):
+            if self._announcement.refused or self._guards.is_active:
+                break
+            if not self._execute(guard, self._next_step(guard)):
                 break
             changed = True
         return changed
 
     def cancel(self) -> None:
         """Abandon the activation because the peers are already active. The local guard will join them later."""
-        said = self._announcement
-        said.initial = UNKNOWN
-        said.beyond = UNKNOWN
-        said.refused = None
-        said.agrees = b""
+        announcement = self._announcement
+        announcement.initial = UNKNOWN
+        announcement.beyond = UNKNOWN
+        announcement.refused = None
+        announcement.agrees = b""
         self._takes_part = self.is_blocked = False
 
-    def report(self, why: Problem, *, progress: bool) -> None:
+    def report(self, reason: Problem, *, is_routine: bool) -> None:
         """Log a new reason for waiting, at debug level if it will resolve without an operator."""
-        if why != self.waiting:
-            self.waiting = why
-            self._on_waiting(why)
+        if reason != self.waiting:
+            self.waiting = reason
+            self._on_waiting(reason)
             # During a rotation the current key keeps signing, and `cmkms key rotate` shows what its successor is
             # waiting for.
-            log = self._log.debug if progress or self._is_rotated else self._log.warning
-            log("waiting for activation", chain=self._guards.key_id, waiting_for=str(why))
+            log = self._log.debug if is_routine or self._is_rotated else self._log.warning
+            log("waiting for activation", chain=self._guards.key_id, waiting_for=str(reason))
 
     def read_home(self, guard: Guard) -> bool:
         """Reread the sign state from the home directory. Return True if the local status changed.
@@ -190,41 +195,42 @@ class Activation:
         The height never decreases, because a file may be missing briefly while it is being replaced.
         """
         record = guard.record
-        before = (self._announcement.beyond, self._announcement.refused, self._announcement.has_unused_state)
         if record is None or not self._takes_part:
             return False
+        files = self._guards.files
+        announcement = self._announcement
+        before = copy(announcement)
         try:
-            self._announcement.beyond = merge_watermarks(
-                (self._announcement.beyond, last_known_signature(self._guards.files, record))
-            )
-            self._announcement.refused = None
-            if guard.phase is GuardPhase.UNBOUND and self._announcement.beyond == UNKNOWN:
-                self._announcement.refused = missing_state(self._guards.files)
-                state = home_state(self._guards.files)
-                self._announcement.has_unused_state = state is not None and not state.hrs.height
+            announcement.beyond = merge_watermarks((announcement.beyond, last_known_signature(files, record)))
+            announcement.refused = None
+            if guard.phase is GuardPhase.UNBOUND and announcement.beyond == UNKNOWN:
+                announcement.refused = missing_state(files)
+                state = home_state(files)
+                announcement.has_unused_state = state is not None and state.hrs.height == 0
         except OperatorError as error:
-            self._announcement.refused = problem_of(error)
-        if self._announcement.refused:
-            self._wait(self._announcement.refused, b"", progress=False)
-        if self._announcement.beyond != before[0]:
+            announcement.refused = problem_of(error)
+        has_changed = announcement != before
+        if announcement.refused:
+            self._wait(announcement.refused, is_routine=False)
+        if announcement.beyond != before.beyond:
             self._log.info(
-                "found a state file in this home",
-                chain=self._guards.key_id,
-                signed_at=str(self._announcement.beyond.hrs),
+                "found a state file in this home", chain=files.key_id, signed_at=str(announcement.beyond.hrs)
             )
-        return (self._announcement.beyond, self._announcement.refused, self._announcement.has_unused_state) != before
+        return has_changed
 
     def _next_step(self, guard: Guard) -> NextStep:
         key_id = self._guards.key_id
         others = self._guards.peers
         missing = absent(self._others, key_id)
         if self._predecessor is not None and not guard.members:
+            # A rotated key admits only the hosts that are members for the current key.
             founders = self._predecessor.founders
             others = {member: other for member, other in others.items() if (member, other.identity) in founders}
         if guard.members:
             self.members = tuple(member.id for member in guard.members)
-        claims = [one.claim for one in (self._guards.own, *others.values())]
-        self._has_heard_operator |= any(one.phase is GuardPhase.UNBOUND and one.initial != UNKNOWN for one in claims)
+        claims = [observed.claim for observed in (self._guards.own, *others.values())]
+        if any(claim.phase is GuardPhase.UNBOUND and claim.initial != UNKNOWN for claim in claims):
+            self._has_heard_operator = True
         return next_step(key_id, self.members, self._guards.own, others, known=guard.members, absent=missing)
 
     def _execute(self, guard: Guard, step: NextStep) -> bool:
@@ -232,17 +238,17 @@ class Activation:
         self.is_blocked = isinstance(step, Blocked)
         try:
             match step:
-                case Wait(why=why):
-                    return self._wait(why, b"")
-                case Blocked(what_to_do=why):
-                    return self._wait(why, b"", progress=False)
-                case Announce(digest=digest, why=why):
-                    return self._wait(why, digest)
-                case Bind(members=members, initial=initial, why=why):
+                case Wait(why=reason):
+                    return self._wait(reason)
+                case Blocked(what_to_do=reason):
+                    return self._wait(reason, is_routine=False)
+                case Announce(digest=digest, why=reason):
+                    return self._wait(reason, digest)
+                case Bind(members=members, initial=initial, why=reason):
                     guard.bind(members, initial, self._predecessor)
                     if self._may_repeat_activation:
                         guard.verifier.apply(StartingPointAdopted())
-                    self.report(why, progress=True)
+                    self.report(reason, is_routine=True)
                     return True
                 case Arm(members=members, above=above):
                     guard.activate(members, [other.claim for other in self._guards.all.values()])
@@ -258,7 +264,7 @@ class Activation:
                     self._on_activated()
                     return False
         except DiskError as error:
-            return self._wait(problem_of(error), b"")
+            return self._wait(problem_of(error))
 
     @property
     def _may_repeat_activation(self) -> bool:
@@ -266,9 +272,11 @@ class Activation:
         is_predecessor_sure = self._predecessor is None or not self._predecessor.verifier.trust.has_doubt
         return not (self._has_heard_operator and is_predecessor_sure)
 
-    def _wait(self, why: Problem, agrees: bytes, *, progress: bool = True) -> bool:
-        bound = self._guards.own.claim.phase is GuardPhase.BOUND
-        self.report(why, progress=progress and (bool(agrees) or bound))
-        changed = agrees != self._announcement.agrees
-        self._announcement.agrees = agrees
-        return changed
+    def _wait(self, reason: Problem, digest: bytes = b"", *, is_routine: bool = True) -> bool:
+        """Report `reason` and announce `digest`, or no digest if it is empty. Return True if that digest is new."""
+        is_bound = self._guards.own.claim.phase is GuardPhase.BOUND
+        has_begun = bool(digest) or is_bound
+        self.report(reason, is_routine=is_routine and has_begun)
+        has_changed = digest != self._announcement.agrees
+        self._announcement.agrees = digest
+        return has_changed

@@ -133,14 +133,14 @@ def next_step(
             return Activated()
         case GuardPhase.REFUSED | GuardPhase.DISABLED:
             return Blocked(claims.explain_unusable(claim))
-        case GuardPhase.BOUND if claim.roster_id in {other.roster_id for other in claims.at(GuardPhase.ARMED).values()}:
+        case GuardPhase.BOUND if claims.has_active_member(claim.roster_id):
             return claims.arm(known)
-    if why := claims.why_incompatible() or claims.why_left_out():
-        return Blocked(why)
-    if why := claims.waits():
+    if problem := claims.why_incompatible() or claims.why_left_out():
+        return Blocked(problem)
+    if problem := claims.waits():
         # A missing member may already be active, which would let a bound guard activate too. Starting over would
         # forfeit that.
-        return Wait(why)
+        return Wait(problem)
     return claims.bound(known) if claim.phase is GuardPhase.BOUND else claims.unbound()
 
 
@@ -164,47 +164,51 @@ class _Claims:
         self._members = tuple(guard.member for _, guard in sorted(self._present.items()))
         self._roster_id = self._roster_of(self._members)
 
-    def at(self, phase: GuardPhase) -> dict[str, GuardStatus]:
+    def in_phase(self, phase: GuardPhase) -> dict[str, GuardStatus]:
         """Return the members whose guards reached `phase`, even if they have since been disabled."""
         return {member: guard.claim for member, guard in self._present.items() if _phase_reached(guard.claim) is phase}
 
+    def has_active_member(self, roster_id: RosterId) -> bool:
+        return any(claim.roster_id == roster_id for claim in self.in_phase(GuardPhase.ARMED).values())
+
     def unbound(self) -> NextStep:
         """Return the next step for an unbound local guard, given that all members are connected and usable."""
-        if why := self._contradiction():
-            return Blocked(why)
-        bound = self.at(GuardPhase.BOUND)
+        if problem := self._contradiction():
+            return Blocked(problem)
+        bound = self.in_phase(GuardPhase.BOUND)
         # Once any guard is bound, its watermark wins. Guards that have a later signature bind to that watermark too,
         # and then all of them activate above the signature.
-        initial = merge_watermarks(claim.initial for claim in (bound or self.at(GuardPhase.UNBOUND)).values())
+        deciding = bound or self.in_phase(GuardPhase.UNBOUND)
+        initial = merge_watermarks(claim.initial for claim in deciding.values())
         if initial == UNKNOWN:
             return Wait(NotActivated(self._key_id))
         digest = activation_digest(self._roster_id, initial.hrs, initial.sign_bytes, initial.accepted_at)
-        if why := self._conflicting_binding(self._roster_id, digest):
-            return Blocked(why)
+        if problem := self._conflicting_binding(self._roster_id, digest):
+            return Blocked(problem)
         others = {member: guard for member, guard in self._present.items() if guard is not self._local_guard}
         if late := [member for member, guard in others.items() if guard.claim.agrees != digest]:
             return Announce(digest, AwaitingAgreement(tuple(late), str(initial)))
-        why = Agreed(tuple(self._present), str(initial))
-        return Bind(self._roster_id, self._members, initial, why)
+        return Bind(self._roster_id, self._members, initial, Agreed(tuple(self._present), str(initial)))
 
-    def bound(self, known: tuple[Member, ...]) -> NextStep:
+    def bound(self, bound_members: tuple[Member, ...]) -> NextStep:
         """Return the next step for a bound local guard, given that all members are connected and usable.
 
         The guard can only ever complete the activation that it is bound to.
         """
         claim = self._local_guard.claim
-        if why := self._conflicting_binding(claim.roster_id, claim.agrees):
-            return Blocked(why)
+        if problem := self._conflicting_binding(claim.roster_id, claim.agrees):
+            return Blocked(problem)
         if self._roster_id != claim.roster_id:
             return Blocked(self._unfinishable(GuardFileChanged()))
-        if late := self.at(GuardPhase.UNBOUND):
+        if late := self.in_phase(GuardPhase.UNBOUND):
             return Wait(AwaitingBinding(tuple(late)))
-        return self.arm(known)
+        return self.arm(bound_members)
 
-    def arm(self, known: tuple[Member, ...]) -> NextStep:
+    def arm(self, bound_members: tuple[Member, ...]) -> NextStep:
         """Return the step that activates the local guard, given that all of its members are bound."""
         roster_id = self._local_guard.claim.roster_id
-        for members in (known, self._members):
+        # The guard's record has only the roster's hash, so look for the list of members that matches it.
+        for members in (bound_members, self._members):
             if self._roster_of(members) == roster_id:
                 reported = (guard.claim.beyond for guard in self._present.values())
                 above = merge_watermarks(
@@ -221,10 +225,13 @@ class _Claims:
         for member, guard in self._present.items():
             if guard.claim.key_hash != mine.claim.key_hash and guard.claim.phase is not GuardPhase.REFUSED:
                 return KeysDiffer(member, self._key_id, mine.member_id)
-        for (first, one), (second, other) in combinations(self._present.items(), 2):
-            if one.identity == other.identity or one.claim.file_id == other.claim.file_id != NO_FILE_ID:
-                what = "identity" if one.identity == other.identity else "guard file"
-                return CopiedHome((first, second), what)
+        for first, second in combinations(self._present.values(), 2):
+            names = (first.member_id, second.member_id)
+            if first.identity == second.identity:
+                return CopiedHome(names, "identity")
+            has_file = first.claim.file_id != NO_FILE_ID
+            if has_file and first.claim.file_id == second.claim.file_id:
+                return CopiedHome(names, "guard file")
         return None
 
     def why_left_out(self) -> Problem | None:
@@ -232,13 +239,15 @@ class _Claims:
         claims = {member: guard.claim for member, guard in self._others.items()}
         armed = [member for member, claim in claims.items() if _phase_reached(claim) is GuardPhase.ARMED]
         moved = [member for member, claim in claims.items() if claim.roster_id.number > FIRST_ROSTER]
-        if not (active := armed or moved):
+        active = armed or moved
+        if not active:
             return None
-        return ActivatedWithoutGuard(tuple(active), claims[active[0]].roster_id, not armed, self._local_guard.member_id)
+        roster_id = claims[active[0]].roster_id
+        return ActivatedWithoutGuard(tuple(active), roster_id, is_moving=not armed, local=self._local_guard.member_id)
 
     def _conflicting_binding(self, roster_id: RosterId, digest: bytes) -> Problem | None:
         """Check whether another guard is bound to a different activation."""
-        for member, claim in self.at(GuardPhase.BOUND).items():
+        for member, claim in self.in_phase(GuardPhase.BOUND).items():
             if claim.roster_id != roster_id:
                 return self._unfinishable(OtherActivation(member, claim.roster_id, roster_id))
             if claim.agrees != digest:
@@ -249,24 +258,23 @@ class _Claims:
         """Check for an impossible initial watermark, or a never-signed claim that a signature disproves."""
         claims = {member: guard.claim for member, guard in self._present.items()}
         for member, claim in claims.items():
-            if why := watermark_defect(claim.initial, self._key_id):
-                return UnusableStart(member, self._key_id, str(why))
-        never = [member for member, claim in claims.items() if claim.initial.kind is WatermarkKind.NEVER_SIGNED]
+            if defect := watermark_defect(claim.initial, self._key_id):
+                return UnusableStart(member, self._key_id, str(defect))
+        never_signed = [member for member, claim in claims.items() if claim.initial.kind is WatermarkKind.NEVER_SIGNED]
         # A later signature raises the guard on activation.
         watermarks = {member: claim.beyond for member, claim in claims.items() if claim.phase is GuardPhase.UNBOUND}
         watermarks |= {member: claim.initial for member, claim in claims.items() if claim.initial.hrs.height}
-        state = next(
-            (member for member, watermark in watermarks.items() if watermark.kind is WatermarkKind.STATE), None
-        )
-        if state is None or not never:
+        with_state = [member for member, watermark in watermarks.items() if watermark.kind is WatermarkKind.STATE]
+        if not with_state or not never_signed:
             return None
-        wrong = NeverSignedDisputed(tuple(never), state, watermarks[state].hrs)
-        if self.at(GuardPhase.BOUND):
-            return self._unfinishable(wrong)
-        return CorrectAndRestart(wrong)
+        disputing = with_state[0]
+        dispute = NeverSignedDisputed(tuple(never_signed), disputing, watermarks[disputing].hrs)
+        if self.in_phase(GuardPhase.BOUND):
+            return self._unfinishable(dispute)
+        return CorrectAndRestart(dispute)
 
     def _unfinishable(self, cause: Problem) -> Problem:
-        return ActivationFailed(cause, tuple(self.at(GuardPhase.BOUND)), self._key_id)
+        return ActivationFailed(cause, tuple(self.in_phase(GuardPhase.BOUND)), self._key_id)
 
     def explain_unusable(self, claim: GuardStatus) -> Problem:
         """Return what is wrong with a refused or disabled guard."""
@@ -279,19 +287,21 @@ class _Claims:
 
     def waits(self) -> Problem | None:
         """Describe the members that we are waiting for, or return None if all are connected and usable."""
-        unusable_guards = {**self.at(GuardPhase.REFUSED), **self.at(GuardPhase.DISABLED)}
+        unusable_guards = {**self.in_phase(GuardPhase.REFUSED), **self.in_phase(GuardPhase.DISABLED)}
         problems: list[Problem] = [AwaitingMembers(self._absent())] if self._missing else []
         problems += [
             MemberGuardUnusable(member, self.explain_unusable(claim)) for member, claim in unusable_guards.items()
         ]
-        if problems and (bound := self.at(GuardPhase.BOUND)):
+        if not problems:
+            return None
+        if bound := self.in_phase(GuardPhase.BOUND):
             problems.append(ReadyToBegin(tuple(bound)))
-        elif problems and merge_watermarks(guard.claim.initial for guard in self._present.values()) == UNKNOWN:
+        elif merge_watermarks(guard.claim.initial for guard in self._present.values()) == UNKNOWN:
             problems.append(NotActivated(self._key_id))
         return all_of(problems)
 
     def _absent(self) -> tuple[str, ...]:
-        return tuple(f"{member} ({why})" for member, why in self._missing.items())
+        return tuple(f"{member} ({reason})" for member, reason in self._missing.items())
 
     def _roster_of(self, members: tuple[Member, ...]) -> RosterId:
         return first_roster(self._key_id, self._local_guard.claim.key_hash, *members)

@@ -36,7 +36,7 @@ from cmkms.core.membership.signed_statements import (
     is_quorum_for,
     statements,
 )
-from cmkms.core.votes.hrs import NEVER
+from cmkms.core.votes.hrs import HRS, NEVER
 from cmkms.problems import Problem, problem_of
 from cmkms.problems.membership import ClocksDiffer, MemberRejects
 from cmkms.replica.membership.ballot_limit import BallotLimit
@@ -77,7 +77,7 @@ class _Preparing:
 class _Closing:
     """Phase 2: the ready members close. `_Agreeing` follows once all have, or a quorum has and the wait expires."""
 
-    question: AskToClose
+    request: AskToClose
     ready: set[str]
     closes: dict[str, SignedStatement] = field(default_factory=dict)
     until: float = inf
@@ -112,9 +112,9 @@ class _Ballot:
 
 @dataclass(slots=True)
 class BallotLeader:
-    """The election of the next roster.
+    """Leads this replica's ballots in the election of the next roster, and tracks whose turn it is to lead.
 
-    It starts when an approved plan can be carried out, and lasts until a new roster is chosen or the plan is dropped.
+    It exists from when an approved plan can be carried out until a new roster is chosen or the plan is dropped.
     """
 
     _roster: Roster
@@ -155,20 +155,23 @@ class BallotLeader:
         stretch = self._guards.others.leadership.election.timing.stretch
         ttl = median_low([self._info.ttl_seconds, *(other.ttl for other in self._guards.others.voters)])
         growth = min(now - self._started_at, _GROWTH_SECONDS) / len(self._roster.members) / 2
-        self._times_out_at = now + max(ttl, float(MIN_TTL_SECONDS), stretch) + stretch + growth
+        one_ballot = max(ttl, float(MIN_TTL_SECONDS), stretch)
+        self._times_out_at = now + one_ballot + stretch + growth
 
     def _leaders(self, approved: ApprovedPlan | None) -> list[str]:
         """Return the members that may lead. Those that are leaving do so only if the others are not a quorum."""
         roster = self._roster
         guards = self._guards.all
         others = self._guards.others
-        heard = {*guards} - {other.member for other in others if others.is_silent(other)}
-        usable = [one for one in self._reachable if one in heard and guards[one].claim.phase not in UNUSABLE]
-        staying = [one for one in self._approvals.staying(roster, approved) if one in usable]
-        return staying if sum(roster.has(guards[one].member) for one in staying) >= roster.needed else usable
+        silent = {other.member for other in others if others.is_silent(other)}
+        heard = [member for member in self._reachable if member in guards and member not in silent]
+        usable = [member for member in heard if guards[member].claim.phase not in UNUSABLE]
+        staying = [member for member in self._approvals.staying(roster, approved) if member in usable]
+        with_original_guard = [member for member in staying if roster.has(guards[member].member)]
+        return staying if len(with_original_guard) >= roster.needed else usable
 
     def _ballot_of(self, member: str, lowest: int) -> int:
-        return next_ballot([known.id for known in self._roster.members], member, lowest)
+        return next_ballot([listed.id for listed in self._roster.members], member, lowest)
 
     def _leader(self, leaders: list[str]) -> str | None:
         """Return the owner of the current ballot, skipping the ballots of members that may not lead."""
@@ -179,12 +182,16 @@ class BallotLeader:
 
     def _check_timer(self, leaders: list[str], now: float) -> None:
         """Advance to the next ballot if the current one has timed out."""
-        if now >= self._times_out_at and (leader := self._leader(leaders)):
-            if leader == self._info.me or self._info.me not in leaders:
-                self._followed.clear()
-            self._round = self._ballot_of(leader, self._round) + 1
-            self._ballot = None
-            self._restart_timer()
+        if now < self._times_out_at:
+            return
+        leader = self._leader(leaders)
+        if leader is None:
+            return
+        if leader == self._info.me or self._info.me not in leaders:
+            self._followed.clear()  # Our own turn is over, or we get none, so each leader may claim the turn again.
+        self._round = self._ballot_of(leader, self._round) + 1
+        self._ballot = None
+        self._restart_timer()
 
     def follow(self, member: str, ballot: int, approved: ApprovedPlan | None) -> None:
         """Admit a leader's request, or raise `RosterError` if this replica may not advance to its ballot yet.
@@ -200,7 +207,8 @@ class BallotLeader:
         ballot = self._ballot_of(member, min(ballot, self._own_promise + MAX_BALLOT_INCREMENT))
         if member not in self._followed or self.leads(member, approved):
             self._round = self._ballot_of(member, max(ballot, self._round))
-            if now < self._followed.setdefault(member, now) + _EXTENSION_SECONDS:
+            claimed_at = self._followed.setdefault(member, now)
+            if now < claimed_at + _EXTENSION_SECONDS:
                 self._restart_timer()
         elif ballot > self._round:
             raise RosterError  # This is routine, so there is no reason for the leader's status to show.
@@ -214,7 +222,8 @@ class BallotLeader:
         """
         now = self._environment.clock()
         closed = self._guards.local.closed
-        approved = approved or (self.offered if closed is None else closed.approved)
+        if approved is None:
+            approved = self.offered if closed is None else closed.approved
         leaders = self._leaders(approved)
         self._check_timer(leaders, now)
         ballot = self._ballot
@@ -232,7 +241,8 @@ class BallotLeader:
     def _is_outbid(self, ballot: _Ballot, leaders: list[str]) -> bool:
         """Return True if every quorum includes a higher promise. Members that may not lead are not relied on."""
         promised = sorted(self._promised.get(member, LEGACY_BALLOT) for member in leaders)
-        return any(number > ballot.number for number in promised[: self._roster.needed])
+        lowest_quorum = promised[: self._roster.needed]
+        return any(number > ballot.number for number in lowest_quorum)
 
     def _start_ballot(self, approved: ApprovedPlan | None, available: Collection[str]) -> None:
         """Start a ballot by asking which members are ready. Raises `RosterError` if too few are available."""
@@ -241,15 +251,16 @@ class BallotLeader:
         asked = [member for member in reachable if member in available]
         if len(asked) < roster.needed:
             silent = ", ".join(member for member in reachable if member not in available)
-            old = f"; {silent} may be running an older release and need an upgrade first" if silent else ""
+            hint = f"; {silent} may be running an older release and need an upgrade first" if silent else ""
             raise RosterError(
-                f"only {len(asked)} of the {roster.needed} members needed for a membership change are available{old}"
+                f"only {len(asked)} of the {roster.needed} members needed for a membership change are available{hint}"
             )
         self._approvals.check_start_height(roster, roster.renewed if approved is None else approved.plan)
         if self._guards.local.closed is None and not self._limit.acquire(self._guards.key_id):
             return  # A closed guard does not wait for its turn, because it cannot sign in the meantime.
         self._promised[self._info.me] = self._own_promise
-        self._round = self._ballot_of(self._info.me, max(self._round, max(self._promised.values()) + 1))
+        highest_promise = max(self._promised.values())
+        self._round = self._ballot_of(self._info.me, max(self._round, highest_promise + 1))
         self._ballot = _Ballot(self._round, approved)
         for member in asked:
             self._send(member, Prepare(roster.id.hash, self._round, approved))
@@ -263,13 +274,13 @@ class BallotLeader:
     def handle_reply(self, member: str, answer: Ready | BallotResponse | BallotRejected) -> MembershipProof | None:
         """Handle a member's response to our ballot. Return the new roster's proof if this response completes it."""
         ballot = self._ballot
-        identities = {known.id: known.identity for known in self._roster.members}
+        identities = {listed.id: listed.identity for listed in self._roster.members}
         match answer:
-            case BallotRejected(ballot=promised, why=why):
+            case BallotRejected(ballot=promised, why=reason):
                 # A member may lie, so cap how far a single response can raise the ballot.
                 self._promised[member] = min(promised, self._round + MAX_BALLOT_INCREMENT)
-                if why and ballot is not None:
-                    self.why = MemberRejects(member, quoted(why))
+                if reason and ballot is not None:
+                    self.why = MemberRejects(member, quoted(reason))
             case Ready(agrees=False) if not self._guards.is_closed:
                 # If the members closed now, they would deadlock until the approval had expired on both clocks.
                 self.why = ClocksDiffer(member, self._info.me)
@@ -285,13 +296,13 @@ class BallotLeader:
             case _Preparing(ready):
                 ready.add(member)
                 if self._approvals.are_enough_ready(self._roster, ready, ballot.approved):
-                    question = AskToClose(self._roster.id.hash, ballot.number, ballot.approved)
-                    ballot.step = _Closing(question, ready)
+                    request = AskToClose(self._roster.id.hash, ballot.number, ballot.approved)
+                    ballot.step = _Closing(request, ready)
                     for other in sorted(ready):
-                        self._send(other, question)
-            case _Closing(question, ready):
+                        self._send(other, request)
+            case _Closing(request, ready):
                 ready.add(member)
-                self._send(member, question)
+                self._send(member, request)
 
     def _count(self, ballot: _Ballot, member: str, signed: SignedStatement) -> MembershipProof | None:
         roster = self._roster
@@ -314,40 +325,50 @@ class BallotLeader:
         return None
 
     def _count_closed(self, ballot: _Ballot, closing: _Closing, member: str, signed: SignedStatement) -> None:
-        before = self._promised.get(member, LEGACY_BALLOT)
+        """Count a member's promise, and set the time at which `step` stops waiting for the others."""
+        last_promise = self._promised.get(member, LEGACY_BALLOT)
         match readable(signed, Promise, self._roster):
             case Promise(ballot=ballot.number):
                 closing.closes[member] = signed
                 now = self._environment.clock()
-                if {*self._reachable} | closing.ready <= closing.closes.keys():
+                expected = closing.ready.union(self._reachable)
+                if expected <= closing.closes.keys():
                     closing.until = now
                 elif len(closing.closes) >= self._roster.needed and closing.until == inf:
                     closing.until = now + _STRAGGLE_SECONDS - 0.001  # The timer may fire slightly early.
                     self._environment.timer(_STRAGGLE_SECONDS, self._schedule_step)
-            case Promise(ballot=behind) if before + MAX_BALLOT_INCREMENT <= behind < ballot.number:
+            case Promise(ballot=behind) if last_promise + MAX_BALLOT_INCREMENT <= behind < ballot.number:
                 # The member raises its promise in bounded steps, so ask again.
                 self._promised[member] = behind
-                self._send(member, closing.question)
+                self._send(member, closing.request)
 
     def _choose(self, ballot: _Ballot, closes: dict[str, SignedStatement]) -> None:
         """Propose the roster that follows from a quorum of statements. Raises `RosterError` if there is none."""
         roster = self._roster
-        issued = self._signatures.last
-        signed = NEVER
-        proof = None
-        if issued and issued.sign_bytes and issued.signature and issued.roster_number >= roster.number:
-            signed = issued.hrs
-            proof = (issued.sign_bytes, issued.signature)
+        signed, proof = self._last_signature()
         reported = statements(closes.values(), roster, ballot.number)
-        if sum(not statement.is_replacement for statement in reported) >= roster.needed:
-            reported = [statement for statement in reported if not statement.is_replacement]
+        # A replacement has no record of what the lost guard did, so it is used only if the quorum needs it.
+        from_original_guards = [statement for statement in reported if not statement.is_replacement]
+        if len(from_original_guards) >= roster.needed:
+            reported = from_original_guards
         evidence = tuple(closes[statement.member_id] for statement in reported)
         approved = ballot.approved
-        plan = approved.plan if approved is not None and self._approvals.can_start(approved, roster) else roster.renewed
+        plan = roster.renewed  # By default, keep the current members, so that the closed guards can reopen.
+        if approved is not None and self._approvals.can_start(approved, roster):
+            plan = approved.plan
         choice = Choice(ballot.number, derive_successor(roster, ballot.number, reported, plan, signed))
         ballot.step = _Agreeing(choice, closes.keys())
         for member in closes:
             self._send(member, AskToAgree(choice, evidence, approved, proof))
+
+    def _last_signature(self) -> tuple[HRS, tuple[bytes, bytes] | None]:
+        """Return the last HRS signed under this roster with its sign-bytes and signature, or `(NEVER, None)`."""
+        issued = self._signatures.last
+        if issued is None or issued.roster_number < self._roster.number:
+            return NEVER, None
+        if not issued.sign_bytes or not issued.signature:
+            return NEVER, None
+        return issued.hrs, (issued.sign_bytes, issued.signature)
 
 
 def next_ballot(members: Sequence[str], leader: str, lowest: int) -> int:

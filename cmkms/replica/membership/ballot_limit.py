@@ -14,8 +14,9 @@ from cmkms.core.votes.names import KeyId
 
 MAX_BALLOTS: Final = 2
 PREPARING_SECONDS: Final = 1.0
+"""How long a key counts toward the limit before its guard closes."""
 CLOSED_SECONDS: Final = 10.0
-"""How long a key counts toward the limit before and after its guard closes, so that it cannot hold up the others."""
+"""How long a key counts toward the limit after its guard closes, so that it cannot hold up the others."""
 
 
 class BallotLimit:

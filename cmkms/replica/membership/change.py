@@ -106,14 +106,14 @@ class RosterChange:
         self._peer_rosters: dict[str, Roster | None] = {}
         """The roster reported by each connected peer. Earlier releases do not report one."""
         self._state: BallotLeader | Problem | None = None
-        """The running election or, before it starts, the condition that an approved change is waiting for."""
+        """The ballot leader or, before the ballots start, the condition that an approved change is waiting for."""
 
     def _read_rosters(self) -> tuple[MembershipProof, ...]:
         try:
             return read_rosters(self._guards.files)
         except OperatorError as error:
-            about = {"chain": self._guards.key_id, "why": str(error)}
-            self._log.warning("the membership history in this home is corrupt", **about)
+            fields = {"chain": self._guards.key_id, "why": str(error)}
+            self._log.warning("the membership history in this home is corrupt", **fields)
             return ()
 
     @property
@@ -191,22 +191,26 @@ class RosterChange:
         self.step()
 
     def step(self) -> None:
+        """Advance the ballots if they are needed, and otherwise record what the change is waiting for."""
         roster = self._guards.roster
         state = self._state
         if roster is None:
             return
-        if (wanted := self.approvals.wanted) is not None and self.approvals.sign_join(roster, wanted):
+        wanted = self.approvals.wanted
+        if wanted is not None and self.approvals.sign_join(roster, wanted):
             self._send_news()
         plan = self.approvals.plan(roster)
         is_offered = isinstance(state, BallotLeader) and state.offered is not None
-        if not isinstance(plan, ApprovedPlan) and not is_offered and not self._guards.is_closed:
-            self._state = plan
+        available = {*self._peer_rosters, self._info.me}
+        if isinstance(plan, ApprovedPlan):
+            self._ensure_ballot_leader(roster).step(plan, available)
+        elif is_offered or self._guards.is_closed:
+            # The ballots have begun, and must finish even though this replica has no plan of its own.
+            self._ensure_ballot_leader(roster).step(None, available)
         else:
-            self._election(roster).step(
-                plan if isinstance(plan, ApprovedPlan) else None, {*self._peer_rosters, self._info.me}
-            )
+            self._state = plan
 
-    def _election(self, roster: Roster) -> BallotLeader:
+    def _ensure_ballot_leader(self, roster: Roster) -> BallotLeader:
         if not isinstance(self._state, BallotLeader):
             environment = self._environment
             self._state = BallotLeader(
@@ -238,51 +242,65 @@ class RosterChange:
 
     def _handle_news(self, member: str, news: News) -> None:
         mine = self._guards.roster
-        theirs = news.roster
-        self._peer_rosters[member] = theirs
+        self._peer_rosters[member] = news.roster
         # An earlier release does not ask, but one without a roster may have opened this key after we connected.
-        if news.wants_reply or (theirs is None and mine is not None):
+        lacks_our_roster = news.roster is None and mine is not None
+        if news.wants_reply or lacks_our_roster:
             self._send(member, self.approvals.news)
-        if mine is not None and (theirs is None or theirs.number < mine.number):
-            # A new replica gets only the latest roster, which may include it.
-            missed = tuple(proof for proof in self.proofs if theirs is not None and proof.roster.number > theirs.number)
-            if missed := missed or self.proofs[-1:]:
-                self._send(member, Install(missed))
-        theirs = theirs or mine
-        if theirs is None:
+        if missed := self._proofs_missed_since(news.roster):
+            self._send(member, Install(missed))
+
+        roster = news.roster or mine  # A new replica's statements are about our roster.
+        if roster is None:
             return
-        if (mine is None or mine.id != theirs.id) and not self._learn_roster(member, theirs):
+        is_ours = mine is not None and mine.id == roster.id
+        if not is_ours and not self._learn_roster(member, roster):
             return
         other = self._guards.others.get(member)
-        wanted = None if other is None else self.approvals.store_news(other.identity, theirs, news)
-        if wanted is not None and self.approvals.sign_join(theirs, wanted):
+        if other is None:
+            return
+        wanted = self.approvals.store_news(other.identity, roster, news)
+        if wanted is not None and self.approvals.sign_join(roster, wanted):
             self._send_news()
+
+    def _proofs_missed_since(self, theirs: Roster | None) -> tuple[MembershipProof, ...]:
+        mine = self._guards.roster
+        if mine is None:
+            return ()
+        latest = self.proofs[-1:]
+        if theirs is None:
+            return latest  # A new replica gets only the latest roster, which may include it.
+        if theirs.number >= mine.number:
+            return ()
+        missed = tuple(proof for proof in self.proofs if proof.roster.number > theirs.number)
+        return missed or latest
 
     def _learn_roster(self, member: str, theirs: Roster) -> bool:
         """Adopt a peer's roster if the local guard is new. Return True if updates about that roster are accepted."""
         mine = self._guards.roster
         # A renewed guard remembers a roster, but it may come from a backup that no available proof links to.
         is_renewed = self._guards.local.joins and self._guards.local.phase is GuardPhase.UNBOUND
-        is_open = mine is None or (is_renewed and theirs.number >= mine.number)
-        if not is_open or not self._introduces(member, theirs):
+        may_adopt = mine is None or (is_renewed and theirs.number >= mine.number)
+        if not may_adopt or not self._may_introduce(member, theirs):
             return False
         if not self._is_reported_by_most(theirs):
-            return mine is None
+            return mine is None  # A new replica still needs the approvals, in order to sign its join statement.
         self._on_roster(theirs)
         return True
 
-    def _introduces(self, member: str, roster: Roster) -> bool:
+    def _may_introduce(self, member: str, roster: Roster) -> bool:
         """Return True if a new replica may trust `member` to introduce `roster`.
 
         That peer must itself be a member, and at least one member must be in the local peer list. The rest of the peer
         list may be out of date.
         """
         other = self._guards.others.get(member)
-        named = roster.member(member)
-        if other is None or named is None or named.identity != other.identity:
+        in_roster = roster.member(member)
+        if other is None or in_roster is None or in_roster.identity != other.identity:
             return False
-        typed = {member.id: member.identity for member in self._info.members if member.id != self._info.me}
-        return any(typed.get(member.id) in {b"", member.identity} for member in roster.members)
+        listed = {peer.id: peer.identity for peer in self._info.members if peer.id != self._info.me}
+        # A peer entry without a fingerprint has an empty identity, and matches by ID alone.
+        return any(listed.get(peer.id) in {b"", peer.identity} for peer in roster.members)
 
     def _is_reported_by_most(self, roster: Roster) -> bool:
         """Return True if a roster excludes the local guard and is reported by a majority of the known peers.
@@ -291,14 +309,16 @@ class RosterChange:
         other keys. With key shares only the peer list counts, because a single compromised replica can change the
         membership of an unsplit key.
         """
+        if roster.has(self._guards.own.member):
+            return False
+        if self._majority_follows(roster, among=self._info.ids):
+            return True
+        return self._sharing is None and self._majority_follows(roster, among=self._guards.others.leadership.members)
 
-        def report_it(replicas: Iterable[str]) -> bool:
-            others = {*replicas} - {self._info.me}
-            return 2 * sum(self.is_followed_by(other, roster) for other in others) > len(others)
-
-        is_whole = self._sharing is None
-        is_reported = report_it(self._info.ids) or (is_whole and report_it(self._guards.others.leadership.members))
-        return is_reported and not roster.has(self._guards.own.member)
+    def _majority_follows(self, roster: Roster, among: Iterable[str]) -> bool:
+        peers = set(among) - {self._info.me}
+        followers = [peer for peer in peers if self.is_followed_by(peer, roster)]
+        return len(followers) > len(peers) / 2
 
     def is_foreign(self, member: str) -> bool:
         """Return True if a connected peer has a different roster that we cannot verify."""
@@ -324,12 +344,15 @@ class RosterChange:
         try:
             match message:
                 case Prepare(ballot=ballot):
-                    guard.next_promise(roster, ballot, self._may_close(member, message, roster))
+                    approved = self._admit_close(member, message, roster)
+                    # This is a dry run, which raises if the guard could not close.
+                    guard.next_promise(roster, ballot, approved)
                     guard.check_room()
-                    return Ready(ballot, self.approvals.is_recent(message.approved, roster))
+                    return Ready(ballot, agrees=self.approvals.is_recent(message.approved, roster))
                 case AskToClose(ballot=ballot):
                     was_open = guard.closed is None
-                    promise = guard.promise(roster, ballot, self._may_close(member, message, roster), self._sign)
+                    approved = self._admit_close(member, message, roster)
+                    promise = guard.promise(roster, ballot, approved, self._sign)
                     if was_open:
                         self._ballots.count_closed(self._guards.key_id)
                     self._on_closed()
@@ -341,11 +364,15 @@ class RosterChange:
         except (RosterError, DiskError) as error:
             return BallotRejected(promised, str(error)[:MAX_REASON_LENGTH])
 
-    def _may_close(self, member: str, message: Prepare | AskToClose, roster: Roster) -> ApprovedPlan | None:
-        """Validate a leader's request to close, and return its approved plan, if any. May raise `RosterError`."""
+    def _admit_close(self, member: str, message: Prepare | AskToClose, roster: Roster) -> ApprovedPlan | None:
+        """Validate a leader's request to close, follow its ballot, and return its approved plan, if any.
+
+        Raises:
+            RosterError: If the request is invalid or out of turn.
+        """
         if message.roster != roster.id.hash:
             raise RosterError(f"this replica is on membership version {roster.id}")
-        if all(member.identity != self._info.identity for member in roster.members):
+        if all(listed.identity != self._info.identity for listed in roster.members):
             raise RosterError("this replica is not a member")
         approved = message.approved
         if approved is not None:
@@ -353,9 +380,10 @@ class RosterChange:
             # the same members.
             self.approvals.check(approved, roster, None)
             approved = approved.counted(roster)
-        election = self._election(roster)
-        election.offered = approved or election.offered
-        election.follow(member, message.ballot, approved)
+        ballot_leader = self._ensure_ballot_leader(roster)
+        if approved is not None:
+            ballot_leader.offered = approved
+        ballot_leader.follow(member, message.ballot, approved)
         return approved
 
     def _agree(self, message: AskToAgree, roster: Roster) -> SignedStatement:
@@ -364,44 +392,48 @@ class RosterChange:
         signed = NEVER
         if message.signed is not None and self._guards.files.verify(*message.signed):
             with suppress(SignBytesError):
-                signed = chain_and_hrs_of(message.signed[0])[1]
-        before = None if guard.closed is None else guard.closed.approved
+                sign_bytes, _signature = message.signed
+                _, signed = chain_and_hrs_of(sign_bytes)
         choice = message.choice
-        if (
-            plan_of(choice.roster) == roster.renewed
-            and before is not None
-            and self.approvals.can_start(before, roster)
-            and binding_roster(statements(message.statements, roster, choice.ballot)) is None
-        ):
+        if self._abandons_viable_plan(message, roster):
             raise RosterError("the new members are available")
         in_shares = self._sharing is not None
         return guard.agree(choice, message.statements, message.approved, self._sign, signed=signed, in_shares=in_shares)
+
+    def _abandons_viable_plan(self, message: AskToAgree, roster: Roster) -> bool:
+        """Return True if a leader needlessly keeps the old members instead of the plan that our guard closed for."""
+        if plan_of(message.choice.roster) != roster.renewed:
+            return False
+        closed = self._guards.local.closed
+        if closed is None or closed.approved is None:
+            return False
+        if not self.approvals.can_start(closed.approved, roster):
+            return False
+        # Votes in an earlier ballot may leave the leader no choice.
+        return binding_roster(statements(message.statements, roster, message.choice.ballot)) is None
 
     # ---------------------------------------------------------------------------------------------- installing a roster
 
     def _install(self, rosters: tuple[MembershipProof, ...]) -> None:
         """Install the rosters that have a valid proof and are newer than the current roster."""
-        known = self._guards.roster
+        current = self._guards.roster
         try:
-            newest = self._newest(known, rosters)
+            newest = self._newest(current, rosters)
         except RosterError as error:
-            own = self._guards.own.member
-            matters = any(it.roster.has(own) if known is None else it.roster.number > known.number for it in rosters)
-            if matters and self._rejected_rosters.should_log(str(error), self._environment.clock()):
-                about = {"chain": self._guards.key_id, "why": str(error)}
-                self._log.warning("rejected a membership from another replica", **about)
+            self._log_rejection(rosters, error)
             return
         guard = self._guards.local
         proofs = tuple(proof.counted() for proof in rosters if proof.roster.number <= newest.number)
-        self.proofs = tuple({proof.roster.number: proof for proof in (*self.proofs, *proofs)}.values())
+        by_number = {proof.roster.number: proof for proof in (*self.proofs, *proofs)}
+        self.proofs = tuple(by_number.values())
         try:
             if not (guard.refused or guard.disabled) and newest.has(self._guards.own.member):
-                guard.install(known, self.proofs, self.approvals.own)
+                guard.install(current, self.proofs, self.approvals.own)
             else:
                 store_rosters(self._guards.files, self._disk, self.proofs)
         except (DiskError, RosterError) as error:
-            about = {"chain": self._guards.key_id, "why": str(error)}
-            self._log.error("cannot write the membership to disk", **about)
+            fields = {"chain": self._guards.key_id, "why": str(error)}
+            self._log.error("cannot write the membership to disk", **fields)
         self.approvals.clear()
         self._ballots.release(self._guards.key_id)
         self._state = None
@@ -414,21 +446,31 @@ class RosterChange:
             self._send(member, Install(proofs))
         self._send_news()
 
-    def _newest(self, known: Roster | None, rosters: tuple[MembershipProof, ...]) -> Roster:
-        """Return the newest roster that validly follows `known`, or raise `RosterError`."""
-        if known is not None:
-            return follow(known, rosters)[-1].roster
+    def _log_rejection(self, proofs: tuple[MembershipProof, ...], error: RosterError) -> None:
+        """Warn only about rosters that would have mattered. Peers routinely send those that we already have."""
+        current = self._guards.roster
+        if current is None:
+            matters = any(proof.roster.has(self._guards.own.member) for proof in proofs)
+        else:
+            matters = any(proof.roster.number > current.number for proof in proofs)
+        if matters and self._rejected_rosters.should_log(str(error), self._environment.clock()):
+            self._log.warning("rejected a membership from another replica", chain=self._guards.key_id, why=str(error))
+
+    def _newest(self, current: Roster | None, rosters: tuple[MembershipProof, ...]) -> Roster:
+        """Return the newest roster that validly follows `current`, or raise `RosterError`."""
+        if current is not None:
+            return follow(current, rosters)[-1].roster
         last = rosters[-1]
         ids = {last.before.id, last.roster.id}
-        named = (member for member, roster in self._peer_rosters.items() if roster is not None and roster.id in ids)
-        if not any(self._introduces(member, last.before) for member in named):
+        reporters = (member for member, roster in self._peer_rosters.items() if roster is not None and roster.id in ids)
+        if not any(self._may_introduce(member, last.before) for member in reporters):
             raise RosterError("no replica in this host's peer list vouches for it")
         if not last.roster.has(self._guards.own.member):
             raise RosterError("it does not include this replica's guard")
         if (sharing := self._sharing) is not None:
             # This replica has no earlier roster to check against, so count only votes from identities that an operator
             # entered on this host.
-            typed = {sharing.listed.identity_of(member.id) for member in last.before.members}
-            last = replace(last, votes=tuple(vote for vote in last.votes if vote.identity in typed))
+            approved_identities = {sharing.listed.identity_of(member.id) for member in last.before.members}
+            last = replace(last, votes=tuple(vote for vote in last.votes if vote.identity in approved_identities))
         last.check_for_new_guard(self._guards.files.typed)
         return last.roster

@@ -80,22 +80,22 @@ class GuardSet:
     @property
     def claim(self) -> GuardStatus:
         """The local guard's status, as sent to the peers."""
-        said = self.announcement
+        announcement = self.announcement
         key_hash = self.files.key_hash
-        if self.local.refused or said.refused:
+        if self.local.refused or announcement.refused:
             return GuardStatus(self.key_id, key_hash, GuardPhase.REFUSED, reason=short_reason(str(self.refusal)))
-        note = "" if said.unapplied_state is None else text_of(self.note)
+        note = "" if announcement.unapplied_state is None else text_of(self.note)
         status = self.local.claim(
             self.key_id,
             key_hash,
-            initial=said.initial,
-            agrees=said.agrees,
-            announces_reclaim=said.announces_reclaim,
+            initial=announcement.initial,
+            agrees=announcement.agrees,
+            announces_reclaim=announcement.announces_reclaim,
             note=note,
         )
-        if said.beyond != UNKNOWN:
-            return replace(status, beyond=said.beyond)
-        is_unused = said.has_unused_state and status.phase is GuardPhase.UNBOUND
+        if announcement.beyond != UNKNOWN:
+            return replace(status, beyond=announcement.beyond)
+        is_unused = announcement.has_unused_state and status.phase is GuardPhase.UNBOUND
         return replace(status, beyond=UNUSED_STATE) if is_unused else status
 
     @property

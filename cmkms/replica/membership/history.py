@@ -32,12 +32,12 @@ class KeptRoster(Struct, frozen=True):
         if self.elected is None:
             return {}
         plan = plan_of(self.roster)
-        wanted = {Machine(member.id, member.identity) for member in plan.members}, plan.needed, plan.lowers_to
+        machines = {Machine(member.id, member.identity) for member in plan.members}
         approvals = read_all(self.elected.approvals, Approval, self.elected.before)
         return {
             replica: approval.at
             for replica, approval in sorted(approvals.items())
-            if ({*approval.machines}, approval.needed, approval.lowers_to) == wanted
+            if ({*approval.machines}, approval.needed, approval.lowers_to) == (machines, plan.needed, plan.lowers_to)
         }
 
     @property
@@ -52,7 +52,8 @@ class KeptRoster(Struct, frozen=True):
             return origins.get(self.roster.number, "this home directory has no record of who approved it")
         before = self.elected.before.members
         is_new_guard = before != self.roster.members and before[0].identity == self.roster.members[0].identity
-        if len(before) == len(self.roster.members) == 1 and (is_new_guard or not self.elected.approvals):
+        is_standalone = len(before) == 1 and len(self.roster.members) == 1
+        if is_standalone and (is_new_guard or not self.elected.approvals):
             return f"the guard of {before[0].id} was replaced (cmkms guard replace)"
         if self.approvals:
             return f"approved on {', '.join(self.approvals)}"
@@ -82,6 +83,7 @@ def last_reset(proofs: Iterable[MembershipProof], record: GuardRecord | None) ->
 def roster_history(proofs: Iterable[MembershipProof], named: Roster | None) -> tuple[KeptRoster, ...]:
     """Return all of a home's rosters, oldest first. `named` is the roster in its marker."""
     proofs = tuple(proofs)
+    # Later entries replace earlier ones, so that a roster keeps its proof if it has one.
     kept = {} if named is None else {named.id: KeptRoster(named)}
     kept |= {proof.before.id: KeptRoster(proof.before) for proof in proofs}
     kept |= {proof.roster.id: KeptRoster(proof.roster, proof) for proof in proofs}
@@ -105,17 +107,17 @@ def check_history(
 
     `identities` maps each member of the oldest roster to the SHA-256 of its identity key, as entered by the operator.
     """
-    proved: Roster | None = None
+    last_verified: Roster | None = None
     for number, kept in enumerate(history):
         try:
             if number == 0:
                 _check_first(kept.roster, identities)
             else:
-                _check_successor(kept, proved)
+                _check_successor(kept, last_verified)
         except RosterError as error:
             yield kept, error
         else:
-            proved = kept.roster
+            last_verified = kept.roster
             yield kept, None
 
 
@@ -132,11 +134,13 @@ def _check_first(roster: Roster, identities: Mapping[str, bytes]) -> None:
         raise RosterError("its quorum is smaller than a majority")
 
 
-def _check_successor(kept: KeptRoster, proved: Roster | None) -> None:
-    if proved is None:
+def _check_successor(kept: KeptRoster, last_verified: Roster | None) -> None:
+    if last_verified is None:
         raise RosterError("no earlier membership could be verified")
     if kept.elected is None:
         raise RosterError("this home directory does not have its proof")
-    if kept.roster.previous != proved.id.hash:
-        raise RosterError(f"it does not follow membership version {proved.number}, the last one that was verified")
-    kept.elected.check(proved)
+    if kept.roster.previous != last_verified.id.hash:
+        raise RosterError(
+            f"it does not follow membership version {last_verified.number}, the last one that was verified"
+        )
+    kept.elected.check(last_verified)

@@ -94,6 +94,7 @@ class Approvals:
             return None
         approvals = list(self._recent_approvals(roster).values())
         counts = Counter(approval.change for approval in approvals)
+        # The `repr` breaks any remaining tie in the same way on every replica.
         return max(approvals, key=lambda approval: (counts[approval.change], approval.at, repr(approval)), default=None)
 
     def approved_by(self, wanted: Approval) -> list[str]:
@@ -115,7 +116,9 @@ class Approvals:
             return majority(count)
         if roster is None or count != len(roster.members):
             return usual_threshold(count)
-        return roster.needed if roster.epoch or _are_members(machines, roster) else sharing.listed.threshold(count)
+        if roster.epoch or _are_members(machines, roster):
+            return roster.needed
+        return sharing.listed.threshold(count)
 
     def needed_approvals(self, roster: Roster, machines: tuple[Machine, ...], needed: int, *, lowers: bool) -> int:
         return approvals_needed(roster, machines, needed, lowers=lowers, in_shares=self._sharing is not None)
@@ -126,15 +129,20 @@ class Approvals:
         With key shares this can exceed `needed_approvals`, because each host deals only to identities entered on it.
         """
         approvals = self.needed_approvals(roster, machines, needed, lowers=lowers)
-        stay = {Machine(member.id, member.identity) for member in roster.members} & {*machines}
-        return approvals if approvals == 1 or self._sharing is None else max(approvals, len(stay))
+        if approvals == 1 or self._sharing is None:
+            return approvals
+        staying = {Machine(member.id, member.identity) for member in roster.members}.intersection(machines)
+        return max(approvals, len(staying))
 
     def staying(self, roster: Roster, approved: ApprovedPlan | None) -> list[str]:
         """Return the members that the change keeps. No peer's approval or plan overrides the local operator's."""
         wanted = self._recent_approvals(roster).get(self._info.me) or self.wanted
-        listed = wanted.machines if wanted else (approved.plan if approved else roster).members
-        kept = {(one.id, one.identity) for one in listed}
-        return [member.id for member in roster.members if (member.id, member.identity) in kept]
+        if wanted:
+            kept = set(wanted.machines)
+        else:
+            members = approved.plan.members if approved else roster.members
+            kept = {Machine(member.id, member.identity) for member in members}
+        return [member.id for member in roster.members if Machine(member.id, member.identity) in kept]
 
     def _recent_approvals(self, roster: Roster) -> dict[str, Approval]:
         approvals = read_all(self._approvals.values(), Approval, roster)
@@ -146,7 +154,9 @@ class Approvals:
         guard = self._guards.local
         watermark = None if guard.record is None or lowers_to is None else guard.record.hrs
         before = self._recent_approvals(roster).get(self._info.me)
-        at = max(int(self._environment.wall()), 0 if before is None else before.at + 1)
+        # The newest approval wins, so this one must be later than our last, even within the same second.
+        earliest = 0 if before is None else before.at + 1
+        at = max(int(self._environment.wall()), earliest)
         approval = Approval(roster.id.hash, machines, needed, at, lowers_to, watermark)
         self._approvals[self._info.identity] = self._sign(approval)
 
@@ -166,8 +176,11 @@ class Approvals:
         wanted = None
         self._approvals.pop(sender, None)
         self._joins.pop(sender, None)
-        for signed in [statement for statement in (*news.approvals, *news.joins) if statement.identity == sender]:
-            if (approval := readable(signed, Approval, roster)) is not None and self._is_recent(approval):
+        for signed in (*news.approvals, *news.joins):
+            if signed.identity != sender:
+                continue
+            approval = readable(signed, Approval, roster)
+            if approval is not None and self._is_recent(approval):
                 if wanted is None or approval.at > wanted.at:
                     self._approvals[sender] = signed
                     wanted = approval
@@ -182,17 +195,22 @@ class Approvals:
         """Sign a join statement if the local guard or its key share is new. Return True if `news` changed."""
         own = self._guards.own
         guard = self._guards.local
-        if Machine(own.member_id, own.identity) not in wanted.machines or guard.refused or guard.disabled:
+        if Machine(own.member_id, own.identity) not in wanted.machines:
             return False
-        if guard.record is None or (guard.phase is GuardPhase.BOUND and guard.closed is None):
+        if guard.refused or guard.disabled or guard.record is None:
+            return False
+        if guard.phase is GuardPhase.BOUND and guard.closed is None:
             return False  # The peers may still complete its activation.
         epoch, _ = self._epoch(roster, wanted)
-        joins = JoinStatement(roster.id.hash, own.member, epoch)
+        if roster.has(own.member) and epoch == roster.epoch:
+            return False  # Neither the guard nor its share is new.
+        if roster.epoch and not epoch:
+            return False  # The new shares have not been dealt yet.
+        statement = JoinStatement(roster.id.hash, own.member, epoch)
         last = self._joins.get(self._info.identity)
-        is_member = roster.has(own.member) and epoch == roster.epoch
-        if is_member or (roster.epoch and not epoch) or (last and readable(last, JoinStatement, roster) == joins):
+        if last and readable(last, JoinStatement, roster) == statement:
             return False
-        self._joins[self._info.identity] = self._sign(joins)
+        self._joins[self._info.identity] = self._sign(statement)
         return True
 
     def _epoch(self, roster: Roster, wanted: Approval) -> tuple[bytes, bool]:
@@ -207,24 +225,26 @@ class Approvals:
     # --------------------------------------------------------------------------------------------------------- planning
 
     def plan(self, roster: Roster) -> ApprovedPlan | Problem | None:
-        """Return the approved plan if it is ready to run, otherwise the condition (if any) that it is waiting for."""
+        """Return the approved plan if it is ready to run, otherwise the condition (if any) that it is waiting for.
+
+        If the plan needs new key shares, this also starts dealing them.
+        """
         wanted = self.wanted
         if wanted is None:
             return None
-        approved = self.approved_by(wanted)
+        approvers = self.approved_by(wanted)
         lowers = wanted.lowers_to is not None
-        missing = self.needed_approvals(roster, wanted.machines, wanted.needed, lowers=lowers) - len(approved)
+        missing = self.needed_approvals(roster, wanted.machines, wanted.needed, lowers=lowers) - len(approvers)
         if missing > 0:
-            return ApprovalsMissing(missing, tuple(member.id for member in roster.members if member.id not in approved))
+            return ApprovalsMissing(
+                missing, tuple(member.id for member in roster.members if member.id not in approvers)
+            )
         epoch, is_dealt = self._epoch(roster, wanted)
-        if not is_dealt and (sharing := self._sharing) is not None:
-            typed = {machine.id: machine.identity for machine in wanted.machines}
-            return (
-                sharing.deal_to_list() if sharing.listed.is_typed(typed, wanted.needed) else None
-            ) or DealingShares()
+        if not is_dealt and self._sharing is not None:
+            return _start_dealing(self._sharing, wanted)
         members = [self._member(roster, machine, epoch) for machine in wanted.machines]
-        if waits := [member for member in members if isinstance(member, Problem)]:
-            return all_of(waits)
+        if problems := [member for member in members if isinstance(member, Problem)]:
+            return all_of(problems)
         ordered = sorted((member for member in members if isinstance(member, Member)), key=lambda member: member.id)
         plan = Plan(tuple(ordered), wanted.needed, epoch, wanted.lowers_to)
         if not lowers and plan == roster.renewed:
@@ -235,21 +255,22 @@ class Approvals:
 
     def _member(self, roster: Roster, machine: Machine, epoch: bytes) -> Member | Problem:
         """Return the `Member` that this replica will become, or the problem that is blocking it."""
-        former = roster.member(machine.id)
-        if former is not None and former.identity != machine.identity:
-            former = None
+        current = roster.member(machine.id)
+        if current is not None and current.identity != machine.identity:
+            current = None
         if epoch != roster.epoch:
-            former = None  # Every member must confirm that it has its new share.
+            current = None  # Every member must confirm that it has its new share.
+        # A current member keeps its place even if it is offline or its guard is unusable.
         guard = self.guard_of(machine.id)
         if guard is None or guard.identity != machine.identity:
-            return former or NewMemberOffline(machine.id)
-        if guard.member == former or guard.claim.phase in UNUSABLE:
-            return former or NewMemberUnusable(machine.id, guard.claim.reason)
+            return current or NewMemberOffline(machine.id)
+        if guard.member == current or guard.claim.phase in UNUSABLE:
+            return current or NewMemberUnusable(machine.id, guard.claim.reason)
         signed = self._joins.get(machine.identity)
-        joins = None if signed is None else readable(signed, JoinStatement, roster)
-        if joins is None or (joins.member, joins.epoch) != (guard.member, epoch):
+        statement = None if signed is None else readable(signed, JoinStatement, roster)
+        if statement is None or (statement.member, statement.epoch) != (guard.member, epoch):
             return NewMemberNotReady(machine.id)
-        return joins.member
+        return statement.member
 
     def guard_of(self, member: str) -> ObservedGuard | None:
         return self._guards.own if member == self._info.me else self._guards.peers.get(member)
@@ -268,20 +289,27 @@ class Approvals:
 
     def are_enough_ready(self, roster: Roster, ready: set[str], approved: ApprovedPlan | None) -> bool:
         """Return True if `ready` can choose the approved plan. A lost guard's replacement may report falsely."""
-        sure = sum((guard := self.guard_of(member)) is not None and roster.has(guard.member) for member in ready)
-        unsure = min(len(ready) - sure, max_false_statements(len(roster.members), roster.needed, len(ready)))
-        # If the guard is already closed, signing has stopped anyway.
-        chooses = self._guards.is_closed or approved is None or roster.is_ballot_quorum(approved.plan, ready)
-        return chooses and sure + unsure >= roster.needed
+        guards = [self.guard_of(member) for member in ready]
+        originals = sum(guard is not None and roster.has(guard.member) for guard in guards)
+        replacements = len(ready) - originals
+        tolerated = max_false_statements(len(roster.members), roster.needed, len(ready))
+        if originals + min(replacements, tolerated) < roster.needed:
+            return False
+        if self._guards.is_closed:
+            return True  # Signing has stopped anyway.
+        return approved is None or roster.is_ballot_quorum(approved.plan, ready)
 
     def check_start_height(self, roster: Roster, plan: Plan) -> None:
         """Raise `RosterError` if the members' watermarks are too far apart to determine the starting height."""
-        if plan.lowers_to is None and not roster.keeps_watermarks(plan) and not self._guards.is_closed:
-            guards = [self.guard_of(member.id) for member in roster.members if self.is_available(member)]
-            watermarks = [Watermark(guard.claim.hrs) for guard in guards if guard is not None]
-            issued = self._signatures.last
-            signed = NEVER if issued is None or issued.roster_number < roster.number else issued.hrs
-            starting_watermark(len(roster.members), roster.min_quorum, watermarks, signed)
+        if plan.lowers_to is not None or roster.keeps_watermarks(plan):
+            return
+        if self._guards.is_closed:
+            return  # Signing has stopped anyway.
+        guards = [self.guard_of(member.id) for member in roster.members if self.is_available(member)]
+        watermarks = [Watermark(guard.claim.hrs) for guard in guards if guard is not None]
+        issued = self._signatures.last
+        signed = NEVER if issued is None or issued.roster_number < roster.number else issued.hrs
+        starting_watermark(len(roster.members), roster.min_quorum, watermarks, signed)  # Called only for its error.
 
     def can_start(self, approved: ApprovedPlan, roster: Roster) -> bool:
         return self.is_recent(approved, roster) and not self._too_few(roster, approved.plan)
@@ -309,6 +337,14 @@ class Approvals:
 
 def _are_members(machines: tuple[Machine, ...], roster: Roster) -> bool:
     return {*machines} == {Machine(member.id, member.identity) for member in roster.members}
+
+
+def _start_dealing(sharing: Sharing, wanted: Approval) -> Problem:
+    """Deal shares if this host's operator has entered the new members, and return what the change is waiting for."""
+    identities = {machine.id: machine.identity for machine in wanted.machines}
+    if not sharing.listed.is_typed(identities, wanted.needed):
+        return DealingShares()
+    return sharing.deal_to_list() or DealingShares()
 
 
 def readable(signed: SignedStatement, kind: type[_Kind], roster: Roster) -> _Kind | None:

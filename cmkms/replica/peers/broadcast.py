@@ -53,7 +53,8 @@ class StatusBroadcast:
         self._directory = ports.recent.directory
         self._send = send
         self._environment = ports.environment
-        self._announcing = self._has_lost_node = False
+        self._is_announcement_due = False
+        self._has_lost_node = False
         self._broadcast_at = -inf
         self._activations: set[ActivationProgress] = set()
         """The progress that the peers have already received."""
@@ -67,7 +68,7 @@ class StatusBroadcast:
         self.changes = 0
         """The number of broadcasts that reported something other than new signatures."""
 
-    def count_nodes(self) -> bool:
+    def recount_nodes(self) -> bool:
         """Update `nodes`, and return True if it changed."""
         before = self.nodes
         self.nodes = self._node_view.count_served()
@@ -75,11 +76,12 @@ class StatusBroadcast:
 
     def announce(self) -> None:
         """Schedule a broadcast as soon as possible. Consecutive changes are coalesced into one message."""
-        if self._announcing:
+        if self._is_announcement_due:
             return
-        self._announcing = True
+        self._is_announcement_due = True
         environment = self._environment
-        delay = self._broadcast_at + (len(self._keys) - 1) * _SECONDS_PER_KEY - environment.clock()
+        min_interval = (len(self._keys) - 1) * _SECONDS_PER_KEY
+        delay = self._broadcast_at + min_interval - environment.clock()
         if delay > 0:
             environment.timer(delay, self._send_announcement)
         else:
@@ -93,9 +95,9 @@ class StatusBroadcast:
     def _send_announcement(self) -> None:
         if self._has_lost_node:
             self._has_lost_node = False
-            self.count_nodes()
+            self.recount_nodes()
             self.send_node_info()
-        self._announcing = False
+        self._is_announcement_due = False
         self._send_starting_guards()  # First, or the status would make a reopened guard look ready.
         self._broadcast(self._refreshed_status(), None)
         self._send_proof_report()
@@ -112,7 +114,7 @@ class StatusBroadcast:
                 self._send(member, node_list)
 
     def _send_proof_report(self) -> None:
-        guards = tuple([guard for key in self._keys.values() if (guard := key.proof.reported) is not None])
+        guards = tuple(key.proof.reported for key in self._keys.values() if key.proof.reported is not None)
         if guards != self.proof_report.guards:
             self.proof_report = ProofReport(self._environment.booted_at, guards)
             for member in self._others.names:
@@ -130,7 +132,7 @@ class StatusBroadcast:
         self._activations.clear()
 
     def status(self) -> Status:
-        if self._announcing:
+        if self._is_announcement_due:
             return self._refreshed_status()  # The last broadcast may be so old that it would look like a rollback.
         return self._last_broadcast or self._current_status()
 
@@ -152,14 +154,15 @@ class StatusBroadcast:
 
     def send_changes(self) -> None:
         """Broadcast whatever has changed since the last broadcast, unless an announcement is about to do so."""
-        if self._announcing:
+        if self._is_announcement_due:
             return
         self._send_starting_guards()
         self._send_proof_report()
         before = self._last_broadcast
         status = self._current_status()
         if status != before or not self._activations.issuperset(self._current_activations()):
-            self._broadcast(status, None if before is None else _watermark_updates(before, status))
+            update = None if before is None else _watermark_updates(before, status)
+            self._broadcast(status, update)
 
     def _current_activations(self) -> list[ActivationProgress]:
         return [progress for key in self._keys.values() if (progress := key.activation_progress) is not None]
@@ -183,24 +186,25 @@ class StatusBroadcast:
 
     def send_node_info(self) -> None:
         self._placement.update_willingness()
-        silent = [(key_id, key_problem(key.consensus_key)) for key_id, key in self._keys.items()]
-        reported = replace(
+        key_problems = [(key_id, key_problem(key.consensus_key)) for key_id, key in self._keys.items()]
+        node_info = replace(
             self._node_view.node_info(),
-            silent=tuple(FailingKey(key_id, str(why)) for key_id, why in silent if why),
+            silent=tuple(FailingKey(key_id, str(problem)) for key_id, problem in key_problems if problem),
             declines_to_lead=self._placement.declines_to_lead,
         )
         for member in self._others.names:
-            self._send(member, reported)
-        for member, passed_on in self._others.statuses_to_relay():
-            self._send(member, passed_on)
+            self._send(member, node_info)
+        for member, relayed_status in self._others.statuses_to_relay():
+            self._send(member, relayed_status)
 
 
-def _watermark_updates(before: Status, now: Status) -> WatermarkUpdate | None:
+def _watermark_updates(before: Status, after: Status) -> WatermarkUpdate | None:
     """Return a delta of the guards whose watermarks advanced, or None if anything else changed too."""
-    if replace(now, guards=before.guards) != before or len(now.guards) != len(before.guards):
+    if replace(after, guards=before.guards) != before or len(after.guards) != len(before.guards):
         return None
-    news = [(old, new) for old, new in zip(before.guards, now.guards, strict=True) if new != old]
-    for old, new in news:
-        if not new.holds or replace(old, sequence=new.sequence, hrs=new.hrs, holds=new.holds) != new:
+    changes = [(old, new) for old, new in zip(before.guards, after.guards, strict=True) if new != old]
+    for old, new in changes:
+        has_only_advanced = replace(old, sequence=new.sequence, hrs=new.hrs, holds=new.holds) == new
+        if not new.holds or not has_only_advanced:
             return None
-    return WatermarkUpdate(tuple(new for _, new in news))
+    return WatermarkUpdate(tuple(new for _, new in changes))

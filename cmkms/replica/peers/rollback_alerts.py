@@ -22,13 +22,13 @@ class RollbackAlerts:
     def __init__(
         self,
         keys: Mapping[KeyId, OpenKey],
-        watch: RollbackDetector,
+        detector: RollbackDetector,
         sequences: SignedSequences,
         environment: Environment,
         send: Send,
     ) -> None:
         self._keys = keys
-        self._watch = watch
+        self._detector = detector
         self._sequences = sequences
         self._clock = environment.clock
         self._log = environment.log
@@ -39,25 +39,26 @@ class RollbackAlerts:
         """Send a newly connected peer the evidence that it needs to detect its own rollback."""
         for statement in self._sequences.to_announce(member):
             self._send(member, statement)
-        for key_id, rollback in self._watch.rollbacks_of(member):
+        for key_id, rollback in self._detector.rollbacks_of(member):
             self._send(member, DisableGuard(key_id, rollback.file_id, rollback.seen))
 
-    def counts(self, member: str, key: OpenKey, answer: Answered | Peeked) -> bool:
+    def check_response(self, member: str, key: OpenKey, answer: Answered | Peeked) -> bool:
         """Check a response from a peer's guard, and return True if it may count toward the quorum."""
         # A response to `Accept` echoes the request's HRS. Only a response to `Peek` carries the guard's watermark.
         mark = SeenWatermark(answer.roster_id, answer.hrs) if type(answer) is Peeked else None
         self._check(member, key, answer, mark)
-        return self._watch.trusts(member, key.key_id, answer.file_id)
+        return self._detector.trusts(member, key.key_id, answer.file_id)
 
     def twin(self, member: str, boot: bytes) -> Iterable[Message]:
         """Implement `PeerHandlers.twin`. If two live processes share an identity, neither may take part in signing."""
-        if not self._watch.should_report_duplicate(member, boot):
+        if not self._detector.should_report_duplicate(member, boot):
             return ()
         self._log.critical("two running processes have the same replica identity", peer=member)
-        reported: tuple[Message, ...] = (*self._sequences.sequences_of(member), DisableGuard(KeyId(""), boot, 0))
-        for message in reported:
+        # This `DisableGuard` names no key, and carries the process's boot ID in place of a file ID.
+        evidence: tuple[Message, ...] = (*self._sequences.sequences_of(member), DisableGuard(KeyId(""), boot, 0))
+        for message in evidence:
             self._send(member, message)
-        return reported
+        return evidence
 
     def check_statuses(self, other: OtherReplica, claims: Iterable[GuardStatus]) -> None:
         for claim in claims:
@@ -70,7 +71,7 @@ class RollbackAlerts:
     ) -> None:
         # Use our own key ID, because a malicious peer can put any chain in its response.
         key_id = key.key_id
-        rollback = self._watch.check(member, key_id, reported.file_id, reported.sequence, mark)
+        rollback = self._detector.check(member, key_id, reported.file_id, reported.sequence, mark)
         if rollback is not None:
             # Rate-limit the log, because a malicious peer can invent any number of files.
             if self._warnings.setdefault(member, RepeatFilter()).should_log(rollback, self._clock()):

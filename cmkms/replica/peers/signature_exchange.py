@@ -1,6 +1,6 @@
-"""Synchronize each chain's last signature with the Raft-replicated state.
+"""Synchronize each key's last signature with the Raft-replicated state.
 
-Any member can write to the replicated state, so a chain accepts only signatures that verify under its own key.
+Any member can write to the replicated state, so a signature is accepted only if it verifies under its key.
 """
 
 from __future__ import annotations
@@ -20,13 +20,13 @@ from cmkms.replica.key.open_key import OpenKey
 
 
 class SignatureExchange:
-    """Publishes each chain's last signature to the replicated state, and adopts newer signatures from it."""
+    """Publishes each key's last signature to the replicated state, and adopts newer signatures from it."""
 
     def __init__(self, keys: Mapping[KeyId, OpenKey]) -> None:
-        """Initialize the exchange. `chains` is a live mapping that may still be empty."""
+        """Initialize the exchange. `keys` is a live mapping that may still be empty."""
         self._keys = keys
         self._published: dict[KeyId, SignState | None] = {}
-        self.view: Final = LocalView(self._admit, self._risen)
+        self.view: Final = LocalView(self._admit, self._adopt)
 
     def start_from(self, key: OpenKey) -> None:
         """Seed the view with the signature from the local disk, before any peer connects."""
@@ -37,7 +37,9 @@ class SignatureExchange:
         """Publish any signatures that this replica has issued since the last call."""
         for key_id, key in self._keys.items():
             issued = key.signatures.last
-            if issued is not self._published.get(key_id) and issued is not None and issued.signature is not None:
+            if issued is None or issued.signature is None:
+                continue
+            if issued is not self._published.get(key_id):
                 self._published[key_id] = issued
                 replicate(View({key_id: issued}))
 
@@ -49,21 +51,19 @@ class SignatureExchange:
         if state is key.signatures.last:
             return state  # We issued this signature or have already verified it.
         try:
-            signed_on, hrs = chain_and_hrs_of(state.sign_bytes)
+            chain_id, hrs = chain_and_hrs_of(state.sign_bytes)
         except SignBytesError:
             return None
-        if (
-            hrs != state.hrs
-            or not signs_for(key_id, signed_on)
-            or not key.files.verify(state.sign_bytes, state.signature)
-        ):
+        if hrs != state.hrs or not signs_for(key_id, chain_id):
+            return None
+        if not key.files.verify(state.sign_bytes, state.signature):
             return None
         # The signature does not cover the roster number, so cap it. A future number would take precedence over all
         # later signatures.
-        newest = key.roster.number if key.roster is not None else FIRST_ROSTER
-        return replace(state, roster_number=min(state.roster_number, newest))
+        current_number = key.roster.number if key.roster is not None else FIRST_ROSTER
+        return replace(state, roster_number=min(state.roster_number, current_number))
 
-    def _risen(self, key_id: KeyId) -> None:
+    def _adopt(self, key_id: KeyId) -> None:
         """Adopt a newer signature from the replicated state, so that we can answer repeated requests with it."""
         state = self.view.last_issued(key_id)
         if state is not None and state is not self._keys[key_id].signatures.last:

@@ -10,6 +10,7 @@ along with its memory. The same mechanism stops one of two duplicate processes t
 from __future__ import annotations
 
 from collections.abc import Mapping
+from typing import NamedTuple
 
 from cmkms.cluster.peers.messages import SignedSequence
 from cmkms.core.guard.guard import Guard
@@ -18,6 +19,13 @@ from cmkms.core.membership.signed_statements import GuardProgress, Sign, SignedS
 from cmkms.core.votes.names import KeyId
 from cmkms.replica.key.open_key import OpenKey
 from cmkms.replica.peers.rollback_detector import MAX_TRACKED_FILES
+
+
+class _Statement(NamedTuple):
+    """A guard's progress, and the signed message that states it."""
+
+    progress: GuardProgress
+    message: SignedSequence
 
 
 class SignedSequences:
@@ -29,27 +37,27 @@ class SignedSequences:
         self._identity = identity
         self._boot = boot
         self._sign = sign
-        self._own: dict[KeyId, tuple[GuardProgress, SignedSequence]] = {}
-        self._peer_statements: dict[tuple[str, KeyId], dict[bytes, tuple[GuardProgress, SignedSequence]]] = {}
+        self._own: dict[KeyId, _Statement] = {}
+        self._peer_statements: dict[tuple[str, KeyId], dict[bytes, _Statement]] = {}
         """Each peer's latest statements, by key and file. Old files are kept because they may be restored."""
         self._initial_sequences: dict[KeyId, int] = {}
         """The sequence number of each local guard file when this process started."""
 
     def sign_changes(self) -> list[SignedSequence]:
         """Sign the state of the local guards, and return the statements that changed since the last call."""
-        found: list[SignedSequence] = []
+        changed: list[SignedSequence] = []
         for key_id, key in self._keys.items():
             record = None if key.guard.disabled else key.guard.record
             if record is None:
                 continue
-            now = GuardProgress(record.file_id, self._boot, record.sequence)
+            progress = GuardProgress(record.file_id, self._boot, record.sequence)
             self._initial_sequences.setdefault(key_id, record.sequence)
-            if key_id not in self._own or self._own[key_id][0] != now:
-                signed = self._sign(now)
+            if key_id not in self._own or self._own[key_id].progress != progress:
+                signed = self._sign(progress)
                 message = SignedSequence(key_id, signed.body, signed.key, signed.signature)
-                self._own[key_id] = now, message
-                found.append(message)
-        return found
+                self._own[key_id] = _Statement(progress, message)
+                changed.append(message)
+        return changed
 
     def to_announce(self, member: str) -> list[SignedSequence]:
         """Return the statements to send to a newly connected peer: the peer's latest statements, followed by ours."""
@@ -58,8 +66,11 @@ class SignedSequences:
 
     def sequences_of(self, member: str) -> list[SignedSequence]:
         """Return a peer's latest statement about each of its guard files."""
-        kept = (files for (name, _), files in self._peer_statements.items() if name == member)
-        return [message for files in kept for _, message in files.values()]
+        messages: list[SignedSequence] = []
+        for (owner, _), by_file in self._peer_statements.items():
+            if owner == member:
+                messages += [statement.message for statement in by_file.values()]
+        return messages
 
     def store(self, member: str, identity: bytes, message: SignedSequence) -> None:
         """Store a peer's statement, or check a local statement that a peer has sent back.
@@ -78,12 +89,13 @@ class SignedSequences:
 
     def _keep(self, member: str, progress: GuardProgress, message: SignedSequence) -> None:
         files = self._peer_statements.setdefault((member, message.chain_id), {})
-        file_id = progress.roster
+        file_id = progress.roster  # In this kind of statement, that field holds the guard's file ID.
         # Keep the higher sequence number, which a peer with a rolled-back guard needs to see.
-        if file_id not in files or progress.sequence >= files[file_id][0].sequence:
-            files[file_id] = progress, message
+        if file_id not in files or progress.sequence >= files[file_id].progress.sequence:
+            files[file_id] = _Statement(progress, message)
         if len(files) > MAX_TRACKED_FILES:
-            del files[next(iter(files))]
+            oldest = next(iter(files))
+            del files[oldest]
 
     def _check_own_past(self, key_id: KeyId, guard: Guard, signed: SignedStatement) -> None:
         if (record := guard.record) is None:
@@ -92,9 +104,13 @@ class SignedSequences:
             before = read(signed, GuardProgress, record.file_id)
         except RosterError:
             return  # The statement is about another file.
-        began = self._initial_sequences.setdefault(key_id, record.sequence)
-        forgot = record.sequence < before.sequence if before.boot == self._boot else began <= before.sequence
-        if forgot:
+        initial_sequence = self._initial_sequences.setdefault(key_id, record.sequence)
+        if before.boot == self._boot:
+            is_rolled_back = record.sequence < before.sequence
+        else:
+            # Opening a guard increments its sequence number, so this process must have started above any earlier one.
+            is_rolled_back = initial_sequence <= before.sequence
+        if is_rolled_back:
             guard.disable(
                 f"this guard was rolled back from sequence number {before.sequence} to {record.sequence}; it was "
                 "restored from a backup, its disk lost flushed writes, or two processes are using copies of one home "

@@ -22,17 +22,21 @@ MARGIN_SECONDS: Final = 0.02
 """The smallest difference between two times that matters."""
 _OUTLIER_SECONDS: Final = MARGIN_SECONDS / 2
 """The excess at which a key store is timed again. The other parts of a signing time need the rest of the margin."""
-_LOW = attrgetter("low")
-_HIGH = attrgetter("high")
+_LOW: Final = attrgetter("low")
+_HIGH: Final = attrgetter("high")
 _Pick = Callable[[Durations], float]
 
 
 def is_much_lower(seconds: float, than: float) -> bool:
-    return seconds < than / 2 < inf and seconds <= than - MARGIN_SECONDS
+    if than == inf:
+        return False  # That time is unknown.
+    return seconds < than / 2 and seconds <= than - MARGIN_SECONDS
 
 
 def _has_outlier(key: AsyncKey) -> bool:
-    return key.durations.low + _OUTLIER_SECONDS < key.durations.high < inf
+    durations = key.durations
+    is_measured = durations.high < inf
+    return is_measured and durations.high > durations.low + _OUTLIER_SECONDS
 
 
 class SigningTimeMeter:
@@ -71,7 +75,8 @@ class SigningTimeMeter:
     def received(self, other: OtherReplica, time: SigningTime) -> None:
         """Store a peer's time. If it is the leader's, probe our key store where the comparison is in doubt."""
         other.signing_time = time
-        if other.member != self._others.leader()[0]:
+        leader, _ = self._others.leader()
+        if other.member != leader:
             return
         if self.high.store == inf or is_much_lower(self.low.store, time.store):
             self._probe(self._stored_keys, self._probes)  # Its store may be the same as ours.
@@ -81,7 +86,8 @@ class SigningTimeMeter:
 
     def _probe(self, keys: Iterable[AsyncKey], allowance: Allowance) -> None:
         """Time one more request for one of these keys."""
-        if (usable := [key for key in keys if not key.problem]) and allowance.take(None, self._others.clock()):
+        usable = [key for key in keys if not key.problem]
+        if usable and allowance.take(None, self._others.clock()):
             self._ports.random.choice(usable).sign_soon(PROBE, lambda _signature: None)
 
     def round_trip(self, member: str, pick: _Pick = _LOW) -> float:
@@ -97,16 +103,22 @@ class SigningTimeMeter:
         return [key.consensus_key for key in self._keys.values() if is_async(key.consensus_key)]
 
     def _estimate(self, relays: Sequence[float], served: int, pick: _Pick, forwarding: _Pick) -> SigningTime:
-        """Estimate the time, given the round trips to the `relays` and the number of nodes `served` here."""
+        """Estimate the time, given the round trips to the `relays` and the number of nodes `served` here.
+
+        `pick` reduces a series of measurements to one value, and `forwarding` does so for the hop from a peer. A part
+        that has not been measured is infinite.
+        """
         voters = self._others.voters
         # Every replica serves every relay. Any other node's requests are forwarded by the replica that serves it.
-        counts = {other.member: max(0, other.status.nodes - len(relays)) for other in voters if other.status}
-        nodes = served + sum(counts.values())
-        hops = sum(relays) + sum(count * self.round_trip(via, forwarding) for via, count in counts.items() if count)
-        stores = [pick(key.durations) for key in self._stored_keys] or [0.0]
+        nodes_by_peer = {other.member: max(0, other.status.nodes - len(relays)) for other in voters if other.status}
+        node_count = served + sum(nodes_by_peer.values())
+        peer_hops = [count * self.round_trip(member, forwarding) for member, count in nodes_by_peer.items() if count]
+        total_hop_seconds = sum(relays) + sum(peer_hops)
+        round_trips = {voter.member: self.round_trip(voter.member, pick) for voter in voters}
+        store_seconds = [pick(key.durations) for key in self._stored_keys] or [0.0]  # A key in memory takes no time.
         return SigningTime(
-            hop=hops / nodes if nodes else inf,
-            quorum=self._others.majority_round_trip({one.member: self.round_trip(one.member, pick) for one in voters}),
+            hop=total_hop_seconds / node_count if node_count else inf,
+            quorum=self._others.majority_round_trip(round_trips),
             host=max(pick(self._ports.recent.writes.local), pick(self._pauses)),
-            store=max((seconds for seconds in stores if seconds < inf), default=inf),
+            store=max((seconds for seconds in store_seconds if seconds < inf), default=inf),
         )

@@ -37,16 +37,15 @@ class Voters:
     def follow_rosters(self) -> None:
         """Update the election voters and the peer connections whenever a roster changes."""
         rosters = [key.roster for key in self._keys.values()]
-        if any(now is not before for now, before in zip_longest(rosters, self._rosters)):
-            self._rosters = rosters
-            identities = defaultdict[str, set[bytes]](set)
-            for roster in filter(None, rosters):
-                for member in roster.members:
-                    identities[member.id].add(member.identity)
-            signing = self._others.identities = {member: frozenset(found) for member, found in identities.items()}
-            self._leadership.set_voters(frozenset(signing or self._others.members))
-            self.follow_connections()
-            self._links.set_members(signing)
+        if all(new is old for new, old in zip_longest(rosters, self._rosters)):
+            return
+        self._rosters = rosters
+        identities = _identities_by_member([roster for roster in rosters if roster is not None])
+        self._others.identities = identities
+        # Until a key is active, the peer list supplies the voters.
+        self._leadership.set_voters(frozenset(identities or self._others.members))
+        self.follow_connections()
+        self._links.set_members(identities)
 
     def follow_connections(self) -> None:
         """Tell the election which members have connected or disconnected."""
@@ -58,3 +57,11 @@ class Voters:
             self._leadership.peer_down(member, goodbye=member in self.stopping)
         for member in sorted(members - before):
             self._leadership.peer_up(member)
+
+
+def _identities_by_member(rosters: list[Roster]) -> dict[str, frozenset[bytes]]:
+    identities = defaultdict[str, set[bytes]](set)
+    for roster in rosters:
+        for member in roster.members:
+            identities[member.id].add(member.identity)
+    return {member: frozenset(identities[member]) for member in identities}

@@ -81,7 +81,9 @@ class KeyExchange:
         """Yield a `(member, report)` pair for each key that a member reports for this chain."""
         for other in keys.members:
             reported = other.key_table(keys.chain).keys
-            for report in {one.key_id: one for one in reported if _is_valid(one, keys.chain)}.values():
+            # A member that lists a key twice must count only once.
+            by_key = {report.key_id: report for report in reported if _is_valid(report, keys.chain)}
+            for report in by_key.values():
                 yield other.member, report
 
     def newest_number(self, keys: ValidatorKeys) -> int:
@@ -89,8 +91,11 @@ class KeyExchange:
         newest = Counter[str]()
         for member, report in self.reports(keys):
             newest[member] = max(newest[member], number_of(report.key_id))
-        numbers = sorted(newest.values(), reverse=True)[keys.most_members - 1 :]
-        return max([number_of(keys.newest), *numbers])
+        own = number_of(keys.newest)
+        descending = sorted(newest.values(), reverse=True)
+        if len(descending) < keys.peer_majority:
+            return own
+        return max(own, descending[keys.peer_majority - 1])
 
     def missing(self, keys: ValidatorKeys) -> list[KeyReport]:
         """Return the activated keys that the members have but this replica cannot sign with."""
@@ -100,12 +105,12 @@ class KeyExchange:
         # second source.
         on_chain = keys.in_use.on_chain.newest_report
         is_outside = on_chain is not None and on_chain.is_outside
-        confirmed = {
-            report.key_id: report
-            for report in active
-            if counts[report.key_id, report.pub_key, report.in_shares] >= keys.most_members
-            or (is_outside and report.state is KeyState.SIGNING)
-        }
+        confirmed: dict[KeyId, KeyReport] = {}
+        for report in active:
+            has_majority = counts[report.key_id, report.pub_key, report.in_shares] >= keys.peer_majority
+            is_backed_by_rpc = is_outside and report.state is KeyState.SIGNING
+            if has_majority or is_backed_by_rpc:
+                confirmed[report.key_id] = report
         return [report for report in confirmed.values() if _is_missing(keys, report)]
 
     def _wanted(self, keys: ValidatorKeys) -> list[KeyReport]:
@@ -115,8 +120,11 @@ class KeyExchange:
         cluster grows so much that most of its members are new.
         """
         discarded = (report for _, report in self.reports(keys) if report.state is KeyState.DISCARDED)
-        reports = [*self.missing(keys), *(one for one in discarded if one.is_active and _is_missing(keys, one))]
-        return list({one.key_id: one for one in reversed(reports) if one.key_id not in keys.served}.values())
+        reports = self.missing(keys)
+        reports += [report for report in discarded if report.is_active and _is_missing(keys, report)]
+        # Keep one report per key. Going backward lets the first one win, so that a confirmed report takes precedence.
+        by_key = {report.key_id: report for report in reversed(reports)}
+        return [report for report in by_key.values() if report.key_id not in keys.served]
 
     # ---------------------------------------------------------------------------------------------------- local changes
 
@@ -124,11 +132,15 @@ class KeyExchange:
         """Act on the members' reports, and publish any local changes."""
         self._adopt_id(keys)
         for key_id in keys.having(KeyState.PENDING, KeyState.DISCARDED):
-            if not keys.entry(key_id).is_discarded and (reason := self._why_discarded(keys, key_id)):
+            if keys.entry(key_id).is_discarded:
+                continue
+            if reason := self._why_discarded(keys, key_id):
                 self._home.discard(key_id, reason)
-        for report in self._wanted(keys) if keys.has_room else ():
-            if self._fetches.take((keys.chain, report.state is KeyState.DISCARDED), self._others.clock()):
-                self._fetch(keys, report)
+        if keys.has_room:
+            for report in self._wanted(keys):
+                is_discarded = report.state is KeyState.DISCARDED
+                if self._fetches.take((keys.chain, is_discarded), self._others.clock()):
+                    self._fetch(keys, report)
         if keys.pending is not None:
             self._push(keys, keys.pending)
         self._publish(self._table(keys))
@@ -141,12 +153,14 @@ class KeyExchange:
     def _adopt_id(self, keys: ValidatorKeys) -> None:
         """Learn the key ID of the key that a new replica was set up with, since its operator gave only the chain ID."""
         own = keys.in_use
-        if len(keys.served) > 1 or own.guard.phase is not GuardPhase.UNBOUND or own.guard.joins:
+        is_new_replica = own.guard.phase is GuardPhase.UNBOUND and not own.guard.joins
+        if len(keys.served) > 1 or not is_new_replica:
             return
         for other in self._others:
             for report in other.key_table(keys.chain).keys:
                 is_own = report.is_active and report.pub_key == own.pub_key
-                if is_own and report.key_id not in keys.states and report.chain_id == keys.chain:
+                is_new_id = report.chain_id == keys.chain and report.key_id not in keys.states
+                if is_own and is_new_id:
                     self._home.rename(own.loaded, report.key_id)
                     return
 
@@ -161,18 +175,21 @@ class KeyExchange:
                 continue
             if report.state is KeyState.DISCARDED or report.state in _ENDED:
                 return EndedAtMember(report.state, member)
+            # The public key is empty until that member has loaded the key.
             if own is not None and report.pub_key not in {b"", own.pub_key}:
                 return ConcurrentKey(member)
         return None
 
     def _push(self, keys: ValidatorKeys, key_id: KeyId) -> None:
+        """Send a pending key to the members that lack it or, if it is to be generated as shares, only its ID."""
         key = keys.served.get(key_id)
-        sharing = self._sharings.get(key_id)
-        if key is None and sharing is not None and not sharing.key:
-            for other in keys.members:
-                self._send(other.member, NewKey(key_id))
-                sharing.peer_up(other.member, other.identity)  # It ignored our messages until it had the key ID.
-        elif key is not None and not key.is_active and isinstance(key.consensus_key, WholeKey):
+        if key is None:
+            sharing = self._sharings.get(key_id)
+            if sharing is not None and not sharing.key:
+                for other in keys.members:
+                    self._send(other.member, NewKey(key_id))
+                    sharing.peer_up(other.member, other.identity)  # It ignored our messages until it had the key ID.
+        elif not key.is_active and isinstance(key.consensus_key, WholeKey):
             for other in keys.members:
                 if key_id not in other.guards:
                     self._send(other.member, NewKey(key_id, key=encode_key(key.consensus_key)))
@@ -193,16 +210,19 @@ class KeyExchange:
                     self._send(other.member, KeyRequest(key_id, proof))
 
         if own.sharing is None:
-            signs_of(own.consensus_key)(_request_text(own.guards.own.identity, key_id), request)
+            sign = signs_of(own.consensus_key)
+            sign(_request_text(own.guards.own.identity, key_id), request)
         else:
-            request(b"")
+            request(b"")  # A share cannot sign a proof by itself; see `answer_request`.
 
     def _table(self, keys: ValidatorKeys) -> KeyTable:
         reports: list[KeyReport] = []
         for key_id, state in keys.states.items():
             if (key := keys.served.get(key_id)) is not None:
                 shown = KeyState.RETIRED if self._retirement.is_replaced(key_id) else state
-                reports.append(KeyReport(key_id, shown, key.pub_key, key.sharing is not None, key.is_active))
+                reports.append(
+                    KeyReport(key_id, shown, key.pub_key, in_shares=key.sharing is not None, is_active=key.is_active)
+                )
             elif state not in _ENDED or key_id == keys.newest:
                 reports.append(KeyReport(key_id, state))
         retired_at = max(keys.entry(key_id).last_height for key_id in keys.states)
@@ -210,14 +230,16 @@ class KeyExchange:
 
     def local_problem(self, keys: ValidatorKeys) -> Problem | None:
         """Return the reason, if any, why this replica could not switch to a new key."""
-        pending = None if keys.pending is None else keys.served.get(keys.pending)
-        if (problem := self._home.problem(keys.chain)) or pending is None:
+        if problem := self._home.problem(keys.chain):
             return problem
+        pending = None if keys.pending is None else keys.served.get(keys.pending)
+        if pending is None:
+            return None
         if not pending.config.rpc:
             return RpcMissing()
         report = pending.on_chain.newest_report
         if report is None or report.trouble:
-            pending.rpc.ask(0)
+            pending.rpc.ask(0)  # Poll the latest blocks again for the next call.
             return RpcNotCurrent() if report is None else RpcUnusable(report.trouble)
         return None
 
@@ -230,6 +252,7 @@ class KeyExchange:
     # --------------------------------------------------------------------------------------------------------- messages
 
     def peer_up(self, member: str) -> None:
+        # The empty messages tell the peer that this release can rotate and exchange keys.
         for message in (NewKey(), KeyTable(), *self._tables.values()):
             self._send(member, message)
 
@@ -241,7 +264,9 @@ class KeyExchange:
     def receive_key(self, keys: ValidatorKeys, other: OtherReplica, message: NewKey) -> None:
         """Store a key that this replica requested, or a member's new key."""
         key_id = message.chain_id
-        if other not in keys.members or key_id in keys.served or not keys.has_room:
+        if other not in keys.members:
+            return
+        if key_id in keys.served or not keys.has_room:
             return
         try:
             key = parse_key(message.key, _RECEIVED) if message.key else None
@@ -249,16 +274,21 @@ class KeyExchange:
             return
         wanted = next((report for report in self._wanted(keys) if report.key_id == key_id), None)
         if wanted is not None:
-            if key is not None and key.pub_key == wanted.pub_key and not wanted.in_shares:
+            is_requested_key = key is not None and key.pub_key == wanted.pub_key
+            if is_requested_key and not wanted.in_shares:
                 self._home.add(key_id, key, _entry_for(keys, wanted))
-        elif number_of(keys.newest) < number_of(key_id) <= self.newest_number(keys) + 1 and (
-            key is None or keys.in_use.sharing is None  # Never follow shares with a whole key, which the sender knows.
-        ):
+            return
+        if key is not None and keys.in_use.sharing is not None:
+            return  # Never follow shares with a whole key, which the sender knows.
+        is_next_key = number_of(keys.newest) < number_of(key_id) <= self.newest_number(keys) + 1
+        if is_next_key:
             self._home.add(key_id, key, keys.new_entry())
 
     def answer_request(self, keys: ValidatorKeys, other: OtherReplica, request: KeyRequest) -> None:
         key = keys.served.get(request.chain_id)
-        if key is None or not isinstance(key.consensus_key, WholeKey) or other not in keys.members:
+        if other not in keys.members:
+            return
+        if key is None or not isinstance(key.consensus_key, WholeKey):
             return
         # If the current key is split into shares, no replica can produce a proof, so hand out a whole key as long as it
         # has never signed.
@@ -270,16 +300,24 @@ class KeyExchange:
 
 def _is_valid(report: KeyReport, chain: ChainId) -> bool:
     """Return True if an honest replica could have sent this report."""
-    has_key = len(report.pub_key) == ED25519.pub_key_bytes if report.in_shares else bool(report.pub_key)
-    return report.chain_id == chain and (has_key or not report.is_active)
+    if report.chain_id != chain:
+        return False
+    if not report.is_active:
+        return True
+    if report.in_shares:
+        return len(report.pub_key) == ED25519.pub_key_bytes
+    return bool(report.pub_key)
 
 
 def _is_missing(keys: ValidatorKeys, report: KeyReport) -> bool:
     if (key := keys.served.get(report.key_id)) is not None:
         return not key.is_active
     entry = keys.entry(report.key_id)
+    if not entry.has_ended:
+        return True
     # A discarded key may have been deleted here before its transaction was included in a block.
-    return not entry.has_ended or (entry.is_deleted and not entry.last_height and report.state is KeyState.SIGNING)
+    was_deleted_unused = entry.is_deleted and not entry.last_height
+    return was_deleted_unused and report.state is KeyState.SIGNING
 
 
 def _entry_for(keys: ValidatorKeys, report: KeyReport) -> RotatedKey:
@@ -297,6 +335,7 @@ def _is_proven(keys: ValidatorKeys, text: bytes, proof: bytes) -> bool:
     for key_id in keys.states:
         with suppress(ValueError):
             served = keys.served.get(key_id)
-            if signed_by(bytes.fromhex(keys.entry(key_id).pub_key) if served is None else served.pub_key, text, proof):
+            pub_key = bytes.fromhex(keys.entry(key_id).pub_key) if served is None else served.pub_key
+            if signed_by(pub_key, text, proof):
                 return True
     return False

@@ -32,28 +32,42 @@ def store_key(config: NodeConfig, key_id: KeyId, key: NewKeyMaterial, entry: Rot
     home = config.home
     in_use = stored_key_in_use(config, chain_of(key_id))
     if isinstance(key, WholeKey | KeyInStore):
-        listed = (one.key for one in config.chains if one.id == key_id)
-        place = next(listed, None) or place_beside(in_use.key, home, key.address)
-        if place.path is not None:
-            make_private_dir(place.path.parent)
-        stores = KeyStores(home.path, config.key_stores)
-        owner = Owner(config.id, key_id)
-        if isinstance(key, KeyInStore):
-            place = replace(place, pub_key=key.pub_key.hex())
-            stores.load(place, owner)
-        else:
-            stores.create(place, owner, key)
-        reference = place.written(home.path)
+        reference = _store_whole_key(config, key_id, key, in_use).written(home.path)
     else:
-        marker = read_key_marker(home, key_id)
-        if marker is None or key is not None:
-            threshold = marker or read_key_marker(home, in_use.id) or KeyMarker()
-            write_key_marker(home, key_id, replace(threshold, key=key.pub_key if isinstance(key, KeyInShares) else b""))
+        _store_shares_marker(home, key_id, key, in_use)
         reference = IN_SHARES
     with editing_rotated_keys(home) as keys:
-        known = keys.get(key_id)
-        if known is None or known.has_ended:
+        existing = keys.get(key_id)
+        if existing is None or existing.has_ended:
             keys[key_id] = replace(entry, key=reference)
+
+
+def _store_whole_key(
+    config: NodeConfig, key_id: KeyId, key: WholeKey | KeyInStore, in_use: ChainConfig
+) -> KeyReference:
+    """Put the key into the store, or check that a signing store already has it, and return its location."""
+    configured = [settings.key for settings in config.chains if settings.id == key_id]
+    location = configured[0] if configured else place_beside(in_use.key, config.home, key.address)
+    if location.path is not None:
+        make_private_dir(location.path.parent)
+    stores = KeyStores(config.home.path, config.key_stores)
+    owner = Owner(config.id, key_id)
+    if isinstance(key, KeyInStore):
+        location = replace(location, pub_key=key.pub_key.hex())
+        stores.load(location, owner)
+    else:
+        stores.create(location, owner, key)
+    return location
+
+
+def _store_shares_marker(home: Home, key_id: KeyId, key: KeyInShares | None, in_use: ChainConfig) -> None:
+    """Mark a key as split into shares. `key` is None until the DKG has produced its public key."""
+    marker = read_key_marker(home, key_id)
+    if marker is not None and key is None:
+        return
+    if marker is None:
+        marker = read_key_marker(home, in_use.id) or KeyMarker()  # Inherit the current key's threshold.
+    write_key_marker(home, key_id, replace(marker, key=b"" if key is None else key.pub_key))
 
 
 def place_beside(other: KeyReference, home: Home, address: str) -> KeyReference:
@@ -63,28 +77,28 @@ def place_beside(other: KeyReference, home: Home, address: str) -> KeyReference:
     return KeyReference(other.store, str(home.priv_dir / "keys" / f"{address}{other.path.suffix}"))
 
 
-def store_retirement(home: Home, key: ChainConfig, pub_key: bytes, last_height: int, successor: KeyId) -> None:
+def store_retirement(home: Home, settings: ChainConfig, pub_key: bytes, last_height: int, successor: KeyId) -> None:
     """Mark a key as retired, and record when evidence against it expires. May raise `CmkmsError`."""
-    blocks, seconds = evidence_age(key.rpc)
+    blocks, seconds = evidence_age(settings.rpc)  # Both are 0 if no node responds.
     with editing_rotated_keys(home) as keys:
-        keys[key.id] = RotatedKey(
-            keys.get(key.id, RotatedKey()).key,
+        keys[settings.id] = RotatedKey(
+            keys.get(settings.id, RotatedKey()).key,
             pub_key=pub_key.hex(),
             last_height=last_height,
-            evidence_height=blocks and last_height + blocks,
-            evidence_until=seconds and time.time() + seconds,
+            evidence_height=last_height + blocks if blocks else 0,
+            evidence_until=time.time() + seconds if seconds else 0.0,
         )
         keys[successor] = replace(keys.get(successor, RotatedKey()), made_for="", is_discarded=False)
 
 
-def store_renamed_key(home: Home, key: ChainConfig, key_id: KeyId) -> None:
+def store_renamed_key(home: Home, settings: ChainConfig, key_id: KeyId) -> None:
     """Record a configured key under a different key ID. May raise `CmkmsError`."""
-    marker = read_key_marker(home, key.id)
+    marker = read_key_marker(home, settings.id)
     if marker is not None:
         write_key_marker(home, key_id, marker)
     with editing_rotated_keys(home) as keys:
-        keys[key.id] = RotatedKey(is_deleted=True)
-        keys[key_id] = RotatedKey(key.key.written(home.path) if marker is None else IN_SHARES)
+        keys[settings.id] = RotatedKey(is_deleted=True)
+        keys[key_id] = RotatedKey(settings.key.written(home.path) if marker is None else IN_SHARES)
 
 
 def retired_addresses(home: Home, chain: ChainId) -> set[str]:

@@ -53,7 +53,9 @@ class NoiseKeyExchange:
 
     def step(self, keys: ValidatorKeys) -> None:
         """Act on the responses to the last request, and ask again if they settle nothing. Call this once a second."""
-        if keys.in_use.roster is None or keys.in_use.is_left_out or self._settle(keys):
+        if keys.in_use.roster is None or keys.in_use.is_left_out:
+            return
+        if self._settle(keys):
             return
         self._responses[keys.chain] = {}
         for other in keys.members:
@@ -79,18 +81,18 @@ class NoiseKeyExchange:
 
     def _settle(self, keys: ValidatorKeys) -> bool:
         """Store the identity that follows from the responses so far, and return True if there is one."""
-        oldest = next(iter(keys.served.values()))
+        oldest_key = next(iter(keys.served.values()))
         try:
             if seed := self._most_common(keys):
                 identity: Identity | None = Identity.from_seed(seed)
             elif self._have_all_responded(keys):
-                identity = noise_identity(oldest.config, oldest.files.home, oldest.consensus_key)
+                identity = noise_identity(oldest_key.config, oldest_key.files.home, oldest_key.consensus_key)
             else:
                 return False
             if identity is None:
                 return False
             self._responses.pop(keys.chain, None)
-            settle_noise_identity(oldest.files.home, oldest.key_id, identity)
+            settle_noise_identity(oldest_key.files.home, oldest_key.key_id, identity)
         except CmkmsError as error:
             self._report(keys, error)
             return False
@@ -114,7 +116,9 @@ class NoiseKeyExchange:
         roster = keys.in_use.roster
         responses = self._responses.get(keys.chain, {})
         me = keys.in_use.files.member_id
-        return roster is not None and all(member.id == me or member.identity in responses for member in roster.members)
+        if roster is None:
+            return False
+        return all(member.identity in responses for member in roster.members if member.id != me)
 
     def _report(self, keys: ValidatorKeys, error: CmkmsError) -> None:
         if self._failures.should_log(str(error), keys.in_use.guards.others.clock()):

@@ -56,24 +56,24 @@ class Retirement:
         self._dropped |= {key_id for key_id in older if _members_have_retired(keys, key_id)}
 
     def step(self, keys: ValidatorKeys) -> None:
-        self._find_foreign(keys)
+        """Retire the keys that the current key has replaced for good."""
+        self._discard_foreign(keys)
         successor = keys.in_use.key_id
         for key_id in keys.having(KeyState.SIGNING):
             old = keys.served.get(key_id)
             if old is None or keys.heights[key_id] >= keys.heights[successor]:
                 continue
-            is_last = _members_have_retired(keys, key_id)
-            if key_id not in self._replaced and not _chain_shows_change(old, keys.in_use, needs_block=not is_last):
+            is_retired_by_peers = _members_have_retired(keys, key_id)
+            if key_id not in self._replaced and not _confirm_with_chain(
+                old, keys.in_use, needs_block=not is_retired_by_peers
+            ):
                 continue
             self._replaced.add(key_id)
-            if is_last or keys.heights[successor] >= keys.heights[key_id] + RETIRED_AFTER_HEIGHTS:
-                record = old.guard.record
-                if record is not None and record.armed and not record.is_exported and not old.guard.disabled:
-                    with suppress(DiskError):  # This disables the guard, which has the same effect.
-                        old.guard.mark_exported()
+            if is_retired_by_peers or keys.heights[successor] >= keys.heights[key_id] + RETIRED_AFTER_HEIGHTS:
+                _stop_guard(old)
                 self._home.retire(old.loaded, _last_height(keys, key_id), successor)
 
-    def _find_foreign(self, keys: ValidatorKeys) -> None:
+    def _discard_foreign(self, keys: ValidatorKeys) -> None:
         """Discard candidate keys that belong to another validator.
 
         A real successor starts signing only after its predecessor's last vote, so a key is not ours if one of our own
@@ -82,7 +82,8 @@ class Retirement:
         candidates = [key_id for key_id in keys.served if keys.entry(key_id).is_candidate]
         own_keys = [key for key_id, key in keys.served.items() if key_id not in candidates]
         # A signature above the watermark is from before a reset, and says nothing about the heights after it.
-        own_block = max((block for key in own_keys if (block := _last_block(key)) <= watermark_height(key)), default=0)
+        own_blocks = [_last_block(key) for key in own_keys if _last_block(key) <= watermark_height(key)]
+        own_block = max(own_blocks, default=0)
         for key_id in candidates:
             block = _last_block(keys.served[key_id])
             if not block or keys.entry(key_id).is_foreign:
@@ -92,6 +93,17 @@ class Retirement:
             elif own_block:  # The keys are polled separately, so our own key's report may just be older.
                 for key in own_keys:
                     key.rpc.ask(0)
+
+
+def _stop_guard(key: OpenKey) -> None:
+    """Make a retired key's guard refuse all votes, unless it already does."""
+    record = key.guard.record
+    if record is None or not record.armed:
+        return
+    if record.is_exported or key.guard.disabled:
+        return
+    with suppress(DiskError):  # This disables the guard, which has the same effect.
+        key.guard.mark_exported()
 
 
 def _last_block(key: OpenKey) -> int:
@@ -107,23 +119,30 @@ def _last_height(keys: ValidatorKeys, key_id: KeyId) -> int:
     if any(key_id in other.guards for other in others):
         return own
     reported = (other.key_table(keys.chain).retired_at for other in others)
-    return max([own, *(height for height in reported if height < keys.heights[keys.in_use.key_id])])
+    successor_height = keys.heights[keys.in_use.key_id]
+    plausible = [height for height in reported if height < successor_height]
+    return max([own, *plausible])
 
 
 def _members_have_retired(keys: ValidatorKeys, key_id: KeyId) -> bool:
     """Return True if a majority of the other members sign with the current key and no longer have this one."""
-    tables = ({report.key_id: report.state for report in other.key_table(keys.chain).keys} for other in keys.members)
-    count = sum(key_id not in states and states.get(keys.in_use.key_id) is KeyState.SIGNING for states in tables)
-    return count >= max(keys.most_members, _MIN_MEMBERS_TO_FOLLOW)
+    count = 0
+    for other in keys.members:
+        states = {report.key_id: report.state for report in other.key_table(keys.chain).keys}
+        if key_id not in states and states.get(keys.in_use.key_id) is KeyState.SIGNING:
+            count += 1
+    return count >= max(keys.peer_majority, _MIN_MEMBERS_TO_FOLLOW)
 
 
-def _chain_shows_change(old: OpenKey, new: OpenKey, *, needs_block: bool) -> bool:
+def _confirm_with_chain(old: OpenKey, new: OpenKey, *, needs_block: bool) -> bool:
     """Return True if RPC shows the old key outside the set and, with `needs_block`, the new key in a block.
 
     Otherwise, poll again.
     """
     report = old.on_chain.newest_report
-    if report is not None and report.is_outside and (not needs_block or _last_block(new) > last_vote(old)):
+    has_left_set = report is not None and report.is_outside
+    lacks_block = needs_block and _last_block(new) <= last_vote(old)
+    if has_left_set and not lacks_block:
         return True
     old.rpc.ask(0)
     new.rpc.ask(0)

@@ -110,11 +110,12 @@ class KeyRotation:
         rotated: set[ChainId] = {
             chain_of(key_id) for key_id in (*self._keys, *self.home.stored) if number_of(key_id) > 1
         }
-        rotated |= {chain for other in self._others for chain in other.key_tables if chain}
+        for other in self._others:
+            rotated.update(chain for chain in other.key_tables if chain)  # See `KeyExchange.peer_up` for the empty ID.
         for chain in sorted(rotated):
             if (keys := self.keys(chain)) is not None:
                 self.retirement.step(keys)
-            self.synchronise(chain)
+            self.synchronize(chain)
         for chain in sorted({key.chain_id for key in self._keys.values() if needs_noise_key(key)}):
             if (keys := self.keys(chain)) is not None:
                 self._noise_keys.step(keys)
@@ -122,8 +123,12 @@ class KeyRotation:
     def confirm_keys(self) -> None:
         """Update `unconfirmed`. Call this at startup, after a peer's first status, and periodically."""
         chains = {key.chain_id for key in self._keys.values()}
-        chains -= {key.chain_id for key in self._keys.values() if _majority_has_key(key)}
-        unconfirmed = {chain for chain in chains if (keys := self.keys(chain)) and self._may_be_retired(keys)}
+        confirmed = {key.chain_id for key in self._keys.values() if _majority_has_key(key)}
+        unconfirmed = set[ChainId]()
+        for chain in chains - confirmed:
+            keys = self.keys(chain)
+            if keys is not None and self._may_be_retired(keys):
+                unconfirmed.add(chain)
         if unconfirmed != self.unconfirmed:
             self.unconfirmed = unconfirmed
             self._on_eligibility()
@@ -134,15 +139,15 @@ class KeyRotation:
         A node that is given a retired key requests no votes, so it never moves on to another replica. Without a
         majority, this replica could not sign for it anyway, so a single source is enough.
         """
-        shown = (key.on_chain.newest_report for key in keys.served.values())
+        if self._others.clock() < self._started_at + CONFIRM_SECONDS:
+            return True
+        on_chain = (key.on_chain.newest_report for key in keys.served.values())
+        if all(report is not None and report.is_outside for report in on_chain):
+            return True
         signing = (report.key_id for _, report in self.exchange.reports(keys) if report.state is KeyState.SIGNING)
-        return (
-            self._others.clock() < self._started_at + CONFIRM_SECONDS
-            or all(report is not None and report.is_outside for report in shown)
-            or any(number_of(key_id) > number_of(keys.newest) for key_id in signing)
-        )
+        return any(number_of(key_id) > number_of(keys.newest) for key_id in signing)
 
-    def synchronise(self, chain: ChainId) -> None:
+    def synchronize(self, chain: ChainId) -> None:
         """Compare a chain's keys with those of the other members, and act on any differences."""
         if (keys := self.keys(chain)) is None:
             self.exchange.withdraw(chain)
@@ -150,23 +155,35 @@ class KeyRotation:
             return
         self.retirement.follow_members(keys)
         self.exchange.step(keys)
-        if (keys.in_use.is_left_out or bool(self.exchange.missing(keys))) != (keys.chain in self.ineligible):
-            self.ineligible.symmetric_difference_update({keys.chain})
+        was_ineligible = keys.chain in self.ineligible
+        is_ineligible = keys.in_use.is_left_out or bool(self.exchange.missing(keys))
+        if is_ineligible:
+            self.ineligible.add(keys.chain)
+        else:
+            self.ineligible.discard(keys.chain)
+        if is_ineligible != was_ineligible:
             self._on_eligibility()
 
     def predecessor(self, key: OpenKey) -> Guard | None:
         """For an inactive rotated key, return the current key's guard, whose members will activate it."""
-        keys = self.keys(key.chain_id) if key.config.is_rotated and not key.is_active else None
-        return None if keys is None or keys.in_use is key else keys.in_use.guard
+        if not key.config.is_rotated or key.is_active:
+            return None
+        keys = self.keys(key.chain_id)
+        if keys is None or keys.in_use is key:
+            return None
+        return keys.in_use.guard
 
     def received(self, other: OtherReplica, message: NewKey | KeyTable | KeyRequest | NoiseKey) -> None:
-        keys = self.keys(message.chain_id if isinstance(message, KeyTable | NoiseKey) else chain_of(message.chain_id))
         if isinstance(message, KeyTable):
             self.exchange.store_table(other, message)
-            self.synchronise(message.chain_id)
-        elif keys is None:
+            self.synchronize(message.chain_id)
             return
-        elif isinstance(message, NoiseKey):
+        # In the other two messages, `chain_id` is a key ID.
+        chain = message.chain_id if isinstance(message, NoiseKey) else chain_of(message.chain_id)
+        keys = self.keys(chain)
+        if keys is None:
+            return
+        if isinstance(message, NoiseKey):
             self._noise_keys.received(keys, other, message)
         elif isinstance(message, KeyRequest):
             self.exchange.answer_request(keys, other, message)
@@ -184,12 +201,12 @@ class KeyRotation:
         Raises:
             OperatorError: If the key cannot be rotated.
         """
-        signing = keys.in_use
+        current = keys.in_use
         key_id = keys.pending
-        shares = shares or signing.sharing is not None
-        _check_signing_key(signing)
+        shares = shares or current.sharing is not None
+        _check_signing_key(current)
         if key_id is None or (shares and not keys.is_in_shares(key_id)):
-            _check_new_key(signing, shares=shares)
+            _check_new_key(current, shares=shares)
             if not keys.has_room or len(self._keys) >= MAX_GUARDS:
                 raise OperatorError(
                     f"{keys.chain} has too many keys; run `cmkms key delete-retired --discarded` on every replica"
@@ -201,8 +218,8 @@ class KeyRotation:
                     f"{MAX_CHAIN_ID_BYTES} bytes; create new home directories with `cmkms cluster init "
                     "--generate-key` instead"
                 )
-        height = keys.heights[signing.key_id]
-        return RotationPlan(key_id, shares, signing.key_id, signing.address, height, signing.config.rpc, keys.states)
+        height = keys.heights[current.key_id]
+        return RotationPlan(key_id, shares, current.key_id, current.address, height, current.config.rpc, keys.states)
 
     def advance(self, keys: ValidatorKeys, key_id: KeyId, *, shares: bool) -> Obstacle | None:
         """Create and activate the planned key. Call this until it returns None. May raise `OperatorError`."""
@@ -213,12 +230,15 @@ class KeyRotation:
                 "show`, and run `cmkms key rotate` on one replica if you still need a new key"
             )
         if state is None:
-            return self._why_not_create(keys) or self._create(keys, key_id, shares=shares)
+            if obstacle := self._why_not_create(keys):
+                return obstacle
+            return self._create(keys, key_id, shares=shares)
         self._unstored.pop(key_id, None)
         new = keys.served.get(key_id)
-        if new is not None and not new.is_active and _is_unknown_to_chain(new) and not self.exchange.missing(keys):
+        if new is not None and self._may_activate(keys, new):
+            founders = tuple(sorted(member for member, _ in keys.in_use.guard.founders))
             with suppress(OperatorError):  # `obstacle` reports why the key is still inactive.
-                new.activation.begin(NEVER_SIGNED, tuple(sorted(member for member, _ in keys.in_use.guard.founders)))
+                new.activation.begin(NEVER_SIGNED, founders)
         self.exchange.step(keys)
         return self.obstacle(keys, key_id)
 
@@ -235,12 +255,13 @@ class KeyRotation:
 
     def obstacle(self, keys: ValidatorKeys, key_id: KeyId) -> Obstacle | None:
         """Return the reason, if any, why a pending key's rotation transaction must not be sent yet."""
-        if problem := self._absent(keys) or self._problems(keys):
+        if problem := self._absence_obstacle(keys) or self._reported_obstacle(keys):
             return problem
         new = keys.served.get(key_id)
         sharing = self._sharings.get(key_id)
         if new is None:
-            return Obstacle((sharing.why if sharing else None) or GeneratingKey(), needs_operator=False)
+            dkg_problem = sharing.why if sharing else None
+            return Obstacle(dkg_problem or GeneratingKey(), needs_operator=False)
         if new.activation.is_blocked:
             return Obstacle(NewKeyBlocked())
         if not new.is_active:
@@ -256,24 +277,29 @@ class KeyRotation:
     # -------------------------------------------------------------------------------------------------------- internals
 
     def _create(self, keys: ValidatorKeys, key_id: KeyId, *, shares: bool) -> Obstacle:
-        signing = keys.in_use
+        current = keys.in_use
         key = None
-        if not shares and signing.sharing is None:
-            key = self._unstored.setdefault(key_id, generate_key(KEY_TYPES[signing.consensus_key.type_name]))
+        if not shares and current.sharing is None:
+            key = self._unstored.setdefault(key_id, generate_key(KEY_TYPES[current.consensus_key.type_name]))
         self.home.add(key_id, key, keys.new_entry())
-        return self._problems(keys) or Obstacle(StoringKey(), needs_operator=False)
+        return self._reported_obstacle(keys) or Obstacle(StoringKey(), needs_operator=False)
+
+    def _may_activate(self, keys: ValidatorKeys, new: OpenKey) -> bool:
+        if new.is_active:
+            return False
+        return _is_unknown_to_chain(new) and not self.exchange.missing(keys)
 
     def _why_not_create(self, keys: ValidatorKeys) -> Obstacle | None:
         if older := [other.member for other in keys.members if not exchanges_keys(other)]:
             return Obstacle(MembersOutdated(tuple(older)))
-        if obstacle := self._absent(keys) or _why_degraded(keys.in_use):
+        if obstacle := self._absence_obstacle(keys) or _why_degraded(keys.in_use):
             return obstacle
         for member, report in self.exchange.reports(keys):
             if report.state is KeyState.PENDING and number_of(report.key_id) > number_of(keys.newest):
-                return self._problems(keys) or Obstacle(OtherPendingKey(member))
+                return self._reported_obstacle(keys) or Obstacle(OtherPendingKey(member))
         return None
 
-    def _absent(self, keys: ValidatorKeys) -> Obstacle | None:
+    def _absence_obstacle(self, keys: ValidatorKeys) -> Obstacle | None:
         roster = keys.in_use.roster
         present = {self._others.me, *(other.member for other in keys.members)}
         if roster is None or keys.in_use.is_left_out:
@@ -281,11 +307,15 @@ class KeyRotation:
         absent = tuple(member.id for member in roster.members if member.id not in present)
         return Obstacle(MembersNeedKey(absent)) if absent else None
 
-    def _problems(self, keys: ValidatorKeys) -> Obstacle | None:
-        local = self.exchange.local_problem(keys)
-        reported = ((other.member, other.key_table(keys.chain).problem) for other in keys.members)
-        problems = [AtReplica(member, Verbatim(text)) for member, text in reported if text]
-        problem = all_of([local and AtReplica(self._others.me, local), *problems])
+    def _reported_obstacle(self, keys: ValidatorKeys) -> Obstacle | None:
+        problems: list[Problem] = []
+        if local := self.exchange.local_problem(keys):
+            problems.append(AtReplica(self._others.me, local))
+        for other in keys.members:
+            text = other.key_table(keys.chain).problem
+            if text:
+                problems.append(AtReplica(other.member, Verbatim(text)))
+        problem = all_of(problems)
         return None if problem is None else Obstacle(problem)
 
 
@@ -294,15 +324,16 @@ def _majority_has_key(key: OpenKey) -> bool:
     if key.roster is None:
         return True
     others = key.guards.others
-    holders = {others.me, *(other.member for other in others if _holds(other, key))}
+    holders = {others.me, *(other.member for other in others if _confirms_key(other, key))}
     return sum(member.id in holders for member in key.roster.members) >= majority(len(key.roster.members))
 
 
-def _holds(other: OtherReplica, key: OpenKey) -> bool:
+def _confirms_key(other: OtherReplica, key: OpenKey) -> bool:
     """Return True if a peer has this key, and signs with no later one. Its key tables precede its first status."""
-    later = (one for one in other.key_table(key.chain_id).keys if number_of(one.key_id) > number_of(key.key_id))
-    is_replaced = any(report.state is KeyState.SIGNING for report in later)
-    return other.status is not None and key.key_id in other.guards and not is_replaced
+    if other.status is None or key.key_id not in other.guards:
+        return False
+    signing = [report.key_id for report in other.key_table(key.chain_id).keys if report.state is KeyState.SIGNING]
+    return all(number_of(key_id) <= number_of(key.key_id) for key_id in signing)
 
 
 def _why_degraded(key: OpenKey) -> Obstacle | None:
@@ -312,32 +343,39 @@ def _why_degraded(key: OpenKey) -> Obstacle | None:
     return None if problem is None else Obstacle(problem)
 
 
-def _check_signing_key(signing: OpenKey) -> None:
-    chain = signing.chain_id
-    record = signing.guard.record
-    last = signing.signatures.last
-    signed = (last and last.sign_bytes) or (record.sign_bytes if record else None)
-    if signed and chain_and_hrs_of(signed)[0] != chain:
+def _check_signing_key(current: OpenKey) -> None:
+    chain = current.chain_id
+    signed_chain = _last_signed_chain(current)
+    if signed_chain is not None and signed_chain != chain:
         raise OperatorError(
-            f"cannot rotate the key for {signing.key_id}: its chain ID ends in a suffix that is reserved for rotated "
+            f"cannot rotate the key for {current.key_id}: its chain ID ends in a suffix that is reserved for rotated "
             "keys"
         )
-    if not signing.config.rpc:
+    if not current.config.rpc:
         raise OperatorError(
             f"chain {chain} has no `rpc` setting, which the replicas need to find out which key is voting; add a "
             "node's RPC endpoint to config.toml on every host"
         )
 
 
-def _check_new_key(signing: OpenKey, *, shares: bool) -> None:
-    chain = signing.chain_id
-    if shares and (reason := KEY_TYPES[signing.consensus_key.type_name].why_not_in_shares):
+def _last_signed_chain(key: OpenKey) -> str | None:
+    """Return the chain ID in the key's last vote, or None if this replica does not have that vote."""
+    for vote in (key.signatures.last, key.guard.record):
+        if vote is not None and vote.sign_bytes:
+            chain_id, _ = chain_and_hrs_of(vote.sign_bytes)
+            return chain_id
+    return None
+
+
+def _check_new_key(current: OpenKey, *, shares: bool) -> None:
+    chain = current.chain_id
+    if shares and (reason := KEY_TYPES[current.consensus_key.type_name].why_not_in_shares):
         raise OperatorError(reason)
-    if shares and signing.config.raw_bytes:
+    if shares and current.config.raw_bytes:
         raise OperatorError(f"{chain} uses raw_bytes, which is not yet supported for a new key generated as shares")
-    if not shares and not isinstance(signing.consensus_key, WholeKey):
+    if not shares and not isinstance(current.consensus_key, WholeKey):
         raise OperatorError(
-            f"the key for {chain} is in {signing.config.key.store}, which cannot give the other replicas a copy; run "
+            f"the key for {chain} is in {current.config.key.store}, which cannot give the other replicas a copy; run "
             "`cmkms key rotate --shares` so that no host holds the whole new key"
         )
 

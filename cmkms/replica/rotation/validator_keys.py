@@ -66,10 +66,11 @@ class ValidatorKeys:
         return [other for other in self.in_use.guards.others if identities.get(other.member) == other.identity]
 
     @property
-    def most_members(self) -> int:
+    def peer_majority(self) -> int:
         """The size of a majority of the current key's other members."""
         members = () if self.in_use.roster is None else self.in_use.roster.members
-        return sum(member.id != self.in_use.files.member_id for member in members) // 2 + 1
+        peers = [member for member in members if member.id != self.in_use.files.member_id]
+        return len(peers) // 2 + 1
 
     @property
     def has_room(self) -> bool:
@@ -81,18 +82,23 @@ class ValidatorKeys:
 
     def is_in_shares(self, key_id: KeyId) -> bool:
         key = self.served.get(key_id)
-        return self.entry(key_id).key == IN_SHARES if key is None else key.sharing is not None
+        if key is None:
+            return self.entry(key_id).key == IN_SHARES
+        return key.sharing is not None
 
     def new_entry(self) -> RotatedKey:
         """Return the `keys.json` entry for a new key, which ties it to the current members."""
         return RotatedKey(made_for=members_digest(self.in_use.roster))
 
     def _has_other_members(self, key_id: KeyId) -> bool:
+        """Return True if a key was created for other members than the current key now has."""
         key = self.served.get(key_id)
         made_for = self.entry(key_id).made_for
-        if self.in_use.roster is None or (key is None and not made_for):
+        if self.in_use.roster is None:
             return False
-        if key is not None and not made_for:  # An earlier release created it, so use its first roster.
+        if not made_for:  # An earlier release created it, so use its first roster.
+            if key is None:
+                return False
             proofs = key.roster_change.proofs
             made_for = members_digest(proofs[0].before if proofs else key.roster)
         return made_for != members_digest(self.in_use.roster)
@@ -100,6 +106,7 @@ class ValidatorKeys:
 
 def last_vote(key: OpenKey) -> int:
     """Return the height of a key's last known vote, according to this replica or a majority of its peers, or 0."""
+    # A watermark without sign-bytes is not a vote.
     reported = _reported_height(key, lambda claim: 0 if claim.sealed else claim.hrs.height)
     return max(voted_height(key.guard.record, key.signatures.last), reported)
 

@@ -184,13 +184,13 @@ def _end(cluster):
 
 def _left(process):
     """Count pending node requests, peer requests, forwarded requests, quorum rounds and guard requests."""
-    chain = process.open_key
+    key = process.open_key
     ballots = (
         (0, 0)
-        if chain.transport.quorum is None
-        else (len(chain.transport.quorum._votes), len(chain.transport.quorum._by_rpc))
+        if key.transport.quorum is None
+        else (len(key.transport.quorum._votes), len(key.transport.quorum._by_rpc))
     )
-    return (chain.signer.waiting, chain.signer.serving, chain.signer.signing, *ballots)
+    return (key.signer.waiting, key.signer.serving, key.signer.signing, *ballots)
 
 
 def _seen(cluster):

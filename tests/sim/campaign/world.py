@@ -89,12 +89,8 @@ class World:
 
     def armed(self, name):
         """Return True if this replica's guard is active in the newest roster that any guard is active in."""
-        chains = {process.host.name: process.open_key for process in self.cluster.running}
-        armed = {
-            name: chain.guards.claim.roster_id
-            for name, chain in chains.items()
-            if chain.guard.phase is GuardPhase.ARMED
-        }
+        keys = {process.host.name: process.open_key for process in self.cluster.running}
+        armed = {name: key.guards.claim.roster_id for name, key in keys.items() if key.guard.phase is GuardPhase.ARMED}
         newest = max((roster_id.number for roster_id in armed.values()), default=0)
         return name in armed and armed[name].number == newest
 

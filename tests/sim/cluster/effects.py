@@ -180,9 +180,9 @@ class EffectChecker:
 
     def _state(self):
         found = []
-        for chain in self._process.replica.keys.values():
-            shares = self._process.replica.sharings.get(chain.key_id)
-            guard = chain.guard
+        for key in self._process.replica.keys.values():
+            shares = self._process.replica.sharings.get(key.key_id)
+            guard = key.guard
             typed = None if shares is None else (dict(shares.listed.typed), shares.listed.needed)
             found.append((typed, guard.record, guard.disabled))
         return found

@@ -64,8 +64,8 @@ class LedgerRpc:
     are_all_own = False
     identifying = powers = ()
 
-    def __init__(self, process, key):
-        self._address = key.key.address
+    def __init__(self, process, loaded):
+        self._address = loaded.key.address
         self._ledger = process.host.keyring.ledger
         self.skipped = []
 
@@ -110,8 +110,8 @@ class SimulatedKeyHome:
     def discard(self, key_id, _reason, *, is_foreign=False):
         self.stored[key_id] = replace(self.stored[key_id], is_discarded=True, is_foreign=is_foreign)
 
-    def retire(self, key, last_height, successor):
-        self.stored[key.config.id] = RotatedKey(pub_key=key.key.pub_key.hex(), last_height=last_height)
+    def retire(self, loaded, last_height, successor):
+        self.stored[loaded.config.id] = RotatedKey(pub_key=loaded.key.pub_key.hex(), last_height=last_height)
         self.stored[successor] = replace(self.stored[successor], made_for="", is_discarded=False)
 
     def problem(self, _chain):
@@ -125,5 +125,5 @@ class SimulatedKeyHome:
             key = LedgerKey(self._keyring.secrets[key_id], self._keyring.ledger)
             files = replace(host.files, key_id=key_id, pub_key=key.pub_key, state_file=host.home.priv_dir / "next.json")
             replica.add_key(LoadedKey(replace(replica.keys[CHAIN].config, id=key_id, is_rotated=True), key, files))
-        for chain in replica.keys.values():
-            chain.rpc.ask(0)
+        for open_key in replica.keys.values():
+            open_key.rpc.ask(0)

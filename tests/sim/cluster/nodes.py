@@ -92,11 +92,11 @@ class Asked:
         return self.answered_at - self.at
 
 
-def _raise(chain, height):
+def _raise(key, height):
     """Raise the guard to just below `height`, and confirm as an operator that nothing was signed at `height`."""
     with suppress(DiskError):
-        chain.guard.raise_to(end_of(height - 1), None)
-    chain.guard.verifier.apply(Confirmed(height))
+        key.guard.raise_to(end_of(height - 1), None)
+    key.guard.verifier.apply(Confirmed(height))
 
 
 @dataclass(eq=False)

@@ -169,7 +169,7 @@ class _Nodes:
 
     def membership_changed(self):
         """Disconnect the nodes from a replica that is not a member, as `ChainNodes` does."""
-        if self.process.hang_ups and all(chain.is_left_out for chain in self.process.replica.keys.values()):
+        if self.process.hang_ups and all(key.is_left_out for key in self.process.replica.keys.values()):
             for hang_up in self.process.hang_ups.values():
                 self.process.later(0.0, hang_up)
 
@@ -359,9 +359,9 @@ class Process:
         )
 
     def _save_signatures(self):
-        for chain in self.replica.keys.values():
-            if chain.saved_signature.is_outdated:
-                chain.saved_signature.save()
+        for key in self.replica.keys.values():
+            if key.saved_signature.is_outdated:
+                key.saved_signature.save()
 
     def later(self, delay, job, /):
         """Run `job` after `delay` seconds on this host's clock."""

@@ -29,13 +29,13 @@ def shares_of(host):
     return {} if marker is None else {CHAIN: ShareStore(host.home, CHAIN, marker)}
 
 
-def watch_shares(name, chain, judge):
+def watch_shares(name, open_key, judge):
     """Report every signature share that a replica produces to the judge, if its key is split."""
-    guard = chain.transport._cosigning
-    sharing = chain.sharing
+    guard = open_key.transport._cosigning
+    sharing = open_key.sharing
     if sharing is not None:
         assert isinstance(guard, CosigningGuard)
-        chain.transport._cosigning = _WatchedGuard(name, sharing, guard, judge)
+        open_key.transport._cosigning = _WatchedGuard(name, sharing, guard, judge)
 
 
 class _WatchedGuard:

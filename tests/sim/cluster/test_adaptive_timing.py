@@ -234,8 +234,8 @@ def test_membership_changes_in_one_ballot(tmp_path, round_trip, ttls):
     renew_guard(cluster, "node-2")
     cluster.links.slow_down(round_trip)
     cluster.run(5)
-    chains = [process.open_key for process in cluster.running]
-    before = chains[0].roster.number
+    keys = [process.open_key for process in cluster.running]
+    before = keys[0].roster.number
     begin_change(cluster, "node-0")
-    assert cluster.run(15, until=lambda: any(chain.guards.is_closed for chain in chains))
-    assert cluster.run(0.3 + 5 * round_trip, until=lambda: all(chain.roster.number > before for chain in chains))
+    assert cluster.run(15, until=lambda: any(key.guards.is_closed for key in keys))
+    assert cluster.run(0.3 + 5 * round_trip, until=lambda: all(key.roster.number > before for key in keys))

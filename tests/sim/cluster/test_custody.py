@@ -408,9 +408,9 @@ class TestTakeover:
         restart(cluster)
         cluster.run(3)
         assert custodies(cluster) == {Custody(1, Holder.TAKEN)}
-        chain = cluster.process(FIRST).open_key
-        assert chain.waiting_for == NotReady(KeyTaken())
-        assert {part.guard for part in chain.availability.participants} == {GuardTaken()}
+        key = cluster.process(FIRST).open_key
+        assert key.waiting_for == NotReady(KeyTaken())
+        assert {part.guard for part in key.availability.participants} == {GuardTaken()}
         assert send(cluster, FIRST, GetKeyHistory(chain=CHAIN)).is_taken
         assert "another signer was detected" in plan(cluster, FIRST)["why"]
         assert are_signed(cluster, 12, 13) == [False, False]

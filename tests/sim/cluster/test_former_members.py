@@ -48,11 +48,9 @@ def test_it_gets_nothing_from_the_guards_or_the_replicated_state(cluster, monkey
     monkeypatch.setattr(outsider.network.handlers, "received", lambda _member, message: received.add(type(message)))
     assert cluster.ask(prevote(102)).signed
     for process in map(cluster.process, MEMBERS):
-        chain = process.open_key
+        key = process.open_key
         term = process.replica.leadership.term
-        accept = Accept(
-            1, term, CHAIN, chain.files.key_hash, chain.roster.id, vote_sign_bytes(CHAIN, prevote(103).vote)
-        )
+        accept = Accept(1, term, CHAIN, key.files.key_hash, key.roster.id, vote_sign_bytes(CHAIN, prevote(103).vote))
         for message in (accept, Peek(2, term, CHAIN), Cosign(3, 1, (), None, accept)):
             assert outsider.network.send(process.host.name, message)
     cluster.run(1)

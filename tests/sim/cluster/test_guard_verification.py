@@ -159,8 +159,8 @@ class TestConflictingSigner:
         cluster = signed_up_to(tmp_path, 10, 1)
         cluster.hosts["node-0"].besieged = True
         self.in_block(cluster, 10)
-        chain = cluster.running[0].open_key
-        assert chain.on_chain.signed_elsewhere == 10
+        key = cluster.running[0].open_key
+        assert key.on_chain.signed_elsewhere == 10
         asked = cluster.sentries[0].ask(precommit(11))
         cluster.run(CONFIRMING_SECONDS - 1)
         assert asked.answer is None

@@ -52,11 +52,11 @@ def test_node_far_behind_our_votes_is_lagging_whatever_the_clock(tmp_path):
 
 def test_node_that_stands_still_while_we_vote_is_reported_until_it_moves(tmp_path):
     cluster = signed_up_to(tmp_path, 10, 1)
-    chain = cluster.running[0].open_key
+    key = cluster.running[0].open_key
 
     def poll(height):
-        chain.on_chain.observe_node("sentry", OnChain(height), ())
-        return [str(problem).partition(" while")[0] for problem in chain.rpc_problems]
+        key.on_chain.observe_node("sentry", OnChain(height), ())
+        return [str(problem).partition(" while")[0] for problem in key.rpc_problems]
 
     assert poll(9) == poll(9) == []  # The chain may be halted.
     assert all(are_signed(cluster, *range(11, 23)))

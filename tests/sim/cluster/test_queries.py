@@ -1,4 +1,4 @@
-"""Reading a replica's state changes nothing, even if the next step of its chain has work to do."""
+"""Reading a replica's state changes nothing, even if the next step of its key has work to do."""
 
 from collections import deque
 from dataclasses import is_dataclass
@@ -20,7 +20,7 @@ SECOND = "node-1"
 CACHES = {"_claim", "_claim_inputs", "_elected_hash", "_elected_cached_for"}
 """Attributes of the guard that only memoize a value derived from its record."""
 OWNERS = ("cmkms.replica.key", "cmkms.replica.filters", "cmkms.replica.membership", "cmkms.core")
-"""The packages whose objects make up a chain's state."""
+"""The packages whose objects make up a key's state."""
 
 
 def components(value, found):
@@ -53,15 +53,15 @@ def state_of(process):
 
 def read_everything(process):
     replica = process.replica
-    chain = process.open_key
-    for part in components(chain, {}).values():
+    key = process.open_key
+    for part in components(key, {}).values():
         for name in dir(type(part)):
             if isinstance(getattr(type(part), name, None), property) and not name.startswith("_"):
                 getattr(part, name)
     process.network.handlers.hello()
     process.network.handlers.status()
-    ChainStatuses(process.ports.recent, process.ports.environment).status(chain, None)
-    for request in (GetKeys, GetKeyHistory, *([GetProgress] if chain.is_active else [])):
+    ChainStatuses(process.ports.recent, process.ports.environment).status(key, None)
+    for request in (GetKeys, GetKeyHistory, *([GetProgress] if key.is_active else [])):
         handle(replica, request(chain=CHAIN))
 
 

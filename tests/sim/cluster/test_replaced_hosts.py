@@ -105,11 +105,11 @@ class TestGuardRenewalRequest:
 
 def test_membership_cannot_change_while_key_is_exported(machines):
     """A new member would not know the last signature, and could double-sign."""
-    chain = machines.cluster.process("node-0").open_key
+    key = machines.cluster.process("node-0").open_key
     pair = ("node-0", "node-1")
-    chain.export_key()
+    key.export_key()
     machines.cluster.run(1)
     assert "exported to another signer" in machines.change("node-1", pair)["why"]
-    chain.reclaim_key()
+    key.reclaim_key()
     machines.cluster.run(1)
     assert machines.change("node-1", pair)["ok"]

@@ -68,9 +68,9 @@ class SharingMachines(Machines):
         for _ in range(40):
             self.ask()
         for name in members:
-            chain = self.cluster.process(name).open_key
-            assert [*chain.sharing.current.holders] == members
-            assert chain.guards.claim.is_active_under(chain.roster.id)
+            key = self.cluster.process(name).open_key
+            assert [*key.sharing.current.holders] == members
+            assert key.guards.claim.is_active_under(key.roster.id)
 
 
 @pytest.mark.slow
@@ -122,12 +122,12 @@ def test_fallback_to_old_shares_does_not_change_fault_tolerance(tmp_path):
             assert command(cluster, name, "change", **{"from": roster}, members=members, threshold=threshold)["ok"]
         cluster.run(10.0)
         assert {process.open_key.roster.needed for process in cluster.running} == {threshold}
-    chain = cluster.process("node-0").open_key
+    key = cluster.process("node-0").open_key
 
-    chain.sharing.doubt(chain.sharing.current.number)
+    key.sharing.doubt(key.sharing.current.number)
 
-    assert chain.sharing.for_signing.threshold == 3
-    assert chain.availability.needed == 2
+    assert key.sharing.for_signing.threshold == 3
+    assert key.availability.needed == 2
 
 
 def test_restart_before_new_roster_is_chosen_keeps_threshold(tmp_path):

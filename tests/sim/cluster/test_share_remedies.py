@@ -32,8 +32,8 @@ def test_renewal_replaces_a_lost_share(cluster):
     for path in cluster.hosts[damaged].home.chain_dir(CHAIN).glob("share-*"):
         path.unlink()
     cluster.start(damaged)
-    chain = cluster.process(cluster.leader).open_key
-    assert cluster.run(5, until=lambda: NoShare() in {member.key for member in chain.availability.participants})
+    key = cluster.process(cluster.leader).open_key
+    assert cluster.run(5, until=lambda: NoShare() in {member.key for member in key.availability.participants})
     cluster.run(SESSION_SECONDS)
 
     renew(cluster)

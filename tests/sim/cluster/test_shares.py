@@ -77,10 +77,10 @@ def test_false_share_reports_from_one_replica_do_not_prevent_signing(cluster):
 
 
 def test_raw_bytes_allowed_by_only_one_replica_time_out_without_blocking_votes(cluster):
-    chain = next(process.open_key for process in cluster.running if process.holds)
-    chain.transport.raw_bytes.ids = {"only here"}
-    chain.transport.raw_bytes.sign(SignRawBytesRequest(CHAIN, b"content", "only here"), pytest.fail)
-    assert chain.transport._shared._sessions
+    key = next(process.open_key for process in cluster.running if process.holds)
+    key.transport.raw_bytes.ids = {"only here"}
+    key.transport.raw_bytes.sign(SignRawBytesRequest(CHAIN, b"content", "only here"), pytest.fail)
+    assert key.transport._shared._sessions
     for height in range(1, 4):
         assert cluster.ask(prevote(height), within=0.2).signed
-    assert cluster.run(6.0, until=lambda: not chain.transport._shared._sessions)
+    assert cluster.run(6.0, until=lambda: not key.transport._shared._sessions)

@@ -147,11 +147,11 @@ def test_import_for_a_rotated_key_leaves_the_other_key_intact(tmp_path):
     site.rotate("node-0")
     rotated = site.cluster.running[0].replica.keys[NEXT]
     vote = vote_sign_bytes(CHAIN, prevote(20).vote)
-    state = SignState(HRS(20, 0, Step.PREVOTE), vote, rotated.key.sign(vote))
+    state = SignState(HRS(20, 0, Step.PREVOTE), vote, rotated.consensus_key.sign(vote))
     rotated.files.state_file.write_bytes(render_state(state))
     site.cluster.run(4)
     for process in site.cluster.running:
-        assert [key for key, chain in process.replica.keys.items() if chain.guard.record.is_unproven] == [NEXT]
+        assert [key_id for key_id, key in process.replica.keys.items() if key.guard.record.is_unproven] == [NEXT]
 
 
 def test_second_import_is_followed_after_even_the_briefest_disconnection(tmp_path):
@@ -229,22 +229,22 @@ def test_disabled_guard_does_not_count_toward_the_majority_that_knows_the_file(t
 
 
 def test_peer_is_excused_from_the_reclaim_only_once_it_is_known_to_run_an_earlier_release(tmp_path):
-    chain = idle(tmp_path).cluster.running[0].open_key
-    chain.guard.adopt_custody(Custody(1))
-    peer = chain.guards.others.get("node-1")
-    guard = chain.guards.peers["node-1"]
-    assert not chain.custody.has_followed(guard)
+    key = idle(tmp_path).cluster.running[0].open_key
+    key.guard.adopt_custody(Custody(1))
+    peer = key.guards.others.get("node-1")
+    guard = key.guards.peers["node-1"]
+    assert not key.custody.has_followed(guard)
     peer.proof_report = None
-    assert chain.custody.has_followed(guard)
+    assert key.custody.has_followed(guard)
     peer.status = None  # It has only just connected.
-    assert not chain.custody.has_followed(guard)
+    assert not key.custody.has_followed(guard)
 
 
 def test_reclaim_is_due_as_soon_as_the_vote_is_noted_and_dropped_by_an_export(tmp_path):
-    chain = idle(tmp_path).cluster.running[0].open_key
-    chain.guard.raise_to(end_of(5), None, elsewhere=True)
-    chain.custody.note_import(Watermark(end_of(5)))
-    assert chain.custody.has_unshared_import
-    chain.export_key()
-    assert not chain.custody.share_import(chain.roster)
-    assert not chain.custody.has_unshared_import
+    key = idle(tmp_path).cluster.running[0].open_key
+    key.guard.raise_to(end_of(5), None, elsewhere=True)
+    key.custody.note_import(Watermark(end_of(5)))
+    assert key.custody.has_unshared_import
+    key.export_key()
+    assert not key.custody.share_import(key.roster)
+    assert not key.custody.has_unshared_import

@@ -314,8 +314,8 @@ class Attacker:
     def _elects(self, record):
         """Return a random membership ballot message signed with its own key, or replay one that it received."""
         random = self._random
-        chain = self._cluster.process(self._name).open_key
-        roster = chain.roster
+        key = self._cluster.process(self._name).open_key
+        roster = key.roster
         sign = self._cluster.process(self._name).open_key.roster_change._sign
         if random.random() < 0.3 and (
             heard := [message for message in self._heard if isinstance(message, RosterMessage)]

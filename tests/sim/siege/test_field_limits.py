@@ -60,7 +60,7 @@ def test_false_field_does_not_disrupt_other_replicas(tmp_path, threshold, every)
                 told = f"{kind}.{'.'.join(map(str, path))} = {new!r}"
                 assert cluster.ask(prevote(height)).signed, told
                 for name in HONEST:
-                    chain = cluster.process(name).open_key
-                    assert (chain.guard.disabled, chain.roster) == (None, roster), told
+                    key = cluster.process(name).open_key
+                    assert (key.guard.disabled, key.roster) == (None, roster), told
     cluster.kill(LIAR)
     assert cluster.ask(prevote(height + 1)).signed

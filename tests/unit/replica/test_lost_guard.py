@@ -26,9 +26,9 @@ def activated(tmp_path):
 
 class TestMatchingMarker:
     def test_chain_is_served_without_its_lost_guard(self, activated):
-        chain = activated.start().replica.keys[CHAIN]
-        assert chain.guards.refusal.code == "guard-lost"
-        assert chain.roster.members == activated.marker.members
+        key = activated.start().replica.keys[CHAIN]
+        assert key.guards.refusal.code == "guard-lost"
+        assert key.roster.members == activated.marker.members
         assert not activated.config.home.guard_file(CHAIN).exists()
 
     def test_requests_are_forwarded_without_a_local_guard(self, activated):

@@ -99,9 +99,9 @@ def test_guard_is_interrupted_when_the_last_peer_loses_its_node(lone):
 
 
 def test_peer_that_gains_a_node_is_no_interruption_even_before_its_status_says_so(lone):
-    chain = lone.replica.keys[CHAIN]
+    key = lone.replica.keys[CHAIN]
     lone.handlers.received("node-1", Status(3, "node-1", IDS, 0, (), ()))
-    chain.step()
-    chain.peer_nodes_changed(is_serving=True)
+    key.step()
+    key.peer_nodes_changed(is_serving=True)
     assert has_node(lone)
-    assert chain.tick(is_turn=False)
+    assert key.tick(is_turn=False)

@@ -137,10 +137,10 @@ def test_standalone_replica_may_exceed_the_limit_but_cannot_get_peers(tmp_path):
 
 def test_keys_of_a_chain_follow_its_removal_and_return(tmp_path):
     replica = activated_home(tmp_path).start().replica
-    (chain,) = replica.keys_of(CHAIN)
+    (key,) = replica.keys_of(CHAIN)
     replica.remove_key(CHAIN)
     assert replica.keys_of(CHAIN) == []
-    added = replica.add_key(chain.loaded)
+    added = replica.add_key(key.loaded)
     assert replica.keys_of(CHAIN) == [added]
 
 

@@ -49,11 +49,11 @@ class TestReceiving:
         assert not self.hear(lone, "node-9", status(1), NodeInfo(nodes=(SERVED,))).is_served
 
     def test_lost_peer_stops_counting_at_the_next_heartbeat(self, lone):
-        chain = self.hear(lone, "node-1", status(1), NodeInfo(nodes=(SERVED,)))
-        chain.step()
+        key = self.hear(lone, "node-1", status(1), NodeInfo(nodes=(SERVED,)))
+        key.step()
         lone.handlers.peer_down("node-1", "closed")
-        assert not chain.is_served
-        assert chain.tick(is_turn=False)
+        assert not key.is_served
+        assert key.tick(is_turn=False)
 
 
 class TestSending:

@@ -53,13 +53,13 @@ def test_delayed_hello_is_not_a_rollback(watch, sequence, kept):
     claim = GuardStatus(CHAIN, bytes(32), GuardPhase.ARMED, FIRST, FILE_ID, sequence, hrs(5, 0, 3), UNKNOWN)
     other = GuardStatus("another-1", bytes(32), GuardPhase.ARMED, FIRST, FILE_ID, 1, hrs(1, 0, 3), UNKNOWN)
     hello = Hello(1, 1, "0", "node-1", bytes(16), 400, (), (claim, other))
-    assert watch.fresh(hello).guards == ((claim, other) if kept else (other,))
+    assert watch.accept_hello(hello).guards == ((claim, other) if kept else (other,))
     assert watch.trusts("node-1", CHAIN, FILE_ID)
 
 
 def connect(watch, sequence, boot=bytes(16)):
     claim = GuardStatus(CHAIN, bytes(32), GuardPhase.ARMED, FIRST, FILE_ID, sequence, hrs(5, 0, 3), UNKNOWN)
-    watch.fresh(Hello(1, 1, "0", "node-1", boot, 400, (), (claim,)))
+    watch.accept_hello(Hello(1, 1, "0", "node-1", boot, 400, (), (claim,)))
     return watch.check("node-1", CHAIN, FILE_ID, sequence)
 
 

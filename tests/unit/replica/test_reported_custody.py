@@ -19,11 +19,11 @@ async def served(tmp_path):
 
 def follows(served, custody, *, is_served=True, **changes):
     """Report a custody in the name of the roster's only member, and return True if the guard has it afterward."""
-    chain = served.open_key
-    claim = replace(chain.guards.claim, initial=with_custody(UNKNOWN, custody, announces_reclaim=False))
-    peer = ObservedGuard(chain.files.member_id, chain.files.identity, replace(claim, **changes))
-    chain.custody.follow(chain.roster, {"peer": peer}, is_served=is_served)
-    return chain.custody.own == custody
+    key = served.open_key
+    claim = replace(key.guards.claim, initial=with_custody(UNKNOWN, custody, announces_reclaim=False))
+    peer = ObservedGuard(key.files.member_id, key.files.identity, replace(claim, **changes))
+    key.custody.follow(key.roster, {"peer": peer}, is_served=is_served)
+    return key.custody.own == custody
 
 
 async def test_reclaim_makes_a_signing_guard_unproven(served):
