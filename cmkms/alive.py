@@ -23,12 +23,12 @@ _SERVED_AT: Final = {"relay": "http://127.0.0.1:8081/healthz", "kms-server": "ht
 def answers() -> bool:
     """Probe the main process, raising OSError or CmkmsError if it cannot be reached."""
     words = _FIRST.read_text(errors="replace").split("\0")
-    usual = next((url for command, url in _SERVED_AT.items() if command in words), "")
+    default_url = next((url for command, url in _SERVED_AT.items() if command in words), "")
     if "relay" in words and (address := _http_addr(words)):
-        usual = f"http://{address}/healthz"
-    if url := os.environ.get("HEALTHCHECK_URL", usual):
-        with build_opener(ProxyHandler({})).open(url, timeout=SECONDS) as answer:
-            return bool(answer.read(1))
+        default_url = f"http://{address}/healthz"
+    if url := os.environ.get("HEALTHCHECK_URL", default_url):
+        with build_opener(ProxyHandler({})).open(url, timeout=SECONDS) as response:
+            return bool(response.read(1))
     # Imported here because only replicas have a control socket.
     from cmkms.config.home import Home  # noqa: PLC0415
     from cmkms.replica.control.client import call  # noqa: PLC0415
@@ -43,10 +43,16 @@ def answers() -> bool:
 def _http_addr(words: list[str]) -> str:
     """Return the relay's configured HTTP address, or an empty string if it uses the default."""
     flag = "--http-addr"
-    given = next((word.partition("=")[2] for word in words if word.startswith(f"{flag}=")), "")
-    given = given or (words[words.index(flag) + 1] if flag in words else os.environ.get("CMKMS_HTTP_ADDR", ""))
-    host, _, port = given.rpartition(":")
-    return f"127.0.0.1:{port}" if given and host in {"", "0.0.0.0", "[::]"} else given  # noqa: S104 - compared, not bound
+    inline = next((word.partition("=")[2] for word in words if word.startswith(f"{flag}=")), None)
+    if inline:
+        address = inline
+    elif flag in words:
+        address = words[words.index(flag) + 1]
+    else:
+        address = os.environ.get("CMKMS_HTTP_ADDR", "")
+    host, _, port = address.rpartition(":")
+    is_wildcard = host in {"", "0.0.0.0", "[::]"}  # noqa: S104 - compared, not bound
+    return f"127.0.0.1:{port}" if address and is_wildcard else address
 
 
 if __name__ == "__main__":

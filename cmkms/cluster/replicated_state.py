@@ -12,7 +12,7 @@ from typing import Final, NamedTuple
 
 from msgspec import Struct
 
-from cmkms.common.binary import NUMBER, Many, PeerProtocolError, Record, Sized, name, numbered
+from cmkms.common.binary import NUMBER, Many, PeerProtocolError, Record, Sized, enumeration, name
 from cmkms.core.votes.hrs import HRS, Step
 from cmkms.core.votes.names import KeyId
 from cmkms.keys.state_file import SignState
@@ -73,7 +73,7 @@ _CHAIN: Final = Record(
     state=Record(
         SignState,
         roster_number=NUMBER,
-        hrs=Record(HRS, height=NUMBER, round=NUMBER, step=numbered({step.value: step for step in Step})),
+        hrs=Record(HRS, height=NUMBER, round=NUMBER, step=enumeration({step.value: step for step in Step})),
         sign_bytes=Sized("I", _MAX_SIGN_BYTES, decode=_check_signed),
         signature=Sized("I", _MAX_SIGNATURE, decode=_check_signed),
     ),

@@ -45,7 +45,8 @@ class Form(Generic[T]):
             raise PeerProtocolError(f"{what}: truncated after {len(data)} bytes") from None
         except ValueError as error:
             raise PeerProtocolError(f"{what}: {error}") from None
-        if end == (size := len(data)):
+        size = len(data)
+        if end == size:
             return value
         if end > size:
             raise PeerProtocolError(f"{what}: truncated after {size} of {end} bytes")
@@ -63,8 +64,9 @@ class Fixed(Form[T]):
     ) -> None:
         self.put = put
         self.take = take
-        self._size = int(code[:-1]) if code.endswith("s") and put is None else 0
-        """The required length of a bytes value, which `struct` would otherwise silently truncate or pad."""
+        is_raw_bytes = code.endswith("s") and put is None
+        self._size = int(code[:-1]) if is_raw_bytes else 0
+        """The required length of a bytes value, which `struct` would silently truncate or pad, or 0 for other types."""
         self._struct = struct.Struct(">" + code)
 
     def write(self, value: T) -> bytes:
@@ -75,7 +77,9 @@ class Fixed(Form[T]):
 
     def read(self, data: bytes, at: int) -> tuple[T, int]:
         (value,) = self._struct.unpack_from(data, at)
-        return (value if self.take is None else self.take(value)), at + self._struct.size
+        if self.take is not None:
+            value = self.take(value)
+        return value, at + self._struct.size
 
 
 def exactly(size: int) -> Fixed[bytes]:
@@ -83,28 +87,31 @@ def exactly(size: int) -> Fixed[bytes]:
 
 
 def within(code: str, lowest: float, highest: float) -> Fixed[Any]:
+    """Return a form for a number with this `struct` format code, whose range is checked in both directions."""
 
     def check(value: float) -> float:
         if not lowest <= value <= highest:  # also rejects NaN
             raise ValueError(f"{value} is out of range")
         return value
 
-    return Fixed(code, check, check)
+    return Fixed(code, put=check, take=check)
 
 
-def numbered(values: Mapping[int, T]) -> Fixed[T]:
-    """Return a form for an enumeration. A number must never be reassigned to a different value."""
+def enumeration(values: Mapping[int, T]) -> Fixed[T]:
+    """Return a one-byte form for `values`, given by number. A number must never be reassigned to another value."""
     numbers = {value: number for number, value in values.items()}
-    is_number = all(value == number for value, number in numbers.items())
-    return Fixed("B", None if is_number else numbers.__getitem__, values.__getitem__)
+    if all(value == number for value, number in numbers.items()):
+        # Values such as those of an IntEnum can be packed as they are, which saves a lookup.
+        return Fixed("B", take=values.__getitem__)
+    return Fixed("B", put=numbers.__getitem__, take=values.__getitem__)
 
 
 MAX_NUMBER: Final = 2**63 - 1
 """Upper bound on heights, terms and indices."""
 
 
-def counted(number: int) -> int:
-    """Validate a counter, raising `ValueError` if it is too large to be incremented and encoded safely."""
+def check_counter(number: int) -> int:
+    """Return `number` unchanged, or raise `ValueError` if it is too large to be incremented and encoded safely."""
     if number > MAX_NUMBER:
         raise ValueError(f"{number} is out of range")
     return number
@@ -112,9 +119,9 @@ def counted(number: int) -> int:
 
 U8: Final = Fixed[int]("B")
 U32: Final = Fixed[int]("I")
-U64: Final = Fixed[int]("Q", take=counted)
+U64: Final = Fixed[int]("Q", take=check_counter)
 NUMBER: Final = within("Q", 0, MAX_NUMBER)
-FLAG: Final = numbered({0: False, 1: True})
+FLAG: Final = enumeration({0: False, 1: True})
 
 
 class Sized(Form[T]):
@@ -144,8 +151,10 @@ class Sized(Form[T]):
         (length,) = self._length.unpack_from(data, at)
         _check_limit(length, self._limit)
         at += self._length.size
-        taken = data[at : at + length]
-        return cast("T", taken) if self._decode is None else self._decode(taken), at + length
+        end = at + length
+        if self._decode is None:
+            return cast("T", data[at:end]), end
+        return self._decode(data[at:end]), end
 
 
 def name(limit: int, code: str = "B") -> Sized[str]:
@@ -190,6 +199,7 @@ def sentence(limit: int) -> Sized[str]:
     """Return a form for human-readable text, which is truncated when encoded and quoted when decoded."""
 
     def cut(text: str) -> bytes:
+        # Decoding again drops a character that the limit has split.
         return text.encode("utf-8", "replace")[:limit].decode("utf-8", "ignore").encode()
 
     return Sized("H", limit, cut, lambda data: quoted(data.decode()))
@@ -275,14 +285,14 @@ class Record(Form[T]):
     raises `ValueError` for an invalid combination of values.
     """
 
-    def __init__(self, make: type[T], check: Callable[[T], None] | None = None, **fields: Form[Any]) -> None:
-        self.type = make
-        order: tuple[str, ...] = make.__match_args__  # type: ignore[attr-defined]  # every Struct defines this
+    def __init__(self, struct_type: type[T], check: Callable[[T], None] | None = None, **fields: Form[Any]) -> None:
+        self.type = struct_type
+        order: tuple[str, ...] = struct_type.__match_args__  # type: ignore[attr-defined]  # every Struct defines this
         if not fields:
-            hints = get_type_hints(make, include_extras=True)
+            hints = get_type_hints(struct_type, include_extras=True)
             fields = {field: hints[field].__metadata__[0] for field in order}
         if {*order} != {*fields}:
-            raise TypeError(f"{make.__name__} has the fields {', '.join(order)}")
+            raise TypeError(f"{struct_type.__name__} has the fields {', '.join(order)}")
         self._check = check
         self._writes = [(attrgetter(field), form.write) for field, form in fields.items()]
         self._reads = [(field, form.read) for field, form in fields.items()]
@@ -317,13 +327,15 @@ class Remembered(Form[T]):
 
     def read(self, data: bytes, at: int) -> tuple[T, int]:
         prefix = data[at : at + self._PREFIX_BYTES]
-        known = self._decoded.get(prefix)
-        if known is not None and data.startswith(known[0], at):
-            return known[1], at + len(known[0])
+        cached = self._decoded.get(prefix)
+        if cached is not None:
+            encoding, value = cached
+            if data.startswith(encoding, at):
+                return value, at + len(encoding)
         value, end = self._form.read(data, at)
         if len(self._decoded) >= self._MAX_VALUES:
             self._decoded.clear()
-        if end <= len(data):
+        if end <= len(data):  # Otherwise the input is truncated.
             self._decoded[prefix] = data[at:end], value
         return value, end
 
@@ -334,30 +346,32 @@ class OneOf(Form[T]):
     Unknown tags at or above `optional_from` decode to None.
     """
 
-    def __init__(self, kinds: Mapping[int, Form[Any] | T], optional_from: int = 256) -> None:
+    def __init__(self, variants: Mapping[int, Form[Any] | T], optional_from: int = 256) -> None:
         self._optional_from = optional_from
-        self._values: dict[int, T] = {kind: row for kind, row in kinds.items() if not isinstance(row, Form)}
-        self._kinds = {value: bytes((kind,)) for kind, value in self._values.items()}
-        forms = {kind: row for kind, row in kinds.items() if isinstance(row, Form)}
-        self._reads = {kind: form.read for kind, form in forms.items()}
-        self._writes = {form.type: (bytes((kind,)), form.write) for kind, form in forms.items()}
+        self._constants: dict[int, T] = {
+            tag: variant for tag, variant in variants.items() if not isinstance(variant, Form)
+        }
+        self._constant_tags = {value: bytes((tag,)) for tag, value in self._constants.items()}
+        forms = {tag: variant for tag, variant in variants.items() if isinstance(variant, Form)}
+        self._reads = {tag: form.read for tag, form in forms.items()}
+        self._writes = {form.type: (bytes((tag,)), form.write) for tag, form in forms.items()}
 
     def write(self, value: T) -> bytes:
-        row = self._writes.get(type(value))
-        if row is None:
-            return self._kinds[value]
-        kind, write = row
-        return kind + write(value)
+        writer = self._writes.get(type(value))
+        if writer is None:
+            return self._constant_tags[value]
+        tag, write = writer
+        return tag + write(value)
 
     def read(self, data: bytes, at: int) -> tuple[T, int]:
-        kind = data[at]
-        read = self._reads.get(kind)
+        tag = data[at]
+        read = self._reads.get(tag)
         if read is not None:
             return read(data, at + 1)
-        if kind in self._values:
-            return self._values[kind], at + 1
-        if kind < self._optional_from:
-            raise ValueError(f"unknown kind {kind}")
+        if tag in self._constants:
+            return self._constants[tag], at + 1
+        if tag < self._optional_from:
+            raise ValueError(f"unknown kind {tag}")
         return cast("T", None), len(data)
 
 

@@ -53,7 +53,7 @@ class ResolveError(socket.gaierror):
 
 class _Lookup(NamedTuple):
     began: float
-    outcome: Future[None]
+    future: Future[None]
 
 
 class DnsHost:
@@ -69,7 +69,8 @@ class DnsHost:
         self.is_numeric: Final = HostPort(name, 0).is_numeric
         self.known: tuple[str, ...] = (name,) if self.is_numeric else ()
         self.is_gone = False
-        self._answered_at = self._used_at = -inf
+        self._answered_at = -inf
+        self._used_at = -inf
         self._failure = ""
         """Why the last lookup failed, or empty if it did not."""
         self._lookup: _Lookup | None = None
@@ -78,13 +79,18 @@ class DnsHost:
     @property
     def delay(self) -> DnsSlow | None:
         """The problem that connections are waiting for a slow first lookup, if they are."""
-        is_slow = self._is_new and self._lookup is not None and time.monotonic() >= self._lookup.began + SLOW_SECONDS
+        if not self._is_new or self._lookup is None:
+            return None
+        is_slow = time.monotonic() >= self._lookup.began + SLOW_SECONDS
         return DnsSlow(self.name) if is_slow else None
 
     @property
     def problem(self) -> Problem | None:
         """The problem that a name has stopped resolving. If it never did, its users report a `ResolveError`."""
-        if not (self.known and (failure := self._failure)):
+        if not self.known:
+            return None
+        failure = self._failure  # Read this once, because the lookup thread may clear it.
+        if not failure:
             return None
         return NameGone(self.name) if self.is_gone else DnsFails(self.name, failure)
 
@@ -101,9 +107,10 @@ class DnsHost:
         with self._lock:
             now = time.monotonic()
             last = self._lookup
-            if last is None or (last.outcome.done() and now >= last.began + max_age):
-                last = self._lookup = _Lookup(now, in_background("dns", self._look_up))
-            return last.outcome
+            if last is None or (last.future.done() and now >= last.began + max_age):
+                last = _Lookup(now, in_background("dns", self._look_up))
+                self._lookup = last
+            return last.future
 
     def wait(self) -> None:
         """Block until the first lookup has succeeded or failed."""
@@ -140,7 +147,7 @@ class DnsHost:
             if self._answered_at >= asked_at:
                 return None
             await asyncio.wrap_future(self.refresh(max_age))
-            if self._failure and not self.is_gone:
+            if self._failure and not self.is_gone:  # DNS is down, so limit the rate of further lookups.
                 max_age = LOOK_UP_SECONDS
                 await asyncio.sleep(PROMPT_SECONDS)
         return ResolveError(self.name, self._failure or f"its address is no longer {address}")
@@ -150,6 +157,7 @@ class DnsHost:
         return not (self.known or self._failure)
 
     def _patience(self) -> float | None:
+        """Return how many more seconds to wait for the current lookup, or None to wait until the first one ends."""
         if self._is_new or self._lookup is None:
             return None
         return max(0.0, self._lookup.began + PROMPT_SECONDS - time.monotonic())
@@ -161,15 +169,16 @@ class DnsHost:
         return addresses
 
     def _look_up(self) -> None:
+        """Query the system's resolver, which blocks, and record the addresses or the failure."""
         if self.is_numeric:
             return
         began = time.monotonic()
-        warning = threading.Timer(SLOW_SECONDS, _LOG.warning, ("%s", DnsSlow(self.name)))
-        warning.daemon = True
+        slow_warning = threading.Timer(SLOW_SECONDS, _LOG.warning, ("%s", DnsSlow(self.name)))
+        slow_warning.daemon = True
         if self._is_new:
-            warning.start()
+            slow_warning.start()
         try:
-            found = socket.getaddrinfo(self.name, None, socket.AF_UNSPEC, socket.SOCK_STREAM)
+            entries = socket.getaddrinfo(self.name, None, socket.AF_UNSPEC, socket.SOCK_STREAM)
         except UnicodeError:
             self._failure = "one of its labels is empty or longer than 63 characters"
         except OSError as error:
@@ -183,12 +192,12 @@ class DnsHost:
             elif self.known and not was_failing:
                 _LOG.warning("using the last known address of %s, because DNS failed: %s", self.name, self._failure)
         else:
-            self.known = tuple(dict.fromkeys(str(entry[4][0]) for entry in found))
+            self.known = tuple(dict.fromkeys(str(sockaddr[0]) for *_, sockaddr in entries))
             self.is_gone = False
             self._answered_at = began
             self._failure = ""
         finally:
-            warning.cancel()
+            slow_warning.cancel()
 
 
 def host_named(name: str) -> DnsHost:

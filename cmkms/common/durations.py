@@ -26,8 +26,10 @@ class Durations(deque[float]):
     def low(self) -> float:
         """The time that it has been taking, which no single outlier raises, or 0 if that is unknown."""
         for count, total in enumerate(accumulate(self), 1):
-            if count == _EVIDENCE_COUNT or (count > 1 and total >= _EVIDENCE_SECONDS):
-                return max(min(islice(self, count)), self._erratic)
+            has_taken_long = count > 1 and total >= _EVIDENCE_SECONDS
+            if count == _EVIDENCE_COUNT or has_taken_long:
+                fastest = min(islice(self, count))
+                return max(fastest, self._erratic)
         return 0.0
 
     @property

@@ -112,7 +112,7 @@ def stream(response: urllib3.BaseHTTPResponse, deadline: float) -> Iterator[byte
 
 def gunzip(chunks: Iterable[bytes]) -> Iterator[bytes]:
     """Decompress a body in bounded pieces. Raises `ValueError` if it is corrupt."""
-    inflater = zlib.decompressobj(16 + zlib.MAX_WBITS)
+    inflater = zlib.decompressobj(16 + zlib.MAX_WBITS)  # Adding 16 selects the gzip format.
     try:
         for chunk in chunks:
             rest = chunk
@@ -143,17 +143,18 @@ def cause_of(error: Exception) -> Exception:
         # urllib3 resolves the names of proxies and of AWS's credential services itself.
         if isinstance(link, NameResolutionError) and isinstance(link.__cause__, OSError):
             return ResolveError(link.conn.host, describe(link.__cause__))
-    return next(
-        (cause for cause in (error.__cause__, *error.args) if isinstance(cause, OSError | BadStatusLine)), error
-    )
+    for cause in (error.__cause__, *error.args):
+        if isinstance(cause, OSError | BadStatusLine):
+            return cause
+    return error
 
 
-def suggest_https(url: str, outcome: Exception | int) -> str:
+def suggest_https(url: str, failure: Exception | int) -> str:
     """Return a message suffix if an error or status is how a TLS server reacts to plain HTTP, or an empty string.
 
     Such a server closes the connection, sends a TLS alert or, like nginx and Go, responds with status 400.
     """
-    is_typical = isinstance(outcome, ConnectionResetError | BadStatusLine) or outcome == HTTPStatus.BAD_REQUEST
+    is_typical = isinstance(failure, ConnectionResetError | BadStatusLine) or failure == HTTPStatus.BAD_REQUEST
     return ". If the server uses TLS, start the URL with https://" if is_typical and url.startswith("http:") else ""
 
 

@@ -36,7 +36,7 @@ class NameFollower:
     async def run(self, sock: socket.socket) -> None:
         """Follow the name until canceled, starting from `sock`, which is already being served."""
         if self._address.is_numeric or self._address.is_every_interface or self._address.is_loopback:
-            await asyncio.Future[None]()
+            await asyncio.Future[None]()  # Such an address never changes, so just wait to be canceled.
         host = host_named(self._address.host)
         bound = _address_of(sock)
         try:

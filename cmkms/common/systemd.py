@@ -46,8 +46,11 @@ class CriticalStream(io.TextIOWrapper):
 
     def write(self, text: str, /) -> int:
         marked = with_priority("critical", text)
-        super().write(marked.removeprefix(_PRIORITIES["critical"]) if self._is_mid_line else marked)
-        self._is_mid_line = not text.endswith("\n") if text else self._is_mid_line
+        if self._is_mid_line:  # The first line already has its prefix.
+            marked = marked.removeprefix(_PRIORITIES["critical"])
+        super().write(marked)
+        if text:
+            self._is_mid_line = not text.endswith("\n")
         return len(text)
 
 
@@ -86,7 +89,9 @@ def _watchdog_microseconds() -> int:
     """Return the watchdog's timeout, or 0 if it is disabled or meant for another process."""
     timeout = os.environ.get("WATCHDOG_USEC", "")
     pid = str(os.getpid())
-    return int(timeout) if timeout.isdecimal() and os.environ.get("WATCHDOG_PID", pid) == pid else 0
+    if os.environ.get("WATCHDOG_PID", pid) != pid:
+        return 0
+    return int(timeout) if timeout.isdecimal() else 0
 
 
 def notify(state: str, environ: Mapping[str, str] = os.environ) -> bool:
@@ -94,7 +99,7 @@ def notify(state: str, environ: Mapping[str, str] = os.environ) -> bool:
     address = environ.get("NOTIFY_SOCKET", "")
     if not address.startswith(("/", "@")):
         return False
-    if address.startswith("@"):
+    if address.startswith("@"):  # This denotes an abstract socket.
         address = "\0" + address[1:]
     with contextlib.suppress(OSError), socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM | socket.SOCK_CLOEXEC) as sender:
         sender.connect(address)

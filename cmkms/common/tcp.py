@@ -61,21 +61,21 @@ async def dial(
     if host.is_numeric:
         return await connect(host.name)
     while True:
-        hosts = await host.get(even_if_gone=authenticates)
+        addresses = await host.get(even_if_gone=authenticates)
         if turn is not None:
-            hosts = _rotated(hosts, turn)
-        dialling = asyncio.timeout(None)
+            addresses = _rotated(addresses, turn)
+        cancel_scope = asyncio.timeout(None)  # This has no deadline until the watcher expires it to abort the dial.
         try:
-            async with dialling:
-                watching = asyncio.create_task(
-                    _watch_for_new_addresses(host, hosts, dialling, even_if_gone=authenticates)
+            async with cancel_scope:
+                watcher = asyncio.create_task(
+                    _watch_for_new_addresses(host, addresses, cancel_scope, even_if_gone=authenticates)
                 )
                 try:
-                    return await (connect(hosts[0]) if len(hosts) == 1 else _dial_first(hosts, connect))
+                    return await (connect(addresses[0]) if len(addresses) == 1 else _dial_first(addresses, connect))
                 finally:
-                    watching.cancel()
+                    watcher.cancel()
         except TimeoutError:
-            if not dialling.expired():
+            if not cancel_scope.expired():
                 raise
 
 
@@ -87,9 +87,9 @@ def dial_blocking(
     if host.is_numeric:
         sock = socket.create_connection((host.name, port), seconds)
     else:
-        dialling = dial(host, partial(connect, port=port, seconds=seconds), turn, authenticates=authenticates)
+        dialing = dial(host, partial(connect, port=port, seconds=seconds), turn, authenticates=authenticates)
         # This thread may already be running an event loop.
-        sock = in_background("dial", partial(asyncio.run, dialling)).result()
+        sock = in_background("dial", partial(asyncio.run, dialing)).result()
         sock.settimeout(seconds)
     sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
     return sock
@@ -97,29 +97,33 @@ def dial_blocking(
 
 def _rotated(hosts: tuple[str, ...], turn: int) -> tuple[str, ...]:
     """Rotate the addresses of each family, whatever order DNS gave them. The preferred family stays first."""
+    by_family: dict[bool, list[str]] = {}
+    for host in hosts:
+        is_ipv6 = ":" in host
+        by_family.setdefault(is_ipv6, []).append(host)
     rotated = list[str]()
-    for is_ipv6 in dict.fromkeys(":" in host for host in hosts):
-        family = deque(sorted(host for host in hosts if (":" in host) == is_ipv6))
+    for addresses in by_family.values():
+        family = deque(sorted(addresses))
         family.rotate(-turn)
         rotated += family
     return tuple(rotated)
 
 
 async def _watch_for_new_addresses(
-    host: DnsHost, hosts: tuple[str, ...], dialling: asyncio.Timeout, *, even_if_gone: bool
+    host: DnsHost, addresses: tuple[str, ...], cancel_scope: asyncio.Timeout, *, even_if_gone: bool
 ) -> None:
     """Abort the dial as soon as the name resolves to different addresses, or these may no longer be used."""
-    while set(hosts) == set(host.usable(even_if_gone=even_if_gone)):
+    while set(addresses) == set(host.usable(even_if_gone=even_if_gone)):
         if (lookup := host.refresh(LOOK_UP_SECONDS)).done():
             await asyncio.sleep(HEAD_START_SECONDS)
         else:
             await asyncio.wrap_future(lookup)
-    dialling.reschedule(asyncio.get_running_loop().time())
+    cancel_scope.reschedule(asyncio.get_running_loop().time())
 
 
 async def _dial_first(hosts: tuple[str, ...], connect: Callable[[str], Awaitable[_Connection]]) -> _Connection:
     """Connect to the first address that accepts, retrying any that refused while another has yet to respond."""
-    failed: OSError = ConnectionRefusedError(errno.ECONNREFUSED, "nothing is listening there")
+    failure: OSError = ConnectionRefusedError(errno.ECONNREFUSED, "nothing is listening there")
     untried = [*hosts]
     refused = list[str]()
     trying: dict[asyncio.Future[_Connection], str] = {}
@@ -140,8 +144,8 @@ async def _dial_first(hosts: tuple[str, ...], connect: Callable[[str], Awaitable
                     refused.append(trying.pop(attempt))
                 except OSError as error:
                     del trying[attempt]
-                    if isinstance(failed, ConnectionRefusedError):
-                        failed = error
+                    if isinstance(failure, ConnectionRefusedError):  # Report the first error other than a refusal.
+                        failure = error
                 else:
                     del trying[attempt]
                     return connection
@@ -149,7 +153,7 @@ async def _dial_first(hosts: tuple[str, ...], connect: Callable[[str], Awaitable
         for attempt in trying:
             attempt.cancel()
             attempt.add_done_callback(_close_unused)
-    raise failed
+    raise failure
 
 
 def _close_unused(attempt: asyncio.Future[_Connection]) -> None:
@@ -165,9 +169,11 @@ async def connect(host: str, port: int, seconds: float | None = None) -> socket.
     try:
         code = sock.connect_ex((host, port))
         # A closed local port refuses immediately, so checking now saves a timer and an event loop iteration.
-        if code == errno.EINPROGRESS and not (code := sock.getsockopt(socket.SOL_SOCKET, socket.SO_ERROR)):
-            await _writable(sock, seconds)
+        if code == errno.EINPROGRESS:
             code = sock.getsockopt(socket.SOL_SOCKET, socket.SO_ERROR)
+            if not code:
+                await _writable(sock, seconds)
+                code = sock.getsockopt(socket.SOL_SOCKET, socket.SO_ERROR)
         # If the kernel picks the destination port as the source port, the socket connects to itself.
         if not code and sock.getsockname() == sock.getpeername():
             code = errno.ECONNREFUSED
@@ -226,16 +232,16 @@ async def listen(address: HostPort) -> socket.socket:
     try:
         if address.host in {"", "::"}:
             return _listen_everywhere(address)
-        known = await host_named(address.host).get(even_if_gone=True)
-        ip = next(filter(is_local, known), known[0])
+        addresses = await host_named(address.host).get(even_if_gone=True)
+        ip = next(filter(is_local, addresses), addresses[0])
         return _listen(socket.AF_INET6 if ":" in ip else socket.AF_INET, (ip, address.port))
     except ResolveError as error:
-        why = f"the name does not resolve in DNS ({error.reason})" + _everywhere(address)
+        reason = f"the name does not resolve in DNS ({error.reason})" + _advise_all_interfaces(address)
     except OSError as error:
-        why = _ADVICE.get(error.errno or 0, f"{error.strerror}; choose another address")
+        reason = _ADVICE.get(error.errno or 0, f"{error.strerror}; choose another address")
         if error.errno == errno.EADDRNOTAVAIL:
-            why += _everywhere(address)
-    raise UnavailableError(f"cannot listen on {address}: {why}")
+            reason += _advise_all_interfaces(address)
+    raise UnavailableError(f"cannot listen on {address}: {reason}")
 
 
 def is_local(ip: str) -> bool:
@@ -255,13 +261,15 @@ def loopback_problem(address: HostPort, sock: socket.socket, others: Iterable[It
     share this address, the peers run on this host and there is no problem.
     """
     ip = str(sock.getsockname()[0])
-    is_shared = [ip in known for known in others]
-    if address.is_loopback or not ipaddress.ip_address(ip).is_loopback or (is_shared and all(is_shared)):
+    if address.is_loopback or not ipaddress.ip_address(ip).is_loopback:
+        return None
+    peers = list(others)
+    if peers and all(ip in peer_addresses for peer_addresses in peers):
         return None
     return ListensOnLoopback(str(address), address.host, address.port, ip)
 
 
-def _everywhere(address: HostPort) -> str:
+def _advise_all_interfaces(address: HostPort) -> str:
     return f". Change the address to `:{address.port}` to listen on all interfaces, then restart"
 
 
@@ -292,6 +300,7 @@ def _listen(family: int, address: tuple[object, ...], *, dual_stack: bool = Fals
 
 
 def _tcp_info(transport: asyncio.BaseTransport | None) -> tuple[int, ...]:
+    """Return the fields of `_TCP_INFO`, with 0 for any that the kernel does not provide."""
     info = b""
     if transport is not None and not transport.is_closing():
         with suppress(OSError):

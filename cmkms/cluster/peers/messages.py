@@ -30,10 +30,10 @@ from cmkms.common.binary import (
     Remembered,
     Rest,
     Sized,
-    counted,
+    check_counter,
+    enumeration,
     exactly,
     name,
-    numbered,
     of_length,
     plain,
     sentence,
@@ -128,11 +128,11 @@ FILE_ID_OR_NOTHING: Final = of_length(0, FILE_ID_BYTES)
 SIGNATURE: Final = Sized[bytes]("B", MAX_SIGNATURE_BYTES)
 SIGN_BYTES: Final = Sized[bytes]("H", MAX_SIGN_BYTES)
 SIGN_BYTES_OR_SEAL: Final = OrNone(SIGN_BYTES, none=b"\xff\xff")
-PLACE: Final = Record(HRS, height=U64, round=U32, step=numbered({step.value: step for step in Step}))
+PLACE: Final = Record(HRS, height=U64, round=U32, step=enumeration({step.value: step for step in Step}))
 ROSTER: Final = Record(RosterId, number=U64, hash=DIGEST)
 INITIAL: Final = Record(
     InitialWatermark,
-    kind=numbered({kind.value: kind for kind in WatermarkKind}),
+    kind=enumeration({kind.value: kind for kind in WatermarkKind}),
     hrs=PLACE,
     sign_bytes=SIGN_BYTES_OR_SEAL,
     accepted_at=U64,
@@ -141,7 +141,7 @@ CLAIM: Final = Record(
     GuardStatus,
     chain_id=CHAIN_ID,
     key_hash=DIGEST_OR_NOTHING,
-    phase=numbered({phase.value: phase for phase in GuardPhase}),
+    phase=enumeration({phase.value: phase for phase in GuardPhase}),
     roster_id=ROSTER,
     file_id=FILE_ID,
     sequence=U64,
@@ -157,8 +157,8 @@ SECONDS: Final = within("d", 0, 1e9)
 UNIX_SECONDS: Final = within("d", 0, 1e11)
 EVENT: Final = Record(
     SignEvent,
-    kind=numbered(dict(enumerate(get_args(SignKind)))),
-    result=numbered(dict(enumerate(get_args(SignResult)))),
+    kind=enumeration(dict(enumerate(get_args(SignKind)))),
+    result=enumeration(dict(enumerate(get_args(SignResult)))),
     height=U64,
     round=U32,
     step=U8,
@@ -171,12 +171,12 @@ EVENT: Final = Record(
 )
 
 NODE: Final = Record(
-    NodeSeen, chain_id=CHAIN_ID, address=TEXT, state=numbered(dict(enumerate(get_args(NodeState)))), seconds=U32
+    NodeSeen, chain_id=CHAIN_ID, address=TEXT, state=enumeration(dict(enumerate(get_args(NodeState)))), seconds=U32
 )
 NODE_ID: Final = plain(MAX_NODE_ID_BYTES)
 LISTED_NODE: Final = Record(ListedNode, chain_id=CHAIN_ID, address=TEXT, node_id=NODE_ID, previous_id=NODE_ID)
 
-STAGE: Final = numbered(
+STAGE: Final = enumeration(
     {
         2: Stage.CONNECTION,  # Earlier releases define 0, 1 and 8 too, but never send them.
         3: Stage.QUORUM,
@@ -208,7 +208,7 @@ UNIX_TIME: Final = within("Q", 0, MAX_UNIX_TIME)
 UNVERIFIED: Final = Record(
     UnverifiedGuard,
     key_id=CHAIN_ID,
-    reason=numbered(dict(enumerate(ProofReason))),
+    reason=enumeration(dict(enumerate(ProofReason))),
     voted_at=UNIX_TIME,
     needs_proof_at=within("Q", 0, MAX_HEIGHT),
     is_confirmed=FLAG,
@@ -539,7 +539,7 @@ class KeyReport(Struct, frozen=True):
     """One of the sender's keys. `pub_key` is empty unless it is served. `is_active` means its guards are active."""
 
     key_id: KeyName
-    state: Annotated[KeyState, numbered(dict(enumerate(KeyState)))]
+    state: Annotated[KeyState, enumeration(dict(enumerate(KeyState)))]
     pub_key: Annotated[bytes, of_length(0, 32, 33)] = b""
     in_shares: Flag = False
     is_active: Flag = False
@@ -697,10 +697,10 @@ class AnsweredForm(Form[Answered]):
         decision, end = self._decision.read(data, end)
         place = HRS(height, round_, _STEPS[step])
         roster_id = RosterId(number, hash_)
-        return Answered(rpc, key_id, roster_id, place, digest, file_id, counted(sequence), decision), end
+        return Answered(rpc, key_id, roster_id, place, digest, file_id, check_counter(sequence), decision), end
 
 
-REFUSED_BECAUSE: Final = numbered(
+REFUSED_BECAUSE: Final = enumeration(
     {
         1: RefusedBecause.CHAIN,
         2: RefusedBecause.KEY,
@@ -742,7 +742,7 @@ PEEKED: Final = Record(
 COMMITMENT: Final = Record(Commitment, hiding=DIGEST, binding=DIGEST)
 SIGNATORIES: Final = Many("B", MAX_MEMBERS, Record(Signatory, holder=U32, commitment=COMMITMENT))
 
-REJECTED_BECAUSE: Final = numbered(
+REJECTED_BECAUSE: Final = enumeration(
     {
         1: RejectedBecause.CONFLICT,
         2: RejectedBecause.REGRESSION,
