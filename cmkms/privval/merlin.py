@@ -40,6 +40,7 @@ def _round_constants() -> tuple[int, ...]:
         for bit in range(7):
             if register & 1:
                 constant |= 1 << ((1 << bit) - 1)
+            # Step the LFSR, whose polynomial is x^8 + x^6 + x^5 + x^4 + 1.
             register = register << 1 ^ (0x171 if register & 0x80 else 0)
         constants.append(constant)
     return tuple(constants)
@@ -53,7 +54,8 @@ def _moves() -> tuple[tuple[int, int, int], ...]:
     for step in range(24):
         target_x = y
         target_y = (2 * x + 3 * y) % 5
-        moves.append((x + 5 * y, target_x + 5 * target_y, (step + 1) * (step + 2) // 2 % 64))
+        rotation = (step + 1) * (step + 2) // 2 % 64
+        moves.append((x + 5 * y, target_x + 5 * target_y, rotation))
         x = target_x
         y = target_y
     return tuple(moves)
@@ -68,15 +70,17 @@ def _permute(state: bytearray) -> None:
     lanes = list(_LITTLE_ENDIAN_LANES.unpack(state))
     turned = [0] * 25
     for constant in _ROUND_CONSTANTS:
+        # Theta, which the next loop applies together with rho and pi.
         parity = [lanes[x] ^ lanes[x + 5] ^ lanes[x + 10] ^ lanes[x + 15] ^ lanes[x + 20] for x in range(5)]
-        mixed = [parity[x - 1] ^ ((following := parity[(x + 1) % 5]) << 1 & _MASK | following >> 63) for x in range(5)]
+        rotated = [(column << 1 & _MASK) | (column >> 63) for column in parity]
+        mixed = [parity[x - 1] ^ rotated[(x + 1) % 5] for x in range(5)]
         for source, target, bits in _MOVES:
             lane = lanes[source] ^ mixed[source % 5]
             turned[target] = lane << bits & _MASK | lane >> (64 - bits)
-        for row in range(0, 25, 5):
+        for row in range(0, 25, 5):  # Chi.
             a, b, c, d, e = turned[row : row + 5]
             lanes[row : row + 5] = (a ^ ~b & c, b ^ ~c & d, c ^ ~d & e, d ^ ~e & a, e ^ ~a & b)
-        lanes[0] ^= constant
+        lanes[0] ^= constant  # Iota.
     _LITTLE_ENDIAN_LANES.pack_into(state, 0, *lanes)
 
 
@@ -115,6 +119,7 @@ class _Strobe128:
         return bytes(out)
 
     def _begin_operation(self, flags: _Flag) -> None:
+        """Absorb where the previous operation began, and this one's flags. A cipher operation starts a new block."""
         before = self._begin
         self._begin = self._position + 1
         self._absorb(bytes([before, flags]))
@@ -132,6 +137,7 @@ class _Strobe128:
             self._run()
 
     def _run(self) -> None:
+        """Pad the current block and permute the state, which STROBE calls running F."""
         self._state[self._position] ^= self._begin
         self._state[self._position + 1] ^= 0x04
         self._state[_RATE + 1] ^= 0x80

@@ -22,7 +22,9 @@ def read_fields(message: bytes) -> dict[int, int | bytes]:
     fields = dict[int, int | bytes]()
     while not reader.at_end:
         tag = reader.uvarint()
-        fields[tag >> 3] = reader.value(tag & 7)
+        number = tag >> 3
+        wire_type = tag & 7
+        fields[number] = reader.value(wire_type)
     return fields
 
 
@@ -64,12 +66,14 @@ class MessageReader:
         return rest
 
     def _read_length(self) -> int | None:
+        """Consume the uvarint at the start of the buffer, or return None if it is incomplete."""
         length = 0
         for position, byte in enumerate(self._buffer):
             length |= (byte & 0x7F) << (7 * position)
-            if length > UINT64_MASK or (byte & 0x80 and position + 1 == MAX_UVARINT_BYTES):
+            has_more = byte & 0x80
+            if length > UINT64_MASK or (has_more and position + 1 == MAX_UVARINT_BYTES):
                 raise FramingError("a message's length prefix is longer than 64 bits")
-            if byte & 0x80:
+            if has_more:
                 continue
             if length > self._limit:
                 raise FramingError(f"a message of {length} bytes exceeds the limit of {self._limit}")

@@ -209,8 +209,9 @@ def decode_request(message: bytes) -> Request:
 
 
 def _pub_key_request(wire: privval_pb2.PubKeyRequest, body: bytes) -> PubKeyRequest:
-    added = read_fields(_chunks(body).get(_FROM_RELAY, b""))
-    match added.get(1, 0), added.get(2, 0), added.get(3, b""):
+    """Convert a request, including the fields that a relay adds unless they have the wrong types."""
+    relay_fields = read_fields(_chunks(body).get(_FROM_RELAY, b""))
+    match relay_fields.get(1, 0), relay_fields.get(2, 0), relay_fields.get(3, b""):
         case int(height), int(unvoted), bytes(validator):
             return PubKeyRequest(wire.chain_id, validator, height, unvoted)
     return PubKeyRequest(wire.chain_id)
@@ -225,7 +226,8 @@ def _ping_request(ping: bytes) -> PingRequest:
     name = chunks.get(_RELAY, b"")
     chain_state = chunks.get(_CHAIN_STATE, b"")
     relay = name.decode() if _REPLICA_ID.fullmatch(name) else ""
-    return PingRequest(relay, chain_state[:MAX_CHAIN_STATE_BYTES], int.from_bytes(chunks.get(_RELAY_QUORUM, b"")[:2]))
+    quorum = int.from_bytes(chunks.get(_RELAY_QUORUM, b"")[:2])
+    return PingRequest(relay, chain_state[:MAX_CHAIN_STATE_BYTES], quorum)
 
 
 def _find_request(message: bytes) -> tuple[RequestKind, bytes]:
@@ -237,29 +239,31 @@ def _find_request(message: bytes) -> tuple[RequestKind, bytes]:
     try:
         while not reader.at_end:
             tag = reader.uvarint()
-            found = _KINDS.get(tag >> 3)
-            if found is not None:
-                kind = found
-                if tag & 7 != WireType.CHUNK:
-                    raise WireFormatError(f"it has wire type {tag & 7}")  # noqa: TRY301 - handled below with the rest
+            number = tag >> 3
+            wire_type = tag & 7
+            field_kind = _KINDS.get(number)
+            if field_kind is not None:
+                kind = field_kind
+                if wire_type != WireType.CHUNK:
+                    raise WireFormatError(f"it has wire type {wire_type}")  # noqa: TRY301 - handled below with the rest
                 body = reader.chunk()
                 continue
-            value = reader.value(tag & 7)
+            value = reader.value(wire_type)
             if tag == _NODE_INFO_ID and isinstance(value, bytes) and _NODE_ID.fullmatch(value):
                 raise UndecodableRequestError(
                     None, "this is the node's P2P port; use the port from its priv_validator_laddr instead"
                 )
-            if tag & 7 == WireType.CHUNK and tag >> 3 & 1:
-                unknown = tag >> 3
+            if wire_type == WireType.CHUNK and number % 2 == 1:  # Requests have odd field numbers.
+                unknown = number
     except WireFormatError as error:
         # A ping response has no error field.
         answerable = None if kind is RequestKind.PING else kind
         raise UndecodableRequestError(answerable, f"the {_describe(kind)} is not valid protobuf: {error}") from error
     if kind is None:
-        what = "the message does not contain a privval request"
+        reason = "the message does not contain a privval request"
         if unknown is not None:
-            what = f"unknown request type {unknown}; this release signs only votes and proposals"
-        raise UndecodableRequestError(unknown, what)
+            reason = f"unknown request type {unknown}; this release signs only votes and proposals"
+        raise UndecodableRequestError(unknown, reason)
     return kind, body
 
 
@@ -271,7 +275,8 @@ def _sign_vote_request(wire: privval_pb2.SignVoteRequest) -> SignVoteRequest:
     if not wire.HasField("vote"):
         raise UndecodableRequestError(RequestKind.SIGN_VOTE, "the request contains no vote")
     sent = wire.vote
-    if len(address := sent.validator_address) > _MAX_ADDRESS_BYTES:
+    address = sent.validator_address
+    if len(address) > _MAX_ADDRESS_BYTES:
         raise UndecodableRequestError(_SIGN_VOTE, f"the validator address is {len(address)} bytes long, expected 20")
     return SignVoteRequest(wire.chain_id, _vote(sent), wire.skip_extension_signing, address, sent.validator_index)
 
@@ -299,8 +304,8 @@ def _proposal(wire: types_pb2.Proposal) -> Proposal:
     height, round_ = _height_and_round(_SIGN_PROPOSAL, wire)
     pol_round = wire.pol_round
     if pol_round < NO_POL_ROUND:
-        why = f"proof-of-lock round {pol_round} is below the minimum of -1, which means none"
-        raise UndecodableRequestError(_SIGN_PROPOSAL, why)
+        reason = f"proof-of-lock round {pol_round} is below the minimum of -1, which means none"
+        raise UndecodableRequestError(_SIGN_PROPOSAL, reason)
     block_id = _block_id(_SIGN_PROPOSAL, wire.block_id)
     timestamp = _timestamp(_SIGN_PROPOSAL, wire)
     return Proposal(height, round_, pol_round, block_id, timestamp)
@@ -321,10 +326,10 @@ def _block_id(kind: RequestKind, wire: types_pb2.BlockID) -> BlockID:
     block_hash = wire.hash
     parts = wire.part_set_header
     parts_hash = parts.hash
-    for name, found in (("block", block_hash), ("parts", parts_hash)):
-        if found and len(found) != HASH_BYTES:
+    for name, digest in (("block", block_hash), ("parts", parts_hash)):
+        if digest and len(digest) != HASH_BYTES:
             raise UndecodableRequestError(
-                kind, f"the {name} hash is {len(found)} bytes long, expected 0 or {HASH_BYTES}"
+                kind, f"the {name} hash is {len(digest)} bytes long, expected 0 or {HASH_BYTES}"
             )
     return BlockID(block_hash, PartSetHeader(parts.total, parts_hash))
 
@@ -369,15 +374,15 @@ def encode_request(request: Request) -> bytes:
             fields = message_field(1, _proposal_bytes(proposal)) + chunk_field(2, chain_id.encode())
             return message_field(_SIGN_PROPOSAL, fields + chunk_field(_VALIDATOR, validator))
         case PubKeyRequest(chain_id=chain_id, validator=validator, height=height, unvoted=unvoted):
-            added = varint_field(1, height) + varint_field(2, unvoted) + chunk_field(3, validator)
-            fields = chunk_field(1, chain_id.encode()) + chunk_field(_FROM_RELAY, added)
+            relay_fields = varint_field(1, height) + varint_field(2, unvoted) + chunk_field(3, validator)
+            fields = chunk_field(1, chain_id.encode()) + chunk_field(_FROM_RELAY, relay_fields)
             return message_field(RequestKind.PUB_KEY, fields)
         case SignRawBytesRequest():
             return message_field(RequestKind.SIGN_RAW_BYTES, _wire_raw_bytes(request).SerializeToString())
         case PingRequest(relay=relay, chain_state=chain_state, quorum=quorum):
-            added = chunk_field(_RELAY, relay.encode()) + chunk_field(_CHAIN_STATE, chain_state)
-            added += chunk_field(_RELAY_QUORUM, quorum.to_bytes(2) if quorum else b"")
-            return message_field(RequestKind.PING, added)
+            relay_fields = chunk_field(_RELAY, relay.encode()) + chunk_field(_CHAIN_STATE, chain_state)
+            relay_fields += chunk_field(_RELAY_QUORUM, quorum.to_bytes(2) if quorum else b"")
+            return message_field(RequestKind.PING, relay_fields)
 
 
 def encode_signed_vote_response(
@@ -401,18 +406,18 @@ def _voter_bytes(request: SignVoteRequest) -> bytes:
     return chunk_field(6, request.validator) + varint_field(7, request.validator_index)
 
 
-def _vote_bytes(vote: Vote, more: bytes) -> bytes:
+def _vote_bytes(vote: Vote, later_fields: bytes) -> bytes:
     return (
         varint_field(1, vote.type)
         + varint_field(2, vote.height)
         + varint_field(3, vote.round)
         + block_id_field(4, vote.block_id)
         + timestamp_field(5, vote.timestamp)
-        + more
+        + later_fields
     )
 
 
-def _proposal_bytes(proposal: Proposal, more: bytes = b"") -> bytes:
+def _proposal_bytes(proposal: Proposal, later_fields: bytes = b"") -> bytes:
     return (
         varint_field(1, SignedMsgType.PROPOSAL)
         + varint_field(2, proposal.height)
@@ -420,7 +425,7 @@ def _proposal_bytes(proposal: Proposal, more: bytes = b"") -> bytes:
         + varint_field(4, proposal.pol_round)
         + block_id_field(5, proposal.block_id)
         + timestamp_field(6, proposal.timestamp)
-        + more
+        + later_fields
     )
 
 
@@ -440,28 +445,30 @@ def encode_signed_raw_bytes_response(signature: bytes) -> bytes:
 
 def decode_response(kind: RequestKind, message: bytes) -> Response:
     """Decode a signer's response to a request of this kind, without its length prefix. Raises `WireFormatError`."""
-    found = _chunks(message).get(kind + 1)
-    if found is None:
+    response = _chunks(message).get(kind + 1)  # A response's field follows its request's.
+    if response is None:
         raise WireFormatError(f"it is not a response to a {_describe(kind)}")
     try:
-        body = _chunks(found)
+        body = _chunks(response)
         if (error := body.get(2)) is not None:
             refusal = privval_pb2.RemoteSignerError.FromString(error)
             return Response(error=refusal.description, error_code=refusal.code)
-        signed = body.get(1, b"")
+        payload = body.get(1, b"")
         match kind:
             case RequestKind.PUB_KEY:
-                key = types_pb2.PublicKey.FromString(signed)
+                key = types_pb2.PublicKey.FromString(payload)
                 field = key.WhichOneof("sum")
                 return Response(pub_key=getattr(key, field) if field else b"")
             case RequestKind.SIGN_VOTE:
-                vote = types_pb2.Vote.FromString(signed)
-                at = Timestamp(vote.timestamp.seconds, vote.timestamp.nanos)
-                return Response(None, b"", vote.signature, vote.extension_signature, at)
+                vote = types_pb2.Vote.FromString(payload)
+                timestamp = Timestamp(vote.timestamp.seconds, vote.timestamp.nanos)
+                return Response(
+                    signature=vote.signature, extension_signature=vote.extension_signature, timestamp=timestamp
+                )
             case RequestKind.SIGN_PROPOSAL:
-                return Response(signature=types_pb2.Proposal.FromString(signed).signature)
+                return Response(signature=types_pb2.Proposal.FromString(payload).signature)
             case RequestKind.SIGN_RAW_BYTES:
-                return Response(signature=signed)
+                return Response(signature=payload)
             case RequestKind.PING:
                 return Response()
     except DecodeError as error:

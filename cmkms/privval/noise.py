@@ -62,13 +62,15 @@ def peer_id(public_key: bytes) -> str:
 
 def parse_peer_id(text: str) -> str:
     """Validate and return a libp2p peer ID or a hex node ID. Raises `ValueError` if it is neither."""
-    if len(text) == _NODE_ID_DIGITS and text.lower().strip("0123456789abcdef") == "":
+    is_hex = set(text.lower()) <= set("0123456789abcdef")
+    if len(text) == _NODE_ID_DIGITS and is_hex:
         return text.lower()
     number = 0
     for letter in text[:64]:
         number = number * len(_BASE58) + _BASE58.find(letter)
     # The key is at the end, and the text is valid if that key encodes to the same ID.
-    if peer_id((number % (1 << 8 * _KEY_BYTES)).to_bytes(_KEY_BYTES)) != text:
+    public_key = (number % 256**_KEY_BYTES).to_bytes(_KEY_BYTES)
+    if peer_id(public_key) != text:
         raise ValueError(
             "expected the node's ID as printed by its `show-node-id` command: 40 hex digits, or 12D3KooW..."
         )
@@ -150,7 +152,7 @@ class NoiseConnection:
     def start(self) -> bytes:
         ephemeral = self._ephemeral.public_key().public_bytes_raw()
         self._handshake.mix_hash(ephemeral)
-        self._handshake.mix_hash(b"")
+        self._handshake.mix_hash(b"")  # The first message's payload is empty.
         return _framed(ephemeral)
 
     def receive(self, data: bytes) -> bytes:
@@ -186,7 +188,9 @@ class NoiseConnection:
 
     def export(self) -> SessionKeys | None:
         """Return the keys for `resume`, or None during the handshake or partway through a frame."""
-        if self.remote_public_key is None or self._sealer is None or self._opener is None or self._incoming:
+        if self._sealer is None or self._opener is None:
+            return None
+        if self.remote_public_key is None or self._incoming:
             return None
         return SessionKeys(self.remote_public_key, self._sealer.export(), self._opener.export())
 
@@ -214,7 +218,10 @@ class NoiseConnection:
         return frame
 
     def _answer(self, message: bytes) -> CountingCipher:
-        """Process the node's handshake message, and respond if it is the expected node."""
+        """Process the node's handshake message, and respond if it is the expected node.
+
+        Returns the cipher for the node's later frames.
+        """
         handshake = self._handshake
         ephemeral = message[:_KEY_BYTES]
         payload_at = 2 * _KEY_BYTES + _TAG_BYTES
@@ -233,12 +240,12 @@ class NoiseConnection:
                 "cannot decrypt the node's first message; check that this is its priv_validator_laddr"
             ) from None
         public_key = _proven_key(payload, static)
-        usual_id = sha256(public_key).hexdigest()[:_NODE_ID_DIGITS]  # p2p/key.go
-        if self.remote_id not in {peer_id(public_key), usual_id}:
+        hex_id = sha256(public_key).hexdigest()[:_NODE_ID_DIGITS]  # p2p/key.go
+        if self.remote_id not in {peer_id(public_key), hex_id}:
             raise WrongNodeError(peer_id(public_key))
-        own = handshake.seal(self._static.public_key().public_bytes_raw())
+        sealed_static = handshake.seal(self._static.public_key().public_bytes_raw())
         handshake.mix_secret(self._static, ephemeral)
-        self._outgoing = _framed(own + handshake.seal(self._proof()))
+        self._outgoing = _framed(sealed_static + handshake.seal(self._proof()))
         to_node, from_node = handshake.split()
         self._sealer = CountingCipher(to_node)
         self.remote_public_key = public_key

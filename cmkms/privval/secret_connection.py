@@ -195,10 +195,11 @@ class SecretConnection:
         opener = self._opener
         if opener is None:
             self._incoming += data
-            opener = self._opener = self._read_ephemeral()
+            opener = self._read_ephemeral()
             if opener is None:
                 return b""
-            data = b""
+            self._opener = opener
+            data = b""  # Whatever followed the key is already in the buffer.
         plaintext = self._open_frames(opener, data)
         if self.remote_public_key is not None:
             return plaintext
@@ -221,7 +222,9 @@ class SecretConnection:
 
     def export(self) -> SessionKeys | None:
         """Return the keys for `resume`, or None during the handshake or partway through a frame."""
-        if self.remote_public_key is None or self._sealer is None or self._opener is None or self._incoming:
+        if self._sealer is None or self._opener is None:
+            return None
+        if self.remote_public_key is None or self._incoming:
             return None
         return SessionKeys(self.remote_public_key, self._sealer.export(), self._opener.export())
 
@@ -248,14 +251,12 @@ class SecretConnection:
         """Derive the keys once the peer's ephemeral key is complete. Raises `HandshakeError` on a wrong prefix."""
         prefix = bytes(self._incoming[: len(EPHEMERAL_PREFIX)])
         if not EPHEMERAL_PREFIX.startswith(prefix):
-            http = b"HTTP".startswith(prefix)
-            what = (
-                "a web server, such as the node's RPC port,"
-                if http
-                else (f"an unknown service, whose response starts with {prefix.hex()},")
-            )
+            if b"HTTP".startswith(prefix):
+                service = "a web server, such as the node's RPC port,"
+            else:
+                service = f"an unknown service, whose response starts with {prefix.hex()},"
             raise HandshakeError(
-                f"{what} is listening at that address; validator_addr must match the node's priv_validator_laddr"
+                f"{service} is listening at that address; validator_addr must match the node's priv_validator_laddr"
             )
         if len(self._incoming) < _EPHEMERAL_MESSAGE_BYTES:
             return None

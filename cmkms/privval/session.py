@@ -88,8 +88,12 @@ class ValidatorSession:
 
     def export(self) -> SessionState | None:
         """Return the state for `resume`, or None during the handshake or partway through a message."""
-        keys = None if self._encryption is None else self._encryption.export()
-        return SessionState(keys) if self._reader.is_empty and (keys or self._encryption is None) else None
+        if not self._reader.is_empty:
+            return None
+        if self._encryption is None:
+            return SessionState(keys=None)
+        keys = self._encryption.export()
+        return None if keys is None else SessionState(keys)
 
     def resume(self, state: SessionState) -> None:
         """Continue a session that another process has exported, instead of calling `start`."""
@@ -115,6 +119,7 @@ class ValidatorSession:
         return events
 
     def _handshake(self, encryption: SecretConnection | NoiseConnection, data: bytes, events: list[Event]) -> bytes:
+        """Advance the handshake, append its events to `events`, and return any plaintext that follows it."""
         plaintext = encryption.receive(data)
         if outgoing := encryption.take_outgoing():
             events.append(SendBytes(outgoing))
