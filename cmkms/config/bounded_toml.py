@@ -22,7 +22,7 @@ class DeepKeyError(ValueError):
 
 def parse_toml(text: str) -> dict[str, Any]:
     """Parse a TOML document, raising ValueError if it is invalid or RecursionError if it is nested too deeply."""
-    if found := _DEEP_KEY.search(text):
-        line = text.count("\n", 0, found.start()) + 1
+    if match := _DEEP_KEY.search(text):
+        line = text.count("\n", 0, match.start()) + 1
         raise DeepKeyError(f"line {line} has a key with more than {MAX_KEY_PARTS} dotted parts; remove that line")
     return tomllib.loads(text)  # noqa: TID251 - the one permitted call

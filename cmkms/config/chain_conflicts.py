@@ -29,23 +29,25 @@ def without_own_addresses(config: NodeConfig) -> NodeConfig:
     The Go CometKMS tolerates such an address, and its documented command line includes one.
     """
 
-    def usable(chain: ChainConfig) -> ChainConfig:
-        own = {addr: setting for addr in chain.validator_addrs if (setting := config.own_listener_at(addr))}
-        nodes = tuple(addr for addr in chain.validator_addrs if addr not in own)
+    def usable(key: ChainConfig) -> ChainConfig:
+        own = {addr: setting for addr in key.validator_addrs if (setting := config.own_listener_at(addr))}
+        nodes = tuple(addr for addr in key.validator_addrs if addr not in own)
+        if not nodes:
+            return key  # `_Owners.conflicts` reports this as an error.
         ignored = tuple(OwnValidatorAddress(str(addr), setting) for addr, setting in own.items())
-        return structs.replace(chain, validator_addrs=nodes, ignored_addrs=ignored) if nodes else chain
+        return structs.replace(key, validator_addrs=nodes, ignored_addrs=ignored)
 
     return replace(config, chains=tuple(map(usable, config.chains)))
 
 
 def chain_conflicts(config: NodeConfig) -> list[str]:
     """Return a message for every conflict among the configured chains."""
-    counts = Counter(chain.id for chain in config.chains)
+    counts = Counter(key.id for key in config.chains)
     conflicts = [_duplicate(key_id) for key_id in sorted(counts) if counts[key_id] > 1]
     owners = _Owners(config)
-    for chain in {chain.id: chain for chain in config.chains}.values():
-        conflicts += owners.conflicts(chain)
-        owners.add(chain)
+    for key in {key.id: key for key in config.chains}.values():
+        conflicts += owners.conflicts(key)
+        owners.add(key)
     return conflicts
 
 
@@ -53,12 +55,13 @@ def without_faulty(config: NodeConfig, faulty: dict[KeyId, str]) -> NodeConfig:
     """Drop each chain that conflicts with an earlier one, recording the reason in `faulty`."""
     kept: dict[KeyId, ChainConfig] = {}
     owners = _Owners(config)
-    for chain in config.chains:
-        if conflicts := [_duplicate(chain.id)] if chain.id in kept else owners.conflicts(chain):
-            faulty[chain.id] = "; ".join(conflicts)
+    for key in config.chains:
+        conflicts = [_duplicate(key.id)] if key.id in kept else owners.conflicts(key)
+        if conflicts:
+            faulty[key.id] = "; ".join(conflicts)
         else:
-            kept[chain.id] = chain
-            owners.add(chain)
+            kept[key.id] = key
+            owners.add(key)
     if not kept:
         raise_problems(list(faulty.values()))
     return replace(config, chains=tuple(kept.values()), faulty=faulty)
@@ -77,10 +80,10 @@ def within_key_limit(config: NodeConfig, served: Collection[KeyId] = ()) -> Node
     """
     if len(config.peers) <= 1:
         return config
-    new = [chain.id for chain in config.chains if chain.id not in served]
+    new = [key.id for key in config.chains if key.id not in served]
     room = max(0, MAX_CLUSTER_KEYS - len(served))
     excess = {key_id: f"chain {key_id} cannot be served: {_KEY_LIMIT}" for key_id in new[room:]}
-    kept = tuple(chain for chain in config.chains if chain.id not in excess)
+    kept = tuple(key for key in config.chains if key.id not in excess)
     return replace(config, chains=kept, faulty={**config.faulty, **excess})
 
 
@@ -97,44 +100,45 @@ class _Owners:
         self._state_files: dict[str, KeyId] = {}
         self._nodes: dict[str, tuple[ChainId, ValidatorAddress]] = {}
 
-    def add(self, chain: ChainConfig) -> None:
-        self._first_keys.setdefault(chain.chain_id, chain)
-        self._state_files.setdefault(_state_file(chain), chain.id)
-        for addr in chain.validator_addrs:
-            self._nodes.setdefault(_node(addr), (chain.chain_id, addr))
+    def add(self, key: ChainConfig) -> None:
+        self._first_keys.setdefault(key.chain_id, key)
+        self._state_files.setdefault(_state_file(key), key.id)
+        for addr in key.validator_addrs:
+            self._nodes.setdefault(_node(addr), (key.chain_id, addr))
 
-    def conflicts(self, chain: ChainConfig) -> list[str]:
+    def conflicts(self, key: ChainConfig) -> list[str]:
         """Return a key's conflicts with the keys added so far and within its own settings."""
-        found: list[str] = []
-        name = toml_string(chain.id)
-        chain_id = toml_string(chain.chain_id)
-        first = self._first_keys.get(chain.chain_id, chain)
-        if {*first.validator_addrs} != {*chain.validator_addrs}:
+        conflicts: list[str] = []
+        name = toml_string(key.id)
+        chain_id = toml_string(key.chain_id)
+        first = self._first_keys.get(key.chain_id, key)
+        if {*first.validator_addrs} != {*key.validator_addrs}:
             message = (
                 f"{toml_string(first.id)} and {name} look like two keys for chain {chain_id}, but have different nodes"
             )
-            found.append(f"{message}; if they are separate chains, run a separate replica for each")
-        if (other := self._state_files.get(_state_file(chain), chain.id)) != chain.id:
-            message = f"chains {toml_string(other)} and {name} share the state file {chain.state_file}"
-            found.append(f"{message}; give each chain its own key and state")
+            conflicts.append(f"{message}; if they are separate chains, run a separate replica for each")
+        state_owner = self._state_files.get(_state_file(key), key.id)
+        if state_owner != key.id:
+            message = f"chains {toml_string(state_owner)} and {name} share the state file {key.state_file}"
+            conflicts.append(f"{message}; give each chain its own key and state")
         nodes: set[str] = set()
-        for addr in chain.validator_addrs:
+        for addr in key.validator_addrs:
             node = _node(addr)
-            owner, written = self._nodes.get(node, (chain.chain_id, addr))
-            if owner != chain.chain_id and written != addr:
+            owner, written = self._nodes.get(node, (key.chain_id, addr))
+            if owner != key.chain_id and written != addr:
                 message = f"chains {toml_string(owner)} and {chain_id} share the validator {addr}"
-                found.append(f"{message}; if one is a hard fork of the other, write it as {written} for both")
+                conflicts.append(f"{message}; if one is a hard fork of the other, write it as {written} for both")
             elif node in nodes:
                 # A node accepts only one signer connection, so a second one would wait forever.
-                found.append(f"validator_addr lists {addr} twice; expected each node once")
+                conflicts.append(f"validator_addr lists {addr} twice; expected each node once")
             elif setting := self._config.own_listener_at(addr):
-                found.append(f"validator_addr {addr} is this replica's own {setting}; expected the node's address")
+                conflicts.append(f"validator_addr {addr} is this replica's own {setting}; expected the node's address")
             nodes.add(node)
-        return found
+        return conflicts
 
 
-def _state_file(chain: ChainConfig) -> str:
-    return os.path.realpath(chain.state_file)  # Different paths can refer to the same file.
+def _state_file(key: ChainConfig) -> str:
+    return os.path.realpath(key.state_file)  # Different paths can refer to the same file.
 
 
 def _node(addr: ValidatorAddress) -> str:

@@ -86,7 +86,8 @@ class Folder(Struct, frozen=True):
     @property
     def description(self) -> str:
         """A description of the directory, as a sentence without final punctuation."""
-        owner, user = map(user_name, (self.owner, os.geteuid()))
+        owner = user_name(self.owner)
+        user = user_name(os.geteuid())
         return self.kind.value.format(
             path=self.path, signer=self.signer, closed=self.closed, homes=", ".join(self.homes), owner=owner, user=user
         )
@@ -94,25 +95,30 @@ class Folder(Struct, frozen=True):
 
 def classify_folder(path: Path) -> Folder:
     """Classify the directory at `path`. This never raises; an unreadable directory is `DirectoryKind.CLOSED`."""
-    found = _inspect(path)
+    directory = _inspect(path)
     # Viewed in isolation, priv/ looks like a relay's home.
-    if found.kind in {*NEW, DirectoryKind.RELAY} and (home := _home_around(path)) is not None:
+    if directory.kind in {*NEW, DirectoryKind.RELAY} and (home := _home_around(path)) is not None:
         return Folder(path, DirectoryKind.PART, homes=(str(home),))
-    return found
+    return directory
 
 
 def _home_around(path: Path) -> Path | None:
-    above = path.parent
-    is_below = above.name in {Home(above).priv_dir.name, Home(above).data_dir.name}
-    around = (above, above.parent) if is_below else (above,)
-    return next((path for path in around if os.path.exists(Home(path).identity_file)), None)  # noqa: PTH110 - never raises
+    """Return the home that has `path` at its top level or in its priv/ or data/, if there is one."""
+    parent = path.parent
+    candidates = [parent]
+    if parent.name in {Home(parent).priv_dir.name, Home(parent).data_dir.name}:
+        candidates.append(parent.parent)
+    for candidate in candidates:
+        if os.path.exists(Home(candidate).identity_file):  # noqa: PTH110 - never raises
+            return candidate
+    return None
 
 
 def _inspect(path: Path) -> Folder:
     try:
         return _classify(path)
     except FileNotFoundError as error:
-        is_dangling = any(one.is_symlink() and not one.exists() for one in (Path(error.filename), *path.parents))
+        is_dangling = any(part.is_symlink() and not part.exists() for part in (Path(error.filename), *path.parents))
         return Folder(path, DirectoryKind.DANGLING if is_dangling else DirectoryKind.MISSING)
     except NotADirectoryError:
         return Folder(path, DirectoryKind.OTHER if path.is_file() else DirectoryKind.MISSING)
@@ -124,8 +130,11 @@ def _inspect(path: Path) -> Folder:
 
 def has_begun(home: Home) -> bool:
     """Return whether a guard in this home has ever been activated, even if it has since been lost."""
-    records = filter(None, map(readable_record, home.data_dir.glob("*/guard")))
-    return any(home.activation_marker(KeyId("")).parent.glob("*.json")) or any(record.armed for record in records)
+    markers_dir = home.activation_marker(KeyId("")).parent
+    if any(markers_dir.glob("*.json")):
+        return True
+    records = map(readable_record, home.data_dir.glob("*/guard"))
+    return any(record.armed for record in records if record)
 
 
 def _classify(path: Path) -> Folder:
@@ -133,8 +142,8 @@ def _classify(path: Path) -> Folder:
     if not names:
         return Folder(path, DirectoryKind.EMPTY)
     home = Home(path)
-    keys = _setting_names(path / "config.toml")
-    if (kind := _cmkms_home_kind(home, names, keys)) is not None:
+    settings = _setting_names(path / "config.toml")
+    if (kind := _cmkms_home_kind(home, names, settings)) is not None:
         return Folder(path, kind)
     fields = {key for pattern in CONFIG_FILES for file in path.glob(pattern) for key in _setting_names(file)}
     if foreign := fields & _SIGNERS.keys():
@@ -143,15 +152,20 @@ def _classify(path: Path) -> Folder:
     return Folder(path, DirectoryKind.HOMES, homes=homes) if homes else Folder(path, DirectoryKind.OTHER)
 
 
-def _cmkms_home_kind(home: Home, names: set[str], keys: set[str]) -> DirectoryKind | None:
-    has_folders = bool(names & {home.priv_dir.name, home.data_dir.name})
-    if home.identity_file.name in names or (keys & _RELAY_SETTINGS and not has_folders):
+def _cmkms_home_kind(home: Home, names: set[str], settings: set[str]) -> DirectoryKind | None:
+    """Classify a home by the names of its entries and its settings, or return None if cmkms cannot use it as one."""
+    if home.identity_file.name in names:  # A replica keeps this file in priv/ instead.
         return DirectoryKind.RELAY
-    if not names & {home.priv_dir.name, home.config_file.name} or keys & _SIGNERS.keys():
+    has_subdirectories = home.priv_dir.name in names or home.data_dir.name in names
+    if settings & _RELAY_SETTINGS and not has_subdirectories:
+        return DirectoryKind.RELAY
+    if home.priv_dir.name not in names and home.config_file.name not in names:
         return None
-    for folder in (home.priv_dir, home.data_dir):
-        if folder.name in names:
-            os.listdir(folder)  # noqa: PTH208 - raises if the directory is unreadable
+    if settings & _SIGNERS.keys():
+        return None
+    for subdirectory in (home.priv_dir, home.data_dir):
+        if subdirectory.name in names:
+            os.listdir(subdirectory)  # noqa: PTH208 - raises if the directory is unreadable
     if home.key_servers_file.exists():
         return DirectoryKind.KEY_SERVER
     is_ours = home.identity_file.exists() or home.config_file.name not in names
@@ -176,5 +190,6 @@ def _setting_names(file: Path) -> set[str]:
 
 def _closed_folder(path: Path, closed: Path) -> Folder:
     """Describe an inaccessible path by its owner, or by the owner of its nearest visible ancestor."""
-    visible = next(path for path in (closed, *closed.parents) if os.access(path.parent, os.X_OK, effective_ids=True))
+    ancestors = (closed, *closed.parents)
+    visible = next(ancestor for ancestor in ancestors if os.access(ancestor.parent, os.X_OK, effective_ids=True))
     return Folder(path, DirectoryKind.CLOSED, owner=visible.stat().st_uid, closed=visible)

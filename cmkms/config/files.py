@@ -21,10 +21,10 @@ def is_missing(path: Path) -> bool:
 def file_version(path: Path) -> object:
     """Return a value that changes whenever the file is written, replaced or unlinked, or becomes inaccessible."""
     try:
-        found = path.stat()
+        status = path.stat()
     except OSError as error:
         return error.errno
-    return found.st_mtime_ns, found.st_size, found.st_ino, found.st_nlink
+    return status.st_mtime_ns, status.st_size, status.st_ino, status.st_nlink
 
 
 def read_text_file(path: Path, max_bytes: int) -> str:

@@ -17,7 +17,7 @@ import struct
 import sys
 from contextlib import ExitStack, suppress
 from pathlib import Path
-from typing import Final, Self
+from typing import Final, NamedTuple, Self
 from urllib.parse import quote
 
 from msgspec import Struct
@@ -167,17 +167,17 @@ def read_secret(path: Path, max_bytes: int) -> bytes:
     """
     try:
         with ExitStack() as opened:
-            folder = _open_folder(path.parent, opened)
-            _check_directory(path.parent, folder)
-            version = _secret_version(path.name, folder)
+            directory_fd = _open_directory(path.parent, opened)
+            _check_directory(path.parent, directory_fd)
+            version = _secret_version(path.name, directory_fd)
             if version:
-                folder = _open_folder(Path(version), opened, within=folder)
-                _check_directory(path.parent / version, folder)
-            descriptor = os.open(path.name, OPEN_FOR_READING | os.O_NOFOLLOW, dir_fd=folder)
+                directory_fd = _open_directory(Path(version), opened, within=directory_fd)
+                _check_directory(path.parent / version, directory_fd)
+            descriptor = os.open(path.name, OPEN_FOR_READING | os.O_NOFOLLOW, dir_fd=directory_fd)
             opened.callback(os.close, descriptor)
             # With `subPath`, Kubernetes mounts the file itself rather than its directory.
-            is_mounted = os.fstat(descriptor).st_dev != os.fstat(folder).st_dev
-            _check_secret(path, descriptor, folder, max_bytes, is_volume=is_mounted or version is not None)
+            is_mounted = os.fstat(descriptor).st_dev != os.fstat(directory_fd).st_dev
+            _check_secret(path, descriptor, directory_fd, max_bytes, is_volume=is_mounted or version is not None)
             return read_at_most(descriptor, path, max_bytes)
     except OSError as error:
         raise SecretFileError(why_unreadable(path, error)) from None
@@ -188,14 +188,15 @@ def is_private(path: Path) -> bool:
     return not _exposed_bits(path.stat(), path.parent.stat(), path, 0o077)
 
 
-def _open_folder(path: Path, opened: ExitStack, within: int | None = None) -> int:
+def _open_directory(path: Path, opened: ExitStack, within: int | None = None) -> int:
+    """Open a directory until `opened` closes. One that is `within` another's descriptor must not be a symlink."""
     no_link = 0 if within is None else os.O_NOFOLLOW
     descriptor = os.open(path, os.O_PATH | os.O_DIRECTORY | os.O_CLOEXEC | no_link, dir_fd=within)
     opened.callback(os.close, descriptor)
     return descriptor
 
 
-def _secret_version(name: str, folder: int) -> str | None:
+def _secret_version(name: str, directory_fd: int) -> str | None:
     """Return the directory that holds this file in a Kubernetes Secret volume, or None for any other file.
 
     The kubelet creates the symlinks NAME -> ..data/NAME and ..data -> ..TIME, and replaces the second symlink when the
@@ -203,16 +204,20 @@ def _secret_version(name: str, folder: int) -> str | None:
     """
     links = (name, _CURRENT_FILES)
     try:
-        owners = {os.stat(link, dir_fd=folder, follow_symlinks=False).st_uid for link in links}
-        file, version = (os.readlink(link, dir_fd=folder) for link in links)
+        owners = {os.stat(link, dir_fd=directory_fd, follow_symlinks=False).st_uid for link in links}
+        file = os.readlink(name, dir_fd=directory_fd)
+        version = os.readlink(_CURRENT_FILES, dir_fd=directory_fd)
     except OSError:
         return None
-    is_owned_by_root = owners | {os.fstat(folder).st_uid} == {0}
-    return version if is_owned_by_root and file == f"{_CURRENT_FILES}/{name}" and "/" not in version else None
+    owners.add(os.fstat(directory_fd).st_uid)
+    if owners != {0}:
+        return None
+    has_volume_layout = file == f"{_CURRENT_FILES}/{name}" and "/" not in version
+    return version if has_volume_layout else None
 
 
 def _exposed_bits(
-    status: os.stat_result, folder: os.stat_result, path: Path | str, bits: int, *, is_volume: bool = False
+    status: os.stat_result, directory: os.stat_result, path: Path | str, bits: int, *, is_volume: bool = False
 ) -> int:
     """Return the subset of the permission `bits` that grants access to other users.
 
@@ -224,22 +229,33 @@ def _exposed_bits(
     `is_volume` means that the file has already been recognized as part of a Secret volume.
     """
     open_to = status.st_mode & bits
-    if not open_to & 0o070:
+    if not open_to & stat.S_IRWXG:
         return open_to
     if access := _access_list(path):
-        ours = {0, os.geteuid()}
-        is_open = any(
-            permissions & (open_to >> 3) and (tag in _ACL_GROUPS or (tag == _ACL_USER and number not in ours))
-            for tag, permissions, number in access
-        )
+        group_bits = open_to >> 3
+        is_open = any(entry.permissions & group_bits for entry in access if entry.is_for_others)
     else:
-        is_volume = is_volume or (bool(folder.st_mode & stat.S_ISGID) and folder.st_gid == status.st_gid)
+        inherits_group = bool(directory.st_mode & stat.S_ISGID) and directory.st_gid == status.st_gid
+        is_volume = is_volume or inherits_group
         is_open = not is_volume or not _is_private_group(status.st_gid)
-    return open_to if is_open else open_to & 0o007
+    return open_to if is_open else open_to & stat.S_IRWXO
 
 
-def _access_list(path: Path | str) -> list[tuple[int, int, int]]:
-    """Return a file's ACL as (tag, permissions, ID) entries, or an empty list if it has none."""
+class _AclEntry(NamedTuple):
+    tag: int
+    permissions: int
+    id: int
+
+    @property
+    def is_for_others(self) -> bool:
+        """Whether it applies to a group, or to a user other than the current one and root."""
+        if self.tag == _ACL_USER:
+            return self.id not in {0, os.geteuid()}
+        return self.tag in _ACL_GROUPS
+
+
+def _access_list(path: Path | str) -> list[_AclEntry]:
+    """Return a file's ACL, or an empty list if it has none."""
     try:
         # A four-byte version is followed by eight bytes per entry (include/uapi/linux/posix_acl_xattr.h).
         content = os.getxattr(path, "system.posix_acl_access")
@@ -247,7 +263,7 @@ def _access_list(path: Path | str) -> list[tuple[int, int, int]]:
         if error.errno in {errno.ENOTSUP, errno.ENODATA}:
             return []
         raise
-    return list(struct.iter_unpack("<HHI", content[4:]))
+    return [_AclEntry(*fields) for fields in struct.iter_unpack("<HHI", content[4:])]
 
 
 def _is_private_group(group: int) -> bool:
@@ -272,19 +288,20 @@ def _check_directory(directory: Path, descriptor: int) -> None:
         raise SecretFileError(f"{message}; run: chmod go-w {_shell(directory)}")
 
 
-def _check_secret(path: Path, descriptor: int, folder: int, max_bytes: int, *, is_volume: bool) -> None:
+def _check_secret(path: Path, descriptor: int, directory_fd: int, max_bytes: int, *, is_volume: bool) -> None:
     status = os.fstat(descriptor)
     if not stat.S_ISREG(status.st_mode):
         raise SecretFileError(f"{path} is not a regular file; put the file itself at this path")
     if status.st_uid not in {os.geteuid(), 0}:
         message = f"{path} is owned by user {status.st_uid}, not by the user that runs cmkms"
         raise SecretFileError(f"{message}; {_remedy_for_mount(path, status) or _remedy_for_owner(path, status)}")
-    if _exposed_bits(status, os.fstat(folder), f"/proc/self/fd/{descriptor}", 0o077, is_volume=is_volume):
+    if _exposed_bits(status, os.fstat(directory_fd), f"/proc/self/fd/{descriptor}", 0o077, is_volume=is_volume):
         message = (
             f"{path} is accessible to group or others (mode {_octal(status)}), but a secret must be private to "
             "its owner"
         )
-        raise SecretFileError(f"{message}; {_remedy_for_mount(path, status) or f'run: chmod 600 {_shell(path)}'}")
+        remedy = _remedy_for_mount(path, status) or f"run: chmod 600 {_shell(path)}"
+        raise SecretFileError(f"{message}; {remedy}")
     if status.st_size > max_bytes:
         raise SecretFileError(too_long(path, status, max_bytes))
 
@@ -296,7 +313,9 @@ def _remedy_for_mount(path: Path, status: os.stat_result) -> str:
     use 0644.
     """
     is_mounted = status.st_dev != path.parent.parent.stat().st_dev
-    if not is_mounted or (status.st_uid == os.geteuid() and not os.statvfs(path).f_flag & os.ST_RDONLY):
+    if not is_mounted:
+        return ""
+    if status.st_uid == os.geteuid() and not os.statvfs(path).f_flag & os.ST_RDONLY:
         return ""
     return (
         "the file is mounted, so set its owner and mode at the source: on the host, with defaultMode: 0400 "
@@ -330,14 +349,14 @@ def check_private_dir(path: Path) -> None:
     """
     with ExitStack() as opened:
         try:
-            folder = _open_folder(path, opened)
+            directory_fd = _open_directory(path, opened)
         except OSError as error:
             advice = f"{IF_EXISTING.format('replica')}. Only for a new replica, run `cmkms init`"
             raise OperatorError(f"{path}: {error.strerror}. {advice}") from None
-        mode = os.fstat(folder).st_mode
+        mode = os.fstat(directory_fd).st_mode
         if mode & stat.S_ISVTX and mode & 0o022:
             raise SecretFileError(f"{path} is shared by all users; a home needs a private directory")
-        _check_directory(path, folder)
+        _check_directory(path, directory_fd)
 
 
 def _octal(status: os.stat_result) -> str:
@@ -348,7 +367,7 @@ def _shell(path: Path) -> str:
     return shlex.quote(str(path))
 
 
-_MAX_HOLDER_BYTES = 200
+_MAX_HOLDER_BYTES: Final = 200
 
 
 class HomeLockedError(UnavailableError):

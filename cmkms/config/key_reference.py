@@ -50,7 +50,9 @@ class KeyReference(Struct, frozen=True):
     def written(self, home: Path) -> str:
         """Format the reference so that `parse_key_reference` can read it back."""
         path = self.path
-        name = self.name if path is None or not path.is_relative_to(home) else str(path.relative_to(home))
+        name = self.name
+        if path is not None and path.is_relative_to(home):
+            name = str(path.relative_to(home))
         place = name if self.store == FILE else f"{self.store}:{name}"
         return f"{place}#{self.pub_key}" if self.pub_key else place
 
@@ -59,7 +61,8 @@ def parse_key_reference(text: str, home: Path) -> KeyReference:
     """Parse `PATH` or `STORE:NAME`, optionally followed by `#` and the public key."""
     store, colon, name = _with_store(text, home).partition(":")
     store = KEY_STORE_ALIASES.get(store, store)
-    if (is_key(text) or is_key(name)) and not (home / text).exists():
+    looks_like_key = is_key(text) or is_key(name)
+    if looks_like_key and not (home / text).exists():
         raise ValueError(
             "this looks like the key itself, which anyone who can read this file would obtain; specify the key's "
             "path or store instead"
@@ -68,15 +71,15 @@ def parse_key_reference(text: str, home: Path) -> KeyReference:
         raise ValueError("expected an absolute path, or a path relative to the home")
     if not colon and store in _STORES:
         raise ValueError(f"expected {text}:NAME")
-    if not colon or (store != FILE and store not in _STORES):
+    if not colon or store not in {FILE, *_STORES}:  # The whole text is a path, unless the store is misspelled.
         if colon and (near := difflib.get_close_matches(store.lower(), _STORES, 1)):
             raise ValueError(f"expected a path or STORE:NAME; did you mean {near[0]}:{name}?")
         store = FILE
         name = text
     pub_key = ""
-    if found := _PUB_KEY.search(name):
-        name = name[: found.start()]
-        pub_key = found[1].lower()
+    if match := _PUB_KEY.search(name):
+        name = name[: match.start()]
+        pub_key = match[1].lower()
     elif "#" in name and store not in _IN_FILES:
         raise ValueError("expected the hex public_key from `cmkms key show` after the #")
     if not name:

@@ -15,7 +15,7 @@ from dataclasses import replace
 from functools import partial
 from pathlib import Path
 from shlex import quote
-from typing import Final, cast
+from typing import Final, NamedTuple, cast
 
 from msgspec import structs
 
@@ -85,12 +85,15 @@ def resolve_config(
     _check_keys(reader)
     check_variables(environ, reader.problems)
     reader.record(settings.HOME, (str(home.path),), home_source)
-    listed = reader.given(settings.PEER)
-    if listed and not skip_faulty and isinstance(tables := table.get(CHAIN_TABLE), list):
-        check_key_limit(len(tables), len(listed.texts))
+    given_peers = reader.given(settings.PEER)
+    tables = table.get(CHAIN_TABLE)
+    if given_peers and not skip_faulty and isinstance(tables, list):
+        # Check this early too, because examining thousands of tables is slow.
+        check_key_limit(len(tables), len(given_peers.texts))
     config = read_values(reader, home)
     raise_problems(reader.problems)
-    faults = [f"{listed.label if listed else settings.PEER.key}: {why}" for why in list_faults(config.peers, config.id)]
+    label = given_peers.label if given_peers else settings.PEER.key
+    faults = [f"{label}: {fault}" for fault in list_faults(config.peers, config.id)]
     if config.raft_addr.port == 0 and len(config.peers) > 1:
         message = f"raft_addr {config.raft_addr}: port 0 selects a random port, which the other replicas cannot find"
         faults.append(f"{message}. Use the port from this replica's entry in peer")
@@ -157,8 +160,8 @@ def read_values(reader: Reader, home: Home) -> NodeConfig:
     replica_id = _read_id(reader)
     peers = _read_peers(reader, replica_id)
     shares = _open_table(reader, settings.SHARES_TABLE, (settings.RENEW, settings.RECOVERY, settings.SEALED_BY))
-    recovery = shares.given(settings.RECOVERY) and shares.one(settings.RECOVERY, syntax.parse_recovery_key)
-    sealed_by = shares.given(settings.SEALED_BY) and shares.one(settings.SEALED_BY, syntax.parse_secret_source)
+    recovery = shares.optional(settings.RECOVERY, syntax.parse_recovery_key)
+    sealed_by = shares.optional(settings.SEALED_BY, syntax.parse_secret_source)
     return NodeConfig(
         home=home,
         id=replica_id,
@@ -179,14 +182,14 @@ def read_values(reader: Reader, home: Home) -> NodeConfig:
 
 
 def _check_keys(reader: Reader) -> None:
-    every = (*settings.NODE_SETTINGS, *settings.CHAIN_SETTINGS)
+    top_level = (*settings.NODE_SETTINGS, *settings.CHAIN_SETTINGS)
     tables = (CHAIN_TABLE, settings.SHARES_TABLE, *settings.KEY_STORES, *settings.KEY_STORE_ALIASES)
     misplaced = {
         settings.HOME.key: f"cannot be set in this file; use {settings.HOME.flag}",
         settings.NEVER_SIGNED: "can only be set on the command line: --never-signed CHAIN",
     }
-    former = [*settings.FORMER_KEYS, *(setting.formerly for setting in every)]
-    reader.check_keys([*(setting.key for setting in every), *tables], misplaced, former)
+    former = [*settings.FORMER_KEYS, *(setting.formerly for setting in top_level)]
+    reader.check_keys([*(setting.key for setting in top_level), *tables], misplaced, former)
 
 
 def _open_table(reader: Reader, name: str, allowed: tuple[Setting, ...]) -> Reader:
@@ -197,23 +200,23 @@ def _open_table(reader: Reader, name: str, allowed: tuple[Setting, ...]) -> Read
 
 def _read_key_stores(reader: Reader) -> dict[str, Mapping[str, str]]:
     """Read the key store tables. Missing values are reported by the store when it is first used."""
-    found: dict[str, Mapping[str, str]] = {}
+    stores: dict[str, Mapping[str, str]] = {}
     for store, allowed in settings.KEY_STORES.items():
         names = [store, *(alias for alias, name in settings.KEY_STORE_ALIASES.items() if name == store)]
-        inner = _open_table(reader, next((name for name in names if name in reader.table), store), allowed)
-        # Joining with commas is safe because none of these values can contain one.
-        if given := {
-            setting.key: ",".join(map(str, inner.many(setting, str)))
-            for setting in allowed
-            if inner.given(setting) is not None
-        }:
-            found[store] = given
+        table_name = next((name for name in names if name in reader.table), store)
+        inner = _open_table(reader, table_name, allowed)
+        given = [setting for setting in allowed if inner.given(setting) is not None]
+        if given:
+            # Joining with commas is safe because none of these values can contain one.
+            stores[store] = {setting.key: ",".join(map(str, inner.many(setting, str))) for setting in given}
         secrets = [setting.key for setting in allowed if setting.secret and setting.key in inner.table]
         for key in secrets:
             if not names_source(str(inner.table[key])) and not is_private(reader.file):
-                why = f"this is a secret, but other users can read the file; run: chmod 600 {quote(str(reader.file))}"
-                inner.refuse_key(key, why)
-    return found
+                reason = (
+                    f"this is a secret, but other users can read the file; run: chmod 600 {quote(str(reader.file))}"
+                )
+                inner.refuse_key(key, reason)
+    return stores
 
 
 # -------------------------------------------------------------------------------------------------------- replicas
@@ -232,7 +235,7 @@ def _read_id(reader: Reader) -> str:
 def _read_peers(reader: Reader, replica_id: str | None) -> tuple[Peer, ...]:
     """Read the peer list. It has no default, because replicas that each ran standalone would double-sign."""
     given = reader.given(settings.PEER)
-    if given is not None and (given.texts or given.fault):
+    if given is not None and not given.is_empty:
         return reader.many(settings.PEER, syntax.parse_peer)
     if not reader.partial:
         key = settings.PEER.key
@@ -252,8 +255,14 @@ def _read_peers(reader: Reader, replica_id: str | None) -> tuple[Peer, ...]:
 
 def sole_entry(replica_id: str, listening: HostPort | None) -> Peer:
     """Return a standalone replica's peer list entry, using its listen address if it includes a host and port."""
-    fits = listening is not None and listening.port != 0 and not listening.is_every_interface
-    return Peer(replica_id, listening if listening is not None and fits else _SOLE_ADDR)
+    if listening is not None and _can_be_dialed(listening):
+        return Peer(replica_id, listening)
+    return Peer(replica_id, _SOLE_ADDR)
+
+
+def _can_be_dialed(listening: HostPort) -> bool:
+    """Return True if a listen address names a specific host and port."""
+    return listening.port != 0 and not listening.is_every_interface
 
 
 def _read_raft_addr(reader: Reader, replica_id: str) -> HostPort:
@@ -270,7 +279,9 @@ def _read_raft_addr(reader: Reader, replica_id: str) -> HostPort:
 def _listed_addr(reader: Reader, replica_id: str | None) -> HostPort | None:
     """Return a replica's address from the peer list, ignoring any malformed entries."""
     given = reader.given(settings.PEER)
-    for text in given.texts if given else ():
+    if given is None:
+        return None
+    for text in given.texts:
         with contextlib.suppress(ValueError):
             peer = syntax.parse_peer(text.partition("#")[0])
             if peer.id == replica_id:
@@ -280,7 +291,7 @@ def _listed_addr(reader: Reader, replica_id: str | None) -> HostPort | None:
 
 def find_log_format(flags: Flags, environ: Mapping[str, str], home_setting: Setting) -> LogFormat:
     """Return the log format even if the configuration is invalid, so that its errors can be logged."""
-    for with_file in (True, False):
+    for with_file in (True, False):  # If the file is invalid, flags and variables still apply.
         with contextlib.suppress(ConfigError):
             home, _ = find_home(flags, environ, home_setting)
             table = read_config_file(home) if with_file else {}
@@ -289,19 +300,31 @@ def find_log_format(flags: Flags, environ: Mapping[str, str], home_setting: Sett
     return LogFormat.AUTO
 
 
-def find_own_entry(flags: Flags, environ: Mapping[str, str]) -> tuple[Home, str | None, HostPort | None]:
-    """Return this replica's home, ID and peer address, with None for missing values.
+class OwnEntry(NamedTuple):
+    """A replica's home, with its ID and the address at which peers reach it. Either is None if it is not set."""
+
+    home: Home
+    id: str | None
+    addr: HostPort | None
+
+
+def find_own_entry(flags: Flags, environ: Mapping[str, str]) -> OwnEntry:
+    """Return what a possibly incomplete configuration says about this replica's entry in the peer list.
 
     Errors in unrelated settings are ignored. Raises ConfigError if one of these values is malformed.
     """
     home, _ = find_home(flags, environ)
     reader = Reader(home.config_file, read_config_file(home), flags, environ, partial=True)
     replica_id = reader.one(settings.ID, syntax.parse_replica_id)
-    listening = reader.given(settings.RAFT_ADDR) and reader.one(settings.RAFT_ADDR, syntax.parse_listen_addr)
+    listening = reader.optional(settings.RAFT_ADDR, syntax.parse_listen_addr)
     raise_problems(reader.problems)
     listed = _listed_addr(reader, replica_id)
-    reachable = listening if listening and listening.port and not listening.is_every_interface else None
-    return home, replica_id, (reachable or listed) if flags.raft_addr else (listed or reachable)
+    if listening is None or not _can_be_dialed(listening):
+        return OwnEntry(home, replica_id, listed)
+    # The flag overrides the peer list, whereas `raft_addr` from any other source is only a fallback.
+    if flags.raft_addr or listed is None:
+        return OwnEntry(home, replica_id, listening)
+    return OwnEntry(home, replica_id, listed)
 
 
 def list_faults(peers: tuple[Peer, ...], replica_id: str | None) -> list[str]:
@@ -369,10 +392,9 @@ def _read_chains(reader: Reader, home: Home) -> tuple[ChainConfig, ...]:
     several = len(tables) + len(chains) > 1
     state_files = {chain.state_file for chain in chains}
     for number, table in enumerate(cast("list[object]", tables), 1):
-        named = table.get("id") if isinstance(table, dict) else None
-        inner = reader.within(f"{CHAIN_TABLE} {named if named and isinstance(named, str) else number}", table)
+        inner = reader.within(_table_label(table, number), table)
         if reader.faulty is not None:
-            inner.problems = []
+            inner.problems = []  # Collect this chain's problems separately, so that they do not fail the others.
         inner.check_keys([setting.key for setting in settings.CHAIN_TABLE_SETTINGS], misplaced, settings.FORMER_KEYS)
         chain = _read_chain(inner, settings.CHAIN_TABLE_SETTINGS, home, several=several)
         if reader.faulty is not None and inner.problems:
@@ -383,6 +405,14 @@ def _read_chains(reader: Reader, home: Home) -> tuple[ChainConfig, ...]:
     return tuple(chains)
 
 
+def _table_label(table: object, number: int) -> str:
+    """Name a chain's table by its ID or, if it has none, by its position."""
+    chain_id = table.get("id") if isinstance(table, dict) else None
+    if chain_id and isinstance(chain_id, str):
+        return f"{CHAIN_TABLE} {chain_id}"
+    return f"{CHAIN_TABLE} {number}"
+
+
 def _with_own_state(chain: ChainConfig, taken: Container[Path], home: Home) -> ChainConfig:
     """Give a chain its own default state file if its key shares a directory with another chain's."""
     if chain.names_state or chain.state_file not in taken:
@@ -391,9 +421,10 @@ def _with_own_state(chain: ChainConfig, taken: Container[Path], home: Home) -> C
 
 
 def _read_chain(reader: Reader, chain_settings: tuple[Setting, ...], home: Home, *, several: bool) -> ChainConfig:
-    chain_id, validator_addr, *_, rpc = chain_settings
+    """Read one chain, using the top-level or the table's form of `chain_settings`. Invalid values are read as None."""
+    id_setting, addr_setting, *_, rpc_setting = chain_settings
     key = reader.one(settings.KEY, partial(parse_key_reference, home=home.path))
-    key_id = KeyId(reader.one(chain_id, syntax.parse_chain_id) or "")
+    key_id = KeyId(reader.one(id_setting, syntax.parse_chain_id) or "")
     if reader.given(settings.STATE) is not None or key is None:
         state_file = reader.one(settings.STATE, partial(_path_within, home))
     else:
@@ -401,12 +432,12 @@ def _read_chain(reader: Reader, chain_settings: tuple[Setting, ...], home: Home,
         reader.record(settings.STATE, (str(state_file),), "default")
     return ChainConfig(
         id=key_id,
-        validator_addrs=tuple(filter(None, reader.many(validator_addr, syntax.parse_validator_addr))),
+        validator_addrs=tuple(filter(None, reader.many(addr_setting, syntax.parse_validator_addr))),
         key=key,
         state_file=state_file,
         names_state=reader.given(settings.STATE) is not None,
         on_outage=reader.one(settings.ON_OUTAGE, partial(syntax.parse_choice, choices=OnOutage)),
-        rpc=tuple(dict.fromkeys(filter(None, reader.many(rpc, syntax.parse_rpc)))),
+        rpc=tuple(dict.fromkeys(filter(None, reader.many(rpc_setting, syntax.parse_rpc)))),
         raw_bytes=frozenset().union(*filter(None, reader.many(settings.RAW_BYTES, syntax.parse_raw_bytes))),
     )
 

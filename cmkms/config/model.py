@@ -96,16 +96,21 @@ class HostPort(Struct, frozen=True):
         """Return whether a local connection to `other` is certain to reach a listener at this address."""
         if self.port != other.port:
             return False
+        if self.host == other.host:
+            return True
         if all(address.is_numeric and address.is_loopback for address in (self, other)):
-            return self.host == other.host  # 127.0.0.1 and 127.0.0.2 can have different listeners.
-        of_this_machine = other.is_loopback or other.is_every_interface
-        return self.host == other.host or (of_this_machine and (self.is_loopback or self.is_every_interface))
+            return False  # 127.0.0.1 and 127.0.0.2 can have different listeners.
+        connects_locally = other.is_loopback or other.is_every_interface
+        listens_locally = self.is_loopback or self.is_every_interface
+        return connects_locally and listens_locally
 
     def reached_at(self, other: HostPort) -> bool:
         """Return whether a listener at this address might be reachable at `other`, without resolving names."""
         if self.port != other.port:
             return False
-        return self.is_every_interface or self.host == other.host or not (self.is_numeric and other.is_numeric)
+        if self.is_every_interface or self.host == other.host:
+            return True
+        return not (self.is_numeric and other.is_numeric)  # A name could resolve to the other address.
 
     @property
     def is_numeric(self) -> bool:
@@ -166,7 +171,8 @@ class ValidatorAddress(Struct, frozen=True):
     def __str__(self) -> str:
         if self.scheme is Scheme.UNIX:
             return f"unix://{self.path}"
-        return f"{self.scheme}://" + (f"{self.node_id}@" if self.node_id else "") + str(HostPort(self.host, self.port))
+        id_prefix = f"{self.node_id}@" if self.node_id else ""
+        return f"{self.scheme}://{id_prefix}{HostPort(self.host, self.port)}"
 
 
 class ChainConfig(Struct, frozen=True):
@@ -259,11 +265,12 @@ class NodeConfig:
 
     @cached_property
     def _chains_by_node(self) -> dict[ValidatorAddress, dict[ChainId, None]]:
-        found: dict[ValidatorAddress, dict[ChainId, None]] = {}
+        """The chains at each address. The inner dictionaries serve as ordered sets."""
+        by_node: dict[ValidatorAddress, dict[ChainId, None]] = {}
         for key in self.chains:
             for addr in key.validator_addrs:
-                found.setdefault(addr, {})[key.chain_id] = None
-        return found
+                by_node.setdefault(addr, {})[key.chain_id] = None
+        return by_node
 
     def has_node_at(self, addr: ValidatorAddress) -> bool:
         """Return whether any chain lists this address, regardless of transport and node ID."""
@@ -277,7 +284,9 @@ class NodeConfig:
         """Return the name of the setting that makes this replica itself listen at a node's address, if any."""
         if addr.scheme is Scheme.UNIX:
             return None
-        listeners = {"http_addr": self.http_addr} | ({"raft_addr": self.raft_addr} if len(self.peers) > 1 else {})
+        listeners = {"http_addr": self.http_addr}
+        if len(self.peers) > 1:
+            listeners["raft_addr"] = self.raft_addr
         target = HostPort(addr.host, addr.port)
         return next((name for name, listener in listeners.items() if listener.is_certainly_at(target)), None)
 
@@ -292,15 +301,15 @@ class NodeConfig:
 
     def warnings_for(self, count: int) -> tuple[Problem, ...]:
         """Return warnings about settings that are valid but probably wrong for a cluster of `count` members."""
-        found = [warning for chain in self.chains if (warning := chain.warning)]
-        found += [warning for chain in self.chains for addr in chain.validator_addrs if (warning := addr.warning)]
-        found += [warning for chain in self.chains for warning in chain.ignored_addrs]
+        warnings = [warning for key in self.chains if (warning := key.warning)]
+        warnings += [warning for key in self.chains for addr in key.validator_addrs if (warning := addr.warning)]
+        warnings += [warning for key in self.chains for warning in key.ignored_addrs]
         tolerated = (count - 1) // 2
         if count > 1 and not tolerated:
-            found.append(TwoReplicas())
+            warnings.append(TwoReplicas())
         elif count % 2 == 0:
-            found.append(EvenReplicaCount(count, count - 1, count + 1, tolerated, tolerated + 1))
+            warnings.append(EvenReplicaCount(count, count - 1, count + 1, tolerated, tolerated + 1))
         own = self.own_peer.addr
         if count > 1 and not self.raft_addr.reached_at(own):
-            found.append(ListenAddressDiffers(str(self.raft_addr), str(own)))
-        return tuple(dict.fromkeys(found))
+            warnings.append(ListenAddressDiffers(str(self.raft_addr), str(own)))
+        return tuple(dict.fromkeys(warnings))

@@ -23,10 +23,12 @@ _PASSWORD: Final = re.compile(r"(?<=://)[^/@]*:[^/@]*(?=@)")
 def is_key(text: str) -> bool:
     """Return whether the entire text looks like a key (private or public), a key file or a mnemonic."""
     text = text.strip(" \t\r\n\"'")
-    if _KEY_FILE.search(text) and "{" in text + text.replace("-----", "{"):
+    is_json_or_pem = "{" in text or "-----" in text
+    if is_json_or_pem and _KEY_FILE.search(text):
         return True
-    found = _BASE64.fullmatch(text)
-    return bool(found and _is_random(found[0])) or bool(_HEX.fullmatch(text) or _MNEMONIC.fullmatch(text))
+    if _BASE64.fullmatch(text) and _is_random(text):
+        return True
+    return bool(_HEX.fullmatch(text) or _MNEMONIC.fullmatch(text))
 
 
 def redact(text: str) -> str:
@@ -34,14 +36,17 @@ def redact(text: str) -> str:
         return REDACTED
     for pattern in (_PASSWORD, _QUERY, _MNEMONIC, _HEX):
         text = pattern.sub(REDACTED, text)
-    return _BASE64.sub(lambda found: REDACTED if _is_random(found[0]) else found[0], text)
+    return _BASE64.sub(lambda match: REDACTED if _is_random(match[0]) else match[0], text)
 
 
 def redact_url(text: str) -> str:
     """Return a URL without its credentials, path or query, any of which may contain a provider's API key."""
     parts = urlsplit(text if "://" in text else f"//{text}")
-    more = "/..." if parts.path.strip("/") or parts.query or parts.fragment else ""
-    return f"{parts.scheme}://{parts.netloc.rpartition('@')[2]}{more}".removeprefix("://")
+    scheme = f"{parts.scheme}://" if parts.scheme else ""
+    host_and_port = parts.netloc.rpartition("@")[2]
+    has_more = any((parts.path.strip("/"), parts.query, parts.fragment))
+    ellipsis = "/..." if has_more else ""
+    return f"{scheme}{host_and_port}{ellipsis}"
 
 
 def _is_random(text: str) -> bool:

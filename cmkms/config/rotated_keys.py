@@ -113,12 +113,16 @@ def with_later_keys(home: Home, chains: tuple[ChainConfig, ...]) -> tuple[ChainC
     keys = read_rotated_keys(home)
     located = {key_id for key_id, entry in keys.items() if entry.key}
     by_chain = keys_by_chain(located)
-    return tuple(
-        _later_key(home, chain, key_id, keys[key_id].key) if key_id in located else chain
-        for chain in chains
-        for key_id in keys_of(chain.chain_id, {chain.id, *by_chain.get(chain.chain_id, ())})
-        if key_id not in keys or not keys[key_id].has_ended
-    )
+    live: list[ChainConfig] = []
+    for chain in chains:
+        rotated_ids = by_chain.get(chain.chain_id, ())
+        for key_id in keys_of(chain.chain_id, {chain.id, *rotated_ids}):
+            entry = keys.get(key_id, RotatedKey())
+            if entry.has_ended:
+                continue
+            # Only the key that config.toml names has no reference here.
+            live.append(_later_key(home, chain, key_id, entry.key) if entry.key else chain)
+    return tuple(live)
 
 
 def _later_key(home: Home, chain: ChainConfig, key_id: KeyId, reference: str) -> ChainConfig:

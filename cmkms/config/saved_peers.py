@@ -37,19 +37,21 @@ class SavedPeerList(Struct, frozen=True):
 
 def merge_peer_list(peer: tuple[Peer, ...], saved: SavedPeerList) -> tuple[Peer, ...]:
     """Merge the current value of `peer` with the saved list."""
-    now, before, lines = ({line.id: line for line in several} for several in (peer, saved.peer, saved.lines))
-    found = (_merge_line(now.get(name), before.get(name), lines.get(name)) for name in sorted({*now, *lines}))
-    return tuple(line for line in found if line is not None)
+    now = {entry.id: entry for entry in peer}
+    before = {entry.id: entry for entry in saved.peer}
+    lines = {entry.id: entry for entry in saved.lines}
+    merged = [_merge_line(now.get(name), before.get(name), lines.get(name)) for name in sorted({*now, *lines})]
+    return tuple(entry for entry in merged if entry is not None)
 
 
 def _merge_line(now: Peer | None, before: Peer | None, line: Peer | None) -> Peer | None:
     """Merge one replica's entries: `now` and `before` come from `peer`, and `line` from the command."""
     if before is None:
         return now or line
-    if now is None:
+    if now is None:  # The operator has deleted it from `peer` since.
         return None
     has_new_pin = now.pin not in {None, before.pin}
-    if line is None:
+    if line is None:  # The command removed it, and only a new identity brings it back.
         return now if has_new_pin else None
     # A fingerprint removed from `peer` stays in effect if the command had already replaced it.
     is_pin_removed = now.pin is None and line.pin == before.pin
@@ -62,7 +64,8 @@ def read_saved_peers(home: Home) -> SavedPeerList | None:
     path = home.saved_peers_file
     try:
         written = read_json_as(read_bounded(path, _MAX_FILE_BYTES), dict[str, tuple[str, ...]])
-        lines, peer = (tuple(map(parse_peer, written[key])) for key in ("lines", "peer"))
+        lines = tuple(map(parse_peer, written["lines"]))
+        peer = tuple(map(parse_peer, written["peer"]))
         return SavedPeerList(lines, peer, written["removed"])
     except FileNotFoundError:
         return None

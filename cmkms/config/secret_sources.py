@@ -50,16 +50,16 @@ def read_source(source: str, home: Path, what: str, *, again: bool = False) -> b
     form, _, name = source.partition(":")
     match form:
         case "file":
-            found = read_secret(home / name, _MAX_BYTES)
+            content = read_secret(home / name, _MAX_BYTES)
         case "fd":
             with _READ_ONCE:
-                found = _read_descriptor(int(name), what)
+                content = _read_descriptor(int(name), what)
         case "credential":
-            found = _read_credential(name, what)
+            content = _read_credential(name, what)
         case _:
             with _READ_ONCE:
-                found = _ask(what, again=again)
-    if not (secret := normalize_utf8(found).rstrip(_LINE_END)):
+                content = _ask(what, again=again)
+    if not (secret := normalize_utf8(content).rstrip(_LINE_END)):
         raise SecretFileError(f"{what}: {source} is empty")
     return secret
 
@@ -70,20 +70,20 @@ def _read_descriptor(number: int, what: str) -> bytes:
         with os.fdopen(number, "rb") as stream:
             return stream.read(_MAX_BYTES)
     except OSError as error:
-        why = f"cannot read file descriptor {number}: {error.strerror}"
+        reason = f"cannot read file descriptor {number}: {error.strerror}"
         raise OperatorError(
-            f"{what}: {why}; open it when you start cmkms, for example: cmkms start {number}</run/passphrase"
+            f"{what}: {reason}; open it when you start cmkms, for example: cmkms start {number}</run/passphrase"
         ) from None
 
 
 def _read_credential(name: str, what: str) -> bytes:
-    folder = os.environ.get("CREDENTIALS_DIRECTORY", "")
+    directory = os.environ.get("CREDENTIALS_DIRECTORY", "")
     remedy = f"add LoadCredentialEncrypted={name}:PATH to the unit file"
-    if not folder:
+    if not directory:
         raise OperatorError(f"{what}: systemd did not provide any credentials; {remedy}")
     try:
         # systemd grants access through an ACL, which makes the file appear group-readable.
-        return read_bounded(Path(folder, Path(name).name), _MAX_BYTES)
+        return read_bounded(Path(directory, Path(name).name), _MAX_BYTES)
     except FileNotFoundError:
         raise OperatorError(f"{what}: there is no credential named {name}; {remedy}") from None
 

@@ -75,7 +75,8 @@ def _parse_duration(text: str, examples: str) -> Decimal:
     total = Decimal(0)
     end = 0
     while part := _DURATION_PART.match(text, end):
-        total += Decimal(part[1]) * Decimal(_UNITS[part[2]])
+        amount, unit = part.groups()
+        total += Decimal(amount) * Decimal(_UNITS[unit])
         end = part.end()
     if text.replace(".", "").isdecimal():
         raise ValueError(f"expected a duration with a unit, such as {examples}")
@@ -129,8 +130,8 @@ def parse_replica_id(text: str) -> str:
 def parse_chain_id(text: str) -> str:
     if is_key(text):
         raise ValueError("expected the chain_id from the genesis file, but this looks like a key")
-    if why := hint_for_value(text):
-        raise ValueError(why)
+    if hint := hint_for_value(text):
+        raise ValueError(hint)
     if not text or not text.isprintable() or text != text.strip():
         raise ValueError('expected the chain_id from the genesis file, such as "testnet-1"')
     if (size := len(text.encode())) > MAX_CHAIN_ID_BYTES:
@@ -159,7 +160,8 @@ def _split_host_port(text: str) -> tuple[str, int]:
         raise ValueError('expected "host:port", without a scheme')
     if text.isdecimal():
         raise ValueError(f'expected "host:port", such as ":{text}" for all interfaces')
-    if not colon or not _PORT.fullmatch(port) or int(port) > _MAX_PORT:
+    is_port = _PORT.fullmatch(port) is not None and int(port) <= _MAX_PORT
+    if not colon or not is_port:
         raise ValueError('expected "host:port", with a port up to 65535')
     if host.startswith("[") and host.endswith("]"):
         return _parse_ipv6(host[1:-1]), int(port)
@@ -223,8 +225,8 @@ def _parse_tcp(rest: str) -> ValidatorAddress:
     node_id, at, addr = rest.rpartition("@")
     if at and not _NODE_ID.fullmatch(node_id):
         raise ValueError("expected a node ID of 40 hex digits before the @")
-    where = parse_host_port(addr.removesuffix("/"))
-    return ValidatorAddress(Scheme.TCP, where.host, where.port, node_id=node_id.lower() if at else None)
+    endpoint = parse_host_port(addr.removesuffix("/"))
+    return ValidatorAddress(Scheme.TCP, endpoint.host, endpoint.port, node_id=node_id.lower() if at else None)
 
 
 def _parse_noise(rest: str) -> ValidatorAddress:
@@ -233,8 +235,8 @@ def _parse_noise(rest: str) -> ValidatorAddress:
         raise ValueError(
             'expected "noise://ID@host:port", where ID is the output of the node\'s `show-node-id` command'
         )
-    where = parse_host_port(addr.removesuffix("/"))
-    return ValidatorAddress(Scheme.NOISE, where.host, where.port, node_id=parse_peer_id(node_id))
+    endpoint = parse_host_port(addr.removesuffix("/"))
+    return ValidatorAddress(Scheme.NOISE, endpoint.host, endpoint.port, node_id=parse_peer_id(node_id))
 
 
 def _parse_unix(path: str) -> ValidatorAddress:
@@ -268,19 +270,24 @@ def parse_rpc(text: str) -> str:
         return ""
     with contextlib.suppress(ValueError):
         parts = urlsplit(text if "://" in text else f"http://{text}")
-        if parts.hostname and parts.scheme in {"http", "https", "tcp"} and parts.port != 0 and text.isprintable():
-            return parts._replace(scheme="http" if parts.scheme == "tcp" else parts.scheme).geturl()
+        scheme = "http" if parts.scheme == "tcp" else parts.scheme
+        has_address = bool(parts.hostname) and parts.port != 0
+        if scheme in {"http", "https"} and has_address and text.isprintable():
+            return parts._replace(scheme=scheme).geturl()
     raise ValueError("expected http://HOST:PORT; a node's default RPC port is 26657")
 
 
 def parse_raw_bytes(text: str) -> frozenset[str]:
     """Parse a raw message ID, `celestia` or `none` into a set of IDs."""
-    if text in {"none", "celestia"}:
-        return frozenset(_CELESTIA_IDS if text == "celestia" else ())
+    if text == "none":
+        return frozenset()
+    if text == "celestia":
+        return frozenset(_CELESTIA_IDS)
     if not text or not text.isprintable() or len(text.encode()) > MAX_UNIQUE_ID_BYTES:
         raise ValueError('expected "celestia", "none", or an ID such as "compactBlock"')
-    if text not in _CELESTIA_IDS and (near := [known for known in _CELESTIA_IDS if known.lower() == text.lower()]):
-        raise ValueError(f"IDs are case-sensitive; did you mean {near[0]}?")
+    for celestia_id in _CELESTIA_IDS:
+        if text != celestia_id and text.lower() == celestia_id.lower():
+            raise ValueError(f"IDs are case-sensitive; did you mean {celestia_id}?")
     return frozenset({text})
 
 

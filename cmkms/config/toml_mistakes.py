@@ -78,7 +78,9 @@ def hint_for_value(text: str) -> str:
 
 def lookalike_character(text: str) -> str:
     """Describe the first invisible or lookalike character in `text`, or return an empty string."""
-    for char in filter(lambda char: not char.isascii(), text):
+    for char in text:
+        if char.isascii():
+            continue
         name = unicodedata.name(char, f"U+{ord(char):04X}")
         if any(quote in name for quote in _QUOTES):
             return f"{char} is not a straight quote; use \" or '"
@@ -106,17 +108,18 @@ def read_toml(text: str) -> dict[str, Any]:
 
 
 def _explain_error(text: str, error: str) -> str:
+    """Turn tomllib's `error` about the document `text` into a line number and a hint."""
     lines = text.split("\n")
-    found = _POSITION.search(error)
-    if found is None or found[1] is None:
+    position = _POSITION.search(error)
+    if position is None or position[1] is None:
         # The parser reached the end of the file, which usually means an unclosed quote.
         index = next((index for index, line in enumerate(lines) if _OPEN_QUOTE.match(line)), len(lines) - 1)
     else:
-        index = int(found[1]) - 1
+        index = int(position[1]) - 1
     if "overwrite" in error or "twice" in error:
         return f"line {index + 1} duplicates an earlier setting; remove one of them"
-    before = _IN_STRINGS.sub("", "\n".join(lines[:index]))
-    if before.count("[") > before.count("]"):
+    earlier_code = _IN_STRINGS.sub("", "\n".join(lines[:index]))
+    if earlier_code.count("[") > earlier_code.count("]"):
         if re.match(rf"\s*{_STRING}", lines[index]):
             return f"line {index + 1} is a list item; put a comma after each item, and ] after the last one"
         return f"a list before line {index + 1} is not closed; add ] after its last item"
@@ -125,6 +128,12 @@ def _explain_error(text: str, error: str) -> str:
 
 def _hint_for_line(line: str, number: int) -> str:
     """Return a hint for an invalid line, or an empty string if it is not a common mistake."""
-    if why := lookalike_character(line.partition("#")[0] if line.count('"') % 2 == 0 else line):
-        return f"line {number}: {why}"
-    return next((f"line {number} {remedy}" for pattern, remedy in _MISTAKES if pattern.match(line)), "")
+    # Ignore a comment, unless an unclosed quote leaves it unclear whether the # starts one.
+    has_balanced_quotes = line.count('"') % 2 == 0
+    code = line.partition("#")[0] if has_balanced_quotes else line
+    if hint := lookalike_character(code):
+        return f"line {number}: {hint}"
+    for pattern, remedy in _MISTAKES:
+        if pattern.match(line):
+            return f"line {number} {remedy}"
+    return ""

@@ -104,6 +104,11 @@ class Given(Struct, frozen=True):
     label: str
     fault: str = ""
 
+    @property
+    def is_empty(self) -> bool:
+        """Whether it is a valid list without items."""
+        return not self.texts and not self.fault
+
 
 class EffectiveValue(Struct, frozen=True):
     """A setting's effective value as TOML, with its source: a flag, a variable, a file name, `default` or `peer`."""
@@ -117,9 +122,10 @@ def raise_problems(problems: list[str]) -> None:
     if len(problems) == 1:
         raise ConfigError(problems[0])
     if problems:
-        more = len(problems) - _MAX_PROBLEMS
-        shown = [*problems[:_MAX_PROBLEMS], *([f"and {more} more"] if more > 0 else [])]
-        raise ConfigError("\n  - ".join([f"the configuration has {len(problems)} problems", *shown]))
+        lines = problems[:_MAX_PROBLEMS]
+        if len(problems) > _MAX_PROBLEMS:
+            lines.append(f"and {len(problems) - _MAX_PROBLEMS} more")
+        raise ConfigError("\n  - ".join([f"the configuration has {len(problems)} problems", *lines]))
 
 
 class Reader:
@@ -171,13 +177,18 @@ class Reader:
     def one(self, setting: Setting, parse: Callable[[str], _Value]) -> _Value:
         return self.many(setting, parse)[0]
 
+    def optional(self, setting: Setting, parse: Callable[[str], _Value]) -> _Value | None:
+        """Like `one`, but return None without reporting a problem if the setting was not given."""
+        return None if self.given(setting) is None else self.one(setting, parse)
+
     def many(self, setting: Setting, parse: Callable[[str], _Value]) -> tuple[_Value, ...]:
+        """Parse a setting's items. If it is missing or invalid, record the problem and return `(None,)`."""
         unread = (cast("_Value", None),)
         given = self.given(setting)
         # Templates often render a missing value as an empty list.
-        if (given is None or not (given.texts or given.fault)) and setting.default is not None:
-            given = Given((setting.default,), "default", setting.key)
-        if given is None or not (given.texts or given.fault):
+        if given is None or given.is_empty:
+            given = None if setting.default is None else Given((setting.default,), "default", setting.key)
+        if given is None:
             if not self.partial:
                 line = f"{setting.key} = {show_toml(setting, (setting.example,))}"
                 flag = f", or pass {setting.flag} {setting.example}" if setting.flag else ""
@@ -197,6 +208,7 @@ class Reader:
         return tuple(values) if len(values) == len(texts) else unread
 
     def record(self, setting: Setting, texts: tuple[str, ...], source: str) -> None:
+        """Add a setting to the effective values, with any secrets redacted."""
         if setting.secret:
             texts = tuple(text if names_source(text) else REDACTED for text in texts)
         elif setting is RPC:
@@ -217,15 +229,17 @@ class Reader:
                 hint = f"did you mean {near[0]}?" if near else f"valid keys are {', '.join(names)}"
                 self.refuse_key(key, misplaced.get(key, f"unknown key; {hint}"))
 
-    def refuse_key(self, key: str, why: str) -> None:
-        self.problems.append(f"{self.where}: {excerpt(redact(key))}: {why}")
+    def refuse_key(self, key: str, reason: str) -> None:
+        self.problems.append(f"{self.where}: {excerpt(redact(key))}: {reason}")
 
 
 # --------------------------------------------------------------------------------------------------------- sources
 
 
 def _from_flags(setting: Setting, flags: Flags | RelayFlags) -> Given | None:
-    match getattr(flags, setting.key) if setting.hint else None:
+    if not setting.flag:
+        return None
+    match getattr(flags, setting.key):
         case None | ():
             return None
         case bool() as switch:
@@ -248,12 +262,13 @@ def _from_environ(setting: Setting, environ: Mapping[str, str]) -> Given | None:
 
 def given_outside_file(flags: Flags, environ: Mapping[str, str]) -> dict[str, tuple[str, str]]:
     """Return the non-secret values that came from flags and variables, each with its source, by variable name."""
-    stores = (setting for known in KEY_STORES.values() for setting in known if not setting.secret)
-    found: dict[str, tuple[str, str]] = {}
-    for setting in (*NODE_SETTINGS, *CHAIN_SETTINGS, *stores):
-        if setting.variables and (given := _from_flags(setting, flags) or _from_environ(setting, environ)):
-            found[setting.variables[0]] = (",".join(given.texts), given.source)
-    return found
+    store_settings = (setting for table in KEY_STORES.values() for setting in table if not setting.secret)
+    values: dict[str, tuple[str, str]] = {}
+    for setting in (*NODE_SETTINGS, *CHAIN_SETTINGS, *store_settings):
+        given = _from_flags(setting, flags) or _from_environ(setting, environ)
+        if given is not None:
+            values[setting.variables[0]] = (",".join(given.texts), given.source)
+    return values
 
 
 _ADOPTED: Final[dict[str, str]] = {}
@@ -278,7 +293,10 @@ def forget_settings() -> None:
 def _unquoted(text: str) -> str:
     """Strip surrounding quotes and a Windows line ending, both of which `docker run --env-file` preserves."""
     text = text.strip()
-    return text[1:-1] if len(text) > 1 and text[0] == text[-1] and text[0] in "\"'" else text
+    if len(text) <= 1:
+        return text
+    is_quoted = text[0] in "\"'" and text[-1] == text[0]
+    return text[1:-1] if is_quoted else text
 
 
 def split_list(texts: Iterable[str]) -> tuple[str, ...]:
@@ -288,10 +306,10 @@ def split_list(texts: Iterable[str]) -> tuple[str, ...]:
     """
     items: list[str] = []
     for text in texts:
-        is_path = text.startswith("unix:") and "://" not in text.removeprefix("unix://")
-        parts = [text.strip().removesuffix(",")] if is_path else _SEPARATOR.split(text.strip().strip("[]"))
-        items += filter(None, (part.strip().removeprefix("- ").strip(_PADDING) for part in parts))
-    return tuple(items)
+        is_single_socket = text.startswith("unix:") and "://" not in text.removeprefix("unix://")
+        parts = [text.strip().removesuffix(",")] if is_single_socket else _SEPARATOR.split(text.strip().strip("[]"))
+        items += [part.strip().removeprefix("- ").strip(_PADDING) for part in parts]
+    return tuple(item for item in items if item)
 
 
 def _from_table(setting: Setting, table: Mapping[str, object], where: str, source: str) -> Given | None:
@@ -321,7 +339,9 @@ def find_home(flags: Flags | RelayFlags, environ: Mapping[str, str], setting: Se
     service = SERVICE_HOME if setting is HOME else setting.example
     if not os.path.isdir(os.path.expanduser(default)) and os.path.isdir(service):  # noqa: PTH111, PTH112 - these never raise
         default = service
-    given = _from_flags(setting, flags) or _from_environ(setting, environ) or Given((default,), "default", "home")
+    given = _from_flags(setting, flags) or _from_environ(setting, environ)
+    if given is None:
+        given = Given((default,), source="default", label="home")
     (text,) = given.texts
     name = f"{given.label}: {shown(text)}"
     if not text or not text.isprintable():
@@ -358,10 +378,12 @@ def check_variables(environ: Mapping[str, str], problems: list[str]) -> None:
     names = [*Flags.__struct_fields__] + [setting.formerly for setting in NODE_SETTINGS if setting.formerly]
     for variable in environ:
         prefix = next((prefix for prefix in ENV_PREFIXES if variable.startswith(prefix)), None)
-        key = variable.removeprefix(prefix or variable).lower()
+        if prefix is None:
+            continue
+        key = variable.removeprefix(prefix).lower()
         if key == NEVER_SIGNED:
             problems.append(f"{variable}: can only be set on the command line: --never-signed CHAIN")
-        elif key and key not in names and (near := difflib.get_close_matches(key, names, 1, _TYPO_SIMILARITY)):
+        elif key not in names and (near := difflib.get_close_matches(key, names, 1, _TYPO_SIMILARITY)):
             problems.append(f"{variable}: unknown variable; did you mean {prefix}{near[0].upper()}?")
 
 

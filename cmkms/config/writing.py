@@ -82,17 +82,22 @@ def render_sample(given: Flags, chains: Sequence[ChainTable] = ()) -> str:
     If `chains` is not empty, `given` must not name a chain. The caller validates the values with `check_flags`.
     """
     reader = Reader(Path(), {}, replace(given, id=given.id or DEFAULT_ID))
-    every = (*settings.NODE_SETTINGS, *settings.CHAIN_SETTINGS)
-    proposed = {settings.RAW_BYTES: Given(("celestia",), "", "")} if CELESTIA.fullmatch(given.chain_id or "") else {}
-    keys = [_render(setting, reader.given(setting) or proposed.get(setting)) for setting in every]
+    top_level = (*settings.NODE_SETTINGS, *settings.CHAIN_SETTINGS)
+    proposed: dict[Setting, Given] = {}
+    if CELESTIA.fullmatch(given.chain_id or ""):
+        proposed[settings.RAW_BYTES] = Given(("celestia",), source="", label="")
+    paragraphs = [_render(setting, reader.given(setting) or proposed.get(setting)) for setting in top_level]
     tables = [_new_chain_table(chain) for chain in chains]
-    return "\n".join([_HEAD, *keys, *(tables or [_TAIL])])
+    return "\n".join([_HEAD, *paragraphs, *(tables or [_TAIL])])
 
 
 def _new_chain_table(chain: ChainTable) -> str:
-    more = {settings.RAW_BYTES.key: "celestia"} if CELESTIA.fullmatch(chain.id) else {}
-    rpc = {settings.RPC.key: chain.rpc} if chain.rpc else {}
-    return _chain_table({"id": chain.id, "validator_addr": chain.validator_addr, "key": chain.key, **rpc, **more})
+    values: dict[str, str | Sequence[str]] = {"id": chain.id, "validator_addr": chain.validator_addr, "key": chain.key}
+    if chain.rpc:
+        values[settings.RPC.key] = chain.rpc
+    if CELESTIA.fullmatch(chain.id):
+        values[settings.RAW_BYTES.key] = "celestia"
+    return _chain_table(values)
 
 
 def check_flags(given: Flags) -> tuple[Peer, ...]:
@@ -139,7 +144,8 @@ def _render(setting: Setting, given: Given | None) -> str:
     meaning = setting.meaning + ("" if setting.hint else " File only.")
     lines = [f"# {line}" for line in textwrap.wrap(meaning, _WIDTH, break_long_words=False, break_on_hyphens=False)]
     if given is None:
-        examples = _EXAMPLES.get(setting.key) or (setting.default or setting.example,)
+        example = setting.default or setting.example
+        examples = _EXAMPLES.get(setting.key, (example,))
         lines.append(f"# {setting.key} = {show_toml(setting, examples)}")
     elif len(given.texts) == 1:
         lines.append(f"{setting.key} = {show_toml(setting, given.texts)}")
@@ -159,16 +165,17 @@ def with_values(content: str, chain_id: str, values: Mapping[str, str]) -> str |
 
     Returns None if the file's formatting is too unusual to edit reliably.
     """
-    wanted = parse_toml(content)
-    index = _table_index(wanted, chain_id)
-    if (found := _chain_span(content, wanted, index)) is None:
+    expected = parse_toml(content)
+    index = _table_index(expected, chain_id)
+    span = _chain_span(content, expected, index)
+    if span is None:
         return None
-    _, begin, end = found
-    (wanted if index is None else wanted[CHAIN_TABLE][index]).update(values)
-    section = content[begin:end]
+    chain_table = expected if index is None else expected[CHAIN_TABLE][index]
+    chain_table.update(values)
+    section = content[span.body : span.end]
     for key, value in values.items():
         section = _with_line(section, key, f"{key} = {toml_string(value)}")
-    return _checked(content[:begin] + section + content[end:], wanted)
+    return _checked(content[: span.body] + section + content[span.end :], expected)
 
 
 def _table_index(table: Mapping[str, Any], chain_id: str) -> int | None:
@@ -177,31 +184,45 @@ def _table_index(table: Mapping[str, Any], chain_id: str) -> int | None:
     return next((index for index, chain in tables if chain.get(CHAIN_TABLE_SETTINGS[0].key) == chain_id), None)
 
 
-def _chain_span(content: str, table: Mapping[str, Any], index: int | None) -> tuple[int, int, int] | None:
-    """Return the offsets of a chain table's header, body and end, or None if a header is formatted unusually.
+class _Span(NamedTuple):
+    """The offsets in a file at which a table's header starts, its body starts, and its body ends."""
+
+    header: int
+    body: int
+    end: int
+
+
+def _chain_span(content: str, table: Mapping[str, Any], index: int | None) -> _Span | None:
+    """Return the position of a chain's table, or None if a header is formatted unusually.
 
     If `index` is None, the chain is configured at the top level.
     """
     headers = [*_TABLE_HEADER.finditer(content)]
     ends = [*(header.start() for header in headers), len(content)]
     if index is None:
-        return 0, 0, ends[0]
-    chains = [at for at, header in enumerate(headers) if header[0].split("#")[0].split() == [f"[[{CHAIN_TABLE}]]"]]
-    if len(chains) != len(table[CHAIN_TABLE]):
-        return None
-    at = chains[index]
-    return headers[at].start(), min(headers[at].end() + 1, len(content)), ends[at + 1]
+        return _Span(header=0, body=0, end=ends[0])
+    chain_spans = [
+        _Span(header=header.start(), body=min(header.end() + 1, len(content)), end=end)
+        for header, end in zip(headers, ends[1:], strict=True)
+        if _is_chain_header(header.group())
+    ]
+    return chain_spans[index] if len(chain_spans) == len(table[CHAIN_TABLE]) else None
 
 
-def _checked(edited: str, wanted: Mapping[str, Any]) -> str | None:
+def _is_chain_header(line: str) -> bool:
+    return line.partition("#")[0].strip() == f"[[{CHAIN_TABLE}]]"
+
+
+def _checked(edited: str, expected: Mapping[str, Any]) -> str | None:
     """Return the edited file if it parses to exactly the expected values, and None otherwise."""
     try:
-        return edited if parse_toml(edited) == wanted else None
+        return edited if parse_toml(edited) == expected else None
     except ValueError:
         return None
 
 
 def with_chain(content: str, values: Mapping[str, str | Sequence[str]]) -> tuple[str, str]:
+    """Return the file with a new table for a chain, and that table on its own."""
     added = _chain_table(values)
     return f"{_with_tables_only(content).rstrip()}\n\n{added}", added
 
@@ -216,16 +237,16 @@ def _chain_table(values: Mapping[str, str | Sequence[str]]) -> str:
 
 def _with_tables_only(content: str) -> str:
     """Move a top-level chain into a table, because older releases cannot read a file that uses both forms."""
-    wanted = parse_toml(content)
-    top = {setting.key: wanted.pop(setting.key) for setting in settings.CHAIN_SETTINGS if setting.key in wanted}
+    expected = parse_toml(content)
+    top = {setting.key: expected.pop(setting.key) for setting in settings.CHAIN_SETTINGS if setting.key in expected}
     if settings.CHAIN_ID.key not in top:
         return content
     table = {CHAIN_TABLE_SETTINGS[0].key: top.pop(settings.CHAIN_ID.key), **top}
-    wanted[CHAIN_TABLE] = [table, *wanted.get(CHAIN_TABLE, [])]
+    expected[CHAIN_TABLE] = [table, *expected.get(CHAIN_TABLE, [])]
     first = _TABLE_HEADER.search(content)
     end = first.start() if first else len(content)
     above = _commented_out(content[:end], [setting.key for setting in settings.CHAIN_SETTINGS])
-    return _checked(f"{above.rstrip()}\n\n{_chain_table(table)}\n{content[end:]}", wanted) or content
+    return _checked(f"{above.rstrip()}\n\n{_chain_table(table)}\n{content[end:]}", expected) or content
 
 
 def without_chain(content: str, chain_id: str) -> str | None:
@@ -233,57 +254,59 @@ def without_chain(content: str, chain_id: str) -> str | None:
 
     Returns None if the chain is not in the file, or if the formatting is too unusual to edit reliably.
     """
-    wanted = parse_toml(content)
-    index = _table_index(wanted, chain_id)
-    found = _chain_span(content, wanted, index)
-    if found is None or (index is None and wanted.get(settings.CHAIN_ID.key) != chain_id):
+    expected = parse_toml(content)
+    index = _table_index(expected, chain_id)
+    span = _chain_span(content, expected, index)
+    if span is None:
         return None
-    begin, _, end = found
-    rest = ""
     if index is None:
+        if expected.get(settings.CHAIN_ID.key) != chain_id:
+            return None
         keys = [setting.key for setting in settings.CHAIN_SETTINGS]
-        rest = _commented_out(content[:end], keys)
-        wanted = {key: value for key, value in wanted.items() if key not in keys}
-    elif len(wanted[CHAIN_TABLE]) > 1:
-        del wanted[CHAIN_TABLE][index]
-    else:
-        del wanted[CHAIN_TABLE]
-    return _checked(content[:begin] + rest + content[end:], wanted)
+        expected = {key: value for key, value in expected.items() if key not in keys}
+        return _checked(_commented_out(content[: span.end], keys) + content[span.end :], expected)
+    del expected[CHAIN_TABLE][index]
+    if not expected[CHAIN_TABLE]:
+        del expected[CHAIN_TABLE]
+    return _checked(content[: span.header] + content[span.end :], expected)
 
 
 def _commented_out(section: str, keys: Sequence[str]) -> str:
     """Comment out these settings, including lists that span several lines."""
-    begins = re.compile(rf"[ \t]*({'|'.join(keys)})[ \t]*=")
+    assignment = re.compile(rf"[ \t]*({'|'.join(keys)})[ \t]*=")
     lines = []
-    is_inside = False
+    is_in_list = False
     for line in section.splitlines(keepends=True):
-        if begins.match(line):
-            is_inside = "[" in line and "]" not in line
+        if assignment.match(line):
+            is_in_list = "[" in line and "]" not in line
+            lines.append(f"# {line}")
+        elif is_in_list:
+            is_in_list = "]" not in line
             lines.append(f"# {line}")
         else:
-            lines.append(f"# {line}" if is_inside else line)
-            is_inside = is_inside and "]" not in line
+            lines.append(line)
     return "".join(lines)
 
 
 def with_table_value(content: str, table: str, key: str, value: str) -> str | None:
     """Return the file with a value set in a table, creating the table if needed, or None as for `with_values`."""
-    wanted = parse_toml(content)
-    wanted.setdefault(table, {})[key] = value
+    expected = parse_toml(content)
+    expected.setdefault(table, {})[key] = value
     line = f"{key} = {toml_string(value)}"
-    if found := re.search(rf"(?m)^[ \t]*\[[ \t]*{re.escape(table)}[ \t]*\].*\n?", content):
-        following = _TABLE_HEADER.search(content, found.end())
+    if header := re.search(rf"(?m)^[ \t]*\[[ \t]*{re.escape(table)}[ \t]*\].*\n?", content):
+        following = _TABLE_HEADER.search(content, header.end())
         end = following.start() if following else len(content)
-        edited = content[: found.end()] + _with_line(content[found.end() : end], key, line) + content[end:]
+        edited = content[: header.end()] + _with_line(content[header.end() : end], key, line) + content[end:]
     else:
         edited = f"{content.rstrip()}\n\n[{table}]\n{line}\n"
-    return _checked(edited, wanted)
+    return _checked(edited, expected)
 
 
 def write_config(file: Path, content: str) -> None:
     """Replace a configuration file atomically, following a symlink and preserving the file's mode."""
     target = file.resolve()
-    write_durably(target, content.encode(), target.stat().st_mode & 0o777 if target.exists() else PRIVATE_FILE_MODE)
+    mode = target.stat().st_mode & 0o777 if target.exists() else PRIVATE_FILE_MODE
+    write_durably(target, content.encode(), mode)
 
 
 def write_setting(file: Path, edited: str, before: str, then: str = "") -> None:
@@ -303,8 +326,9 @@ def write_setting(file: Path, edited: str, before: str, then: str = "") -> None:
 
 def _with_line(section: str, key: str, line: str) -> str:
     """Replace a key's line or its commented-out example, or else insert the line at the top of the section."""
-    for before in ("[ \\t]*", "#[ \\t]*"):
-        edited, count = re.subn(rf"(?m)^{before}{key}[ \t]*=.*$", lambda _: line, section, count=1)
+    for line_start in ("[ \\t]*", "#[ \\t]*"):
+        # A function as the replacement keeps any backslashes in the line literal.
+        edited, count = re.subn(rf"(?m)^{line_start}{key}[ \t]*=.*$", lambda _: line, section, count=1)
         if count:
             return edited
     return f"{line}\n{section}"
